@@ -39,7 +39,7 @@ fn configuration(lab: &Lab, monitor: &Machine, ceph: &Ceph) -> Result<config::Co
             "[[voter]]\nid = {id}\nname = \"{name}\"\nrole = \"{role}\"\nbackplane = [\"10.0.0.{id}\"]\n{front}"
         ));
     }
-    let (address, _) = monitor.client_addresses.context("the monitor stands on the front")?;
+    let (address, _) = monitor.client_addresses.context("the monitor has no client interface")?;
     text.push_str(&format!(
         "[[group]]\nname = \"g\"\nfence = [\"rbd\"]\n[[group.resource]]\nname = \"disk\"\nkind = \"rbd\"\nimage = \"db\"\n\
          monitors = [\"{address}\"]\nuser = \"{USER}\"\nkeyring = \"{}\"\n",
@@ -71,7 +71,7 @@ fn hung_client_is_blocklisted_before_its_lock_is_released() -> Result<()> {
     writer.arg("-c").arg(lab.dir().path().join("ceph/ceph.conf"));
     writer.args(["bench", "--io-type", "write", "--io-size", "4K", "--io-threads", "1", "--io-total", "1T", IMAGE]);
     let mut writer = Proc::spawn(lab.dir(), &lab.nodes[0].ns, "writer", writer)?;
-    let address = wait::until_some(TIMEOUT, "the writer to have the lock", || lock_holder(&ceph))?;
+    let address = wait::until_some(TIMEOUT, "the writer to acquire the lock", || lock_holder(&ceph))?;
     writer.pause()?;
 
     let target = Target {
@@ -97,19 +97,22 @@ fn hung_client_is_blocklisted_before_its_lock_is_released() -> Result<()> {
     let begin = Instant::now();
     let done = fence(&target)?;
     ensure!(done.as_deref() == Ok("rbd"), "{done:?}");
-    println!("shut out, and the lock free, after {} ms", begin.elapsed().as_millis());
+    println!("blocklisted and unlocked after {} ms", begin.elapsed().as_millis());
     ensure!(ceph.blocklist()?.contains(&address), "{:?}", ceph.blocklist()?);
     ensure!(lock_holder(&ceph)?.is_none(), "the lock is still held");
     let again = fence(&target)?;
-    ensure!(again.is_ok(), "a second owner cannot fence once more: {again:?}");
+    ensure!(again.is_ok(), "repeating the fence failed: {again:?}");
 
     writer.resume()?;
     wait::until(TIMEOUT, "the writer to fail", || Ok(!writer.is_running()))?;
     ensure!(writer.output().contains("transport endpoint shutdown"), "{}", writer.output());
 
     ceph.monitor().pause()?;
-    let why = fence(&target)?.map_err(|error| error.to_string());
+    let message = fence(&target)?.map_err(|error| error.to_string());
     ceph.monitor().resume()?;
-    ensure!(why.as_ref().is_err_and(|why| why.contains("ceph -s") && why.contains(&address)), "{why:?}");
+    ensure!(
+        message.as_ref().is_err_and(|message| message.contains("ceph -s") && message.contains(&address)),
+        "{message:?}"
+    );
     Ok(())
 }

@@ -17,12 +17,12 @@ use baton_lab::{
 };
 
 fn kernel() -> Result<Kernel> {
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().context("cargo's folder for tests is in no other")?;
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().context("CARGO_TARGET_TMPDIR has no parent")?;
     Kernel::get(&target.join("vm"), "6.1", false)
 }
 
 #[test]
-#[ignore = "a device in use is not always named in time: run it by cargo xtask vm drbd"]
+#[ignore = "a busy device is not always reported in time; run `cargo xtask vm drbd`"]
 fn roles_change_and_outdated_split_brain_and_dead_peers_are_distinguished() -> Result<()> {
     let _lock = Exclusive::take()?;
     drbd::run(&kernel()?, Path::new(env!("CARGO_BIN_EXE_baton-guest")))
@@ -59,7 +59,7 @@ fn lvm_volumes_move_with_their_replicated_disk() -> Result<()> {
 }
 
 #[test]
-#[ignore = "QEMU within QEMU takes minutes: run it by cargo xtask vm guests"]
+#[ignore = "nested QEMU takes minutes; run `cargo xtask vm guests`"]
 fn libvirt_guest_moves_with_its_replicated_volume() -> Result<()> {
     let _lock = Exclusive::take()?;
     drbd::guests::run(&kernel()?, Path::new(env!("CARGO_BIN_EXE_baton-guest")))

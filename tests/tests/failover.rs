@@ -48,10 +48,10 @@ fn survive(scene: &mut Scene, fault: Fault) -> Result<Outcome> {
         outcome.lost,
         outcome.stall_ns as f64 / 1e6
     );
-    let after = outcome.after.with_context(|| format!("nobody served after `{}`: {outcome:?}", fault.name()))?;
+    let after = outcome.after.with_context(|| format!("no node served after `{}`: {outcome:?}", fault.name()))?;
     match fault.expectation() {
         Expectation::Moves => ensure!(after != outcome.before, "the owner did not change: {outcome:?}"),
-        Expectation::Stays => ensure!(after == outcome.before, "the owner changed without need: {outcome:?}"),
+        Expectation::Stays => ensure!(after == outcome.before, "the owner changed unnecessarily: {outcome:?}"),
         Expectation::Serves => {}
     }
     Ok(outcome)
@@ -80,7 +80,7 @@ fn owner_cut_off_all_links() -> Result<()> {
     // The old owner is healthy again, but the group does not fail back.
     let epoch = scene.system.failover_count(&scene.lab)?;
     thread::sleep(Duration::from_secs(1));
-    ensure!(Some(scene.wait_until_steady(TIMEOUT)?) == first.after, "the group went back by itself");
+    ensure!(Some(scene.wait_until_steady(TIMEOUT)?) == first.after, "the group failed back automatically");
     ensure!(scene.system.failover_count(&scene.lab)? == epoch, "the group moved without a fault");
     // Fail over in the other direction.
     let second = survive(&mut scene, Fault::CutOff)?;
@@ -151,9 +151,9 @@ fn owner_stopped_gracefully() -> Result<()> {
     let _lock = Exclusive::take()?;
     let mut scene = scene("sigterm")?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
-    let agent = scene.system.process(owner).context("the owner's agent runs")?;
+    let agent = scene.system.process(owner).context("the owner's agent is not running")?;
     let status = agent.terminate(Duration::from_secs(20))?;
-    ensure!(status.success(), "the agent did not end in order: {status}\n{}", scene.system.logs());
+    ensure!(status.success(), "the agent did not exit cleanly: {status}\n{}", scene.system.logs());
     scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)?;
     scene.system.start(&scene.lab)?;
     scene.wait_until_steady(TIMEOUT)?;
@@ -169,7 +169,7 @@ fn standby_and_online() -> Result<()> {
     Baton::command(&scene.lab, &machine, &["standby", &machine.name])?;
     let other = scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)?;
     Baton::command(&scene.lab, &machine, &["online", &machine.name])?;
-    ensure!(scene.wait_until_steady(TIMEOUT)? == other, "a node that comes online takes nothing back");
+    ensure!(scene.wait_until_steady(TIMEOUT)? == other, "the group failed back when the node came online");
     Ok(())
 }
 
@@ -195,7 +195,7 @@ fn healed_partition_with_the_clients_cache_pointing_at_the_loser() -> Result<()>
     wait::until(TIMEOUT, "the winner to answer on the wire", || {
         Ok(scene.wire.answering(VIP4.into(), STEADY_WINDOW) == [winner])
     })?;
-    ensure!(scene.probe.steady_owner(STEADY_WINDOW).is_none(), "the client is served though its node is the loser");
+    ensure!(scene.probe.steady_owner(STEADY_WINDOW).is_none(), "the loser still serves the client");
     wires.heal()?;
     let served = scene.wait_for_other_owner(loser, STEADY_WINDOW, Duration::from_secs(30))?;
     ensure!(served == winner);
@@ -213,10 +213,14 @@ fn recreated_interface_is_not_used_until_the_agent_restarts() -> Result<()> {
     // attached to the old one.
     ns.ip("link set front0 down\nlink set front0 name former0\nlink add front0 type veth peer name spare0\nlink set spare0 up\nlink set front0 up")?;
     scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)?;
-    wait::until(TIMEOUT, "the agent to end", || {
+    wait::until(TIMEOUT, "the agent to exit", || {
         Ok(scene.system.process(owner).is_none_or(|agent| !agent.is_running()))
     })?;
-    ensure!(scene.system.logs().contains("re-created without the gate"), "it says why: {}", scene.system.logs());
+    ensure!(
+        scene.system.logs().contains("re-created without the gate"),
+        "the reason is not logged: {}",
+        scene.system.logs()
+    );
     ns.ip("link del front0\nlink set former0 name front0\nlink set front0 up")?;
     scene.system.start(&scene.lab)?;
     scene.wait_until_steady(TIMEOUT)?;
@@ -231,7 +235,7 @@ fn deleted_address_is_restored() -> Result<()> {
     for (vip, prefix) in [(std::net::IpAddr::from(VIP4), 32), (VIP6.into(), 128)] {
         let before = scene.addresses.events().len();
         scene.lab.nodes[owner].ns.ip(&format!("address del {vip}/{prefix} dev front0"))?;
-        wait::until(TIMEOUT, "the address to come back", || {
+        wait::until(TIMEOUT, "the address to be restored", || {
             let events = scene.addresses.events();
             let mut new = events[before..].iter().filter(|e| e.node == owner && e.address == vip);
             Ok(new.any(|e| !e.added) && new.any(|e| e.added))
@@ -249,8 +253,8 @@ fn cpu_saturated() -> Result<()> {
     let before = scene.system.failover_count(&scene.lab)?;
     let burners = Burners::start(scene.lab.dir(), &scene.lab.observer.ns, 8)?;
     thread::sleep(Duration::from_secs(10));
-    ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "{GROUP} moved under load alone");
-    ensure!(scene.system.failover_count(&scene.lab)? == before, "{GROUP} moved under load alone");
+    ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "{GROUP} moved under load without a fault");
+    ensure!(scene.system.failover_count(&scene.lab)? == before, "{GROUP} moved under load without a fault");
     survive(&mut scene, Fault::CutOff)?;
     drop(burners);
     scene.wait_until_steady(TIMEOUT)?;

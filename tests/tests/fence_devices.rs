@@ -111,13 +111,13 @@ fn node_is_powered_off_and_on_through_all_its_devices() -> Result<()> {
     let _lock = Exclusive::take()?;
     let site = Site::new("fence-off", 2)?;
     let devices = site.devices(&["", ""])?;
-    let fenced = site.off(&devices)?.context("it is switched off")?;
+    let fenced = site.off(&devices)?.context("the power-off failed")?;
     ensure!(fenced.devices == ["ipmi-0", "ipmi-1"] && fenced.took < devices.max_duration(LB1), "{fenced:?}");
     eprintln!("both off after {:?}", fenced.took);
     ensure!(site.bmcs.iter().all(|bmc| !bmc.has_power().unwrap()));
-    let again = site.off(&devices)?.context("who is off stays so")?;
+    let again = site.off(&devices)?.context("powering off a node that is already off failed")?;
     ensure!(again.devices.len() == 2);
-    site.on_lb2(&devices, async |devices: &Devices| devices.on(LB1).await)?.context("it has power again")?;
+    site.on_lb2(&devices, async |devices: &Devices| devices.on(LB1).await)?.context("the power-on failed")?;
     ensure!(site.bmcs.iter().all(|bmc| bmc.has_power().unwrap()));
     let status = site.on_lb2(&devices, async |devices: &Devices| devices.status(LB1).await)?;
     ensure!(status == Ok(Power::On), "{status:?}");
@@ -134,7 +134,7 @@ fn controller_that_ignores_power_off_falls_back_to_the_next_level() -> Result<()
     let error = site.off(&alone)?.unwrap_err().to_string();
     ensure!(site.bmcs[0].has_power()? && error.contains("lb1 could not be powered off: ipmi-0: "), "{error}");
     let both = site.devices(&[first, "level = 2"])?;
-    let fenced = site.off(&both)?.context("the second level does it")?;
+    let fenced = site.off(&both)?.context("the second level failed")?;
     ensure!(fenced.devices == ["ipmi-1"] && !site.bmcs[1].has_power()?, "{fenced:?}");
     Ok(())
 }
@@ -165,7 +165,7 @@ fn unresponsive_slow_or_refusing_controller_is_bounded_by_the_timeout() -> Resul
 
     bmc.set_delay(Duration::from_secs(4))?;
     let devices = site.devices(&["timeout = \"30s\""])?;
-    let fenced = site.off(&devices)?.context("it is off at last")?;
+    let fenced = site.off(&devices)?.context("the delayed power-off failed")?;
     ensure!(!bmc.has_power()? && fenced.took >= Duration::from_secs(4), "{fenced:?}");
     Ok(())
 }
@@ -222,9 +222,9 @@ fn redfish_controller_powers_its_machine_off_and_on() -> Result<()> {
     let device = controller.fence_device_config(&password);
     let devices =
         Devices::new(&site.config_with(&format!("[[fence_device]]\nname = \"bmc\"\nnodes = [\"lb1\"]\n{device}"))?);
-    let fenced = site.off(&devices)?.context("it is switched off")?;
+    let fenced = site.off(&devices)?.context("the power-off failed")?;
     ensure!(fenced.devices == ["bmc"] && !controller.has_power()?, "{fenced:?}");
-    site.on_lb2(&devices, async |devices: &Devices| devices.on(LB1).await)?.context("it has power again")?;
+    site.on_lb2(&devices, async |devices: &Devices| devices.on(LB1).await)?.context("the power-on failed")?;
     ensure!(controller.has_power()?);
     fs::write(&password, "wr0ng-one\n")?;
     let error = site.off(&devices)?.unwrap_err().to_string();

@@ -15,7 +15,7 @@ use baton_lab::{
 const GUEST: &str = env!("CARGO_BIN_EXE_baton-guest");
 
 fn kernel(series: &str) -> Result<Kernel> {
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().context("cargo's folder for tests is in no other")?;
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().context("CARGO_TARGET_TMPDIR has no parent")?;
     Kernel::get(&target.join("vm"), series, false)
 }
 

@@ -24,7 +24,7 @@ fn a_killed_daemon_leaves_two_owners_and_the_observers_see_it() -> Result<()> {
     let _lock = Exclusive::take()?;
     let mut scene = scene()?;
     let outcome = trial::run(&mut scene, Fault::Kill, TrialOptions::default())?;
-    ensure!(outcome.after.is_some_and(|after| after != outcome.before), "nobody took over: {outcome:?}");
+    ensure!(outcome.after.is_some_and(|after| after != outcome.before), "no node took over: {outcome:?}");
     // The address stays on the dead daemon's node, so both nodes respond until the trial ends.
     ensure!(outcome.overlap.wire_ns > 50 * MILLISECOND, "the wire observer missed two owners: {outcome:?}");
     ensure!(!outcome.overlap.conflicts.is_empty());
@@ -43,7 +43,7 @@ fn isolated_owner_fails_over_with_a_measurable_gap() -> Result<()> {
     let mut gaps = 0;
     for _ in 0..5 {
         let outcome = trial::run(&mut scene, Fault::CutOff, watch)?;
-        ensure!(outcome.after.is_some_and(|after| after != outcome.before), "nobody took over: {outcome:?}");
+        ensure!(outcome.after.is_some_and(|after| after != outcome.before), "no node took over: {outcome:?}");
         // keepalived must first miss three 10 ms advertisements. A stall just before the fault can
         // shorten the gap.
         gaps += usize::from(outcome.lost > 5 && outcome.gap_ns > 5 * MILLISECOND);

@@ -31,7 +31,10 @@ fn two_nodes_that_are_forced_to_answer_are_seen() -> Result<()> {
     lab.nodes[0].ns.ip(&add)?;
     for vip in Lab::vips() {
         wait::until(TIMEOUT, "the first node to answer", || Ok(wire.answering(vip, 50 * MILLISECOND) == [0]))?;
-        ensure!(conflicts(&wire.tenures(vip, start, clock::now())).is_empty(), "one owner is no conflict");
+        ensure!(
+            conflicts(&wire.tenures(vip, start, clock::now())).is_empty(),
+            "a single owner was reported as a conflict"
+        );
     }
     lab.nodes[1].ns.ip(&add)?;
     for vip in Lab::vips() {
@@ -46,7 +49,7 @@ fn two_nodes_that_are_forced_to_answer_are_seen() -> Result<()> {
     }
     lab.nodes[0].ns.ip(&add.replace("add ", "del ").replace(" nodad", ""))?;
     for vip in Lab::vips() {
-        wait::until(TIMEOUT, "the second node alone", || Ok(wire.answering(vip, 50 * MILLISECOND) == [1]))?;
+        wait::until(TIMEOUT, "only the second node to answer", || Ok(wire.answering(vip, 50 * MILLISECOND) == [1]))?;
     }
     Ok(())
 }
@@ -83,10 +86,10 @@ fn an_answer_that_the_probe_has_not_collected_yet_is_not_lost() -> Result<()> {
     lab.nodes[0].ns.ip(&format!("address add {VIP4}/24 dev front0"))?;
     // Between two requests, the probe is as inactive as if it had been descheduled.
     let probe = Probe::start(&lab.client()?.ns, vip, 500 * MILLISECOND)?;
-    let first = wait::until_some(TIMEOUT, "an answer", || Ok(probe.first_response(0)))?;
+    let first = wait::until_some(TIMEOUT, "a response", || Ok(probe.first_response(0)))?;
     for _ in 0..3 {
         let report = probe.report(first.at, clock::now());
-        ensure!(report.lost == 0, "nothing was lost: {report:?}");
+        ensure!(report.lost == 0, "probes were counted as lost: {report:?}");
     }
     Ok(())
 }

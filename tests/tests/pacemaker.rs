@@ -23,7 +23,7 @@ fn group_moves_in_both_directions_without_failback() -> Result<()> {
             let watch = TrialOptions { steady_timeout: Duration::from_secs(90), ..TrialOptions::default() };
             let outcome = trial::run(&mut scene, Fault::Move, watch)?;
             ensure!(outcome.after.is_some_and(|after| after != outcome.before), "nothing moved: {outcome:?}");
-            ensure!(last.is_none_or(|last| last == outcome.before), "it went back by itself: {outcome:?}");
+            ensure!(last.is_none_or(|last| last == outcome.before), "the group failed back automatically: {outcome:?}");
             last = outcome.after;
         }
         ensure!(scene.system.failover_count(&scene.lab)? >= 3, "the log counts too few starts");

@@ -78,8 +78,8 @@ fn shipped(name: &str) -> PathBuf {
 #[test]
 fn every_invalid_configuration_reports_exactly_the_expected_errors() {
     let dir = key_dir();
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/bad");
-    let mut files: Vec<PathBuf> = fs::read_dir(folder).unwrap().map(|e| e.unwrap().path()).collect();
+    let bad_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/bad");
+    let mut files: Vec<PathBuf> = fs::read_dir(bad_dir).unwrap().map(|e| e.unwrap().path()).collect();
     files.sort();
     assert!(files.len() >= 20, "{} files", files.len());
     for source in files {
@@ -113,7 +113,7 @@ fn every_invalid_configuration_reports_exactly_the_expected_errors() {
         assert_eq!(
             report.matches("help: ").count(),
             expected,
-            "{}: each says what would be right\n{report}",
+            "{}: every error needs a help line\n{report}",
             source.display()
         );
         // The agent refuses the file with the same report.

@@ -75,7 +75,7 @@ fn doctor_checks_and_measures_without_an_agent() {
     assert_eq!(out.status.code(), Some(if bad { 2 } else { 0 }), "{findings:?}");
     let proposal: Proposal = serde_json::from_value(json["proposal"].clone()).unwrap();
     assert!(proposal.lease >= 3 * proposal.interval && proposal.stall > 0, "{proposal:?}");
-    assert!(!dir.path().join("data").exists(), "nothing stays behind");
+    assert!(!dir.path().join("data").exists(), "doctor must not leave files behind");
 }
 
 #[test]

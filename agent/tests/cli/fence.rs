@@ -29,7 +29,7 @@ key_file = "cluster.key"
 
 [this]
 name = "lb1"
-run_dir = "FOLDER"
+run_dir = "RUN_DIR"
 
 [[voter]]
 id = 1
@@ -75,7 +75,7 @@ fn fixture(agent: &str) -> (tempfile::TempDir, PathBuf) {
     fs::write(&program, agent).unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
     let text = CONFIGURATION.replace("AGENT", program.to_str().unwrap());
-    fs::write(&file, text.replace("FOLDER", dir.path().to_str().unwrap())).unwrap();
+    fs::write(&file, text.replace("RUN_DIR", dir.path().to_str().unwrap())).unwrap();
     ClusterKey::generate(&dir.path().join("cluster.key")).unwrap();
     (dir, file)
 }
@@ -123,7 +123,7 @@ wait
 fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(20);
     while !condition() {
-        assert!(Instant::now() < deadline, "never: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         thread::sleep(Duration::from_millis(5));
     }
 }
@@ -135,7 +135,7 @@ fn killing_baton_terminates_the_fence_agent_and_its_children() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_baton"));
     let mut baton =
         command.arg("--config").arg(&file).args(["fence", "off", "lb2", "--force", "--yes"]).spawn().unwrap();
-    wait_until("it is being switched", || dir.path().join("begun").exists());
+    wait_until("the fence agent has started", || dir.path().join("begun").exists());
     baton.kill().unwrap();
     baton.wait().unwrap();
     let is_running = || {
@@ -143,6 +143,6 @@ fn killing_baton_terminates_the_fence_agent_and_its_children() {
             fs::read_dir("/proc").unwrap().filter_map(|entry| fs::read(entry.ok()?.path().join("cmdline")).ok());
         lines.into_iter().any(|line| String::from_utf8_lossy(&line).contains(&dir_name))
     };
-    wait_until("nothing of it is left", || !is_running());
+    wait_until("the fence agent and its children have exited", || !is_running());
     assert!(!dir.path().join("off").exists());
 }

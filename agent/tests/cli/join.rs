@@ -43,7 +43,7 @@ impl Init {
         let mut out = BufReader::new(child.stdout.take().unwrap());
         let token = loop {
             let mut line = String::new();
-            assert!(out.read_line(&mut line).unwrap() > 0, "it ended without a token");
+            assert!(out.read_line(&mut line).unwrap() > 0, "init exited without a token");
             if let Some(token) = line.trim().strip_prefix("baton cluster join ") {
                 break token.to_owned();
             }
@@ -128,7 +128,7 @@ fn machines_join_with_an_existing_configuration() {
     assert_join_refused(&other, &token, &["--as", "lb1"], 3, "lb1 is not invited");
     assert_join_refused(&other, &token, &["--as", "lb2", "--front", "eth77"], 3, "the interfaces of lb2 to lo");
     assert_join_refused(&other, &token[..20], &[], 2, "the token is incomplete or mistyped");
-    assert!(!other.parent().unwrap().exists(), "nothing was written");
+    assert!(!other.parent().unwrap().exists(), "nothing may be written");
 
     // A conflicting configuration is kept, and no key is written.
     fs::create_dir(lb2.parent().unwrap()).unwrap();
@@ -196,7 +196,7 @@ fn configuration_is_written_after_all_nodes_report_their_interfaces() {
     let mut line = String::new();
     BufReader::new(waiting.stderr.as_mut().unwrap()).read_line(&mut line).unwrap();
     assert!(line.contains("waiting for lb2 to join"), "{line}");
-    assert!(!lb1.exists() && !arb.exists(), "nothing is written before it is complete");
+    assert!(!lb1.exists() && !arb.exists(), "nothing may be written before the configuration is complete");
 
     let out = join(&lb2, &token, &["--as", "lb2", "--front", "lo"]);
     assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));

@@ -1,6 +1,6 @@
 //! Tests the built binary and the files that are shipped with it.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a panic is how a test fails")]
 
 mod api;
 mod commands;

@@ -57,7 +57,7 @@ fn every_relative_link_resolves() {
             links += 1;
             let (file, part) = target.split_once('#').map_or((target, None), |(file, part)| (file, Some(part)));
             let file = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
-            let file = file.canonicalize().unwrap_or_else(|_| panic!("{}: {target} is no file", path.display()));
+            let file = file.canonicalize().unwrap_or_else(|_| panic!("{}: {target} does not exist", path.display()));
             let known = part.is_none_or(|part| pages.get(&file).is_some_and(|page| anchors(page).contains(part)));
             assert!(known, "{}: {target} has no such heading", path.display());
         }

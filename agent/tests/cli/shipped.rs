@@ -107,7 +107,7 @@ fn the_reference_describes_every_metric() {
     let reference = metrics_named_in(&shipped("../docs/reference/metrics.md"));
     for metric in metric_names() {
         let family = ["_bucket", "_sum", "_count"].iter().find_map(|s| metric.strip_suffix(s)).unwrap_or(&metric);
-        assert!(reference.contains(family), "docs/reference/metrics.md lacks {family}");
+        assert!(reference.contains(family), "docs/reference/metrics.md is missing {family}");
     }
 }
 
@@ -123,7 +123,7 @@ fn the_configuration_reference_names_every_key_of_the_example() {
         fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/configuration.md")).unwrap();
     for line in shipped("lb-pair.toml").lines().filter(|l| !l.starts_with('#')) {
         if let Some((key, _)) = line.split_once(" = ") {
-            assert!(reference.contains(&format!("`{key}`")), "docs/reference/configuration.md lacks `{key}`");
+            assert!(reference.contains(&format!("`{key}`")), "docs/reference/configuration.md is missing `{key}`");
         }
     }
 }
@@ -143,7 +143,7 @@ fn deb_and_rpm_contain_the_same_files() {
     let deb = packaged_files(&metadata["deb"], |asset| asset[0].as_str());
     assert_eq!(deb, packaged_files(&metadata["generate-rpm"], |asset| asset["source"].as_str()));
     for file in deb.iter().filter(|file| !file.contains('*')) {
-        assert!(dir.join("..").join(file).is_file(), "{file} is not there");
+        assert!(dir.join("..").join(file).is_file(), "{file} does not exist");
     }
 }
 
@@ -151,7 +151,7 @@ fn deb_and_rpm_contain_the_same_files() {
 fn package_scripts_have_valid_shell_syntax() {
     for script in ["preinst", "postinst", "prerm", "postrm"] {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/package").join(script);
-        let out = Command::new("sh").arg("-n").arg(&file).output().expect("there is a shell");
+        let out = Command::new("sh").arg("-n").arg(&file).output().expect("cannot run sh");
         assert!(out.status.success(), "{script}: {}", String::from_utf8_lossy(&out.stderr));
     }
 }

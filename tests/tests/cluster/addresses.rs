@@ -36,9 +36,10 @@ table = 100
 /// Returns the group's status on a node, with the agent's warnings added.
 fn group_status(scene: &Scene, node: usize) -> Result<Value> {
     let machine = &scene.lab.nodes[node];
-    let status = Baton::status(&scene.lab, machine)?.context("the agent gives no answer")?;
-    let groups = status["groups"].as_array().context("the status has groups")?;
-    let mut group = groups.iter().find(|g| g["name"] == GROUP).cloned().context("the status has the group")?;
+    let status = Baton::status(&scene.lab, machine)?.context("the agent does not respond")?;
+    let groups = status["groups"].as_array().context("the status has no groups")?;
+    let mut group =
+        groups.iter().find(|g| g["name"] == GROUP).cloned().context("the group is missing from the status")?;
     group["warnings"] = status["warnings"].clone();
     Ok(group)
 }
@@ -73,13 +74,13 @@ fn routes_and_rules_move_with_the_group() -> Result<()> {
     let nodes = scene.lab.nodes.clone();
     ensure!(has_routes(&nodes[owner])? == Some(true) && has_routes(&nodes[1 - owner])? == Some(false));
     Baton::command(&scene.lab, &nodes[owner], &["move", GROUP, &nodes[1 - owner].name])?;
-    wait::until(TIMEOUT, "the routes to have gone along", || {
+    wait::until(TIMEOUT, "the routes to move with the group", || {
         Ok(has_routes(&nodes[1 - owner])? == Some(true) && has_routes(&nodes[owner])? == Some(false))
     })?;
     ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner);
     // The next agent removes the routes that the killed agent left behind.
     fail_over(&mut scene, Fault::Kill)?;
-    wait::until(TIMEOUT, "the routes to have gone along", || {
+    wait::until(TIMEOUT, "the routes to move with the group", || {
         Ok(has_routes(&nodes[owner])? == Some(true) && has_routes(&nodes[1 - owner])? == Some(false))
     })
 }
@@ -91,7 +92,7 @@ fn another_member_probes_the_vips_after_a_move() -> Result<()> {
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let (old_owner, new_owner) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].clone());
     let is_reachable = |seen: &Value, by: &str| seen["by"] == by && seen["wrong"].as_array().is_some_and(Vec::is_empty);
-    wait::until(TIMEOUT, "the standby to have looked", || {
+    wait::until(TIMEOUT, "the standby to probe the VIPs", || {
         Ok(is_reachable(&group_status(&scene, owner)?["seen"], &new_owner.name))
     })?;
 
@@ -99,7 +100,7 @@ fn another_member_probes_the_vips_after_a_move() -> Result<()> {
     // failure.
     scene.lab.network_faults().cut_off(&new_owner.name, &["front"])?;
     Baton::command(&scene.lab, &old_owner, &["move", "--no-wait", GROUP, &new_owner.name])?;
-    wait::until(TIMEOUT, "the former owner to miss the VIPs", || {
+    wait::until(TIMEOUT, "the old owner to report the VIPs as unreachable", || {
         let group = group_status(&scene, 1 - owner)?;
         let wrong = group["seen"]["wrong"].as_array().is_some_and(|wrong| {
             wrong.iter().any(|w| w.as_str().is_some_and(|w| w == format!("no ARP or NDP reply for {VIP4}")))
@@ -114,7 +115,7 @@ fn another_member_probes_the_vips_after_a_move() -> Result<()> {
     ensure!(text.contains("VIP NOT reachable from another member") && text.contains("no ARP or NDP reply"), "{text}");
 
     scene.lab.network_faults().heal()?;
-    wait::until(TIMEOUT, "the VIPs to be seen again", || {
+    wait::until(TIMEOUT, "the VIPs to be reachable again", || {
         Ok(is_reachable(&group_status(&scene, 1 - owner)?["seen"], &old_owner.name))
     })?;
     ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner);
@@ -129,7 +130,7 @@ fn arbiter_probes_the_vips_when_no_other_node_is_left() -> Result<()> {
     let owner = scene.wait_until_steady(TIMEOUT)?;
     scene.system.kill(owner)?;
     let next = scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)?;
-    wait::until(TIMEOUT, "the arbiter to have looked", || {
+    wait::until(TIMEOUT, "the arbiter to probe the VIPs", || {
         let seen = &group_status(&scene, next)?["seen"];
         Ok(seen["by"] == "arb" && seen["wrong"].as_array().is_some_and(Vec::is_empty))
     })
@@ -150,14 +151,14 @@ fn address_conflict_is_reported_and_defended() -> Result<()> {
     for vip in Lab::vips() {
         client.ns.command("ping").args(["-c1", "-W5", &vip.to_string()]).output()?;
     }
-    ensure!(resolves_to(&mac(&node))?, "the client does not know the owner");
+    ensure!(resolves_to(&mac(&node))?, "the client's neighbor entries do not point to the owner");
     claim_repeatedly(&other_host)?;
-    wait::until(TIMEOUT, "the claims to be told", || {
+    wait::until(TIMEOUT, "the address conflicts to be reported", || {
         let group = group_status(&scene, owner)?;
-        let vips = group["vips"].as_array().context("the group has VIPs")?;
+        let vips = group["vips"].as_array().context("the group has no VIPs")?;
         Ok(vips.iter().all(|vip| vip["claimed_by"]["mac"] == mac(&other_host).as_str()))
     })?;
-    wait::until(TIMEOUT, "the client to be led back", || resolves_to(&mac(&node)))?;
+    wait::until(TIMEOUT, "the client's neighbor entries to be corrected", || resolves_to(&mac(&node)))?;
     ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "the group moved");
     Ok(())
 }
@@ -173,7 +174,7 @@ fn address_conflict_releases_the_group_under_the_release_policy() -> Result<()> 
     let other_host = scene.lab.backends[0].clone();
     claim(&other_host)?;
     thread::sleep(Duration::from_secs(1));
-    ensure!(scene.system.failover_count(&scene.lab)? == epoch, "it was given up for one claim");
+    ensure!(scene.system.failover_count(&scene.lab)? == epoch, "the group was released after a single claim");
     claim(&other_host)?;
     scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)?;
     Ok(())
@@ -200,7 +201,7 @@ fn virtual_mac_works_with_static_neighbor_entries() -> Result<()> {
     let first = served(&mut scene, None)?;
     for vip in Lab::vips() {
         let known = ip(&client, &format!("neigh show {vip} dev front0"))?;
-        ensure!(known.contains(MAC), "the client has learned another address: {known}");
+        ensure!(known.contains(MAC), "the client has learned another MAC address: {known}");
         client.ns.ip(&format!("neigh replace {vip} lladdr {MAC} dev front0 nud permanent"))?;
     }
 
@@ -215,10 +216,10 @@ fn virtual_mac_works_with_static_neighbor_entries() -> Result<()> {
     let report = scene.probe.report(from, to - STEADY_WINDOW);
     ensure!(
         report.lost == 0 || scene.stall.worst(from, to) > super::STALL_THRESHOLD,
-        "the move lost answers: {report:?}"
+        "the move lost probes: {report:?}"
     );
 
-    wait::until(TIMEOUT, "another machine to have seen the address", || {
+    wait::until(TIMEOUT, "another member to probe the VIPs", || {
         let seen = &group_status(&scene, first)?["seen"];
         Ok(seen["by"] == nodes[second].name.as_str() && seen["wrong"].as_array().is_some_and(Vec::is_empty))
     })?;

@@ -14,21 +14,21 @@ use super::{TIMEOUT, assert_not_served, default_agents, scene, wait_for_events, 
 
 /// Returns the group's status on a machine.
 fn group(scene: &Scene, machine: &Machine) -> Result<Value> {
-    let status = Baton::status(&scene.lab, machine)?.context("the agent gives no answer")?;
-    let groups = status["groups"].as_array().context("the status has groups")?;
-    groups.iter().find(|g| g["name"] == GROUP).cloned().context("the status has the group")
+    let status = Baton::status(&scene.lab, machine)?.context("the agent does not respond")?;
+    let groups = status["groups"].as_array().context("the status has no groups")?;
+    groups.iter().find(|g| g["name"] == GROUP).cloned().context("the group is missing from the status")
 }
 
 /// Checks that the group has no owner and is not served for a while.
 pub fn assert_group_down(scene: &Scene, machine: &Machine) -> Result<()> {
-    wait::until(TIMEOUT, "the group to be nobody's", || Ok(group(scene, machine)?["owner"].is_null()))?;
+    wait::until(TIMEOUT, "the group to have no owner", || Ok(group(scene, machine)?["owner"].is_null()))?;
     assert_not_served(scene)?;
-    ensure!(group(scene, machine)?["owner"].is_null(), "somebody owns it");
+    ensure!(group(scene, machine)?["owner"].is_null(), "the group has an owner");
     Ok(())
 }
 
 fn assert_refused(scene: &Scene, machine: &Machine, arguments: &[&str], reason: &str) -> Result<()> {
-    let error = Baton::command(&scene.lab, machine, arguments).err().context("the order was taken")?.to_string();
+    let error = Baton::command(&scene.lab, machine, arguments).err().context("the request was accepted")?.to_string();
     ensure!(error.contains(reason), "{error}");
     Ok(())
 }
@@ -54,7 +54,7 @@ fn a_group_is_stopped_and_started() -> Result<()> {
         let output = Baton::command(&scene.lab, &machine, &["group", "start", GROUP])?;
         ensure!(output.contains("is running on"), "{output}");
         scene.wait_until_steady(TIMEOUT)?;
-        ensure!(scene.system.failover_count(&scene.lab)? > epoch, "it is another ownership");
+        ensure!(scene.system.failover_count(&scene.lab)? > epoch, "the epoch did not increase");
     }
     Ok(())
 }
@@ -68,7 +68,7 @@ fn a_stopped_group_stays_stopped_when_all_agents_start_again() -> Result<()> {
     Baton::command(&scene.lab, &machine, &["group", "stop", GROUP])?;
     scene.system.stop()?;
     scene.system.start(&scene.lab)?;
-    wait::until(TIMEOUT, "the agents to know the log", || {
+    wait::until(TIMEOUT, "the agents to replay the Raft log", || {
         let Some(status) = Baton::status(&scene.lab, &machine).ok().flatten() else { return Ok(false) };
         Ok(status["quorum"] == true && status["lease"]["held"] == true && group(&scene, &machine)?["stopped"] == true)
     })?;
@@ -117,10 +117,10 @@ fn maintenance_prevents_moves_but_not_lease_expiry() -> Result<()> {
 #[test]
 fn cleanup_and_restart_work_from_any_member() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut scene = scene("mend", default_agents())?;
+    let mut scene = scene("cleanup", default_agents())?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let (owner_machine, other) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].clone());
-    let arbiter = scene.lab.arbiter.clone().context("the lab has an arbiter")?;
+    let arbiter = scene.lab.arbiter.clone().context("the lab has no arbiter")?;
     for machine in [&owner_machine, &other, &arbiter] {
         let output = Baton::command(&scene.lab, machine, &["group", "cleanup", GROUP])?;
         for node in [&owner_machine, &other] {

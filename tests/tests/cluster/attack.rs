@@ -42,8 +42,8 @@ fn baseline(scene: &mut Scene) -> Result<Baseline> {
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let takeovers = scene.system.failover_count(&scene.lab)?;
     let incarnations = scene.lab.voters().map(|machine| {
-        let status = Baton::status(&scene.lab, machine)?.context("an agent gives no answer")?;
-        status["incarnation"].as_u64().context("the status tells the incarnation")
+        let status = Baton::status(&scene.lab, machine)?.context("an agent does not respond")?;
+        status["incarnation"].as_u64().context("the status has no incarnation")
     });
     let incarnations = incarnations.collect::<Result<_>>()?;
     Ok(Baseline { owner, takeovers, incarnations })
@@ -61,7 +61,7 @@ fn garbage_on_every_port_is_counted_and_changes_nothing() -> Result<()> {
     let before = baseline(&mut scene)?;
     let (owner, peer) = machines(&scene, &before);
     let (target, from_peer) = (owner.backplane[0], peer.backplane[0]);
-    let unknown_peer = scene.lab.arbiter.clone().context("the lab has an arbiter")?;
+    let unknown_peer = scene.lab.arbiter.clone().context("the lab has no arbiter")?;
     unknown_peer.ns.ip(&format!("address add {UNKNOWN_PEER}/24 dev bp0"))?;
     let counted = Scrape::of(&owner)?;
 
@@ -73,7 +73,7 @@ fn garbage_on_every_port_is_counted_and_changes_nothing() -> Result<()> {
         }
         garbage::connections(&owner.ns, garbage::LOOPBACK, metrics::ADDRESS, &mut random)?;
         garbage::unix(&socket(&scene.lab, &owner), &mut random)?;
-        ensure!(baseline(&mut scene)? == before, "garbage moved something; before it: {before:?}");
+        ensure!(baseline(&mut scene)? == before, "the garbage changed the cluster state, which was {before:?}");
     }
 
     let grown = [
@@ -147,7 +147,7 @@ fn forged_and_replayed_heartbeats_are_counted_and_ignored() -> Result<()> {
     grown("baton_datagrams_discarded_total", "reason=\"forged\"", 200.0 + 300.0)?;
     let all = Scrape::of(&owner)?.sum("baton_datagrams_discarded_total", "");
     ensure!(all >= counted.sum("baton_datagrams_discarded_total", "") + forgeries as f64, "{all}");
-    ensure!(baseline(&mut scene)? == before, "forgeries moved something; before them: {before:?}");
+    ensure!(baseline(&mut scene)? == before, "the forgeries changed the cluster state, which was {before:?}");
     Ok(())
 }
 
@@ -162,7 +162,7 @@ fn flood_of_forged_heartbeats_changes_nothing() -> Result<()> {
     let genuine = tap.heartbeats(owner.id, 20)?;
     tap.heartbeats(owner.id, 100)?;
     let resident = |scene: &mut Scene| {
-        let pid = scene.system.process(before.owner).context("the owner's agent runs")?.pid();
+        let pid = scene.system.process(before.owner).context("the owner's agent is not running")?.pid();
         resident_kib(pid)
     };
     let (counted, memory) = (Scrape::of(&owner)?, resident(&mut scene)?);
@@ -174,18 +174,18 @@ fn flood_of_forged_heartbeats_changes_nothing() -> Result<()> {
     let (sent, replayed) = thread::scope(|scope| {
         let replayed = scope.spawn(|| tap.flood(&genuine, until));
         let sent = garbage::flood(&peer.ns, peer.backplane[0], owner.backplane[0], PORT, payloads, until);
-        (sent, replayed.join().expect("it does not panic"))
+        (sent, replayed.join().expect("the replay thread panicked"))
     });
     let sent = sent?;
 
-    ensure!(baseline(&mut scene)? == before, "the flood moved something; before it: {before:?}");
+    ensure!(baseline(&mut scene)? == before, "the flood changed the cluster state, which was {before:?}");
     let after = Scrape::of(&owner)?;
     let grown = |family: &str| after.sum(family, "") - counted.sum(family, "");
     let (discarded, replays) = (grown("baton_datagrams_discarded_total"), grown("baton_heartbeats_replayed_total"));
     let grown = resident(&mut scene)?.saturating_sub(memory);
     println!("{sent} forged ({discarded} counted), {replayed} replayed ({replays} counted), {grown} KiB more memory");
     // Full queues drop some datagrams before they can be counted.
-    ensure!(discarded >= sent as f64 / 2.0 && replays >= replayed as f64 / 2.0, "too few were counted");
+    ensure!(discarded >= sent as f64 / 2.0 && replays >= replayed as f64 / 2.0, "too few datagrams were counted");
     ensure!(grown < 4 << 10, "the agent's memory grew by {grown} KiB");
     Ok(())
 }
@@ -193,6 +193,6 @@ fn flood_of_forged_heartbeats_changes_nothing() -> Result<()> {
 /// Returns the resident memory of a process in KiB.
 fn resident_kib(pid: u32) -> Result<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("it has no memory")?;
-    line.trim().trim_end_matches(" kB").parse().with_context(|| format!("{line:?} is no size"))
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("the process has no VmRSS")?;
+    line.trim().trim_end_matches(" kB").parse().with_context(|| format!("invalid size {line:?}"))
 }

@@ -16,15 +16,15 @@ fn stopped_cluster_stays_stopped_after_a_power_failure() -> Result<()> {
     let _lock = Exclusive::take()?;
     let mut scene = scene("power", default_agents())?;
     scene.wait_until_steady(TIMEOUT)?;
-    let machine = scene.lab.arbiter.clone().context("the lab has an arbiter")?;
+    let machine = scene.lab.arbiter.clone().context("the lab has no arbiter")?;
     let output = Baton::command(&scene.lab, &machine, &["cluster", "stop"])?;
     ensure!(output.contains(&format!("{GROUP} is stopped")) && output.contains("can be powered off"), "{output}");
     admin_flags::assert_group_down(&scene, &machine)?;
     (0..2).try_for_each(|node| scene.system.kill(node))?;
-    scene.system.arbiter_process().context("the arbiter runs")?.kill()?;
+    scene.system.arbiter_process().context("the arbiter is not running")?.kill()?;
     std::thread::sleep(Duration::from_millis(500));
     scene.system.start(&scene.lab)?;
-    wait::until(TIMEOUT, "the agents to know the log", || {
+    wait::until(TIMEOUT, "the agents to replay the Raft log", || {
         let Some(status) = Baton::status(&scene.lab, &machine).ok().flatten() else { return Ok(false) };
         Ok(status["quorum"] == true && status["stopped"] == true)
     })?;

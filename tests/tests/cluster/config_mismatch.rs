@@ -31,10 +31,10 @@ fn node_with_a_mismatched_configuration_keeps_its_group_but_gets_no_new_one() ->
     let epoch = scene.system.failover_count(&scene.lab)?;
     edit_and_reload(&scene, &node, SAME, OTHER)?;
 
-    wait::until(TIMEOUT, "the difference to be told", || {
+    wait::until(TIMEOUT, "the mismatch to be reported", || {
         let Some(status) = Baton::status(&scene.lab, &other)? else { return Ok(false) };
         let about = format!("configuration mismatch with {} (", node.name);
-        let warnings = status["warnings"].as_array().context("the status has warnings")?;
+        let warnings = status["warnings"].as_array().context("the status has no warnings field")?;
         // The name of the differing key arrives slightly later.
         Ok(warnings.iter().filter_map(Value::as_str).any(|w| w.starts_with(&about) && w.contains("stickiness")))
     })?;
@@ -45,8 +45,8 @@ fn node_with_a_mismatched_configuration_keeps_its_group_but_gets_no_new_one() ->
     Baton::command(&scene.lab, &other, &["move", GROUP, &other.name])?;
     wait_until_serving(&scene, 1 - owner)?;
     let refused = Baton::command(&scene.lab, &other, &["move", GROUP, &node.name]);
-    let why = refused.err().map(|error| format!("{error:#}")).unwrap_or_default();
-    ensure!(why.contains("configuration"), "it was given the group, or the reason is missing: {why:?}");
+    let message = refused.err().map(|error| format!("{error:#}")).unwrap_or_default();
+    ensure!(message.contains("configuration"), "the move was accepted, or the reason is missing: {message:?}");
 
     edit_and_reload(&scene, &node, OTHER, SAME)?;
     ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner);

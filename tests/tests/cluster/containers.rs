@@ -22,7 +22,7 @@ const CONTAINERS_PER_KIND: usize = 2;
 
 /// Returns the example's groups with fewer names, and those names.
 fn reduced_example() -> Result<(String, Vec<String>)> {
-    let (_, groups) = EXAMPLE.split_once("\n[[group]]").context("the example has groups")?;
+    let (_, groups) = EXAMPLE.split_once("\n[[group]]").context("the example has no groups")?;
     let mut kept = Vec::new();
     let mut text = String::new();
     for group in groups.split("\n[[group]]") {
@@ -50,7 +50,7 @@ impl Hosts {
         let lab = Lab::new(Spec::standard("containers"))?;
         let dir = lab.dir().path().join("lxc");
         let made = Command::new(FIXTURE_SCRIPT).arg(&dir).args(&names).status()?;
-        ensure!(made.success(), "the containers cannot be made; `cargo xtask setup` installs busybox");
+        ensure!(made.success(), "cannot create the containers; `cargo xtask setup --vm` installs busybox");
         let scene = Scene::in_lab(lab, Box::new(default_agents().with_groups(&groups)), MILLISECOND)?;
         Ok(Self { scene, dir, names })
     }
@@ -110,16 +110,16 @@ fn container_example_survives_crash_reload_standby_and_node_failure() -> Result<
     }
     ensure!(
         hosts.are_spread()?,
-        "they do not spread: {} and {}",
+        "the containers are not spread evenly: {} and {}",
         hosts.running_on(0)?.len(),
         hosts.running_on(1)?.len()
     );
 
     // A crashed container is restarted in place.
-    let (name, pid) = *hosts.running_on(0)?.first().context("a container on the first host")?;
+    let (name, pid) = *hosts.running_on(0)?.first().context("the first host runs no container")?;
     let name = name.to_owned();
     ensure!(Command::new("kill").args(["-9", &pid.to_string()]).status()?.success());
-    wait::until(TIMEOUT, "it to run again", || Ok(hosts.init_pid(0, &name)?.is_some_and(|now| now != pid)))?;
+    wait::until(TIMEOUT, "the container to restart", || Ok(hosts.init_pid(0, &name)?.is_some_and(|now| now != pid)))?;
 
     // After a reload, the new agent adopts the running containers.
     let before: Vec<(String, u32)> =
@@ -128,18 +128,20 @@ fn container_example_survives_crash_reload_standby_and_node_failure() -> Result<
     hosts.wait_until_running(None)?;
     let after: Vec<(String, u32)> =
         hosts.running_on(0)?.into_iter().map(|(name, pid)| (name.to_owned(), pid)).collect();
-    ensure!(before == after, "a restart of the agent touched its containers: {before:?}, {after:?}");
+    ensure!(before == after, "the reload restarted containers: {before:?}, {after:?}");
 
     // In a standby, each container stops on the old host before it starts on the new one.
     let node = hosts.scene.lab.nodes[0].name.clone();
     hosts.command(1, &["standby", &node])?;
     hosts.wait_until_running(Some(1))?;
     for name in &hosts.names {
-        wait::until(TIMEOUT, "its log", || Ok(hosts.log(name).last().is_some_and(|line| line == "start")))?;
+        wait::until(TIMEOUT, "the container to log its start", || {
+            Ok(hosts.log(name).last().is_some_and(|line| line == "start"))
+        })?;
         let log = hosts.log(name);
         let killed = usize::from(before.iter().any(|(n, _)| n == name) && log.first() == log.get(1));
         let twice = log[killed..].windows(2).any(|pair| pair[0] == pair[1]);
-        baton_lab::ensure_safe!(!twice, "{name} ran twice at once: {log:?}");
+        baton_lab::ensure_safe!(!twice, "{name} ran on both hosts at the same time: {log:?}");
     }
     hosts.command(1, &["online", &node])?;
 

@@ -53,7 +53,7 @@ fn prometheus_answers_each_query_of_the_dashboard() -> Result<()> {
         // No alert fires here, so the alert query only has to be valid.
         let may_be_empty = query.contains("ALERTS");
         let mut last_output = String::new();
-        let answered = wait::until(TIMEOUT, "an answer", || {
+        let answered = wait::until(TIMEOUT, "a response", || {
             let output = ns.command("promtool").args(["query", "instant", "http://127.0.0.1:9090", &query]).output()?;
             last_output =
                 format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));

@@ -37,7 +37,7 @@ fn scene(name: &str) -> Result<(Scene, Vec<Disk>)> {
 /// Fills a member's disk. Removing the returned file frees the space.
 fn fill(dir: &Path) -> Result<PathBuf> {
     // A log segment that is still being allocated would fail and release its space.
-    wait::until(TIMEOUT, "the log's next file", || {
+    wait::until(TIMEOUT, "the next log segment", || {
         let entries = fs::read_dir(dir)?.collect::<Result<Vec<_>, _>>()?;
         let names = entries.iter().map(|entry| entry.file_name().to_string_lossy().into_owned());
         let logs: Vec<_> = names.filter(|name| name.starts_with("log-")).collect();
@@ -59,19 +59,21 @@ fn owner_with_a_hung_disk_keeps_serving_and_fails_over_when_cut_off() -> Result<
     Baton::command(&scene.lab, &other, &["maintenance", "on", "--node", &other.name])?;
     wait_for_warning(&scene, &machine, "has not responded for")?;
     // A reload is refused, because the new agent could not start until the disk responds.
-    let refused = Baton::command(&scene.lab, &machine, &["restart"]).err().context("it restarts and is gone")?;
+    let refused = Baton::command(&scene.lab, &machine, &["restart"])
+        .err()
+        .context("the reload was accepted despite the hung disk")?;
     ensure!(format!("{refused:#}").contains("is blocked on disk I/O"), "{refused:#}");
     thread::sleep(QUIET_PERIOD);
     let report = scene.probe.report(from, clock::now() - STEADY_WINDOW);
     let stall = scene.stall.worst(from, clock::now());
-    ensure!(report.lost == 0 || stall > STALL_THRESHOLD, "a client noticed the disk: {report:?}");
+    ensure!(report.lost == 0 || stall > STALL_THRESHOLD, "the hung disk affected a client: {report:?}");
     Baton::command(&scene.lab, &other, &["maintenance", "off", "--node", &other.name])?;
 
     scene.lab.network_faults().cut_off(&machine.name, &scene.lab.networks())?;
     scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT).with_context(|| scene.system.logs())?;
     drop(halted);
     scene.lab.network_faults().heal()?;
-    ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner, "what hung has not taken note of the change");
+    ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner, "the old owner has not applied the failover");
     Ok(())
 }
 
@@ -101,8 +103,8 @@ fn a_leader_whose_disk_hangs_is_replaced_and_groups_can_move() -> Result<()> {
     let leader = |of: &Machine| -> Result<Option<String>> {
         Ok(Baton::status(&scene.lab, of)?.and_then(|s| s["leader"].as_str().map(str::to_owned)))
     };
-    let name = leader(&machines[owner])?.context("there is a leader")?;
-    let leader_machine = machines.iter().find(|m| m.name == name).context("it is one of the voters")?;
+    let name = leader(&machines[owner])?.context("there is no leader")?;
+    let leader_machine = machines.iter().find(|m| m.name == name).context("the leader is not a member")?;
     let halted = FrozenFilesystem::new(&Baton::data_dir(&scene.lab, leader_machine))?;
     // Cause a write to the Raft log, whether or not it is committed. The request names the standby,
     // because the leader may be the arbiter.
@@ -124,7 +126,7 @@ fn a_leader_whose_disk_hangs_is_replaced_and_groups_can_move() -> Result<()> {
     drop(halted);
     child.wait()?;
     Baton::command(&scene.lab, others[0], &["maintenance", "off", "--node", standby])?;
-    ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "the group moved for it");
+    ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "the change of leader moved the group");
     Ok(())
 }
 
@@ -148,12 +150,12 @@ fn full_disks_allow_failover_and_a_start_reports_the_error() -> Result<()> {
     let incarnation = fs::read_to_string(dir.join("incarnation"))?;
     scene.system.kill(standby)?;
     scene.system.start(&scene.lab)?;
-    wait::until(TIMEOUT, "the new agent to give up", || {
-        Ok(!scene.system.process(standby).context("it was started")?.is_running())
+    wait::until(TIMEOUT, "the new agent to exit", || {
+        Ok(!scene.system.process(standby).context("the agent was not started")?.is_running())
     })?;
-    let output = scene.system.process(standby).context("it was started")?.output();
+    let output = scene.system.process(standby).context("the agent was not started")?.output();
     ensure!(output.contains("incarnation") && output.contains("No space left on device"), "{output}");
-    ensure!(fs::read_to_string(dir.join("incarnation"))? == incarnation, "the number of starts was lost");
+    ensure!(fs::read_to_string(dir.join("incarnation"))? == incarnation, "the incarnation file was changed");
     wait_until_serving(&scene, owner)?;
 
     fillers.iter().try_for_each(fs::remove_file)?;
@@ -183,10 +185,10 @@ fn assert_failover_after_disk_fault(name: &str, break_disk: fn(&Path) -> Result<
     Baton::command(&scene.lab, &other, &["maintenance", "on", "--node", &other.name])?;
     Baton::command(&scene.lab, &other, &["maintenance", "off", "--node", &other.name])?;
     scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT).with_context(|| scene.system.logs())?;
-    wait::until(TIMEOUT, "the agent to end", || {
-        Ok(!scene.system.process(owner).context("it was started")?.is_running())
+    wait::until(TIMEOUT, "the agent to exit", || {
+        Ok(!scene.system.process(owner).context("the agent was not started")?.is_running())
     })?;
-    let output = scene.system.process(owner).context("it was started")?.output();
+    let output = scene.system.process(owner).context("the agent was not started")?.output();
     ensure!(output.contains("cannot write the Raft log") && output.contains("the Raft log failed"), "{output}");
     Ok(())
 }
@@ -200,7 +202,7 @@ fn corrupt_log_is_refused_with_a_remedy_and_not_modified() -> Result<()> {
     scene.system.kill(standby)?;
     let dir = Baton::data_dir(&scene.lab, &scene.lab.nodes[standby]);
     let segments = torn_write::segments(&dir)?;
-    let first = segments.first().context("there is a log")?;
+    let first = segments.first().context("there is no log segment")?;
     let mut bytes = Vec::new();
     File::open(first)?.read_to_end(&mut bytes)?;
     // This byte is well inside the acknowledged entries.
@@ -208,10 +210,10 @@ fn corrupt_log_is_refused_with_a_remedy_and_not_modified() -> Result<()> {
     fs::write(first, &bytes)?;
 
     scene.system.start(&scene.lab)?;
-    wait::until(TIMEOUT, "the agent to give up", || {
-        Ok(!scene.system.process(standby).context("it was started")?.is_running())
+    wait::until(TIMEOUT, "the agent to exit", || {
+        Ok(!scene.system.process(standby).context("the agent was not started")?.is_running())
     })?;
-    let output = scene.system.process(standby).context("it was started")?.output();
+    let output = scene.system.process(standby).context("the agent was not started")?.output();
     ensure!(output.contains("is corrupt at byte") && output.contains("To rejoin"), "{output}");
     ensure!(fs::read(first)? == bytes, "the damaged log was changed");
     wait_until_serving(&scene, owner)?;

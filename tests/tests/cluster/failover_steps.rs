@@ -70,7 +70,7 @@ fn kill_at_step(scene: &mut Scene, step: Step, victim: usize) -> Result<()> {
     // Poll without sleeping, because the steps are less than a millisecond apart.
     let began = Instant::now();
     while !step.is_reached(scene, dead, &maps, since, floor) {
-        ensure!(began.elapsed() < TIMEOUT, "the failover did not come so far");
+        ensure!(began.elapsed() < TIMEOUT, "the failover did not reach this step");
     }
     scene.system.kill(if victim == 0 { 1 - dead } else { 2 })?;
     scene.system.start(&scene.lab)?;

@@ -17,7 +17,7 @@ fn status_and_doctor_name_the_udp_port_where_only_heartbeats_are_dropped() -> Re
     let _lock = Exclusive::take()?;
     let mut scene = scene("firewall", short_lease_agents())?;
     scene.wait_until_steady(TIMEOUT)?;
-    let (node, arbiter) = (&scene.lab.nodes[0], scene.lab.arbiter.as_ref().context("an arbiter")?);
+    let (node, arbiter) = (&scene.lab.nodes[0], scene.lab.arbiter.as_ref().context("the lab has no arbiter")?);
     scene.lab.network_faults().block_udp(&arbiter.name, &scene.lab.backplanes())?;
     wait_for_warning(&scene, node, "arb is unreachable: TCP works but heartbeats do not arrive")?;
     let doctor = Baton::build_command(&scene.lab, node, &["doctor", "--seconds", "0"])?.output()?;
@@ -34,8 +34,8 @@ fn move_waits_for_a_target_whose_lease_expired_briefly() -> Result<()> {
     let (lab, here, target) = (&scene.lab, &scene.lab.nodes[owner], &scene.lab.nodes[1 - owner]);
     // The target's heartbeats arrive, but it receives no acknowledgments.
     lab.network_faults().drop_inbound(&target.name, &lab.backplanes())?;
-    wait::until(TIMEOUT, "the target to say that it has no lease", || {
-        let status = Baton::status(lab, here)?.context("the owner's agent gives no answer")?;
+    wait::until(TIMEOUT, "the target to report that it has no lease", || {
+        let status = Baton::status(lab, here)?.context("the owner's agent does not respond")?;
         Ok(status["voters"][1 - owner]["holds_lease"] == false)
     })?;
     let move_command = Baton::build_command(lab, here, &["move", "--no-drain", GROUP, &target.name])?.spawn()?;

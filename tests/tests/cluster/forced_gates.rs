@@ -29,13 +29,13 @@ fn two_gates_that_are_forced_open_are_seen_by_the_gates_and_on_the_wire() -> Res
     // Paused agents no longer update their gates, and the owner's lease expires without heartbeats.
     scene.system.pause(standby)?;
     scene.system.pause(owner)?;
-    wait::until(TIMEOUT, "a gate that closes with the lease", || {
+    wait::until(TIMEOUT, "the gate to close when the lease expires", || {
         Ok(scene.wire.answering(VIP4.into(), STEADY_WINDOW).is_empty())
     })?;
     let machine = &scene.lab.nodes[owner];
     let inspector = Inspector::for_node(&Baton::bpffs(&scene.lab, machine), CLUSTER, &machine.name)?;
-    let gate = inspector.gate(gates::SLOT).context("the group has a gate")?;
-    ensure!(gate.is_owner(), "the stopped owner's gate is closed by the lease alone: {gate:?}");
+    let gate = inspector.gate(gates::SLOT).context("the group has no gate")?;
+    ensure!(gate.is_owner(), "only the lease should have closed the paused owner's gate: {gate:?}");
 
     let forced = clock::now();
     for node in [owner, standby] {
@@ -60,7 +60,7 @@ fn two_gates_that_are_forced_open_are_seen_by_the_gates_and_on_the_wire() -> Res
     let seen = scene.overlap(forced, clock::now())?;
     ensure!(seen.kernel_ns.is_some_and(|ns| ns > STEADY_WINDOW), "the gates missed two owners: {seen:?}");
     ensure!(seen.wire_ns > STEADY_WINDOW, "the wire observer missed two owners: {seen:?}");
-    ensure!(seen.ns() == seen.kernel_ns.unwrap_or(0), "the gates are the reference");
+    ensure!(seen.ns() == seen.kernel_ns.unwrap_or(0), "the overlap must come from the gate records");
     ensure!(!seen.conflicts.is_empty());
     Ok(())
 }

@@ -62,7 +62,7 @@ device = "front0"
 
 /// Reloads all agents, the owner last, and checks that clients are not affected.
 fn reload_all(scene: &mut Scene, owner: usize) -> Result<()> {
-    let (arbiter, nodes) = (scene.lab.arbiter.clone().context("the lab has an arbiter")?, scene.lab.nodes.clone());
+    let (arbiter, nodes) = (scene.lab.arbiter.clone().context("the lab has no arbiter")?, scene.lab.nodes.clone());
     [&arbiter, &nodes[1 - owner], &nodes[owner]]
         .into_iter()
         .try_for_each(|m| assert_hitless_restart(scene, m, reload_in_place(m)))
@@ -90,7 +90,7 @@ fn adding_and_removing_vips_and_groups_does_not_affect_other_clients() -> Result
         let remaining = String::from_utf8_lossy(&remaining.stdout);
         ensure!(
             !remaining.contains("192.0.2.20/") && !remaining.contains("192.0.2.21/"),
-            "{} has addresses that are in no file: {remaining}",
+            "{} has addresses that are no longer configured: {remaining}",
             node.name
         );
     }
@@ -98,10 +98,10 @@ fn adding_and_removing_vips_and_groups_does_not_affect_other_clients() -> Result
     // A dead node does not delay new VIPs.
     scene.system.kill(1 - owner)?;
     Baton::edit(&scene.lab, |_, text| text.to_owned() + ADDED_VIP_AND_GROUP)?;
-    for machine in [scene.lab.arbiter.as_ref().context("the lab has an arbiter")?, &scene.lab.nodes[owner]] {
+    for machine in [scene.lab.arbiter.as_ref().context("the lab has no arbiter")?, &scene.lab.nodes[owner]] {
         Baton::command(&scene.lab, machine, &["restart"])?;
     }
-    observers.await_owners("the new VIPs to be served beside a dead node", |owners| owners == [owner; 2])?;
+    observers.await_owners("the new VIPs to be served despite a dead node", |owners| owners == [owner; 2])?;
     observers.assert_single_owners(&scene.lab)
 }
 
@@ -113,7 +113,7 @@ fn a_vip_that_changes_its_group_is_never_served_twice() -> Result<()> {
     let agents = default_agents().with_groups(&PAIR.replace("@MOVES", MOVING_VIP));
     let mut scene = Scene::in_lab(lab, Box::new(agents), MILLISECOND)?;
     scene.wait_until_steady(TIMEOUT)?;
-    observers.await_owners("each node to serve its own", |owners| owners == [0, 1, 0])?;
+    observers.await_owners("each node to serve its own VIPs", |owners| owners == [0, 1, 0])?;
 
     Baton::edit(&scene.lab, |_, text| text.replacen(MOVING_VIP, "", 1) + MOVING_VIP)?;
     let restart = |node: usize| {
@@ -123,7 +123,7 @@ fn a_vip_that_changes_its_group_is_never_served_twice() -> Result<()> {
     // The VIP's new owner has the new configuration, and its old owner still has the old one.
     restart(1)?;
     thread::sleep(QUIET_PERIOD);
-    observers.await_owners("nobody to have moved", |owners| owners == [0, 1, 0])?;
+    observers.await_owners("the VIPs to stay on their nodes", |owners| owners == [0, 1, 0])?;
     wait_for_warning(&scene, &scene.lab.nodes[1], "of right is not served yet")?;
     // The VIP's old group has no owner for a while, and then starts again on a node with the old
     // configuration.
@@ -132,7 +132,7 @@ fn a_vip_that_changes_its_group_is_never_served_twice() -> Result<()> {
     thread::sleep(QUIET_PERIOD);
     ensure!(observers.owners()[2].is_none(), "{:?}", observers.owners());
     group_command("start")?;
-    observers.await_owners("each node to serve its own again", |owners| owners == [0, 1, 0])?;
+    observers.await_owners("each node to serve its own VIPs again", |owners| owners == [0, 1, 0])?;
     restart(0)?;
     observers.await_owners("the VIP to follow its group", |owners| owners == [0, 1, 1])?;
     observers.assert_single_owners(&scene.lab)

@@ -19,7 +19,7 @@ fn machines_that_joined_by_a_token_form_a_cluster_and_serve() -> Result<()> {
     let mut keys = Vec::new();
     for machine in scene.lab.voters() {
         keys.push(fs::read(Baton::dir(&scene.lab, machine).join("cluster.key"))?);
-        let status = Baton::status(&scene.lab, machine)?.context("the agent gives no answer")?;
+        let status = Baton::status(&scene.lab, machine)?.context("the agent does not respond")?;
         ensure!(status["voters"].as_array().is_some_and(|voters| voters.len() == 3), "{status}");
         // The exit code depends on the test machine, so only the output is checked.
         let examined =

@@ -36,18 +36,22 @@ fn key_rotation_does_not_interrupt_service() -> Result<()> {
         for (voter, machine) in machines.iter().enumerate() {
             if early {
                 let refused = Baton::command(&scene.lab, first, &["key", then]);
-                let why = refused.err().map(|error| format!("{error:#}")).unwrap_or_default();
-                ensure!(why.contains("key list"), "`key {then}` before {} knew of `key {step}`: {why:?}", machine.name);
+                let message = refused.err().map(|error| format!("{error:#}")).unwrap_or_default();
+                ensure!(
+                    message.contains("key list"),
+                    "`key {then}` was not refused before {} applied `key {step}`: {message:?}",
+                    machine.name
+                );
             }
             assert_hitless_restart(&mut scene, machine, |scene| {
                 let before = incarnation(scene, machine)?;
-                scene.system.process(voter).expect("its agent runs").signal(Signal::HUP)?;
+                scene.system.process(voter).expect("the agent is not running").signal(Signal::HUP)?;
                 wait_for_new_agent(scene, machine, before)
             })?;
         }
         // The other members report their keys with their next reports.
         let count = if early { 2 } else { 1 };
-        wait::until(TIMEOUT, "all machines to say so", || {
+        wait::until(TIMEOUT, "all members to report the same keys", || {
             let table = Baton::command(&scene.lab, first, &["key", "list"])?;
             let same = machines.iter().map(|m| keys(&scene, m)).collect::<Result<Vec<_>>>()?;
             Ok(!table.contains("different") && same.iter().all(|k| k.len() == count && *k == same[0]))
@@ -66,7 +70,7 @@ fn member_with_a_wrong_key_or_cluster_name_is_rejected_and_reported() -> Result<
     let machines: Vec<Machine> = scene.lab.voters().cloned().collect();
     let (standby, reporter) = (&machines[1 - owner], &machines[owner]);
     let key = Baton::dir(&scene.lab, standby).join("other.key");
-    let key = key.to_str().context("a path that is text")?;
+    let key = key.to_str().context("the path is not UTF-8")?;
     Baton::command(&scene.lab, standby, &["keygen", key])?;
     let misconfigurations = [
         ("key_file = \"", format!("key_file = \"{key}\" # "), "heartbeats with an invalid signature"),

@@ -65,7 +65,7 @@ impl Hosts {
         };
         let made =
             Command::new(FIXTURE_SCRIPT).arg(dir.path()).arg(GUEST).envs(option.map(|name| (name, "1"))).status()?;
-        ensure!(made.success(), "the guest cannot be made; `cargo xtask setup --vm` installs binutils");
+        ensure!(made.success(), "cannot create the guest; `cargo xtask setup --vm` installs binutils");
         let path = dir.path().display();
         let mut resource = format!(
             "[[group.resource]]\nname = \"guest\"\nkind = \"libvirt\"\ndomain = \"{GUEST}\"\ndefinition = \"{path}/{GUEST}.xml\"\n"
@@ -108,17 +108,18 @@ impl Hosts {
     fn wait_for_log(&self, lines: &[&str]) -> Result<()> {
         let file = self.dir.path().join(format!("{GUEST}.log"));
         let logged = || fs::read_to_string(&file).unwrap_or_default().lines().map(str::to_owned).collect::<Vec<_>>();
-        wait::until(TIMEOUT, "the guest", || Ok(logged() == lines)).with_context(|| format!("it said {:?}", logged()))
+        wait::until(TIMEOUT, "the guest", || Ok(logged() == lines))
+            .with_context(|| format!("the guest logged {:?}", logged()))
     }
 
     fn command(&self, words: &[&str]) -> Result<()> {
         let lab = &self.scene.lab;
-        Baton::command(lab, lab.arbiter.as_ref().context("the lab has an arbiter")?, words).map(drop)
+        Baton::command(lab, lab.arbiter.as_ref().context("the lab has no arbiter")?, words).map(drop)
     }
 
     fn move_to(&self, node: &str) -> Result<()> {
         let lab = &self.scene.lab;
-        Baton::move_group(lab, lab.arbiter.as_ref().context("the lab has an arbiter")?, &[GROUP, node]).map(drop)
+        Baton::move_group(lab, lab.arbiter.as_ref().context("the lab has no arbiter")?, &[GROUP, node]).map(drop)
     }
 }
 
@@ -129,7 +130,7 @@ fn serve_disk(lab: &Lab, dir: &Path) -> Result<Proc> {
     command.args(["--blockdev", &format!("driver=file,node-name=disk,filename={}", file("img"))]);
     command.args(["--nbd-server", &format!("addr.type=unix,addr.path={},max-connections=8", file("nbd"))]);
     command.args(["--export", "type=nbd,id=disk,node-name=disk,name=disk,writable=on"]);
-    let ns = &lab.arbiter.as_ref().context("the lab has an arbiter")?.ns;
+    let ns = &lab.arbiter.as_ref().context("the lab has no arbiter")?.ns;
     let disk = Proc::spawn(lab.dir(), ns, "disk", command)?;
     wait::until(TIMEOUT, "the guest's disk", || Ok(Path::new(&file("nbd")).exists()))?;
     Ok(disk)
@@ -156,7 +157,8 @@ fn guest_is_live_migrated() -> Result<()> {
     let (before, other) = (hosts.qemu_pid(first)?, hosts.node(1 - first)?);
     other.run(&["nft", "table inet t { chain c { type filter hook input priority 0; tcp dport 16509 reject; }; }"])?;
     ensure!(doctor()?.contains("guests cannot migrate to this node"), "{}", doctor()?);
-    let refused = hosts.command(&["move", GROUP, &name]).err().context("it moved without a way")?;
+    let refused =
+        hosts.command(&["move", GROUP, &name]).err().context("the move succeeded although libvirtd is unreachable")?;
     ensure!(format!("{refused:#}").contains(&format!("live migration to {name} failed")), "{refused:#}");
     ensure!(hosts.scene.wait_until_steady(TIMEOUT)? == first && hosts.qemu_pid(first)? == before);
     ensure!(hosts.state(first)?.starts_with("running"), "{}", hosts.state(first)?);
@@ -176,7 +178,7 @@ fn guest_runs_on_one_node_through_crashes_and_moves() -> Result<()> {
     ensure!(hosts.qemu_pid(1 - owner)?.is_none());
 
     // A crashed guest is restarted in place.
-    let first = hosts.qemu_pid(owner)?.context("it runs on the owner")?;
+    let first = hosts.qemu_pid(owner)?.context("the guest is not running on the owner")?;
     hosts.node(owner)?.run(&["kill", "-9", &first])?;
     hosts.wait_for_log(&["start 1", "start 2"])?;
     ensure!(hosts.scene.wait_until_steady(TIMEOUT)? == owner);
@@ -186,7 +188,7 @@ fn guest_runs_on_one_node_through_crashes_and_moves() -> Result<()> {
     hosts.node(owner)?.run(&["baton", "restart", "--within", "60s"])?;
     ensure!(
         hosts.scene.wait_until_steady(TIMEOUT)? == owner && hosts.qemu_pid(owner)? == before,
-        "a restart of the agent touched it"
+        "the reload restarted or moved the guest"
     );
 
     // In maintenance mode, a guest that was shut down manually stays off, even across a reload.
@@ -195,7 +197,7 @@ fn guest_runs_on_one_node_through_crashes_and_moves() -> Result<()> {
     hosts.wait_for_log(&["start 1", "start 2", "halt"])?;
     hosts.node(owner)?.run(&["baton", "restart", "--within", "60s"])?;
     let events = || hosts.node(owner)?.run(&["baton", "events", "--local"]);
-    wait::until(TIMEOUT, "the next agent to leave it alone", || {
+    wait::until(TIMEOUT, "the new agent to leave the guest stopped", || {
         Ok(events().is_ok_and(|events| events.contains("no action is taken until maintenance ends")))
     })?;
     ensure!(hosts.scene.wait_until_steady(TIMEOUT)? == owner && hosts.qemu_pid(owner)?.is_none());
@@ -212,8 +214,8 @@ fn guest_runs_on_one_node_through_crashes_and_moves() -> Result<()> {
     // The owner loses power, and an operator confirms that it is off.
     let (dead, lab) = (1 - owner, &hosts.scene.lab);
     lab.network_faults().cut_off(&name, &lab.networks())?;
-    hosts.scene.system.process(dead).context("the machine runs")?.kill()?;
-    wait::until(TIMEOUT, "the word that a node is off to be taken", || {
+    hosts.scene.system.process(dead).context("the machine is not running")?.kill()?;
+    wait::until(TIMEOUT, "the fence confirmation to be accepted", || {
         Ok(hosts.command(&["fence", "confirm", &name, "--group", GROUP]).is_ok())
     })?;
     hosts.wait_for_log(&["start 1", "start 2", "halt", "start 3", "halt", "start 4", "start 5"])?;
@@ -234,7 +236,7 @@ fn a_guest_is_off_the_network_while_its_node_has_no_lease() -> Result<()> {
     hosts.node(owner)?.run(&["baton", "restart", "--within", "60s"])?;
     ensure!(hosts.scene.wait_until_steady(TIMEOUT)? == owner);
     let journal = || Ok::<_, anyhow::Error>(hosts.node(owner)?.journal("baton.service"));
-    wait::until(TIMEOUT, "the new agent to find it", || Ok(journal()?.contains("adopted running guest")))?;
+    wait::until(TIMEOUT, "the new agent to adopt the guest", || Ok(journal()?.contains("adopted running guest")))?;
     let logged = journal()?;
     let disconnections = ["disconnected from the network", "disconnect from the network", "guests and containers"];
     ensure!(!disconnections.iter().any(|words| logged.contains(words)), "{logged}");
@@ -250,7 +252,7 @@ fn a_guest_is_off_the_network_while_its_node_has_no_lease() -> Result<()> {
         let device = device()?;
         Ok(!device.contains(",UP") && device.contains("baton: no lease"))
     })?;
-    ensure!(hosts.qemu_pid(owner)?.is_some(), "it runs on");
+    ensure!(hosts.qemu_pid(owner)?.is_some(), "the guest was stopped");
     wires.heal()?;
     wait::until(TIMEOUT, "the guest to be on the network again", || {
         // The interface may be missing briefly if the guest is restarted.

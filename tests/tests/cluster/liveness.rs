@@ -26,7 +26,7 @@ fn fails_over_despite_stalls(name: &str, fault: impl FnOnce(&mut Scene, usize) -
     let _lock = Exclusive::take()?;
     let mut scene = scene(name, default_agents())?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
-    let arbiter = scene.system.arbiter_process().context("it runs")?.pid();
+    let arbiter = scene.system.arbiter_process().context("the agent is not running")?.pid();
     let _stalls = Periodic::stall(arbiter, Duration::from_millis(40), Duration::from_millis(500))?;
     fault(&mut scene, owner)?;
     scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT).map(drop)
@@ -60,7 +60,7 @@ fn dead_machines_do_not_starve_the_heartbeats_to_living_ones() -> Result<()> {
     voters[owner].ns.ip("neigh flush dev bp0")?;
     thread::sleep(Duration::from_secs(10));
     oracles.check_liveness(from, Duration::from_millis(600))?;
-    let status = Baton::status(&scene.lab, &voters[owner])?.context("the owner responds")?;
+    let status = Baton::status(&scene.lab, &voters[owner])?.context("the owner does not respond")?;
     ensure!(status["lease"]["lapsed"] == 0, "{status}");
     ensure!(
         !status["warnings"].to_string().contains("cannot send heartbeats"),
@@ -83,7 +83,7 @@ fn every_voter_reports_a_standby_whose_firewall_blocks_the_backplane() -> Result
     let _lock = Exclusive::take()?;
     let mut scene = scene("blocked-standby", default_agents())?;
     let standby = scene.lab.nodes.clone().swap_remove(1 - scene.wait_until_steady(TIMEOUT)?);
-    let arbiter = &scene.lab.arbiter.as_ref().context("an arbiter")?.backplane;
+    let arbiter = &scene.lab.arbiter.as_ref().context("the lab has no arbiter")?.backplane;
     // The second rule leaves the owner connected to both, so only their reports reveal the problem.
     for rule in ["iifname \"bp*\" drop".to_owned(), format!("ip saddr {{ {}, {} }} drop", arbiter[0], arbiter[1])] {
         wait_for_at_risk_metric(&scene, false)?;
@@ -123,7 +123,7 @@ fn a_full_data_directory_is_reported_until_there_is_space() -> Result<()> {
     let filler = disk::fill(&Baton::data_dir(&scene.lab, &standby))?;
     wait_for_warning(&scene, &standby, "free disk space")?;
     fs::remove_file(filler)?;
-    wait::until(TIMEOUT, "the warning to end", || {
+    wait::until(TIMEOUT, "the warning to clear", || {
         Ok(Baton::status(&scene.lab, &standby)?.is_some_and(|status| !status.to_string().contains("free disk space")))
     })
 }

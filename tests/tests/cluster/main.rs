@@ -95,7 +95,7 @@ const STALL_THRESHOLD: u64 = 200 * MILLISECOND;
 /// Injects a fault and checks that another node serves afterward, without overlap.
 fn fail_over(scene: &mut Scene, fault: Fault) -> Result<Outcome> {
     let outcome = trial::run(scene, fault, TrialOptions { steady_timeout: TIMEOUT, ..TrialOptions::default() })?;
-    let after = outcome.after.with_context(|| format!("nobody served after `{}`: {outcome:?}", fault.name()))?;
+    let after = outcome.after.with_context(|| format!("no node served after `{}`: {outcome:?}", fault.name()))?;
     ensure!(after != outcome.before, "the owner did not change: {outcome:?}");
     Ok(outcome)
 }
@@ -123,7 +123,7 @@ fn assert_keeps_serving(scene: &Scene, node: usize, span: Duration) -> Result<()
 /// Checks that no node responds on the VIPs during [`QUIET_PERIOD`].
 fn assert_not_served(scene: &Scene) -> Result<()> {
     // A lease may have to expire first.
-    wait::until(TIMEOUT, "the answers to end", || {
+    wait::until(TIMEOUT, "the responses to stop", || {
         let to = clock::now() - STEADY_WINDOW;
         let report = scene.probe.report(to - 300 * MILLISECOND, to);
         Ok(report.sent > 0 && report.lost == report.sent)
@@ -131,13 +131,13 @@ fn assert_not_served(scene: &Scene) -> Result<()> {
     let from = clock::now();
     thread::sleep(QUIET_PERIOD);
     let report = scene.probe.report(from, clock::now());
-    ensure!(report.sent > 0 && report.lost == report.sent, "somebody answers: {report:?}");
+    ensure!(report.sent > 0 && report.lost == report.sent, "a node still responds: {report:?}");
     Ok(())
 }
 
 /// Returns the lines that the resources have logged, and empties the log.
 fn take_log(log: &Path) -> Result<Vec<String>> {
-    let text = fs::read_to_string(log).context("nothing was asked of the resources")?;
+    let text = fs::read_to_string(log).context("the resources have logged nothing")?;
     fs::write(log, "")?;
     Ok(text.lines().map(str::to_owned).collect())
 }

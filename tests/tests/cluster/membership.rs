@@ -22,7 +22,7 @@ const LEASES: [&str; 2] = ["lease = \"1000ms\"", "lease = \"600ms\""];
 const SHORTER_LEASE: u64 = 600 * MILLISECOND;
 
 fn status(scene: &Scene, machine: &Machine) -> Result<Value> {
-    Baton::status(&scene.lab, machine)?.context("the agent gives no answer")
+    Baton::status(&scene.lab, machine)?.context("the agent does not respond")
 }
 
 /// Runs `change` and checks that no probe is lost.
@@ -54,7 +54,7 @@ pub(super) fn reload_agents(scene: &mut Scene, machines: &[Machine]) -> Result<(
 
 /// Waits until `new` has applied as many log entries as `old`.
 pub(super) fn wait_for_replication(scene: &mut Scene, new: &Machine, old: &Machine) -> Result<()> {
-    let replicated = wait::until(TIMEOUT, "the new machine to learn the log", || {
+    let replicated = wait::until(TIMEOUT, "the new member to replicate the log", || {
         let Some(new) = Baton::status(&scene.lab, new)? else { return Ok(false) };
         Ok(new["applied"].as_u64() >= status(scene, old)?["applied"].as_u64())
     });
@@ -68,10 +68,11 @@ fn a_dead_voter_is_replaced_and_the_lease_shortened_under_load() -> Result<()> {
     let mut scene = Scene::new(spec, Box::new(default_agents().without("lb3")), MILLISECOND)?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let epoch = scene.system.failover_count(&scene.lab)?;
-    let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.voters().last().context("an arbiter")?.clone());
+    let (nodes, arbiter) =
+        (scene.lab.nodes.clone(), scene.lab.voters().last().context("the lab has no arbiter")?.clone());
     let (section, gone) = (Baton::section(&scene.lab, &nodes[2]), Baton::section(&scene.lab, &arbiter));
 
-    scene.system.arbiter_process().context("the arbiter runs")?.kill()?;
+    scene.system.arbiter_process().context("the arbiter is not running")?.kill()?;
     Baton::edit(&scene.lab, |machine, text| {
         let text = text.replacen("\n[[group]]", &format!("{section}\n[[group]]"), 1);
         // The arbiter's file omits the arbiter itself, so that the lab does not start it again.
@@ -126,7 +127,7 @@ fn member_with_a_wiped_disk_rejoins_under_a_new_id() -> Result<()> {
     let mut scene = scene("wiped", Baton::new(long_lease, gates::INSPECT))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let (survivor, wiped) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].clone());
-    let arbiter = scene.lab.voters().last().context("an arbiter")?.clone();
+    let arbiter = scene.lab.voters().last().context("the lab has no arbiter")?.clone();
     // An empty data directory starts at incarnation 1 again, so advance beyond that first.
     Baton::command(&scene.lab, &wiped, &["restart"])?;
     scene.system.kill(1 - owner)?;

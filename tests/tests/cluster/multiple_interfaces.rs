@@ -17,7 +17,7 @@ use super::{
 const INNER: &str = "[[group]]\nname = \"inner\"\n[[group.vip]]\naddress = \"198.51.100.10/24\"\ndevice = \"front1\"\n";
 
 fn owner_of_inner(scene: &Scene) -> Result<Option<usize>> {
-    let status = Baton::status(&scene.lab, &scene.lab.nodes[0])?.context("the agent gives no answer")?;
+    let status = Baton::status(&scene.lab, &scene.lab.nodes[0])?.context("the agent does not respond")?;
     let group = status["groups"].as_array().into_iter().flatten().find(|group| group["name"] == "inner");
     Ok(group.and_then(|group| scene.lab.nodes.iter().position(|node| group["owner"] == node.name.as_str())))
 }
@@ -38,10 +38,10 @@ fn failure_of_an_unused_interface_does_not_affect_a_group() -> Result<()> {
     wait::until_some(TIMEOUT, "an owner of the inner group", || owner_of_inner(&scene))?;
     let epoch = scene.system.failover_count(&scene.lab)?;
 
-    assert_hitless(&mut scene, "the loss of the other front", |scene| {
+    assert_hitless(&mut scene, "the failure of the second interface", |scene| {
         nodes.iter().try_for_each(|node| node.ns.ip("link set cable down\n"))?;
         nodes.iter().try_for_each(|node| wait_for_warning(scene, node, "interface front1 is down"))?;
-        wait::until(TIMEOUT, "the inner group to be nowhere", || Ok(owner_of_inner(scene)?.is_none()))
+        wait::until(TIMEOUT, "the inner group to have no owner", || Ok(owner_of_inner(scene)?.is_none()))
     })?;
     ensure!(scene.system.failover_count(&scene.lab)? == epoch, "the owner changed");
     Baton::move_group(&scene.lab, &nodes[owner], &[GROUP, &nodes[1 - owner].name, "--no-wait"])?;

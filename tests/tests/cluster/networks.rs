@@ -29,7 +29,8 @@ const FAULT_DURATION: Duration = Duration::from_secs(5);
 
 /// Measures the one-way delay of a datagram without priority. Returns `None` if it was dropped.
 fn delay(from: &Machine, to: &Machine) -> Result<Option<Duration>> {
-    let socket = |ns: &NetNs, address: Ipv4Addr| ns.run(move || UdpSocket::bind((address, 0)))?.context("a socket");
+    let socket =
+        |ns: &NetNs, address: Ipv4Addr| ns.run(move || UdpSocket::bind((address, 0)))?.context("cannot bind a socket");
     let (sender, receiver) = (socket(&from.ns, from.backplane[0])?, socket(&to.ns, to.backplane[0])?);
     receiver.set_read_timeout(Some(Duration::from_secs(5)))?;
     let began = Instant::now();
@@ -39,7 +40,7 @@ fn delay(from: &Machine, to: &Machine) -> Result<Option<Duration>> {
 
 /// Checks that the owner keeps serving for [`FAULT_DURATION`] and that no probe is lost.
 fn assert_owner_keeps_serving(scene: &mut Scene, owner: usize, epoch: u64) -> Result<()> {
-    assert_hitless(scene, "the state of the backplane", |_| {
+    assert_hitless(scene, "the backplane fault", |_| {
         thread::sleep(FAULT_DURATION);
         Ok(())
     })?;
@@ -74,7 +75,7 @@ fn heartbeats_on_the_client_network_survive_a_backplane_failure() -> Result<()> 
     let _lock = Exclusive::take()?;
     let mut lab = Lab::new(Spec { arbiter_probes: true, ..Spec::standard("front-beats") })?;
     for machine in lab.nodes.iter_mut().chain(&mut lab.arbiter) {
-        let (front, _) = machine.client_addresses.context("every voter stands on the front")?;
+        let (front, _) = machine.client_addresses.context("a member has no client interface")?;
         machine.backplane.push(front);
     }
     let mut scene = Scene::in_lab(lab, Box::new(default_agents()), MILLISECOND)?;
@@ -97,30 +98,30 @@ fn lossy_link_is_reported_and_steering_uses_another_link() -> Result<()> {
     // Returns `None` if the agent does not respond.
     let warned = |scene: &Scene| -> Result<Option<bool>> {
         let Some(status) = Baton::status(&scene.lab, &node)? else { return Ok(None) };
-        let warnings = status["warnings"].as_array().context("the status has warnings")?;
+        let warnings = status["warnings"].as_array().context("the status has no warnings field")?;
         let about = format!("backplane link bp0 to {other} is losing ");
         Ok(Some(warnings.iter().filter_map(|w| w.as_str()).any(|w| w.starts_with(&about))))
     };
     // The agent logs each change of the steering link, with its own address on that link.
     let steered_by = |scene: &mut Scene| -> Result<Option<usize>> {
-        let output = scene.system.process(owner).context("the owner's agent runs")?.output();
+        let output = scene.system.process(owner).context("the owner's agent is not running")?.output();
         let last = output.lines().rfind(|line| line.contains("connection forwarding available"));
-        let last = last.context("packets can be steered")?;
+        let last = last.context("steering is not available")?;
         Ok(node.backplane.iter().position(|address| last.trim_end().ends_with(&format!("source={address}"))))
     };
     ensure!(
         warned(&scene)? == Some(false) && steered_by(&mut scene)? == Some(0),
-        "the first link is well and carries steered packets"
+        "the first link should be healthy and carry steered packets"
     );
 
     // Only outgoing packets are lost, so the node can detect the loss only by missing
     // acknowledgments.
     scene.lab.network_faults().add_outbound_packet_loss(&node.name, "bp0", 10)?;
-    wait::until(TIMEOUT, "the loss to be told", || Ok(warned(&scene)? == Some(true)))?;
-    wait::until(TIMEOUT, "the other link to be taken", || Ok(steered_by(&mut scene)? == Some(1)))?;
+    wait::until(TIMEOUT, "the packet loss to be reported", || Ok(warned(&scene)? == Some(true)))?;
+    wait::until(TIMEOUT, "steering to use the other link", || Ok(steered_by(&mut scene)? == Some(1)))?;
     ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "the owner changed");
     scene.lab.network_faults().heal()?;
-    wait::until(TIMEOUT, "the first link to be well", || {
+    wait::until(TIMEOUT, "the first link to recover", || {
         Ok(warned(&scene)? == Some(false) && steered_by(&mut scene)? == Some(0))
     })?;
     Ok(())
@@ -147,7 +148,7 @@ fn a_backplane_interface_that_is_recreated_is_used_without_a_restart() -> Result
     }
     assert_owner_keeps_serving(&mut scene, owner, epoch)?;
     let moved = Baton::move_group(&scene.lab, &node, &[baton_lab::baton::GROUP, &other.name])?;
-    ensure!(!moved.contains("without draining"), "packets are steered over the new interfaces: {moved}");
+    ensure!(!moved.contains("without draining"), "packets are not steered over the new interfaces: {moved}");
     fail_over(&mut scene, Fault::Kill)?;
     Ok(())
 }

@@ -50,7 +50,7 @@ impl Fixture {
             Ok(expected.iter().all(|line| text.contains(line)))
         })?;
         let log = take_log(&self.log)?;
-        ensure!(log.len() == expected.len(), "somebody was notified twice, or of something else: {log:?}");
+        ensure!(log.len() == expected.len(), "duplicate or unexpected notifications: {log:?}");
         Ok(())
     }
 }
@@ -77,6 +77,6 @@ fn each_node_notifies_of_each_state_once() -> Result<()> {
     }
     // The new agent knows the last notified state, so only the shutdown adds a notification.
     Baton::command(&fixture.scene.lab, machine, &["restart"])?;
-    fixture.scene.system.process(owner).context("it runs")?.terminate(TIMEOUT)?;
+    fixture.scene.system.process(owner).context("the agent is not running")?.terminate(TIMEOUT)?;
     fixture.expect_notifications(&[(owner, "STOP", "stop", "stop")])
 }

@@ -73,18 +73,18 @@ impl VipObservers {
 fn active_active_pair_fails_over_and_fails_back() -> Result<()> {
     let _lock = Exclusive::take()?;
     let shipped = include_str!("../../../config/active-active.toml");
-    let (_, groups) = shipped.split_once("\n[[group]]\n").context("the example has groups")?;
+    let (_, groups) = shipped.split_once("\n[[group]]\n").context("the example has no groups")?;
     let groups = format!("[[group]]\n{groups}").replace("eth0", "front0");
     let lab = Lab::new(Spec::standard("active-active"))?;
     let observers = VipObservers::start(&lab, &["192.0.2.10", "192.0.2.11"])?;
     let mut scene = Scene::in_lab(lab, Box::new(default_agents().with_groups(&groups)), MILLISECOND)?;
     scene.wait_until_steady(TIMEOUT)?;
-    observers.await_owners("each node to serve its own", |owners| owners == [0, 1])?;
+    observers.await_owners("each node to serve its own VIPs", |owners| owners == [0, 1])?;
 
     scene.lab.network_faults().cut_off("lb1", &scene.lab.networks())?;
     observers.await_owners("one node to serve both", |owners| owners == [1, 1])?;
     scene.lab.network_faults().heal()?;
-    observers.await_owners("the other's to go back", |owners| owners == [0, 1])?;
+    observers.await_owners("the group to fail back", |owners| owners == [0, 1])?;
     scene.wait_until_steady(TIMEOUT)?;
     observers.assert_single_owners(&scene.lab)
 }
@@ -108,7 +108,7 @@ fn five_members_tolerate_two_simultaneous_failures() -> Result<()> {
     for (node, group) in [GROUP, "g1", "g2", "g3"].into_iter().enumerate() {
         let arguments = ["move", "--no-wait", group, &scene.lab.nodes[node].name];
         let mut refused = String::new();
-        let accepted = wait::until(TIMEOUT, "an order to be taken", || {
+        let accepted = wait::until(TIMEOUT, "the request to be accepted", || {
             let moved = Baton::command(&scene.lab, &scene.lab.nodes[0], &arguments);
             refused = moved.err().map(|error| format!("{error:#}")).unwrap_or_default();
             // Retry while the target has just started and is not eligible yet. It may also own the
@@ -123,7 +123,7 @@ fn five_members_tolerate_two_simultaneous_failures() -> Result<()> {
     for dead in ["lb1", "lb2"] {
         scene.lab.network_faults().cut_off(dead, &scene.lab.networks())?;
     }
-    observers.await_owners("those that live to serve all", |owners| owners[0] >= 2 && owners[1..] == [2, 3])?;
+    observers.await_owners("the survivors to serve all groups", |owners| owners[0] >= 2 && owners[1..] == [2, 3])?;
     ensure!(scene.wait_for_other_owner(0, STEADY_WINDOW, TIMEOUT)? >= 2);
     scene.lab.network_faults().heal()?;
     scene.wait_until_steady(TIMEOUT)?;

@@ -26,7 +26,7 @@ fn exists(machine: &Booted, path: &str) -> bool {
 }
 
 #[test]
-#[ignore = "it needs packages, and a clean root: `cargo xtask package --test`"]
+#[ignore = "needs packages and a clean root; run `cargo xtask package --test`"]
 fn a_package_is_installed_upgraded_removed_and_purged() -> Result<()> {
     let package = Package { file: path_from_env("BATON_PACKAGE")?, root: path_from_env("BATON_PACKAGE_ROOT")? };
     let next = path_from_env("BATON_NEXT_PACKAGE")?;
@@ -42,19 +42,25 @@ fn a_package_is_installed_upgraded_removed_and_purged() -> Result<()> {
         assert_hitless_restart(&mut scene, &machine, |_| install(&booted, &next).map(drop))?;
         ensure!(booted.run(version)? != before, "{before} is still installed");
         let program = booted.run(&["readlink", &format!("/proc/{}/exe", booted.property("baton", "MainPID")?)])?;
-        ensure!(program.trim() == "/usr/bin/baton", "the agent is still the one of before: {program}");
+        ensure!(program.trim() == "/usr/bin/baton", "the old binary is still running: {program}");
     }
 
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let booted = Booted::of(&scene.lab, &scene.lab.nodes[owner])?;
     booted.run(if rpm { &["rpm", "--erase", "baton"] } else { &["dpkg", "--remove", "baton"] })?;
     scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)?;
-    ensure!(!exists(&booted, "usr/bin/baton") && !exists(&booted, "sys/fs/bpf/baton"), "program or pins are left");
-    ensure!(exists(&booted, "var/lib/baton/incarnation") && exists(&booted, "etc/baton/cluster.key"), "data is gone");
+    ensure!(
+        !exists(&booted, "usr/bin/baton") && !exists(&booted, "sys/fs/bpf/baton"),
+        "the binary or the BPF pins were not removed"
+    );
+    ensure!(
+        exists(&booted, "var/lib/baton/incarnation") && exists(&booted, "etc/baton/cluster.key"),
+        "the data was removed"
+    );
     if !rpm {
         let output = booted.run(&["dpkg", "--purge", "baton"])?;
-        ensure!(!exists(&booted, "var/lib/baton") && !exists(&booted, "etc/baton"), "data is left");
-        ensure!(output.contains("removed /etc/baton"), "it does not say what it removed:\n{output}");
+        ensure!(!exists(&booted, "var/lib/baton") && !exists(&booted, "etc/baton"), "the data was not purged");
+        ensure!(output.contains("removed /etc/baton"), "the purge does not report what it removed:\n{output}");
     }
     // Install again, because the lab stops its agents during teardown.
     install(&booted, &next).map(drop)

@@ -40,7 +40,9 @@ pub(super) fn pair_status(scene: &Scene, node: usize) -> Result<Value> {
 /// Waits until this node continues without its peer.
 pub(super) fn wait_until_alone(scene: &Scene, node: usize) -> Result<()> {
     let name = &scene.lab.nodes[node].name;
-    wait::until(TIMEOUT, &format!("{name} to go on alone"), || Ok(pair_status(scene, node)?["alone"] == name.as_str()))
+    wait::until(TIMEOUT, &format!("{name} to continue without its peer"), || {
+        Ok(pair_status(scene, node)?["alone"] == name.as_str())
+    })
 }
 
 /// Boots the fenced node, and checks that the pair forms again without a change of owner.
@@ -53,7 +55,7 @@ pub(super) fn restart_and_rejoin(scene: &mut Scene, owner: usize) -> Result<()> 
 /// Waits until each node may fence the other.
 pub(super) fn wait_until_paired(scene: &Scene) -> Result<()> {
     for node in [0, 1] {
-        wait::until(TIMEOUT, "a pair", || {
+        wait::until(TIMEOUT, "the nodes to form a pair", || {
             let status = pair_status(scene, node)?;
             Ok(status["alone"].is_null() && status["may_fence"] == true)
         })?;
@@ -83,11 +85,11 @@ fn standby_crash_does_not_affect_clients() -> Result<()> {
     let _lock = Exclusive::take()?;
     let mut scene = pair("pair-standby")?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
-    assert_hitless(&mut scene, "the death of the standby", |scene| {
+    assert_hitless(&mut scene, "the crash of the standby", |scene| {
         scene.system.kill(1 - owner)?;
         wait_until_alone(scene, owner)
     })?;
-    assert_hitless(&mut scene, "its return", |scene| restart_and_rejoin(scene, owner))?;
+    assert_hitless(&mut scene, "the member's return", |scene| restart_and_rejoin(scene, owner))?;
     Ok(())
 }
 
@@ -116,14 +118,14 @@ fn graceful_stop_of_either_node_causes_no_fence() -> Result<()> {
     let mut scene = pair("pair-leaves")?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     assert_hitless(&mut scene, "the stop of the standby", |scene| {
-        let standby = scene.system.process(1 - owner).context("it runs")?;
+        let standby = scene.system.process(1 - owner).context("the agent is not running")?;
         standby.terminate(TIMEOUT)?;
         wait_until_alone(scene, owner)
     })?;
     ensure!(power::fenced_nodes(&scene.lab)?.is_empty() && pair_status(&scene, owner)?["left"] == true);
     restart_and_rejoin(&mut scene, owner)?;
     // When the owner stops, it moves its groups away first.
-    let owner_process = scene.system.process(owner).context("it runs")?;
+    let owner_process = scene.system.process(owner).context("the agent is not running")?;
     owner_process.terminate(TIMEOUT)?;
     ensure!(scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)? == 1 - owner);
     wait_until_alone(&scene, 1 - owner)?;
@@ -166,8 +168,8 @@ fn node_with_a_replaced_disk_replicates_the_log_from_its_peer() -> Result<()> {
         scene.system.start(&scene.lab)?;
         // The first start adopts the incarnation that the peer knows, and exits. systemd would
         // restart it.
-        wait::until(TIMEOUT, "the first start to end", || {
-            Ok(!scene.system.process(1 - owner).context("it was started")?.is_running())
+        wait::until(TIMEOUT, "the first start to exit", || {
+            Ok(!scene.system.process(1 - owner).context("the agent was not started")?.is_running())
         })?;
         restart_and_rejoin(scene, owner)
     })?;
@@ -181,7 +183,8 @@ fn adding_an_arbiter_to_a_running_pair_ends_fencing() -> Result<()> {
     let mut scene =
         Scene::new(Spec::standard("pair-grows"), Box::new(default_agents().two_nodes().without("arb")), MILLISECOND)?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
-    let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.voters().last().context("an arbiter")?.clone());
+    let (nodes, arbiter) =
+        (scene.lab.nodes.clone(), scene.lab.voters().last().context("the lab has no arbiter")?.clone());
     let section = Baton::section(&scene.lab, &arbiter);
     Baton::edit(&scene.lab, |_, text| {
         text.replace("two_nodes = true\n", "").replacen(
@@ -191,26 +194,29 @@ fn adding_an_arbiter_to_a_running_pair_ends_fencing() -> Result<()> {
         )
     })?;
     reload_agents(&mut scene, &nodes)?;
-    ensure!(pair_status(&scene, owner)?["other"] == nodes[1 - owner].name.as_str(), "they are a pair until it votes");
+    ensure!(
+        pair_status(&scene, owner)?["other"] == nodes[1 - owner].name.as_str(),
+        "the nodes must remain a pair until the arbiter votes"
+    );
     scene.system.start(&scene.lab)?;
     wait_for_replication(&mut scene, &arbiter, &nodes[owner])?;
-    assert_hitless(&mut scene, "the third vote", |scene| {
+    assert_hitless(&mut scene, "the addition of the arbiter", |scene| {
         let status = Baton::command(&scene.lab, &nodes[owner], &["voter", "add", &arbiter.name])?;
         ensure!(status.contains("the cluster has 3 voting members"), "{status}");
         Ok(())
     })?;
     for node in [0, 1] {
-        wait::until(TIMEOUT, "the end of the pair", || Ok(pair_status(&scene, node)?.is_null()))?;
+        wait::until(TIMEOUT, "two-node mode to end", || Ok(pair_status(&scene, node)?.is_null()))?;
     }
     ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "the owner changed");
 
-    assert_hitless(&mut scene, "the death of the arbiter", |scene| {
-        scene.system.arbiter_process().context("it runs")?.kill()?;
+    assert_hitless(&mut scene, "the crash of the arbiter", |scene| {
+        scene.system.arbiter_process().context("the agent is not running")?.kill()?;
         thread::sleep(QUIET_PERIOD);
         scene.system.start(&scene.lab)
     })?;
     scene.wait_until_steady(TIMEOUT)?;
-    assert_hitless(&mut scene, "the death of the standby", |scene| {
+    assert_hitless(&mut scene, "the crash of the standby", |scene| {
         scene.system.kill(1 - owner)?;
         thread::sleep(QUIET_PERIOD);
         scene.system.start(&scene.lab)
@@ -234,7 +240,7 @@ fn wait_until_standby_leads(scene: &Scene, owner: usize) -> Result<()> {
 
 /// Removes the arbiter from the voting members.
 fn remove_arbiter(scene: &mut Scene) -> Result<()> {
-    assert_hitless(scene, "the end of the third vote", |scene| {
+    assert_hitless(scene, "the removal of the arbiter", |scene| {
         let status = Baton::command(&scene.lab, &scene.lab.nodes[0], &["voter", "remove", "arb"])?;
         ensure!(
             status.contains("the cluster has 2 voting members") && status.contains("in a two-node cluster"),
@@ -263,16 +269,17 @@ fn removing_the_arbiter_from_a_running_cluster_enables_fencing() -> Result<()> {
     let mut scene =
         Scene::new(Spec::standard("pair-shrinks"), Box::new(default_agents().with_power_switch()), MILLISECOND)?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
-    let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.voters().last().context("an arbiter")?.clone());
+    let (nodes, arbiter) =
+        (scene.lab.nodes.clone(), scene.lab.voters().last().context("the lab has no arbiter")?.clone());
     remove_arbiter(&mut scene)?;
     wait_until_standby_leads(&scene, owner)?;
-    assert_hitless(&mut scene, "its return", |scene| {
+    assert_hitless(&mut scene, "the member's return", |scene| {
         Baton::command(&scene.lab, &nodes[0], &["voter", "add", &arbiter.name]).map(drop)
     })?;
     scene.wait_until_steady(TIMEOUT)?;
     remove_arbiter(&mut scene)?;
 
-    scene.system.arbiter_process().context("it runs")?.terminate(TIMEOUT)?;
+    scene.system.arbiter_process().context("the agent is not running")?.terminate(TIMEOUT)?;
     let section = Baton::section(&scene.lab, &arbiter);
     Baton::edit(&scene.lab, |_, text| text.replace(&section, "").replacen("port =", "two_nodes = true\nport =", 1))?;
     reload_agents(&mut scene, &nodes)?;
@@ -288,7 +295,7 @@ fn two_nodes_whose_arbiter_is_dead_become_a_pair_without_a_restart() -> Result<(
     let mut scene =
         Scene::new(Spec::standard("pair-left"), Box::new(default_agents().with_power_switch()), MILLISECOND)?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
-    scene.system.arbiter_process().context("it runs")?.kill()?;
+    scene.system.arbiter_process().context("the agent is not running")?.kill()?;
     wait_until_standby_leads(&scene, owner)?;
     remove_arbiter(&mut scene)?;
     kill_owner_and_expect_fence(&mut scene, owner)?;

@@ -73,7 +73,7 @@ fn a_node_that_an_operator_powers_off_stays_off_until_it_runs_again() -> Result<
     pair.run(&node, &["restart"])?;
     wait_for_warning(&pair.scene, &node, &format!("`baton fence on {}`", other.name))?;
     thread::sleep(QUIET_PERIOD);
-    ensure!(!power::is_on(&pair.scene.lab, &other), "it was powered on");
+    ensure!(!power::is_on(&pair.scene.lab, &other), "the node was powered on");
 
     // The operator presses the power button. After that, a fence is followed by a power-on again.
     restart_and_rejoin(&mut pair.scene, owner)?;
@@ -109,7 +109,7 @@ fn a_node_that_was_declared_lost_stays_off_and_does_not_serve_if_it_boots() -> R
     pair.run(&other, &confirm)?;
     wait_until_serving(&pair.scene, survivor)?;
     thread::sleep(QUIET_PERIOD);
-    ensure!(!power::is_on(&pair.scene.lab, &node), "it was powered on");
+    ensure!(!power::is_on(&pair.scene.lab, &node), "the node was powered on");
 
     // The operator ignores the manual. The teardown checks that there was one owner throughout.
     pair.scene.system.start(&pair.scene.lab)?;
@@ -204,7 +204,7 @@ fn a_group_without_a_vip_fails_over() -> Result<()> {
         Pair::start("pair-no-vip", true, Baton::new(Profile::named("default")?, gates::INSPECT).with_groups(group))?;
     let (standby, survivor) = (pair.standby.clone(), pair.owner.clone());
     let owner_of_guest = |scene: &Scene| -> Result<_> {
-        let status = Baton::status(&scene.lab, &survivor.1)?.context("the agent responds")?;
+        let status = Baton::status(&scene.lab, &survivor.1)?.context("the agent does not respond")?;
         Ok(status["groups"][0]["owner"].as_str().map(str::to_owned))
     };
     if owner_of_guest(&pair.scene)?.as_ref() != Some(&standby.1.name) {

@@ -48,7 +48,7 @@ fn a_group_stays_when_a_better_node_returns() -> Result<()> {
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let epoch = scene.system.failover_count(&scene.lab)?;
     thread::sleep(QUIET_PERIOD);
-    ensure!(scene.wait_until_steady(TIMEOUT)? == owner && owner != PREFERRED, "{GROUP} went back by itself");
+    ensure!(scene.wait_until_steady(TIMEOUT)? == owner && owner != PREFERRED, "{GROUP} failed back automatically");
     ensure!(scene.system.failover_count(&scene.lab)? == epoch, "{GROUP} moved without a fault");
     Ok(())
 }
@@ -63,7 +63,7 @@ fn a_group_with_failback_returns() -> Result<()> {
     ensure!(scene.wait_until_steady(TIMEOUT)? == PREFERRED);
     let epoch = scene.system.failover_count(&scene.lab)?;
     thread::sleep(QUIET_PERIOD);
-    ensure!(scene.system.failover_count(&scene.lab)? == epoch, "{GROUP} goes to and fro");
+    ensure!(scene.system.failover_count(&scene.lab)? == epoch, "{GROUP} keeps moving");
     Ok(())
 }
 
@@ -92,14 +92,14 @@ fn failed_weighted_check_moves_the_group_without_failback() -> Result<()> {
     fs::write(&failure_marker, "")?;
     scene.wait_for_other_owner(PREFERRED, STEADY_WINDOW, TIMEOUT)?;
     let warned = || -> Result<bool> {
-        let status = Baton::status(&scene.lab, &node)?.context("the agent gives no answer")?;
+        let status = Baton::status(&scene.lab, &node)?.context("the agent does not respond")?;
         Ok(status["warnings"].to_string().contains("weighted check web/uplink fails on lb1 (score -500)"))
     };
     ensure!(warned()?);
     fs::remove_file(&failure_marker)?;
-    wait::until(TIMEOUT, "the check to hold again", || Ok(!warned()?))?;
+    wait::until(TIMEOUT, "the check to pass again", || Ok(!warned()?))?;
     let epoch = scene.system.failover_count(&scene.lab)?;
     thread::sleep(QUIET_PERIOD);
-    ensure!(scene.system.failover_count(&scene.lab)? == epoch, "{GROUP} went back by itself");
+    ensure!(scene.system.failover_count(&scene.lab)? == epoch, "{GROUP} failed back automatically");
     Ok(())
 }

@@ -15,9 +15,9 @@ fn successive_failovers_succeed_and_are_recorded_once() -> Result<()> {
     let first = fail_over(&mut scene, Fault::Kill)?;
     // The restarted agent is now a standby, and the new owner has handed over the Raft leadership.
     let owner = scene.wait_until_steady(TIMEOUT)?;
-    ensure!(Some(owner) == first.after, "the group went back by itself");
+    ensure!(Some(owner) == first.after, "the group failed back automatically");
     for machine in scene.lab.voters() {
-        let status = Baton::status(&scene.lab, machine)?.context("an agent gives no answer")?;
+        let status = Baton::status(&scene.lab, machine)?.context("an agent does not respond")?;
         ensure!(status["leader"].is_string() && status["leader"] != scene.lab.nodes[owner].name.as_str());
     }
     let second = fail_over(&mut scene, Fault::Kill)?;
@@ -33,17 +33,17 @@ fn successive_failovers_succeed_and_are_recorded_once() -> Result<()> {
 fn assert_recorded_once(scene: &Scene) -> Result<()> {
     for machine in &scene.lab.nodes {
         // A failover is recorded only when its last phase is known.
-        let text = wait::until_some(TIMEOUT, "a failover on record", || {
+        let text = wait::until_some(TIMEOUT, "a failover record", || {
             let text = Baton::command(&scene.lab, machine, &["events", "--failovers", "--json"])?;
             Ok(text.contains("\"group\":\"").then_some(text))
         })?;
         let mut changes = BTreeSet::new();
         for line in text.lines() {
-            let record: Value = serde_json::from_str(line).with_context(|| format!("no record: {line}"))?;
+            let record: Value = serde_json::from_str(line).with_context(|| format!("invalid record: {line}"))?;
             // A round that moved nothing has no group.
             if record["group"].is_string() {
                 let change = ["epoch", "from", "to"].map(|key| record[key].to_string());
-                ensure!(changes.insert(change), "{} told a change of owner twice:\n{text}", machine.name);
+                ensure!(changes.insert(change), "{} recorded a failover twice:\n{text}", machine.name);
             }
         }
     }

@@ -31,8 +31,8 @@ pub(super) fn with_ipv6_probe(mut scene: Scene) -> Result<Scene> {
 }
 
 pub(super) fn incarnation(scene: &Scene, machine: &Machine) -> Result<u64> {
-    let status = Baton::status(&scene.lab, machine)?.context("the agent gives no answer")?;
-    status["incarnation"].as_u64().context("the status tells the incarnation")
+    let status = Baton::status(&scene.lab, machine)?.context("the agent does not respond")?;
+    status["incarnation"].as_u64().context("the status has no incarnation")
 }
 
 /// Runs `restart`, and checks that the agent was replaced without lost probes or a change of owner.
@@ -45,7 +45,7 @@ pub(super) fn assert_hitless_restart(
     let (epoch, before) = (scene.system.failover_count(&scene.lab)?, incarnation(scene, machine)?);
     let from = clock::now();
     restart(scene)?;
-    ensure!(incarnation(scene, machine)? == before + 1, "another agent runs");
+    ensure!(incarnation(scene, machine)? == before + 1, "the incarnation did not increase by one");
     thread::sleep(IN_FLIGHT_TIME);
     let to = clock::now() - u64::try_from(IN_FLIGHT_TIME.as_nanos())?;
     for probe in [Some(&scene.probe), scene.probe6.as_ref()].into_iter().flatten() {
@@ -74,20 +74,20 @@ fn reload_of_the_owner_is_hitless() -> Result<()> {
     let mut scene = dual_stack_scene("restart-owner")?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let machine = scene.lab.nodes[owner].clone();
-    let pid = scene.system.process(owner).context("the owner's agent runs")?.pid();
+    let pid = scene.system.process(owner).context("the owner's agent is not running")?.pid();
     for _ in 0..10 {
         assert_hitless_restart(&mut scene, &machine, reload_in_place(&machine))?;
     }
     assert_hitless_restart(&mut scene, &machine, |scene| {
         let before = incarnation(scene, &machine)?;
-        scene.system.process(owner).context("the owner's agent runs")?.signal(Signal::HUP)?;
+        scene.system.process(owner).context("the owner's agent is not running")?.signal(Signal::HUP)?;
         wait_for_new_agent(scene, &machine, before)
     })?;
-    let agent = scene.system.process(owner).context("the owner's agent runs")?;
+    let agent = scene.system.process(owner).context("the owner's agent is not running")?;
     let adopted = agent.output().matches("reload complete").count();
-    ensure!(adopted == 11, "it adopted {adopted} times:\n{}", agent.output());
-    ensure!(agent.pid() == pid && agent.is_running(), "it is the same process");
-    wait::until(TIMEOUT, "the last keeper to end", || {
+    ensure!(adopted == 11, "{adopted} reloads completed:\n{}", agent.output());
+    ensure!(agent.pid() == pid && agent.is_running(), "the agent's process was replaced");
+    wait::until(TIMEOUT, "the last restart helper to exit", || {
         Ok(fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?.trim().is_empty())
     })?;
     Ok(())
@@ -110,7 +110,7 @@ fn exit_and_restart(scene: &mut Scene, node: usize, between: impl FnOnce(&Path) 
     let machine = scene.lab.nodes[node].clone();
     let before = incarnation(scene, &machine)?;
     Baton::command(&scene.lab, &machine, &["restart", "--exit", "--no-wait"])?;
-    wait::until(TIMEOUT, "the agent to end", || {
+    wait::until(TIMEOUT, "the agent to exit", || {
         Ok(scene.system.process(node).is_none_or(|agent| !agent.is_running()))
     })?;
     between(&Baton::bpffs(&scene.lab, &machine))?;
@@ -120,7 +120,7 @@ fn exit_and_restart(scene: &mut Scene, node: usize, between: impl FnOnce(&Path) 
 
 /// Waits until an incarnation after `before` responds and is recorded in the Raft log.
 pub(super) fn wait_for_new_agent(scene: &Scene, machine: &Machine, before: u64) -> Result<()> {
-    wait::until(TIMEOUT, "another agent", || {
+    wait::until(TIMEOUT, "the new agent", || {
         // An exiting agent may close the connection in the middle of its response.
         let Some(status) = Baton::status(&scene.lab, machine).ok().flatten() else { return Ok(false) };
         let own = status["voters"].as_array().and_then(|voters| voters.iter().find(|v| v["id"] == status["id"]));
@@ -134,7 +134,7 @@ fn reload_of_the_standby_and_the_arbiter_is_hitless() -> Result<()> {
     let _lock = Exclusive::take()?;
     let mut scene = dual_stack_scene("restart-others")?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
-    let arbiter = scene.lab.arbiter.clone().context("the lab has an arbiter")?;
+    let arbiter = scene.lab.arbiter.clone().context("the lab has no arbiter")?;
     for machine in [scene.lab.nodes[1 - owner].clone(), arbiter.clone(), arbiter] {
         assert_hitless_restart(&mut scene, &machine, reload_in_place(&machine))?;
     }
@@ -150,11 +150,14 @@ fn group_fails_over_if_the_new_agent_does_not_start_in_time() -> Result<()> {
     let link = Baton::binary_link(&scene.lab, &machine);
     fs::remove_file(&link)?;
     let refused = Baton::command(&scene.lab, &machine, &["restart"]);
-    ensure!(refused.is_err_and(|e| e.to_string().contains("baton")), "nothing is there to execute");
-    ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "a refused restart changes nothing");
+    ensure!(refused.is_err_and(|e| e.to_string().contains("baton")), "the reload should fail without a binary");
+    ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "a refused reload changed the owner");
 
     symlink("/bin/false", &link)?;
-    ensure!(Baton::command(&scene.lab, &machine, &["restart"]).is_err(), "the validation has failed");
+    ensure!(
+        Baton::command(&scene.lab, &machine, &["restart"]).is_err(),
+        "the reload should fail when the validation fails"
+    );
     fs::remove_file(&link)?;
 
     // This binary passes the validation and then exits instead of starting.
@@ -162,10 +165,10 @@ fn group_fails_over_if_the_new_agent_does_not_start_in_time() -> Result<()> {
     let from = clock::now();
     Baton::command(&scene.lab, &machine, &["restart", "--within", "2s", "--no-wait"])?;
     scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)?;
-    let moved = scene.probe.first_response_from_other(from, owner).context("another one answers")?;
+    let moved = scene.probe.first_response_from_other(from, owner).context("no other node responded")?;
     ensure!(
         moved - from >= 2_000 * MILLISECOND,
-        "the keeper held it for its time: {} ms",
+        "the restart helper kept the lease for only {} ms",
         (moved - from) / MILLISECOND
     );
     fs::remove_file(&link)?;
@@ -178,7 +181,7 @@ fn group_fails_over_if_the_new_agent_does_not_start_in_time() -> Result<()> {
 #[test]
 fn reload_with_an_invalid_configuration_leaves_the_agent_running() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut scene = scene("restart-mistakes", default_agents())?;
+    let mut scene = scene("restart-invalid", default_agents())?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let machine = scene.lab.nodes[owner].clone();
     let before = incarnation(&scene, &machine)?;
@@ -186,10 +189,10 @@ fn reload_with_an_invalid_configuration_leaves_the_agent_running() -> Result<()>
     let text = fs::read_to_string(&file)?;
     fs::write(&file, text.replace("[this]", "[this]\nno_such_key = 1"))?;
     let refused = Baton::command(&scene.lab, &machine, &["restart"]);
-    ensure!(refused.is_err_and(|e| e.to_string().contains("no_such_key")), "it names the mistake");
+    ensure!(refused.is_err_and(|e| e.to_string().contains("no_such_key")), "the error does not name the invalid key");
     ensure!(
         incarnation(&scene, &machine)? == before && scene.wait_until_steady(TIMEOUT)? == owner,
-        "nothing has ended"
+        "a refused reload replaced the agent or moved the group"
     );
     fs::write(&file, text)?;
     assert_hitless_restart(&mut scene, &machine, reload_in_place(&machine))?;
@@ -204,11 +207,14 @@ fn maps_of_another_layout_are_not_adopted() -> Result<()> {
     let node = scene.lab.nodes[owner].name.clone();
     exit_and_restart(&mut scene, owner, |bpffs| {
         let dir = bpffs.join("baton").join(format!("{CLUSTER}-{node}"));
-        let current = fs::read_dir(&dir)?.next().context("a folder of pins")??.path();
+        let current = fs::read_dir(&dir)?.next().context("there is no pin directory")??.path();
         Ok(fs::rename(current, dir.join("v0"))?)
     })?;
     let logs = scene.system.logs();
-    ensure!(logs.contains("starting normally") && logs.contains("incompatible layout"), "it says why: {logs}");
+    ensure!(
+        logs.contains("starting normally") && logs.contains("incompatible layout"),
+        "the reason is not logged: {logs}"
+    );
     scene.wait_until_steady(TIMEOUT)?;
     Ok(())
 }

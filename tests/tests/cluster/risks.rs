@@ -18,9 +18,9 @@ use super::{STEADY_WINDOW, TIMEOUT, assert_not_served, default_agents, scene};
 pub fn wait_for_warning_with(scene: &Scene, machine: &Machine, words: &[&str]) -> Result<()> {
     let mut seen = String::new();
     let found = wait::until(TIMEOUT, &format!("a warning with {words:?}"), || {
-        let status = Baton::status(&scene.lab, machine)?.context("the agent gives no answer")?;
+        let status = Baton::status(&scene.lab, machine)?.context("the agent does not respond")?;
         seen = status["warnings"].to_string();
-        let warnings = status["warnings"].as_array().context("the status has warnings")?;
+        let warnings = status["warnings"].as_array().context("the status has no warnings field")?;
         Ok(warnings.iter().filter_map(|w| w.as_str()).any(|w| words.iter().all(|word| w.contains(word))))
     });
     found.with_context(|| format!("the warnings were {seen}"))
@@ -32,11 +32,11 @@ fn loss_of_arbiter_and_owner_stops_service_and_status_gives_the_remedy() -> Resu
     let mut scene = scene("two-deaths", default_agents())?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let (owner_machine, other) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].clone());
-    let arbiter = scene.lab.arbiter.clone().context("the lab has an arbiter")?.name;
+    let arbiter = scene.lab.arbiter.clone().context("the lab has no arbiter")?.name;
     let healthy_status = Baton::command(&scene.lab, &other, &["status"])?;
-    ensure!(!healthy_status.contains("a failure of"), "a healthy cluster is at no risk: {healthy_status}");
+    ensure!(!healthy_status.contains("a failure of"), "a healthy cluster reports a risk: {healthy_status}");
 
-    scene.system.arbiter_process().context("the arbiter runs")?.kill()?;
+    scene.system.arbiter_process().context("the arbiter is not running")?.kill()?;
     for machine in [&owner_machine, &other] {
         let back = format!("Bring {arbiter} back online");
         wait_for_warning_with(&scene, machine, &["a failure of ", &format!("would stop {GROUP}"), &back])?;
@@ -69,7 +69,7 @@ fn loss_of_arbiter_and_owner_stops_service_and_status_gives_the_remedy() -> Resu
 
     // The suggested remedy works.
     scene.system.start(&scene.lab)?;
-    wait::until(TIMEOUT, "somebody to serve", || Ok(scene.probe.steady_owner(STEADY_WINDOW).is_some()))?;
+    wait::until(TIMEOUT, "a node to serve", || Ok(scene.probe.steady_owner(STEADY_WINDOW).is_some()))?;
     scene.wait_until_steady(TIMEOUT)?;
     Ok(())
 }
@@ -102,7 +102,7 @@ fn ineligible_standby_is_reported_before_a_failure() -> Result<()> {
     )?;
     wires.heal()?;
     scene.wait_until_steady(TIMEOUT)?;
-    wait::until(TIMEOUT, "the warning to go", || {
+    wait::until(TIMEOUT, "the warning to clear", || {
         Ok(!Baton::command(&scene.lab, &owner_machine, &["status"])?.contains("a failure of"))
     })?;
     Ok(())

@@ -67,7 +67,7 @@ impl Pair {
 
     /// Waits until the owner is promoted and serves, and the other node is a replica.
     fn wait_for_roles(&self, owner: usize) -> Result<()> {
-        wait::until(TIMEOUT, "one to be promoted and the other passive", || {
+        wait::until(TIMEOUT, "one instance to be promoted and the other passive", || {
             let serves = self.scene.probe.steady_owner(STEADY_WINDOW).map(usize::from) == Some(owner);
             Ok(serves && self.role(owner) == "active" && self.role(1 - owner) == "passive")
         })
@@ -89,7 +89,10 @@ fn a_replica_waits_on_the_other_node_and_is_promoted_with_the_group() -> Result<
     // The old owner is demoted before the new owner is promoted, and neither instance is stopped.
     let (old_owner, new_owner) = (pair.scene.lab.nodes[owner].clone(), pair.scene.lab.nodes[successor].clone());
     Baton::move_group(&pair.scene.lab, &old_owner, &[GROUP, &new_owner.name])?;
-    ensure!(pair.role(successor) == "active" && pair.role(owner) == "passive", "the move waited for it");
+    ensure!(
+        pair.role(successor) == "active" && pair.role(owner) == "passive",
+        "the move returned before the roles changed"
+    );
     let log = pair.log()?;
     ensure!(log == [format!("demote {}", old_owner.name), format!("promote {}", new_owner.name)], "{log:?}");
     let shown = Baton::command(&pair.scene.lab, &new_owner, &["group", "show", GROUP])?;

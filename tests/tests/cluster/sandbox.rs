@@ -107,7 +107,7 @@ fn a_stack_runs_under_the_shipped_unit() -> Result<()> {
     booted.run(&["systemctl", "stop", "baton"])?;
     ensure!(booted.property("baton", "Result")? == "success", "{}", booted.journal("baton"));
     ensure!(booted.property("shop", "ActiveState")? == "inactive");
-    ensure!(booted.run(&["findmnt", "/srv/data"]).is_err(), "the filesystem is mounted still");
+    ensure!(booted.run(&["findmnt", "/srv/data"]).is_err(), "the filesystem is still mounted");
     scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)?;
     ensure!(nodes[1 - owner].1.property("shop", "ActiveState")? == "active");
 
@@ -153,7 +153,7 @@ fn at_shutdown_the_groups_stop_first_and_in_order() -> Result<()> {
     let mut scene = Scene::new(Spec::standard("unit-shutdown"), Box::new(agents), MILLISECOND)?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let booted = Booted::of(&scene.lab, &scene.lab.nodes[owner])?;
-    booted.run(&["test", "-e", "/tmp/exported"]).context("the script has a /tmp of its own")?;
+    booted.run(&["test", "-e", "/tmp/exported"]).context("the script has a private /tmp")?;
     booted.run(&["systemctl", "start", "--job-mode=replace-irreversibly", "down.target"])?;
     let order = booted.run(&["cat", "/var/log/order"])?;
     ensure!(order == "app\ndb\nhelper\nexport\ndaemon\n", "{order}\n{}", booted.journal("baton"));

@@ -93,17 +93,21 @@ impl Stack {
     /// empty.
     fn resource_status(&self, node: usize, resource: &str) -> Result<Value> {
         let status =
-            Baton::status(&self.scene.lab, &self.scene.lab.nodes[node])?.context("the agent gives no answer")?;
-        let groups = status["groups"].as_array().context("the status has groups")?;
-        let group = groups.iter().find(|g| g["name"] == GROUP).context("the status has the group")?;
-        let runs = group["runs"].as_array().context("the group has runs")?;
+            Baton::status(&self.scene.lab, &self.scene.lab.nodes[node])?.context("the agent does not respond")?;
+        let groups = status["groups"].as_array().context("the status has no groups")?;
+        let group = groups.iter().find(|g| g["name"] == GROUP).context("the group is missing from the status")?;
+        let runs = group["runs"].as_array().context("the group has no runs field")?;
         let name = self.node(node);
         let run = runs.iter().find(|r| r["node"] == name.as_str()).unwrap_or(&Value::Null);
         if resource.is_empty() {
             return Ok(run.clone());
         }
         let Some(resources) = run["resources"].as_array() else { return Ok(Value::Null) };
-        resources.iter().find(|r| r["name"] == resource).cloned().context("the node has the resource")
+        resources
+            .iter()
+            .find(|r| r["name"] == resource)
+            .cloned()
+            .context("the resource is missing from the node's status")
     }
 
     fn wait_until_serving(&self, node: usize) -> Result<()> {
@@ -154,7 +158,7 @@ fn leftover_resources_are_stopped_when_a_crashed_node_returns() -> Result<()> {
     // The trial restarts the agent when it repairs the fault.
     fail_over(&mut stack.scene, Fault::Kill)?;
     let (dead, other) = (stack.node(owner), stack.node(1 - owner));
-    wait::until(TIMEOUT, "the rest to be stopped", || Ok(!stack.marker("run", owner, "data").exists()))?;
+    wait::until(TIMEOUT, "the leftover resources to stop", || Ok(!stack.marker("run", owner, "data").exists()))?;
     let log = stack.log()?;
     ensure!(
         is_complete_sequence(&log[..3], "start", &other) && is_complete_sequence(&log[3..], "stop", &dead),
@@ -178,8 +182,8 @@ fn first_failure_restarts_in_place_and_second_fails_over() -> Result<()> {
     })?;
     let again = [format!("stop left {here}"), format!("start left {here}")];
     let log = stack.log()?;
-    ensure!(log == again, "more than what failed was restarted: {log:?}");
-    ensure!(stack.scene.system.failover_count(&stack.scene.lab)? == epoch, "it moved for one failure");
+    ensure!(log == again, "healthy resources were restarted: {log:?}");
+    ensure!(stack.scene.system.failover_count(&stack.scene.lab)? == epoch, "a single failure moved the group");
     ensure!(stack.resource_status(owner, "left")?["last_error"].as_str().is_some_and(|e| e.contains("left")));
     let failed = format!("{GROUP}/left failed on {here} (monitor): ");
     let again = format!("{GROUP}/left was restarted on {here}: failure 1 of 2 before failover");
@@ -214,7 +218,7 @@ fn a_group_that_cannot_be_stopped_is_blocked_and_started_nowhere_else() -> Resul
     })?;
     ensure!(stack.resource_status(owner, "data")?["state"] == "blocked");
     // The error is visible on every member.
-    let arbiter = stack.scene.lab.arbiter.clone().context("the lab has an arbiter")?;
+    let arbiter = stack.scene.lab.arbiter.clone().context("the lab has no arbiter")?;
     let shown = Baton::command(&stack.scene.lab, &arbiter, &["group", "show", GROUP])?;
     ensure!(shown.contains(&format!("On {here}:")) && shown.contains("still in use"), "{shown}");
     let blocked = format!("{GROUP} is BLOCKED on {here}: ");
@@ -226,11 +230,11 @@ fn a_group_that_cannot_be_stopped_is_blocked_and_started_nowhere_else() -> Resul
     thread::sleep(QUIET_PERIOD);
     let log = stack.log()?;
     ensure!(log.iter().all(|line| line.starts_with("stop") && line.ends_with(&here)), "{log:?}");
-    ensure!(log.len() == 2, "what stands on it was stopped, once: {log:?}");
+    ensure!(log.len() == 2, "each dependent resource should stop once: {log:?}");
 
     fs::remove_file(stack.marker("stuck", owner, "data"))?;
     // If the move was aborted in the meantime, the group restarts on the old owner.
-    wait::until(TIMEOUT, "somebody to serve", || Ok(stack.scene.probe.steady_owner(STEADY_WINDOW).is_some()))?;
+    wait::until(TIMEOUT, "a node to serve", || Ok(stack.scene.probe.steady_owner(STEADY_WINDOW).is_some()))?;
     ensure!(stack.resource_status(owner, "")?["blocked"].is_null());
     wait_for_events(&stack.scene, owner, &[&format!("{GROUP} is no longer blocked on {here}")])?;
     Ok(())
@@ -244,9 +248,9 @@ fn graceful_shutdown_waits_for_resources_to_stop() -> Result<()> {
     let (here, there) = (stack.node(owner), stack.node(1 - owner));
     stack.log()?;
     stack.set("slow", owner, "data")?;
-    let agent = stack.scene.system.process(owner).context("the owner's agent runs")?;
+    let agent = stack.scene.system.process(owner).context("the owner's agent is not running")?;
     let status = agent.terminate(TIMEOUT)?;
-    ensure!(status.success(), "the agent did not end in order: {status}\n{}", stack.scene.system.logs());
+    ensure!(status.success(), "the agent did not exit cleanly: {status}\n{}", stack.scene.system.logs());
     stack.wait_until_serving(1 - owner)?;
     let log = stack.log()?;
     ensure!(
@@ -268,7 +272,7 @@ fn failed_start_moves_the_group_to_another_node() -> Result<()> {
     stack.set("broken", 1 - owner, "right")?;
     let machine = stack.scene.lab.nodes[owner].clone();
     let moved = |stack: &Stack| Baton::command(&stack.scene.lab, &machine, &["move", GROUP, &there]);
-    let error = moved(&stack).err().context("the move is told to have gone well")?.to_string();
+    let error = moved(&stack).err().context("the move reported success")?.to_string();
     ensure!(
         error.contains(&format!("was moved to {there} but did not stay there: ")) && error.contains("right: "),
         "{error}"
@@ -278,16 +282,17 @@ fn failed_start_moves_the_group_to_another_node() -> Result<()> {
     let log = stack.log()?;
     ensure!(is_complete_sequence(&log[..3], "stop", &here), "{log:?}");
     ensure!(is_complete_sequence(&log[log.len() - 3..], "start", &here), "{log:?}");
-    let last_there = log.iter().rposition(|line| line.ends_with(&there)).context("nothing was tried there")?;
-    ensure!(last_there < log.len() - 3, "it was started here before it was stopped there: {log:?}");
+    let last_there =
+        log.iter().rposition(|line| line.ends_with(&there)).context("no start was attempted on the target")?;
+    ensure!(last_there < log.len() - 3, "the group restarted before it had stopped on the target: {log:?}");
 
     // The node refuses the group and gives the reason, until an operator clears the failure.
-    let error = moved(&stack).err().context("a node that failed takes it again")?.to_string();
+    let error = moved(&stack).err().context("the failed node accepted the group again")?.to_string();
     ensure!(error.contains(&format!("cannot move {GROUP} to {there}: ")) && error.contains("(right: "), "{error}");
     ensure!(error.contains(&format!("`baton group cleanup {GROUP}`")), "{error}");
     fs::remove_file(stack.marker("broken", 1 - owner, "right"))?;
     Baton::command(&stack.scene.lab, &machine, &["group", "cleanup", GROUP])?;
-    wait::until(TIMEOUT, "the node to take it again", || Ok(moved(&stack).is_ok()))?;
+    wait::until(TIMEOUT, "the node to accept the group again", || Ok(moved(&stack).is_ok()))?;
     Ok(())
 }
 
@@ -302,7 +307,7 @@ fn a_reload_that_would_leave_a_resource_running_is_refused() -> Result<()> {
     let machines: Vec<_> = lab.voters().cloned().collect();
     let command = |words: &[&str]| Baton::command(lab, &lab.nodes[owner], words);
     Baton::edit(lab, |_, text| text.replace("name = \"right\"", "name = \"other\""))?;
-    let error = command(&["restart"]).err().context("the agent forgets what it has started")?.to_string();
+    let error = command(&["restart"]).err().context("the reload would leave a resource running")?.to_string();
     ensure!(
         error.contains("right (script) is running on this node") && error.contains("`baton group stop "),
         "{error}"

@@ -51,7 +51,7 @@ fn cluster_with_writer(name: &str) -> Result<(Scene, usize)> {
 
 /// Returns the nodes that have written, in order, without consecutive repeats.
 fn writers(scene: &Scene) -> Result<Vec<String>> {
-    let text = fs::read_to_string(scene.lab.dir().path().join("data")).context("nobody has written")?;
+    let text = fs::read_to_string(scene.lab.dir().path().join("data")).context("no node has written")?;
     let mut turns: Vec<String> = text.lines().map(str::to_owned).collect();
     turns.dedup();
     Ok(turns)
@@ -59,9 +59,9 @@ fn writers(scene: &Scene) -> Result<Vec<String>> {
 
 /// Returns the group's status on a node.
 fn group(scene: &Scene, node: usize) -> Result<Value> {
-    let status = Baton::status(&scene.lab, &scene.lab.nodes[node])?.context("the agent gives no answer")?;
-    let groups = status["groups"].as_array().context("the status has groups")?;
-    groups.iter().find(|g| g["name"] == GROUP).cloned().context("the status has the group")
+    let status = Baton::status(&scene.lab, &scene.lab.nodes[node])?.context("the agent does not respond")?;
+    let groups = status["groups"].as_array().context("the status has no groups")?;
+    groups.iter().find(|g| g["name"] == GROUP).cloned().context("the group is missing from the status")
 }
 
 /// Kills the owner's agent while its writer keeps running. Checks that the other node becomes the
@@ -74,9 +74,9 @@ fn kill_owner_and_expect_fence_wait(scene: &mut Scene, owner: usize) -> Result<(
         Ok(group["owner"] == successor.name.as_str() && group["fence"]["node"] == dead.as_str())
     })?;
     thread::sleep(QUIET_PERIOD);
-    ensure!(writers(scene)? == [dead.clone()], "it was started: {:?}", writers(scene)?);
+    ensure!(writers(scene)? == [dead.clone()], "the group started before the fence: {:?}", writers(scene)?);
     let shown = Baton::command(&scene.lab, &successor, &["group", "show", GROUP])?;
-    ensure!(shown.contains(&format!("baton fence confirm {dead}")), "it does not say what to do: {shown}");
+    ensure!(shown.contains(&format!("baton fence confirm {dead}")), "the remedy is missing: {shown}");
     Ok(())
 }
 
@@ -89,14 +89,14 @@ fn new_owner_waits_until_the_old_owner_has_stopped() -> Result<()> {
     let lab = &scene.lab;
     scene.system.start(lab)?;
     wait_until_serving(&scene, 1 - owner)?;
-    wait::until(TIMEOUT, "it to write", || Ok(writers(&scene)?.len() > 1))?;
+    wait::until(TIMEOUT, "the owner to write", || Ok(writers(&scene)?.len() > 1))?;
     baton_lab::ensure_safe!(writers(&scene)? == names, "both have written: {:?}", writers(&scene)?);
     wait_for_events(&scene, 1 - owner, &["waiting for fencing", "fenced"])?;
 
     // In a planned move, the old owner stops first, so no fence is needed.
     Baton::command(&scene.lab, &scene.lab.nodes[owner], &["move", GROUP, &names[0]])?;
     wait_until_serving(&scene, owner)?;
-    wait::until(TIMEOUT, "it to write", || Ok(writers(&scene)?.len() > 2))?;
+    wait::until(TIMEOUT, "the owner to write", || Ok(writers(&scene)?.len() > 2))?;
     ensure!(writers(&scene)?.len() == 3 && group(&scene, owner)?["fence"].is_null(), "{:?}", writers(&scene)?);
     Ok(())
 }
@@ -111,12 +111,12 @@ fn manual_confirmation_counts_as_a_fence() -> Result<()> {
     kill_owner_and_expect_fence_wait(&mut scene, owner)?;
     // Simulate powering off the machine.
     let pid = fs::read_to_string(scene.lab.dir().path().join(format!("pid-{dead}")))?;
-    let pid = rustix::process::Pid::from_raw(pid.trim().parse()?).context("a process")?;
+    let pid = rustix::process::Pid::from_raw(pid.trim().parse()?).context("invalid PID")?;
     rustix::process::kill_process(pid, rustix::process::Signal::KILL)?;
     let output = Baton::command(&scene.lab, &successor, &["fence", "confirm", &dead])?;
     ensure!(output.contains(&format!("is no longer waiting for {dead} to be fenced")), "{output}");
     wait_until_serving(&scene, 1 - owner)?;
-    wait::until(TIMEOUT, "it to write", || Ok(writers(&scene)?.len() > 1))?;
+    wait::until(TIMEOUT, "the owner to write", || Ok(writers(&scene)?.len() > 1))?;
     let written: BTreeSet<String> = writers(&scene)?.into_iter().collect();
     ensure!(written.len() == 2 && writers(&scene)?.len() == 2, "{:?}", writers(&scene)?);
     Ok(())
@@ -152,7 +152,7 @@ fn cluster_with_fence_devices(name: &str, stop_timeout: &str) -> Result<(Scene, 
         .with_script("writer", WRITER);
     let mut scene = Scene::in_lab(lab, Box::new(agents.with_groups(&devices)), MILLISECOND)?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
-    wait::until(TIMEOUT, "it to write", || Ok(writers(&scene).is_ok_and(|turns| turns.len() == 1)))?;
+    wait::until(TIMEOUT, "the owner to write", || Ok(writers(&scene).is_ok_and(|turns| turns.len() == 1)))?;
     Ok((scene, owner, bmcs))
 }
 
@@ -164,10 +164,10 @@ fn node_that_cannot_stop_its_storage_is_powered_off() -> Result<()> {
     fs::write(scene.lab.dir().path().join("hangs"), "")?;
     Baton::command(&scene.lab, &scene.lab.nodes[1 - owner], &["move", "--no-wait", GROUP, &names[1]])?;
     wait_until_serving(&scene, 1 - owner)?;
-    wait::until(TIMEOUT, "the other to write", || Ok(writers(&scene)?.len() > 1))?;
+    wait::until(TIMEOUT, "the new owner to write", || Ok(writers(&scene)?.len() > 1))?;
     baton_lab::ensure_safe!(writers(&scene)? == names, "both have written: {:?}", writers(&scene)?);
     wait_for_events(&scene, 1 - owner, &["waiting for fencing", "fenced"])?;
-    ensure!(bmcs[1 - owner].has_power()?, "the next owner was switched off");
+    ensure!(bmcs[1 - owner].has_power()?, "the new owner was powered off");
     Ok(())
 }
 
@@ -179,13 +179,13 @@ fn dead_node_is_powered_off_before_the_new_owner_starts() -> Result<()> {
     // The writer keeps running after the agent is killed.
     scene.system.kill(owner)?;
     wait_until_serving(&scene, 1 - owner)?;
-    wait::until(TIMEOUT, "the other to write", || Ok(writers(&scene)?.len() > 1))?;
+    wait::until(TIMEOUT, "the new owner to write", || Ok(writers(&scene)?.len() > 1))?;
     baton_lab::ensure_safe!(writers(&scene)? == names, "both have written: {:?}", writers(&scene)?);
     wait_for_events(&scene, 1 - owner, &["waiting for fencing", "fenced"])?;
     let history = Baton::command(&scene.lab, &scene.lab.nodes[1 - owner], &["fence", "history"])?;
     ensure!(history.contains("waiting for fencing"), "{history}");
     println!("{history}");
     wait::until(TIMEOUT, "the node to have power again", || bmcs[owner].has_power())?;
-    ensure!(bmcs[1 - owner].has_power()?, "the next owner was switched off");
+    ensure!(bmcs[1 - owner].has_power()?, "the new owner was powered off");
     Ok(())
 }

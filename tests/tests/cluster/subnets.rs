@@ -52,8 +52,10 @@ fn an_owner_repairs_its_route_and_yields_without_its_address() -> Result<()> {
     wait_until_reachable(scene.lab.client()?, &VIP4.to_string())?;
     wait_until_serving(&scene, owner)?;
 
-    node.ns
-        .ip(&format!("address delete {}/24 dev front0\n", node.client_addresses.context("a node has a front")?.0))?;
+    node.ns.ip(&format!(
+        "address delete {}/24 dev front0\n",
+        node.client_addresses.context("the node has no client interface")?.0
+    ))?;
     wait_until_serving(&scene, 1 - owner)?;
     wait_for_warning(&scene, &node, "has lost its address")
 }

@@ -44,14 +44,16 @@ fn reload_under_systemd_is_hitless() -> Result<()> {
     for _ in 0..2 {
         let before = pid()?;
         assert_hitless_restart(&mut scene, &machine, |_| booted.run(&["systemctl", "reload", "baton"]).map(drop))?;
-        ensure!(pid()? == before, "a reload replaces the program, not the process");
+        ensure!(pid()? == before, "a reload must keep the PID");
         assert_hitless_restart(&mut scene, &machine, |_| booted.run(&["baton", "restart", "--exit"]).map(drop))?;
-        ensure!(pid()? != before, "systemd started another process");
+        ensure!(pid()? != before, "systemd did not start a new process");
     }
     ensure!(booted.property("baton", "NRestarts")? == "2", "{}", booted.journal("baton"));
     // The restart helpers have exited, and no other process is left.
     let group = booted.root().join("sys/fs/cgroup/system.slice/baton.service/cgroup.procs");
-    wait::until(TIMEOUT, "the agent to be alone", || Ok(fs::read_to_string(&group)?.lines().count() == 1))?;
+    wait::until(TIMEOUT, "the agent to be the only process of its unit", || {
+        Ok(fs::read_to_string(&group)?.lines().count() == 1)
+    })?;
     Ok(())
 }
 
@@ -63,8 +65,8 @@ fn stop_moves_the_groups_away_and_start_does_not_move_them_back() -> Result<()> 
     booted.run(&["systemctl", "stop", "baton"])?;
     ensure!(booted.property("baton", "Result")? == "success", "{}", booted.journal("baton"));
     scene.wait_for_other_owner(before, STEADY_WINDOW, TIMEOUT)?;
-    let arbiter = scene.lab.arbiter.clone().context("the lab has an arbiter")?;
-    wait::until(TIMEOUT, "the arbiter to have on record that the group was given away, not taken", || {
+    let arbiter = scene.lab.arbiter.clone().context("the lab has no arbiter")?;
+    wait::until(TIMEOUT, "the arbiter to record a move caused by the shutdown", || {
         Ok(records::of(&scene.lab, &arbiter)?.pop().is_some_and(|last| last.cause == Cause::Shutdown))
     })?;
 

@@ -39,14 +39,14 @@ fn top_shows_the_cluster_and_moves_a_group_in_a_real_terminal() -> Result<()> {
     terminal.press(&["m", "Enter"])?;
     terminal.wait_for_text(&[&format!("Move {GROUP} to {}?", other.name), "y: move"])?;
     terminal.press(&["n"])?;
-    terminal.wait_until("no question", |text| !text.contains("y: move"))?;
+    terminal.wait_until("no dialog", |text| !text.contains("y: move"))?;
     terminal.press(&["m", "Enter"])?;
     terminal.wait_for_text(&["y: move"])?;
-    let status = Baton::status(&scene.lab, &other)?.context("the agent answers")?;
-    ensure!(status["groups"][0]["epoch"] == 1, "it moved without a yes: {status}");
+    let status = Baton::status(&scene.lab, &other)?.context("the agent does not respond")?;
+    ensure!(status["groups"][0]["epoch"] == 1, "the group moved without a confirmation: {status}");
     terminal.press(&["y"])?;
     terminal.wait_for_text(&[&format!("{GROUP} is on {} (reason: an operator requested it)", other.name)])?;
-    let status = Baton::status(&scene.lab, &other)?.context("the agent answers")?;
+    let status = Baton::status(&scene.lab, &other)?.context("the agent does not respond")?;
     ensure!(status["groups"][0]["epoch"] == 2, "the group did not move exactly once: {status}");
     terminal.press(&["f"])?;
     terminal.wait_for_text(&[&format!("{} -> {}", owner_machine.name, other.name), "VIPs added", "█"])?;

@@ -28,7 +28,7 @@ const EARLIER: &str = "BATON_EARLIER_BIN";
 fn retry_command(scene: &Scene, machine: &Machine, arguments: &[&str]) -> Result<()> {
     let file = Baton::dir(&scene.lab, machine).join("baton.toml");
     let mut refused = String::new();
-    let accepted = wait::until(TIMEOUT, "an order to be taken", || {
+    let accepted = wait::until(TIMEOUT, "the request to be accepted", || {
         let mut command = machine.ns.command(Baton::binary_link(&scene.lab, machine));
         let output = command.arg("--config").arg(&file).args(arguments).output()?;
         refused = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -52,7 +52,7 @@ fn upgrade_in_place(scene: &mut Scene, machine: &Machine) -> Result<()> {
 
 /// Upgrades manually: puts the node in standby mode, replaces the binary and restarts the agent.
 fn upgrade(scene: &mut Scene, machine: &Machine) -> Result<()> {
-    let position = scene.lab.voters().position(|m| m.name == machine.name).context("a voter")?;
+    let position = scene.lab.voters().position(|m| m.name == machine.name).context("the machine is not a member")?;
     if scene.lab.is_node(machine) {
         retry_command(scene, machine, &["standby", &machine.name])?;
         let other = |owner: u8| usize::from(owner) != position;
@@ -60,7 +60,7 @@ fn upgrade(scene: &mut Scene, machine: &Machine) -> Result<()> {
             Ok(scene.probe.steady_owner(STEADY_WINDOW).is_some_and(other))
         })?;
     }
-    scene.system.process(position).context("an agent runs there")?.terminate(TIMEOUT)?;
+    scene.system.process(position).context("the agent is not running")?.terminate(TIMEOUT)?;
     install(scene, machine)?;
     scene.system.start(&scene.lab)?;
     wait::until(TIMEOUT, "the new agent", || Ok(Baton::status(&scene.lab, machine)?.is_some()))?;
@@ -90,7 +90,7 @@ fn a_cluster_is_upgraded_machine_by_machine() -> Result<()> {
     // The maps of another version cannot be read, so only the wire observer identifies the owner.
     let mut scene = scene("versions", agents(None).with_initial_binary(earlier))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
-    let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.arbiter.clone().context("an arbiter")?);
+    let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.arbiter.clone().context("the lab has no arbiter")?);
     upgrade(&mut scene, &arbiter)?;
     assert_every_node_can_serve(&mut scene, "a new arbiter")?;
     upgrade(&mut scene, &nodes[1 - owner])?;
@@ -99,6 +99,6 @@ fn a_cluster_is_upgraded_machine_by_machine() -> Result<()> {
         retry_command(&scene, &nodes[owner], &["move", GROUP, &nodes[owner].name])?;
     }
     upgrade_in_place(&mut scene, &nodes[owner])?;
-    assert_every_node_can_serve(&mut scene, "new agents alone")?;
+    assert_every_node_can_serve(&mut scene, "only new agents")?;
     Ok(())
 }

@@ -13,8 +13,8 @@ use baton_lab::{
 use super::{STEADY_WINDOW, TIMEOUT, agents, default_agents, fail_over, scene};
 
 fn is_lease_enforced(lab: &Lab, machine: &Machine) -> Result<bool> {
-    let status = Baton::status(lab, machine)?.context("the agent gives no answer")?;
-    status["lease"]["enforced"].as_bool().context("the status tells whether the lease is enforced")
+    let status = Baton::status(lab, machine)?.context("the agent does not respond")?;
+    status["lease"]["enforced"].as_bool().context("the status has no lease.enforced field")
 }
 
 #[test]
@@ -22,10 +22,10 @@ fn an_arbiter_without_bpf_promises_and_acknowledges() -> Result<()> {
     let _lock = Exclusive::take()?;
     let mut scene = scene("bare-arbiter", default_agents().without_bpf("arb"))?;
     scene.wait_until_steady(TIMEOUT)?;
-    let arbiter = scene.lab.arbiter.clone().context("the lab has an arbiter")?;
-    ensure!(!is_lease_enforced(&scene.lab, &arbiter)?, "the arbiter found BPF after all");
+    let arbiter = scene.lab.arbiter.clone().context("the lab has no arbiter")?;
+    ensure!(!is_lease_enforced(&scene.lab, &arbiter)?, "the arbiter unexpectedly uses BPF");
     for node in &scene.lab.nodes {
-        ensure!(is_lease_enforced(&scene.lab, node)?, "{} enforces nothing", node.name);
+        ensure!(is_lease_enforced(&scene.lab, node)?, "{} does not enforce its lease", node.name);
     }
     // Isolate each node in turn. Both times, the new owner's majority depends on the arbiter's
     // acknowledgments.
@@ -48,14 +48,14 @@ fn node_without_bpf_serves_if_allowed_and_warns() -> Result<()> {
         scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)?;
         scene.wait_until_steady(TIMEOUT)?;
     }
-    ensure!(!is_lease_enforced(&scene.lab, &node_without_bpf)?, "the node found BPF after all");
+    ensure!(!is_lease_enforced(&scene.lab, &node_without_bpf)?, "the node unexpectedly uses BPF");
     ensure!(is_lease_enforced(&scene.lab, &scene.lab.nodes[1])?);
     let shown = Baton::command(&scene.lab, &node_without_bpf, &["status"])?;
     ensure!(shown.contains("warning: the lease is not enforced in the kernel"), "no warning in\n{shown}");
     ensure!(Scrape::of(&node_without_bpf)?.sum("baton_lease_enforced", "") == 0.0);
     // Planned moves do not need enforcement, so they work in both directions. Open connections
     // cannot be steered, so a member that cannot see whether there are any requires `--force`.
-    let arbiter = scene.lab.arbiter.clone().context("the lab has an arbiter")?;
+    let arbiter = scene.lab.arbiter.clone().context("the lab has no arbiter")?;
     for (from, to) in [(0, 1), (1, 0)] {
         let name = scene.lab.nodes[to].name.clone();
         let refused = Baton::command(&scene.lab, &arbiter, &["move", GROUP, &name]);

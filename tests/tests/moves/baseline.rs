@@ -59,11 +59,11 @@ fn without_a_move_nothing_is_lost() -> Result<()> {
         let report = load.finish(from)?;
         eprintln!("{report}");
         report.ensure_no_loss()?;
-        ensure!(report.reopened == 0, "a proxy that nobody stopped closed connections: {report}");
+        ensure!(report.reopened == 0, "the proxy closed connections without a move: {report}");
         for kind in [Kind::Persistent, Kind::New] {
             ensure!(report.nodes(kind).into_iter().eq([owner]), "another node answered: {report}");
         }
-        ensure!(report.seconds.iter().any(|second| second.answered > 1_000), "hardly a load: {report}");
+        ensure!(report.seconds.iter().any(|second| second.answered > 1_000), "the load is too low: {report}");
     }
     let failed = idle.exchange("still there?");
     ensure!(failed.is_empty(), "idle connections broke: {failed:?}");
@@ -100,11 +100,11 @@ fn load_detects_connections_broken_by_a_keepalived_move() -> Result<()> {
     thread::sleep(Duration::from_secs(1));
     let report = load.finish(from)?;
     eprintln!("{report}");
-    ensure!(report.broken >= spec.persistent as u64, "some of the long-lived connections survived? {report}");
+    ensure!(report.broken >= spec.persistent as u64, "long-lived connections unexpectedly survived: {report}");
     ensure!(report.ensure_no_loss().is_err());
     // All connections were reopened, and the other node serves them.
-    ensure!(report.nodes(Kind::Persistent).contains(&(1 - owner)), "the load did not go on: {report}");
-    ensure!(idle.exchange("still there?").len() == idle.len(), "an idle connection survived?");
-    ensure!(transfer.finish().is_err(), "the upload survived?");
+    ensure!(report.nodes(Kind::Persistent).contains(&(1 - owner)), "the load did not continue: {report}");
+    ensure!(idle.exchange("still there?").len() == idle.len(), "an idle connection unexpectedly survived");
+    ensure!(transfer.finish().is_err(), "the upload unexpectedly survived");
     Ok(())
 }

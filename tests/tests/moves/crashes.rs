@@ -51,7 +51,7 @@ fn assert_served_by(lines: &mut [HttpSession], node: usize) -> Result<()> {
 /// timeout.
 fn assert_reset(lines: &mut [HttpSession]) -> Result<()> {
     for (n, line) in lines.iter_mut().enumerate() {
-        let Err(error) = line.request() else { anyhow::bail!("connection {n} is answered still") };
+        let Err(error) = line.request() else { anyhow::bail!("connection {n} is still served") };
         let cause = error.root_cause().downcast_ref::<std::io::Error>().map(std::io::Error::kind);
         let reset_errors = [std::io::ErrorKind::ConnectionReset, std::io::ErrorKind::BrokenPipe];
         ensure!(cause.is_some_and(|kind| reset_errors.contains(&kind)), "connection {n} was not reset: {error:#}");
@@ -69,7 +69,7 @@ fn start_drain(name: &str) -> Result<(Stage, usize, Vec<HttpSession>, Vec<HttpSe
     let mut on_new = open_connections(&client, 1 - old)?;
     assert_served_by(&mut on_old, old)?;
     assert_served_by(&mut on_new, 1 - old)?;
-    ensure!(draining_on(&stage)? == Some(old), "nothing drains");
+    ensure!(draining_on(&stage)? == Some(old), "no node is draining");
     Ok((stage, old, on_old, on_new))
 }
 

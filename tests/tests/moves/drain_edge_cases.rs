@@ -26,13 +26,13 @@ fn a_stopping_agent_drains_and_then_resets() -> Result<()> {
     line.request()?;
     let idle_streams = client.run(move || targets.map(TcpStream::connect))?;
 
-    stage.system.process(owner).context("the agent runs")?.signal(Signal::TERM)?;
+    stage.system.process(owner).context("the agent is not running")?.signal(Signal::TERM)?;
     wait::until(TIMEOUT, "the drain to begin", || Ok(draining_on(&stage)? == Some(owner)))?;
     ensure!(HttpSession::open(&client, targets[0])?.request()?.by == 1 - owner);
     ensure!(line.request()?.by == owner);
 
     // A second signal ends the drain. Idle clients must also receive a reset.
-    ensure!(stage.system.process(owner).context("the agent runs")?.terminate(TIMEOUT)?.success());
+    ensure!(stage.system.process(owner).context("the agent is not running")?.terminate(TIMEOUT)?.success());
     for stream in idle_streams {
         let mut stream = stream?;
         stream.set_read_timeout(Some(TIMEOUT / 6))?;
@@ -61,7 +61,7 @@ fn the_nodes_own_connections_survive_a_move() -> Result<()> {
         ensure!(line.request()?.by == owner);
     }
     let old_owner = &stage.lab.nodes[owner].ns;
-    wait::until(TIMEOUT, "the old owner's programs to reach the new one", || {
+    wait::until(TIMEOUT, "local clients on the old owner to reach the new owner", || {
         Ok(HttpSession::open(old_owner, targets[0])?.request()?.by == 1 - owner)
     })?;
 

@@ -20,7 +20,7 @@ const SEND_INTERVAL: Duration = Duration::from_millis(50);
 fn assert_served_only_by(report: &Report, node: usize) -> Result<()> {
     let nothing_lost = report.lost + report.refused + report.strayed == 0;
     let by: Vec<_> = report.by_node.keys().map(|node| usize::from(*node)).collect();
-    ensure!(nothing_lost && report.sent > 0 && by == [node], "not all by node {node}: {report:?}");
+    ensure!(nothing_lost && report.sent > 0 && by == [node], "node {node} did not serve all flows: {report:?}");
     Ok(())
 }
 

@@ -48,7 +48,7 @@ fn a_killed_haproxy_makes_the_other_node_serve() -> Result<()> {
     })?;
     let report = load.report(killed, clock::now())?;
     eprintln!("{report}");
-    ensure!(report.lost() >= spec.persistent as u64, "connections to a dead process survived? {report}");
+    ensure!(report.lost() >= spec.persistent as u64, "connections to the dead process survived: {report}");
     clear_failures(&stage)?;
     // HAProxy was restarted on the old owner, which is ready to take over again.
     ensure!(stage.wait_until_steady(TIMEOUT)? == 1 - owner);
@@ -97,12 +97,12 @@ fn clients_that_reuse_a_port_are_also_reset() -> Result<()> {
                 lines.push(line);
             }
         }
-        kill(&mut stage).with_context(|| format!("death {crash}"))?;
+        kill(&mut stage).with_context(|| format!("crash {crash}"))?;
         for line in &mut lines {
-            let error = line.request().err().context("a connection to a dead process goes on")?;
+            let error = line.request().err().context("a connection to the dead process still works")?;
             let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
             let timed_out = matches!(kind, None | Some(io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut));
-            ensure!(!timed_out, "death {crash}: nobody answers: {error:#}");
+            ensure!(!timed_out, "crash {crash}: the connection was not reset: {error:#}");
         }
     }
     Ok(())

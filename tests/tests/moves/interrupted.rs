@@ -28,8 +28,8 @@ fn interrupting_the_move_command_does_not_stop_the_move_or_drain() -> Result<()>
     kill_process(Pid::from_child(&waiting), Signal::INT)?;
     ensure!(!waiting.wait()?.success());
 
-    ensure!(line.request()?.by == old, "the connection went elsewhere");
-    ensure!(draining_on(&stage)? == Some(old), "the drain ended with the waiting");
+    ensure!(line.request()?.by == old, "another node served the connection");
+    ensure!(draining_on(&stage)? == Some(old), "interrupting the command ended the drain");
     drop(line);
     wait_until_drained(&stage)?;
     ensure!(stage.wait_until_steady(TIMEOUT)? == 1 - old);

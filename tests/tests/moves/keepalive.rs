@@ -60,7 +60,7 @@ pub(super) fn move_back_and_forth(stage: &mut Stage, target: SocketAddr, moves: 
     eprintln!("{moves} moves: {report}");
     report.ensure_no_loss()?;
     // In every move, HAProxy hands over the connections by telling the clients to reconnect.
-    ensure!(report.reopened > 0, "HAProxy never asked anybody to open anew: {report}");
+    ensure!(report.reopened > 0, "HAProxy never told a client to reconnect: {report}");
     Ok(())
 }
 

@@ -75,9 +75,9 @@ fn divert_to(stage: &Stage, to: usize) -> Result<String> {
 
 /// Returns the node that is draining, according to the arbiter's status.
 fn draining_on(stage: &Stage) -> Result<Option<usize>> {
-    let status = Baton::status(&stage.lab, admin_host(stage)?)?.context("the arbiter's agent doesn't answer")?;
-    let groups = status["groups"].as_array().context("a status without groups")?;
-    let group = groups.iter().find(|g| g["name"] == GROUP).context("a status without the group")?;
+    let status = Baton::status(&stage.lab, admin_host(stage)?)?.context("the arbiter's agent does not respond")?;
+    let groups = status["groups"].as_array().context("the status has no groups")?;
+    let group = groups.iter().find(|g| g["name"] == GROUP).context("the group is missing from the status")?;
     Ok(group["draining_on"].as_str().and_then(|name| stage.lab.node(name)))
 }
 

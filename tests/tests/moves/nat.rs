@@ -74,8 +74,11 @@ fn flows_into_containers_survive_a_move() -> Result<()> {
     thread::sleep(Duration::from_secs(4));
     for load in loads {
         let later = load.report(moved, clock::now())?;
-        ensure!(later.nodes(Kind::New).into_iter().eq([11 - owner]), "new flows went astray: {later}");
-        ensure!(later.nodes(Kind::Persistent).into_iter().eq([10 + owner]), "old flows went astray: {later}");
+        ensure!(later.nodes(Kind::New).into_iter().eq([11 - owner]), "new flows reached the wrong node: {later}");
+        ensure!(
+            later.nodes(Kind::Persistent).into_iter().eq([10 + owner]),
+            "old flows reached the wrong node: {later}"
+        );
         let report = load.finish(from)?;
         eprintln!("{report}");
         report.ensure_no_loss()?;

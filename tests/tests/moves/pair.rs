@@ -23,7 +23,7 @@ use super::{TIMEOUT, agents};
 /// Returns the HAProxy settings of the shipped example, without `config`, which the lab provides.
 fn shipped() -> Result<String> {
     let text = include_str!("../../../config/haproxy-two-machines.toml");
-    let (_, keys) = text.split_once("\n[[group.haproxy]]\n").context("the example has a HAProxy")?;
+    let (_, keys) = text.split_once("\n[[group.haproxy]]\n").context("the example has no HAProxy section")?;
     Ok(keys.lines().filter(|line| !line.starts_with("config = ")).fold(String::new(), |text, line| text + line + "\n"))
 }
 

@@ -18,7 +18,7 @@ use baton_lab::{
 use super::{TIMEOUT, admin_host, agents, with_haproxy};
 
 fn warnings(stage: &Stage) -> Result<String> {
-    Ok(Baton::status(&stage.lab, admin_host(stage)?)?.context("the agent does not answer")?["warnings"].to_string())
+    Ok(Baton::status(&stage.lab, admin_host(stage)?)?.context("the agent does not respond")?["warnings"].to_string())
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_reload_applies_a_valid_file_and_a_restart_restarts() -> Result<()> {
     let second = workers()?;
     ensure!(second.iter().all(|worker| !first.contains(worker)));
     ensure!(HttpSession::open(&client, new_port)?.request()?.by == owner);
-    wait::until(TIMEOUT, "the warning to end", || Ok(!warnings(&stage)?.contains("resource reload")))?;
+    wait::until(TIMEOUT, "the warning to clear", || Ok(!warnings(&stage)?.contains("resource reload")))?;
 
     resource_command("restart")?;
     ensure!(workers()?[owner] != second[owner]);

@@ -82,8 +82,10 @@ fn a_router_moves_with_conntrackd_and_warns_without() -> Result<()> {
     stage.wait_until_steady(TIMEOUT)?;
     let inside = inside_host(&mut stage)?;
     let _server = Server::start(&stage.client()?, 9)?;
-    let outside =
-        SocketAddr::from((stage.lab.client()?.client_addresses.context("a client has a front")?.0, server::PORT));
+    let outside = SocketAddr::from((
+        stage.lab.client()?.client_addresses.context("the client has no interface")?.0,
+        server::PORT,
+    ));
     wait::until(TIMEOUT, "both nodes to be ready", || stage.system.ready(&stage.lab))?;
     let mut first = HttpSession::open(&inside, outside)?;
     let owner = wait::until_some(TIMEOUT, "an owner", || stage.system.owner(&stage.lab))?;
@@ -98,7 +100,7 @@ fn a_router_moves_with_conntrackd_and_warns_without() -> Result<()> {
     wait_for_preview("would break")?;
     for arguments in [&["move", GROUP, &there][..], &["standby", &here], &["ban", GROUP, &here]] {
         let refusal =
-            Baton::command(&stage.lab, admin_host(&stage)?, arguments).err().context("the order was accepted")?;
+            Baton::command(&stage.lab, admin_host(&stage)?, arguments).err().context("the request was accepted")?;
         ensure!(format!("{refusal:#}").contains("no conntrackd"), "{refusal:#}");
     }
     first.request()?;

@@ -35,7 +35,7 @@ fn configuration() -> Result<String> {
     ];
     let mut text = SHIPPED.to_owned();
     for (shipped, here) in replacements {
-        ensure!(text.contains(shipped), "the example has no \"{shipped}\" any more");
+        ensure!(text.contains(shipped), "the example no longer contains \"{shipped}\"");
         text = text.replace(shipped, &here);
     }
     Ok(text)

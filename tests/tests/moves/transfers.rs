@@ -40,9 +40,9 @@ fn transfers_in_progress_complete_intact() -> Result<()> {
     let before = gates::counters(&stage.lab, 1 - owner)?;
     divert_to(&stage, 1 - owner)?;
     for transfer in &transfers {
-        ensure!(!transfer.is_finished() && transfer.moved() < DEFAULT_BYTES / 2, "a transfer was over before the move");
+        ensure!(!transfer.is_finished() && transfer.moved() < DEFAULT_BYTES / 2, "a transfer finished before the move");
     }
-    ensure!(draining_on(&stage)? == Some(owner), "nothing drains, with four transfers under way");
+    ensure!(draining_on(&stage)? == Some(owner), "no node is draining despite four active transfers");
     let moved: Vec<u64> = transfers.iter().map(Transfer::moved).collect();
     for transfer in transfers {
         let done = transfer.finish()?;

@@ -50,7 +50,7 @@ fn mariadb_keeps_its_rows_through_a_move_and_crashes() -> Result<()> {
     site.node(owner)?.run(&["systemctl", "kill", "--signal=KILL", "mariadb"])?;
     // The statement is idempotent, because an attempt whose connection broke may have succeeded.
     wait::until(TIMEOUT, "MariaDB to be back", || Ok(sql(&site, "INSERT IGNORE INTO orders VALUES (3)").is_ok()))?;
-    ensure!(site.owner()? == owner, "it moved for one death");
+    ensure!(site.owner()? == owner, "a single crash moved the group");
 
     site.kill_agent(owner)?;
     ensure!(sql(&site, "SELECT n FROM orders")? == "1\n2\n3");

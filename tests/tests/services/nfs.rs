@@ -33,7 +33,7 @@ fn nfs_server_keeps_its_files_through_a_move_and_a_crash() -> Result<()> {
 
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(file.path(), "written")?;
-    let local = file.path().to_str().context("a path in UTF-8")?;
+    let local = file.path().to_str().context("the path is not UTF-8")?;
     let mut attempts = 0;
     let url = wait::until_some(TIMEOUT, "the end of the grace period", || {
         attempts += 1;

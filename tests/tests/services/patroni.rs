@@ -26,12 +26,13 @@ const MILLISECOND: u64 = 1_000_000;
 const CHECK: &str = "[[group.resource]]\nname = \"patroni\"\nkind = \"check\"\nscope = \"primary\"\nhttp = \"http://127.0.0.1:8008/primary\"\n";
 
 fn address(machine: &Machine) -> Result<Ipv4Addr> {
-    Ok(machine.client_addresses.context("the machine has a front")?.0)
+    Ok(machine.client_addresses.context("the machine has no client interface")?.0)
 }
 
 fn patroni(lab: &Lab, node: &Machine, directory: &Path) -> Result<Proc> {
     let (name, own, etcd) = (&node.name, address(node)?, address(lab.client()?)?);
-    let binaries = fs::read_dir("/usr/lib/postgresql")?.next().context("PostgreSQL is installed")??.path().join("bin");
+    let binaries =
+        fs::read_dir("/usr/lib/postgresql")?.next().context("PostgreSQL is not installed")??.path().join("bin");
     let (file, data) = (directory.join(format!("{name}.yml")), directory.join(name));
     let text = format!(
         "scope: lab\nname: {name}\nrestapi: {{listen: '0.0.0.0:8008', connect_address: '{own}:8008'}}\netcd3: {{host: '{etcd}:2379'}}\n\
@@ -90,8 +91,12 @@ fn the_vip_follows_a_switchover_and_a_crash() -> Result<()> {
         Scene::in_lab(lab, Box::new(Baton::new(profile, gates::INSPECT).with_resources(CHECK)), MILLISECOND)?;
     wait_for_vip_on_primary(&scene, 0)?;
     wait::until(TIMEOUT, "the replica", || request(&nodes[1], "replica", &[]))?;
-    let status = Baton::status(&scene.lab, &nodes[1])?.context("the agent answers")?;
-    ensure!(!status["warnings"].to_string().contains("patroni"), "a replica is no failure: {}", status["warnings"]);
+    let status = Baton::status(&scene.lab, &nodes[1])?.context("the agent does not respond")?;
+    ensure!(
+        !status["warnings"].to_string().contains("patroni"),
+        "a replica is reported as a failure: {}",
+        status["warnings"]
+    );
 
     let body = format!(r#"{{"leader": "{}", "candidate": "{}"}}"#, nodes[0].name, nodes[1].name);
     std::thread::scope(|scope| {
@@ -101,8 +106,7 @@ fn the_vip_follows_a_switchover_and_a_crash() -> Result<()> {
 
     wait::until(TIMEOUT, "the former primary to follow", || request(&nodes[0], "replica", &[]))?;
     let pid_file = fs::read_to_string(directory.path().join(&nodes[1].name).join("postmaster.pid"))?;
-    let postmaster =
-        pid_file.lines().next().and_then(|pid| Pid::from_raw(pid.parse().ok()?)).context("a process id")?;
+    let postmaster = pid_file.lines().next().and_then(|pid| Pid::from_raw(pid.parse().ok()?)).context("invalid PID")?;
     second.kill()?;
     kill_process(postmaster, Signal::QUIT)?;
     wait_for_vip_on_primary(&scene, 0)?;

@@ -38,7 +38,7 @@ fn no_acknowledged_transaction_is_lost() -> Result<()> {
     site.node(owner)?.run(&["kill", "-KILL", before.trim()])?;
     wait::until(TIMEOUT, "another PostgreSQL", || Ok(first(&site).is_ok_and(|now| now != before)))?;
     clients.wait_for_progress()?;
-    ensure!(site.owner()? == owner, "it moved for one death");
+    ensure!(site.owner()? == owner, "a single crash moved the group");
     clients.audit()?;
 
     // The agent crashes. PostgreSQL keeps running with the disk mounted, but is unreachable.

@@ -79,7 +79,7 @@ fn redis_replicas_follow_the_promoted_node() -> Result<()> {
     site.scene.lab.network_faults().heal()?;
     wait_for_replication(&mut site, first, second)?;
     write(&mut site, "three", 2)?;
-    ensure!(site.owner()? == second, "it went back by itself");
+    ensure!(site.owner()? == second, "the group failed back automatically");
 
     // A planned move promotes the old owner again.
     site.move_to(first)?;

@@ -93,7 +93,7 @@ impl Site {
             last = self.run_on_client(arguments)?;
             Ok(last.as_deref() == Some(expected))
         });
-        result.with_context(|| format!("{arguments:?} said {last:?}\n{}", self.scene.system.logs()))
+        result.with_context(|| format!("{arguments:?} printed {last:?}\n{}", self.scene.system.logs()))
     }
 
     /// Waits until a command on the client prints the name of `node`.
@@ -105,7 +105,7 @@ impl Site {
     /// Returns the machine that runs commands: the arbiter if there is one, otherwise the first
     /// node.
     fn admin_host(&self) -> Result<&Machine> {
-        self.scene.lab.arbiter.as_ref().or(self.scene.lab.nodes.first()).context("the lab has machines")
+        self.scene.lab.arbiter.as_ref().or(self.scene.lab.nodes.first()).context("the lab has no machines")
     }
 
     /// Moves the group to the other node and waits until it serves.
@@ -119,7 +119,7 @@ impl Site {
         let name = self.name(target).to_owned();
         let moved = Baton::move_group(&self.scene.lab, self.admin_host()?, &[GROUP, &name]);
         moved.with_context(|| self.scene.system.logs())?;
-        ensure!(self.owner()? == target, "the group went back by itself");
+        ensure!(self.owner()? == target, "the group failed back automatically");
         Ok(())
     }
 
@@ -150,14 +150,14 @@ impl Site {
             Disk::cut_power(&root.join(dir.trim_start_matches('/')))?;
         }
         lab.network_faults().cut_off(&lab.nodes[node].name, &lab.networks())?;
-        self.scene.system.process(node).context("the machine runs")?.kill()
+        self.scene.system.process(node).context("the machine is not running")?.kill()
     }
 
     /// Confirms manually that a node is off. Retries, because the confirmation is refused while the
     /// node is still reachable.
     pub fn confirm_off(&mut self, node: usize) -> Result<()> {
         let name = self.name(node).to_owned();
-        wait::until(TIMEOUT, "the word that a node is off to be taken", || {
+        wait::until(TIMEOUT, "the fence confirmation to be accepted", || {
             let arguments = ["fence", "confirm", &name, "--group", GROUP];
             Ok(Baton::command(&self.scene.lab, self.admin_host()?, &arguments).is_ok())
         })

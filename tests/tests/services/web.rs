@@ -35,13 +35,13 @@ fn nginx_and_apache_serve_through_a_move_and_crashes() -> Result<()> {
     // A crashed nginx is restarted in place, without a failover.
     let before = site.node(owner)?.property("nginx", "MainPID")?;
     site.node(owner)?.run(&["systemctl", "kill", "--signal=KILL", "nginx"])?;
-    ensure!(site.owner()? == owner, "it moved for one death");
+    ensure!(site.owner()? == owner, "a single crash moved the group");
     site.wait_for_node_name(&page, owner)?;
-    ensure!(site.node(owner)?.property("nginx", "MainPID")? != before, "it was not killed");
+    ensure!(site.node(owner)?.property("nginx", "MainPID")? != before, "nginx was not restarted");
 
     let dead = owner;
     let owner = site.kill_agent(dead)?;
-    ensure!(owner != dead, "nobody took over");
+    ensure!(owner != dead, "no node took over");
     site.wait_for_node_name(&page, owner)?;
     ensure!(site.node(dead)?.property("nginx", "ActiveState")? == "inactive");
 

@@ -53,7 +53,7 @@ fn a_group_is_stopped_and_started() {
     assert!(status(&servers).groups[0].stopped);
     let (_, table, _) = baton(&servers, "status");
     assert!(table.contains("stopped") && table.contains("web was stopped by an operator"), "{table}");
-    assert!(!table.contains("web has no owner"), "nobody is alarmed by what was ordered:\n{table}");
+    assert!(!table.contains("web has no owner"), "a requested stop must not cause a warning:\n{table}");
     let (code, output, _) = baton(&servers, "group start web");
     assert_eq!((code, &*output), (Some(0), "web is running on lb1\n"));
     let (code, output, _) = baton(&servers, "group stop --no-wait web");

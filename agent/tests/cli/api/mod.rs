@@ -56,7 +56,7 @@ fn status_prints_a_table_or_json() {
     ] {
         assert!(table.contains(expected), "no \"{expected}\" in\n{table}");
     }
-    assert!(!table.contains('\u{1b}'), "no colours when it is no terminal");
+    assert!(!table.contains('\u{1b}'), "output to a pipe must not be colored");
     let verbose = text(&servers.baton(&["status", "--verbose"]).stdout);
     for expected in ["45ms of 50ms remaining", "192.0.2.10/24 (eth0)", "120us/400us", "10 of 1000"] {
         assert!(verbose.contains(expected), "no \"{expected}\" in\n{verbose}");
@@ -304,7 +304,7 @@ fn control_socket_is_root_only_and_exclusive_to_one_agent() {
     assert!(stale.exists());
     let control = ControlSocket::bind(&stale).unwrap();
     drop(control);
-    assert!(!stale.exists(), "an agent that ends cleans up");
+    assert!(!stale.exists(), "dropping the server must remove the socket");
 }
 
 /// Sends requests as an unprivileged user in group `gid`. Linux keeps credentials per thread, so
@@ -388,7 +388,7 @@ fn http_serves_metrics_status_and_a_page() {
             && page.contains("lb2 → lb1"),
         "{page}"
     );
-    assert_eq!(page.matches("src=").count(), 1, "its script is all that it loads");
+    assert_eq!(page.matches("src=").count(), 1, "the page must load only its script");
     assert!(servers.get("/live.js", "*/*").contains("EventSource"));
     assert!(servers.get("/nothing", "*/*").starts_with("HTTP/1.1 404"));
 }

@@ -149,5 +149,5 @@ fn support_bundle_is_complete_and_contains_no_secrets() {
         assert!(content.contains(expected), "no \"{expected}\" in {name}:\n{content}");
     }
     assert!(files.contains_key("events.jsonl") && files.contains_key("journal.txt"));
-    assert_eq!(servers.baton(&arguments).status.code(), Some(1), "what is there is not overwritten");
+    assert_eq!(servers.baton(&arguments).status.code(), Some(1), "an existing file must not be overwritten");
 }

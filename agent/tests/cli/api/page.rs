@@ -26,7 +26,10 @@ fn live_stream_sends_only_changed_sections() {
     assert!(head.contains("text/event-stream"), "{head}");
     servers.backend.status.lock().unwrap().groups[0].owner = None;
     let update = read_until(&mut subscriber, "web has no owner");
-    assert!(update.contains("data:verdict ") && !update.contains("data:links "), "only what has changed:\n{update}");
+    assert!(
+        update.contains("data:verdict ") && !update.contains("data:links "),
+        "only changed sections must be sent:\n{update}"
+    );
     // A client without an edition receives all sections.
     assert!(read_until(&mut servers.open("/live"), "data:links ").contains("data:events "));
 }
