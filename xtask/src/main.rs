@@ -30,7 +30,7 @@ use clap::{Parser, Subcommand};
 #[command(name = "cargo xtask", about = "Build, test and benchmark Baton")]
 struct Arguments {
     #[command(subcommand)]
-    verb: Task,
+    task: Task,
 }
 
 #[derive(Subcommand)]
@@ -67,7 +67,7 @@ enum Task {
 
 /// Prints an error without a backtrace, which would push the reason for a failed test out of the end of a CI log.
 fn main() -> ExitCode {
-    run(Arguments::parse().verb).map_or_else(
+    run(Arguments::parse().task).map_or_else(
         |error| {
             eprintln!("Error: {error:#}");
             ExitCode::FAILURE

@@ -113,8 +113,8 @@ fn prove() -> Result<()> {
     bpf::without_gate(&target_dir().join("debug/baton"), &agent)?;
     let suites = [
         ("failover", "binary_id(=baton-lab::failover) & test(=agent_killed)"),
-        ("move", "binary_id(=baton-lab::moves) & test(/^deaths::the_agent_of_the_new_owner/)"),
-        ("pair", "binary_id(=baton-lab::cluster) & test(/^pair::a_device_that_fails_blocks/)"),
+        ("move", "binary_id(=baton-lab::moves) & test(/^crashes::gate_blocks_the_new_owner/)"),
+        ("pair", "binary_id(=baton-lab::cluster) & test(/^pair::failed_fence_device_blocks/)"),
         ("upgrade", results::UPGRADE),
     ];
     let mut missed = Vec::new();

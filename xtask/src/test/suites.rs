@@ -37,8 +37,8 @@ const SLOW: &[Suite] = &[
         tests: "ceph::",
         paths: &["agent/resources/src/rbd", "agent/resources/src/fencing/rbd", "tests/src/ceph.rs"],
     },
-    Suite { tests: "guests::a_node_whose_agent_stands_still", paths: &["agent/resources/src/fencing/watchdog"] },
-    Suite { tests: "guests::an_export_of_nfs", paths: &["agent/resources/src/filesystem"] },
+    Suite { tests: "guests::watchdog_resets_a_node", paths: &["agent/resources/src/fencing/watchdog"] },
+    Suite { tests: "guests::nfs_export", paths: &["agent/resources/src/filesystem"] },
     Suite { tests: "guests::", paths: &["agent-ebpf", "agent/kernel", "tests/src/vm"] },
     Suite { tests: "services::patroni::", paths: &["agent/resources/src/check", "agent/cluster/src/transition"] },
     Suite {
@@ -53,7 +53,10 @@ const SLOW: &[Suite] = &[
         tests: "soak::",
         paths: &["agent/src", "agent/cluster", "agent/quorum", "agent/backplane", "tests/src/soak", "tests/src/oracle"],
     },
-    Suite { tests: "moves::unit::", paths: &["agent/resources/src/haproxy", "agent/resources/src/systemd", "config"] },
+    Suite {
+        tests: "moves::systemd::",
+        paths: &["agent/resources/src/haproxy", "agent/resources/src/systemd", "config"],
+    },
     Suite { tests: "moves::nat::", paths: &["agent-ebpf", "agent/kernel", "agent/netlink", "agent/src/drains.rs"] },
     Suite { tests: "cluster::dashboard::", paths: &["agent/telemetry", "agent/src/status", "config"] },
     Suite { tests: "demo::", paths: &["tests/src/bin/baton-demo"] },
@@ -67,35 +70,35 @@ const SLOW: &[Suite] = &[
 /// Slow modules that test the agent as a whole, so that any change of its source runs them.
 const GENERAL: &[&str] = &[
     "cluster::addresses::",
+    "cluster::admin_flags::",
     "cluster::attack::",
+    "cluster::cluster_stop::",
     "cluster::disks::",
     "cluster::downtime::",
     "cluster::firewall::",
-    "cluster::joined::",
+    "cluster::group_changes::",
+    "cluster::join::",
     "cluster::keys::",
     "cluster::many_groups::",
-    "cluster::outlook::",
+    "cluster::membership::",
     "cluster::placement::",
-    "cluster::regrouped::",
-    "cluster::repeats::",
+    "cluster::repeated_failovers::",
     "cluster::restart::",
+    "cluster::risks::",
     "cluster::roles::",
     "cluster::sandbox::",
-    "cluster::standing_orders::",
     "cluster::subnets::",
-    "cluster::switches::",
-    "cluster::unit::",
-    "cluster::voters::",
-    "cluster::watched::",
+    "cluster::systemd::",
+    "cluster::top::",
     "moves::haproxy::",
     "moves::keepalive::",
     "moves::router::",
-    "moves::stale::",
+    "moves::stale_neighbor::",
     "moves::transfers::",
 ];
 
 /// Slow suites whose tests each need the whole machine for minutes. They run last, one at a time.
-const LONG: &[&str] = &["chaos::", "demo::", "drbd::", "guests::", "moves::unit::", "storage::"];
+const LONG: &[&str] = &["chaos::", "demo::", "drbd::", "guests::", "moves::systemd::", "storage::"];
 
 fn slow() -> impl Iterator<Item = Suite> {
     SLOW.iter().copied().chain(GENERAL.iter().map(|tests| Suite { tests, paths: &["agent", "config", "tests/src"] }))
@@ -232,6 +235,16 @@ mod tests {
             let (dir, name) = prefix.rsplit_once('/').unwrap_or(("", prefix));
             let mut files = std::fs::read_dir(root().join(dir)).unwrap();
             assert!(files.any(|file| file.unwrap().file_name().to_string_lossy().starts_with(name)), "{prefix}");
+        }
+    }
+
+    /// Without this check, renaming a test would silently remove it from its suite.
+    #[test]
+    fn every_listed_test_prefix_matches_a_test() {
+        for suite in slow().filter(|suite| !suite.tests.ends_with("::")) {
+            let (_, prefix) = suite.tests.rsplit_once("::").unwrap();
+            let source = std::fs::read_to_string(root().join(suite.source() + ".rs")).unwrap();
+            assert!(source.contains(&format!("fn {prefix}")), "{}", suite.tests);
         }
     }
 
