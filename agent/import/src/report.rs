@@ -149,21 +149,21 @@ mod tests {
 
     #[test]
     fn equal_notes_are_merged_and_the_worst_outcome_wins() {
-        let mut ledger = Report::default();
-        let file = ledger.add_file("a.conf");
-        assert_eq!(ledger.add_file("a.conf"), file);
+        let mut report = Report::default();
+        let file = report.add_file("a.conf");
+        assert_eq!(report.add_file("a.conf"), file);
         for line in [3, 4, 6] {
-            ledger.note(SourceLine { file, line }, Outcome::Converted, "a VIP of web");
+            report.note(SourceLine { file, line }, Outcome::Converted, "a VIP of web");
         }
-        ledger.note(SourceLine { file, line: 7 }, Outcome::Converted, "a check");
-        ledger.note(SourceLine { file, line: 7 }, Outcome::LeftOut, "no counterpart");
+        report.note(SourceLine { file, line: 7 }, Outcome::Converted, "a check");
+        report.note(SourceLine { file, line: 7 }, Outcome::LeftOut, "no counterpart");
         assert_eq!(
-            ledger.render(),
+            report.render(),
             "a.conf:3-6: converted: a VIP of web\na.conf:7: left out: no counterpart\n4 lines: 3 converted, 0 \
              changed, 1 left out, 0 not needed\n"
         );
         let origin = |line| SourceLine { file, line };
-        assert_eq!(ledger.comments(origin(1), origin(7)), ["left out (line 7): no counterpart"]);
-        assert!(ledger.comments(origin(1), origin(6)).is_empty());
+        assert_eq!(report.comments(origin(1), origin(7)), ["left out (line 7): no counterpart"]);
+        assert!(report.comments(origin(1), origin(6)).is_empty());
     }
 }

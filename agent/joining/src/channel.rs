@@ -205,6 +205,6 @@ mod tests {
     fn peer_with_the_wrong_secret_gets_no_reply() {
         let (one, other) = pair([7; 32], [8; 32]);
         assert!(matches!(other.err().unwrap(), ChannelError::Noise(_)));
-        assert!(matches!(one.err().unwrap(), ChannelError::Io(_)), "not a byte comes back");
+        assert!(matches!(one.err().unwrap(), ChannelError::Io(_)), "the responder sends nothing");
     }
 }

@@ -170,7 +170,7 @@ mod tests {
             assert_eq!(install(&path, text.as_bytes(), 0o600, true).unwrap(), InstallOutcome::Replaced(backup));
         }
         assert_eq!(fs::read(dir.path().join("etc/cluster.key.old2")).unwrap(), b"two");
-        assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 3, "no drafts are left");
+        assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 3, "no temporary files are left");
         undo(&path, &InstallOutcome::Replaced(dir.path().join("etc/cluster.key.old2"))).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"two");
         undo(&path, &InstallOutcome::New).unwrap();

@@ -228,9 +228,13 @@ mod tests {
         assert_eq!(invitees.claim(&lb2), Ok("lb2".into()));
         assert_eq!(invitees.all()[1].interfaces, ["ens3"]);
         assert_eq!(invitees.without_interfaces(), ["lb1"]);
-        assert_eq!(invitees.claim(&lb2), Ok("lb2".into()), "it may ask again");
+        assert_eq!(invitees.claim(&lb2), Ok("lb2".into()), "a machine may repeat its request");
         assert_eq!(invitees.claim(&Hello { claim: "x".into(), ..lb2 }), Err(Refusal::Taken { name: "lb2".into() }));
-        assert_eq!(invitees.claim(&hello("c", &[("eth0", "10.0.0.3")])), Ok("arb".into()), "an arbiter needs no front");
+        assert_eq!(
+            invitees.claim(&hello("c", &[("eth0", "10.0.0.3")])),
+            Ok("arb".into()),
+            "an arbiter needs no client interface"
+        );
         invitees.mark_joined("lb2");
         assert_eq!(invitees.pending(), ["lb1", "arb"]);
     }
@@ -248,12 +252,15 @@ mod tests {
         assert!(matches!(invitees.claim(&unknown_machine), Err(Refusal::NoDevice { device, .. }) if device == "eth7"));
         assert_eq!(invitees.pending().len(), 3);
         unknown_machine.client_interfaces = vec!["eth1".into()];
-        assert_eq!(invitees.claim(&unknown_machine), Ok("lb1".into()), "a refusal takes no seat");
+        assert_eq!(invitees.claim(&unknown_machine), Ok("lb1".into()), "a refused request claims no member");
         assert_eq!(invitees.all()[0].interfaces, ["eth1"]);
         invitees.freeze_interfaces();
         assert_eq!(invitees.claim(&unknown_machine), Ok("lb1".into()));
         unknown_machine.client_interfaces = vec!["eth0".into()];
-        assert!(matches!(invitees.claim(&unknown_machine), Err(Refusal::OtherFront { .. })), "it is written already");
+        assert!(
+            matches!(invitees.claim(&unknown_machine), Err(Refusal::OtherFront { .. })),
+            "the configuration is already written"
+        );
     }
 
     #[test]

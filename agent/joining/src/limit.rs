@@ -122,9 +122,9 @@ mod tests {
             (limit.begin_handshake(listener.accept().unwrap().0), there)
         };
         let mut all: Vec<_> = (0..=PENDING_MAX).map(|_| enter()).collect();
-        assert_eq!(all[0].1.read(&mut [0]).unwrap(), 0, "it is closed");
+        assert_eq!(all[0].1.read(&mut [0]).unwrap(), 0, "the oldest connection is closed");
         all[1].1.set_nonblocking(true).unwrap();
-        assert!(all[1].1.read(&mut [0]).is_err(), "the next one is not");
+        assert!(all[1].1.read(&mut [0]).is_err(), "the second connection stays open");
         all.iter().for_each(|(number, _)| limit.end_handshake(*number));
         assert!(limit.pending.is_empty());
     }

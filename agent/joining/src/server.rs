@@ -304,7 +304,7 @@ mod tests {
             let end = Instant::now() + Duration::from_secs(30);
             let settled = || lock(&server.limit).entered == u64::from(number);
             while !settled() || server.connections.load(Ordering::Relaxed) > PENDING_MAX {
-                assert!(Instant::now() < end, "number {number} was not let in");
+                assert!(Instant::now() < end, "connection {number} was not accepted");
                 thread::yield_now();
             }
         }
@@ -324,7 +324,7 @@ mod tests {
         // A process that another test is spawning holds a copy of the listener until it calls exec.
         let end = Instant::now() + Duration::from_secs(30);
         while !matches!(JoinClient::request(&token, &arbiter(), |_| {}).err().unwrap(), JoinError::Unreachable { .. }) {
-            assert!(Instant::now() < end, "somebody listens still");
+            assert!(Instant::now() < end, "the listener is still open");
         }
         assert_eq!(events.try_iter().count(), 0);
     }

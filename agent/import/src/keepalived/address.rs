@@ -83,7 +83,7 @@ fn max_prefix(ip: IpAddr) -> u8 {
 }
 
 /// Parses a `virtual_ipaddress` block and reports the invalid entries.
-pub(super) fn parse_addresses(block: &Statement, ledger: &mut Report) -> Vec<Address> {
+pub(super) fn parse_addresses(block: &Statement, report: &mut Report) -> Vec<Address> {
     let mut found: Vec<Address> = Vec::new();
     for statement in block.children() {
         let mut words = statement.words.iter().map(|word| word.text.as_str());
@@ -92,19 +92,19 @@ pub(super) fn parse_addresses(block: &Statement, ledger: &mut Report) -> Vec<Add
             let mut value = || words.next().unwrap_or_default().to_owned();
             match (word, &mut last) {
                 ("dev", Some(a)) => {
-                    a.interface = interface(&value(), statement, ledger)
-                        .filter(|name| is_client_reachable(name, statement, ledger))
+                    a.interface = interface(&value(), statement, report)
+                        .filter(|name| is_client_reachable(name, statement, report))
                 }
                 ("use_vmac", Some(a)) => a.vmac = true,
                 ("label", Some(a)) => {
                     let v4 = a.ip.known().is_none_or(|ip| ip.is_ipv4());
-                    a.label = label(value(), statement, ledger).filter(|_| v4);
+                    a.label = label(value(), statement, report).filter(|_| v4);
                 }
-                ("scope", Some(a)) => a.scope = scope(&value(), statement, ledger),
+                ("scope", Some(a)) => a.scope = scope(&value(), statement, report),
                 ("brd" | "broadcast" | "peer" | "preferred_lft" | "valid_lft" | "track_group" | "metric", Some(_)) => {
                     value();
                     if word == "peer" {
-                        ledger.note(
+                        report.note(
                             statement.origin,
                             Outcome::LeftOut,
                             "`peer` is not supported, so the address has no peer",
@@ -117,17 +117,17 @@ pub(super) fn parse_addresses(block: &Statement, ledger: &mut Report) -> Vec<Add
                     | "deprecated",
                     Some(_),
                 ) => {}
-                (word, _) => match address(word, statement, ledger) {
+                (word, _) => match address(word, statement, report) {
                     Some(address) => found.extend(last.replace(address)),
                     None if last.is_none() && has_placeholder(statement) => {
-                        ledger.note(
+                        report.note(
                             statement.origin,
                             Outcome::Changed,
                             format!("\"{word}\" is a placeholder; replace \"TODO\" with the address"),
                         );
                         last = Some(Address::new(statement.origin, Ip::Placeholder(word.to_owned()), 0));
                     }
-                    None => ledger.note(
+                    None => report.note(
                         statement.origin,
                         Outcome::LeftOut,
                         format!("\"{word}\" is not a valid VIP address; add the VIP manually"),
@@ -152,19 +152,19 @@ fn has_placeholder(node: &Statement) -> bool {
 
 /// Returns whether clients can reach an address on this interface. An address on `lo` is meant for
 /// packets that a load balancer forwards; clients send their ARP requests on other interfaces.
-fn is_client_reachable(interface: &str, statement: &Statement, ledger: &mut Report) -> bool {
+fn is_client_reachable(interface: &str, statement: &Statement, report: &mut Report) -> bool {
     if interface == "lo" {
         let text = "the VIP is assigned to the client-facing interface, because clients cannot reach it on `lo`";
-        ledger.note(statement.origin, Outcome::Changed, text);
+        report.note(statement.origin, Outcome::Changed, text);
     }
     interface != "lo"
 }
 
 /// Validates an interface name. Reports an invalid name and returns `None`.
-pub(super) fn interface(name: &str, statement: &Statement, ledger: &mut Report) -> Option<String> {
+pub(super) fn interface(name: &str, statement: &Statement, report: &mut Report) -> Option<String> {
     let valid = names::is_interface(name);
     if !valid {
-        ledger.note(
+        report.note(
             statement.origin,
             Outcome::Changed,
             format!("invalid interface name \"{name}\"; set it with `--node NAME=ADDRESS,interface=INTERFACE`"),
@@ -173,7 +173,7 @@ pub(super) fn interface(name: &str, statement: &Statement, ledger: &mut Report) 
     valid.then(|| name.to_owned())
 }
 
-fn address(word: &str, statement: &Statement, ledger: &mut Report) -> Option<Address> {
+fn address(word: &str, statement: &Statement, report: &mut Report) -> Option<Address> {
     let (ip, prefix) = parse_cidr(word)?;
     let mut prefix = prefix.unwrap_or(max_prefix(ip)).max(1);
     let unusable = ip.is_unspecified() || ip.is_multicast() || ip.is_loopback();
@@ -186,16 +186,16 @@ fn address(word: &str, statement: &Statement, ledger: &mut Report) -> Option<Add
         && [0, u32::MAX >> prefix].contains(&(u32::from(v4) & (u32::MAX >> prefix)))
     {
         let text = format!("{ip} is not a host address in its /{prefix} subnet, so /32 is used");
-        ledger.note(statement.origin, Outcome::Changed, text);
+        report.note(statement.origin, Outcome::Changed, text);
         prefix = 32;
     }
     Some(Address::new(statement.origin, Ip::Known(ip), prefix))
 }
 
-fn label(text: String, statement: &Statement, ledger: &mut Report) -> Option<String> {
+fn label(text: String, statement: &Statement, report: &mut Report) -> Option<String> {
     let fits = text.len() <= LABEL_MAX && !text.is_empty();
     if !fits {
-        ledger.note(
+        report.note(
             statement.origin,
             Outcome::Changed,
             format!("the label \"{text}\" is longer than {LABEL_MAX} characters and was removed"),
@@ -204,13 +204,13 @@ fn label(text: String, statement: &Statement, ledger: &mut Report) -> Option<Str
     fits.then_some(text)
 }
 
-fn scope(text: &str, statement: &Statement, ledger: &mut Report) -> Option<&'static str> {
+fn scope(text: &str, statement: &Statement, report: &mut Report) -> Option<&'static str> {
     match text {
         "global" | "universe" | "0" => None,
         "link" | "253" => Some("link"),
         "host" | "254" => Some("host"),
         other => {
-            ledger.note(
+            report.note(
                 statement.origin,
                 Outcome::Changed,
                 format!("scope {other} is not supported, so global scope is used"),
@@ -221,11 +221,11 @@ fn scope(text: &str, statement: &Statement, ledger: &mut Report) -> Option<&'sta
 }
 
 /// Parses a `virtual_routes` block.
-pub(super) fn routes(block: &Statement, sources: &[IpAddr], ledger: &mut Report) -> Vec<RouteOrRule> {
+pub(super) fn routes(block: &Statement, sources: &[IpAddr], report: &mut Report) -> Vec<RouteOrRule> {
     let route = |statement: &Statement| match route(statement, sources) {
         Ok(path) => Some(path),
         Err(reason) => {
-            ledger.note(
+            report.note(
                 statement.origin,
                 Outcome::LeftOut,
                 format!("{reason}; add the route manually or with a `script` resource"),
@@ -330,11 +330,11 @@ fn table(section: Section, text: &str) -> Result<Section, String> {
 }
 
 /// Parses a `virtual_rules` block.
-pub(super) fn rules(block: &Statement, ledger: &mut Report) -> Vec<RouteOrRule> {
+pub(super) fn rules(block: &Statement, report: &mut Report) -> Vec<RouteOrRule> {
     let rule = |statement: &Statement| match rule(statement) {
         Ok(section) => Some(RouteOrRule { origin: statement.origin, section, interface: None }),
         Err(reason) => {
-            ledger.note(
+            report.note(
                 statement.origin,
                 Outcome::LeftOut,
                 format!("{reason}; add the rule manually or with a `script` resource"),

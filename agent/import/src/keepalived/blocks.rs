@@ -51,7 +51,7 @@ impl Statement {
 
 /// Builds the statement tree. Unbalanced braces are repaired and reported, because keepalived runs
 /// with such files and reads only part of them.
-pub(super) fn build(lines: Vec<Line>, ledger: &mut Report) -> Result<Vec<Statement>, ImportError> {
+pub(super) fn build(lines: Vec<Line>, report: &mut Report) -> Result<Vec<Statement>, ImportError> {
     // Each open block, with the statements that precede it on its own level.
     let mut open: Vec<(Statement, Vec<Statement>)> = Vec::new();
     let mut level: Vec<Statement> = Vec::new();
@@ -61,7 +61,7 @@ pub(super) fn build(lines: Vec<Line>, ledger: &mut Report) -> Result<Vec<Stateme
             match token {
                 Token::Word(word) => {
                     if current.is_none() && !open.is_empty() && TOP_LEVEL_KEYWORDS.contains(&word.text.as_str()) {
-                        ledger.note(origin, Outcome::Changed, "added a missing closing brace before this line");
+                        report.note(origin, Outcome::Changed, "added a missing closing brace before this line");
                         while !open.is_empty() {
                             close_block(&mut open, &mut level, origin);
                         }
@@ -85,7 +85,7 @@ pub(super) fn build(lines: Vec<Line>, ledger: &mut Report) -> Result<Vec<Stateme
                 Token::Close => {
                     level.extend(current.take());
                     if open.is_empty() {
-                        ledger.note(origin, Outcome::Changed, "removed an extra closing brace");
+                        report.note(origin, Outcome::Changed, "removed an extra closing brace");
                     }
                     close_block(&mut open, &mut level, origin);
                 }
@@ -95,7 +95,7 @@ pub(super) fn build(lines: Vec<Line>, ledger: &mut Report) -> Result<Vec<Stateme
     }
     let end = level.last().map_or_else(SourceLine::default, |statement| statement.end);
     if let Some((head, _)) = open.first() {
-        ledger.note(head.origin, Outcome::Changed, "added the missing closing brace of this block");
+        report.note(head.origin, Outcome::Changed, "added the missing closing brace of this block");
     }
     while !open.is_empty() {
         close_block(&mut open, &mut level, end);

@@ -62,7 +62,7 @@ pub(super) fn duration(ms: u64) -> String {
 }
 
 /// Parses the block that defines a tracker.
-pub(super) fn probe(statement: &Statement, ledger: &mut Report) -> (TrackerKind, Tracker) {
+pub(super) fn probe(statement: &Statement, report: &mut Report) -> (TrackerKind, Tracker) {
     let kind = match statement.keyword() {
         "vrrp_script" => TrackerKind::Script,
         "vrrp_track_process" => TrackerKind::Process,
@@ -79,9 +79,9 @@ pub(super) fn probe(statement: &Statement, ledger: &mut Report) -> (TrackerKind,
         fall: 1,
         ..Tracker::default()
     };
-    report_converted(ledger, statement, "health check");
+    report_converted(report, statement, "health check");
     for line in statement.children() {
-        report_converted(ledger, line, "health check");
+        report_converted(report, line, "health check");
         let number = || line.word(1).parse::<u64>().ok().filter(|n| *n > 0).unwrap_or(1);
         match line.keyword() {
             "script" | "process" | "file" => {
@@ -100,7 +100,7 @@ pub(super) fn probe(statement: &Statement, ledger: &mut Report) -> (TrackerKind,
             "rise" => probe.rise = number().min(100),
             "user" => probe.user = Some(line.word(1).to_owned()),
             "quorum" if line.word(1) != "1" => {
-                ledger.note(
+                report.note(
                     line.origin,
                     Outcome::Changed,
                     "the check passes if at least one such process runs; use a `command` check to count processes",
@@ -109,9 +109,9 @@ pub(super) fn probe(statement: &Statement, ledger: &mut Report) -> (TrackerKind,
             "quorum" | "param_match" | "init_fail" | "init_file" | "delay" | "fork_delay" | "terminate_delay"
             | "quorum_max" => {
                 let text = "a check passes until it fails, and runs every `interval`";
-                ledger.note(line.origin, Outcome::NotNeeded, text);
+                report.note(line.origin, Outcome::NotNeeded, text);
             }
-            _ => keywords::report_keyword(line, ledger),
+            _ => keywords::report_keyword(line, report),
         }
     }
     (kind, probe)
@@ -159,7 +159,7 @@ pub(super) fn translate(
     tracked: &Tracked,
     settings: &Settings,
     client_interfaces: &[String],
-    ledger: &mut Report,
+    report: &mut Report,
 ) -> Option<Check> {
     let device = Tracker { interval: 1_000, rise: 1, fall: 1, target: tracked.name.clone(), ..Tracker::default() };
     let probe = match tracked.kind {
@@ -169,7 +169,7 @@ pub(super) fn translate(
                 settings.trackers.get(&(kind, tracked.name.clone())).filter(|probe| !probe.target.is_empty())
             else {
                 let text = format!("\"{}\" is not defined, so keepalived does not run it either", tracked.name);
-                ledger.note(tracked.origin, Outcome::LeftOut, text);
+                report.note(tracked.origin, Outcome::LeftOut, text);
                 return None;
             };
             probe
@@ -178,7 +178,7 @@ pub(super) fn translate(
     let weight = tracked.weight.unwrap_or(probe.weight);
     let reverse = tracked.reverse != probe.reverse;
     if tracked.kind == TrackerKind::Link && weight == 0 && client_interfaces.contains(&tracked.name) {
-        ledger.note(
+        report.note(
             tracked.origin,
             Outcome::Converted,
             "a node releases its groups when one of its `interfaces` goes down",
@@ -187,7 +187,7 @@ pub(super) fn translate(
     }
     let user = probe.user.as_ref().or(settings.script_user.as_ref()).filter(|user| *user != "root");
     if tracked.kind == TrackerKind::Link && !names::is_interface(&tracked.name) {
-        ledger.note(
+        report.note(
             tracked.origin,
             Outcome::LeftOut,
             format!("invalid interface name \"{}\"; add the check manually", tracked.name),
@@ -197,7 +197,7 @@ pub(super) fn translate(
     let (key, value) = check_key(tracked.kind, &probe.target, reverse, weight)?;
     let user = user.filter(|_| key == "command").map(|user| ("user", user.clone().into()));
     if key == "process" && value == "keepalived".into() {
-        ledger.note(
+        report.note(
             tracked.origin,
             Outcome::LeftOut,
             "this checks whether keepalived is running, which no longer applies",

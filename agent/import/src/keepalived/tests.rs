@@ -19,10 +19,10 @@ fn options() -> ImportOptions {
 }
 
 fn files(texts: &[(&str, &str)]) -> TempDir {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     for (name, text) in texts {
         let path = dir.path().join(name);
-        fs::create_dir_all(path.parent().expect("a folder")).expect("a folder");
+        fs::create_dir_all(path.parent().expect("a directory")).expect("a dir");
         fs::write(path, text).expect("a file");
     }
     dir
@@ -366,5 +366,5 @@ fn group_fails_over_only_for_tracked_interfaces() {
     let (config, report, _) = import_one(&(router(1, "") + &router(2, "track_interface {\neth1\n}\n")));
     assert_eq!(config["group"][0].get("fronts"), Some(&"own".into()), "{report}");
     assert_eq!(config["group"][1].get("fronts"), None, "{report}");
-    assert_eq!(import_one(&router(1, "")).0["group"][0].get("fronts"), None, "there is only one");
+    assert_eq!(import_one(&router(1, "")).0["group"][0].get("fronts"), None, "there is only one interface");
 }

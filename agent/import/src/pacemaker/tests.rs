@@ -32,7 +32,7 @@ fn refused(text: &str) -> String {
 }
 
 fn import_with(text: &str, nodes: &[&str]) -> Result<(Value, Imported), String> {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("cib.xml");
     fs::write(&path, text).expect("a file");
     let nodes = nodes.iter().map(|m| m.parse().expect("a machine")).collect();
@@ -149,7 +149,7 @@ fn two_nodes_with_fence_devices_need_no_arbiter() {
     };
     let pdu = primitive("pdu", "stonith:fence_apc", &[("pcmk_host_map", "a:1;b:2,3")]);
     let text = cib(&[address("ip", "192.0.2.1"), device("f1", "a"), device("f2", "b"), pdu].join("\n"), "");
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("cib.xml");
     fs::write(&path, &text).expect("a file");
     let nodes = ["a=10.0.0.1", "b=10.0.0.2"].map(|m| m.parse().expect("a machine")).into();
@@ -237,7 +237,7 @@ fn init_script_paths_and_disk_labels_are_translated() {
     assert_eq!(groups.as_array().map(Vec::len), Some(1), "{report}");
     // The status action of an init script returns 0 if the service is running and 3 if it is not.
     let call = |script: &str, action: &str| {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("control");
         fs::write(&path, format!("#!/bin/sh\n{script}\n")).expect("a script");
         let words = resources[2]["command"].as_array().expect("words")[1..3].iter().filter_map(Value::as_str);
