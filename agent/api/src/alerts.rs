@@ -175,7 +175,10 @@ pub fn request_body<'a>(alerts: impl Iterator<Item = (&'a Alert, u64, Option<u64
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{fence_devices::FenceDeviceStatus, fixture::healthy, status::Liveness};
+    use crate::{
+        fixture::healthy,
+        status::{FenceDeviceStatus, Liveness},
+    };
 
     fn record(group: &str, cause: &str, wall_ns: u64) -> Arc<Event> {
         let line = format!(

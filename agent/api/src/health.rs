@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     groups::GroupState,
     problem::{Problem, ProblemKind, Severity, Subject},
-    resources::{ResourceHealth, ResourceTable},
+    resources::{ResourceHealth, ResourceTable, resource_state},
 };
 use crate::{
     risks::Outcome,
@@ -139,7 +139,7 @@ impl Health {
 /// The text of a problem must not depend on `risks`, `fence_devices` or the resource states of
 /// other nodes. Those are added after [`StatusReport::add_warnings`], and [`Health::evaluate`]
 /// recognizes a warning by its text.
-fn detect(status: &StatusReport) -> Vec<Problem> {
+pub(crate) fn detect(status: &StatusReport) -> Vec<Problem> {
     let mut problems = cluster::problems(status);
     problems.extend(members::problems(status));
     problems.extend(status.groups.iter().flat_map(|group| groups::problems(status, group)));
@@ -192,24 +192,6 @@ pub fn join_names(names: &[impl AsRef<str>], limit: usize) -> String {
     match names.len() - shown.len() {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),
-    }
-}
-
-impl StatusReport {
-    /// Adds the text of every problem that follows from the report to `warnings`.
-    pub fn add_warnings(&mut self) {
-        let mut known: BTreeSet<String> = self.warnings.iter().cloned().collect();
-        let problems = detect(self);
-        self.warnings.extend(problems.iter().map(Problem::to_string).filter(|text| known.insert(text.clone())));
-    }
-
-    /// Adds warnings that give advice about the setup and do not affect the verdict.
-    pub fn add_advisories(&mut self, advisories: impl IntoIterator<Item = String>) {
-        // The configuration counts `[[voter]]` sections, including removed members. The health model counts votes.
-        for advisory in advisories.into_iter().filter(|text| !text.contains("even number of")) {
-            self.warnings.push(advisory.clone());
-            self.advisories.push(advisory);
-        }
     }
 }
 

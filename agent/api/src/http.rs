@@ -3,6 +3,10 @@
 //! It serves `/metrics` for Prometheus, `/status` as JSON, and the status page at `/`, which
 //! receives updates from `/live`.
 
+mod limit;
+mod page;
+mod page_cache;
+
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{
@@ -18,7 +22,8 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::{net::TcpListener, time::timeout};
 
-use super::{Backend, limit::LimitedListener, page, page_cache::PageCache};
+use self::{limit::LimitedListener, page_cache::PageCache};
+use crate::Backend;
 use baton_host::sanitize;
 use baton_telemetry::metrics::{self, Format};
 
@@ -28,7 +33,7 @@ const CONNECTIONS_MAX: usize = 96;
 /// The maximum age of a connection, even of an active one. Scrapers reconnect.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 /// How long the agent may take to respond.
-pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Allows the page to load only its own style and script.
 const CONTENT_SECURITY_POLICY: &str =

@@ -1,19 +1,34 @@
 //! The status report, which is the input for `baton status`, `/status` and the status page.
 //! [`super::health`] evaluates it.
 
-use std::collections::BTreeMap;
+mod fence_device;
+mod group;
+mod member;
+mod pair;
+mod vip;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-pub use super::fence_devices::FenceDeviceStatus;
-pub use super::findings::{AddressConflict, CheckStatus, InterfaceStatus, ProbeStatus, VipStatus};
-use super::{health::Health, pair::PairStatus, risks::Risk};
-use baton_cluster::{
-    entry::{Cause, DrainSummary, MoveReason},
-    ids::{Epoch, Incarnation, Index, Nanos, Role, UnixSeconds, VoterId},
-    placement::Ineligibility,
+pub use self::{
+    fence_device::FenceDeviceStatus,
+    group::{CheckStatus, FenceStatus, GroupStatus, MoveStage, MoveStatus, NodeRun},
+    member::{InterfaceStatus, LeaseMargin, LeaseStatus, LinkStatus, Liveness, VoterStatus},
+    pair::{PairBlocker, PairStatus},
+    vip::{AddressConflict, ProbeStatus, VipStatus},
 };
-use baton_telemetry::run::GroupRun;
+use crate::{
+    health::{self, Health, Problem},
+    risks::Risk,
+};
+use baton_cluster::{
+    ids::{Incarnation, Index, Nanos, Role, VoterId},
+    timing::majority,
+};
+
+/// In clusters with more groups, an overview shows only the resources of the local node.
+const QUERIED_GROUPS_MAX: usize = 16;
 
 /// The cluster as one agent sees it now.
 ///
@@ -92,6 +107,88 @@ impl StatusReport {
     pub fn full_version(&self) -> String {
         if self.commit.is_empty() { self.version.clone() } else { format!("{} ({})", self.version, self.commit) }
     }
+
+    /// The group with this name.
+    pub fn group(&self, name: &str) -> Option<&GroupStatus> {
+        self.groups.iter().find(|g| g.name == name)
+    }
+
+    /// The number of voting members that are online, including this one.
+    pub fn online_count(&self) -> usize {
+        self.voters.iter().filter(|v| v.votes && v.liveness == Liveness::Alive).count()
+    }
+
+    /// The number of voting members.
+    pub fn voter_count(&self) -> usize {
+        self.voters.iter().filter(|v| v.votes).count()
+    }
+
+    /// The leader, unless it is unreachable. Raft remembers the last leader until another one is elected.
+    pub fn live_leader(&self) -> Option<&str> {
+        let gone = |name: &str| self.voters.iter().any(|v| v.name == name && v.is_unreachable());
+        self.leader.as_deref().filter(|leader| !gone(leader))
+    }
+
+    /// Whether this member reaches fewer members than a majority. A two-node cluster does not need one.
+    pub(crate) fn lacks_majority(&self) -> bool {
+        self.pair.is_none() && self.online_count() < majority(self.voter_count())
+    }
+
+    /// Whether a majority is online but has no leader, as during an election.
+    #[must_use]
+    pub fn is_electing(&self) -> bool {
+        !self.quorum && self.online_count() >= majority(self.voter_count())
+    }
+
+    /// Whether a problem of the whole cluster already names the missing members and explains every outage.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.lacks_majority() || self.pair.as_ref().is_some_and(|pair| pair.is_waiting(&self.node))
+    }
+
+    /// Whether to query the other nodes for the resource states of every group. That takes one request per group, and
+    /// each request waits for a node that sends heartbeats but does not respond.
+    pub fn can_query_runs(&self) -> bool {
+        let stuck = |v: &VoterStatus| {
+            v.liveness == Liveness::Wedged || (v.liveness == Liveness::Alive && v.connect_error.is_some())
+        };
+        self.groups.len() <= QUERIED_GROUPS_MAX && !self.voters.iter().any(stuck)
+    }
+
+    /// Returns the remaining lease of a member, rounded to heartbeat intervals. Finer values carry
+    /// no information and would make open pages update constantly.
+    pub fn lease_margin(&self, v: &VoterStatus) -> LeaseMargin {
+        let interval = self.interval_ns.max(1);
+        let heartbeat_age_ns = v.last_seen_ns.map(|ago| ago / (2 * interval) * 2 * interval);
+        let remaining_ns = match (v.me, heartbeat_age_ns) {
+            (true, _) => (self.lease.remaining_ns.div_ceil(interval) * interval).min(self.lease_ns),
+            (false, Some(age)) => self.lease_ns.saturating_sub(age),
+            (false, None) => 0,
+        };
+        let claims_lease = if v.me { self.lease.held } else { v.role == Role::Arbiter || v.holds_lease == Some(true) };
+        LeaseMargin { held: v.liveness == Liveness::Alive && claims_lease, remaining_ns, heartbeat_age_ns }
+    }
+
+    /// Adds the text of every problem that follows from the report to `warnings`.
+    pub fn add_warnings(&mut self) {
+        let mut known: BTreeSet<String> = self.warnings.iter().cloned().collect();
+        let problems = health::detect(self);
+        self.warnings.extend(problems.iter().map(Problem::to_string).filter(|text| known.insert(text.clone())));
+    }
+
+    /// Adds warnings that give advice about the setup and do not affect the verdict.
+    pub fn add_advisories(&mut self, advisories: impl IntoIterator<Item = String>) {
+        // The configuration counts `[[voter]]` sections, including removed members. The health model counts votes.
+        for advisory in advisories.into_iter().filter(|text| !text.contains("even number of")) {
+            self.warnings.push(advisory.clone());
+            self.advisories.push(advisory);
+        }
+    }
+
+    /// Adds the devices, and a warning for each that cannot be used.
+    pub fn add_fence_devices(&mut self, devices: Vec<FenceDeviceStatus>) {
+        self.warnings.extend(devices.iter().filter_map(FenceDeviceStatus::problem).map(|problem| problem.to_string()));
+        self.fence_devices = devices;
+    }
 }
 
 impl Serialize for StatusReport {
@@ -113,274 +210,26 @@ impl<'de> Deserialize<'de> for StatusReport {
     }
 }
 
-/// The lease of this member.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaseStatus {
-    pub held: bool,
-    /// The time until the lease expires if no further heartbeat is acknowledged.
-    pub remaining_ns: Nanos,
-    /// Whether the gate enforces the lease in the kernel.
-    pub enforced: bool,
-    /// The number of times that the lease has expired since the agent started.
-    pub lapsed: u64,
-    /// The number of those expiries during which a majority was reachable. They indicate a local
-    /// stall or lost heartbeats, and not a network outage.
-    #[serde(default)]
-    pub disturbed: u64,
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::healthy;
 
-/// The state of a member according to its heartbeats.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Liveness {
-    /// No heartbeat has arrived since this agent started.
-    #[default]
-    NeverSeen,
-    /// Heartbeats arrive and the agent makes progress.
-    Alive,
-    /// Heartbeats arrive, but the agent makes no progress.
-    Wedged,
-    /// Heartbeats have stopped.
-    #[serde(rename = "silent")]
-    Unreachable,
-}
-
-/// The status of one member.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct VoterStatus {
-    pub id: VoterId,
-    pub name: String,
-    pub role: Role,
-    /// Whether this is the local member.
-    pub me: bool,
-    /// Whether the member votes. If not, it was removed or has not been added yet.
-    #[serde(default = "default_true")]
-    pub votes: bool,
-    /// Always `Alive` for the local member.
-    #[serde(rename = "life")]
-    pub liveness: Liveness,
-    /// The time since the last heartbeat; `None` if there was none, and for the local member.
-    pub last_seen_ns: Option<Nanos>,
-    /// The recorded incarnation; 0 if the member has never started.
-    pub incarnation: Incarnation,
-    /// Whether the member reports that it holds a lease; `None` if unknown.
-    pub holds_lease: Option<bool>,
-    /// Whether an operator put the member in standby mode.
-    pub standby: bool,
-    /// Whether an operator put the member into maintenance.
-    #[serde(default)]
-    pub maintenance: bool,
-    /// Whether the member's configuration matches the local one; `None` if unknown.
-    pub same_configuration: Option<bool>,
-    /// The configuration keys that are known to differ.
-    #[serde(default)]
-    pub differs_in: Vec<String>,
-    /// Whether the member's client-facing interfaces are up; `None` if unknown, and for an arbiter.
-    #[serde(rename = "front_up")]
-    pub interfaces_up: Option<bool>,
-    /// Whether the member reports that its Raft log is blocked on the disk. It is then reachable,
-    /// but cannot commit anything.
-    #[serde(default)]
-    pub disk_hangs: bool,
-    /// Whether voters are promising to stop acknowledging the member, which will soon be concluded
-    /// lost or alive.
-    #[serde(default)]
-    #[serde(rename = "doubted")]
-    pub suspected: bool,
-    /// The fingerprints of the cluster keys that the member accepts. It signs with the first. Empty
-    /// if unknown.
-    #[serde(default)]
-    pub keys: Vec<String>,
-    /// The cause of a persistent failure to connect to the member.
-    #[serde(default)]
-    #[serde(rename = "hindrance")]
-    pub connect_error: Option<String>,
-    /// The members that this member reports as disconnected. Their heartbeats may still arrive.
-    #[serde(default)]
-    pub cannot_reach: Vec<String>,
-    /// The nodes that the member reports it could not fence now.
-    #[serde(default)]
-    pub cannot_fence: Vec<String>,
-    /// Whether an operator has powered the member off, so that it is not powered on automatically.
-    #[serde(default)]
-    pub kept_off: bool,
-    /// The backplane links to the member, in configuration order; empty for the local member.
-    pub links: Vec<LinkStatus>,
-}
-
-/// Older agents omit `votes`, because all of their members vote.
-const fn default_true() -> bool {
-    true
-}
-
-/// One backplane link to one member.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct LinkStatus {
-    /// The member's address on the link.
-    pub address: String,
-    /// The local interface of the link.
-    #[serde(default)]
-    pub device: String,
-    /// The hook that processes the heartbeats: "tcx", "clsact", "xdp" or "none".
-    pub hook: String,
-    /// Whether heartbeats arrive on the link.
-    pub up: bool,
-    /// The time since the last heartbeat.
-    pub last_seen_ns: Option<Nanos>,
-    /// The median round-trip time.
-    pub rtt_p50_ns: Option<Nanos>,
-    /// The 99th percentile of the round-trip time.
-    pub rtt_p99_ns: Option<Nanos>,
-    /// The number of heartbeats received.
-    pub received: u64,
-    /// The number of heartbeats lost.
-    pub lost: u64,
-    /// A problem that the heartbeats of the last few seconds show, although the link is up.
-    #[serde(default)]
-    pub fault: Option<String>,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct GroupStatus {
-    pub name: String,
-    /// The owner according to the Raft log.
-    pub owner: Option<String>,
-    pub epoch: Epoch,
-    /// The cause of the last change of owner; `None` if the group has never had one.
-    pub cause: Option<Cause>,
-    /// The reason for the last planned move, if the Raft log records one.
-    #[serde(default, skip_serializing_if = "MoveReason::is_unsaid")]
-    pub reason: MoveReason,
-    /// The target of a planned move that is in progress.
-    pub moving_to: Option<String>,
-    /// The node that still serves flows from before the last planned move.
-    #[serde(default)]
-    pub draining_on: Option<String>,
-    /// The last planned move that this agent saw.
-    #[serde(default)]
-    pub last_move: Option<MoveStatus>,
-    /// Whether the gate on this node passes the group's packets.
-    pub serving_here: bool,
-    /// The reason why this node does or does not serve the group, for the operator.
-    pub why: String,
-    /// The node that must be fenced before the owner starts the group.
-    #[serde(default)]
-    pub fence: Option<FenceStatus>,
-    /// The nodes whose storage replica is missing writes.
-    #[serde(default)]
-    pub outdated: Vec<String>,
-    /// Whether an operator stopped the group.
-    #[serde(default)]
-    pub stopped: bool,
-    /// Whether an operator put the group itself into maintenance.
-    #[serde(default)]
-    pub maintenance: bool,
-    /// The nodes from which the group is banned, each with the expiry time of the ban, if any.
-    #[serde(default)]
-    pub bans: BTreeMap<String, Option<UnixSeconds>>,
-    /// The node to which the group returns after a temporary move, and when.
-    #[serde(default)]
-    #[serde(rename = "lent")]
-    pub returns_to: Option<(String, UnixSeconds)>,
-    /// The resources that an operator has set to unmanaged.
-    #[serde(default)]
-    pub unmanaged: Vec<String>,
-    /// The resource states on each node that has reported them.
-    #[serde(default)]
-    pub runs: Vec<NodeRun>,
-    /// The (negative) amount that failing weighted checks add to the score of each node.
-    #[serde(default)]
-    #[serde(rename = "weighed")]
-    pub check_weights: BTreeMap<String, i64>,
-    /// The health checks that run on every node and decide whether it is eligible.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub node_checks: Vec<String>,
-    /// The names of the weighted checks that run on this node.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub weighted_checks: Vec<String>,
-    /// The weighted checks that are failing on this node.
-    #[serde(default)]
-    pub checks: Vec<CheckStatus>,
-    /// The weighted checks that are flapping, by node.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub flapping: BTreeMap<String, String>,
-    /// The last reachability probe of the VIPs; `None` if this node does not serve the group or no
-    /// member has probed.
-    #[serde(default)]
-    #[serde(rename = "seen")]
-    pub probe: Option<ProbeStatus>,
-    pub vips: Vec<VipStatus>,
-    /// The eligible nodes other than the owner.
-    pub candidates: Vec<String>,
-    /// The reasons why each of the other members is not eligible.
-    #[serde(default)]
-    #[serde(rename = "against")]
-    pub obstacles: BTreeMap<String, Vec<Ineligibility>>,
-    /// The reasons that other nodes report for the group's resources not being ready.
-    #[serde(default)]
-    pub unready: BTreeMap<String, String>,
-}
-
-/// A group's resources on one node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeRun {
-    pub node: String,
-    #[serde(flatten)]
-    pub run: GroupRun,
-}
-
-/// A node that lost a group and may still write to its storage.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FenceStatus {
-    pub node: String,
-    /// The epoch in which the node owned the group.
-    pub epoch: Epoch,
-    /// How long this node has waited for the fence, if it is the one that waits.
-    pub waits_ns: Option<Nanos>,
-    /// The result of this node's last fencing attempt, if any.
-    pub why: Option<String>,
-}
-
-/// A planned move.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MoveStatus {
-    /// The previous owner; `None` until the owner has changed.
-    pub from: Option<String>,
-    /// The target.
-    pub to: String,
-    /// The epoch that the move began, or would have begun.
-    pub epoch: Epoch,
-    /// The start time, on the reporting member's `CLOCK_BOOTTIME`. It distinguishes an aborted move
-    /// from the next attempt, which has the same epoch.
-    #[serde(default)]
-    pub began_ns: Nanos,
-    pub stage: MoveStage,
-    /// Whether open connections are preserved.
-    pub steers: bool,
-    /// The time from the start until the target was ready; 0 until then.
-    pub prepared_ns: Nanos,
-    /// The time from the target being ready until the change of owner; 0 until then.
-    pub moved_ns: Nanos,
-    /// The result of the drain, once the old owner has reported it.
-    pub drained: Option<DrainSummary>,
-    /// The reason why the move was aborted, if the Raft log records one.
-    #[serde(default)]
-    #[serde(rename = "given_up")]
-    pub abort_reason: Option<String>,
-}
-
-/// The progress of a planned move.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum MoveStage {
-    /// The target is preparing.
-    Preparing,
-    /// The target is ready.
-    Ready,
-    /// The owner has changed, and open connections are draining.
-    Draining,
-    /// The move is complete.
-    Done,
-    /// The move was aborted before the owner changed.
-    Abandoned,
+    #[test]
+    fn remaining_lease_is_estimated_from_the_last_heartbeat() {
+        let mut status = healthy();
+        status.lease.remaining_ns = 41_000_000;
+        assert_eq!(
+            status.lease_margin(&status.voters[0]).remaining_ns,
+            50_000_000,
+            "the local lease is rounded up to whole intervals"
+        );
+        status.voters[1].last_seen_ns = Some(25_000_000);
+        assert_eq!(
+            status.lease_margin(&status.voters[1]),
+            LeaseMargin { held: true, remaining_ns: 30_000_000, heartbeat_age_ns: Some(20_000_000) }
+        );
+        status.voters[1].liveness = Liveness::Unreachable;
+        assert!(!status.lease_margin(&status.voters[1]).held, "an unreachable member's last report is outdated");
+    }
 }

@@ -3,7 +3,7 @@
 //! The members' clocks differ, so their records are aligned at the instant when each applied the
 //! Raft log entry that changed the owner.
 
-use super::page::html::Html;
+use super::html::Html;
 use baton_cluster::ids::Nanos;
 use baton_telemetry::{
     record::{FailoverRecord, PhaseName},

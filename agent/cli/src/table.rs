@@ -73,7 +73,7 @@ pub(super) fn group_details(s: &StatusReport, g: &GroupStatus) -> String {
         for r in &run.resources {
             let since =
                 if is_local && r.since != 0 { age(clock::now().saturating_sub(r.since)) } else { "-".to_owned() };
-            let state = match g.resource_state(node, r) {
+            let state = match baton_api::health::resource_state(g, node, r) {
                 (Level::Ok, "stopped") => Cell::new("stopped"),
                 state => level_cell(state),
             };

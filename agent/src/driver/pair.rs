@@ -8,7 +8,7 @@ use tracing::{debug, error, info, warn};
 
 use super::Driver;
 use crate::{client_probe, fence_permission::FencePermission, inputs::Input};
-use baton_api::pair::{PairBlocker, PairStatus};
+use baton_api::status::{PairBlocker, PairStatus};
 use baton_cluster::{
     command::GateRole,
     entry::TieBreakerEntry,

@@ -4,45 +4,6 @@ use super::{GroupState, Problem, ProblemKind, Subject};
 use crate::status::{GroupStatus, Liveness, StatusReport};
 use baton_cluster::{ids::Role, timing::majority};
 
-impl StatusReport {
-    /// The group with this name.
-    pub fn group(&self, name: &str) -> Option<&GroupStatus> {
-        self.groups.iter().find(|g| g.name == name)
-    }
-
-    /// The number of voting members that are online, including this one.
-    pub fn online_count(&self) -> usize {
-        self.voters.iter().filter(|v| v.votes && v.liveness == Liveness::Alive).count()
-    }
-
-    /// The number of voting members.
-    pub fn voter_count(&self) -> usize {
-        self.voters.iter().filter(|v| v.votes).count()
-    }
-
-    /// The leader, unless it is unreachable. Raft remembers the last leader until another one is elected.
-    pub fn live_leader(&self) -> Option<&str> {
-        let gone = |name: &str| self.voters.iter().any(|v| v.name == name && v.is_unreachable());
-        self.leader.as_deref().filter(|leader| !gone(leader))
-    }
-
-    /// Whether this member reaches fewer members than a majority. A two-node cluster does not need one.
-    pub(super) fn lacks_majority(&self) -> bool {
-        self.pair.is_none() && self.online_count() < majority(self.voter_count())
-    }
-
-    /// Whether a majority is online but has no leader, as during an election.
-    #[must_use]
-    pub fn is_electing(&self) -> bool {
-        !self.quorum && self.online_count() >= majority(self.voter_count())
-    }
-
-    /// Whether a problem of the whole cluster already names the missing members and explains every outage.
-    pub(super) fn is_stalled(&self) -> bool {
-        self.lacks_majority() || self.pair.as_ref().is_some_and(|pair| pair.is_waiting(&self.node))
-    }
-}
-
 pub(super) fn problems(status: &StatusReport) -> Vec<Problem> {
     let mut found = quorum(status);
     found.extend(lease(status));

@@ -4,9 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Problem, ProblemKind, Severity, Subject, problem::detail};
 use crate::{
-    pair::PairBlocker,
     risks::Outcome,
-    status::{CheckStatus, GroupStatus, Liveness, NodeRun, StatusReport, VipStatus, VoterStatus},
+    status::{CheckStatus, GroupStatus, Liveness, NodeRun, PairBlocker, StatusReport, VipStatus, VoterStatus},
 };
 use baton_cluster::placement::Ineligibility;
 use baton_telemetry::{run::RunState, timestamp};
@@ -123,39 +122,8 @@ fn link_is_down(status: &StatusReport, vip: &VipStatus) -> bool {
     status.interfaces.iter().any(|front| !front.up && front.device == vip.device)
 }
 
-impl VipStatus {
-    /// Whether the VIP should be on an interface of this node and is not.
-    fn is_missing(&self) -> bool {
-        !self.device.is_empty() && !self.present && self.waits_for.is_none()
-    }
-}
-
-impl GroupStatus {
-    /// The nodes on which the group cannot be stopped, each with the reason.
-    pub fn blocked(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.runs.iter().filter_map(|r| Some((&*r.node, r.run.blocked.as_deref()?)))
-    }
-
-    /// Short remarks to show next to the group's state.
-    pub fn remarks(&self) -> Vec<String> {
-        let mut found: Vec<String> = self.blocked().map(|(node, _)| format!("blocked on {node}")).collect();
-        found.extend(self.fence.iter().map(|fence| format!("waiting until {} is fenced", fence.node)));
-        found.extend(self.moving_to.iter().map(|node| format!("moving to {node}")));
-        found.extend(self.draining_on.iter().map(|node| format!("draining on {node}")));
-        if self.maintenance {
-            found.push("maintenance".to_owned());
-        }
-        found.extend(self.unmanaged.iter().map(|resource| format!("{resource} unmanaged")));
-        found
-    }
-
-    pub(super) fn has_obstacle(&self, node: &str, obstacle: Ineligibility) -> bool {
-        self.obstacles.get(node).is_some_and(|obstacles| obstacles.contains(&obstacle))
-    }
-
-    fn problem(&self, kind: ProblemKind, cause: String) -> Problem {
-        Problem::new(kind, Subject::Group(self.name.clone()), cause)
-    }
+fn group_problem(group: &GroupStatus, kind: ProblemKind, cause: String) -> Problem {
+    Problem::new(kind, Subject::Group(group.name.clone()), cause)
 }
 
 pub(super) fn problems(status: &StatusReport, group: &GroupStatus) -> Vec<Problem> {
@@ -180,7 +148,9 @@ fn service(status: &StatusReport, group: &GroupStatus, state: GroupState) -> Opt
     let cause = match state {
         GroupState::Unknown => {
             let cause = format!("{} cannot verify that {node} serves {name}", status.node);
-            return Some(group.problem(ProblemKind::StateUnknown, cause).next(format!("Run `baton status` on {node}")));
+            return Some(
+                group_problem(group, ProblemKind::StateUnknown, cause).next(format!("Run `baton status` on {node}")),
+            );
         }
         GroupState::Down if group.owner.is_none() => format!("{name} has no owner: {}", group.why),
         GroupState::Down if node == status.node => format!("{name} is not served: {}", group.why),
@@ -192,7 +162,11 @@ fn service(status: &StatusReport, group: &GroupStatus, state: GroupState) -> Opt
         GroupState::Failed => format!("{name} is not served: a required resource is not running on {node}"),
         _ => return None,
     };
-    Some(group.problem(ProblemKind::NotServed, cause).next(format!("Run `baton explain {name}`")).critical_if(true))
+    Some(
+        group_problem(group, ProblemKind::NotServed, cause)
+            .next(format!("Run `baton explain {name}`"))
+            .critical_if(true),
+    )
 }
 
 /// Failures that can cause an outage. They are critical if the group is down and they concern its owner, or any node
@@ -203,7 +177,7 @@ fn failures(group: &GroupStatus, outage: bool) -> Vec<Problem> {
     let cleanup = format!("Fix the cause, then run `baton group cleanup {name}`");
     let mut found = Vec::new();
     for (node, why) in group.blocked() {
-        let problem = group.problem(ProblemKind::Blocked, format!("{name} is blocked on {node}: {why}"));
+        let problem = group_problem(group, ProblemKind::Blocked, format!("{name} is blocked on {node}: {why}"));
         found.push(problem.next(&cleanup).critical_if(critical(node)));
     }
     if let Some(fence) = &group.fence {
@@ -212,7 +186,7 @@ fn failures(group: &GroupStatus, outage: bool) -> Vec<Problem> {
         let next = format!(
             "Start the agent on {node}, or verify that the machine is off and run `baton fence confirm {node}`"
         );
-        found.push(group.problem(ProblemKind::FencePending, cause).next(next).critical_if(outage));
+        found.push(group_problem(group, ProblemKind::FencePending, cause).next(next).critical_if(outage));
     }
     for NodeRun { node, run } in &group.runs {
         // A node refuses the group after a failure, although the resource is stopped by then.
@@ -221,7 +195,7 @@ fn failures(group: &GroupStatus, outage: bool) -> Vec<Problem> {
         let failed = |state, error: bool| state == RunState::Failed || (refuses && error && state == RunState::Stopped);
         for resource in run.resources.iter().filter(|r| failed(r.state, r.last_error.is_some())) {
             let cause = format!("{name}/{} failed on {node}{}", resource.name, detail(resource.last_error.as_ref()));
-            let problem = group.problem(ProblemKind::ResourceFailed, cause).next(&cleanup);
+            let problem = group_problem(group, ProblemKind::ResourceFailed, cause).next(&cleanup);
             found.push(problem.critical_if(critical(node) && !resource.optional));
         }
     }
@@ -231,7 +205,7 @@ fn failures(group: &GroupStatus, outage: bool) -> Vec<Problem> {
     for node in group.obstacles.keys().filter(fails) {
         let cause = format!("a health check of {name} fails on {node}{}", detail(group.unready.get(node)));
         let next = format!("Fix the checked service; {node} is eligible again when the check passes");
-        found.push(group.problem(ProblemKind::CheckFailed, cause).next(next).critical_if(critical(node)));
+        found.push(group_problem(group, ProblemKind::CheckFailed, cause).next(next).critical_if(critical(node)));
     }
     found
 }
@@ -242,24 +216,26 @@ fn readiness(status: &StatusReport, group: &GroupStatus) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in &group.outdated {
         let cause = format!("{node} cannot run {name} until its storage replica is in sync");
-        found.push(group.problem(ProblemKind::NotReady, cause).next("Check the replication link"));
+        found.push(group_problem(group, ProblemKind::NotReady, cause).next("Check the replication link"));
     }
     let online = |node: &str| status.voters.iter().any(|v| v.name == node && !v.is_unreachable());
     for (node, why) in
         group.unready.iter().filter(|(node, _)| group.has_obstacle(node, Ineligibility::Unready) && online(node))
     {
         let in_risk = status.risks.iter().any(|risk| risk.outcome == Outcome::Degrades && risk.groups.contains(name));
-        let problem = group.problem(ProblemKind::NotReady, format!("{name} is not ready on {node}: {why}"));
+        let problem = group_problem(group, ProblemKind::NotReady, format!("{name} is not ready on {node}: {why}"));
         let redundant = in_risk && group.owner.as_ref() != Some(node);
         found.push(problem.next(format!("Run `baton group show {name}`")).redundant_if(redundant));
     }
     for CheckStatus { name: check, weight, why } in &group.checks {
         let cause = format!("weighted check {name}/{check} fails on {} (score -{weight}): {why}", status.node);
-        found.push(group.problem(ProblemKind::CheckFailed, cause).next("Fix the checked service"));
+        found.push(group_problem(group, ProblemKind::CheckFailed, cause).next("Fix the checked service"));
     }
     for (node, checks) in &group.flapping {
         let cause = format!("checks of {name} are flapping on {node} ({checks}), so each move is delayed longer");
-        found.push(group.problem(ProblemKind::CheckFailed, cause).next("Fix the checked service, or increase `fall`"));
+        found.push(
+            group_problem(group, ProblemKind::CheckFailed, cause).next("Fix the checked service, or increase `fall`"),
+        );
     }
     found
 }
@@ -267,7 +243,7 @@ fn readiness(status: &StatusReport, group: &GroupStatus) -> Vec<Problem> {
 /// Problems of the VIPs of a group that this node serves.
 fn vips(status: &StatusReport, group: &GroupStatus, unreachable: bool) -> Vec<Problem> {
     let name = &group.name;
-    let problem = |cause: String| group.problem(ProblemKind::Vip, cause);
+    let problem = |cause: String| group_problem(group, ProblemKind::Vip, cause);
     let mut found = Vec::new();
     if let Some(vip) = group.vips.iter().find(|vip| link_is_down(status, vip)) {
         let cause = format!("clients cannot reach {name} because {} is down", vip.device);
@@ -310,7 +286,7 @@ fn vips(status: &StatusReport, group: &GroupStatus, unreachable: bool) -> Vec<Pr
 
 fn operator_requests(group: &GroupStatus) -> Vec<Problem> {
     let name = &group.name;
-    let problem = |cause: String, next: String| group.problem(ProblemKind::Operator, cause).next(next);
+    let problem = |cause: String, next: String| group_problem(group, ProblemKind::Operator, cause).next(next);
     let mut found = Vec::new();
     if group.stopped {
         let next = format!("Run `baton group start {name}` to start it");

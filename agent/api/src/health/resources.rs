@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::Level;
-use crate::status::{GroupStatus, Liveness, NodeRun, StatusReport, VoterStatus};
+use crate::status::{GroupStatus, StatusReport};
 use baton_cluster::{ids::Role, placement::Ineligibility};
 use baton_config::HAPROXY;
 use baton_telemetry::run::{ResourceState, RunState};
 
 /// The kind of a health check resource.
 const CHECK: &str = "check";
-/// In clusters with more groups, an overview shows only the resources of the local node.
-const QUERIED_GROUPS_MAX: usize = 16;
 
 /// One resource or check on all nodes that have reported it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,7 +77,7 @@ fn rows(status: &StatusReport, group: &GroupStatus) -> Vec<ResourceHealth> {
     };
     for run in &group.runs {
         for resource in &run.run.resources {
-            set(&resource.name, &resource.kind, &run.node, group.resource_state(&run.node, resource));
+            set(&resource.name, &resource.kind, &run.node, resource_state(group, &run.node, resource));
             if resource.kind == HAPROXY {
                 let unready = group.has_obstacle(&run.node, Ineligibility::Unready);
                 let state = if unready { (Level::Degraded, "not ready") } else { (Level::Ok, "ready") };
@@ -96,64 +94,44 @@ fn rows(status: &StatusReport, group: &GroupStatus) -> Vec<ResourceHealth> {
     rows
 }
 
-impl StatusReport {
-    /// Whether to query the other nodes for the resource states of every group. That takes one request per group, and
-    /// each request waits for a node that sends heartbeats but does not respond.
-    pub fn can_query_runs(&self) -> bool {
-        let stuck = |v: &VoterStatus| {
-            v.liveness == Liveness::Wedged || (v.liveness == Liveness::Alive && v.connect_error.is_some())
-        };
-        self.groups.len() <= QUERIED_GROUPS_MAX && !self.voters.iter().any(stuck)
+/// The combined result of the checks that decide whether a node is eligible, unless one is known to fail.
+fn node_check_state(group: &GroupStatus, node: &str) -> &'static str {
+    if group.has_obstacle(node, Ineligibility::NotPrimary) {
+        "not primary"
+    } else if [Ineligibility::NotReady, Ineligibility::NoReport, Ineligibility::CheckFailed]
+        .iter()
+        .any(|o| group.has_obstacle(node, *o))
+    {
+        "unknown"
+    } else {
+        "passing"
     }
 }
 
-impl GroupStatus {
-    /// Adds the resource states of nodes for which the report has none.
-    pub fn add_runs(&mut self, mut runs: Vec<NodeRun>) {
-        runs.retain(|new| self.runs.iter().all(|known| known.node != new.node));
-        runs.sort_by(|a, b| a.node.cmp(&b.node));
-        self.runs.extend(runs);
-    }
-
-    /// The combined result of the checks that decide whether a node is eligible, unless one is known to fail.
-    fn node_check_state(&self, node: &str) -> &'static str {
-        if self.has_obstacle(node, Ineligibility::NotPrimary) {
-            "not primary"
-        } else if [Ineligibility::NotReady, Ineligibility::NoReport, Ineligibility::CheckFailed]
-            .iter()
-            .any(|o| self.has_obstacle(node, *o))
-        {
-            "unknown"
-        } else {
-            "passing"
+/// The level and the state of one of a group's resources on a node.
+pub fn resource_state(group: &GroupStatus, node: &str, resource: &ResourceState) -> (Level, &'static str) {
+    let owns = group.owner.as_deref() == Some(node);
+    let failure = if !resource.optional && (owns || group.owner.is_none()) { Level::Down } else { Level::Degraded };
+    // A check that decides eligibility keeps running while it fails. The node names it in its report.
+    let mut tokens = group.unready.get(node).into_iter().flat_map(|why| why.split([' ', ':', ';', '/']));
+    let named = tokens.any(|word| word == resource.name);
+    match (&*resource.kind, resource.state) {
+        (_, RunState::Unmanaged) => (Level::Degraded, "unmanaged"),
+        (CHECK, RunState::Failed) => (failure, "failing"),
+        (CHECK, _) if named && group.has_obstacle(node, Ineligibility::CheckFailed) => (failure, "failing"),
+        // A check that decides eligibility also runs where the group is stopped. Its result is
+        // in the node's obstacles.
+        (CHECK, RunState::Stopped) if group.node_checks.contains(&resource.name) => {
+            (Level::Ok, node_check_state(group, node))
         }
-    }
-
-    /// The level and the state of one of the group's resources on a node.
-    pub fn resource_state(&self, node: &str, resource: &ResourceState) -> (Level, &'static str) {
-        let owns = self.owner.as_deref() == Some(node);
-        let failure = if !resource.optional && (owns || self.owner.is_none()) { Level::Down } else { Level::Degraded };
-        // A check that decides eligibility keeps running while it fails. The node names it in its report.
-        let mut tokens = self.unready.get(node).into_iter().flat_map(|why| why.split([' ', ':', ';', '/']));
-        let named = tokens.any(|word| word == resource.name);
-        match (&*resource.kind, resource.state) {
-            (_, RunState::Unmanaged) => (Level::Degraded, "unmanaged"),
-            (CHECK, RunState::Failed) => (failure, "failing"),
-            (CHECK, _) if named && self.has_obstacle(node, Ineligibility::CheckFailed) => (failure, "failing"),
-            // A check that decides eligibility also runs where the group is stopped. Its result is
-            // in the node's obstacles.
-            (CHECK, RunState::Stopped) if self.node_checks.contains(&resource.name) => {
-                (Level::Ok, self.node_check_state(node))
-            }
-            (CHECK, RunState::Running | RunState::Replica) => (Level::Ok, "passing"),
-            // HAProxy runs on every node. "Stopped" only means that the group is not started on this one.
-            (HAPROXY, RunState::Stopped) if !owns && self.has_obstacle(node, Ineligibility::Unready) => {
-                (Level::Degraded, "not ready")
-            }
-            (HAPROXY, RunState::Stopped) if !owns => (Level::Ok, "running (standby)"),
-            (_, state @ (RunState::Failed | RunState::Blocked)) => (failure, state.as_str()),
-            (_, state @ (RunState::Starting | RunState::Stopping)) => (Level::Degraded, state.as_str()),
-            (_, state) => (Level::Ok, state.as_str()),
+        (CHECK, RunState::Running | RunState::Replica) => (Level::Ok, "passing"),
+        // HAProxy runs on every node. "Stopped" only means that the group is not started on this one.
+        (HAPROXY, RunState::Stopped) if !owns && group.has_obstacle(node, Ineligibility::Unready) => {
+            (Level::Degraded, "not ready")
         }
+        (HAPROXY, RunState::Stopped) if !owns => (Level::Ok, "running (standby)"),
+        (_, state @ (RunState::Failed | RunState::Blocked)) => (failure, state.as_str()),
+        (_, state @ (RunState::Starting | RunState::Stopping)) => (Level::Degraded, state.as_str()),
+        (_, state) => (Level::Ok, state.as_str()),
     }
 }

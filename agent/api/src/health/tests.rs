@@ -3,9 +3,8 @@
 use super::*;
 use crate::{
     fixture::{cluster_config, group, healthy, node_run, voter},
-    pair::PairStatus,
     risks,
-    status::{AddressConflict, LeaseStatus, Liveness, ProbeStatus, VoterStatus},
+    status::{AddressConflict, LeaseStatus, Liveness, PairStatus, ProbeStatus, VoterStatus},
 };
 use baton_cluster::{ids::Role, placement::Ineligibility};
 use baton_telemetry::run::RunState;
@@ -280,7 +279,7 @@ fn a_check_that_runs_on_every_node_shows_its_result_on_a_standby() {
         group.node_checks = node_checks.iter().map(ToString::to_string).collect();
         group.obstacles.insert("v2".into(), obstacles);
         group.unready.insert("v2".into(), "alive: connection refused".into());
-        group.resource_state("v2", &node_run("v2", &[("alive", "check", RunState::Stopped)]).run.resources[0]).1
+        resource_state(&group, "v2", &node_run("v2", &[("alive", "check", RunState::Stopped)]).run.resources[0]).1
     };
     assert_eq!(state(&[], vec![]), "stopped");
     assert_eq!(state(&["alive"], vec![]), "passing");

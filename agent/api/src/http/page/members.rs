@@ -1,11 +1,10 @@
 //! Renders the members as boxes between the client network (above) and the backplane links (below).
 //! In a narrow window, the boxes and their lines wrap.
 
-use super::html::Html;
 use crate::{
     health::Level,
-    lease_margin::LeaseMargin,
-    status::{LinkStatus, Liveness, StatusReport, VoterStatus},
+    html::Html,
+    status::{LeaseMargin, LinkStatus, Liveness, StatusReport, VoterStatus},
 };
 use baton_cluster::ids::{Nanos, Role};
 

@@ -3,8 +3,7 @@
 //! All histograms share one scale and mark the heartbeat interval and the lease duration. Latencies
 //! near the lease duration can make the lease expire.
 
-use super::html::Html;
-use crate::status::StatusReport;
+use crate::{html::Html, status::StatusReport};
 use baton_cluster::ids::Nanos;
 use baton_telemetry::{
     histogram::{BUCKETS, Log2Histogram},

@@ -15,11 +15,10 @@ use tokio::{
 };
 
 use super::{
-    Backend,
-    http::RESPONSE_TIMEOUT,
+    RESPONSE_TIMEOUT,
     page::{self, PART_COUNT, PageData, Parts},
-    status::StatusReport,
 };
+use crate::{Backend, status::StatusReport};
 use baton_cluster::ids::GroupId;
 use baton_host::clock;
 

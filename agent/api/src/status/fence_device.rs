@@ -2,10 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    health::{Problem, ProblemKind, Subject},
-    status::StatusReport,
-};
+use crate::health::{Problem, ProblemKind, Subject};
 use baton_cluster::ids::UnixSeconds;
 use baton_config::{ClusterConfig, FenceDevice};
 
@@ -45,13 +42,5 @@ impl FenceDeviceStatus {
         let cause = format!("fence device {name} cannot power off {}: {why}", self.nodes.join(" and "));
         let problem = Problem::new(ProblemKind::FenceDevice, Subject::FenceDevice(name.clone()), cause);
         Some(problem.next(format!("Fix the device, then run `baton fence test {name}`")))
-    }
-}
-
-impl StatusReport {
-    /// Adds the devices, and a warning for each that cannot be used.
-    pub fn add_fence_devices(&mut self, devices: Vec<FenceDeviceStatus>) {
-        self.warnings.extend(devices.iter().filter_map(FenceDeviceStatus::problem).map(|problem| problem.to_string()));
-        self.fence_devices = devices;
     }
 }

@@ -53,12 +53,12 @@ pub enum PairBlocker {
 
 impl PairStatus {
     /// Whether the other node is unreachable and this node may not continue alone yet.
-    pub(super) fn is_waiting(&self, me: &str) -> bool {
+    pub(crate) fn is_waiting(&self, me: &str) -> bool {
         self.unreachable_ns.is_some() && (self.alone.as_deref() != Some(me) || self.blocked_by.is_some())
     }
 
     /// The problems of the pair, each with the command that ends the wait.
-    pub(super) fn problems(&self, me: &str) -> Vec<Problem> {
+    pub(crate) fn problems(&self, me: &str) -> Vec<Problem> {
         let Self { other, .. } = self;
         let problem = |cause: String| Problem::new(ProblemKind::PeerMissing, Subject::Member(other.clone()), cause);
         let mut found = Vec::new();

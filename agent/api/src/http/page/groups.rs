@@ -1,8 +1,9 @@
 //! The groups, worst first, and their resources. In a large cluster, healthy groups are only listed by owner.
 
-use super::{html::Html, verdict::class};
+use super::verdict::class;
 use crate::{
     health::{GroupHealth, GroupState, Health, Level, ResourceTable},
+    html::Html,
     status::{GroupStatus, StatusReport},
 };
 use baton_telemetry::record::describe_cause;

@@ -1,7 +1,9 @@
 //! The top of the page: a banner with the verdict and the cause of an outage, followed by the other problems.
 
-use super::html::Html;
-use crate::health::{Health, Level, Problem, Severity};
+use crate::{
+    health::{Health, Level, Problem, Severity},
+    html::Html,
+};
 
 /// The number of causes in the banner.
 const IN_BANNER: usize = 4;

@@ -1,4 +1,4 @@
-//! The parts of the status report that describe interfaces, VIPs, weighted checks and reachability probes.
+//! The status of VIPs, including address conflicts and reachability probes.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,24 +21,11 @@ pub struct VipStatus {
     pub waits_for: Option<Vec<String>>,
 }
 
-/// A client-facing interface of this node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct InterfaceStatus {
-    pub device: String,
-    /// Whether the link is up.
-    pub up: bool,
-    /// How the gate is attached: "tcx", "clsact" or "none".
-    pub gate: String,
-}
-
-/// A weighted check that is failing on this node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckStatus {
-    pub name: String,
-    /// The amount by which the node's score is reduced.
-    pub weight: i64,
-    /// The reason for the failure.
-    pub why: String,
+impl VipStatus {
+    /// Whether the VIP should be on an interface of this node and is not.
+    pub(crate) fn is_missing(&self) -> bool {
+        !self.device.is_empty() && !self.present && self.waits_for.is_none()
+    }
 }
 
 /// Another machine that claims a VIP.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::html::Html;
+use crate::html::Html;
 use baton_cluster::ids::Nanos;
 use baton_telemetry::{
     event::Event,

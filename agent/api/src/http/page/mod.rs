@@ -8,15 +8,13 @@
 mod examples;
 mod failovers;
 mod groups;
-pub(crate) mod html;
 mod links;
 mod members;
 mod verdict;
 
 use std::sync::Arc;
 
-use self::html::Html;
-use super::{health::Health, status::StatusReport};
+use crate::{health::Health, html::Html, status::StatusReport};
 use baton_host::clock;
 use baton_telemetry::{event::Event, metrics::MetricsSnapshot, timestamp};
 
