@@ -1,6 +1,5 @@
 //! The agent's telemetry: the flight recorder, the event history, metrics and logging.
 
-mod assembler;
 pub mod event;
 pub mod histogram;
 pub mod history;
@@ -13,8 +12,6 @@ pub mod outage;
 pub mod record;
 pub mod recorder;
 pub mod run;
-mod snapshot;
-mod text;
 pub mod timeline;
 pub mod timestamp;
 

@@ -1,5 +1,8 @@
 //! Encodes a [`MetricsSnapshot`] in the Prometheus text formats.
 
+mod snapshot;
+mod text;
+
 use std::{collections::BTreeMap, fmt};
 
 use prometheus_client::{
@@ -9,14 +12,13 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
+pub use self::{snapshot::*, text::Format};
 use super::{
     histogram::{Log2Histogram, seconds},
     history::Stats,
     notice::NoticeKind,
     record::cause_label,
-    text,
 };
-pub use super::{snapshot::*, text::Format};
 use baton_cluster::entry::Cause;
 use baton_host::version;
 

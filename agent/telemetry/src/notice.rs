@@ -1,203 +1,22 @@
 //! Events other than changes of owner, such as resource failures, blocked groups and operator
 //! actions.
 
-use serde::{Deserialize, Serialize};
+mod kind;
 
-use super::timestamp::format_minute;
+use serde::{Deserialize, Serialize};
+use tracing::field::display;
+
+pub use self::kind::NoticeKind;
+use super::timestamp::{format_millis, format_minute};
 use baton_cluster::{
     command::ClusterEvent,
     entry::{AdminFlag, Directive, Scope, VotersEntry},
     ids::{GroupId, Nanos, UnixSeconds, VoterId},
 };
-use baton_config::duration;
-
-mod text;
+use baton_config::duration::{self, brief};
 
 /// The `action` of notices about a health check.
 pub const CHECK: &str = "check";
-
-/// The kind of a notice, which is also the `event` label of the metric.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum NoticeKind {
-    /// An operation on a resource failed, or monitoring found that it has failed.
-    ResourceFailed,
-    /// A resource was restarted on the same node.
-    ResourceRestarted,
-    /// A resource reports that it is unhealthy, and keeps running.
-    #[serde(rename = "resource_ill")]
-    ResourceUnhealthy,
-    /// An unhealthy resource has recovered.
-    #[serde(rename = "resource_well")]
-    ResourceRecovered,
-    /// The group can be neither stopped nor released.
-    GroupBlocked,
-    /// A blocked group has been stopped.
-    GroupUnblocked,
-    /// An operator cleared failures.
-    CleanedUp,
-    /// An operator stopped the group.
-    GroupStopped,
-    /// An operator allowed a stopped group to run again.
-    GroupStarted,
-    /// An operator set a resource to unmanaged.
-    ResourceUnmanaged,
-    ResourceManaged,
-    /// Maintenance of the cluster, a node or a group began.
-    MaintenanceBegan,
-    MaintenanceEnded,
-    /// An operator put a node in standby mode.
-    StandbyBegan,
-    StandbyEnded,
-    /// An operator banned a group from a node, or moved it temporarily.
-    #[serde(rename = "order_began")]
-    DirectiveAdded,
-    /// A ban or a temporary move has ended.
-    #[serde(rename = "order_ended")]
-    DirectiveRemoved,
-    /// A planned move was aborted before the owner changed.
-    MoveAbandoned,
-    /// The old owner's connections have closed after a planned move.
-    Drained,
-    /// An operator stopped all groups.
-    ClusterStopped,
-    /// An operator allowed all groups to run again.
-    ClusterStarted,
-    /// One node of a pair has fenced the other, or an operator has confirmed that it is off.
-    NodeFenced,
-    /// One node of a pair could not fence the other.
-    FenceFailed,
-    /// This member can no longer reach a majority.
-    QuorumLost,
-    /// This member can reach a majority again.
-    QuorumRestored,
-    /// The agent was started.
-    AgentStarted,
-    /// The agent was reloaded without moving its groups.
-    AgentReloaded,
-    /// A reload was refused, and the running agent is unchanged.
-    ReloadFailed,
-    /// The agent was started or reloaded with a different cluster configuration.
-    ConfigChanged,
-    /// A member was added or removed, or the lease was changed.
-    MembersChanged,
-    /// The agent accepted a command from an operator.
-    Command,
-    /// A group is served again after an outage that no failover record reports.
-    OutageEnded,
-}
-
-impl NoticeKind {
-    /// All kinds of notices.
-    pub const ALL: [Self; 32] = [
-        Self::ResourceFailed,
-        Self::ResourceRestarted,
-        Self::ResourceUnhealthy,
-        Self::ResourceRecovered,
-        Self::GroupBlocked,
-        Self::GroupUnblocked,
-        Self::CleanedUp,
-        Self::GroupStopped,
-        Self::GroupStarted,
-        Self::ResourceUnmanaged,
-        Self::ResourceManaged,
-        Self::MaintenanceBegan,
-        Self::MaintenanceEnded,
-        Self::StandbyBegan,
-        Self::StandbyEnded,
-        Self::DirectiveAdded,
-        Self::DirectiveRemoved,
-        Self::MoveAbandoned,
-        Self::Drained,
-        Self::ClusterStopped,
-        Self::ClusterStarted,
-        Self::NodeFenced,
-        Self::FenceFailed,
-        Self::QuorumLost,
-        Self::QuorumRestored,
-        Self::AgentStarted,
-        Self::AgentReloaded,
-        Self::ReloadFailed,
-        Self::ConfigChanged,
-        Self::MembersChanged,
-        Self::Command,
-        Self::OutageEnded,
-    ];
-
-    /// The name in metrics and JSON.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::ResourceFailed => "resource_failed",
-            Self::ResourceRestarted => "resource_restarted",
-            Self::ResourceUnhealthy => "resource_ill",
-            Self::ResourceRecovered => "resource_well",
-            Self::GroupBlocked => "group_blocked",
-            Self::GroupUnblocked => "group_unblocked",
-            Self::CleanedUp => "cleaned_up",
-            Self::GroupStopped => "group_stopped",
-            Self::GroupStarted => "group_started",
-            Self::ResourceUnmanaged => "resource_unmanaged",
-            Self::ResourceManaged => "resource_managed",
-            Self::MaintenanceBegan => "maintenance_began",
-            Self::MaintenanceEnded => "maintenance_ended",
-            Self::StandbyBegan => "standby_began",
-            Self::StandbyEnded => "standby_ended",
-            Self::DirectiveAdded => "order_began",
-            Self::DirectiveRemoved => "order_ended",
-            Self::MoveAbandoned => "move_abandoned",
-            Self::Drained => "drained",
-            Self::ClusterStopped => "cluster_stopped",
-            Self::ClusterStarted => "cluster_started",
-            Self::NodeFenced => "node_fenced",
-            Self::FenceFailed => "fence_failed",
-            Self::QuorumLost => "quorum_lost",
-            Self::QuorumRestored => "quorum_restored",
-            Self::AgentStarted => "agent_started",
-            Self::AgentReloaded => "agent_reloaded",
-            Self::ReloadFailed => "reload_failed",
-            Self::ConfigChanged => "config_changed",
-            Self::MembersChanged => "members_changed",
-            Self::Command => "command",
-            Self::OutageEnded => "outage_ended",
-        }
-    }
-
-    /// Whether an operator may have to act.
-    pub const fn is_error(self) -> bool {
-        matches!(
-            self,
-            Self::ResourceFailed
-                | Self::ResourceUnhealthy
-                | Self::GroupBlocked
-                | Self::FenceFailed
-                | Self::QuorumLost
-                | Self::ReloadFailed
-        )
-    }
-
-    /// Whether every member records the event, and not only the one on which it happens.
-    pub const fn is_cluster_wide(self) -> bool {
-        matches!(
-            self,
-            Self::GroupStopped
-                | Self::GroupStarted
-                | Self::ResourceUnmanaged
-                | Self::ResourceManaged
-                | Self::MaintenanceBegan
-                | Self::MaintenanceEnded
-                | Self::StandbyBegan
-                | Self::StandbyEnded
-                | Self::DirectiveAdded
-                | Self::DirectiveRemoved
-                | Self::MoveAbandoned
-                | Self::Drained
-                | Self::ClusterStopped
-                | Self::ClusterStarted
-                | Self::MembersChanged
-                | Self::OutageEnded
-        )
-    }
-}
 
 /// An event other than a change of owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -365,68 +184,137 @@ impl Notice {
         };
         Some(Self { node, ..Self::new(NoticeKind::MembersChanged, text) })
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use baton_cluster::entry::{AbortReason, DrainSummary};
+    /// Formats the notice as one line, with its member, sequence number and time.
+    pub fn render(&self) -> String {
+        format!("{}#{} {} {}", self.recorded_by, self.seq, format_millis(self.wall_ns), self.line())
+    }
 
-    #[test]
-    fn labels_are_the_names_in_json() {
-        for what in NoticeKind::ALL {
-            assert_eq!(serde_json::to_value(what).unwrap(), what.as_str());
+    /// Returns the sentence and the message, without the sequence number and time.
+    pub fn line(&self) -> String {
+        let sentence = self.sentence();
+        if self.text.is_empty() { sentence } else { format!("{sentence}: {}", self.text) }
+    }
+
+    /// Writes the notice to the agent log.
+    pub(crate) fn log(&self) {
+        let (title, path) = (self.title(), self.path());
+        let group = self.group.as_deref().filter(|_| path.is_none()).map(display);
+        let resource = path.as_deref().map(display);
+        let local = (!self.kind.is_cluster_wide()).then_some(&*self.recorded_by);
+        let node = self.node.as_deref().or(local).map(display);
+        let action = self.action.as_deref().filter(|action| *action != CHECK).map(display);
+        let (downtime, user) = (self.downtime_ns.map(brief), self.operator.as_deref());
+        let text = (!self.text.is_empty()).then_some(&*self.text);
+        if matches!(self.kind, NoticeKind::QuorumLost | NoticeKind::ReloadFailed) {
+            tracing::warn!(target: "baton::event", node, error = text, "{title}");
+        } else if self.kind.is_error() {
+            tracing::error!(target: "baton::event", group, resource, node, action, error = text, "{title}");
+        } else {
+            tracing::info!(target: "baton::event", group, resource, node, downtime, user, detail = text, "{title}");
         }
     }
 
-    #[test]
-    fn a_failure_names_the_resource_the_action_and_the_whole_message() {
-        let group = GroupId::new("db");
-        let notice = Notice::failed(&group, "data", "start", "/dev/x is missing; attach the disk");
-        let notice = Notice { seq: 7, recorded_by: "lb1".into(), ..notice };
-        assert_eq!(
-            notice.render(),
-            "lb1#7 1970-01-01 00:00:00.000Z db/data failed on lb1 (start): /dev/x is missing; attach the disk"
-        );
-        let line = serde_json::to_string(&notice).unwrap();
-        assert_eq!(serde_json::from_str::<Notice>(&line).unwrap(), notice);
+    /// The resource as `group/name`.
+    fn path(&self) -> Option<String> {
+        Some(format!("{}/{}", self.group.as_ref()?, self.resource.as_ref()?))
     }
 
-    #[test]
-    fn drains_and_aborted_moves_produce_notices() {
-        let (group, node, epoch) = (GroupId::new("web"), VoterId(1), 3);
-        let line = |fact: ClusterEvent| Notice::from_move(&fact, |v| format!("lb{v}")).map(|notice| notice.line());
-        let summary = DrainSummary { kept: 5, reset: 1, forwarded: 2, packets: 9, lasted_ns: 1_234_567_890 };
-        let drained = |summary| ClusterEvent::Drained { group: group.clone(), epoch, node, summary };
-        assert_eq!(
-            line(drained(Some(summary))).unwrap(),
-            "drain of web on lb1 is complete: duration=1.234s open=5 reset=1 forwarded=2"
-        );
-        assert!(line(drained(None)).unwrap().contains("the node failed"));
-        let abandoned = ClusterEvent::Abandoned { group: group.clone(), epoch, to: node, why: AbortReason::TimedOut };
-        assert!(line(abandoned).unwrap().starts_with("the move of web to lb1 was aborted: "));
-        assert_eq!(line(ClusterEvent::Unreachable(node)), None);
+    fn is_check(&self) -> bool {
+        self.action.as_deref() == Some(CHECK)
     }
 
-    #[test]
-    fn admin_flag_notices_name_their_target() {
-        let of = |flag, on| Notice::from_admin_flag(&flag, on, |v| format!("lb{v}")).sentence();
-        let db = || GroupId::new("db");
-        assert_eq!(of(AdminFlag::Maintenance(Scope::Cluster), true), "an operator put the cluster into maintenance");
-        assert_eq!(of(AdminFlag::Maintenance(Scope::Node(VoterId(2))), false), "maintenance of lb2 ended");
-        assert_eq!(of(AdminFlag::Maintenance(Scope::Group(db())), true), "an operator put db into maintenance");
-        assert_eq!(of(AdminFlag::Stopped(db()), true), "an operator stopped db");
-        assert_eq!(of(AdminFlag::Unmanaged(db(), "data".into()), true), "an operator set db/data to unmanaged");
-        assert_eq!(Notice::standby("lb1".into(), true).sentence(), "an operator put lb1 in standby mode");
+    fn title(&self) -> &'static str {
+        match self.kind {
+            NoticeKind::ResourceFailed | NoticeKind::ResourceUnhealthy if self.is_check() => "health check failed",
+            NoticeKind::ResourceRecovered if self.is_check() => "health check recovered",
+            NoticeKind::ResourceFailed => "resource failed",
+            NoticeKind::ResourceRestarted => "resource restarted",
+            NoticeKind::ResourceUnhealthy => "resource unhealthy",
+            NoticeKind::ResourceRecovered => "resource recovered",
+            NoticeKind::GroupBlocked => "group blocked",
+            NoticeKind::GroupUnblocked => "group no longer blocked",
+            NoticeKind::CleanedUp => "failures cleared",
+            NoticeKind::GroupStopped => "group stopped by operator",
+            NoticeKind::GroupStarted => "group started by operator",
+            NoticeKind::ResourceUnmanaged => "resource set to unmanaged",
+            NoticeKind::ResourceManaged => "resource managed again",
+            NoticeKind::MaintenanceBegan => "maintenance started",
+            NoticeKind::MaintenanceEnded => "maintenance ended",
+            NoticeKind::StandbyBegan => "node put in standby mode",
+            NoticeKind::StandbyEnded => "node back online",
+            NoticeKind::DirectiveAdded => "placement rule added",
+            NoticeKind::DirectiveRemoved => "placement rule removed",
+            NoticeKind::MoveAbandoned => "move aborted",
+            NoticeKind::Drained => "drain complete",
+            NoticeKind::ClusterStopped => "cluster stopped by operator",
+            NoticeKind::ClusterStarted => "cluster started by operator",
+            NoticeKind::NodeFenced => "node fenced",
+            NoticeKind::FenceFailed => "fencing failed",
+            NoticeKind::QuorumLost => "quorum lost",
+            NoticeKind::QuorumRestored => "quorum restored",
+            NoticeKind::AgentStarted => "agent started",
+            NoticeKind::AgentReloaded => "agent reloaded",
+            NoticeKind::ReloadFailed => "reload failed",
+            NoticeKind::ConfigChanged => "configuration changed",
+            NoticeKind::MembersChanged => "cluster settings changed",
+            NoticeKind::Command => "command accepted",
+            NoticeKind::OutageEnded => "service restored",
+        }
     }
 
-    #[test]
-    fn directive_notices_name_the_group_and_node() {
-        let line = |what| Notice::from_directive(&what, |v| format!("lb{v}")).line();
-        let (group, node) = (GroupId::new("db"), VoterId(2));
-        let ban = Directive::Ban { group: group.clone(), node, until: None };
-        assert_eq!(line(ban), "placement rule added for db: banned from lb2");
-        assert_eq!(line(Directive::Unban { group, node }), "placement rule removed for db: no longer banned from lb2");
-        assert_eq!(line(Directive::StopCluster(true)), "an operator stopped all groups");
+    /// Describes what happened, without the message.
+    fn sentence(&self) -> String {
+        let group = self.group.as_deref().unwrap_or("the cluster");
+        let resource = self.path().unwrap_or_else(|| group.to_owned());
+        let target = self.node.as_deref().unwrap_or(group);
+        let (recorder, title) = (&self.recorded_by, self.title());
+        match self.kind {
+            NoticeKind::ResourceFailed | NoticeKind::ResourceUnhealthy if self.is_check() => {
+                format!("health check {resource} failed on {recorder}")
+            }
+            NoticeKind::ResourceFailed => match &self.action {
+                Some(action) => format!("{resource} failed on {recorder} ({action})"),
+                None => format!("{resource} failed on {recorder}"),
+            },
+            NoticeKind::NodeFenced => format!("{recorder} fenced {target}"),
+            NoticeKind::FenceFailed => format!("{recorder} could not fence {target}"),
+            NoticeKind::ResourceRestarted => format!("{resource} was restarted on {recorder}"),
+            NoticeKind::ResourceUnhealthy => format!("{resource} is unhealthy on {recorder}"),
+            NoticeKind::ResourceRecovered => format!("{resource} recovered on {recorder}"),
+            NoticeKind::GroupBlocked => format!("{group} is BLOCKED on {recorder}"),
+            NoticeKind::GroupUnblocked => format!("{group} is no longer blocked on {recorder}"),
+            NoticeKind::CleanedUp => format!("an operator cleaned up {resource} on {recorder}"),
+            NoticeKind::GroupStopped => format!("an operator stopped {group}"),
+            NoticeKind::GroupStarted => format!("an operator started {group}"),
+            NoticeKind::ResourceUnmanaged => format!("an operator set {resource} to unmanaged"),
+            NoticeKind::ResourceManaged => format!("{resource} is managed again"),
+            NoticeKind::MaintenanceBegan => format!("an operator put {target} into maintenance"),
+            NoticeKind::MaintenanceEnded => format!("maintenance of {target} ended"),
+            NoticeKind::StandbyBegan => format!("an operator put {target} in standby mode"),
+            NoticeKind::StandbyEnded => format!("{target} is back online"),
+            NoticeKind::DirectiveAdded | NoticeKind::DirectiveRemoved => format!("{title} for {group}"),
+            NoticeKind::MoveAbandoned => format!("the move of {group} to {target} was aborted"),
+            NoticeKind::Drained => format!("drain of {group} on {target} is complete"),
+            NoticeKind::ClusterStopped => "an operator stopped all groups".to_owned(),
+            NoticeKind::ClusterStarted => "an operator started all groups".to_owned(),
+            NoticeKind::QuorumLost
+            | NoticeKind::QuorumRestored
+            | NoticeKind::AgentStarted
+            | NoticeKind::AgentReloaded
+            | NoticeKind::ReloadFailed
+            | NoticeKind::ConfigChanged => format!("{title} on {recorder}"),
+            NoticeKind::MembersChanged => title.to_owned(),
+            NoticeKind::Command => {
+                format!("command from {} on {recorder}", self.operator.as_deref().unwrap_or("a user"))
+            }
+            NoticeKind::OutageEnded => {
+                let subject = self.group.as_ref().map_or_else(String::new, |group| format!(" for {group}"));
+                format!("{title}{subject}, downtime {}", brief(self.downtime_ns.unwrap_or(0)))
+            }
+        }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,6 +1,8 @@
 //! The flight recorder, which accepts facts and marks without blocking and assembles them into
 //! records on a dedicated thread.
 
+mod assembler;
+
 use std::{
     collections::{BTreeMap, VecDeque},
     io,
@@ -15,8 +17,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use self::assembler::{Draft, RecordAssembler, SETTLE_NS, Step};
 use super::{
-    assembler::{Draft, RecordAssembler, SETTLE_NS, Step},
     history::History,
     mark::Mark,
     notice::{Notice, NoticeKind},

@@ -1,4 +1,4 @@
-//! Converts a failover record into the bars of a timeline, and groups its phases into stages.
+//! The bars, stages and ticks of a failover's timeline.
 //!
 //! The status page, the CLI and the pictures of `baton timeline` all draw these bars.
 
@@ -50,30 +50,6 @@ impl Stage {
     }
 }
 
-impl PhaseName {
-    /// Returns the stage to which the time before this phase is attributed.
-    pub const fn stage(self) -> Stage {
-        match self {
-            Self::LastBeat | Self::FailureDetected | Self::ResourceFailed => Stage::Detection,
-            Self::Round | Self::FloorRaised | Self::Promised | Self::Proposed | Self::Released | Self::Committed => {
-                Stage::Agreement
-            }
-            Self::Prepared
-            | Self::Ready
-            | Self::Diverted
-            | Self::GateClosed
-            | Self::Draining
-            | Self::ResourceDemoted
-            | Self::ResourceMigrated
-            | Self::Stopped => Stage::Handover,
-            Self::FenceAwaited | Self::Fenced => Stage::Fencing,
-            Self::GateOpen | Self::AddressAdded | Self::Announced => Stage::Addresses,
-            Self::ResourceStarted | Self::ResourcePromoted | Self::Started | Self::StartFailed => Stage::Resources,
-            Self::FirstPacket | Self::ProbeScheduled | Self::ProbeSucceeded | Self::ProbeFailed => Stage::Client,
-        }
-    }
-}
-
 /// The interval of a failover that ends with a phase. Times are relative to the first phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bar<'a> {
@@ -97,33 +73,6 @@ impl Bar<'_> {
     pub const fn took(&self) -> Option<Nanos> {
         let took = self.to_ns - self.from_ns;
         if self.to_ns == 0 || self.phase.is_probe_result() { None } else { Some(took) }
-    }
-}
-
-impl FailoverRecord {
-    /// Returns the bars in order. Probe results are placed at the end with no length, because they
-    /// would stretch the scale.
-    pub fn bars(&self) -> Vec<Bar<'_>> {
-        // A corrupt file may contain any numbers.
-        let shown = || self.phases.iter().filter(|phase| !phase.phase.is_internal());
-        let start = shown().next().map_or(0, |first| first.at_ns);
-        let mut before = 0;
-        shown()
-            .map(|phase| {
-                let at = if phase.phase.is_probe_result() { before } else { phase.at_ns.saturating_sub(start) };
-                let to_ns = at.max(before);
-                let bar = Bar { phase: phase.phase, from_ns: before, to_ns, detail: &phase.detail };
-                before = to_ns;
-                bar
-            })
-            .collect()
-    }
-
-    /// Returns the time spent in each stage, in stage order. Stages that took no time are omitted.
-    pub fn stages(&self) -> Vec<(Stage, Nanos)> {
-        let bars = self.bars();
-        let spent = |stage| bars.iter().filter(|b| b.phase.stage() == stage).map(|b| b.to_ns - b.from_ns).sum();
-        Stage::ALL.into_iter().map(|stage| (stage, spent(stage))).filter(|(_, nanos)| *nanos > 0).collect()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The input for one scrape, which the agent collects from the BPF maps, Raft and the core.
 
-use super::{histogram::Log2Histogram, run::GroupRun};
+use crate::{histogram::Log2Histogram, run::GroupRun};
 use baton_cluster::ids::{Epoch, Index, Nanos};
 
 #[derive(Clone, Debug, Default)]

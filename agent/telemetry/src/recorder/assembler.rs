@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{mark::Mark, record::PhaseName};
+use crate::{mark::Mark, record::PhaseName};
 use baton_cluster::{
     command::ClusterEvent,
     entry::{Cause, FenceProof, MoveReason},
