@@ -2,21 +2,17 @@
 
 pub mod disk;
 mod error;
-mod first_start;
-mod formation;
 pub mod incarnation;
 pub mod log;
 mod members;
 mod mismatches;
-mod network;
-mod resync;
-mod service;
+mod rpc;
 mod settings;
 pub mod snapshot;
+mod startup;
 pub mod state_machine;
 mod tie_breaker;
 pub mod types;
-mod wire;
 
 use std::{
     collections::BTreeSet,
@@ -33,28 +29,33 @@ use tokio::{sync::watch, task::AbortHandle, time::timeout};
 
 pub use self::{
     error::{ElectError, ProposeError, QuorumError},
-    formation::Formation,
     members::MembershipChange,
-    resync::prepare_resync,
-    service::ProposalHook,
+    rpc::server::ProposalHook,
+    startup::{formation::Formation, resync::prepare_resync},
     tie_breaker::TieBreakerError,
 };
 use self::{
-    first_start::StartMode,
     log::{Log, LogConfig, LogError, SEGMENT_BYTES},
     members::Members,
     mismatches::Mismatches,
-    network::Network,
-    service::RpcService,
+    rpc::{
+        client::Network,
+        server::{self, RpcService},
+        wire::{self, PreVoteRequest, ProposeResponse, method},
+    },
+    startup::{
+        first_start::{self, StartMode},
+        resync,
+    },
     state_machine::{AppliedEvents, SharedAppliedState, StateMachine},
     tie_breaker::{TIE_BREAKER, TieBreaker, may_append},
     types::{Applied, Raft, node_id, voter_id},
-    wire::{PreVoteRequest, ProposeResponse, method},
 };
 use baton_backplane::channel::{Channel, RpcError};
 use baton_cluster::{
     entry::Entry,
     ids::{Incarnation, Index, Nanos, VoterId},
+    pair::ThirdVote,
     state::{State, TieBreakerState},
     view::RaftView,
 };
@@ -62,6 +63,8 @@ use baton_cluster::{
 /// How long a proposal may take before its outcome counts as unknown.
 pub const PROPOSE_DEADLINE: Duration = Duration::from_secs(1);
 const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(100);
+/// The timeout for a membership change, after which it is retried.
+const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of an encoded entry, which is well below the size of a log segment.
 const ENTRY_BYTES_MAX: usize = 256 << 10;
 
@@ -234,7 +237,7 @@ impl Quorum {
                 ProposeResponse::NotLeader(Some(node_id(leader)))
             }
             _ => {
-                let local = timeout(self.propose_deadline, service::propose(&self.raft, entry)).await;
+                let local = timeout(self.propose_deadline, server::propose(&self.raft, entry)).await;
                 local.unwrap_or(ProposeResponse::Unknown)
             }
         };
@@ -397,6 +400,53 @@ impl Quorum {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "Raft did not shut down cleanly");
         }
+    }
+
+    /// Returns the next change that brings Raft's membership closer to `voters`, if they differ and
+    /// this voter is the leader.
+    ///
+    /// Machines in `reachable` that do not vote become learners. With `tie_breaker`, the
+    /// tie-breaker of a pair is also a voter.
+    pub fn next_membership_change(
+        &self,
+        voters: &BTreeSet<VoterId>,
+        tie_breaker: bool,
+        reachable: &BTreeSet<VoterId>,
+    ) -> Option<MembershipChange> {
+        if voters.is_empty() || !self.is_leader() {
+            return None;
+        }
+        let learners = reachable.intersection(&self.configured).copied().collect();
+        let with_tie_breaker =
+            |voters: &BTreeSet<VoterId>| voters.iter().copied().chain(tie_breaker.then_some(TIE_BREAKER)).collect();
+        let (voters, known) = (with_tie_breaker(voters), with_tie_breaker(&self.configured));
+        members::next_step(&self.raft.metrics().borrow().membership_config, &voters, &learners, &known)
+            .map(MembershipChange)
+    }
+
+    /// Returns the other node of a two-node cluster, according to the newest local membership.
+    pub fn partner(&self) -> Option<VoterId> {
+        let members = Members::from_raft(&self.raft);
+        if members.lists.is_empty() { self.first_partner } else { members.partner(self.me) }
+    }
+
+    /// Returns who casts the third vote, according to the newest local membership.
+    pub fn third_vote(&self) -> ThirdVote {
+        let members = Members::from_raft(&self.raft);
+        // Raft publishes its membership only some time after it starts.
+        if members.lists.is_empty() && self.first_partner.is_some() {
+            ThirdVote::TieBreaker
+        } else {
+            members.third_vote()
+        }
+    }
+
+    /// Applies a membership change and waits until it is committed.
+    pub async fn change_membership(&self, step: MembershipChange) -> Result<(), QuorumError> {
+        // openraft never responds if the leader is deposed and then receives a snapshot.
+        let done = timeout(MEMBERSHIP_CHANGE_TIMEOUT, self.raft.change_membership(step.0, true)).await;
+        let done = done.map_err(|_| QuorumError::Raft("the membership change timed out".to_owned()))?;
+        done.map(drop).map_err(|error| QuorumError::Raft(error.to_string()))
     }
 }
 

@@ -5,14 +5,12 @@
 //! ([`baton_cluster::entry::Entry::Voters`]) and has no influence on them. openraft performs each
 //! change through joint consensus.
 
-use std::{collections::BTreeSet, sync::PoisonError, time::Duration};
+use std::{collections::BTreeSet, sync::PoisonError};
 
 use openraft::{ChangeMembers, EntryPayload, Membership};
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
 use super::{
-    Quorum, QuorumError,
     log::Log,
     state_machine::SharedAppliedState,
     tie_breaker::TIE_BREAKER,
@@ -24,12 +22,9 @@ use baton_cluster::{
     timing::majority,
 };
 
-/// The timeout for a membership change, after which it is retried.
-const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// One change of Raft's membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MembershipChange(ChangeMembers<u64, ()>);
+pub struct MembershipChange(pub(super) ChangeMembers<u64, ()>);
 
 /// Raft's voters according to the newest membership entry in a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,54 +114,6 @@ pub(super) fn next_step(
     }
     let gone: BTreeSet<VoterId> = present.difference(known).copied().filter(|v| !voters.contains(v)).collect();
     (!gone.is_empty()).then(|| ChangeMembers::RemoveNodes(ids(&gone)))
-}
-
-impl Quorum {
-    /// Returns the next change that brings Raft's membership closer to `voters`, if they differ and
-    /// this voter is the leader.
-    ///
-    /// Machines in `reachable` that do not vote become learners. With `tie_breaker`, the
-    /// tie-breaker of a pair is also a voter.
-    pub fn next_membership_change(
-        &self,
-        voters: &BTreeSet<VoterId>,
-        tie_breaker: bool,
-        reachable: &BTreeSet<VoterId>,
-    ) -> Option<MembershipChange> {
-        if voters.is_empty() || !self.is_leader() {
-            return None;
-        }
-        let learners = reachable.intersection(&self.configured).copied().collect();
-        let with_tie_breaker =
-            |voters: &BTreeSet<VoterId>| voters.iter().copied().chain(tie_breaker.then_some(TIE_BREAKER)).collect();
-        let (voters, known) = (with_tie_breaker(voters), with_tie_breaker(&self.configured));
-        next_step(&self.raft.metrics().borrow().membership_config, &voters, &learners, &known).map(MembershipChange)
-    }
-
-    /// Returns the other node of a two-node cluster, according to the newest local membership.
-    pub fn partner(&self) -> Option<VoterId> {
-        let members = Members::from_raft(&self.raft);
-        if members.lists.is_empty() { self.first_partner } else { members.partner(self.me) }
-    }
-
-    /// Returns who casts the third vote, according to the newest local membership.
-    pub fn third_vote(&self) -> ThirdVote {
-        let members = Members::from_raft(&self.raft);
-        // Raft publishes its membership only some time after it starts.
-        if members.lists.is_empty() && self.first_partner.is_some() {
-            ThirdVote::TieBreaker
-        } else {
-            members.third_vote()
-        }
-    }
-
-    /// Applies a membership change and waits until it is committed.
-    pub async fn change_membership(&self, step: MembershipChange) -> Result<(), QuorumError> {
-        // openraft never responds if the leader is deposed and then receives a snapshot.
-        let done = timeout(MEMBERSHIP_CHANGE_TIMEOUT, self.raft.change_membership(step.0, true)).await;
-        let done = done.map_err(|_| QuorumError::Raft("the membership change timed out".to_owned()))?;
-        done.map(drop).map_err(|error| QuorumError::Raft(error.to_string()))
-    }
 }
 
 #[cfg(test)]

@@ -61,11 +61,11 @@ pub fn voter_id(node: u64) -> Option<VoterId> {
 /// openraft 0.9 limits an append to the heartbeat interval, and a vote request to
 /// `election_timeout_min`, which must be below the leader lease. That lease can be a few
 /// milliseconds, which is less than a slow disk needs to store a vote. The effective timeouts are
-/// in [`super::network`].
+/// in [`super::rpc::client`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Runtime;
 
-/// This is longer than every timeout in [`super::network`].
+/// This is longer than every timeout in [`super::rpc::client`].
 const TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 impl AsyncRuntime for Runtime {

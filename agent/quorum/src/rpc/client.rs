@@ -13,11 +13,11 @@ use openraft::{
 };
 use serde::de::DeserializeOwned;
 
-use super::{
+use super::wire::{self, Append, RequestVote, SnapshotHeader, method};
+use crate::{
     log::Log,
     tie_breaker::{TIE_BREAKER, TieBreaker, is_tie_breaker_entry},
     types::{Snapshot, TypeConfig, Vote, voter_id},
-    wire::{self, Append, RequestVote, SnapshotHeader, method},
 };
 use baton_backplane::channel::{Channel, MESSAGE_BYTES_MAX, RpcError};
 use baton_cluster::ids::VoterId;
@@ -34,7 +34,7 @@ const APPEND_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 4;
 const BACKOFF: Duration = Duration::from_millis(20);
 
 /// Creates the client for each peer.
-pub(super) struct Network {
+pub(crate) struct Network {
     pub channel: Arc<Channel>,
     pub log: Log,
     pub tie_breaker: Arc<TieBreaker>,
@@ -52,7 +52,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 }
 
 /// The Raft client for one peer.
-pub(super) struct Peer {
+pub(crate) struct Peer {
     peer: VoterId,
     channel: Arc<Channel>,
     log: Log,

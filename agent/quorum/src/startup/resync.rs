@@ -14,9 +14,9 @@ use std::{
 
 use tokio::time::{Instant, sleep};
 
-use super::{
+use crate::{
     QuorumError, incarnation,
-    wire::{self, IdentityQuery, IdentityResponse, method},
+    rpc::wire::{self, IdentityQuery, IdentityResponse, method},
 };
 use baton_backplane::channel::Channel;
 use baton_cluster::ids::{Incarnation, VoterId};
@@ -47,7 +47,7 @@ pub fn prepare_resync(dir: &Path, known: Incarnation) -> io::Result<Option<PathB
 }
 
 /// Fails if the other node also runs alone, which means that an operator has overruled this node.
-pub(super) async fn ensure_not_overruled(
+pub(crate) async fn ensure_not_overruled(
     channel: &Arc<Channel>,
     me: VoterId,
     voters: &[VoterId],

@@ -16,10 +16,10 @@ use std::{
 use openraft::{EntryPayload, Membership};
 use tokio::time::{Instant, sleep};
 
-use super::{
+use crate::{
     Formation, QuorumError,
+    rpc::wire::{self, IdentityQuery, IdentityResponse, method},
     types::{LogEntry, LogId, node_id},
-    wire::{self, IdentityQuery, IdentityResponse, method},
 };
 use baton_backplane::channel::{Channel, RpcError};
 use baton_cluster::{ids::VoterId, names, timing::majority};
@@ -32,7 +32,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How a voter with an empty log becomes part of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StartMode {
+pub(crate) enum StartMode {
     /// This machine is one of the initial members.
     Founding,
     /// A cluster exists, and an operator may add this machine to it.
@@ -89,7 +89,7 @@ struct KnownIncarnation(u64);
 
 /// Queries the peers until enough have answered, without a timeout. Fails if one of them knows this
 /// voter.
-pub(super) async fn query_peers(
+pub(crate) async fn query_peers(
     channel: &Arc<Channel>,
     me: VoterId,
     voters: &[VoterId],
@@ -157,7 +157,7 @@ pub(super) async fn query_peers(
 }
 
 /// Returns the first entry of a new log. It is identical on all voters, so it needs no consensus.
-pub(super) fn initial_membership(voters: &[VoterId]) -> LogEntry {
+pub(crate) fn initial_membership(voters: &[VoterId]) -> LogEntry {
     let ids: BTreeSet<u64> = voters.iter().copied().map(node_id).collect();
     LogEntry { log_id: LogId::default(), payload: EntryPayload::Membership(Membership::new(vec![ids.clone()], ids)) }
 }

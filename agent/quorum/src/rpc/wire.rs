@@ -4,14 +4,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{
+use crate::{
     members::Members,
     types::{Applied, LogId, SnapshotMeta, TypeConfig, Vote},
 };
 use baton_cluster::ids::{Incarnation, VoterId};
 
 /// The method numbers on the channel.
-pub(super) mod method {
+pub(crate) mod method {
     pub const APPEND: u8 = 1;
     pub const VOTE: u8 = 2;
     pub const SNAPSHOT: u8 = 3;
@@ -21,20 +21,20 @@ pub(super) mod method {
 }
 
 /// The leader's entries and commit index.
-pub(super) type Append = AppendEntriesRequest<TypeConfig>;
+pub(crate) type Append = AppendEntriesRequest<TypeConfig>;
 /// A candidate's request.
-pub(super) type RequestVote = VoteRequest<u64>;
+pub(crate) type RequestVote = VoteRequest<u64>;
 
 /// The header that precedes the data of a snapshot transfer.
 #[derive(Serialize, Deserialize)]
-pub(super) struct SnapshotHeader {
+pub(crate) struct SnapshotHeader {
     pub vote: Vote,
     pub meta: SnapshotMeta,
 }
 
 /// The response to a forwarded entry.
 #[derive(Serialize, Deserialize)]
-pub(super) enum ProposeResponse {
+pub(crate) enum ProposeResponse {
     Applied(Applied),
     /// The receiver is not the leader and appended nothing. Contains the leader that it knows.
     NotLeader(Option<u64>),
@@ -44,20 +44,20 @@ pub(super) enum ProposeResponse {
 
 /// Asks whether a vote would be granted, before the candidate increases its term.
 #[derive(Serialize, Deserialize)]
-pub(super) struct PreVoteRequest {
+pub(crate) struct PreVoteRequest {
     pub last: Option<LogId>,
 }
 
 /// Asks a peer what it knows about the caller, for example on a first start.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct IdentityQuery {
+pub(crate) struct IdentityQuery {
     /// The voters in the caller's configuration.
     pub voters: Vec<VoterId>,
 }
 
 /// The responder's knowledge of the caller and of the cluster.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct IdentityResponse {
+pub(crate) struct IdentityResponse {
     /// The voters in the responder's configuration.
     pub voters: Vec<VoterId>,
     /// The caller's newest recorded incarnation.
@@ -71,16 +71,16 @@ pub(super) struct IdentityResponse {
     pub alone: bool,
 }
 
-pub(super) fn encode(value: &impl Serialize) -> Result<Bytes, serde_json::Error> {
+pub(crate) fn encode(value: &impl Serialize) -> Result<Bytes, serde_json::Error> {
     serde_json::to_vec(value).map(Bytes::from)
 }
 
-pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, serde_json::Error> {
+pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, serde_json::Error> {
     serde_json::from_slice(body)
 }
 
 /// Encodes a snapshot as `header length (u32, little-endian) | header | data`.
-pub(super) fn encode_snapshot(head: &SnapshotHeader, data: &[u8]) -> Result<Bytes, serde_json::Error> {
+pub(crate) fn encode_snapshot(head: &SnapshotHeader, data: &[u8]) -> Result<Bytes, serde_json::Error> {
     let head = serde_json::to_vec(head)?;
     let mut body = BytesMut::with_capacity(4 + head.len() + data.len());
     body.put_u32_le(u32::try_from(head.len()).map_err(serde::ser::Error::custom)?);
@@ -89,7 +89,7 @@ pub(super) fn encode_snapshot(head: &SnapshotHeader, data: &[u8]) -> Result<Byte
     Ok(body.freeze())
 }
 
-pub(super) fn decode_snapshot(body: &[u8]) -> Option<(SnapshotHeader, &[u8])> {
+pub(crate) fn decode_snapshot(body: &[u8]) -> Option<(SnapshotHeader, &[u8])> {
     let (length, rest) = body.split_first_chunk::<4>()?;
     let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
     let (head, data) = rest.split_at_checked(length)?;

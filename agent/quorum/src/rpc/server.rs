@@ -12,14 +12,16 @@ use openraft::{
     error::{ClientWriteError, RaftError},
 };
 
-use super::{
+use super::wire::{
+    self, Append, IdentityQuery, IdentityResponse, PreVoteRequest, ProposeResponse, RequestVote, method,
+};
+use crate::{
     log::Log,
     members::Members,
     mismatches::Mismatches,
     state_machine::{SharedAppliedState, SnapshotStore},
     tie_breaker::{TieBreaker, may_append},
     types::{LogId, Raft, Snapshot, node_id},
-    wire::{self, Append, IdentityQuery, IdentityResponse, PreVoteRequest, ProposeResponse, RequestVote, method},
 };
 use baton_backplane::channel::Handler;
 use baton_cluster::{
@@ -28,7 +30,7 @@ use baton_cluster::{
     pair::ThirdVote,
 };
 
-pub(super) struct RpcService {
+pub(crate) struct RpcService {
     pub me: VoterId,
     pub voters: Vec<VoterId>,
     /// Whether this voter's log was empty when it started.
@@ -170,7 +172,7 @@ fn commit_only_request(request: &Append, applied: Option<LogId>) -> Option<Appen
 }
 
 /// Appends an entry to the local log, if this voter is the leader.
-pub(super) async fn propose(raft: &Raft, entry: Entry) -> ProposeResponse {
+pub(crate) async fn propose(raft: &Raft, entry: Entry) -> ProposeResponse {
     match raft.client_write(entry).await {
         Ok(written) => ProposeResponse::Applied(written.data),
         Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
