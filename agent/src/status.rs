@@ -154,7 +154,7 @@ impl Driver {
         } else if now.saturating_sub(row.last_seen) > self.timeout() {
             Liveness::Unreachable
         } else if now.saturating_sub(row.token_since) > self.facts.config.shared.timing.wedge_ns {
-            Liveness::Wedged
+            Liveness::Hung
         } else {
             Liveness::Alive
         }

@@ -149,7 +149,7 @@ impl StatusReport {
     /// each request waits for a node that sends heartbeats but does not respond.
     pub fn can_query_runs(&self) -> bool {
         let stuck = |v: &VoterStatus| {
-            v.liveness == Liveness::Wedged || (v.liveness == Liveness::Alive && v.connect_error.is_some())
+            v.liveness == Liveness::Hung || (v.liveness == Liveness::Alive && v.connect_error.is_some())
         };
         self.groups.len() <= QUERIED_GROUPS_MAX && !self.voters.iter().any(stuck)
     }

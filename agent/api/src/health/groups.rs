@@ -63,7 +63,7 @@ impl GroupState {
         }
         // Only the owner knows whether the interface that is down has a VIP of this group.
         let uncertain =
-            owner.liveness == Liveness::Wedged || group.has_obstacle(&owner.name, Ineligibility::InterfaceDown);
+            owner.liveness == Liveness::Hung || group.has_obstacle(&owner.name, Ineligibility::InterfaceDown);
         Self::from_resources(group).unwrap_or(if uncertain { Self::Unknown } else { Self::Serving })
     }
 

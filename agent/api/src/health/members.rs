@@ -55,7 +55,7 @@ fn liveness(member: &VoterStatus, stalled: bool, no_quorum: bool) -> Vec<Problem
             let next = format!("Check the machine, its backplane, and `systemctl status baton` on {name}");
             found.push(problem.next(next).critical_if(no_quorum).redundant_if(stalled && why.is_empty()));
         }
-        Liveness::Wedged => {
+        Liveness::Hung => {
             let next = format!("Save its agent log, then run `systemctl restart baton` on {name}");
             found.push(
                 member_problem(member, ProblemKind::MemberHung, format!("the agent on {name} is hung")).next(next),

@@ -56,7 +56,7 @@ fn each_problem_has_its_text_and_its_verdict() {
     use Level::{Degraded, Down, Ok};
     let cases: [(Change, &str, Level); 25] = [
         (|r| r.voters[2].liveness = Liveness::Unreachable, "v3 is unreachable", Degraded),
-        (|r| r.voters[1].liveness = Liveness::Wedged, "the agent on v2 is hung", Degraded),
+        (|r| r.voters[1].liveness = Liveness::Hung, "the agent on v2 is hung", Degraded),
         (isolate, "no quorum: 1 of 3 members online, 2 required", Down),
         (|r| r.quorum = false, "no leader is elected", Degraded),
         (

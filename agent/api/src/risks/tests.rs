@@ -28,7 +28,7 @@ fn missing_voter_makes_the_others_critical() {
     let text = "a failure of v1 or v2 would stop web: 2 of 3 members online, 2 required. Bring v3 back online \
                 (`systemctl status baton` on v3)";
     assert_eq!(found(|s| s.voters[2].liveness = Liveness::Unreachable), [text]);
-    let hung = found(|s| s.voters[2].liveness = Liveness::Wedged);
+    let hung = found(|s| s.voters[2].liveness = Liveness::Hung);
     assert!(hung[0].ends_with("(`systemctl restart baton` on v3)"), "{hung:?}");
 }
 

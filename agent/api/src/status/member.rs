@@ -15,7 +15,8 @@ pub enum Liveness {
     /// Heartbeats arrive and the agent makes progress.
     Alive,
     /// Heartbeats arrive, but the agent makes no progress.
-    Wedged,
+    #[serde(rename = "wedged")]
+    Hung,
     /// Heartbeats have stopped.
     #[serde(rename = "silent")]
     Unreachable,
@@ -91,7 +92,7 @@ impl VoterStatus {
             _ if !self.votes => (Level::Degraded, "not a member"),
             Liveness::Unreachable => (Level::Down, "unreachable"),
             Liveness::NeverSeen => (Level::Down, "never seen"),
-            Liveness::Wedged => (Level::Down, "hung"),
+            Liveness::Hung => (Level::Down, "hung"),
             Liveness::Alive if self.disk_hangs => (Level::Degraded, "disk hung"),
             Liveness::Alive if self.maintenance => (Level::Degraded, "maintenance"),
             Liveness::Alive if self.standby => (Level::Degraded, "standby mode"),
