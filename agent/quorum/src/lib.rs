@@ -5,7 +5,6 @@ mod error;
 pub mod incarnation;
 pub mod log;
 mod members;
-mod mismatches;
 mod rpc;
 mod settings;
 pub mod snapshot;
@@ -17,7 +16,7 @@ pub mod types;
 use std::{
     collections::BTreeSet,
     path::PathBuf,
-    sync::{Arc, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -37,7 +36,6 @@ pub use self::{
 use self::{
     log::{Log, LogConfig, LogError, SEGMENT_BYTES},
     members::Members,
-    mismatches::Mismatches,
     rpc::{
         client::Network,
         server::{self, RpcService},
@@ -160,7 +158,7 @@ impl Quorum {
             view: Arc::clone(&view),
             raft: OnceLock::new(),
             proposal_hook: OnceLock::new(),
-            mismatches: Mismatches::default(),
+            mismatches: Mutex::default(),
         });
         let (recorded, own) = (service.incarnation(me), channel.own_incarnation());
         if recorded >= own {

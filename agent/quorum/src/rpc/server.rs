@@ -1,8 +1,9 @@
 //! Handles the RPC requests of the other voters.
 
 use std::{
+    collections::BTreeMap,
     io::Cursor,
-    sync::{Arc, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
 };
 
 use bytes::Bytes;
@@ -18,7 +19,6 @@ use super::wire::{
 use crate::{
     log::Log,
     members::Members,
-    mismatches::Mismatches,
     state_machine::{SharedAppliedState, SnapshotStore},
     tie_breaker::{TieBreaker, may_append},
     types::{LogId, Raft, Snapshot, node_id},
@@ -29,6 +29,7 @@ use baton_cluster::{
     ids::{Incarnation, VoterId},
     pair::ThirdVote,
 };
+use baton_host::repeats::Repeats;
 
 pub(crate) struct RpcService {
     pub me: VoterId,
@@ -42,8 +43,9 @@ pub(crate) struct RpcService {
     /// Unset until this voter may take part in Raft.
     pub raft: OnceLock<Raft>,
     pub proposal_hook: OnceLock<ProposalHook>,
-    /// The differing member lists that have been logged.
-    pub mismatches: Mismatches,
+    /// The differing member lists that peers have sent. A starting peer sends its list many times
+    /// per second, and each list is logged only once.
+    pub mismatches: Mutex<BTreeMap<(VoterId, Vec<VoterId>), Repeats>>,
 }
 
 /// Transforms an entry that another voter has forwarded, before it is appended to the log.
@@ -63,7 +65,7 @@ impl RpcService {
         let text = |error: serde_json::Error| error.to_string();
         if method == method::IDENTITY {
             let query: IdentityQuery = wire::decode(&body).map_err(text)?;
-            if query.voters != self.voters && self.mismatches.is_new(peer, &query.voters) {
+            if query.voters != self.voters && self.is_new_mismatch(peer, &query.voters) {
                 let list = |voters: &[VoterId]| voters.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
                 tracing::warn!(
                     member = %peer.name(),
@@ -140,6 +142,11 @@ impl RpcService {
             }
             _ => Err(format!("unknown method {method}")),
         }
+    }
+
+    fn is_new_mismatch(&self, peer: VoterId, voters: &[VoterId]) -> bool {
+        let mut mismatches = self.mismatches.lock().unwrap_or_else(PoisonError::into_inner);
+        mismatches.entry((peer, voters.to_vec())).or_default().failed()
     }
 
     /// Returns a voter's newest incarnation in the state or in later log entries, whether or not
