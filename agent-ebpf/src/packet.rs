@@ -65,7 +65,7 @@ pub fn read_u16<const AT: usize, const N: usize>(packet: &[u8; N]) -> u16 {
 
 /// Reads four bytes at offset `AT`, without converting the byte order.
 #[inline(always)]
-pub fn word<const AT: usize, const N: usize>(packet: &[u8; N]) -> u32 {
+pub fn read_u32<const AT: usize, const N: usize>(packet: &[u8; N]) -> u32 {
     const { assert!(AT + 4 <= N) };
     // SAFETY: the assertion above keeps the read within the packet.
     unsafe { load32(packet.as_ptr().add(AT)) }
@@ -110,7 +110,7 @@ mod tests {
     fn reads_return_the_bytes_at_their_offset() {
         let packet: [u8; 20] = core::array::from_fn(|i| i as u8);
         assert_eq!(read_u16::<3, _>(&packet).to_ne_bytes(), [3, 4]);
-        assert_eq!(word::<5, _>(&packet).to_ne_bytes(), [5, 6, 7, 8]);
+        assert_eq!(read_u32::<5, _>(&packet).to_ne_bytes(), [5, 6, 7, 8]);
         assert_eq!(read_ipv6_address::<2, _>(&packet).map(u32::to_ne_bytes)[3], [14, 15, 16, 17]);
     }
 

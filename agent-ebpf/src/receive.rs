@@ -115,9 +115,9 @@ fn accept_heartbeat(
     let Some(row) = peer.links.get(masked(link, LINK_MASK)) else {
         return false;
     };
-    let life = incarnation(heartbeat.sequence);
+    let sender_incarnation = incarnation(heartbeat.sequence);
     let known = peer.incarnation.load();
-    if life < known || life == 0 {
+    if sender_incarnation < known || sender_incarnation == 0 {
         row.replayed.add(1);
         return false;
     }
@@ -136,8 +136,8 @@ fn accept_heartbeat(
         counters.busy.add(1);
         return false;
     }
-    let restarted = life > known && peer.incarnation.raise(life);
-    if incarnation(last) == life {
+    let restarted = sender_incarnation > known && peer.incarnation.raise(sender_incarnation);
+    if incarnation(last) == sender_incarnation {
         let skipped = heartbeat.sequence - last - 1;
         if skipped != 0 {
             row.lost.add(skipped);
@@ -219,8 +219,12 @@ fn accept_ack(
     else {
         return;
     };
-    let life = control.incarnation.load();
-    if life == 0 || incarnation(ack.sequence) != life || ack.stamp > now || ack.stamp < control.started.load() {
+    let own_incarnation = control.incarnation.load();
+    if own_incarnation == 0
+        || incarnation(ack.sequence) != own_incarnation
+        || ack.stamp > now
+        || ack.stamp < control.started.load()
+    {
         counters.outdated.add(1);
         return;
     }

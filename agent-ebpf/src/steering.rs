@@ -278,7 +278,7 @@ mod tests {
         flow.record_packet(3, FLOW_LOCAL, 129 * second);
         assert_eq!((flow.slot, flow_owner(&flow, 130, 150)), (3 | MULTIPLE_PACKETS, FLOW_FORMER));
         flow.record_packet(3, FLOW_PEER, 130 * second);
-        assert_eq!(flow.slot, 3, "another conversation");
+        assert_eq!(flow.slot, 3, "a different flow");
     }
 
     #[test]

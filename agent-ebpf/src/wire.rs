@@ -81,8 +81,8 @@ pub struct Heartbeat {
 
 /// Combines an incarnation and a counter into a number that keeps increasing across restarts.
 #[inline(always)]
-pub const fn sequence_number(incarnation: u64, sequence: u64) -> u64 {
-    incarnation << SEQUENCE_BITS | sequence & ((1 << SEQUENCE_BITS) - 1)
+pub const fn sequence_number(incarnation: u64, counter: u64) -> u64 {
+    incarnation << SEQUENCE_BITS | counter & ((1 << SEQUENCE_BITS) - 1)
 }
 
 /// Returns the incarnation in a sequence number.

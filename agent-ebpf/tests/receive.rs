@@ -260,6 +260,6 @@ fn an_acknowledgment_is_either_visible_in_r_or_not_sent() {
             }
         }
         stop.store(true, Ordering::Relaxed);
-        assert_eq!(violation, None, "round, instant of an answer, R as it was read before");
+        assert_eq!(violation, None, "(round, time of an acknowledgment, R as read earlier)");
     });
 }

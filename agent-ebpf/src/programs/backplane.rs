@@ -82,7 +82,7 @@ fn link(control: &Control, ifindex: u32) -> usize {
 /// the source port and 2 for the destination port. Packets with VLAN tags, IP options or nonlinear
 /// headers are left to [`udp`].
 #[inline(always)]
-fn foreign<F: Frame>(frame: &F, control: &Control, port_at: usize) -> bool {
+fn is_not_heartbeat<F: Frame>(frame: &F, control: &Control, port_at: usize) -> bool {
     let Some(packet) = frame.linear::<38>() else {
         return false;
     };
@@ -114,7 +114,7 @@ fn ingress<F: Frame>(frame: &F) -> F::Action {
     let Some(control) = CONTROL.get(0) else {
         return frame.pass();
     };
-    if foreign(frame, control, 2) {
+    if is_not_heartbeat(frame, control, 2) {
         return frame.pass();
     }
     let Some(udp) = udp(frame) else {
@@ -150,7 +150,7 @@ fn ingress<F: Frame>(frame: &F) -> F::Action {
     match verdict {
         Verdict::Pass => frame.pass(),
         Verdict::Consumed => frame.drop(),
-        Verdict::Acknowledge => match answer(frame, &udp, datagram, changed) {
+        Verdict::Acknowledge => match reflect(frame, &udp, datagram, changed) {
             Some(()) => frame.bounce(),
             None => frame.drop(),
         },
@@ -177,7 +177,7 @@ fn to_vip<F: Frame>(frame: &F, control: &Control, udp: &Udp) -> bool {
 /// checksum, so only the payload affects the UDP checksum. `changed` holds the old values of the
 /// two payload words that differ now.
 #[inline(always)]
-fn answer<F: Frame>(frame: &F, udp: &Udp, datagram: &mut Datagram, changed: [u64; 2]) -> Option<()> {
+fn reflect<F: Frame>(frame: &F, udp: &Udp, datagram: &mut Datagram, changed: [u64; 2]) -> Option<()> {
     let done = if udp.ipv6 {
         let [from, to]: [[u32; 4]; 2] = frame.get(udp.network + 8)?;
         frame.put(udp.network + 8, &[to, from])
@@ -191,13 +191,13 @@ fn answer<F: Frame>(frame: &F, udp: &Udp, datagram: &mut Datagram, changed: [u64
         return None;
     }
     let now = [datagram.words[1], datagram.words[8]];
-    fix(frame, udp, datagram.check, changed, now)
+    fix_udp_checksum(frame, udp, datagram.check, changed, now)
 }
 
 /// Updates the UDP checksum after the payload has changed. A packet without a checksum stays
 /// without one.
 #[inline(always)]
-fn fix<F: Frame>(frame: &F, udp: &Udp, check: u16, mut from: [u64; 2], mut to: [u64; 2]) -> Option<()> {
+fn fix_udp_checksum<F: Frame>(frame: &F, udp: &Udp, check: u16, mut from: [u64; 2], mut to: [u64; 2]) -> Option<()> {
     if check == 0 || frame.fix_checksum(udp.transport + 6, check, difference(&mut from, &mut to)) {
         Some(())
     } else {
@@ -222,7 +222,7 @@ fn egress(frame: &TcContext) -> i32 {
 #[inline(always)]
 fn sign(frame: &TcContext) -> Option<&'static Counters> {
     let control = CONTROL.get(0)?;
-    if foreign(frame, control, 0) || is_forwarded(frame) {
+    if is_not_heartbeat(frame, control, 0) || is_forwarded(frame) {
         return None;
     }
     let udp = udp(frame)?;
@@ -247,7 +247,7 @@ fn sign(frame: &TcContext) -> Option<&'static Counters> {
     if !frame.put(udp.transport + 8 + 24, &words[3]) || !frame.put(udp.transport + 8 + 64, &words[8]) {
         return None;
     }
-    fix(frame, &udp, u16::from_ne_bytes(udp.header[3]), [0, old_tag], [words[3], words[8]])?;
+    fix_udp_checksum(frame, &udp, u16::from_ne_bytes(udp.header[3]), [0, old_tag], [words[3], words[8]])?;
     COUNTERS.get(link(control, frame.ifindex()) as u32)
 }
 

@@ -3,15 +3,15 @@
 use aya_ebpf::programs::TcContext;
 use baton_ebpf::{
     layout::GateGroup,
-    packet::{read_ipv6_address, read_u16, word},
+    packet::{read_ipv6_address, read_u16, read_u32},
     steering::{FLOW_AGE_NS, FLOW_LOCAL, FLOW_UNKNOWN, FRAGMENT_AGE_NS, FlowKey, FlowState, FragmentKey, vip_number},
 };
 
 use super::{
-    blank::blank,
     frame::{Frame, ICMP, ICMPV6, TCP, UDP},
     maps::{FLOWS, FRAGMENTS},
-    vip::{Address, Found, LATER, WHOLE, mapped, walk},
+    vip::{Address, LATER, VipPacket, WHOLE, mapped, skip_extension_headers},
+    zeroed::zeroed,
 };
 
 /// The kinds of packet within a flow. These are integers so that their value can be hidden from the
@@ -36,7 +36,7 @@ pub mod kind {
 /// The two endpoints of a packet's flow.
 #[derive(Clone, Copy)]
 #[repr(C)]
-pub struct Ends {
+pub struct Endpoints {
     /// The key in the flow table.
     pub key: FlowKey,
     /// The VIP.
@@ -53,71 +53,74 @@ const STATELESS_PORTS: [u16; 2] = [53, 123];
 /// Reads the endpoints in place. Returns false unless the headers are linear and have no VLAN tags,
 /// IP options or extension headers.
 #[inline(always)]
-pub fn ends(frame: &TcContext, found: &Found, flow: &mut Ends) -> bool {
-    if found.network != 14 {
+pub fn read_endpoints(frame: &TcContext, parsed: &VipPacket, flow: &mut Endpoints) -> bool {
+    if parsed.network != 14 {
         return false;
     }
-    if found.ipv6 != 0 {
-        let Some(packet) = frame.linear::<58>().filter(|_| found.transport == 54) else {
+    if parsed.ipv6 != 0 {
+        let Some(packet) = frame.linear::<58>().filter(|_| parsed.transport == 54) else {
             return false;
         };
         (flow.key.source, flow.destination) = (read_ipv6_address::<22, _>(packet), read_ipv6_address::<38, _>(packet));
         (flow.key.source_port, flow.key.destination_port) = (read_u16::<54, _>(packet), read_u16::<56, _>(packet));
         return true;
     }
-    let Some(packet) = frame.linear::<38>().filter(|_| found.transport == 34) else {
+    let Some(packet) = frame.linear::<38>().filter(|_| parsed.transport == 34) else {
         return false;
     };
     let prefix = mapped([0; 4]);
     (flow.key.source, flow.destination) = (prefix, prefix);
-    (flow.key.source[3], flow.destination[3]) = (word::<26, _>(packet), word::<30, _>(packet));
+    (flow.key.source[3], flow.destination[3]) = (read_u32::<26, _>(packet), read_u32::<30, _>(packet));
     (flow.key.source_port, flow.key.destination_port) = (read_u16::<34, _>(packet), read_u16::<36, _>(packet));
     true
 }
 
 /// Returns the [`kind`] of the packet, and stores its endpoints in `flow`.
 #[inline(always)]
-pub fn classify(frame: &TcContext, found: &Found, flow: &mut Ends) -> u32 {
-    flow.key.vip = vip_number(found.vip);
-    if (found.protocol == TCP || found.protocol == UDP) && found.fragment != LATER && ends(frame, found, flow) {
-        flow.key.protocol = found.protocol;
-        return by_ports(found, flow);
+pub fn classify(frame: &TcContext, parsed: &VipPacket, flow: &mut Endpoints) -> u32 {
+    flow.key.vip = vip_number(parsed.vip);
+    if (parsed.protocol == TCP || parsed.protocol == UDP)
+        && parsed.fragment != LATER
+        && read_endpoints(frame, parsed, flow)
+    {
+        flow.key.protocol = parsed.protocol;
+        return by_ports(parsed, flow);
     }
-    if found.ipv6 != 0 {
+    if parsed.ipv6 != 0 {
         // SAFETY: the addresses consist of plain words.
-        let mut addresses: [Address; 2] = unsafe { blank() };
-        if !frame.fill(found.network + 8, &mut addresses) {
+        let mut addresses: [Address; 2] = unsafe { zeroed() };
+        if !frame.fill(parsed.network + 8, &mut addresses) {
             return kind::QUERY;
         }
         [flow.key.source, flow.destination] = addresses;
     } else {
-        let Some([source, destination]) = frame.get::<[[u8; 4]; 2]>(found.network + 12) else {
+        let Some([source, destination]) = frame.get::<[[u8; 4]; 2]>(parsed.network + 12) else {
             return kind::QUERY;
         };
         (flow.key.source, flow.destination) = (mapped(source), mapped(destination));
     }
-    flow.key.protocol = found.protocol;
-    if found.fragment == LATER {
+    flow.key.protocol = parsed.protocol;
+    if parsed.fragment == LATER {
         return kind::LATER;
     }
-    if found.protocol == TCP || has_ports(found.protocol) {
-        let Some([source, destination]) = frame.get::<[u16; 2]>(found.transport) else {
+    if parsed.protocol == TCP || has_ports(parsed.protocol) {
+        let Some([source, destination]) = frame.get::<[u16; 2]>(parsed.transport) else {
             return kind::QUERY;
         };
         (flow.key.source_port, flow.key.destination_port) = (source, destination);
-        return by_ports(found, flow);
+        return by_ports(parsed, flow);
     }
-    if found.ipv6 == 0 && found.protocol == ICMP {
-        return match frame.get::<u8>(found.transport) {
+    if parsed.ipv6 == 0 && parsed.protocol == ICMP {
+        return match frame.get::<u8>(parsed.transport) {
             // Unreachable, time exceeded, parameter problem (RFC 792).
-            Some(3 | 11 | 12) => quoted4(frame, found.transport + 8, flow),
+            Some(3 | 11 | 12) => quoted4(frame, parsed.transport + 8, flow),
             _ => kind::QUERY,
         };
     }
-    if found.ipv6 != 0 && found.protocol == ICMPV6 {
-        return match frame.get::<u8>(found.transport) {
+    if parsed.ipv6 != 0 && parsed.protocol == ICMPV6 {
+        return match frame.get::<u8>(parsed.transport) {
             // Unreachable, too big, time exceeded, parameter problem (RFC 4443).
-            Some(1..=4) => quoted6(frame, found.transport + 8, flow),
+            Some(1..=4) => quoted6(frame, parsed.transport + 8, flow),
             _ => kind::QUERY,
         };
     }
@@ -125,11 +128,13 @@ pub fn classify(frame: &TcContext, found: &Found, flow: &mut Ends) -> u32 {
 }
 
 #[inline(always)]
-fn by_ports(found: &Found, flow: &Ends) -> u32 {
-    match (found.protocol == TCP, found.counts != 0) {
+fn by_ports(parsed: &VipPacket, flow: &Endpoints) -> u32 {
+    match (parsed.protocol == TCP, parsed.tracked != 0) {
         (true, true) => kind::SYN,
         (true, false) => kind::SEGMENT,
-        _ if found.protocol == UDP && STATELESS_PORTS.contains(&u16::from_be(flow.key.destination_port)) => kind::QUERY,
+        _ if parsed.protocol == UDP && STATELESS_PORTS.contains(&u16::from_be(flow.key.destination_port)) => {
+            kind::QUERY
+        }
         _ => kind::DATAGRAM,
     }
 }
@@ -142,7 +147,7 @@ fn has_ports(protocol: u8) -> bool {
 /// Classifies an ICMP error by the IPv4 packet that it quotes. That packet was sent from the VIP,
 /// so its endpoints are swapped.
 #[inline(always)]
-fn quoted4(frame: &TcContext, at: u32, flow: &mut Ends) -> u32 {
+fn quoted4(frame: &TcContext, at: u32, flow: &mut Endpoints) -> u32 {
     let Some(ip) = frame.get::<[u8; 20]>(at) else {
         return kind::QUERY;
     };
@@ -157,17 +162,17 @@ fn quoted4(frame: &TcContext, at: u32, flow: &mut Ends) -> u32 {
 
 /// Like [`quoted4`] for IPv6, where the quoted packet may have extension headers.
 #[inline(always)]
-fn quoted6(frame: &TcContext, at: u32, flow: &mut Ends) -> u32 {
+fn quoted6(frame: &TcContext, at: u32, flow: &mut Endpoints) -> u32 {
     let Some(next) = frame.get::<u8>(at + 6) else {
         return kind::QUERY;
     };
     // SAFETY: the addresses consist of plain words.
-    let mut addresses: [Address; 2] = unsafe { blank() };
+    let mut addresses: [Address; 2] = unsafe { zeroed() };
     if !frame.fill(at + 8, &mut addresses) || addresses[0] != flow.destination {
         return kind::QUERY;
     }
     flow.key.source = addresses[1];
-    let end = walk(frame, next, at + 40);
+    let end = skip_extension_headers(frame, next, at + 40);
     if end.fragment == LATER {
         return kind::QUERY;
     }
@@ -175,7 +180,7 @@ fn quoted6(frame: &TcContext, at: u32, flow: &mut Ends) -> u32 {
 }
 
 #[inline(always)]
-fn quoted(frame: &TcContext, protocol: u8, at: u32, flow: &mut Ends) -> u32 {
+fn quoted(frame: &TcContext, protocol: u8, at: u32, flow: &mut Endpoints) -> u32 {
     flow.key.protocol = protocol;
     if protocol == ICMP || protocol == ICMPV6 {
         return kind::QUERY;
@@ -191,17 +196,17 @@ fn quoted(frame: &TcContext, protocol: u8, at: u32, flow: &mut Ends) -> u32 {
 
 /// Returns the recorded owner of a connectionless flow, unless the record has expired.
 #[inline(always)]
-pub fn home(key: &FlowKey, now: u64) -> u32 {
+pub fn flow_owner(key: &FlowKey, now: u64) -> u32 {
     // SAFETY: the row is read immediately, and a concurrent writer only replaces whole fields.
     match unsafe { FLOWS.get(key) } {
-        Some(state) if now.saturating_sub(state.last_seen) < FLOW_AGE_NS => state.home,
+        Some(state) if now.saturating_sub(state.last_seen) < FLOW_AGE_NS => state.flow_owner,
         _ => FLOW_UNKNOWN,
     }
 }
 
 /// Returns the recorded owner of a TCP flow.
 #[inline(always)]
-pub fn tcp_home(key: &FlowKey, group: &GateGroup, now: u64) -> u32 {
+pub fn tcp_flow_owner(key: &FlowKey, group: &GateGroup, now: u64) -> u32 {
     // SAFETY: as in `flow_owner`.
     match unsafe { FLOWS.get(key) } {
         Some(state) => state.tcp_flow_owner(group.since.load(), group.role_changed_at.load(), now),
@@ -212,33 +217,33 @@ pub fn tcp_home(key: &FlowKey, group: &GateGroup, now: u64) -> u32 {
 /// Records a connection that this machine, or one behind it, opens from a VIP, so that the replies
 /// are delivered here.
 #[inline(always)]
-pub fn open(frame: &TcContext, found: &Found, now: u64) {
+pub fn record_outgoing(frame: &TcContext, parsed: &VipPacket, now: u64) {
     // SAFETY: the type consists of plain integers.
-    let mut sent: Ends = unsafe { blank() };
+    let mut sent: Endpoints = unsafe { zeroed() };
     // A connection with VLAN tags or IP options is not recorded, and is found only by its socket.
-    if ends(frame, found, &mut sent) {
+    if read_endpoints(frame, parsed, &mut sent) {
         let key = FlowKey {
             source: sent.destination,
             source_port: sent.key.destination_port,
             destination_port: sent.key.source_port,
-            vip: vip_number(found.vip),
-            protocol: found.protocol,
+            vip: vip_number(parsed.vip),
+            protocol: parsed.protocol,
             reserved: sent.key.reserved,
         };
-        note(&key, found.slot(), FLOW_LOCAL, now);
+        record_flow(&key, parsed.slot(), FLOW_LOCAL, now);
     }
 }
 
 /// Records the owner of a flow, and that the flow was seen now.
 #[inline(always)]
-pub fn note(key: &FlowKey, slot: u32, home: u32, now: u64) {
+pub fn record_flow(key: &FlowKey, slot: u32, flow_owner: u32, now: u64) {
     if let Some(state) = FLOWS.get_ptr_mut(key) {
         // SAFETY: the map row outlives this run of the program. Of two concurrent writers, the last
         // one wins.
-        unsafe { (*state).seen(slot, home, now) };
+        unsafe { (*state).record_packet(slot, flow_owner, now) };
         return;
     }
-    note_new(key, slot, home, now);
+    insert_flow(key, slot, flow_owner, now);
 }
 
 /// The flow's record names `theirs`, and was kept.
@@ -251,59 +256,59 @@ pub const NEW: u32 = 2;
 /// Records a packet of a connectionless flow. An unexpired record that names `theirs` is kept.
 /// Otherwise, the flow is recorded as `ours`.
 #[inline(always)]
-pub fn settle(key: &FlowKey, slot: u32, theirs: u32, ours: u32, now: u64) -> u32 {
+pub fn keep_or_claim(key: &FlowKey, slot: u32, theirs: u32, ours: u32, now: u64) -> u32 {
     let Some(state) = FLOWS.get_ptr_mut(key) else {
-        note_new(key, slot, ours, now);
+        insert_flow(key, slot, ours, now);
         return NEW;
     };
     // SAFETY: the map row outlives this run of the program. Of two concurrent writers, the last one
     // wins.
     unsafe {
         let alive = now.saturating_sub((*state).last_seen) < FLOW_AGE_NS;
-        let home = (*state).home;
-        if alive && home == theirs {
+        let flow_owner = (*state).flow_owner;
+        if alive && flow_owner == theirs {
             (*state).last_seen = now;
             return KEPT;
         }
-        (*state).seen(slot, ours, now);
-        if alive && home == ours { KNOWN } else { NEW }
+        (*state).record_packet(slot, ours, now);
+        if alive && flow_owner == ours { KNOWN } else { NEW }
     }
 }
 
 #[inline(always)]
-fn note_new(key: &FlowKey, slot: u32, home: u32, now: u64) {
+fn insert_flow(key: &FlowKey, slot: u32, flow_owner: u32, now: u64) {
     // A full table evicts an entry. A failure leaves the flow unknown, which costs its packets one
     // more hop.
-    if FLOWS.insert(key, FlowState { last_seen: now, flow_owner: home, slot }, 0).is_err() {}
+    if FLOWS.insert(key, FlowState { last_seen: now, flow_owner: flow_owner, slot }, 0).is_err() {}
 }
 
 #[inline(always)]
-fn fragment_key(flow: &Ends, found: &Found) -> FragmentKey {
+fn fragment_key(flow: &Endpoints, parsed: &VipPacket) -> FragmentKey {
     FragmentKey {
         source: flow.key.source,
         destination: flow.destination,
-        id: found.id,
-        protocol: u32::from(found.protocol),
+        id: parsed.id,
+        protocol: u32::from(parsed.protocol),
     }
 }
 
 /// Returns where the first fragment of this packet went.
 #[inline(always)]
-pub fn fragment_home(flow: &Ends, found: &Found, now: u64) -> u32 {
+pub fn fragment_owner(flow: &Endpoints, parsed: &VipPacket, now: u64) -> u32 {
     // SAFETY: as in `flow_owner`.
-    match unsafe { FRAGMENTS.get(fragment_key(flow, found)) } {
-        Some(state) if now.saturating_sub(state.last_seen) < FRAGMENT_AGE_NS => state.home,
+    match unsafe { FRAGMENTS.get(fragment_key(flow, parsed)) } {
+        Some(state) if now.saturating_sub(state.last_seen) < FRAGMENT_AGE_NS => state.flow_owner,
         _ => FLOW_UNKNOWN,
     }
 }
 
 /// Records where a first fragment went.
 #[inline(always)]
-pub fn note_fragment(flow: &Ends, found: &Found, home: u32, now: u64) {
-    if found.fragment == WHOLE {
+pub fn record_fragment(flow: &Endpoints, parsed: &VipPacket, flow_owner: u32, now: u64) {
+    if parsed.fragment == WHOLE {
         return;
     }
-    let state = FlowState { last_seen: now, flow_owner: home, slot: found.slot() };
+    let state = FlowState { last_seen: now, flow_owner: flow_owner, slot: parsed.slot() };
     // Without the record, the later fragments go to both nodes.
-    if FRAGMENTS.insert(fragment_key(flow, found), state, 0).is_err() {}
+    if FRAGMENTS.insert(fragment_key(flow, parsed), state, 0).is_err() {}
 }

@@ -210,7 +210,7 @@ impl Frame for XdpContext {
 /// No helper call is needed, because the kernel makes shared packet data writable before such a
 /// program runs.
 #[inline(always)]
-pub fn readdress(frame: &TcContext, change: impl FnOnce([u64; 2]) -> [u64; 2]) -> bool {
+pub fn rewrite_macs(frame: &TcContext, change: impl FnOnce([u64; 2]) -> [u64; 2]) -> bool {
     let (start, end) = (frame.data(), frame.data_end());
     if start + 12 > end {
         return false;
@@ -229,7 +229,7 @@ pub fn mark(frame: &TcContext) -> u32 {
 
 /// Whether the packet is unicast to this machine and had no VLAN tag that the NIC removed.
 #[inline(always)]
-pub fn is_plain(frame: &TcContext) -> bool {
+pub fn is_untagged_unicast(frame: &TcContext) -> bool {
     /// `PACKET_HOST` in linux/if_packet.h.
     const PACKET_HOST: u32 = 0;
     // SAFETY: the kernel passes a valid context.
@@ -246,21 +246,21 @@ pub fn is_forwarded(frame: &TcContext) -> bool {
 
 /// Redirects the packet to the egress of an interface.
 #[inline(always)]
-pub fn send_by(ifindex: u32) -> i32 {
+pub fn redirect_egress(ifindex: u32) -> i32 {
     // SAFETY: the arguments are integers. Flags of 0 select the egress of the interface.
     unsafe { bpf_redirect(ifindex, 0) as i32 }
 }
 
 /// Redirects the packet to the ingress of an interface, as if it had arrived there.
 #[inline(always)]
-pub fn hand_in(ifindex: u32) -> i32 {
+pub fn redirect_ingress(ifindex: u32) -> i32 {
     // SAFETY: the arguments are integers.
     unsafe { bpf_redirect(ifindex, u64::from(BPF_F_INGRESS)) as i32 }
 }
 
 /// Sends a copy of the packet through an interface.
 #[inline(always)]
-pub fn copy_by(frame: &TcContext, ifindex: u32) -> bool {
+pub fn clone_to_egress(frame: &TcContext, ifindex: u32) -> bool {
     // SAFETY: the context is valid, and the other arguments are integers.
     unsafe { bpf_clone_redirect(frame.skb.skb, ifindex, 0) == 0 }
 }

@@ -13,21 +13,21 @@ use baton_ebpf::{
 };
 
 use super::{
-    ending::only_ends,
-    express::{self, UNDECIDED},
+    fast_path::{self, UNDECIDED},
     flow,
     frame::{Frame, TCP, mark},
     maps::{CONTROL, GATE, TENURES},
     origin::only_forwarded,
     policy,
-    vip::{Found, NO_VIP, WHOLE, find},
+    tcp_close::is_bare_fin_or_rst,
+    vip::{NO_VIP, VipPacket, WHOLE, find},
 };
 
 /// The direction and the kind of interface.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Side {
-    FrontIngress,
-    FrontEgress,
+    ClientIngress,
+    ClientEgress,
     OtherEgress,
 }
 
@@ -36,47 +36,47 @@ fn gate(frame: &TcContext, side: Side) -> i32 {
     if cfg!(feature = "disable-gate") {
         return frame.pass();
     }
-    let ingress = side == Side::FrontIngress;
+    let ingress = side == Side::ClientIngress;
     let Some(control) = CONTROL.get(0) else {
         return frame.drop();
     };
     if ingress {
-        let action = express::decide(frame, control);
+        let action = fast_path::decide(frame, control);
         if action != UNDECIDED {
             return action;
         }
     }
-    let found = find(frame, control, ingress);
-    if found.vip == NO_VIP {
+    let parsed = find(frame, control, ingress);
+    if parsed.vip == NO_VIP {
         return frame.pass();
     }
     // A VIP whose slot has no row belongs to no group. It is blocked, and there is no counter for
     // it.
-    let Some(group) = GATE.get(found.slot()) else {
+    let Some(group) = GATE.get(parsed.slot()) else {
         return frame.drop();
     };
     let word = group.word.load();
     // SAFETY: the helper takes no arguments.
     let now = unsafe { bpf_ktime_get_boot_ns() };
     if gate_role(word) == ROLE_CLOSED || now >= control.lease_end.load() {
-        return if !ingress && ends_connection(frame, &found) {
+        return if !ingress && ends_connection(frame, &parsed) {
             frame.pass()
         } else {
-            held(frame, group, side, &found)
+            block(frame, group, side, &parsed)
         };
     }
     let owner = gate_role(word) == ROLE_OWNER;
     if !ingress {
-        return leave(frame, group, side, &found, word, now);
+        return egress_with_role(frame, group, side, &parsed, word, now);
     }
-    if found.neighbour {
+    if parsed.neighbour {
         // Only the owner receives ARP requests and neighbor solicitations for the VIP.
-        return if owner { frame.pass() } else { held(frame, group, side, &found) };
+        return if owner { frame.pass() } else { block(frame, group, side, &parsed) };
     }
-    if owner && gate_peer(word) == 0 && found.counts == 0 && !is_steering_mark(mark(frame)) {
+    if owner && gate_peer(word) == 0 && parsed.tracked == 0 && !is_steering_mark(mark(frame)) {
         return frame.pass();
     }
-    policy::arrive(frame, &found.blurred(frame), group, control, word, now)
+    policy::ingress(frame, &parsed.opaque(frame), group, control, word, now)
 }
 
 /// Handles an outgoing packet while this node has a role and a lease.
@@ -85,41 +85,43 @@ fn gate(frame: &TcContext, side: Side) -> i32 {
 /// target of a move may reply to what was steered to it, and the old owner may reply on its
 /// remaining flows.
 #[inline(always)]
-fn leave(frame: &TcContext, group: &GateGroup, side: Side, found: &Found, word: u64, now: u64) -> i32 {
+fn egress_with_role(frame: &TcContext, group: &GateGroup, side: Side, parsed: &VipPacket, word: u64, now: u64) -> i32 {
     if gate_role(word) == ROLE_OWNER {
-        if found.neighbour && found.counts != 0 {
-            record(found.slot(), word, true, now);
-        } else if found.counts != 0 && found.protocol == TCP {
-            flow::open(frame, found, now);
+        if parsed.neighbour && parsed.tracked != 0 {
+            record_tenure(parsed.slot(), word, true, now);
+        } else if parsed.tracked != 0 && parsed.protocol == TCP {
+            flow::record_outgoing(frame, parsed, now);
         }
         return frame.pass();
     }
-    if found.neighbour || (found.counts != 0 && found.protocol == TCP) {
-        return held(frame, group, side, found);
+    if parsed.neighbour || (parsed.tracked != 0 && parsed.protocol == TCP) {
+        return block(frame, group, side, parsed);
     }
     frame.pass()
 }
 
 /// Whether a packet is a FIN or RST without data.
 #[inline(always)]
-fn ends_connection(frame: &TcContext, found: &Found) -> bool {
-    found.protocol == TCP
-        && found.fragment == WHOLE
-        && frame.get(found.transport).is_some_and(|tcp| only_ends(&tcp, frame.len().wrapping_sub(found.transport)))
+fn ends_connection(frame: &TcContext, parsed: &VipPacket) -> bool {
+    parsed.protocol == TCP
+        && parsed.fragment == WHOLE
+        && frame
+            .get(parsed.transport)
+            .is_some_and(|tcp| is_bare_fin_or_rst(&tcp, frame.len().wrapping_sub(parsed.transport)))
 }
 
 /// Drops and counts a packet, unless it is an outgoing packet that this machine only forwards.
 #[inline(always)]
-fn held(frame: &TcContext, group: &GateGroup, side: Side, found: &Found) -> i32 {
-    if side != Side::FrontIngress && only_forwarded(frame, found) {
+fn block(frame: &TcContext, group: &GateGroup, side: Side, parsed: &VipPacket) -> i32 {
+    if side != Side::ClientIngress && only_forwarded(frame, parsed) {
         return frame.pass();
     }
     match side {
-        Side::FrontIngress => group.dropped_ingress.add(1),
-        Side::FrontEgress => group.dropped_egress.add(1),
+        Side::ClientIngress => group.dropped_ingress.add(1),
+        Side::ClientEgress => group.dropped_egress.add(1),
         Side::OtherEgress => group.dropped_other.add(1),
     }
-    if found.neighbour {
+    if parsed.neighbour {
         group.dropped_neighbour.add(1);
     }
     frame.drop()
@@ -128,7 +130,7 @@ fn held(frame: &TcContext, group: &GateGroup, side: Side, found: &Found) -> i32 
 /// Records a passed packet in the group's tenure. Two CPUs may overwrite each other's timestamps,
 /// which differ by microseconds.
 #[inline(always)]
-pub fn record(slot: u32, word: u64, answer: bool, now: u64) {
+pub fn record_tenure(slot: u32, word: u64, answer: bool, now: u64) {
     let Some(tenure) = TENURES.get(tenure_row(slot, gate_epoch(word))) else {
         return;
     };
@@ -143,13 +145,13 @@ pub fn record(slot: u32, word: u64, answer: bool, now: u64) {
 /// tc ingress of a client-facing interface.
 #[classifier]
 pub fn gate_ingress(ctx: TcContext) -> i32 {
-    gate(&ctx, Side::FrontIngress)
+    gate(&ctx, Side::ClientIngress)
 }
 
 /// tc egress of a client-facing interface.
 #[classifier]
 pub fn gate_egress(ctx: TcContext) -> i32 {
-    gate(&ctx, Side::FrontEgress)
+    gate(&ctx, Side::ClientEgress)
 }
 
 /// tc egress of any other Ethernet interface. The rule is the same, but drops are counted

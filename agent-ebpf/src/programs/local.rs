@@ -6,13 +6,13 @@ use aya_ebpf::{helpers::generated::bpf_ktime_get_boot_ns, macros::classifier, pr
 use baton_ebpf::layout::{ROLE_CLOSED, ROLE_DRAIN, ROLE_OWNER, gate_peer, gate_role};
 
 use super::{
-    blank::blank,
-    flow::{Ends, ends},
+    flow::{Endpoints, read_endpoints},
     frame::{Frame, TCP},
     maps::{CONTROL, GATE},
     socket,
     steer::send,
     vip::{Address, NO_VIP, WHOLE, find, mapped, vip},
+    zeroed::zeroed,
 };
 
 /// Whether an address is in 127.0.0.0/8 or is ::1.
@@ -28,15 +28,15 @@ pub fn steer_local(ctx: TcContext) -> i32 {
     let Some(control) = CONTROL.get(0) else {
         return ctx.pass();
     };
-    let found = find(&ctx, control, true);
-    if found.vip == NO_VIP || found.protocol != TCP || found.fragment != WHOLE {
+    let parsed = find(&ctx, control, true);
+    if parsed.vip == NO_VIP || parsed.protocol != TCP || parsed.fragment != WHOLE {
         return ctx.pass();
     }
-    let Some(group) = GATE.get(found.slot()) else {
+    let Some(group) = GATE.get(parsed.slot()) else {
         return ctx.pass();
     };
     let word = group.word.load();
-    let (role, peer, opens) = (gate_role(word), gate_peer(word), found.counts != 0);
+    let (role, peer, opens) = (gate_role(word), gate_peer(word), parsed.tracked != 0);
     // SAFETY: the helper takes no arguments.
     let now = unsafe { bpf_ktime_get_boot_ns() };
     let leased = now < control.lease_end.load();
@@ -48,12 +48,15 @@ pub fn steer_local(ctx: TcContext) -> i32 {
         return ctx.pass();
     }
     // SAFETY: the type consists of plain integers.
-    let mut flow: Ends = unsafe { blank() };
+    let mut flow: Endpoints = unsafe { zeroed() };
     // The other node could not reply to a VIP or to a loopback address.
-    if !ends(&ctx, &found, &mut flow) || is_loopback(&flow.key.source) || vip(control, &flow.key.source) != NO_VIP {
+    if !read_endpoints(&ctx, &parsed, &mut flow)
+        || is_loopback(&flow.key.source)
+        || vip(control, &flow.key.source) != NO_VIP
+    {
         return ctx.pass();
     }
-    if socket::lookup(&ctx, &found, &flow, !opens) != socket::NONE {
+    if socket::lookup(&ctx, &parsed, &flow, !opens) != socket::NONE {
         return ctx.pass();
     }
     if role != ROLE_CLOSED

@@ -2,10 +2,8 @@
 //! process exits.
 
 mod backplane;
-mod blank;
-mod ending;
 mod exit;
-mod express;
+mod fast_path;
 mod flow;
 mod frame;
 mod gate;
@@ -16,6 +14,8 @@ mod origin;
 mod policy;
 mod socket;
 mod steer;
+mod tcp_close;
 mod tunnel;
 mod vip;
 mod virtual_mac;
+mod zeroed;

@@ -33,9 +33,9 @@ pub enum Claim {
     /// Nothing that the gate blocks.
     None,
     /// A request or a probe.
-    Question,
+    Request,
     /// A response or an announcement.
-    Answer,
+    Response,
 }
 
 /// Classifies an ARP packet. Sets `address` to the target address at ingress, and to the sender
@@ -52,10 +52,10 @@ pub fn arp(frame: &TcContext, network: u32, ingress: bool, address: &mut Address
     let announces = arp.sender == arp.target;
     if ingress {
         *address = mapped(arp.target);
-        return if announces { Claim::None } else { Claim::Question };
+        return if announces { Claim::None } else { Claim::Request };
     }
     *address = mapped(arp.sender);
-    if announces || arp.operation == [0, 2] { Claim::Answer } else { Claim::Question }
+    if announces || arp.operation == [0, 2] { Claim::Response } else { Claim::Request }
 }
 
 /// Classifies a neighbor discovery packet, and stores its target address in `target`.
@@ -72,12 +72,12 @@ pub fn discovery(frame: &TcContext, transport: u32, ingress: bool, source: &Addr
         return Claim::None;
     }
     let unspecified = *source == [0; 4];
-    let held = if ingress { !advertisement } else { advertisement || unspecified };
-    if !held {
+    let gated = if ingress { !advertisement } else { advertisement || unspecified };
+    if !gated {
         return Claim::None;
     }
     if !frame.fill(transport + 8, target) {
         return Claim::None;
     }
-    if advertisement { Claim::Answer } else { Claim::Question }
+    if advertisement { Claim::Response } else { Claim::Request }
 }

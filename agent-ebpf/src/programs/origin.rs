@@ -15,20 +15,20 @@ use baton_ebpf::steering::vip_number;
 use super::{
     frame::{Frame, is_forwarded},
     maps::CONTROL,
-    vip::{Found, NO_VIP, find},
+    vip::{NO_VIP, VipPacket, find},
 };
 
 #[inline(always)]
-fn note(frame: &TcContext) {
+fn mark_origin(frame: &TcContext) {
     let Some(control) = CONTROL.get(0) else {
         return;
     };
-    note_vip(frame, find(frame, control, false).vip);
+    mark_source_vip(frame, find(frame, control, false).vip);
 }
 
 /// Records that an arriving packet has this VIP as its source.
 #[inline(always)]
-pub fn note_vip(frame: &TcContext, vip: u32) {
+pub fn mark_source_vip(frame: &TcContext, vip: u32) {
     // Do not overwrite what the programs of another cluster on this machine may have stored.
     if vip != NO_VIP {
         // SAFETY: the kernel passes a valid context, in which this field may be written.
@@ -38,15 +38,15 @@ pub fn note_vip(frame: &TcContext, vip: u32) {
 
 /// Whether an outgoing packet had the same VIP as its source when it arrived.
 #[inline(always)]
-pub fn only_forwarded(frame: &TcContext, found: &Found) -> bool {
+pub fn only_forwarded(frame: &TcContext, parsed: &VipPacket) -> bool {
     // SAFETY: the kernel passes a valid context.
-    let noted = unsafe { (*frame.skb.skb).tc_index };
-    noted != 0 && noted == u32::from(vip_number(found.vip)) && is_forwarded(frame)
+    let marked = unsafe { (*frame.skb.skb).tc_index };
+    marked != 0 && marked == u32::from(vip_number(parsed.vip)) && is_forwarded(frame)
 }
 
 /// tc ingress of every interface that has the gate. This program runs before the gate.
 #[classifier]
 pub fn origin_ingress(ctx: TcContext) -> i32 {
-    note(&ctx);
+    mark_origin(&ctx);
     ctx.pass()
 }

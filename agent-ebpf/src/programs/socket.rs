@@ -8,10 +8,10 @@ use aya_ebpf::{
 };
 
 use super::{
-    blank::blank,
-    flow::Ends,
+    flow::Endpoints,
     frame::Frame,
-    vip::{Address, Found},
+    vip::{Address, VipPacket},
+    zeroed::zeroed,
 };
 
 /// There is no socket, or only a listening one that does not know the flow.
@@ -51,15 +51,15 @@ struct Tuple6 {
 /// Looks up the flow's socket. `segment` is true if the packet is a segment of the flow, which may
 /// return a SYN cookie.
 #[inline(always)]
-pub fn lookup(frame: &TcContext, found: &Found, flow: &Ends, segment: bool) -> u32 {
-    let socket = find(frame, found, flow);
+pub fn lookup(frame: &TcContext, parsed: &VipPacket, flow: &Endpoints, segment: bool) -> u32 {
+    let socket = find(frame, parsed, flow);
     if socket.is_null() {
         return NONE;
     }
     // SAFETY: the lookup returned a socket, whose reference is held until the release below.
     let state = unsafe { (&raw const (*socket).state).read_volatile() };
     let outcome = match state {
-        BPF_TCP_LISTEN if segment && cookie(frame, found, socket) => FLOW,
+        BPF_TCP_LISTEN if segment && cookie(frame, parsed, socket) => FLOW,
         BPF_TCP_LISTEN => NONE,
         BPF_TCP_NEW_SYN_RECV => HALF_OPEN,
         BPF_TCP_TIME_WAIT => ENDED,
@@ -71,9 +71,9 @@ pub fn lookup(frame: &TcContext, found: &Found, flow: &Ends, segment: bool) -> u
 }
 
 #[inline(always)]
-fn find(frame: &TcContext, found: &Found, flow: &Ends) -> *mut bpf_sock {
+fn find(frame: &TcContext, parsed: &VipPacket, flow: &Endpoints) -> *mut bpf_sock {
     let ports = [flow.key.source_port, flow.key.destination_port];
-    if found.ipv6 != 0 {
+    if parsed.ipv6 != 0 {
         look_up(frame, &Tuple6 { source: flow.key.source, destination: flow.destination, ports })
     } else {
         look_up(frame, &Tuple4 { source: flow.key.source[3], destination: flow.destination[3], ports })
@@ -91,19 +91,19 @@ fn look_up<T>(frame: &TcContext, tuple: &T) -> *mut bpf_sock {
 /// Whether the segment returns a SYN cookie of the listening socket, which means that this machine
 /// replied to the SYN.
 #[inline(always)]
-fn cookie(frame: &TcContext, found: &Found, socket: *mut bpf_sock) -> bool {
+fn cookie(frame: &TcContext, parsed: &VipPacket, socket: *mut bpf_sock) -> bool {
     // SAFETY: the arrays consist of plain words.
-    let (mut tcp, mut ip): ([u32; 5], [u32; 10]) = unsafe { (blank(), blank()) };
-    if !frame.fill(found.transport, &mut tcp) {
+    let (mut tcp, mut ip): ([u32; 5], [u32; 10]) = unsafe { (zeroed(), zeroed()) };
+    if !frame.fill(parsed.transport, &mut tcp) {
         return false;
     }
-    let length = if found.ipv6 != 0 {
-        if !frame.fill(found.network, &mut ip) {
+    let length = if parsed.ipv6 != 0 {
+        if !frame.fill(parsed.network, &mut ip) {
             return false;
         }
         40
     } else {
-        let Some(header) = frame.get::<[u32; 5]>(found.network) else {
+        let Some(header) = frame.get::<[u32; 5]>(parsed.network) else {
             return false;
         };
         ip[..5].copy_from_slice(&header);

@@ -13,16 +13,16 @@ use baton_ebpf::{
 };
 
 use super::{
-    frame::{Frame, copy_by, hand_in, is_plain, mark, readdress, send_by},
+    frame::{Frame, clone_to_egress, is_untagged_unicast, mark, redirect_egress, redirect_ingress, rewrite_macs},
     maps::{CONTROL, GATE, PEER, STEER},
     vip::{NO_VIP, find},
 };
 
 /// Where a packet came from. These are integers so that their value can be hidden from the
 /// verifier.
-pub mod came {
+pub mod origin_kind {
     /// From a client.
-    pub const FRONT: u32 = 0;
+    pub const CLIENT: u32 = 0;
     /// From the peer, over the backplane.
     pub const PEER: u32 = 1;
     /// From the peer, and must not be sent back.
@@ -34,13 +34,13 @@ pub mod came {
 #[inline(always)]
 pub fn origin(frame: &TcContext, control: &Control, peer: u8, mark: u32) -> u32 {
     if mark == MARK_FROM_PEER {
-        return came::PEER;
+        return origin_kind::PEER;
     }
     if mark == MARK_FINAL {
-        return came::FINAL;
+        return origin_kind::FINAL;
     }
     if !is_link(control, frame.ifindex()) {
-        return came::FRONT;
+        return origin_kind::CLIENT;
     }
     sender(frame, peer)
 }
@@ -61,19 +61,19 @@ pub fn is_link(control: &Control, ifindex: u32) -> bool {
 #[inline(always)]
 fn sender(frame: &TcContext, peer: u8) -> u32 {
     let (Some(head), Some(row)) = (frame.linear::<12>(), PEER.get(u32::from(peer))) else {
-        return came::FRONT;
+        return origin_kind::CLIENT;
     };
     let [_, source] = macs(head);
-    let mut origin = came::FRONT;
+    let mut origin = origin_kind::CLIENT;
     for link in &row.links {
         let known = link.mac.load();
         if known == 0 {
             continue;
         }
         if source == known {
-            origin = came::PEER;
+            origin = origin_kind::PEER;
         } else if source == known ^ MAC_FINAL {
-            origin = came::FINAL;
+            origin = origin_kind::FINAL;
         }
     }
     origin
@@ -93,7 +93,7 @@ fn is_alive(control: &Control, peer: &Peer, now: u64) -> bool {
 /// Addresses the frame to the peer, and returns the interface to send it through. Returns 0 if
 /// there is no path or the peer's host is unreachable.
 #[inline(always)]
-fn turn(frame: &TcContext, control: &Control, peer: u8, back: bool, now: u64) -> u32 {
+fn address_to_peer(frame: &TcContext, control: &Control, peer: u8, back: bool, now: u64) -> u32 {
     let Some(row) = PEER.get(u32::from(peer)) else {
         return 0;
     };
@@ -104,7 +104,7 @@ fn turn(frame: &TcContext, control: &Control, peer: u8, back: bool, now: u64) ->
         return 0;
     }
     let ours = if back { ours ^ MAC_FINAL } else { ours };
-    if !readdress(frame, |_| [theirs, ours]) {
+    if !rewrite_macs(frame, |_| [theirs, ours]) {
         return 0;
     }
     ifindex as u32
@@ -114,9 +114,9 @@ fn turn(frame: &TcContext, control: &Control, peer: u8, back: bool, now: u64) ->
 /// packet unchanged if there is no path.
 #[inline(always)]
 pub fn send(frame: &TcContext, control: &Control, peer: u8, back: bool, now: u64) -> Option<i32> {
-    match turn(frame, control, peer, back, now) {
+    match address_to_peer(frame, control, peer, back, now) {
         0 => None,
-        ifindex => Some(send_by(ifindex)),
+        ifindex => Some(redirect_egress(ifindex)),
     }
 }
 
@@ -127,12 +127,12 @@ pub fn copy(frame: &TcContext, control: &Control, peer: u8, now: u64) -> bool {
     let Some(before) = frame.linear::<12>().map(macs) else {
         return false;
     };
-    let ifindex = turn(frame, control, peer, false, now);
+    let ifindex = address_to_peer(frame, control, peer, false, now);
     if ifindex == 0 {
         return false;
     }
-    let sent = copy_by(frame, ifindex);
-    readdress(frame, |_| before) && sent
+    let sent = clone_to_egress(frame, ifindex);
+    rewrite_macs(frame, |_| before) && sent
 }
 
 #[inline(always)]
@@ -140,25 +140,25 @@ fn ingress(frame: &TcContext) -> i32 {
     let Some(control) = CONTROL.get(0) else {
         return frame.drop();
     };
-    let found = find(frame, control, true);
+    let parsed = find(frame, control, true);
     // If an interface is both client-facing and a backplane link, this program sees the packets
     // that it redirected a second time.
-    if found.vip == NO_VIP || is_steering_mark(mark(frame)) {
+    if parsed.vip == NO_VIP || is_steering_mark(mark(frame)) {
         return frame.pass();
     }
     // Tagged frames belong to VLAN interfaces on top of this one, and frames for other hosts are
     // not ours.
-    if found.neighbour || found.network != 14 || !is_plain(frame) {
+    if parsed.neighbour || parsed.network != 14 || !is_untagged_unicast(frame) {
         return frame.pass();
     }
-    let (Some(group), Some(steer)) = (GATE.get(found.slot()), STEER.get(0)) else {
+    let (Some(group), Some(steer)) = (GATE.get(parsed.slot()), STEER.get(0)) else {
         return frame.drop();
     };
     let (mut ifindex, mut mac) = (0, 0);
-    if let Some(front) = steer.fronts.get(vip_interface(found.vip) as usize)
-        && let Some(front) = front.load()
+    if let Some(interface) = steer.interfaces.get(vip_interface(parsed.vip) as usize)
+        && let Some(interface) = interface.load()
     {
-        [ifindex, mac] = front;
+        [ifindex, mac] = interface;
     }
     if ifindex == u64::from(frame.ifindex()) {
         // The gate is on this same interface, and determines the origin from the source MAC
@@ -167,13 +167,13 @@ fn ingress(frame: &TcContext) -> i32 {
     }
     let word = group.word.load();
     let peer = gate_peer(word);
-    let origin = if gate_role(word) == ROLE_CLOSED || peer == 0 { came::FRONT } else { sender(frame, peer) };
-    if origin == came::FRONT || ifindex == 0 || mac == 0 || !readdress(frame, |[_, from]| [mac, from]) {
+    let origin = if gate_role(word) == ROLE_CLOSED || peer == 0 { origin_kind::CLIENT } else { sender(frame, peer) };
+    if origin == origin_kind::CLIENT || ifindex == 0 || mac == 0 || !rewrite_macs(frame, |[_, from]| [mac, from]) {
         group.dropped_backplane.add(1);
         return frame.drop();
     }
-    frame.set_mark(if origin == came::FINAL { MARK_FINAL } else { MARK_FROM_PEER });
-    hand_in(ifindex as u32)
+    frame.set_mark(if origin == origin_kind::FINAL { MARK_FINAL } else { MARK_FROM_PEER });
+    redirect_ingress(ifindex as u32)
 }
 
 /// tc ingress of a backplane link. Redirects packets that the peer of a move has steered here to

@@ -16,12 +16,12 @@ use baton_ebpf::{
 };
 
 use super::{
-    blank::blank,
-    ending::{TcpStart, only_ends},
     frame::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Frame, ICMPV6, TCP, UDP},
     maps::{CONTROL, GATE},
-    origin::{note_vip, only_forwarded},
-    vip::{ACK, Address, Found, NO_VIP, NOTHING, SYN, mapped, vip},
+    origin::{mark_source_vip, only_forwarded},
+    tcp_close::{TcpStart, is_bare_fin_or_rst},
+    vip::{ACK, Address, NO_VIP, NOT_A_VIP, SYN, VipPacket, mapped, vip},
+    zeroed::zeroed,
 };
 
 /// `BPF_HDR_START_NET` in linux/bpf.h.
@@ -51,7 +51,7 @@ fn find_vip(frame: &TcContext, control: &Control, destination: bool) -> u32 {
         }
     } else if ethertype(frame) == ETHERTYPE_IPV6 {
         // SAFETY: the address consists of plain words.
-        let mut address: Address = unsafe { blank() };
+        let mut address: Address = unsafe { zeroed() };
         if load(frame, if destination { 24 } else { 8 }, &mut address) {
             return vip(control, &address);
         }
@@ -95,7 +95,7 @@ fn ends_connection(frame: &TcContext) -> bool {
     } else {
         (ip[6] == TCP, 40, field(4))
     };
-    is_tcp && load(frame, transport, &mut tcp) && only_ends(&tcp, length)
+    is_tcp && load(frame, transport, &mut tcp) && is_bare_fin_or_rst(&tcp, length)
 }
 
 /// tc ingress. Marks forwarded packets, and drops new connections while a planned move has the VIP
@@ -105,7 +105,7 @@ pub fn tunnel_ingress(ctx: TcContext) -> i32 {
     let Some(control) = CONTROL.get(0) else {
         return ctx.drop();
     };
-    note_vip(&ctx, find_vip(&ctx, control, false));
+    mark_source_vip(&ctx, find_vip(&ctx, control, false));
     let vip = find_vip(&ctx, control, true);
     if vip == NO_VIP {
         return ctx.pass();
@@ -139,7 +139,7 @@ pub fn tunnel_egress(ctx: TcContext) -> i32 {
     // SAFETY: the helper takes no arguments.
     let allowed = role != ROLE_CLOSED && unsafe { bpf_ktime_get_boot_ns() } < control.lease_end.load();
     let passes = if allowed { role == ROLE_OWNER || !opens_connection(&ctx) } else { ends_connection(&ctx) };
-    if passes || only_forwarded(&ctx, &Found { vip, ..NOTHING }) {
+    if passes || only_forwarded(&ctx, &VipPacket { vip, ..NOT_A_VIP }) {
         return ctx.pass();
     }
     group.dropped_other.add(1);

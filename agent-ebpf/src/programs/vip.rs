@@ -4,16 +4,16 @@ use aya_ebpf::programs::TcContext;
 use baton_ebpf::{
     index::hide_from_verifier,
     layout::Control,
-    packet::{read_ipv6_address, word},
+    packet::{read_ipv6_address, read_u32},
     steering::vip_slot,
     vips::{USE_HASH_MAP, vip_bit, vip_cell},
 };
 
 use super::{
-    blank::blank,
     frame::{ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Frame, Head, ICMPV6, TCP, UDP, head},
     maps::{CELLS, VIPS},
     neighbour::{self, Claim},
+    zeroed::zeroed,
 };
 
 /// The maximum number of IPv6 extension headers that are skipped.
@@ -36,7 +36,7 @@ pub const LATER: u8 = 2;
 /// What the gate needs to know about a packet.
 #[derive(Clone, Copy)]
 #[repr(C)]
-pub struct Found {
+pub struct VipPacket {
     /// The VIP's value in the VIP map, or [`NO_VIP`].
     pub vip: u32,
     /// The offset of the IP header.
@@ -56,11 +56,11 @@ pub struct Found {
     /// 1 if this kind of packet counts for the tenure, and 0 otherwise. These are ARP and neighbor
     /// discovery responses and announcements, packets that open a flow, and packets of
     /// connectionless protocols.
-    pub counts: u8,
+    pub tracked: u8,
 }
 
 /// A packet that concerns no VIP.
-pub const NOTHING: Found = Found {
+pub const NOT_A_VIP: VipPacket = VipPacket {
     vip: NO_VIP,
     network: 0,
     transport: 0,
@@ -69,10 +69,10 @@ pub const NOTHING: Found = Found {
     fragment: WHOLE,
     ipv6: 0,
     neighbour: false,
-    counts: 0,
+    tracked: 0,
 };
 
-impl Found {
+impl VipPacket {
     /// Returns the slot of the VIP's group.
     #[inline(always)]
     pub fn slot(&self) -> u32 {
@@ -82,8 +82,8 @@ impl Found {
     /// Returns a copy whose fields are unknown to the verifier, so that it checks the following
     /// code once instead of once for each parsing path.
     #[inline(always)]
-    pub fn blurred(self, frame: &TcContext) -> Self {
-        let zero = any_byte(frame);
+    pub fn opaque(self, frame: &TcContext) -> Self {
+        let zero = opaque_byte(frame);
         Self {
             network: hide_from_verifier(self.network, zero),
             transport: hide_from_verifier(self.transport, zero),
@@ -91,7 +91,7 @@ impl Found {
             protocol: hide_from_verifier(self.protocol.into(), zero) as u8,
             fragment: hide_from_verifier(self.fragment.into(), zero & 3) as u8,
             ipv6: hide_from_verifier(self.ipv6.into(), zero & 1) as u8,
-            counts: hide_from_verifier(self.counts.into(), zero & 1) as u8,
+            tracked: hide_from_verifier(self.tracked.into(), zero & 1) as u8,
             ..self
         }
     }
@@ -99,7 +99,7 @@ impl Found {
 
 /// Returns a zero that the verifier treats as an unknown byte. No packet is 2^24 bytes long.
 #[inline(always)]
-fn any_byte(frame: &TcContext) -> u32 {
+fn opaque_byte(frame: &TcContext) -> u32 {
     frame.len() >> 24
 }
 
@@ -111,7 +111,7 @@ pub fn mapped(address: [u8; 4]) -> Address {
 
 /// Whether the bit filter shows that an address is not a VIP.
 #[inline(always)]
-pub fn is_none(control: &Control, address: &Address) -> bool {
+pub fn not_vip(control: &Control, address: &Address) -> bool {
     let (word, bit) = vip_bit(vip_cell(address));
     match control.vip_filter.get(word) {
         Some(filter) => filter.load() & bit == 0,
@@ -122,15 +122,15 @@ pub fn is_none(control: &Control, address: &Address) -> bool {
 /// Returns the value of an address in the VIP map, or [`NO_VIP`].
 #[inline(always)]
 pub fn vip(control: &Control, address: &Address) -> u32 {
-    if is_none(control, address) {
+    if not_vip(control, address) {
         return NO_VIP;
     }
-    let Some(near) = CELLS.get(vip_cell(address) as u32) else {
+    let Some(cell) = CELLS.get(vip_cell(address) as u32) else {
         return NO_VIP;
     };
-    let told = near.look(address);
-    if told != USE_HASH_MAP {
-        return told;
+    let cached = cell.lookup(address);
+    if cached != USE_HASH_MAP {
+        return cached;
     }
     // SAFETY: the value is copied immediately. Its element is reused only after a configuration
     // change.
@@ -143,9 +143,9 @@ pub fn vip(control: &Control, address: &Address) -> u32 {
 /// Parses a packet, and returns [`NOT_A_VIP`] if it concerns no VIP. The destination address
 /// decides if `ingress` is set, and the source address otherwise.
 #[inline(always)]
-pub fn find(frame: &TcContext, control: &Control, ingress: bool) -> Found {
-    let mut found = NOTHING;
-    if quick(frame, control, ingress, &mut found) { found } else { search(frame, control, ingress) }
+pub fn find(frame: &TcContext, control: &Control, ingress: bool) -> VipPacket {
+    let mut parsed = NOT_A_VIP;
+    if find_fast(frame, control, ingress, &mut parsed) { parsed } else { find_slow(frame, control, ingress) }
 }
 
 pub const SYN: u8 = 0x02;
@@ -154,13 +154,13 @@ pub const ACK: u8 = 0x10;
 /// Parses the common cases without copying: IPv4 without VLAN tags or options, and TCP or UDP
 /// directly after an IPv6 header. Returns false for any other packet.
 #[inline(always)]
-fn quick(frame: &TcContext, control: &Control, ingress: bool, found: &mut Found) -> bool {
+fn find_fast(frame: &TcContext, control: &Control, ingress: bool, parsed: &mut VipPacket) -> bool {
     let Some(packet) = frame.linear::<34>() else {
         return false;
     };
     if [packet[12], packet[13]] == ETHERTYPE_IPV4 {
         let mut address = mapped([0; 4]);
-        address[3] = if ingress { word::<30, _>(packet) } else { word::<26, _>(packet) };
+        address[3] = if ingress { read_u32::<30, _>(packet) } else { read_u32::<26, _>(packet) };
         let vip = vip(control, &address);
         if vip == NO_VIP {
             return true;
@@ -179,8 +179,8 @@ fn quick(frame: &TcContext, control: &Control, ingress: bool, found: &mut Found)
         } else {
             fragment != LATER
         };
-        let counts = u8::from(opens);
-        *found = Found { vip, network: 14, transport: 34, id, protocol, fragment, counts, ..NOTHING };
+        let tracked = u8::from(opens);
+        *parsed = VipPacket { vip, network: 14, transport: 34, id, protocol, fragment, tracked, ..NOT_A_VIP };
         return true;
     }
     if [packet[12], packet[13]] == ETHERTYPE_IPV6 && (packet[20] == TCP || packet[20] == UDP) {
@@ -203,7 +203,8 @@ fn quick(frame: &TcContext, control: &Control, ingress: bool, found: &mut Found)
         } else {
             true
         };
-        *found = Found { vip, network: 14, transport: 54, protocol, ipv6: 1, counts: u8::from(opens), ..NOTHING };
+        *parsed =
+            VipPacket { vip, network: 14, transport: 54, protocol, ipv6: 1, tracked: u8::from(opens), ..NOT_A_VIP };
         return true;
     }
     false
@@ -221,9 +222,9 @@ fn fragment4(bits: [u8; 2]) -> u8 {
 
 /// Parses any packet, including those that [`find_fast`] cannot.
 #[inline(always)]
-fn search(frame: &TcContext, control: &Control, ingress: bool) -> Found {
+fn find_slow(frame: &TcContext, control: &Control, ingress: bool) -> VipPacket {
     let Some((network, head)) = head(frame) else {
-        return NOTHING;
+        return NOT_A_VIP;
     };
     // Hide the offset from the verifier, so that it checks packets with and without VLAN tags
     // together. No packet is 2^27 bytes long.
@@ -234,59 +235,59 @@ fn search(frame: &TcContext, control: &Control, ingress: bool) -> Found {
         ipv6(frame, control, network, head.ip[6], ingress)
     } else if head.ethertype == ETHERTYPE_ARP {
         // SAFETY: the address consists of plain words.
-        let mut address: Address = unsafe { blank() };
+        let mut address: Address = unsafe { zeroed() };
         match neighbour::arp(frame, network, ingress, &mut address) {
-            Claim::None => NOTHING,
-            claim => Found {
+            Claim::None => NOT_A_VIP,
+            claim => VipPacket {
                 vip: vip(control, &address),
                 neighbour: true,
-                counts: u8::from(claim == Claim::Answer),
-                ..NOTHING
+                tracked: u8::from(claim == Claim::Response),
+                ..NOT_A_VIP
             },
         }
     } else {
-        NOTHING
+        NOT_A_VIP
     }
 }
 
 #[inline(always)]
-fn ipv4(frame: &TcContext, control: &Control, network: u32, head: &Head, ingress: bool) -> Found {
+fn ipv4(frame: &TcContext, control: &Control, network: u32, head: &Head, ingress: bool) -> VipPacket {
     let at = if ingress { 16 } else { 12 };
     let vip = vip(control, &mapped([head.ip[at], head.ip[at + 1], head.ip[at + 2], head.ip[at + 3]]));
     if vip == NO_VIP {
-        return NOTHING;
+        return NOT_A_VIP;
     }
     let protocol = head.ip[9];
     let transport = network + u32::from(head.ip[0] & 0x0f) * 4;
     let fragment = fragment4([head.ip[6], head.ip[7]]);
-    Found {
+    VipPacket {
         vip,
         network,
         transport,
         id: u32::from(u16::from_ne_bytes([head.ip[4], head.ip[5]])),
         protocol,
         fragment,
-        counts: u8::from(fragment != LATER && opens_flow(frame, protocol, transport)),
-        ..NOTHING
+        tracked: u8::from(fragment != LATER && opens_flow(frame, protocol, transport)),
+        ..NOT_A_VIP
     }
 }
 
 /// Parses an IPv6 packet. For neighbor discovery, the target address decides. Extension headers are
 /// skipped, because they may precede a neighbor discovery message.
 #[inline(always)]
-fn ipv6(frame: &TcContext, control: &Control, network: u32, next: u8, ingress: bool) -> Found {
+fn ipv6(frame: &TcContext, control: &Control, network: u32, next: u8, ingress: bool) -> VipPacket {
     // SAFETY: the addresses consist of plain words.
-    let mut addresses: [Address; 2] = unsafe { blank() };
+    let mut addresses: [Address; 2] = unsafe { zeroed() };
     if !frame.fill(network + 8, &mut addresses) {
-        return NOTHING;
+        return NOT_A_VIP;
     }
     let known = vip(control, &addresses[usize::from(ingress)]);
     // Unrelated TCP and UDP traffic is the common case, and needs no further parsing.
     if known == NO_VIP && (next == TCP || next == UDP) {
-        return NOTHING;
+        return NOT_A_VIP;
     }
-    let end = walk(frame, next, network + 40);
-    let found = Found {
+    let end = skip_extension_headers(frame, next, network + 40);
+    let parsed = VipPacket {
         vip: known,
         network,
         transport: end.at,
@@ -294,7 +295,7 @@ fn ipv6(frame: &TcContext, control: &Control, network: u32, next: u8, ingress: b
         protocol: end.protocol,
         fragment: end.fragment,
         ipv6: 1,
-        ..NOTHING
+        ..NOT_A_VIP
     };
     if end.protocol == ICMPV6 && end.fragment != LATER {
         let [source, target] = &mut addresses;
@@ -302,20 +303,20 @@ fn ipv6(frame: &TcContext, control: &Control, network: u32, next: u8, ingress: b
         match neighbour::discovery(frame, end.at, ingress, source, target) {
             // The packet's link-layer address option would make its receivers associate the VIP
             // with this node.
-            Claim::None if named => return Found { neighbour: true, ..found },
+            Claim::None if named => return VipPacket { neighbour: true, ..parsed },
             Claim::None => {}
             claim => {
-                let asked = vip(control, target);
-                let vip = if asked == NO_VIP { known } else { asked };
-                return Found { vip, neighbour: true, counts: u8::from(claim == Claim::Answer), ..found };
+                let target_vip = vip(control, target);
+                let vip = if target_vip == NO_VIP { known } else { target_vip };
+                return VipPacket { vip, neighbour: true, tracked: u8::from(claim == Claim::Response), ..parsed };
             }
         }
     }
     if known == NO_VIP {
-        return NOTHING;
+        return NOT_A_VIP;
     }
-    let counts = u8::from(end.fragment != LATER && opens_flow(frame, end.protocol, end.at));
-    Found { counts, ..found }
+    let tracked = u8::from(end.fragment != LATER && opens_flow(frame, end.protocol, end.at));
+    VipPacket { tracked, ..parsed }
 }
 
 /// Whether an outgoing ICMPv6 packet is a neighbor discovery message (RFC 4861), which carries the
@@ -327,7 +328,7 @@ fn source_claims(frame: &TcContext, transport: u32, ingress: bool) -> bool {
 
 /// The end of a chain of IPv6 extension headers.
 #[derive(Clone, Copy)]
-pub struct End {
+pub struct HeaderChainEnd {
     /// The protocol of the header after the chain.
     pub protocol: u8,
     /// [`WHOLE`], [`FIRST`] or [`LATER`].
@@ -341,8 +342,8 @@ pub struct End {
 /// Skips the extension headers (RFC 8200). If the chain is too long or truncated, returns the
 /// position reached so far.
 #[inline(always)]
-pub fn walk(frame: &TcContext, first: u8, start: u32) -> End {
-    let mut end = End { protocol: first, fragment: WHOLE, at: start, id: 0 };
+pub fn skip_extension_headers(frame: &TcContext, first: u8, start: u32) -> HeaderChainEnd {
+    let mut end = HeaderChainEnd { protocol: first, fragment: WHOLE, at: start, id: 0 };
     for _ in 0..EXTENSIONS_MAX {
         // Hop-by-hop, routing, destination options, mobility, HIP, shim6; authentication; fragment.
         match end.protocol {
@@ -377,9 +378,9 @@ pub fn walk(frame: &TcContext, first: u8, start: u32) -> End {
             _ => break,
         }
     }
-    let zero = any_byte(frame);
+    let zero = opaque_byte(frame);
     let protocol = hide_from_verifier(end.protocol.into(), zero) as u8;
-    End { protocol, fragment: hide_from_verifier(end.fragment.into(), zero & 3) as u8, ..end }
+    HeaderChainEnd { protocol, fragment: hide_from_verifier(end.fragment.into(), zero & 3) as u8, ..end }
 }
 
 /// Whether a packet opens a flow: a TCP SYN without ACK, or anything that is not TCP.

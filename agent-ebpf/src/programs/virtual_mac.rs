@@ -22,7 +22,7 @@ use baton_ebpf::{
 use super::{
     frame::{ETHERTYPE_ARP, Frame, ICMPV6, difference},
     maps::{CONTROL, GATE, MACS},
-    vip::{Found, NO_VIP, find},
+    vip::{NO_VIP, VipPacket, find},
 };
 
 /// `PACKET_HOST` and `PACKET_OTHERHOST` in linux/if_packet.h.
@@ -40,15 +40,15 @@ const OPTION_TARGET: u8 = 2;
 const CHECKSUM: u32 = 2;
 
 #[inline(always)]
-fn leave(frame: &TcContext) {
+fn egress(frame: &TcContext) {
     let Some(control) = CONTROL.get(0) else {
         return;
     };
-    let found = find(frame, control, false);
-    if found.vip == NO_VIP {
+    let parsed = find(frame, control, false);
+    if parsed.vip == NO_VIP {
         return;
     }
-    let Some(group) = GATE.get(found.slot()) else {
+    let Some(group) = GATE.get(parsed.slot()) else {
         return;
     };
     let mac = group.mac.load();
@@ -56,8 +56,8 @@ fn leave(frame: &TcContext) {
         return;
     }
     let mac = mac_bytes(mac);
-    if found.neighbour {
-        name(frame, &found, mac);
+    if parsed.neighbour {
+        rewrite_payload(frame, &parsed, mac);
     }
     frame.put(SENDER, &mac);
 }
@@ -65,14 +65,14 @@ fn leave(frame: &TcContext) {
 /// Rewrites the MAC address in the ARP or neighbor discovery payload, which is the one that
 /// neighbors cache.
 #[inline(always)]
-fn name(frame: &TcContext, found: &Found, mac: [u8; 6]) {
-    if found.protocol != ICMPV6 {
+fn rewrite_payload(frame: &TcContext, parsed: &VipPacket, mac: [u8; 6]) {
+    if parsed.protocol != ICMPV6 {
         if frame.get::<[u8; 2]>(12) == Some(ETHERTYPE_ARP) {
             frame.put(ARP_SENDER, &mac);
         }
         return;
     }
-    let at = found.transport + OPTION;
+    let at = parsed.transport + OPTION;
     let Some(old) = frame.get::<[u8; 8]>(at) else {
         return;
     };
@@ -85,12 +85,12 @@ fn name(frame: &TcContext, found: &Found, mac: [u8; 6]) {
     if frame.put(at, &new) {
         // SAFETY: the context is valid, and the other arguments are integers. With flags of 0, the
         // value is a difference, and the checksum may be any number.
-        unsafe { bpf_l4_csum_replace(frame.skb.skb, found.transport + CHECKSUM, 0, change as u64, 0) };
+        unsafe { bpf_l4_csum_replace(frame.skb.skb, parsed.transport + CHECKSUM, 0, change as u64, 0) };
     }
 }
 
 #[inline(always)]
-fn arrive(frame: &TcContext) {
+fn ingress(frame: &TcContext) {
     let skb: *mut __sk_buff = frame.skb.skb;
     // SAFETY: the kernel passes a valid context.
     if unsafe { (*skb).pkt_type } != PACKET_OTHERHOST {
@@ -120,13 +120,13 @@ fn arrive(frame: &TcContext) {
 /// tc egress of a client-facing interface.
 #[classifier]
 pub fn mac_egress(ctx: TcContext) -> i32 {
-    leave(&ctx);
+    egress(&ctx);
     ctx.pass()
 }
 
 /// tc ingress of a client-facing interface. This program runs before the gate.
 #[classifier]
 pub fn mac_ingress(ctx: TcContext) -> i32 {
-    arrive(&ctx);
+    ingress(&ctx);
     ctx.pass()
 }

@@ -7,18 +7,18 @@
 use aya_ebpf::{helpers::generated::bpf_ktime_get_boot_ns, programs::TcContext};
 use baton_ebpf::{
     layout::{Control, ROLE_CLOSED, ROLE_DRAIN, ROLE_OWNER, gate_peer, gate_role},
-    packet::{read_ipv6_address, word},
+    packet::{read_ipv6_address, read_u32},
     recent::FlowId,
     steering::{FLOW_LOCAL, FLOW_PEER, FLOW_REFERRED, FLOW_SOCKET, FLOW_UNKNOWN, is_steering_mark},
 };
 
 use super::{
-    flow::Ends,
-    frame::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Frame, TCP, UDP, is_plain, mark},
-    gate::record,
+    flow::Endpoints,
+    frame::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Frame, TCP, UDP, is_untagged_unicast, mark},
+    gate::record_tenure,
     maps::{GATE, RECENT},
     steer::send,
-    vip::{Address, is_none, mapped},
+    vip::{Address, mapped, not_vip},
 };
 
 /// The fast path made no decision, and has not changed the packet.
@@ -27,7 +27,7 @@ pub const UNDECIDED: i32 = i32::MIN;
 const SYN: u8 = 0x02;
 
 /// The addresses, ports and protocol of a packet.
-struct Seen {
+struct FlowTuple {
     source: Address,
     destination: Address,
     ports: u32,
@@ -35,31 +35,31 @@ struct Seen {
 }
 
 /// The results of [`read`].
-const FOREIGN: u32 = 0;
+const NOT_A_VIP: u32 = 0;
 const SIMPLE: u32 = 1;
 const OTHER: u32 = 2;
 
 /// Reads the flow of an unfragmented TCP or UDP packet that has no VLAN tags, IP options or SYN
 /// flag.
 #[inline(always)]
-fn read(frame: &TcContext, control: &Control, seen: &mut Seen) -> u32 {
+fn read(frame: &TcContext, control: &Control, tuple: &mut FlowTuple) -> u32 {
     let Some(packet) = frame.linear::<38>() else {
         return OTHER;
     };
     if [packet[12], packet[13]] == ETHERTYPE_IPV4 {
-        seen.destination = mapped([0; 4]);
-        seen.destination[3] = word::<30, _>(packet);
-        if is_none(control, &seen.destination) {
-            return FOREIGN;
+        tuple.destination = mapped([0; 4]);
+        tuple.destination[3] = read_u32::<30, _>(packet);
+        if not_vip(control, &tuple.destination) {
+            return NOT_A_VIP;
         }
         // A fragment has an offset or the "more fragments" flag.
         if packet[14] != 0x45 || packet[20] & 0x3f != 0 || packet[21] != 0 {
             return OTHER;
         }
-        seen.protocol = packet[23];
-        seen.source = mapped([0; 4]);
-        seen.source[3] = word::<26, _>(packet);
-        seen.ports = word::<34, _>(packet);
+        tuple.protocol = packet[23];
+        tuple.source = mapped([0; 4]);
+        tuple.source[3] = read_u32::<26, _>(packet);
+        tuple.ports = read_u32::<34, _>(packet);
         if packet[23] == UDP {
             return SIMPLE;
         }
@@ -74,9 +74,9 @@ fn read(frame: &TcContext, control: &Control, seen: &mut Seen) -> u32 {
     let Some(packet) = frame.linear::<58>() else {
         return OTHER;
     };
-    seen.protocol = packet[20];
-    (seen.source, seen.destination) = (read_ipv6_address::<22, _>(packet), read_ipv6_address::<38, _>(packet));
-    seen.ports = word::<54, _>(packet);
+    tuple.protocol = packet[20];
+    (tuple.source, tuple.destination) = (read_ipv6_address::<22, _>(packet), read_ipv6_address::<38, _>(packet));
+    tuple.ports = read_u32::<54, _>(packet);
     if packet[20] == UDP {
         return SIMPLE;
     }
@@ -94,21 +94,21 @@ pub fn decide(frame: &TcContext, control: &Control) -> i32 {
     if changed == u64::MAX {
         return UNDECIDED;
     }
-    let mut seen = Seen { source: [0; 4], destination: [0; 4], ports: 0, protocol: 0 };
-    match read(frame, control, &mut seen) {
-        FOREIGN => return frame.pass(),
+    let mut tuple = FlowTuple { source: [0; 4], destination: [0; 4], ports: 0, protocol: 0 };
+    match read(frame, control, &mut tuple) {
+        NOT_A_VIP => return frame.pass(),
         SIMPLE => {}
         _ => return UNDECIDED,
     }
-    let flow = FlowId::of(seen.source, seen.destination, seen.ports, seen.protocol, frame.ifindex());
+    let flow = FlowId::of(tuple.source, tuple.destination, tuple.ports, tuple.protocol, frame.ifindex());
     let Some(row) = RECENT.get(flow.row()) else {
         return UNDECIDED;
     };
-    let told = row.look(&flow);
-    if told.home() == FLOW_UNKNOWN || is_steering_mark(mark(frame)) || !is_plain(frame) {
+    let cached = row.lookup(&flow);
+    if cached.flow_owner() == FLOW_UNKNOWN || is_steering_mark(mark(frame)) || !is_untagged_unicast(frame) {
         return UNDECIDED;
     }
-    let Some(group) = GATE.get(told.slot()) else {
+    let Some(group) = GATE.get(cached.slot()) else {
         return UNDECIDED;
     };
     let word = group.word.load();
@@ -116,10 +116,10 @@ pub fn decide(frame: &TcContext, control: &Control) -> i32 {
     // SAFETY: the helper takes no arguments.
     let now = unsafe { bpf_ktime_get_boot_ns() };
     let closed = role == ROLE_CLOSED || now >= control.lease_end.load();
-    if closed || peer == 0 || !told.counts(changed, now) {
+    if closed || peer == 0 || !cached.is_fresh(changed, now) {
         return UNDECIDED;
     }
-    if told.home() == FLOW_PEER || told.home() == FLOW_REFERRED {
+    if cached.flow_owner() == FLOW_PEER || cached.flow_owner() == FLOW_REFERRED {
         return match send(frame, control, peer, false, now) {
             Some(action) => {
                 group.steered.add(1);
@@ -128,11 +128,11 @@ pub fn decide(frame: &TcContext, control: &Control) -> i32 {
             None => UNDECIDED,
         };
     }
-    match told.home() {
+    match cached.flow_owner() {
         FLOW_SOCKET => {}
-        FLOW_LOCAL if role == ROLE_OWNER && seen.protocol == TCP => {}
-        FLOW_LOCAL if role == ROLE_OWNER => record(told.slot(), word, false, now),
-        FLOW_LOCAL if seen.protocol == UDP => group.drained_at.store(now),
+        FLOW_LOCAL if role == ROLE_OWNER && tuple.protocol == TCP => {}
+        FLOW_LOCAL if role == ROLE_OWNER => record_tenure(cached.slot(), word, false, now),
+        FLOW_LOCAL if tuple.protocol == UDP => group.drained_at.store(now),
         _ => return UNDECIDED,
     }
     if role == ROLE_DRAIN {
@@ -143,10 +143,10 @@ pub fn decide(frame: &TcContext, control: &Control) -> i32 {
 
 /// Caches the flow owner of a packet that arrived on a client-facing interface.
 #[inline(always)]
-pub fn remember(frame: &TcContext, flow: &Ends, slot: u32, home: u32, now: u64) {
+pub fn cache_flow(frame: &TcContext, flow: &Endpoints, slot: u32, flow_owner: u32, now: u64) {
     let ports = u32::from(flow.key.source_port) | u32::from(flow.key.destination_port) << 16;
     let flow = FlowId::of(flow.key.source, flow.destination, ports, flow.key.protocol, frame.ifindex());
     if let Some(row) = RECENT.get(flow.row()) {
-        row.tell(&flow, slot, home, now);
+        row.store(&flow, slot, flow_owner, now);
     }
 }

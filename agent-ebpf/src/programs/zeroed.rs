@@ -11,7 +11,7 @@ use baton_ebpf::index::opaque_zero;
 /// `T` must be valid when all its bytes are zero, consist of whole 32-bit words, and be aligned to
 /// at least 4 bytes.
 #[inline(always)]
-pub unsafe fn blank<T: Copy>() -> T {
+pub unsafe fn zeroed<T: Copy>() -> T {
     const { assert!(size_of::<T>() % 4 == 0 && align_of::<T>() >= 4) };
     let mut value = MaybeUninit::<T>::uninit();
     let words = value.as_mut_ptr().cast::<u32>();

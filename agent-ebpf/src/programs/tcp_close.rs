@@ -13,7 +13,7 @@ pub type TcpStart = [u8; 14];
 /// The RST with which the kernel refuses a segment that has no socket is not one of these: it has no ACK flag, or
 /// the sequence number 0. Such a segment may belong to a connection of the owner.
 #[inline(always)]
-pub fn only_ends(tcp: &TcpStart, length: u32) -> bool {
+pub fn is_bare_fin_or_rst(tcp: &TcpStart, length: u32) -> bool {
     let (header, flags) = (u32::from(tcp[12] >> 4) * 4, tcp[13]);
     length == header
         && flags & (SYN | ACK) == ACK
