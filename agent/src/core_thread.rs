@@ -240,7 +240,7 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
     let (quorum, mut applied) = tokio::select! {
         started = started => started.map_err(|error| refused::prepare_next(&config, facts.incarnation, error))?,
         () = stop_requested(&mut inputs, &mut early) => {
-            kernel.tables().close_gates();
+            kernel.tables().gates().close_all();
             if let Some(restart_helper) = restart_helper {
                 restart_helper.stop();
             }
@@ -358,7 +358,7 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
         return Ok(Ended::Restarting);
     }
     // However it ended: without the core nobody would close a gate, and the pulse renews the lease until it is gone.
-    kernel.tables().close_gates();
+    kernel.tables().gates().close_all();
     driver.gate.isolator.shutdown();
     if driver.is_outlived()
         && let Err(error) = incarnation::mark_stale(&config.this.data_dir, own)
@@ -403,7 +403,7 @@ fn leave(mut driver: Driver, pulse: HeartbeatSender) {
 /// What the gates do, by group.
 fn set_gates(kernel: &Kernel, slots: &GateSlots) -> BTreeMap<GroupId, (Epoch, GateRole)> {
     let tables = kernel.tables();
-    let gates = slots.iter().map(|(group, row)| (group.clone(), tables.gate_state(row)));
+    let gates = slots.iter().map(|(group, row)| (group.clone(), tables.gates().state(row)));
     gates.filter(|(_, (_, role))| *role != GateRole::Closed).collect()
 }
 

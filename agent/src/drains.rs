@@ -185,7 +185,7 @@ impl DrainWorker {
     }
 
     fn begin(&mut self, drain: Drain, sockets: &mut Option<TcpSockets>) {
-        let counters = self.kernel.tables().gate_counters(drain.slot).unwrap_or_default();
+        let counters = self.kernel.tables().gates().counters(drain.slot).unwrap_or_default();
         let kept = count_connections(sockets, &drain.vips).unwrap_or_else(|error| {
             warn!(group = %drain.group, %error, "cannot count open connections; the drain may last until its timeout");
             0
@@ -210,7 +210,7 @@ impl DrainWorker {
     }
 
     fn reset_stale_connections(&self, lost: &LostGroup, sockets: &mut Option<TcpSockets>) {
-        let closed = || self.kernel.tables().gate_state(lost.slot).1 == GateRole::Closed;
+        let closed = || self.kernel.tables().gates().state(lost.slot).1 == GateRole::Closed;
         // Closed before and after the list is made: then none of them is of the group's next time here.
         let cleared = opened(sockets).and_then(|open| if closed() { open.reset_if(&lost.vips, closed) } else { Ok(0) });
         match cleared {
@@ -228,7 +228,7 @@ impl DrainWorker {
     fn check_drains(&mut self, sockets: &mut Option<TcpSockets>) {
         let mut finished = Vec::new();
         for (group, active) in &mut self.drains {
-            let counters = self.kernel.tables().gate_counters(active.drain.slot).unwrap_or_default();
+            let counters = self.kernel.tables().gates().counters(active.drain.slot).unwrap_or_default();
             let now = clock::now();
             if counters.new_steered != active.last_new_flow.1 {
                 active.last_new_flow = (now, counters.new_steered);

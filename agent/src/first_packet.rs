@@ -39,7 +39,7 @@ pub async fn run(tables: Arc<Tables>, recorder: Recorder, mut starts: mpsc::Unbo
 async fn record_first_packet(tables: Arc<Tables>, recorder: Recorder, started: Started) {
     for pause in CHECK_DELAYS {
         tokio::time::sleep(pause).await;
-        if let Some(tenure) = tables.tenure(started.slot, started.epoch)
+        if let Some(tenure) = tables.tenures().get(started.slot, started.epoch)
             && tenure.first_flow != 0
         {
             let Started { group, epoch, .. } = started;

@@ -35,7 +35,7 @@ pub(super) fn attach_or_adopt(
     // A row that had another group forgets it once its gate is closed.
     let clear_reassigned_rows = |kernel: &Kernel| {
         let others = slots.iter().filter(|(group, row)| before.get(*row as usize) != Some(group));
-        others.for_each(|(_, row)| kernel.tables().clear_row(row));
+        others.for_each(|(_, row)| kernel.tables().gates().clear(row));
     };
     let kernel_config = KernelConfig {
         cluster: config.shared.name.clone(),

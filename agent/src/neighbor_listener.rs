@@ -321,7 +321,7 @@ impl Worker {
     /// Somebody with another Ethernet address claims a VIP. That matters while it is served here.
     fn handle_claim(&mut self, now: Nanos, at: usize, claim: Claim) {
         let Some(slot) = self.locations.get(&claim.address).map(|location| location.slot) else { return };
-        let (epoch, GateRole::Owner { .. }) = self.tables.gate_state(slot) else { return };
+        let (epoch, GateRole::Owner { .. }) = self.tables.gates().state(slot) else { return };
         if self.tables.lease_end() <= now || self.is_own(now, claim.mac) {
             return;
         }
@@ -361,7 +361,7 @@ impl Worker {
         for (address, conflict) in &mut self.conflicts {
             let Some((at, _)) = conflict.pending_defense.filter(|(_, due)| *due <= now) else { continue };
             conflict.pending_defense = None;
-            let gate = self.locations.get(address).map(|location| self.tables.gate_state(location.slot));
+            let gate = self.locations.get(address).map(|location| self.tables.gates().state(location.slot));
             let serves = matches!(gate, Some((epoch, GateRole::Owner { .. })) if epoch == conflict.epoch);
             if !serves || self.tables.lease_end() <= now {
                 continue;

@@ -360,8 +360,11 @@ impl Driver {
     /// Whether the gate passes the group's packets at this instant.
     fn serving(&self, now: Nanos, group: &GroupId) -> bool {
         let tables = self.gate.kernel.tables();
-        let open =
-            self.gate.slots.of(group).is_some_and(|slot| matches!(tables.gate_state(slot).1, GateRole::Owner { .. }));
+        let open = self
+            .gate
+            .slots
+            .of(group)
+            .is_some_and(|slot| matches!(tables.gates().state(slot).1, GateRole::Owner { .. }));
         open && tables.lease_end() > now
     }
 

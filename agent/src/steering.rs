@@ -127,7 +127,7 @@ impl Steering {
                     addresses.get(number).is_some_and(|there| share_network(own_link.address, *there, own_link.prefix));
                 let mtu_fits = self.client_mtu.is_some_and(|interface| own_link.mtu >= interface);
                 let is_up = heartbeats.is_link_up(*peer, number);
-                let (own_mac, peer_mac) = (own_link.mac?, tables.peer_mac(*peer, number)?);
+                let (own_mac, peer_mac) = (own_link.mac?, tables.steering().peer_mac(*peer, number)?);
                 (is_adjacent && mtu_fits && is_up).then_some(PeerPath { ifindex: own_link.ifindex, peer_mac, own_mac })
             };
             let usable: Vec<(usize, PeerPath)> = self
@@ -156,7 +156,7 @@ impl Steering {
                         )
                     }
                 }
-                tables.set_path(*peer, path);
+                tables.steering().set_path(*peer, path);
                 match path {
                     Some(path) => self.paths.insert(*peer, path),
                     None => self.paths.remove(peer),

@@ -157,13 +157,13 @@ impl Bench {
         let far = clock::now() + 3_600_000_000_000;
         let peer = VoterId(2);
         let mac = |last| [2, 0, 0, 0, 0, last];
-        tables.set_client_interface(0, CLIENT_IFINDEX, mac(1));
+        tables.steering().set_client_interface(0, CLIENT_IFINDEX, mac(1));
         self.programs.set_vips(&[VipRow { address: MOVING_VIP.into(), slot: 0, ifindex: CLIENT_IFINDEX }])?;
-        tables.set_path(peer, Some(PeerPath { ifindex: 200, peer_mac: mac(2), own_mac: mac(1) }));
+        tables.steering().set_path(peer, Some(PeerPath { ifindex: 200, peer_mac: mac(2), own_mac: mac(1) }));
         tables.peer(peer).links[0].mac.store(mac_number(mac(2)));
         tables.peer(peer).host_seen.store(far);
         tables.control().lease_end.store(far);
-        let role = |role| ensure_row(tables.set_gate(0, 1, role));
+        let role = |role| ensure_row(tables.gates().set(0, 1, role));
         let listener = TcpListener::bind((MOVING_VIP, 0))?;
         let stream = TcpStream::connect(listener.local_addr()?)?;
         let (ours, theirs) = (stream.local_addr()?, stream.peer_addr()?);

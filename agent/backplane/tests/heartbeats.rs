@@ -240,7 +240,7 @@ fn new_incarnation_adopts_pins_without_lease_or_roles() {
         let socket = pair.one.socket();
         two.tables().set_floor(VoterId(1), 0);
         let sent = send_heartbeats_until(&one.tables(), &socket, 2, 0, "a lease", || one.tables().lease_end() > 0);
-        assert!(one.tables().set_gate(3, 9, OWNER));
+        assert!(one.tables().gates().set(3, 9, OWNER));
         one.tables().set_gate_index(44);
         let received = two.tables().link_view(VoterId(1), 0).expect("link 0").received;
         drop(one);
@@ -336,13 +336,13 @@ fn assert_gate_blocks_vip(chain: Chain) {
         gate().counters.dropped_neighbour >= 1
     });
     // Neither the owner role without a lease nor a lease without the role is enough.
-    tables.set_gate(7, 1, OWNER);
+    tables.gates().set(7, 1, OWNER);
     let held = gate().counters.dropped_ingress;
     wait_until("packets are dropped without a lease", || {
         send();
         gate().counters.dropped_ingress > held
     });
-    tables.set_gate(7, 1, GateRole::Closed);
+    tables.gates().set(7, 1, GateRole::Closed);
     tables.control().lease_end.store(clock::now() + LEASE_NS);
     let held = gate().counters.dropped_ingress;
     wait_until("packets are dropped without a role", || {
@@ -350,10 +350,10 @@ fn assert_gate_blocks_vip(chain: Chain) {
         gate().counters.dropped_ingress > held
     });
     assert!(!arrived());
-    assert!(tables.tenures().is_empty());
+    assert!(tables.tenures().all().is_empty());
 
     // With both, packets pass and the tenure is recorded.
-    tables.set_gate(7, 2, OWNER);
+    tables.gates().set(7, 2, OWNER);
     wait_until("packets pass", || {
         send();
         arrived()

@@ -1,50 +1,55 @@
-//! A start that goes on with what the gates do (docs/internals/safety.md, rule 10), and the tables for the keeper that beats meanwhile.
+//! A start that keeps the previous agent's gates open (docs/internals/safety.md, rule 10).
 
 use std::path::Path;
 
+use baton_cluster::ids::Incarnation;
 use baton_ebpf::layout::Control;
 
-use super::{
-    Bpf, Kernel, KernelConfig, attach_programs, bpffs, error::KernelError, ethernet_address, exits, gate::GateMaps,
-    host, object, tables::Tables, validate_config,
+use crate::{
+    Kernel, KernelConfig, KernelError, Tables,
+    attachments::Attachments,
+    bpf::{bpffs, object},
+    host,
+    maps::GateMaps,
+    start::{ethernet_address, start_exit_monitor},
 };
-use baton_cluster::ids::Incarnation;
 
-/// The tables that an agent has pinned for a node of these names, for a keeper. It can change nothing by them, but that one of two machines
-/// renews its own lease.
+/// Opens a node's pinned tables for the restart helper. They are read-only, except that a node of a
+/// two-node cluster can renew its own lease.
 ///
 /// # Errors
-/// A map that is not there, or has another layout.
+/// Fails if a map is missing or has another layout.
 pub fn open_pinned_tables(bpffs: &Path, cluster: &str, node: &str) -> Result<Tables, KernelError> {
     let dir = bpffs::version_dir(&bpffs::node_dir(bpffs, cluster, node));
     let tables = object::pinned_tables(&dir, false)?;
     if tables.is_alone() { object::pinned_tables(&dir, true) } else { Ok(tables) }
 }
 
-/// As [`super::attach`], but gates, lease and gate index stay as `incarnation`, an earlier one of this node, has left them, and it
-/// goes on until [`Kernel::publish`] or [`Kernel::begin_anew`]. Its own floors become infinite all the same. VIPs may be others than
-/// before; the gate of a row that does not go on is closed first, since another group may get it.
+/// Like [`crate::attach`], but keeps the gates, lease and gate index of this node's earlier
+/// `incarnation`, which stays active until [`Kernel::publish`] or
+/// [`Kernel::discard_adopted_state`]. The floors still become infinite. The VIPs may have changed.
+/// Gates whose slot is not kept are closed first, because another group may get the slot.
 ///
 /// # Errors
-/// [`KernelError::NotAdopted`] where what is pinned was made with another layout, configuration or incarnation; nothing was
-/// changed then. Other errors as of [`super::attach`]; in any case the ordinary attachment is the way on.
+/// Returns [`KernelError::NotAdopted`], without changing anything, if the pins belong to another
+/// layout, configuration or incarnation. After any error, the caller can use [`crate::attach`].
 pub fn adopt(
     config: &KernelConfig,
     incarnation: Incarnation,
     keep_slot: impl Fn(u32) -> bool,
 ) -> Result<Kernel, KernelError> {
-    validate_config(config)?;
+    config.validate()?;
     host::refuse_time_namespace()?;
     let client_macs = config.client_interfaces.iter().map(ethernet_address).collect::<Result<Vec<_>, _>>()?;
     let node = bpffs::node_dir(&config.bpffs, &config.cluster, &config.node);
     let dir = bpffs::version_dir(&node);
     // Check the pins before loading the object, because loading creates any missing maps.
-    let open_pinned_tables = object::pinned_tables(&dir, false).map_err(|error| {
+    let pinned = object::pinned_tables(&dir, false).map_err(|error| {
         let layout = bpffs::list_dir(&node).unwrap_or_default().join(", ");
         KernelError::NotAdopted(format!("the pinned BPF maps ({layout}) have an incompatible layout: {error}"))
     })?;
-    open_pinned_tables.check_adoptable(config, incarnation).map_err(KernelError::NotAdopted)?;
-    drop(open_pinned_tables);
+    check_adoptable(&pinned, config, incarnation).map_err(KernelError::NotAdopted)?;
+    drop(pinned);
 
     let mut ebpf = object::load(Some(&dir), !config.macs.is_empty())?;
     let tables = object::tables(&ebpf)?;
@@ -56,69 +61,51 @@ pub fn adopt(
     tables.stop_acknowledging();
     tables.set_others(config);
     tables.set_keys(config);
-    tables.close_gates_except(keep_slot);
+    tables.gates().close_except(keep_slot);
     host::wait_for_programs();
     if !maps.contains_vips(&tables, &config.vips) {
         maps.set_vips(&tables, &config.vips)?;
     }
     for (number, (interface, mac)) in config.client_interfaces.iter().zip(client_macs).enumerate() {
-        tables.set_client_interface(number, interface.ifindex, mac);
+        tables.steering().set_client_interface(number, interface.ifindex, mac);
     }
-    let hooks = attach_programs(&mut ebpf, &dir, &node, config)?;
-    let exits = exits(&mut ebpf, config);
-    Ok(Kernel { tables: tables.into(), bpf: Some(Bpf::new(maps, hooks, node, config)), exit_monitor: exits })
+    let attachments = Attachments::attach(&mut ebpf, node, config)?;
+    let exits = start_exit_monitor(&mut ebpf, config);
+    Ok(Kernel::with_bpf(tables, maps, attachments, exits))
 }
 
-impl Kernel {
-    /// After [`adopt`]: the new incarnation takes over. The gates must reflect its barrier. What the old one earned stays: it was
-    /// this machine's, and it runs out by itself.
-    pub fn publish(&self, incarnation: Incarnation) {
-        self.tables.publish(incarnation);
+/// Checks that the tables were written by an agent with this configuration and incarnation. The
+/// error is the reason why not.
+fn check_adoptable(tables: &Tables, config: &KernelConfig, incarnation: Incarnation) -> Result<(), String> {
+    let fresh = Tables::in_memory().map_err(|error| error.to_string())?;
+    fresh.configure(config);
+    let (found, wanted) = (tables.control(), fresh.control());
+    let same = [
+        ("the cluster name", found.cluster.load() == wanted.cluster.load()),
+        ("this member's ID", found.me.load() == wanted.me.load()),
+        ("the cluster key", shares_a_key(found, wanted)),
+        ("the port", found.port.load() == wanted.port.load()),
+        (
+            "the backplane interfaces",
+            found.link_ifindex.iter().zip(&wanted.link_ifindex).all(|(a, b)| a.load() == b.load()),
+        ),
+        (
+            "the VIP interfaces",
+            (0..)
+                .zip(&config.client_interfaces)
+                .all(|(number, interface)| tables.steering().client_interface_number(interface.ifindex) == number),
+        ),
+    ];
+    if let Some((setting, _)) = same.iter().find(|(_, same)| !same) {
+        return Err(format!("{setting} changed"));
     }
-
-    /// After [`adopt`]: what was adopted is not kept after all. Gates close, and the incarnation begins with nothing.
-    pub fn discard_adopted_state(&self, incarnation: Incarnation) {
-        self.tables.quiesce();
-        host::wait_for_programs();
-        self.tables.clear_lease();
-        self.tables.publish(incarnation);
+    let known = found.incarnation.load();
+    if known != incarnation || incarnation == 0 {
+        return Err(format!(
+            "the BPF maps belong to incarnation {known}, but the restart helper belongs to {incarnation}"
+        ));
     }
-}
-
-impl Tables {
-    /// Checks that the tables were written by an agent with this configuration and incarnation. The
-    /// error is the reason why not.
-    fn check_adoptable(&self, config: &KernelConfig, incarnation: Incarnation) -> Result<(), String> {
-        let fresh = Self::in_memory().map_err(|error| error.to_string())?;
-        fresh.configure(config);
-        let (found, wanted) = (self.control(), fresh.control());
-        let same = [
-            ("the cluster name", found.cluster.load() == wanted.cluster.load()),
-            ("this member's ID", found.me.load() == wanted.me.load()),
-            ("the cluster key", shares_a_key(found, wanted)),
-            ("the port", found.port.load() == wanted.port.load()),
-            (
-                "the backplane interfaces",
-                found.link_ifindex.iter().zip(&wanted.link_ifindex).all(|(a, b)| a.load() == b.load()),
-            ),
-            (
-                "the VIP interfaces",
-                (0..)
-                    .zip(&config.client_interfaces)
-                    .all(|(number, interface)| self.client_interface_number(interface.ifindex) == number),
-            ),
-        ];
-        if let Some((setting, _)) = same.iter().find(|(_, same)| !same) {
-            return Err(format!("{setting} changed"));
-        }
-        let known = found.incarnation.load();
-        if known != incarnation || incarnation == 0 {
-            return Err(format!(
-                "the BPF maps belong to incarnation {known}, but the restart helper belongs to {incarnation}"
-            ));
-        }
-        Ok(())
-    }
+    Ok(())
 }
 
 /// Returns whether two configurations have a key in common. Each has two keys during a key
@@ -140,7 +127,7 @@ mod tests {
     use baton_cluster::{command::GateRole, ids::VoterId};
 
     fn config() -> KernelConfig {
-        let device = |ifindex| Interface { ifindex, name: format!("d{ifindex}") };
+        let interface = |ifindex| Interface { ifindex, name: format!("d{ifindex}") };
         KernelConfig {
             cluster: "c".into(),
             cluster_id: 7,
@@ -152,8 +139,8 @@ mod tests {
             other_key: None,
             port: 7420,
             incarnation: 5,
-            links: vec![LinkConfig { interface: device(3), hook: LinkHook::Tc }],
-            client_interfaces: vec![device(4)],
+            links: vec![LinkConfig { interface: interface(3), hook: LinkHook::Tc }],
+            client_interfaces: vec![interface(4)],
             others: Vec::new(),
             vips: Vec::new(),
             macs: Vec::new(),
@@ -167,8 +154,8 @@ mod tests {
         let tables = Tables::in_memory().expect("memory");
         tables.configure(&config());
         tables.publish(5);
-        assert_eq!(tables.check_adoptable(&config(), 5), Ok(()));
-        assert!(tables.check_adoptable(&config(), 4).is_err(), "another incarnation");
+        assert_eq!(check_adoptable(&tables, &config(), 5), Ok(()));
+        assert!(check_adoptable(&tables, &config(), 4).is_err(), "another incarnation");
         let changes: [fn(&mut KernelConfig); 6] = [
             |c| c.cluster_id = 8,
             |c| c.me = VoterId(2),
@@ -180,11 +167,11 @@ mod tests {
         for (number, change) in changes.iter().enumerate() {
             let mut other = config();
             change(&mut other);
-            assert!(tables.check_adoptable(&other, 5).is_err(), "change {number}");
+            assert!(check_adoptable(&tables, &other, 5).is_err(), "change {number}");
         }
         // A start that failed halfway has cleared the incarnation.
         tables.quiesce();
-        assert!(tables.check_adoptable(&config(), 0).is_err());
+        assert!(check_adoptable(&tables, &config(), 0).is_err());
     }
 
     #[test]
@@ -192,17 +179,17 @@ mod tests {
         let tables = Tables::in_memory().expect("memory");
         tables.configure(&config());
         tables.publish(5);
-        tables.set_gate(0, 3, GateRole::Owner { steer: None });
+        tables.gates().set(0, 3, GateRole::Owner { steer: None });
         tables.set_gate_index(9);
         tables.control().lease_end.store(1_000);
-        let kernel = Kernel { tables: tables.into(), bpf: None, exit_monitor: None };
+        let kernel = Kernel::without_bpf(tables);
         let tables = kernel.tables();
         let known = || (tables.control().incarnation.load(), tables.lease_end(), tables.gate_index());
         tables.stop_acknowledging();
         assert_eq!(tables.peer_view(VoterId(2)).floor, u64::MAX);
         kernel.publish(6);
-        assert_eq!((known(), tables.gate_state(0)), ((6, 1_000, 9), (3, GateRole::Owner { steer: None })));
+        assert_eq!((known(), tables.gates().state(0)), ((6, 1_000, 9), (3, GateRole::Owner { steer: None })));
         kernel.discard_adopted_state(7);
-        assert_eq!((known(), tables.gate_state(0)), ((7, 0, 0), (3, GateRole::Closed)));
+        assert_eq!((known(), tables.gates().state(0)), ((7, 0, 0), (3, GateRole::Closed)));
     }
 }

@@ -12,18 +12,18 @@ use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
 
 /// A device as it is now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct LinkInfo {
+pub(crate) struct LinkInfo {
     /// Its MAC address; `None` when its frames have no Ethernet headers.
-    pub(super) mac: Option<[u8; 6]>,
+    pub(crate) mac: Option<[u8; 6]>,
     /// The number of its XDP program, whatever the mode.
-    pub(super) xdp: Option<u32>,
+    pub(crate) xdp: Option<u32>,
 }
 
 /// Looks at a device of this thread's network namespace (rtnetlink(7), RTM_GETLINK).
 ///
 /// # Errors
 /// The device does not exist, or netlink cannot be used.
-pub(super) fn query(ifindex: u32) -> io::Result<LinkInfo> {
+pub(crate) fn query(ifindex: u32) -> io::Result<LinkInfo> {
     let mut request = LinkMessage::default();
     request.header.index = ifindex;
     let mut message =

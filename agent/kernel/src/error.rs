@@ -94,6 +94,6 @@ pub enum KernelError {
 }
 
 /// Adds the map's name to an aya error.
-pub(super) fn map_error(map: &'static str) -> impl FnOnce(MapError) -> KernelError {
+pub(crate) fn map_error(map: &'static str) -> impl FnOnce(MapError) -> KernelError {
     move |source| KernelError::Map { map, source: Box::new(source) }
 }

@@ -14,7 +14,7 @@ use std::{
     collections::BTreeMap,
     io,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     thread::JoinHandle,
 };
 
@@ -26,9 +26,10 @@ use aya::{
 use rustix::event::{EventfdFlags, eventfd};
 use tracing::{error, warn};
 
-use super::{
+use crate::{
+    bpf::object::{EXITS, PROCESS_EXIT, WATCHED, program_error},
     error::{KernelError, map_error},
-    object::{EXITS, PROCESS_EXIT, WATCHED, program_error},
+    lock,
 };
 use baton_host::process::{Process, wait};
 use baton_host::realtime;
@@ -67,7 +68,7 @@ impl ExitMonitor {
     ///
     /// # Errors
     /// Fails if the kernel refuses the program, or if the agent runs in another PID namespace.
-    pub(super) fn attach(ebpf: &mut Ebpf, realtime: bool) -> Result<Self, KernelError> {
+    pub(crate) fn attach(ebpf: &mut Ebpf, realtime: bool) -> Result<Self, KernelError> {
         let namespace = std::fs::read_link("/proc/self/ns/pid").map_err(KernelError::Exits)?;
         if namespace.as_os_str() != INITIAL_PID_NAMESPACE {
             let reason = format!("the agent runs in a separate PID namespace ({})", namespace.display());
@@ -188,9 +189,4 @@ fn new_eventfd() -> io::Result<OwnedFd> {
 fn ring(new_eventfd: &OwnedFd) {
     // The write fails only if 2^64 wake-ups are pending.
     rustix::io::write(new_eventfd, &1_u64.to_ne_bytes()).ok();
-}
-
-/// Ignores poisoning, because the state is consistent after every step.
-fn lock(watched: &Mutex<WatchedProcesses>) -> MutexGuard<'_, WatchedProcesses> {
-    watched.lock().unwrap_or_else(PoisonError::into_inner)
 }

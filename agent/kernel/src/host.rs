@@ -6,7 +6,7 @@ use super::error::KernelError;
 
 /// Rejects a time namespace with a boot clock offset, in which the agent and the BPF programs would
 /// read different clocks.
-pub(super) fn refuse_time_namespace() -> Result<(), KernelError> {
+pub(crate) fn refuse_time_namespace() -> Result<(), KernelError> {
     // The file is missing if the kernel has no time namespaces.
     let Ok(offsets) = fs::read_to_string("/proc/self/timens_offsets") else {
         return Ok(());
@@ -26,7 +26,7 @@ fn boot_offset(offsets: &str) -> Option<String> {
 
 /// Waits until all BPF program invocations in progress have returned. The global command of
 /// membarrier(2) waits for RCU readers.
-pub(super) fn wait_for_programs() {
+pub(crate) fn wait_for_programs() {
     const MEMBARRIER_CMD_GLOBAL: libc::c_int = 1;
     /// Kernels with nohz_full refuse the command. A program runs for only microseconds.
     const FALLBACK_DELAY: Duration = Duration::from_millis(100);

@@ -26,7 +26,7 @@ impl Driver {
                     debug!(%group, "group is in the cluster state but not in the configuration");
                     return None;
                 };
-                if !self.gate.kernel.tables().set_gate(slot, epoch, role) {
+                if !self.gate.kernel.tables().gates().set(slot, epoch, role) {
                     // The configuration allows no more groups than there are rows: a gate that cannot be moved is no gate.
                     return Some(format!("cannot set the gate of group {group}: slot {slot} does not exist"));
                 }

@@ -159,7 +159,7 @@ impl Driver {
             });
         }
         let runs = known.started == epoch && (was_up || self.core.is_running(id));
-        match tables.gate_state(self.gate.slots.of(id)?).1 {
+        match tables.gates().state(self.gate.slots.of(id)?).1 {
             GateRole::Drain { .. } => None,
             GateRole::Owner { .. } if runs && lease_end > now => {
                 let run = self.observed.runs.get(id).filter(|run| run.epoch == Some(epoch));

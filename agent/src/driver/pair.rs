@@ -173,7 +173,7 @@ impl Driver {
             PairCommand::ProbeClientNetwork(number) => {
                 let (core, tables) = (&self.core, self.gate.kernel.tables());
                 let served_here =
-                    |id| self.gate.slots.of(id).is_some_and(|slot| tables.gate_state(slot).1 != GateRole::Closed);
+                    |id| self.gate.slots.of(id).is_some_and(|slot| tables.gates().state(slot).1 != GateRole::Closed);
                 let owned_there = |id| core.state().groups.get(id).is_some_and(|group| group.owner == Some(other));
                 // Before its own start is committed, this node does not know what the other one owns.
                 let groups = self.facts.config.shared.groups.keys();

@@ -85,7 +85,7 @@ impl Driver {
                     warn!(%group, %error, "cannot store the UDP flows of the old owner; they move to this node");
                 }
                 if last {
-                    self.gate.kernel.tables().flows_received(slot, epoch + 1);
+                    self.gate.kernel.tables().tenures().flows_received(slot, epoch + 1);
                     self.moves.flows_received.insert(group, epoch);
                 }
             }
@@ -116,7 +116,7 @@ impl Driver {
         if let Some(slot) = self.gate.slots.of(group)
             && self.moves.flows_received.get(group).is_none_or(|told| told + 1 != epoch)
         {
-            self.gate.kernel.tables().await_flows(slot, epoch, FLOWS_WITHIN);
+            self.gate.kernel.tables().tenures().await_flows(slot, epoch, FLOWS_WITHIN);
         }
     }
 
@@ -185,7 +185,7 @@ impl Driver {
                 continue;
             };
             // It may be about to come back.
-            if tables.gate_state(slot).1 == GateRole::Closed {
+            if tables.gates().state(slot).1 == GateRole::Closed {
                 let vips = configured.vips.iter().map(|vip| vip.address).collect();
                 self.moves.drains.lost(LostGroup { group: id.clone(), slot, vips });
                 self.moves.cleared.insert(id.clone(), group.epoch);

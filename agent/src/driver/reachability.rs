@@ -325,7 +325,7 @@ impl Driver {
 
     /// Whether packets to a group's VIPs leave this machine. During a planned move, they are on its loopback interface.
     fn is_remote(&self, group: &GroupId) -> bool {
-        self.gate.slots.of(group).is_none_or(|slot| self.gate.kernel.tables().gate_state(slot).1 == GateRole::Closed)
+        self.gate.slots.of(group).is_none_or(|slot| self.gate.kernel.tables().gates().state(slot).1 == GateRole::Closed)
     }
 
     /// Somebody else claims a VIP that is served here.

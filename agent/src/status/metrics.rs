@@ -97,7 +97,7 @@ impl Driver {
 
     fn group_metrics(&self, group: &GroupStatus, cluster_stopped: bool) -> GroupMetrics {
         let slot = self.gate.slots.of(&GroupId::new(&group.name));
-        let counters = slot.and_then(|slot| self.gate.kernel.tables().gate_counters(slot));
+        let counters = slot.and_then(|slot| self.gate.kernel.tables().gates().counters(slot));
         GroupMetrics {
             name: group.name.clone(),
             owner: group.owner.clone(),

@@ -49,7 +49,7 @@ pub fn gate(setup: &GateSetup) -> Result<()> {
     row.host_seen.store(clock::now());
     row.links[0].mac.store(mac_number(setup.peer_mac));
     let ifindex = index(&setup.link)?;
-    tables.set_path(peer, Some(PeerPath { ifindex, peer_mac: setup.peer_mac, own_mac: mac(&setup.link)? }));
+    tables.steering().set_path(peer, Some(PeerPath { ifindex, peer_mac: setup.peer_mac, own_mac: mac(&setup.link)? }));
     println!("0 attached");
     for (number, line) in std::io::stdin().lock().lines().enumerate() {
         let response = execute(&kernel, setup, &line?).unwrap_or_else(|error| format!("error: {error:#}"));
@@ -75,10 +75,10 @@ fn execute(kernel: &Kernel, setup: &GateSetup, line: &str) -> Result<String> {
                 "closed" => GateRole::Closed,
                 _ => bail!("unknown role: {role}"),
             };
-            kernel.tables().set_gate(SLOT, epoch.parse()?, role);
+            kernel.tables().gates().set(SLOT, epoch.parse()?, role);
         }
         ["counters"] => {
-            let counted = kernel.tables().gate_counters(SLOT).context("no such slot")?;
+            let counted = kernel.tables().gates().counters(SLOT).context("no such slot")?;
             return Ok(format!("{} {} {}", counted.steered, counted.bounced, counted.taken));
         }
         _ => bail!("unknown command: {line}"),

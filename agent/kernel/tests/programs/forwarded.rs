@@ -62,7 +62,7 @@ impl Lab {
     }
 
     fn dropped(&self) -> u64 {
-        let counters = self.kernel.tables().gate_counters(SLOT).expect("a row");
+        let counters = self.kernel.tables().gates().counters(SLOT).expect("a row");
         counters.dropped_egress + counters.dropped_other
     }
 }

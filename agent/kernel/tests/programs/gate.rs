@@ -31,7 +31,7 @@ fn gated() -> Programs {
 }
 
 fn open(tables: &Tables, epoch: u64) {
-    assert!(tables.set_gate(SLOT, epoch, OWNER));
+    assert!(tables.gates().set(SLOT, epoch, OWNER));
     tables.control().lease_end.store(clock::now() + 3_600_000_000_000);
 }
 
@@ -213,7 +213,7 @@ fn run(programs: &Programs, program: &'static str, frame: &[u8]) -> u32 {
 fn closed_gate_drops_and_counts_vip_traffic() {
     let programs = gated();
     let tables = programs.tables();
-    let group = || tables.gate(SLOT).expect("the slot");
+    let group = || tables.gates().row(SLOT).expect("the slot");
     for (sides, program) in [(to_vip(), GATE_INGRESS), (from_vip(), GATE_EGRESS), (from_vip(), GATE_OTHER)] {
         let count = sides.len() as u64;
         for (name, frame) in sides {
@@ -230,7 +230,7 @@ fn closed_gate_drops_and_counts_vip_traffic() {
         assert_eq!(dropped.load(), 3 * count, "{program}");
     }
     assert!(group().dropped_neighbour.load() > 0);
-    assert!(programs.tables().tenures().is_empty());
+    assert!(programs.tables().tenures().all().is_empty());
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn role_without_lease_and_lease_without_role_are_closed() {
     let tables = programs.tables();
     let now = clock::now();
     for (open, lease_end) in [(true, 0), (true, now), (false, now + 3_600_000_000_000)] {
-        tables.set_gate(SLOT, 3, if open { OWNER } else { GateRole::Closed });
+        tables.gates().set(SLOT, 3, if open { OWNER } else { GateRole::Closed });
         tables.control().lease_end.store(lease_end);
         for (name, frame) in to_vip() {
             assert_eq!(run(&programs, GATE_INGRESS, &frame), TC_DROP, "{name}");
@@ -255,7 +255,7 @@ fn open_gate_passes_vip_traffic_and_records_the_tenure() {
     let programs = gated();
     let tables = programs.tables();
     open(&tables, 6);
-    let tenure = |epoch| tables.tenure(SLOT, epoch);
+    let tenure = |epoch| tables.tenures().get(SLOT, epoch);
     // None of these packets opens a flow or answers for the VIP.
     for (program, frame) in [
         (GATE_INGRESS, tcp(CLIENT, VIP, ACK)),
@@ -301,7 +301,7 @@ fn open_gate_passes_vip_traffic_and_records_the_tenure() {
         }
     }
     assert!(tenure(7).is_some_and(|tenure| tenure.first_answer > 0 && tenure.first_flow > 0));
-    let group = tables.gate(SLOT).expect("the slot");
+    let group = tables.gates().row(SLOT).expect("the slot");
     assert_eq!(group.dropped_ingress.load() + group.dropped_egress.load() + group.dropped_other.load(), 0);
 }
 

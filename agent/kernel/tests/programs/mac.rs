@@ -25,7 +25,7 @@ fn programs_with_role(role: GateRole) -> Programs {
     let mut programs = programs();
     programs.set_vips(&vips().map(|address| vip(address, SLOT))).expect("three VIPs");
     programs.set_macs(&[GroupMac { slot: SLOT, mac: GROUP_MAC }]).expect("a MAC address");
-    assert!(programs.tables().set_gate(SLOT, 3, role));
+    assert!(programs.tables().gates().set(SLOT, 3, role));
     programs.tables().control().lease_end.store(clock::now() + 3_600_000_000_000);
     programs
 }

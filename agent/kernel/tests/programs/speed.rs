@@ -71,7 +71,7 @@ fn costs_are_printed() {
     let dropped = same(GATE_INGRESS, &foreign);
     assert_eq!(dropped.action, TC_DROP);
     show("gate_ingress, VIP, closed", &dropped);
-    tables.set_gate(0, 1, OWNER);
+    tables.gates().set(0, 1, OWNER);
     tables.control().lease_end.store(clock::now() + 3_600_000_000_000);
     show("gate_ingress, VIP, open, TCP", &same(GATE_INGRESS, &tcp));
     show("gate_ingress, VIP, open, UDP (with tenure)", &same(GATE_INGRESS, &foreign));

@@ -92,18 +92,18 @@ fn unknown_flows_go_to_the_old_owner_until_its_list_arrives() {
     for family in FAMILIES {
         let mut node = Node::new(NEW_OWNER);
         let tables = node.0.tables();
-        let (epoch, _) = tables.gate_state(SLOT);
+        let (epoch, _) = tables.gates().state(SLOT);
         assert_eq!(node.via_client_side(&udp(family, 1)), Pass);
-        tables.await_flows(SLOT, epoch, HOUR);
+        tables.tenures().await_flows(SLOT, epoch, HOUR);
         assert_eq!(node.via_client_side(&udp(family, 1)), Pass, "a known flow stays local");
         assert_eq!(node.via_client_side(&udp(family, 2)), ToPeer);
         assert_eq!(node.via_client_side(&to_vip(family, 3, SYN)), Pass);
         // A packet from the backplane has already been declined by the old owner.
         assert_eq!(node.via_backplane(&udp(family, 4)), Pass);
         node.0.learn_flows(SLOT, &[flow(family, 5, 1_000)]).expect("learnt");
-        tables.flows_received(SLOT, epoch + 1);
+        tables.tenures().flows_received(SLOT, epoch + 1);
         assert_eq!(node.via_client_side(&udp(family, 6)), ToPeer, "that was another epoch");
-        tables.flows_received(SLOT, epoch);
+        tables.tenures().flows_received(SLOT, epoch);
         let outcomes = [1, 2, 4, 5, 6, 7].map(|port| node.via_client_side(&udp(family, port)));
         assert_eq!(outcomes, [Pass, ToPeer, Pass, ToPeer, ToPeer, Pass], "{family:?}");
     }
@@ -247,7 +247,7 @@ fn without_a_path_new_owner_passes_and_old_owner_drops() {
             let tables = node.0.tables();
             let break_off = || {
                 if cut {
-                    tables.set_path(PEER, None);
+                    tables.steering().set_path(PEER, None);
                 } else {
                     // The peer was last seen more than 1.25 lease durations ago.
                     tables.peer(PEER).host_seen.store(clock::now() - 63_500_000);
@@ -380,13 +380,13 @@ fn tcp_records_from_an_earlier_tenure_are_ignored() {
     assert_eq!(node.via_client_side(&to_vip(Family::V4, 1, SYN)), Pass);
     let tables = node.0.tables();
     // An agent restart continues the same tenure.
-    tables.close_gates();
+    tables.gates().close_all();
     node.set_role(OWNER);
     node.set_role(NEW_OWNER);
     assert_eq!(node.via_client_side(&to_vip(Family::V4, 1, ACK)), Pass);
     // The client may have reopened the flow on another node.
-    assert!(tables.set_gate(SLOT, 8, GateRole::Closed));
-    assert!(tables.set_gate(SLOT, 9, NEW_OWNER));
+    assert!(tables.gates().set(SLOT, 8, GateRole::Closed));
+    assert!(tables.gates().set(SLOT, 9, NEW_OWNER));
     assert_eq!(node.via_client_side(&to_vip(Family::V4, 1, ACK)), ToPeer);
 }
 
@@ -418,8 +418,8 @@ fn flows_from_an_earlier_tenure_are_not_reported() {
     let mut node = Node::new(OWNER);
     assert_eq!(node.via_client_side(&udp(Family::V4, 1)), Pass);
     let tables = node.0.tables();
-    assert!(tables.set_gate(SLOT, 8, GateRole::Closed));
-    assert!(tables.set_gate(SLOT, 9, OWNER));
+    assert!(tables.gates().set(SLOT, 8, GateRole::Closed));
+    assert!(tables.gates().set(SLOT, 9, OWNER));
     assert_eq!(node.0.recent_flows(SLOT).expect("read"), []);
     assert_eq!(node.via_client_side(&udp(Family::V4, 2)), Pass);
     let reported = node.0.recent_flows(SLOT).expect("read");
@@ -493,7 +493,7 @@ fn backplane_injects_only_the_peers_packets() {
             assert_eq!(run(&frame).action, TC_NEXT);
         }
         // Without a client-facing interface for the VIP, the packet cannot be injected.
-        assert!(node.0.tables().set_client_interface(0, 0, [0; 6]));
+        assert!(node.0.tables().steering().set_client_interface(0, 0, [0; 6]));
         assert_eq!(run(&from(to_vip(family, 1, SYN), PEER_MAC)).action, TC_DROP);
     }
 }

@@ -277,7 +277,10 @@ fn a_later_fragment_without_a_first_one_goes_both_ways() {
         for role in [NEW_OWNER, DRAIN] {
             for family in FAMILIES {
                 let node = Node::new(role);
-                node.0.tables().set_path(PEER, Some(PeerPath { ifindex, peer_mac: PEER_MAC, own_mac: OUR_MAC }));
+                node.0
+                    .tables()
+                    .steering()
+                    .set_path(PEER, Some(PeerPath { ifindex, peer_mac: PEER_MAC, own_mac: OUR_MAC }));
                 let frame = fragment(family, 6, 80, true);
                 assert_eq!(node.via_client_side(&frame), Pass);
                 assert_eq!(node.counters().steered, 1);
@@ -290,7 +293,7 @@ fn a_later_fragment_without_a_first_one_goes_both_ways() {
                     }
                 }
                 // Without a path, the fragment is not copied.
-                node.0.tables().set_path(PEER, None);
+                node.0.tables().steering().set_path(PEER, None);
                 assert_eq!(node.via_client_side(&frame), Pass);
                 assert_eq!(node.counters().steered, 1);
             }

@@ -111,7 +111,7 @@ impl Node {
     }
 
     fn set_role(&self, epoch: u64, role: GateRole) {
-        assert!(self.tables().set_gate(SLOT, epoch, role));
+        assert!(self.tables().gates().set(SLOT, epoch, role));
     }
 
     /// Adds the VIPs to an interface, or deletes them.
@@ -233,12 +233,12 @@ fn learn_path(node: &Node, other: &Node) {
         sequence += 1;
         let heartbeat = tables.heartbeat(VoterId(other.me), 0, sequence, &HeartbeatFields::default());
         socket.send_to(&heartbeat, to).expect("sent");
-        theirs.peer_mac(VoterId(node.me), 0).is_some()
+        theirs.steering().peer_mac(VoterId(node.me), 0).is_some()
     });
-    assert_eq!(theirs.peer_mac(VoterId(node.me), 0), Some(backplane_mac(node.me)));
+    assert_eq!(theirs.steering().peer_mac(VoterId(node.me), 0), Some(backplane_mac(node.me)));
     let ifindex = other.machine.ifindex("back");
     let path = PeerPath { ifindex, peer_mac: backplane_mac(node.me), own_mac: backplane_mac(other.me) };
-    theirs.set_path(VoterId(node.me), Some(path));
+    theirs.steering().set_path(VoterId(node.me), Some(path));
     theirs.peer(VoterId(node.me)).host_seen.store(clock::now() + HOUR);
 }
 
@@ -285,7 +285,7 @@ fn check_switchover(chain: Chain, hook: LinkHook, mac: Option<[u8; 6]>) {
     streams.iter_mut().for_each(|stream| assert_eq!(stream.request(1000, 1000), 'A'));
     datagrams.iter().for_each(|datagrams| assert_eq!(datagrams.request(4000), 'A'));
     assert_eq!(translated.request(1000, 1000), 'C');
-    assert!(b.tables().gate_counters(SLOT).expect("the slot").taken > 0);
+    assert!(b.tables().gates().counters(SLOT).expect("the slot").taken > 0);
 
     // The second node learns the first node's recent flows, becomes the owner, and announces the
     // VIPs.
@@ -296,7 +296,7 @@ fn check_switchover(chain: Chain, hook: LinkHook, mac: Option<[u8; 6]>) {
     b.vips("add", "front");
     a.vips("del", "front");
     lab.announce(b);
-    let before = a.tables().gate_counters(SLOT).expect("the slot");
+    let before = a.tables().gates().counters(SLOT).expect("the slot");
     for (stream, taken) in streams.iter_mut().zip(&mut taken) {
         assert_eq!(stream.request(LARGE, LARGE), 'A');
         keep();
@@ -307,11 +307,11 @@ fn check_switchover(chain: Chain, hook: LinkHook, mac: Option<[u8; 6]>) {
     taken_datagrams.iter().for_each(|datagrams| assert_eq!(datagrams.request(4000), 'B'));
     vips().iter().for_each(|vip| assert_eq!(lab.stream(*vip, SERVED).request(10, 10), 'B'));
     vips().iter().for_each(|vip| assert_eq!(lab.datagrams(*vip).request(10), 'B'));
-    let socketless = a.tables().gate_counters(SLOT).expect("the slot").drained_at;
+    let socketless = a.tables().gates().counters(SLOT).expect("the slot").drained_at;
     assert_eq!(translated.request(LARGE, LARGE), 'C', "translated to the container");
-    let after = a.tables().gate_counters(SLOT).expect("the slot");
+    let after = a.tables().gates().counters(SLOT).expect("the slot");
     assert!(after.taken > before.taken && after.drained > before.drained && after.drained_at > socketless);
-    assert!(b.tables().gate_counters(SLOT).expect("the slot").steered > 0);
+    assert!(b.tables().gates().counters(SLOT).expect("the slot").steered > 0);
 
     // Both nodes learned the path MTU, although the ICMP errors for all flows arrived at the second
     // node.

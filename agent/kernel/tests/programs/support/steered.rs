@@ -70,8 +70,8 @@ impl Node {
         let vips =
             [row(Ipv4Addr::from(VIP).into(), CLIENT_IFINDEX), row(Ipv6Addr::from(vip6()).into(), CLIENT_IFINDEX)];
         programs.set_vips(&vips).expect("two VIPs");
-        assert!(tables.set_client_interface(0, CLIENT_IFINDEX, CLIENT_SIDE_MAC));
-        tables.set_path(PEER, Some(PeerPath { ifindex: LINK, peer_mac: PEER_MAC, own_mac: OUR_MAC }));
+        assert!(tables.steering().set_client_interface(0, CLIENT_IFINDEX, CLIENT_SIDE_MAC));
+        tables.steering().set_path(PEER, Some(PeerPath { ifindex: LINK, peer_mac: PEER_MAC, own_mac: OUR_MAC }));
         tables.peer(PEER).links[0].mac.store(mac_number(PEER_MAC));
         tables.peer(PEER).host_seen.store(clock::now() + HOUR);
         tables.control().lease_end.store(clock::now() + HOUR);
@@ -81,7 +81,7 @@ impl Node {
     }
 
     pub fn set_role(&self, role: GateRole) {
-        assert!(self.0.tables().set_gate(SLOT, 7, role));
+        assert!(self.0.tables().gates().set(SLOT, 7, role));
     }
 
     pub fn run_ingress(&self, frame: &[u8], mark: u32) -> Outcome {
@@ -119,10 +119,10 @@ impl Node {
     }
 
     pub fn counters(&self) -> GateCounters {
-        self.0.tables().gate_counters(SLOT).expect("the slot")
+        self.0.tables().gates().counters(SLOT).expect("the slot")
     }
 
     pub fn has_tenure(&self) -> bool {
-        !self.0.tables().tenures().is_empty()
+        !self.0.tables().tenures().all().is_empty()
     }
 }

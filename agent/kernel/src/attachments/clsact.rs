@@ -11,7 +11,7 @@ use baton_netlink::{
 };
 use netlink_packet_core::Emitable;
 
-use super::{Interface, KernelConfig, object};
+use crate::{Interface, KernelConfig, bpf::object};
 
 const RTM_GETTFILTER: u16 = 46;
 /// struct tcmsg (linux/rtnetlink.h): family, interface, handle, parent, info.
@@ -28,21 +28,21 @@ const EGRESS: u32 = 0xffff_fff3;
 const HANDLE_MAJOR: u16 = 0x0ba7;
 
 /// Whose programs they are: the cluster's number and the voter's.
-pub(super) type FilterOwner = (u64, u64);
+pub(crate) type FilterOwner = (u64, u64);
 
-pub(super) fn voter(config: &KernelConfig) -> FilterOwner {
+pub(crate) fn voter(config: &KernelConfig) -> FilterOwner {
     (config.cluster_id.into(), config.me.0.into())
 }
 
 /// A filter of a device's ingress or egress.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Filter {
+pub(crate) struct Filter {
     priority: u16,
     handle: u32,
     /// The name of its program; empty for a filter that is no BPF program.
-    pub(super) name: String,
+    pub(crate) name: String,
     /// Its program's number.
-    pub(super) program: Option<u32>,
+    pub(crate) program: Option<u32>,
 }
 
 struct Request([u8; HEADER_LEN]);
@@ -61,7 +61,7 @@ impl Emitable for Request {
 ///
 /// # Errors
 /// As [`RequestSocket::dump`].
-pub(super) fn list(interface: &Interface, direction: TcAttachType) -> Result<Vec<Filter>, NetlinkError> {
+pub(crate) fn list(interface: &Interface, direction: TcAttachType) -> Result<Vec<Filter>, NetlinkError> {
     let parent = if direction == TcAttachType::Ingress { INGRESS } else { EGRESS };
     let mut header = [0; HEADER_LEN];
     header[4..8].copy_from_slice(&interface.ifindex.to_ne_bytes());
@@ -84,7 +84,7 @@ fn parse(payload: &[u8]) -> Option<Filter> {
 }
 
 /// A handle of Baton's that no filter of this priority has.
-pub(super) fn free_handle(filters: &[Filter], priority: u16) -> TcHandle {
+pub(crate) fn free_handle(filters: &[Filter], priority: u16) -> TcHandle {
     let taken = |handle: &TcHandle| filters.iter().any(|f| f.priority == priority && f.handle == u32::from(*handle));
     // More than a priority can hold: the first one is as good as any, and refused by the kernel.
     (1..=u16::MAX)
@@ -95,7 +95,7 @@ pub(super) fn free_handle(filters: &[Filter], priority: u16) -> TcHandle {
 
 impl Filter {
     /// Whether this voter, in whatever incarnation, has put it there. Maps of another layout cannot be read: then the program's name speaks.
-    pub(super) fn belongs_to(&self, voter: FilterOwner) -> bool {
+    pub(crate) fn belongs_to(&self, voter: FilterOwner) -> bool {
         object::is_ours(&self.name)
             && self.program.and_then(object::control_of).is_none_or(|control| {
                 control.rows().first().is_some_and(|control| (control.cluster.load(), control.me.load()) == voter)
@@ -103,14 +103,14 @@ impl Filter {
     }
 
     /// Takes it off the device.
-    pub(super) fn remove(&self, interface: &Interface, direction: TcAttachType) -> Result<(), ProgramError> {
+    pub(crate) fn remove(&self, interface: &Interface, direction: TcAttachType) -> Result<(), ProgramError> {
         let handle = TcHandle::from(self.handle);
         SchedClassifierLink::attached(&interface.name, direction, self.priority, handle, None)?.detach()
     }
 }
 
 /// Takes this voter's filters off a device whose program is among those named.
-pub(super) fn remove(
+pub(crate) fn remove(
     interface: &Interface,
     direction: TcAttachType,
     voter: FilterOwner,

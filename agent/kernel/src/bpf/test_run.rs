@@ -8,14 +8,8 @@ use aya::{
     programs::{Program, ProgramError},
 };
 
-use super::{
-    ExitMonitor, Flow, GroupMac, KernelConfig, VipRow,
-    error::KernelError,
-    gate::GateMaps,
-    object::{self, program_error},
-    tables::Tables,
-    validate_config,
-};
+use super::object::{self, program_error};
+use crate::{ExitMonitor, Flow, GroupMac, KernelConfig, KernelError, Tables, VipRow, maps::GateMaps};
 
 pub use super::object::{
     GATE_EGRESS, GATE_INGRESS, GATE_OTHER, HEARTBEAT_EGRESS, HEARTBEAT_INGRESS, HEARTBEAT_XDP, MAC_EGRESS, MAC_INGRESS,
@@ -63,7 +57,7 @@ impl Programs {
     /// Loads the programs and configures their tables like [`crate::attach`], without querying any
     /// interface.
     pub fn load(config: &KernelConfig) -> Result<Self, KernelError> {
-        validate_config(config)?;
+        config.validate()?;
         let mut ebpf = object::load(None, true)?;
         let tables = object::tables(&ebpf)?;
         let maps = GateMaps::take(&mut ebpf)?;
@@ -96,7 +90,7 @@ impl Programs {
     /// See [`crate::Kernel::recent_flows`].
     pub fn recent_flows(&mut self, slot: u32) -> Result<Vec<Flow>, KernelError> {
         let (reader, vips) = self.maps.flow_reader();
-        reader.recent(slot, self.tables.active_since(slot), &vips)
+        reader.recent(slot, self.tables.gates().active_since(slot), &vips)
     }
 
     /// See [`crate::Kernel::last_multi_packet_flow`].

@@ -14,7 +14,7 @@ use rustix::mm::{MapFlags, ProtFlags, mmap, mmap_anonymous, munmap};
 /// # Safety
 /// The type must consist only of atomic words, so that every bit pattern is valid and concurrent
 /// writes are not data races.
-pub(super) unsafe trait Row: Sync {}
+pub(crate) unsafe trait Row: Sync {}
 
 // SAFETY: This is a `repr(C)` structure of `Word`s.
 unsafe impl Row for Control {}
@@ -33,7 +33,7 @@ unsafe impl Row for TenureRow {}
 
 /// Rows in mapped memory, unmapped on drop.
 #[derive(Debug)]
-pub(super) struct Region<T: Row> {
+pub(crate) struct Region<T: Row> {
     start: NonNull<T>,
     rows: usize,
     bytes: usize,
@@ -48,7 +48,7 @@ unsafe impl<T: Row> Sync for Region<T> {}
 
 impl<T: Row> Region<T> {
     /// Maps a BPF array map (`BPF_F_MMAPABLE`) of `rows` rows.
-    pub(super) fn from_map(map: BorrowedFd<'_>, rows: usize, writable: bool) -> io::Result<Self> {
+    pub(crate) fn from_map(map: BorrowedFd<'_>, rows: usize, writable: bool) -> io::Result<Self> {
         let access = if writable { ProtFlags::READ | ProtFlags::WRITE } else { ProtFlags::READ };
         let bytes = Self::bytes(rows);
         // SAFETY: This creates a new mapping at an address that the kernel chooses.
@@ -57,7 +57,7 @@ impl<T: Row> Region<T> {
     }
 
     /// Maps zeroed anonymous memory for `rows` rows.
-    pub(super) fn anonymous(rows: usize) -> io::Result<Self> {
+    pub(crate) fn anonymous(rows: usize) -> io::Result<Self> {
         let bytes = Self::bytes(rows);
         let access = ProtFlags::READ | ProtFlags::WRITE;
         // SAFETY: This creates a new mapping at an address that the kernel chooses.
@@ -75,11 +75,11 @@ impl<T: Row> Region<T> {
         size_of::<T>() * rows
     }
 
-    pub(super) const fn is_writable(&self) -> bool {
+    pub(crate) const fn is_writable(&self) -> bool {
         self.writable
     }
 
-    pub(super) fn rows(&self) -> &[T] {
+    pub(crate) fn rows(&self) -> &[T] {
         // SAFETY: The mapping holds `rows` rows and lives as long as `self`, and every bit pattern
         // is a valid row.
         unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.rows) }

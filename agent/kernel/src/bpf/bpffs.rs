@@ -12,18 +12,18 @@ use rustix::{
     mount::{MountFlags, mount},
 };
 
-use super::error::KernelError;
+use crate::KernelError;
 
 /// From linux/magic.h.
 const BPF_FS_MAGIC: u64 = 0xcafe_4a11;
 
 /// Returns the directory that contains all layout versions of a node.
-pub(super) fn node_dir(bpffs: &Path, cluster: &str, node: &str) -> PathBuf {
+pub(crate) fn node_dir(bpffs: &Path, cluster: &str, node: &str) -> PathBuf {
     bpffs.join("baton").join(format!("{}-{}", sanitize_name(cluster), sanitize_name(node)))
 }
 
 /// Returns the subdirectory for this agent's layout version.
-pub(super) fn version_dir(node: &Path) -> PathBuf {
+pub(crate) fn version_dir(node: &Path) -> PathBuf {
     node.join(format!("v{LAYOUT_VERSION}"))
 }
 
@@ -33,7 +33,7 @@ fn sanitize_name(name: &str) -> String {
 }
 
 /// Mounts a BPF file system at `path` unless one is already mounted.
-pub(super) fn ensure_mounted(path: &Path) -> Result<(), KernelError> {
+pub(crate) fn ensure_mounted(path: &Path) -> Result<(), KernelError> {
     let error = |source: io::Error| KernelError::Bpffs { path: path.to_owned(), source };
     fs::create_dir_all(path).map_err(error)?;
     if is_bpffs(path).map_err(error)? {
@@ -43,17 +43,17 @@ pub(super) fn ensure_mounted(path: &Path) -> Result<(), KernelError> {
         .map_err(|errno| error(errno.into()))
 }
 
-pub(super) fn is_bpffs(path: &Path) -> io::Result<bool> {
+pub(crate) fn is_bpffs(path: &Path) -> io::Result<bool> {
     Ok(statfs(path)?.f_type as u64 & 0xffff_ffff == BPF_FS_MAGIC)
 }
 
 /// Creates a directory and its parents.
-pub(super) fn create(path: &Path) -> Result<(), KernelError> {
+pub(crate) fn create(path: &Path) -> Result<(), KernelError> {
     fs::create_dir_all(path).map_err(pin_error(path, "created"))
 }
 
 /// Removes a pin or a directory of pins. A missing path is not an error.
-pub(super) fn remove(path: &Path) -> Result<(), KernelError> {
+pub(crate) fn remove(path: &Path) -> Result<(), KernelError> {
     let outcome = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
     match outcome {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(pin_error(path, "removed")(error)),
@@ -61,14 +61,14 @@ pub(super) fn remove(path: &Path) -> Result<(), KernelError> {
     }
 }
 
-pub(super) fn list_dir(dir: &Path) -> Result<Vec<String>, KernelError> {
+pub(crate) fn list_dir(dir: &Path) -> Result<Vec<String>, KernelError> {
     let entries = fs::read_dir(dir).map_err(pin_error(dir, "read"))?;
     Ok(entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect())
 }
 
 /// Removes the directories of other layout versions, whose programs would keep the gate closed
 /// forever.
-pub(super) fn remove_other_versions(node: &Path) -> Result<(), KernelError> {
+pub(crate) fn remove_other_versions(node: &Path) -> Result<(), KernelError> {
     let current = format!("v{LAYOUT_VERSION}");
     for name in list_dir(node)? {
         if name != current {

@@ -7,7 +7,8 @@ use aya::{
     sys::{BpfHelper, is_helper_supported, is_program_supported},
 };
 
-use super::{bpffs, device, error::KernelError, host, object};
+use super::{bpffs, object};
+use crate::{KernelError, device, host};
 
 /// A simple reason why Baton's programs cannot be loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

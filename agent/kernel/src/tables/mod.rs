@@ -1,31 +1,40 @@
 //! The tables that the agent shares with the BPF programs. They consist of atomics and can be used
 //! from any thread.
+//!
+//! [`Tables`] owns the memory and handles heartbeats, floors and the lease. [`Gates`], [`Tenures`]
+//! and [`Steering`] each borrow the rows that they are responsible for.
+
+mod gates;
+pub mod inspect;
+pub(crate) mod region;
+mod steering;
+mod tenures;
+mod view;
 
 use std::sync::atomic::{Ordering, fence};
 
-use baton_ebpf::{
-    layout::{
-        self, Control, Counters, FLOOR_INFINITE, GateGroup, PEERS, Peer, ROLE_CLOSED, SLOTS, TENURES_PER_GROUP,
-        TenureRow, gate_epoch, gate_peer, gate_word,
-    },
-    lease,
-    receive::{self, Verdict},
-    steering::{Steer, mac_number},
-    vips::{VIP_CELLS, VipCell},
-    wire::{self, Heartbeat, LINKS_MAX, Words},
-};
-
-use super::{
-    GroupMac, KernelConfig,
-    error::KernelError,
-    region::Region,
-    view::{CountersView, LinkView, PeerView},
-};
 use baton_cluster::{
     command::Electorate,
     ids::{Incarnation, Index, Nanos, VoterId},
 };
+use baton_ebpf::{
+    layout::{self, Control, Counters, FLOOR_INFINITE, GateGroup, PEERS, Peer, SLOTS, TENURES_PER_GROUP, TenureRow},
+    lease,
+    receive::{self, Verdict},
+    steering::Steer,
+    vips::{VIP_CELLS, VipCell},
+    wire::{self, Heartbeat, LINKS_MAX, Words},
+};
 use baton_host::clock;
+
+use self::region::Region;
+pub use self::{
+    gates::{GateCounters, Gates},
+    steering::{PeerPath, Steering},
+    tenures::Tenures,
+    view::{Buckets, CountersView, LinkView, PeerView},
+};
+use crate::{KernelConfig, KernelError};
 
 /// The shared tables of one node.
 #[derive(Debug)]
@@ -36,7 +45,7 @@ pub struct Tables {
 
 /// The memory behind the tables.
 #[derive(Debug)]
-pub(super) struct Regions {
+pub(crate) struct Regions {
     pub control: Region<Control>,
     pub peers: Region<Peer>,
     pub counters: Region<Counters>,
@@ -68,7 +77,7 @@ pub struct HeartbeatFields {
 
 impl Tables {
     /// `in_kernel` is true if BPF programs handle the heartbeats.
-    pub(super) fn new(rows: Regions, in_kernel: bool) -> Result<Self, KernelError> {
+    pub(crate) fn new(rows: Regions, in_kernel: bool) -> Result<Self, KernelError> {
         if rows.control.rows().is_empty() || rows.peers.rows().len() != PEERS || rows.steer.rows().is_empty() {
             return Err(KernelError::Missing("the control table entry"));
         }
@@ -76,7 +85,7 @@ impl Tables {
     }
 
     /// Creates tables in anonymous memory. Without BPF, the agent does the work of the programs.
-    pub(super) fn in_memory() -> Result<Self, KernelError> {
+    pub(crate) fn in_memory() -> Result<Self, KernelError> {
         let error = |table| move |source| KernelError::Memory { table, source };
         let rows = Regions {
             control: Region::anonymous(1).map_err(error("control"))?,
@@ -108,28 +117,25 @@ impl Tables {
     }
 
     /// Returns all peer rows, indexed by voter ID.
-    pub(super) fn peers(&self) -> &[Peer] {
+    fn peers(&self) -> &[Peer] {
         self.rows.peers.rows()
     }
 
-    /// A group's row in the gate; `None` beyond [`SLOTS`].
-    pub fn gate(&self, slot: u32) -> Option<&GateGroup> {
-        self.rows.gate.rows().get(slot as usize)
+    pub fn gates(&self) -> Gates<'_> {
+        Gates::new(self.rows.gate.rows(), self.control(), self.tenures())
     }
 
-    /// The fronts.
-    pub(super) fn steer(&self) -> &Steer {
-        &self.rows.steer.rows()[0]
+    pub fn tenures(&self) -> Tenures<'_> {
+        Tenures::new(self.rows.tenures.rows())
     }
 
-    /// The VIPs that need no look into their map.
-    pub(super) fn cells(&self) -> &[VipCell] {
+    pub fn steering(&self) -> Steering<'_> {
+        Steering::new(self.peers(), &self.rows.steer.rows()[0])
+    }
+
+    /// Returns the cells in which the programs find most VIPs without a map lookup.
+    pub(crate) fn cells(&self) -> &[VipCell] {
         self.rows.cells.rows()
-    }
-
-    /// What the gate let through, by [`baton_ebpf::layout::tenure_row`].
-    pub(super) fn tenure_rows(&self) -> &[TenureRow] {
-        self.rows.tenures.rows()
     }
 
     /// Returns a link's counters, or `None` if the link number is out of range.
@@ -142,7 +148,7 @@ impl Tables {
         self.control().lease_end.load()
     }
 
-    /// The gate index that beats carry.
+    /// Returns the gate index that heartbeats carry.
     pub fn gate_index(&self) -> Index {
         self.control().gate_index.load()
     }
@@ -153,29 +159,10 @@ impl Tables {
         fence(Ordering::SeqCst);
     }
 
-    /// Closes every gate, each at its epoch.
-    pub fn close_gates(&self) {
-        self.close_gates_except(|_| false);
-    }
-
-    /// Closes the gates of all rows but these.
-    pub(super) fn close_gates_except(&self, keep_slot: impl Fn(u32) -> bool) {
-        for (_, group) in (0..).zip(self.rows.gate.rows()).filter(|(row, _)| !keep_slot(*row)) {
-            group.word.store(gate_word(gate_epoch(group.word.load()), ROLE_CLOSED, 0));
-        }
-        fence(Ordering::SeqCst);
-    }
-
-    /// Publishes the gate index: every gate change up to this entry is done and visible before it.
+    /// Publishes the gate index. All gate changes up to this log entry become visible before it.
     pub fn set_gate_index(&self, index: Index) {
         fence(Ordering::SeqCst);
         self.control().gate_index.store(index);
-    }
-
-    /// After a change of roles, VIPs or flows: the programs look again, whatever they found a moment ago.
-    pub(super) fn flows_changed(&self) {
-        let steers = self.rows.gate.rows().iter().any(|group| gate_peer(group.word.load()) != 0);
-        self.control().flows_changed.store(if steers { clock::now() } else { u64::MAX });
     }
 
     pub fn peer_view(&self, voter: VoterId) -> PeerView {
@@ -235,7 +222,7 @@ impl Tables {
     }
 
     /// Returns whether this machine's lease needs no acknowledgments.
-    pub(super) fn is_alone(&self) -> bool {
+    pub(crate) fn is_alone(&self) -> bool {
         self.control().electorate.load() == layout::electorate(0, 1)
     }
 
@@ -249,21 +236,13 @@ impl Tables {
         }
     }
 
-    /// By which MAC address each group's VIPs speak: one of these, or the front's own.
-    pub(super) fn set_macs(&self, macs: &[GroupMac]) {
-        for (slot, group) in (0..).zip(self.rows.gate.rows()) {
-            let own = macs.iter().find(|row| row.slot == slot);
-            group.mac.store(own.map_or(0, |row| mac_number(row.mac)));
-        }
-    }
-
     fn key(&self) -> [u64; 2] {
         let control = self.control();
         [control.key[0].load(), control.key[1].load()]
     }
 
     /// Sets all floors to infinity, so that no peer is acknowledged.
-    pub(super) fn stop_acknowledging(&self) {
+    pub(crate) fn stop_acknowledging(&self) {
         for peer in self.peers() {
             peer.floor.store(FLOOR_INFINITE);
         }
@@ -272,16 +251,16 @@ impl Tables {
 
     /// Disables everything that a previous incarnation could still do: it raises the floors, closes
     /// the gates, and stops accepting that incarnation's acknowledgments.
-    pub(super) fn quiesce(&self) {
+    pub(crate) fn quiesce(&self) {
         self.stop_acknowledging();
-        self.close_gates();
+        self.gates().close_all();
         self.control().incarnation.store(0);
         self.clear_lease();
     }
 
     /// Clears the lease of a previous incarnation. This must be repeated after all running program
     /// invocations have returned.
-    pub(super) fn clear_lease(&self) {
+    pub(crate) fn clear_lease(&self) {
         let control = self.control();
         for acked in &control.acked {
             acked.store(0);
@@ -312,7 +291,7 @@ impl Tables {
     }
 
     /// Recomputes the lease from the acknowledgments of the current electorate.
-    pub(super) fn recompute_lease(&self) {
+    pub(crate) fn recompute_lease(&self) {
         let control = self.control();
         // A renewal between the read and the write is at most one heartbeat newer, and the next
         // acknowledgment restores it.
@@ -321,7 +300,7 @@ impl Tables {
     }
 
     /// Sets the members whose heartbeats are accepted.
-    pub(super) fn set_others(&self, config: &KernelConfig) {
+    pub(crate) fn set_others(&self, config: &KernelConfig) {
         let others = config.voters.iter().filter(|voter| **voter != config.me);
         self.control().others.store(others.fold(0, |mask, voter| mask | u64::from(voter.bit())));
         fence(Ordering::SeqCst);
@@ -329,7 +308,7 @@ impl Tables {
 
     /// Sets the keys that sign and verify heartbeats. A program that reads a half-written key loses
     /// one heartbeat.
-    pub(super) fn set_keys(&self, config: &KernelConfig) {
+    pub(crate) fn set_keys(&self, config: &KernelConfig) {
         let control = self.control();
         let pairs = [(&control.other_key, config.other_key.unwrap_or_default()), (&control.key, config.key)];
         for (row, key) in pairs {
@@ -341,7 +320,7 @@ impl Tables {
     }
 
     /// Writes the configuration. The incarnation stays 0 until [`Tables::publish`].
-    pub(super) fn configure(&self, config: &KernelConfig) {
+    pub(crate) fn configure(&self, config: &KernelConfig) {
         let control = self.control();
         self.set_others(config);
         control.cluster.store(u64::from(config.cluster_id));
@@ -352,14 +331,14 @@ impl Tables {
         for (link, word) in control.link_ifindex.iter().enumerate() {
             word.store(config.links.get(link).map_or(0, |link| u64::from(link.interface.ifindex)));
         }
-        self.configure_steering(config);
+        self.steering().configure(config);
         control.port.store(u64::from(config.port));
         fence(Ordering::SeqCst);
     }
 
     /// Publishes the new incarnation. From now on, acknowledgments of its heartbeats renew the
     /// lease.
-    pub(super) fn publish(&self, incarnation: Incarnation) {
+    pub(crate) fn publish(&self, incarnation: Incarnation) {
         let control = self.control();
         control.started.store(clock::now());
         fence(Ordering::SeqCst);

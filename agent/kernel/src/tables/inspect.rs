@@ -4,13 +4,10 @@ use std::path::Path;
 
 use baton_ebpf::layout::{SLOTS, Tenure};
 
-use super::{
-    bpffs,
-    error::KernelError,
-    object,
-    steer::GateCounters,
-    tables::Tables,
-    view::{CountersView, LinkView, PeerView},
+use super::{CountersView, GateCounters, LinkView, PeerView, Tables};
+use crate::{
+    KernelError,
+    bpf::{bpffs, object},
 };
 use baton_cluster::{
     command::GateRole,
@@ -90,14 +87,14 @@ impl Inspector {
 
     /// Returns the traffic that the gate has passed, by slot and epoch.
     pub fn tenures(&self) -> Vec<(u32, Epoch, Tenure)> {
-        self.tables.tenures()
+        self.tables.tenures().all()
     }
 }
 
 impl GateView {
-    pub(super) fn read(tables: &Tables, slot: u32) -> Option<Self> {
-        let (epoch, role) = tables.gate_state(slot);
-        Some(Self { epoch, role, counters: tables.gate_counters(slot)? })
+    pub(crate) fn read(tables: &Tables, slot: u32) -> Option<Self> {
+        let (epoch, role) = tables.gates().state(slot);
+        Some(Self { epoch, role, counters: tables.gates().counters(slot)? })
     }
 
     pub fn is_owner(&self) -> bool {

@@ -6,27 +6,30 @@ use aya::programs::TcAttachType;
 use baton_host::causes::causes;
 
 use super::{
-    Interface, KernelConfig, LinkHook, bpffs, device,
-    error::KernelError,
-    features::Features,
-    filters, former_name,
+    clsact, former_name,
     hooks::{Attacher, Hook},
-    host, interfaces,
-    object::{
-        self, GATE_EGRESS, GATE_INGRESS, GATE_OTHER, HEARTBEAT_EGRESS, HEARTBEAT_INGRESS, MAC_EGRESS, MAC_INGRESS,
-        ORIGIN_INGRESS, STEER_INGRESS, STEER_LOCAL, TUNNEL_EGRESS, TUNNEL_INGRESS,
+};
+use crate::{
+    Features, Interface, KernelConfig, KernelError, LinkHook,
+    bpf::{
+        bpffs,
+        object::{
+            self, GATE_EGRESS, GATE_INGRESS, GATE_OTHER, HEARTBEAT_EGRESS, HEARTBEAT_INGRESS, MAC_EGRESS, MAC_INGRESS,
+            ORIGIN_INGRESS, STEER_INGRESS, STEER_LOCAL, TUNNEL_EGRESS, TUNNEL_INGRESS,
+        },
     },
+    device, host, interfaces,
 };
 
 /// Attaches the programs to all interfaces, and removes an earlier agent's attachments that are no
 /// longer needed.
-pub(super) fn attach_programs(
+pub(crate) fn attach_programs(
     ebpf: &mut aya::Ebpf,
     dir: &Path,
     node: &Path,
     config: &KernelConfig,
 ) -> Result<Vec<Hook>, KernelError> {
-    let voter = filters::voter(config);
+    let voter = clsact::voter(config);
     let mut attacher = Attacher { ebpf: Some(ebpf), dir, chain: config.chain, voter, hooks: Vec::new() };
     attach_all(&mut attacher, config)?;
     attacher.remove_stale()?;
@@ -40,7 +43,7 @@ pub(super) fn attach_programs(
 
 /// Attaches the gate to an interface that is not client-facing. An interface that has just been
 /// removed needs no gate.
-pub(super) fn attach_other(attacher: &mut Attacher<'_>, other: &Interface) -> Result<(), KernelError> {
+pub(crate) fn attach_other(attacher: &mut Attacher<'_>, other: &Interface) -> Result<(), KernelError> {
     let before = attacher.hooks.len();
     let info =
         device::query(other.ifindex).map_err(|source| KernelError::Device { device: other.name.clone(), source });

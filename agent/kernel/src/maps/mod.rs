@@ -1,5 +1,7 @@
 //! The maps in which the gate looks up the group of a VIP or MAC address.
 
+pub(crate) mod flows;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv6Addr},
@@ -16,11 +18,11 @@ use baton_ebpf::{
     vips::{VIP_CELLS, vip_bit, vip_cell},
 };
 
-use super::{
+use self::flows::{Flow, FlowReader, FlowTable};
+use crate::{
+    Tables,
+    bpf::object::{FLOWS, MACS, VIPS},
     error::{KernelError, map_error},
-    flows::{Flow, FlowReader, FlowTable},
-    object::{FLOWS, MACS, VIPS},
-    tables::Tables,
 };
 
 /// A VIP that the gate protects.
@@ -43,7 +45,7 @@ pub struct GroupMac {
 
 /// The maps that the agent writes through system calls.
 #[derive(Debug)]
-pub(super) struct GateMaps {
+pub(crate) struct GateMaps {
     vips: HashMap<MapData, [u8; 16], u32>,
     /// A copy of the contents of `vips`.
     known: BTreeMap<[u8; 16], u32>,
@@ -55,7 +57,7 @@ pub(super) struct GateMaps {
 
 impl GateMaps {
     /// Takes the maps out of a loaded object.
-    pub(super) fn take(ebpf: &mut Ebpf) -> Result<Self, KernelError> {
+    pub(crate) fn take(ebpf: &mut Ebpf) -> Result<Self, KernelError> {
         let mut map = |name| ebpf.take_map(name).ok_or(KernelError::Missing(name));
         let vips = HashMap::try_from(map(VIPS)?).map_err(map_error(VIPS))?;
         let macs = HashMap::try_from(map(MACS)?).map_err(map_error(MACS))?;
@@ -65,12 +67,12 @@ impl GateMaps {
     }
 
     /// Returns whether the map contains exactly these VIPs.
-    pub(super) fn contains_vips(&self, tables: &Tables, vips: &[VipRow]) -> bool {
+    pub(crate) fn contains_vips(&self, tables: &Tables, vips: &[VipRow]) -> bool {
         self.values(tables, vips).0 == self.known
     }
 
     /// Replaces the contents of the VIP map.
-    pub(super) fn set_vips(&mut self, tables: &Tables, vips: &[VipRow]) -> Result<(), KernelError> {
+    pub(crate) fn set_vips(&mut self, tables: &Tables, vips: &[VipRow]) -> Result<(), KernelError> {
         // An earlier update may have failed halfway.
         self.known = read_map(&self.vips, VIPS)?;
         let (wanted, last) = self.values(tables, vips);
@@ -79,12 +81,12 @@ impl GateMaps {
         }
         // A filter bit is set before its VIP is added and cleared after the VIP is removed. The
         // cells are empty in between, so the programs consult the map.
-        tables.set_vip_cells(&BTreeMap::new());
-        tables.set_vip_filter(self.known.keys().chain(wanted.keys()));
+        set_vip_cells(tables, &BTreeMap::new());
+        set_vip_filter(tables, self.known.keys().chain(wanted.keys()));
         sync_map(&mut self.vips, VIPS, &self.known, &wanted)?;
-        tables.set_vip_filter(wanted.keys());
-        tables.set_vip_cells(&wanted);
-        tables.flows_changed();
+        set_vip_filter(tables, wanted.keys());
+        set_vip_cells(tables, &wanted);
+        tables.gates().invalidate_flow_cache();
         (self.known, self.last_vip_number) = (wanted, last);
         Ok(())
     }
@@ -104,35 +106,35 @@ impl GateMaps {
                 }
                 last
             });
-            (address, vip_value(vip.slot, tables.client_interface_number(vip.ifindex), number))
+            (address, vip_value(vip.slot, tables.steering().client_interface_number(vip.ifindex), number))
         };
         (vips.iter().map(&mut value).collect(), last)
     }
 
     /// Returns whether the map contains exactly these MAC addresses.
-    pub(super) fn contains_macs(&self, macs: &[GroupMac]) -> Result<bool, KernelError> {
+    pub(crate) fn contains_macs(&self, macs: &[GroupMac]) -> Result<bool, KernelError> {
         Ok(read_map(&self.macs, MACS)? == mac_entries(macs))
     }
 
     /// Replaces the groups' MAC addresses.
-    pub(super) fn set_macs(&mut self, tables: &Tables, macs: &[GroupMac]) -> Result<(), KernelError> {
+    pub(crate) fn set_macs(&mut self, tables: &Tables, macs: &[GroupMac]) -> Result<(), KernelError> {
         let known = read_map(&self.macs, MACS)?;
         sync_map(&mut self.macs, MACS, &known, &mac_entries(macs))?;
-        tables.set_macs(macs);
+        tables.gates().set_macs(macs);
         Ok(())
     }
 
     /// Returns a reader for the flow table, and the address of each VIP number.
-    pub(super) fn flow_reader(&self) -> (FlowReader, BTreeMap<u16, [u32; 4]>) {
+    pub(crate) fn flow_reader(&self) -> (FlowReader, BTreeMap<u16, [u32; 4]>) {
         let vips = self.known.iter().map(|(address, value)| (vip_number(*value), words(address))).collect();
         (self.flows.reader(), vips)
     }
 
     /// Records flows as the peer's. Flows with a newer local record and flows to unknown VIPs are
     /// skipped.
-    pub(super) fn learn_flows(&mut self, slot: u32, flows: &[Flow], tables: &Tables) -> Result<(), KernelError> {
+    pub(crate) fn learn_flows(&mut self, slot: u32, flows: &[Flow], tables: &Tables) -> Result<(), KernelError> {
         let result = self.flows.learn(slot, flows, |vip| self.known.get(&key(vip)).copied().map(vip_number));
-        tables.flows_changed();
+        tables.gates().invalidate_flow_cache();
         result
     }
 }
@@ -160,37 +162,35 @@ fn sync_map<K: Pod + Ord, V: Pod>(
     Ok(())
 }
 
-impl Tables {
-    /// Sets the bit filter in front of the VIP map to pass these addresses, and any that share
-    /// their bits.
-    fn set_vip_filter<'a>(&self, addresses: impl Iterator<Item = &'a [u8; 16]>) {
-        let mut filter = [0; VIP_FILTER_WORDS];
-        for address in addresses {
-            let (word, bit) = vip_bit(vip_cell(&words(address)));
-            filter[word] |= bit;
-        }
-        for (word, value) in self.control().vip_filter.iter().zip(filter) {
-            word.store(value);
-        }
-        fence(Ordering::SeqCst);
+/// Sets the bit filter in front of the VIP map to pass these addresses, and any that share
+/// their bits.
+fn set_vip_filter<'a>(tables: &Tables, addresses: impl Iterator<Item = &'a [u8; 16]>) {
+    let mut filter = [0; VIP_FILTER_WORDS];
+    for address in addresses {
+        let (word, bit) = vip_bit(vip_cell(&words(address)));
+        filter[word] |= bit;
     }
+    for (word, value) in tables.control().vip_filter.iter().zip(filter) {
+        word.store(value);
+    }
+    fence(Ordering::SeqCst);
+}
 
-    /// Fills the lookup cells. A cell that several VIPs share stays empty.
-    fn set_vip_cells(&self, vips: &BTreeMap<[u8; 16], u32>) {
-        let mut cells = vec![Vec::new(); VIP_CELLS];
-        for (address, value) in vips {
-            let address = words(address);
-            cells[vip_cell(&address)].push((address, *value));
-        }
-        for (row, sharing) in self.cells().iter().zip(&cells) {
-            row.store(if let [(address, value)] = &sharing[..] { Some((address, *value)) } else { None });
-        }
-        fence(Ordering::SeqCst);
+/// Fills the lookup cells. A cell that several VIPs share stays empty.
+fn set_vip_cells(tables: &Tables, vips: &BTreeMap<[u8; 16], u32>) {
+    let mut cells = vec![Vec::new(); VIP_CELLS];
+    for (address, value) in vips {
+        let address = words(address);
+        cells[vip_cell(&address)].push((address, *value));
     }
+    for (row, sharing) in tables.cells().iter().zip(&cells) {
+        row.store(if let [(address, value)] = &sharing[..] { Some((address, *value)) } else { None });
+    }
+    fence(Ordering::SeqCst);
 }
 
 /// Splits an address into words in memory order.
-pub(super) fn words(address: &[u8; 16]) -> [u32; 4] {
+pub(crate) fn words(address: &[u8; 16]) -> [u32; 4] {
     let (chunks, _) = address.as_chunks::<4>();
     std::array::from_fn(|i| u32::from_ne_bytes(chunks[i]))
 }
@@ -200,7 +200,7 @@ fn mac_entries(macs: &[GroupMac]) -> BTreeMap<u64, u32> {
 }
 
 /// Returns the map key of an address. IPv4 addresses are mapped to `::ffff:a.b.c.d`.
-pub(super) fn key(address: IpAddr) -> [u8; 16] {
+pub(crate) fn key(address: IpAddr) -> [u8; 16] {
     let address: Ipv6Addr = match address {
         IpAddr::V4(address) => address.to_ipv6_mapped(),
         IpAddr::V6(address) => address,

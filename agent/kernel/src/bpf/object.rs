@@ -13,16 +13,17 @@ use baton_ebpf::{
     wire::LINKS_MAX,
 };
 
-use super::{
-    bpffs,
+use super::{bpffs, features::Features};
+use crate::{
     error::{KernelError, map_error},
-    features::Features,
-    region::{Region, Row},
-    tables::{Regions, Tables},
+    tables::{
+        Regions, Tables,
+        region::{Region, Row},
+    },
 };
 
 /// Compiled from agent-ebpf by `cargo xtask bpf`.
-static OBJECT: &[u8] = aya::include_bytes_aligned!("../programs/baton-programs");
+static OBJECT: &[u8] = aya::include_bytes_aligned!("../../programs/baton-programs");
 
 /// Runs at tc ingress of a backplane link.
 pub const HEARTBEAT_INGRESS: &str = "beat_ingress";
@@ -55,10 +56,10 @@ pub const MAC_INGRESS: &str = "mac_ingress";
 pub const MAC_EGRESS: &str = "mac_egress";
 
 /// Runs at the `sched_process_exit` tracepoint.
-pub(super) const PROCESS_EXIT: &str = "process_exit";
+pub(crate) const PROCESS_EXIT: &str = "process_exit";
 
 /// The tc programs that every machine uses.
-pub(super) const CLASSIFIERS: [&str; 10] = [
+pub(crate) const CLASSIFIERS: [&str; 10] = [
     HEARTBEAT_INGRESS,
     HEARTBEAT_EGRESS,
     GATE_INGRESS,
@@ -71,33 +72,33 @@ pub(super) const CLASSIFIERS: [&str; 10] = [
     TUNNEL_EGRESS,
 ];
 /// The tc programs that are loaded only if a group has a virtual MAC address.
-pub(super) const MAC_CLASSIFIERS: [&str; 2] = [MAC_INGRESS, MAC_EGRESS];
+pub(crate) const MAC_CLASSIFIERS: [&str; 2] = [MAC_INGRESS, MAC_EGRESS];
 
 /// Returns whether a tc program name is one of Baton's.
-pub(super) fn is_ours(name: &str) -> bool {
+pub(crate) fn is_ours(name: &str) -> bool {
     CLASSIFIERS.contains(&name) || MAC_CLASSIFIERS.contains(&name)
 }
 
 /// The names of the maps, in the object and on bpffs.
-pub(super) const CONTROL: &str = "CONTROL";
-pub(super) const PEER: &str = "PEER";
-pub(super) const COUNTERS: &str = "COUNTERS";
-pub(super) const GATE: &str = "GATE";
-pub(super) const VIPS: &str = "VIPS";
-pub(super) const MACS: &str = "MACS";
-pub(super) const CELLS: &str = "CELLS";
-pub(super) const TENURES: &str = "TENURES";
-pub(super) const STEER: &str = "STEER";
-pub(super) const FLOWS: &str = "FLOWS";
-pub(super) const FRAGMENTS: &str = "FRAGMENTS";
+pub(crate) const CONTROL: &str = "CONTROL";
+pub(crate) const PEER: &str = "PEER";
+pub(crate) const COUNTERS: &str = "COUNTERS";
+pub(crate) const GATE: &str = "GATE";
+pub(crate) const VIPS: &str = "VIPS";
+pub(crate) const MACS: &str = "MACS";
+pub(crate) const CELLS: &str = "CELLS";
+pub(crate) const TENURES: &str = "TENURES";
+pub(crate) const STEER: &str = "STEER";
+pub(crate) const FLOWS: &str = "FLOWS";
+pub(crate) const FRAGMENTS: &str = "FRAGMENTS";
 /// The maps of the exit monitor, which are not pinned.
-pub(super) const WATCHED: &str = "WATCHED";
-pub(super) const EXITS: &str = "EXITS";
+pub(crate) const WATCHED: &str = "WATCHED";
+pub(crate) const EXITS: &str = "EXITS";
 const MAPS: [&str; 11] = [CONTROL, PEER, COUNTERS, GATE, VIPS, CELLS, MACS, TENURES, STEER, FLOWS, FRAGMENTS];
 
 /// Loads the object, including the virtual MAC programs if `macs` is set. If a directory is given,
 /// maps that are pinned there are reused and the others are pinned there.
-pub(super) fn load(dir: Option<&Path>, macs: bool) -> Result<Ebpf, KernelError> {
+pub(crate) fn load(dir: Option<&Path>, macs: bool) -> Result<Ebpf, KernelError> {
     let mut loader = EbpfLoader::new();
     // The programs have no relocations against kernel types, and parsing the kernel's BTF would
     // dominate the load time.
@@ -125,27 +126,27 @@ fn classifiers(macs: bool) -> impl Iterator<Item = &'static str> {
 }
 
 /// Returns the programs that [`load`] loads, which excludes [`PROCESS_EXIT`].
-pub(super) fn loaded(macs: bool) -> impl Iterator<Item = &'static str> {
+pub(crate) fn loaded(macs: bool) -> impl Iterator<Item = &'static str> {
     classifiers(macs).chain(Features::detect().xdp.then_some(HEARTBEAT_XDP))
 }
 
 /// Adds the program's name to an aya error.
-pub(super) fn program_error(program: &'static str) -> impl FnOnce(ProgramError) -> KernelError {
+pub(crate) fn program_error(program: &'static str) -> impl FnOnce(ProgramError) -> KernelError {
     move |source| KernelError::Program { program, source: Box::new(source) }
 }
 
-pub(super) fn classifier<'a>(ebpf: &'a mut Ebpf, name: &'static str) -> Result<&'a mut SchedClassifier, KernelError> {
+pub(crate) fn classifier<'a>(ebpf: &'a mut Ebpf, name: &'static str) -> Result<&'a mut SchedClassifier, KernelError> {
     let program = ebpf.program_mut(name).ok_or(KernelError::Missing(name))?;
     program.try_into().map_err(program_error(name))
 }
 
-pub(super) fn xdp<'a>(ebpf: &'a mut Ebpf, name: &'static str) -> Result<&'a mut Xdp, KernelError> {
+pub(crate) fn xdp<'a>(ebpf: &'a mut Ebpf, name: &'static str) -> Result<&'a mut Xdp, KernelError> {
     let program = ebpf.program_mut(name).ok_or(KernelError::Missing(name))?;
     program.try_into().map_err(program_error(name))
 }
 
 /// Maps the tables of a loaded object into memory.
-pub(super) fn tables(ebpf: &Ebpf) -> Result<Tables, KernelError> {
+pub(crate) fn tables(ebpf: &Ebpf) -> Result<Tables, KernelError> {
     let array = |name| match ebpf.map(name) {
         Some(Map::Array(data)) => Ok(data),
         _ => Err(KernelError::Missing(name)),
@@ -164,7 +165,7 @@ pub(super) fn tables(ebpf: &Ebpf) -> Result<Tables, KernelError> {
 
 /// Maps pinned tables into memory. They are read-only, except for the control table if the caller
 /// renews the lease.
-pub(super) fn pinned_tables(dir: &Path, renews_lease: bool) -> Result<Tables, KernelError> {
+pub(crate) fn pinned_tables(dir: &Path, renews_lease: bool) -> Result<Tables, KernelError> {
     let open = |name| MapData::from_pin(dir.join(name)).map_err(map_error(name));
     let rows = Regions {
         control: region(&open(CONTROL)?, CONTROL, 1, renews_lease)?,
@@ -180,7 +181,7 @@ pub(super) fn pinned_tables(dir: &Path, renews_lease: bool) -> Result<Tables, Ke
 
 /// Maps the control table of a running program read-only. Returns `None` if the program has none,
 /// or has another layout.
-pub(super) fn control_of(program: u32) -> Option<Region<Control>> {
+pub(crate) fn control_of(program: u32) -> Option<Region<Control>> {
     let program = loaded_programs().filter_map(Result::ok).find(|known| known.id() == program)?;
     let maps = program.map_ids().ok()??;
     let control =
@@ -202,7 +203,7 @@ fn region<T: Row>(map: &MapData, name: &'static str, rows: usize, writable: bool
 
 /// Pins a program under its name, replacing an earlier agent's pin. The pin is used for inspection
 /// and BPF_PROG_TEST_RUN.
-pub(super) fn pin_program(ebpf: &mut Ebpf, name: &'static str, dir: &Path) -> Result<(), KernelError> {
+pub(crate) fn pin_program(ebpf: &mut Ebpf, name: &'static str, dir: &Path) -> Result<(), KernelError> {
     let path = dir.join(name);
     bpffs::remove(&path)?;
     let program = ebpf.program_mut(name).ok_or(KernelError::Missing(name))?;

@@ -42,7 +42,7 @@ pub struct PeerView {
 }
 
 impl PeerView {
-    pub(super) fn of(peer: &Peer) -> Self {
+    pub(crate) fn of(peer: &Peer) -> Self {
         let flags = peer.flags.load() as u8;
         let leader = peer.leader.load() as u8;
         Self {
@@ -99,7 +99,7 @@ pub struct LinkView {
 }
 
 impl LinkView {
-    pub(super) fn of(link: &PeerLink) -> Self {
+    pub(crate) fn of(link: &PeerLink) -> Self {
         let reordered = link.reordered.load();
         Self {
             last_seen: link.last_seen.load(),
@@ -125,7 +125,6 @@ fn buckets(histogram: &Histogram) -> Buckets {
 
 /// A snapshot of a backplane link's [`Counters`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(missing_docs, reason = "each field is documented at the layout's field of the same name")]
 pub struct CountersView {
     pub forged: u64,
     pub malformed: u64,
@@ -140,7 +139,7 @@ pub struct CountersView {
 }
 
 impl CountersView {
-    pub(super) fn of(counters: &Counters) -> Self {
+    pub(crate) fn of(counters: &Counters) -> Self {
         Self {
             forged: counters.forged.load(),
             malformed: counters.malformed.load(),

@@ -7,7 +7,12 @@ use std::{
 
 use aya::programs::{SchedClassifier, TcAttachType, links::PinnedLink};
 
-use super::{Interface, KernelConfig, bpffs, device, error::KernelError, hooks::LINK_PREFIX, object};
+use super::hooks::LINK_PREFIX;
+use crate::{
+    Interface, KernelConfig, KernelError,
+    bpf::{bpffs, object},
+    device,
+};
 
 /// Removes this voter's programs that are pinned under other names, and returns whether there were
 /// any. Their gates would block the VIPs forever, and they would keep acknowledging heartbeats by
@@ -15,7 +20,7 @@ use super::{Interface, KernelConfig, bpffs, device, error::KernelError, hooks::L
 ///
 /// Only programs on this agent's interfaces can do either. Agents of other clusters may share those
 /// interfaces, and agents in other network namespaces may share the bpffs.
-pub(super) fn remove(config: &KernelConfig) -> Result<bool, KernelError> {
+pub(crate) fn remove(config: &KernelConfig) -> Result<bool, KernelError> {
     let own = bpffs::node_dir(&config.bpffs, &config.cluster, &config.node);
     let all = bpffs::node_dir(&config.bpffs, &config.cluster, "");
     let (Some(parent), Some(prefix)) = (own.parent(), all.file_name().and_then(|name| name.to_str())) else {

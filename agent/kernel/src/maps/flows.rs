@@ -17,10 +17,9 @@ use aya::{
 use baton_ebpf::steering::{FLOW_AGE_NS, FLOW_LOCAL, FLOW_PEER, FLOWS_MAX, FlowKey, FlowState, MULTIPLE_PACKETS};
 use serde::{Deserialize, Serialize};
 
-use super::{
+use crate::{
+    bpf::object::FLOWS,
     error::{KernelError, map_error},
-    gate,
-    object::FLOWS,
 };
 use baton_cluster::ids::Nanos;
 use baton_host::clock;
@@ -57,7 +56,7 @@ struct State(FlowState);
 unsafe impl Pod for State {}
 
 #[derive(Debug)]
-pub(super) struct FlowTable {
+pub(crate) struct FlowTable {
     map: HashMap<MapData, Key, State>,
     reader: FlowReader,
 }
@@ -65,7 +64,7 @@ pub(super) struct FlowTable {
 /// Reads the table without holding the lock on the maps, because a full read takes tens of
 /// milliseconds.
 #[derive(Clone, Debug)]
-pub(super) struct FlowReader(Arc<OwnedFd>);
+pub(crate) struct FlowReader(Arc<OwnedFd>);
 
 const IPPROTO_TCP: u8 = 6;
 /// How long a flow with a single packet stays active. By then, the client has its response and has
@@ -73,7 +72,7 @@ const IPPROTO_TCP: u8 = 6;
 const SINGLE_PACKET_AGE_NS: Nanos = 300_000_000;
 
 impl FlowTable {
-    pub(super) fn take(map: Map) -> Result<Self, KernelError> {
+    pub(crate) fn take(map: Map) -> Result<Self, KernelError> {
         let Map::LruHashMap(data) = &map else {
             return Err(KernelError::Missing(FLOWS));
         };
@@ -81,13 +80,13 @@ impl FlowTable {
         Ok(Self { map: HashMap::try_from(map).map_err(map_error(FLOWS))?, reader })
     }
 
-    pub(super) fn reader(&self) -> FlowReader {
+    pub(crate) fn reader(&self) -> FlowReader {
         self.reader.clone()
     }
 
     /// Records flows as the peer's. `number` maps a VIP to the number that identifies it in flow
     /// keys.
-    pub(super) fn learn(
+    pub(crate) fn learn(
         &mut self,
         slot: u32,
         flows: &[Flow],
@@ -118,7 +117,7 @@ impl FlowReader {
     /// The table evicts entries only when it is full, so this skips flows last seen before `since`,
     /// expired flows, and completed single-packet exchanges, of which a name server has tens of
     /// thousands.
-    pub(super) fn recent(
+    pub(crate) fn recent(
         &self,
         slot: u32,
         since: Nanos,
@@ -144,7 +143,7 @@ impl FlowReader {
 
     /// Returns the time of the last packet of any local connectionless flow with more than one
     /// packet.
-    pub(super) fn last_multi_packet_flow(&self, slot: u32) -> Result<Option<Nanos>, KernelError> {
+    pub(crate) fn last_multi_packet_flow(&self, slot: u32) -> Result<Option<Nanos>, KernelError> {
         let mut last = None;
         read_all(&self.0, |key, state| {
             if state.slot == slot | MULTIPLE_PACKETS && state.flow_owner == FLOW_LOCAL && key.protocol != IPPROTO_TCP {
@@ -186,7 +185,7 @@ fn flow(key: &FlowKey, vip: &[u32; 4], age_ns: Nanos) -> Flow {
 
 fn flow_key(flow: &Flow, vip: u16) -> FlowKey {
     FlowKey {
-        source: gate::words(&gate::key(flow.source)),
+        source: super::words(&super::key(flow.source)),
         source_port: flow.source_port.to_be(),
         destination_port: flow.destination_port.to_be(),
         vip,
@@ -305,7 +304,7 @@ mod tests {
             };
             let key = flow_key(&known, 9);
             assert_eq!((key.source_port.to_ne_bytes(), key.vip), (1234u16.to_be_bytes(), 9));
-            assert_eq!(flow(&key, &gate::words(&gate::key(known.destination)), 5), known);
+            assert_eq!(flow(&key, &crate::maps::words(&crate::maps::key(known.destination)), 5), known);
         }
     }
 }

@@ -20,11 +20,14 @@ use aya::{
     util::KernelVersion,
 };
 
-use super::{
-    Interface, bpffs, device,
-    error::KernelError,
-    filters::{self, FilterOwner},
-    object::{self, HEARTBEAT_EGRESS, HEARTBEAT_INGRESS, HEARTBEAT_XDP, STEER_INGRESS},
+use super::clsact::{self, FilterOwner};
+use crate::{
+    Interface, KernelError,
+    bpf::{
+        bpffs,
+        object::{self, HEARTBEAT_EGRESS, HEARTBEAT_INGRESS, HEARTBEAT_XDP, STEER_INGRESS},
+    },
+    device,
 };
 
 /// How tc programs are attached to an interface.
@@ -59,25 +62,25 @@ pub struct Hook {
     pub interface: Interface,
     pub mechanism: Mechanism,
     /// The tc direction, or `None` for XDP.
-    pub(super) direction: Option<TcAttachType>,
-    pub(super) program_id: u32,
+    pub(crate) direction: Option<TcAttachType>,
+    pub(crate) program_id: u32,
     /// The reason why the requested mechanism was not used.
     pub fallback: Option<String>,
 }
 
 /// Attaches the programs of one object and records the resulting hooks.
-pub(super) struct Attacher<'a> {
+pub(crate) struct Attacher<'a> {
     /// A newly loaded object, or `None` to use the tc programs that are pinned in `folder`.
-    pub(super) ebpf: Option<&'a mut Ebpf>,
-    pub(super) dir: &'a Path,
-    pub(super) chain: Chain,
-    pub(super) voter: FilterOwner,
-    pub(super) hooks: Vec<Hook>,
+    pub(crate) ebpf: Option<&'a mut Ebpf>,
+    pub(crate) dir: &'a Path,
+    pub(crate) chain: Chain,
+    pub(crate) voter: FilterOwner,
+    pub(crate) hooks: Vec<Hook>,
 }
 
 impl Attacher<'_> {
     /// Attaches a tc program first in its chain, or swaps it into its pinned link.
-    pub(super) fn tc(
+    pub(crate) fn tc(
         &mut self,
         program: &'static str,
         interface: &Interface,
@@ -110,14 +113,14 @@ impl Attacher<'_> {
 
     /// Removes a clsact filter that an earlier agent may have left. Pinned links are removed by
     /// [`Self::remove_stale`] instead.
-    pub(super) fn detach_filter(&self, program: &'static str, interface: &Interface, direction: TcAttachType) {
+    pub(crate) fn detach_filter(&self, program: &'static str, interface: &Interface, direction: TcAttachType) {
         if !self.chain.uses_tcx() {
-            filters::remove(interface, direction, self.voter, |name| name == program);
+            clsact::remove(interface, direction, self.voter, |name| name == program);
         }
     }
 
     /// Attaches the XDP program in native mode, or swaps it into its pinned link.
-    pub(super) fn xdp(&mut self, interface: &Interface) -> Result<(), KernelError> {
+    pub(crate) fn xdp(&mut self, interface: &Interface) -> Result<(), KernelError> {
         let pin = self.pin(HEARTBEAT_XDP, interface);
         let program = object::xdp(self.ebpf.as_mut().ok_or(KernelError::Missing(HEARTBEAT_XDP))?, HEARTBEAT_XDP)?;
         let error = attach_error(HEARTBEAT_XDP, interface);
@@ -148,7 +151,7 @@ impl Attacher<'_> {
     }
 
     /// Removes the pinned links of interfaces and programs that are no longer configured.
-    pub(super) fn remove_stale(&self) -> Result<(), KernelError> {
+    pub(crate) fn remove_stale(&self) -> Result<(), KernelError> {
         let wanted: std::collections::BTreeSet<_> =
             self.hooks.iter().map(|hook| link_name(hook.program, &hook.interface)).collect();
         for name in bpffs::list_dir(self.dir)? {
@@ -165,7 +168,7 @@ impl Attacher<'_> {
 }
 
 /// The name prefix of link pins.
-pub(super) const LINK_PREFIX: &str = "link_";
+pub(crate) const LINK_PREFIX: &str = "link_";
 
 /// Uses the ifindex, because interface names can contain dots, which bpffs reserves, and can move
 /// between interfaces.
@@ -221,7 +224,7 @@ fn foreign_programs_before(
         programs.iter().map(|known| (Some(known.id()), is_ours(known))).collect()
     } else {
         let filters =
-            filters::list(interface, direction).map_err(|error| ProgramError::IOError(io::Error::other(error)))?;
+            clsact::list(interface, direction).map_err(|error| ProgramError::IOError(io::Error::other(error)))?;
         filters.iter().map(|filter| (filter.program, object::is_ours(&filter.name))).collect()
     };
     let ours = chain.iter().position(|(known, _)| *known == Some(program));
@@ -229,9 +232,9 @@ fn foreign_programs_before(
 }
 
 /// Removes all of this voter's clsact filters from an interface.
-pub(super) fn remove_filters(interface: &Interface, voter: FilterOwner) {
+pub(crate) fn remove_filters(interface: &Interface, voter: FilterOwner) {
     for direction in [TcAttachType::Ingress, TcAttachType::Egress] {
-        filters::remove(interface, direction, voter, |_| true);
+        clsact::remove(interface, direction, voter, |_| true);
     }
 }
 
@@ -259,8 +262,8 @@ fn clsact(
         tracing::debug!(device = interface.name, %error, "clsact not added");
     }
     let priority = priority(name);
-    let before = filters::list(interface, direction).map_err(|error| ProgramError::IOError(io::Error::other(error)))?;
-    let options = NlOptions { priority, handle: filters::free_handle(&before, priority), classid: None };
+    let before = clsact::list(interface, direction).map_err(|error| ProgramError::IOError(io::Error::other(error)))?;
+    let options = NlOptions { priority, handle: clsact::free_handle(&before, priority), classid: None };
     let id = program.attach_with_options(&interface.name, direction, TcAttachOptions::Netlink(options))?;
     // The filter must outlive this process, and dropping the handle would remove it.
     std::mem::forget(program.take_link(id)?);
@@ -300,15 +303,15 @@ impl Hook {
 
     /// Returns the number of foreign programs that run before this one, or `None` if it is not
     /// attached or is an XDP program.
-    pub(super) fn programs_before(&self) -> Result<Option<usize>, ProgramError> {
+    pub(crate) fn programs_before(&self) -> Result<Option<usize>, ProgramError> {
         let Some(direction) = self.direction else { return Ok(None) };
         foreign_programs_before(&self.interface, direction, self.mechanism, self.program_id)
     }
 
     /// Removes a clsact filter. TCX and XDP links are removed with their pins.
-    pub(super) fn remove_filter(&self, voter: FilterOwner) {
+    pub(crate) fn remove_filter(&self, voter: FilterOwner) {
         if let (Mechanism::Clsact, Some(direction)) = (self.mechanism, self.direction) {
-            filters::remove(&self.interface, direction, voter, |name| name == self.program);
+            clsact::remove(&self.interface, direction, voter, |name| name == self.program);
         }
     }
 }

@@ -1,0 +1,7 @@
+//! Loading and pinning the BPF object, and probing the kernel's support for it.
+
+pub(crate) mod bpffs;
+pub(crate) mod features;
+pub(crate) mod object;
+pub mod probe;
+pub mod test_run;

@@ -1,0 +1,196 @@
+//! The handle through which a running agent uses the datapath.
+
+use std::{
+    io,
+    sync::{Arc, Mutex},
+};
+
+use baton_cluster::{
+    command::Electorate,
+    ids::{Incarnation, Nanos},
+};
+
+use crate::{
+    DisplacedProgram, ExitMonitor, Flow, Hook, Interface, KernelError, Tables, VipRow, attachments::Attachments, host,
+    lock, maps::GateMaps, start::ethernet_address,
+};
+
+/// The datapath of a running agent. Dropping it leaves the pinned programs, maps and links in place.
+///
+/// Without BPF, the methods for maps and attachments do nothing. The methods that query or change
+/// attachments must be called in the agent's network namespace.
+#[derive(Debug)]
+pub struct Kernel {
+    tables: Arc<Tables>,
+    bpf: Option<Bpf>,
+    exit_monitor: Option<Arc<ExitMonitor>>,
+}
+
+/// The parts that exist only with BPF.
+#[derive(Debug)]
+struct Bpf {
+    maps: Mutex<GateMaps>,
+    attachments: Attachments,
+}
+
+impl Kernel {
+    pub(crate) fn with_bpf(
+        tables: Tables,
+        maps: GateMaps,
+        attachments: Attachments,
+        exit_monitor: Option<Arc<ExitMonitor>>,
+    ) -> Self {
+        Self { tables: Arc::new(tables), bpf: Some(Bpf { maps: Mutex::new(maps), attachments }), exit_monitor }
+    }
+
+    pub(crate) fn without_bpf(tables: Tables) -> Self {
+        Self { tables: Arc::new(tables), bpf: None, exit_monitor: None }
+    }
+
+    pub fn tables(&self) -> Arc<Tables> {
+        Arc::clone(&self.tables)
+    }
+
+    /// Returns whether BPF programs enforce the gate.
+    pub fn enforced(&self) -> bool {
+        self.bpf.is_some()
+    }
+
+    /// Returns whether BPF programs acknowledge heartbeats. If not, the agent must do it, even if
+    /// the gate is enforced.
+    pub fn acknowledges_heartbeats(&self) -> bool {
+        self.tables.in_kernel()
+    }
+
+    /// Returns the exit monitor. There is none without BPF, in a PID namespace, or if the kernel
+    /// refused the program.
+    pub fn exit_monitor(&self) -> Option<Arc<ExitMonitor>> {
+        self.exit_monitor.clone()
+    }
+
+    /// Sets the voters whose acknowledgments renew the lease (docs/internals/safety.md, rule 9).
+    /// Replacing an electorate takes a few milliseconds, because no program may still be using the
+    /// old one when this returns.
+    pub fn set_electorate(&self, electorate: Electorate) {
+        if self.tables.set_electorate(electorate) {
+            host::wait_for_programs();
+            self.tables.recompute_lease();
+        }
+    }
+
+    /// Hands over to the new incarnation after [`crate::adopt`]. The gates must reflect its
+    /// barrier. The old incarnation's lease is kept, because it belongs to this machine and expires
+    /// by itself.
+    pub fn publish(&self, incarnation: Incarnation) {
+        self.tables.publish(incarnation);
+    }
+
+    /// Drops the state that [`crate::adopt`] kept. The gates close, and the incarnation starts
+    /// without a lease.
+    pub fn discard_adopted_state(&self, incarnation: Incarnation) {
+        self.tables.quiesce();
+        host::wait_for_programs();
+        self.tables.clear_lease();
+        self.tables.publish(incarnation);
+    }
+
+    /// Replaces the VIPs that the gate protects. VIPs that remain are protected throughout.
+    pub fn set_vips(&self, vips: &[VipRow]) -> Result<(), KernelError> {
+        match &self.bpf {
+            Some(bpf) => lock(&bpf.maps).set_vips(&self.tables, vips),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the connectionless flows that this node serves for a group, which the next owner
+    /// needs before it announces. Reading a full table takes tens of milliseconds, but blocks no
+    /// other thread.
+    pub fn recent_flows(&self, slot: u32) -> Result<Vec<Flow>, KernelError> {
+        match &self.bpf {
+            Some(bpf) => {
+                let (reader, vips) = lock(&bpf.maps).flow_reader();
+                reader.recent(slot, self.tables.gates().active_since(slot), &vips)
+            }
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Returns the time of the last packet among those of [`Self::recent_flows`] that had more than
+    /// one. A completed single-packet exchange no longer depends on any node.
+    pub fn last_multi_packet_flow(&self, slot: u32) -> Result<Option<Nanos>, KernelError> {
+        match &self.bpf {
+            Some(bpf) => {
+                let (reader, _) = lock(&bpf.maps).flow_reader();
+                reader.last_multi_packet_flow(slot)
+            }
+            None => Ok(None),
+        }
+    }
+
+    /// Records the flows that the peer of a switchover serves. Flows that this node has served more
+    /// recently are kept.
+    pub fn learn_flows(&self, slot: u32, flows: &[Flow]) -> Result<(), KernelError> {
+        match &self.bpf {
+            Some(bpf) => lock(&bpf.maps).learn_flows(slot, flows, &self.tables),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the attached programs and their interfaces.
+    pub fn hooks(&self) -> Arc<[Hook]> {
+        self.attachments().map(Attachments::hooks).unwrap_or_default()
+    }
+
+    /// Returns the client-facing interfaces that have the gate, or `None` if it is not enforced.
+    pub fn gated_interfaces(&self) -> Option<Vec<Interface>> {
+        self.attachments().map(Attachments::gated_interfaces)
+    }
+
+    /// Returns the client-facing interfaces that have a foreign XDP program, with the program's ID.
+    /// Packets that such a program handles never reach the gate.
+    pub fn xdp_bypasses(&self) -> io::Result<Vec<(Interface, u32)>> {
+        self.attachments().map_or(Ok(Vec::new()), Attachments::xdp_bypasses)
+    }
+
+    /// Returns the gate programs that were removed or no longer run first.
+    pub fn displaced(&self) -> Vec<DisplacedProgram> {
+        self.attachments().map(Attachments::displaced).unwrap_or_default()
+    }
+
+    /// Attaches all programs again at the head of their chains.
+    ///
+    /// # Errors
+    /// After an error, an interface without the gate may serve VIPs regardless of the lease.
+    pub fn reattach(&self) -> Result<(), KernelError> {
+        self.attachments().map_or(Ok(()), Attachments::reattach)
+    }
+
+    /// Extends the gate to `present`, which lists all interfaces except loopback. Returns an error
+    /// for each interface that could not be covered. The next call retries those.
+    pub fn cover_interfaces(&self, present: &[Interface]) -> Vec<KernelError> {
+        self.attachments().map(|attachments| attachments.cover_interfaces(present)).unwrap_or_default()
+    }
+
+    /// Moves the programs of a backplane link to the Ethernet interface that now has the link's
+    /// address.
+    pub fn move_backplane(&self, link: usize, interface: &Interface) -> Result<(), KernelError> {
+        let Some(attachments) = self.attachments() else { return Ok(()) };
+        ethernet_address(interface)?;
+        attachments.replace_link(link, interface);
+        attachments.reattach()?;
+        // Only now do the programs treat packets on that interface as heartbeats.
+        if let Some(word) = self.tables.control().link_ifindex.get(link) {
+            word.store(u64::from(interface.ifindex));
+        }
+        Ok(())
+    }
+
+    /// Removes all programs, links and maps from the kernel. Nothing is gated afterward.
+    pub fn unpin_all(self) -> Result<(), KernelError> {
+        self.bpf.map_or(Ok(()), |bpf| bpf.attachments.detach())
+    }
+
+    fn attachments(&self) -> Option<&Attachments> {
+        self.bpf.as_ref().map(|bpf| &bpf.attachments)
+    }
+}

@@ -1,0 +1,107 @@
+//! Sets up the datapath for a new incarnation, with or without BPF.
+
+use std::sync::Arc;
+
+use baton_host::causes::causes;
+use tracing::warn;
+
+use crate::{
+    ExitMonitor, Interface, Kernel, KernelConfig, KernelError, Tables,
+    attachments::{self, Attachments},
+    bpf::{bpffs, object},
+    device, host,
+    maps::GateMaps,
+};
+
+/// Loads, pins and attaches the programs, reusing an earlier agent's pins, and starts a new
+/// incarnation.
+///
+/// # Errors
+/// If a step fails after the first write to the tables, the gates stay closed and the floors stay
+/// infinite.
+pub fn attach(config: &KernelConfig) -> Result<Kernel, KernelError> {
+    config.validate()?;
+    host::refuse_time_namespace()?;
+    let client_macs = config.client_interfaces.iter().map(ethernet_address).collect::<Result<Vec<_>, _>>()?;
+    for link in &config.links {
+        ethernet_address(&link.interface)?;
+    }
+    bpffs::ensure_mounted(&config.bpffs)?;
+    let node = bpffs::node_dir(&config.bpffs, &config.cluster, &config.node);
+    let dir = bpffs::version_dir(&node);
+    bpffs::create(&dir)?;
+
+    let mut ebpf = object::load(Some(&dir), !config.macs.is_empty())?;
+    let tables = object::tables(&ebpf)?;
+    // An earlier agent's programs may still be running. Disable them, and then wait for the
+    // invocations that had already begun.
+    tables.quiesce();
+    host::wait_for_programs();
+    tables.clear_lease();
+    tables.configure(config);
+    for (number, (interface, mac)) in config.client_interfaces.iter().zip(client_macs).enumerate() {
+        tables.steering().set_client_interface(number, interface.ifindex, mac);
+    }
+    // Fill the maps before attaching, and before another version's programs are removed. A gate
+    // that does not know a VIP would pass traffic for an address that an earlier agent left on the
+    // interface, while another node serves it.
+    let mut maps = GateMaps::take(&mut ebpf)?;
+    maps.set_vips(&tables, &config.vips)?;
+    maps.set_macs(&tables, &config.macs)?;
+
+    let attachments = Attachments::attach(&mut ebpf, node, config)?;
+    let exits = start_exit_monitor(&mut ebpf, config);
+    tables.publish(config.incarnation);
+    Ok(Kernel::with_bpf(tables, maps, attachments, exits))
+}
+
+/// Checks that [`attach`] could use these backplane and client-facing interfaces, and that the
+/// kernel accepts the programs. Nothing is attached or pinned.
+pub fn validate<'a>(
+    interfaces: impl IntoIterator<Item = &'a Interface>,
+    virtual_macs: bool,
+) -> Result<(), KernelError> {
+    host::refuse_time_namespace()?;
+    for interface in interfaces {
+        ethernet_address(interface)?;
+    }
+    object::load(None, virtual_macs).map(drop)
+}
+
+/// Creates the tables without BPF. The agent then handles heartbeats itself, and no gate is
+/// enforced.
+///
+/// # Errors
+/// Fails if an earlier agent's programs cannot be removed, because they would keep acknowledging
+/// heartbeats by their own floors and break this agent's promises.
+pub fn in_memory(config: &KernelConfig) -> Result<Kernel, KernelError> {
+    config.validate()?;
+    host::refuse_time_namespace()?;
+    attachments::remove_leftovers(config)?;
+    let tables = Tables::in_memory()?;
+    tables.quiesce();
+    tables.configure(config);
+    tables.publish(config.incarnation);
+    Ok(Kernel::without_bpf(tables))
+}
+
+/// Returns the MAC address of an interface. Fails unless it is an Ethernet interface.
+pub(crate) fn ethernet_address(interface: &Interface) -> Result<[u8; 6], KernelError> {
+    let info = device::query(interface.ifindex)
+        .map_err(|source| KernelError::Device { device: interface.name.clone(), source })?;
+    info.mac.ok_or_else(|| {
+        KernelError::Config(format!(
+            "{} is not an Ethernet interface; the backplane and VIPs require Ethernet interfaces",
+            interface.name
+        ))
+    })
+}
+
+/// The exit monitor is optional. Without it, exits are detected through pidfds.
+pub(crate) fn start_exit_monitor(ebpf: &mut aya::Ebpf, config: &KernelConfig) -> Option<Arc<ExitMonitor>> {
+    let attached = ExitMonitor::attach(ebpf, config.realtime);
+    attached
+        .map(Arc::new)
+        .map_err(|error| warn!(error = %causes(&error), "process exits will be detected more slowly"))
+        .ok()
+}

@@ -1,0 +1,107 @@
+//! Records of when the gate passed traffic for each group, in each of its recent epochs.
+
+use baton_cluster::ids::{Epoch, Nanos};
+use baton_ebpf::layout::{TENURES_PER_GROUP, Tenure, TenureRow, tenure_row};
+use baton_host::clock;
+
+/// The tenure table, indexed by [`tenure_row`].
+#[derive(Clone, Copy, Debug)]
+pub struct Tenures<'a> {
+    rows: &'a [TenureRow],
+}
+
+impl<'a> Tenures<'a> {
+    pub(super) fn new(rows: &'a [TenureRow]) -> Self {
+        Self { rows }
+    }
+
+    /// Claims the row for a group's epoch before its gate opens. Existing records of that epoch are
+    /// kept.
+    pub(crate) fn begin(&self, slot: u32, epoch: Epoch) {
+        let Some(row) = self.rows.get(tenure_row(slot, epoch) as usize).filter(|r| r.epoch.load() != epoch) else {
+            return;
+        };
+        for word in [&row.first_answer, &row.last_answer, &row.first_flow, &row.last_flow, &row.flows_awaited] {
+            word.store(0);
+        }
+        row.epoch.store(epoch);
+    }
+
+    /// Makes the new owner steer unknown connectionless flows to the old owner until
+    /// [`Self::flows_received`] is called or `timeout` expires.
+    pub fn await_flows(&self, slot: u32, epoch: Epoch, timeout: Nanos) {
+        self.set_awaited(slot, epoch, clock::now().saturating_add(timeout));
+    }
+
+    /// Records that the old owner's flows have arrived. Unknown flows now belong to the new owner.
+    pub fn flows_received(&self, slot: u32, epoch: Epoch) {
+        self.set_awaited(slot, epoch, 0);
+    }
+
+    fn set_awaited(&self, slot: u32, epoch: Epoch, until: Nanos) {
+        let row = self.rows.get(tenure_row(slot, epoch) as usize);
+        if let Some(row) = row.filter(|row| row.epoch.load() == epoch) {
+            row.flows_awaited.store(until);
+        }
+    }
+
+    pub(super) fn clear(&self, slot: u32) {
+        let first = slot as usize * TENURES_PER_GROUP;
+        for row in self.rows.iter().skip(first).take(TENURES_PER_GROUP) {
+            let tenure = [&row.first_answer, &row.last_answer, &row.first_flow, &row.last_flow];
+            tenure.into_iter().chain([&row.epoch, &row.flows_awaited]).for_each(|word| word.store(0));
+        }
+    }
+
+    /// Returns a group's tenure at an epoch, or `None` if no traffic passed or the row was reused.
+    pub fn get(&self, slot: u32, epoch: Epoch) -> Option<Tenure> {
+        let row = self.rows.get(tenure_row(slot, epoch) as usize)?;
+        read(row).filter(|(of, _)| *of == epoch).map(|(_, tenure)| tenure)
+    }
+
+    /// Returns the recent tenures of all groups with their slot and epoch. Empty without BPF.
+    pub fn all(&self) -> Vec<(u32, Epoch, Tenure)> {
+        let rows = self.rows.chunks(TENURES_PER_GROUP).zip(0..);
+        rows.flat_map(|(rows, slot)| rows.iter().filter_map(read).map(move |(epoch, t)| (slot, epoch, t))).collect()
+    }
+}
+
+/// Returns a row's epoch and tenure, or `None` if no traffic passed or the row is being reused.
+fn read(row: &TenureRow) -> Option<(Epoch, Tenure)> {
+    let epoch = row.epoch.load();
+    let tenure = Tenure {
+        first_answer: row.first_answer.load(),
+        last_answer: row.last_answer.load(),
+        first_flow: row.first_flow.load(),
+        last_flow: row.last_flow.load(),
+    };
+    (tenure != Tenure::default() && row.epoch.load() == epoch).then_some((epoch, tenure))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Tables;
+
+    #[test]
+    fn new_epoch_reuses_the_oldest_row() {
+        let tables = Tables::in_memory().expect("memory");
+        let tenures = tables.tenures();
+        let (old, new) = (5, 5 + TENURES_PER_GROUP as Epoch);
+        let note = |epoch, instant| {
+            tenures.begin(3, epoch);
+            tenures.rows[tenure_row(3, epoch) as usize].last_flow.store(instant);
+        };
+        let last = |epoch| tenures.get(3, epoch).map(|tenure| tenure.last_flow);
+        assert_eq!((tenures.all(), last(old)), (Vec::new(), None));
+        note(old, 7);
+        note(old + 1, 8);
+        tenures.begin(3, old);
+        assert_eq!((last(old), last(old + 1), last(new)), (Some(7), Some(8), None));
+        tenures.begin(3, new);
+        assert_eq!((last(old), last(new)), (None, None));
+        let all: Vec<_> = tenures.all().into_iter().map(|(slot, epoch, _)| (slot, epoch)).collect();
+        assert_eq!(all, [(3, old + 1)]);
+        tenures.begin(100_000, 1);
+    }
+}
