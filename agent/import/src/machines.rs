@@ -2,10 +2,9 @@
 
 use std::net::IpAddr;
 
-use super::{
-    ImportOptions,
-    draft::{Section, Value},
-};
+use baton_joining::writer::{Section, Value};
+
+use super::ImportOptions;
 
 /// The placeholder for a value that neither the input nor the command line provides. `baton check`
 /// rejects it.

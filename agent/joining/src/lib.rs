@@ -20,6 +20,7 @@ pub mod machine;
 pub mod message;
 pub mod server;
 pub mod token;
+pub mod writer;
 
 #[cfg(test)]
 mod tests {

@@ -2,9 +2,10 @@
 
 use std::{fmt, net::IpAddr};
 
+use baton_joining::writer::Section;
+
 use super::{
     super::{
-        draft::Section,
         names,
         report::{Outcome, Report, SourceLine},
     },

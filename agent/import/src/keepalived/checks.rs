@@ -1,8 +1,9 @@
 //! Translates keepalived's trackers (scripts, processes, files and interfaces) into checks.
 
+use baton_joining::writer::Section;
+
 use super::{
     super::{
-        draft::Section,
         names,
         report::{Outcome, Report, SourceLine},
     },
@@ -242,7 +243,7 @@ fn check_key(
     target: &str,
     reverse: bool,
     weight: i64,
-) -> Option<(&'static str, super::super::draft::Value)> {
+) -> Option<(&'static str, baton_joining::writer::Value)> {
     let shell = |line: String| ("command", vec!["/bin/sh".to_owned(), "-c".to_owned(), line].into());
     match kind {
         TrackerKind::Link => Some(("link", target.into())),

@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use super::super::{draft::Value, source};
+use baton_joining::writer::Value;
+
+use super::super::source;
 
 /// The maximum length of a process name, as `ps -o comm` shows it.
 const COMM_MAX: usize = 15;

@@ -1,9 +1,10 @@
 //! Maps interface names to nodes. A name that differs between nodes becomes a per-node table.
 
+use baton_joining::writer::Value;
+
 use super::{
     super::{
         ImportOptions,
-        draft::Value,
         machines::{self, DEFAULT_INTERFACE},
     },
     NodeConfig,

@@ -3,9 +3,10 @@
 
 use std::{collections::BTreeSet, path::Path};
 
+use baton_joining::writer::{Group, Section, Value};
+
 use super::{
     super::{
-        draft::{Group, Section, Value},
         names,
         report::{Outcome, Report},
     },

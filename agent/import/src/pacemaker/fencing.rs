@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use baton_host::secrets::is_secret_name;
 use roxmltree::Node;
 
+use baton_joining::writer::{Section, Value};
+
 use super::{
     super::{
-        draft::{Section, Value},
         names,
         report::{Outcome, Report},
     },

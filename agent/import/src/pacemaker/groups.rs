@@ -7,10 +7,11 @@ use std::{
 
 use baton_host::secrets::is_secret_name;
 
+use baton_joining::writer::{Document, Group, Section, Value};
+
 use super::{
     super::{
         ImportOptions, Imported,
-        draft::{Draft, Group, Section, Value},
         machines::{self, DEFAULT_INTERFACE, Node, TODO},
         names,
         report::{Outcome, Report},
@@ -74,8 +75,8 @@ pub(super) fn translate(
     let fenceable = nodes.iter().all(fenceable);
     let two_nodes = nodes.len() == 2 && options.arbiters.is_empty() && fenceable;
     let voters = machines::voters(&nodes, options, two_nodes, &mut questions);
-    let mut draft = Draft { voters, ..Draft::default() };
-    draft.others.extend(devices.into_iter().map(|(device, _)| ("fence_device", device)));
+    let mut draft = Document { voters, ..Document::default() };
+    draft.fence_devices.extend(devices.into_iter().map(|(device, _)| device));
     if interfaces.original.is_empty() && options.nodes.iter().all(|machine| machine.interfaces.is_empty()) {
         questions.push(format!(
             "the client-facing interface (assumed: {DEFAULT_INTERFACE}); use `--node NAME=ADDRESS,interface=INTERFACE`"
@@ -153,7 +154,7 @@ pub(super) fn translate(
     let plain = |p: &&Primitive| p.class != "stonith";
     let secret = |p: &Primitive| p.parameters.iter().any(|(name, _)| is_secret_name(name));
     let secret = units.iter().flat_map(|unit| &unit.primitives).filter(plain).any(secret);
-    Imported { toml: draft.text(), secret, report, questions }
+    Imported { toml: draft.render(), secret, report, questions }
 }
 
 /// CPUs and memory in MiB, as required by resources or provided by nodes.

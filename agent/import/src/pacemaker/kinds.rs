@@ -2,11 +2,10 @@
 
 use std::net::IpAddr;
 
+use baton_joining::writer::{Section, Value};
+
 use super::{
-    super::{
-        draft::{Section, Value},
-        report::{Outcome, Report},
-    },
+    super::report::{Outcome, Report},
     resources::{CloneMode, Operation, Primitive},
 };
 

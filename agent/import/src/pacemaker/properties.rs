@@ -2,9 +2,10 @@
 
 use roxmltree::Node;
 
+use baton_joining::writer::{Section, Value};
+
 use super::{
     super::{
-        draft::{Section, Value},
         names,
         report::{Outcome, Report},
     },
