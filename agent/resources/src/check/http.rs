@@ -1,4 +1,7 @@
-//! One request by HTTP/1.1, strictly bounded: Envoy and others refuse what is older.
+//! The HTTP/1.1 client of health checks, with fixed limits on the response.
+//!
+//! It reads no more than the check needs, and so accepts the incomplete responses of shell scripts
+//! that HTTP libraries reject (docs/internals/decisions.md).
 
 use std::io::ErrorKind;
 
@@ -9,12 +12,12 @@ use tokio::{
 
 use baton_config::kinds::Http;
 
-/// No status line and no head is longer.
+/// The maximum size of the status line and the headers together.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 const END_OF_HEAD: &[u8] = b"\r\n\r\n";
-/// So much of a page is looked through.
+/// How much of the body is searched.
 const BODY_BYTES_MAX: usize = 1 << 20;
-/// Nor is a status line, or that before a chunk.
+/// The maximum length of a status line or a chunk size line.
 const LINE_BYTES_MAX: usize = 1 << 10;
 
 /// Requests a page, and returns the reason if the response is not as expected.
@@ -35,79 +38,85 @@ async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, page: &Http) 
     );
     stream.write_all(request.as_bytes()).await.map_err(|e| e.to_string())?;
     stream.flush().await.map_err(|e| e.to_string())?;
-    let mut answer = Answer { stream, bytes: Vec::new() };
+    let mut response = ResponseReader { stream, bytes: Vec::new() };
     let mut begin = 0;
     let status = loop {
-        let end = answer.until(b"\n", begin, begin + LINE_BYTES_MAX).await?.ok_or("the response has no status line")?;
-        let line = answer.bytes.get(begin..end).unwrap_or_default();
+        let end = response
+            .read_until(b"\n", begin, begin + LINE_BYTES_MAX)
+            .await?
+            .ok_or("the response has no status line")?;
+        let line = response.bytes.get(begin..end).unwrap_or_default();
         let status = status(line).ok_or("the response is not HTTP")?;
         if !(100..200).contains(&status) {
             break status;
         }
-        // Only a hint that the answer is to come.
-        let head = answer.until(END_OF_HEAD, begin, HEAD_BYTES_MAX).await?;
+        // Skip an interim response.
+        let head = response.read_until(END_OF_HEAD, begin, HEAD_BYTES_MAX).await?;
         begin = head.filter(|end| *end < HEAD_BYTES_MAX).ok_or("the server sent only 1xx responses")?;
     };
-    let well = page.status.map_or((200..400).contains(&status), |wanted| wanted == status);
-    if !well {
-        let wanted = page.status.map_or_else(|| "200 to 399".to_owned(), |s| s.to_string());
-        return Err(format!("HTTP status {status}, expected {wanted}"));
+    if !page.status.map_or((200..400).contains(&status), |expected| expected == status) {
+        let expected = page.status.map_or_else(|| "200 to 399".to_owned(), |s| s.to_string());
+        return Err(format!("HTTP status {status}, expected {expected}"));
     }
     let Some(contains) = &page.contains else { return Ok(()) };
-    let body =
-        answer.until(END_OF_HEAD, begin, begin + HEAD_BYTES_MAX).await?.ok_or("the response headers are incomplete")?;
-    let has = if is_chunked(answer.bytes.get(begin..body).unwrap_or_default()) {
-        answer.chunks_have(contains.as_bytes(), body).await?
+    let body = response
+        .read_until(END_OF_HEAD, begin, begin + HEAD_BYTES_MAX)
+        .await?
+        .ok_or("the response headers are incomplete")?;
+    let found = if is_chunked(response.bytes.get(begin..body).unwrap_or_default()) {
+        response.chunks_contain(contains.as_bytes(), body).await?
     } else {
-        answer.until(contains.as_bytes(), body, body + BODY_BYTES_MAX).await?.is_some()
+        response.read_until(contains.as_bytes(), body, body + BODY_BYTES_MAX).await?.is_some()
     };
-    if has {
+    if found {
         Ok(())
     } else {
         Err(format!("the first MiB of the body does not contain \"{}\"", contains.escape_debug()))
     }
 }
 
-struct Answer<S> {
+/// A stream, and everything that has been read from it so far.
+struct ResponseReader<S> {
     stream: S,
     bytes: Vec<u8>,
 }
 
-impl<S: AsyncRead + Unpin> Answer<S> {
-    /// Reads until some bytes have come at or after `from`; the end of them, or `None` when the answer ends before, or at `limit`.
-    async fn until(&mut self, wanted: &[u8], from: usize, limit: usize) -> Result<Option<usize>, String> {
+impl<S: AsyncRead + Unpin> ResponseReader<S> {
+    /// Reads until `needle` occurs at or after the offset `from`, and returns the offset of its
+    /// end. Returns `None` at the end of the stream, or once `limit` bytes have been read.
+    async fn read_until(&mut self, needle: &[u8], from: usize, limit: usize) -> Result<Option<usize>, String> {
         let mut at = from;
         loop {
             let tail = self.bytes.get(at..).unwrap_or_default();
-            if let Some(found) = find(tail, wanted) {
-                return Ok(Some(at + found + wanted.len()));
+            if let Some(found) = find(tail, needle) {
+                return Ok(Some(at + found + needle.len()));
             }
-            // What was looked through is not looked through again, but for a beginning of what is wanted.
-            at = from.max((self.bytes.len() + 1).saturating_sub(wanted.len()));
+            // Search the old bytes again only as far as a match could begin in them.
+            at = from.max((self.bytes.len() + 1).saturating_sub(needle.len()));
             if self.bytes.len() >= limit {
                 return Ok(None);
             }
-            if !self.more().await? {
+            if !self.fill().await? {
                 return Ok(None);
             }
         }
     }
 
-    /// Whether a page that comes in chunks from `at` on has some bytes in it, which may lie across two.
-    async fn chunks_have(&mut self, wanted: &[u8], mut at: usize) -> Result<bool, String> {
-        let mut page = Vec::new();
-        while page.len() < BODY_BYTES_MAX {
-            let Some(begin) = self.until(b"\r\n", at, at + LINE_BYTES_MAX).await? else { break };
+    /// Returns whether the chunked body at offset `at` contains `needle`, which may span chunks.
+    async fn chunks_contain(&mut self, needle: &[u8], mut at: usize) -> Result<bool, String> {
+        let mut body = Vec::new();
+        while body.len() < BODY_BYTES_MAX {
+            let Some(begin) = self.read_until(b"\r\n", at, at + LINE_BYTES_MAX).await? else { break };
             let size = chunk_size(self.bytes.get(at..begin).unwrap_or_default());
-            // Beyond its first MiB a page is not looked through.
+            // The rest of a larger chunk is never searched.
             let end = begin + size.ok_or("the response has an invalid chunk size")?.min(BODY_BYTES_MAX);
             if end == begin {
                 break;
             }
-            while self.bytes.len() < end && self.more().await? {}
-            let known = page.len().saturating_sub(wanted.len());
-            page.extend(self.bytes.get(begin..end.min(self.bytes.len())).unwrap_or_default());
-            if find(page.get(known..).unwrap_or_default(), wanted).is_some() {
+            while self.bytes.len() < end && self.fill().await? {}
+            let known = body.len().saturating_sub(needle.len());
+            body.extend(self.bytes.get(begin..end.min(self.bytes.len())).unwrap_or_default());
+            if find(body.get(known..).unwrap_or_default(), needle).is_some() {
                 return Ok(true);
             }
             at = end + b"\r\n".len();
@@ -115,37 +124,37 @@ impl<S: AsyncRead + Unpin> Answer<S> {
         Ok(false)
     }
 
-    /// Reads what has come; `false` at the end of the answer.
-    async fn more(&mut self) -> Result<bool, String> {
-        let mut more = [0; 4 << 10];
-        let length = match self.stream.read(&mut more).await {
+    /// Reads more bytes into the buffer. Returns `false` at the end of the stream.
+    async fn fill(&mut self) -> Result<bool, String> {
+        let mut buffer = [0; 4 << 10];
+        let length = match self.stream.read(&mut buffer).await {
             // Many servers close a TLS connection without close_notify.
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => 0,
             read => read.map_err(|e| e.to_string())?,
         };
-        self.bytes.extend(more.get(..length).unwrap_or_default());
+        self.bytes.extend(buffer.get(..length).unwrap_or_default());
         Ok(length > 0)
     }
 }
 
-fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
-    bytes.windows(wanted.len().max(1)).position(|window| window == wanted)
+fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
+    bytes.windows(needle.len().max(1)).position(|window| window == needle)
 }
 
-/// Whether a head says that the page comes in chunks.
+/// Returns whether the headers specify chunked transfer encoding.
 fn is_chunked(head: &[u8]) -> bool {
     let head = String::from_utf8_lossy(head).to_ascii_lowercase();
     let mut fields = head.lines().filter_map(|line| line.split_once(':'));
     fields.any(|(name, value)| name == "transfer-encoding" && value.contains("chunked"))
 }
 
-/// "1a;name=value".
+/// Parses a chunk size line, such as "1a;name=value".
 fn chunk_size(line: &[u8]) -> Option<usize> {
     let line = std::str::from_utf8(line).ok()?;
     usize::from_str_radix(line.split(';').next()?.trim(), 16).ok()
 }
 
-/// "HTTP/1.1 200 OK".
+/// Returns the code in a status line, such as "HTTP/1.1 200 OK".
 fn status(line: &[u8]) -> Option<u16> {
     let line = std::str::from_utf8(line).ok()?;
     let rest = line.strip_prefix("HTTP/1.")?;
@@ -165,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_status_line_has_a_status() {
+    fn status_is_parsed_only_from_a_valid_status_line() {
         assert_eq!(status(b"HTTP/1.1 200 OK\r\n"), Some(200));
         assert_eq!(status(b"HTTP/1.0 503\n"), Some(503));
         for bad in [&b""[..], b"HTTP/1.1", b"HTTP/1.1 2x0 OK", b"HTTP/2 200", b"SSH-2.0-x", b"\xff\xfe", b"HTTP/1.1 20"]
