@@ -19,7 +19,7 @@ use rustix::{
     process::{Pid, Signal, setpriority_process},
 };
 
-use super::{Process, launch::register_child, supervised::supervisor, wait};
+use super::{ExitReason, Process, launch::register_child, supervised::supervisor, wait};
 
 /// This exceeds any expected output. A listing of thousands of volumes or resources takes a few
 /// MiB.
@@ -32,8 +32,8 @@ const URGENT_NICE: i32 = -15;
 /// The exit status and output of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandOutput {
-    /// The exit status as text, such as "exited with 1".
-    pub status: String,
+    /// How the command exited.
+    pub status: ExitReason,
     /// Whether the exit code was 0.
     pub success: bool,
     /// Standard output and standard error, interleaved.
@@ -127,7 +127,7 @@ fn run_to_completion<S: AsRef<OsStr>>(
         }
         cancelled = wait(&watched, Some(remaining))?.get(1).is_some_and(|cancel_fd| *cancel_fd);
     }
-    let status = process.describe_exit().unwrap_or_else(|| "ended".to_owned());
+    let status = process.exit_status().unwrap_or(ExitReason::Unknown);
     if output.metadata()?.len() > OUTPUT_BYTES_MAX {
         let message = format!("the output exceeds {} MiB", OUTPUT_BYTES_MAX >> 20);
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
@@ -135,7 +135,7 @@ fn run_to_completion<S: AsRef<OsStr>>(
     output.rewind()?;
     let mut bytes = Vec::new();
     output.read_to_end(&mut bytes)?;
-    let success = status == "exited with 0";
+    let success = status == ExitReason::Code(0);
     Ok(CommandOutput { status, success, output: String::from_utf8_lossy(&bytes).into_owned() })
 }
 
@@ -168,10 +168,10 @@ mod tests {
     fn run_returns_output_and_exit_status() {
         let shell = Path::new("/bin/sh");
         let done = run(shell, &["-c", "echo out; echo err >&2; exit 3"], TIMEOUT).unwrap();
-        let expected = CommandOutput { status: "exited with 3".into(), success: false, output: "out\nerr\n".into() };
+        let expected = CommandOutput { status: ExitReason::Code(3), success: false, output: "out\nerr\n".into() };
         assert_eq!(done, expected);
         assert!(run(shell, &["-c", "true"], TIMEOUT).unwrap().success);
-        assert_eq!(run(shell, &["-c", "kill -9 $$"], TIMEOUT).unwrap().status, "killed by signal 9");
+        assert_eq!(run(shell, &["-c", "kill -9 $$"], TIMEOUT).unwrap().status, ExitReason::Signal(9));
         let timed_out = run(shell, &["-c", "sleep 60"], Duration::from_millis(50)).unwrap_err();
         assert_eq!(timed_out.kind(), io::ErrorKind::TimedOut);
         assert_eq!(run(Path::new("/nonexistent"), &[""], TIMEOUT).unwrap_err().kind(), io::ErrorKind::NotFound);

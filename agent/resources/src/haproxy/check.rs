@@ -18,7 +18,9 @@ pub fn check(binary: &Path, config: &Path, peer: Option<&str>) -> Result<(), Str
     arguments.extend(peer.into_iter().flat_map(|p| ["-L".into(), p.into()]));
     match process::run(binary, &arguments, CHECK_TIMEOUT) {
         Ok(done) if done.success => Ok(()),
-        Ok(done) => Err(format!("HAProxy rejected {}: {}", config.display(), message(&done.output, &done.status))),
+        Ok(done) => {
+            Err(format!("HAProxy rejected {}: {}", config.display(), message(&done.output, &done.status.to_string())))
+        }
         Err(e) if e.kind() == io::ErrorKind::TimedOut => {
             Err(format!("the HAProxy configuration check of {} timed out after {CHECK_TIMEOUT:?}", config.display()))
         }

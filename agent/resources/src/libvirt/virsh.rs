@@ -94,7 +94,7 @@ pub fn call(uri: &str, command: &[&str], limit: Duration) -> io::Result<String> 
     if result.success {
         return Ok(result.output.trim().to_owned());
     }
-    Err(io::Error::other(last_lines(result.output.as_bytes()).unwrap_or(result.status)))
+    Err(io::Error::other(last_lines(result.output.as_bytes()).unwrap_or_else(|| result.status.to_string())))
 }
 
 /// Queries the state of a guest. Blocks.

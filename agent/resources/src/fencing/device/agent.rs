@@ -13,7 +13,7 @@ use std::{
 
 use baton_config::{FenceDevice, Secret};
 use baton_host::{
-    process::{CommandOutput, PATH, run_with_input},
+    process::{CommandOutput, ExitReason, PATH, run_with_input},
     sanitize, secrets,
 };
 
@@ -21,7 +21,7 @@ use crate::output::last_lines;
 
 /// The exit status of the `status` action when the outlet is off. The fence agent API defines no
 /// output for it.
-const EXIT_OFF: &str = "exited with 2";
+const EXIT_OFF: i32 = 2;
 /// The maximum size of a secret file.
 const SECRET_BYTES_MAX: u64 = 64 << 10;
 
@@ -82,12 +82,10 @@ pub(super) async fn set_power(
 /// Queries the power state of an outlet.
 pub(super) async fn status(device: &FenceDevice, outlet: Outlet<'_>, limit: Duration) -> Result<Power, AgentError> {
     let done = call(device, outlet, "status", limit).await?;
-    if done.success {
-        Ok(Power::On)
-    } else if done.status == EXIT_OFF {
-        Ok(Power::Off)
-    } else {
-        Err(action_error(device, "status", &done))
+    match done.status {
+        ExitReason::Code(0) => Ok(Power::On),
+        ExitReason::Code(EXIT_OFF) => Ok(Power::Off),
+        _ => Err(action_error(device, "status", &done)),
     }
 }
 
