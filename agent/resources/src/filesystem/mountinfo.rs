@@ -104,7 +104,8 @@ pub fn top_at<'m>(mounts: &'m [Mount], point: &Path) -> Option<&'m Mount> {
     at.iter().rev().find(|m| !at.iter().any(|above| above.parent == m.id)).copied()
 }
 
-fn parse(text: &[u8]) -> Vec<Mount> {
+/// Parses a mount table, skipping invalid lines. Paths need not be UTF-8.
+pub fn parse(text: &[u8]) -> Vec<Mount> {
     text.split(|b| *b == b'\n').filter_map(parse_line).collect()
 }
 
@@ -171,6 +172,12 @@ mod tests {
         );
         assert_eq!(mounts[1].fs_type, "tmpfs");
         assert_eq!(unescape(b"a\\9\\777"), b"a\\9\\777");
+    }
+
+    #[test]
+    fn mount_point_that_is_not_utf8_is_preserved() {
+        let mounts = parse(b"37 35 8:2 / /media/caf\xe9 rw - vfat /dev/b rw\n");
+        assert_eq!(mounts[0].point.as_os_str().as_encoded_bytes(), b"/media/caf\xe9");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use super::mounting::Failure;
+use super::{mountinfo, mounting::Failure};
 
 /// Checks that the agent shares its mount namespace with process 1.
 ///
@@ -11,7 +11,7 @@ use super::mounting::Failure;
 /// The agent has a private mount namespace.
 pub(super) fn require_host_namespace(dir: &Path) -> Result<(), Failure> {
     // A sandboxed agent cannot read /proc/1/ns/mnt, so compare the mount tables instead.
-    let table = |process: &str| fs::read_to_string(format!("/proc/{process}/mountinfo")).unwrap_or_default();
+    let table = |process: &str| fs::read(format!("/proc/{process}/mountinfo")).unwrap_or_default();
     share_a_mount(&table("1"), &table("self")).then_some(()).ok_or_else(|| {
         Failure::new(
             dir.display().to_string(),
@@ -24,10 +24,9 @@ pub(super) fn require_host_namespace(dir: &Path) -> Result<(), Failure> {
 /// Returns whether two mount tables belong to one namespace. A copy of a mount in another namespace
 /// has a different mount ID. An unreadable table counts as a match, and the mount itself then
 /// reveals any problem.
-fn share_a_mount(first: &str, own: &str) -> bool {
-    let numbers =
-        |table: &str| table.lines().filter_map(|l| l.split(' ').next()?.parse().ok()).collect::<BTreeSet<u64>>();
-    let (first, own) = (numbers(first), numbers(own));
+fn share_a_mount(first: &[u8], own: &[u8]) -> bool {
+    let ids = |table| mountinfo::parse(table).iter().map(|mount| mount.id).collect::<BTreeSet<u64>>();
+    let (first, own) = (ids(first), ids(own));
     first.is_empty() || own.is_empty() || !first.is_disjoint(&own)
 }
 
@@ -37,9 +36,11 @@ mod tests {
 
     #[test]
     fn disjoint_mount_ids_mean_different_namespaces() {
-        let table = |numbers: [u32; 2]| numbers.map(|n| format!("{n} 1 0:26 / / rw - ext4 /dev/vda rw\n")).concat();
+        let table = |numbers: [u32; 2]| {
+            numbers.map(|n| format!("{n} 1 0:26 / / rw - ext4 /dev/vda rw\n")).concat().into_bytes()
+        };
         assert!(share_a_mount(&table([30, 31]), &table([31, 40])));
         assert!(!share_a_mount(&table([30, 31]), &table([40, 41])));
-        assert!(share_a_mount("", &table([40, 41])) && share_a_mount(&table([30, 31]), ""));
+        assert!(share_a_mount(b"", &table([40, 41])) && share_a_mount(&table([30, 31]), b""));
     }
 }

@@ -10,6 +10,7 @@ use std::{
 
 use rustix::process::Signal;
 
+use crate::filesystem::mountinfo;
 use baton_host::process::{CgroupEntry, Process, is_alive};
 
 /// The parent cgroup, directly below the root of each hierarchy. The agent's own cgroup is
@@ -52,25 +53,19 @@ impl Mounts {
     /// # Errors
     /// The mount table cannot be read.
     pub fn find() -> io::Result<Self> {
-        Ok(Self::parse(&fs::read_to_string("/proc/self/mountinfo")?))
+        Ok(Self::parse(&fs::read("/proc/self/mountinfo")?))
     }
 
     /// Parses a mount table (proc_pid_mountinfo(5)).
-    fn parse(text: &str) -> Self {
+    fn parse(text: &[u8]) -> Self {
         let mut mounts = Self::default();
-        for line in text.lines() {
-            let Some((left, right)) = line.split_once(" - ") else { continue };
-            // A mount of a subtree (field 4) belongs to a container.
-            let mut fields = left.split(' ').skip(3);
-            let (Some("/"), Some(place)) = (fields.next(), fields.next()) else { continue };
-            let mut fields = right.split(' ');
-            let (kind, _source, options) = (fields.next(), fields.next(), fields.next().unwrap_or_default());
-            let place = || PathBuf::from(place.replace("\\040", " "));
-            match kind {
-                Some("cgroup2") => _ = mounts.v2.get_or_insert_with(place),
-                Some("cgroup") => {
-                    for controller in options.split(',').filter(|o| !matches!(*o, "rw" | "ro" | "xattr")) {
-                        mounts.v1.entry(controller.to_owned()).or_insert_with(place);
+        // A mount of a subtree belongs to a container.
+        for mount in mountinfo::parse(text).into_iter().filter(|mount| mount.root == Path::new("/")) {
+            match mount.fs_type.as_str() {
+                "cgroup2" => _ = mounts.v2.get_or_insert(mount.point),
+                "cgroup" => {
+                    for controller in mount.super_options.split(',').filter(|o| !matches!(*o, "rw" | "ro" | "xattr")) {
+                        mounts.v1.entry(controller.to_owned()).or_insert_with(|| mount.point.clone());
                     }
                 }
                 _ => {}
@@ -272,17 +267,18 @@ mod tests {
 
     #[test]
     fn finds_v1_and_v2_mount_points() {
-        let text = "30 24 0:26 / /sys/fs/cgroup rw,nosuid shared:9 - cgroup2 cgroup2 rw,nsdelegate\n\
+        let text = b"30 24 0:26 / /sys/fs/cgroup rw,nosuid shared:9 - cgroup2 cgroup2 rw,nsdelegate\n\
                     31 24 0:27 / /sys/fs/cgroup/pids rw - cgroup cgroup rw,pids\n\
                     32 24 0:28 / /sys/fs/cgroup/c\\040d rw - cgroup cgroup rw,cpu,cpuacct\n\
                     33 24 0:28 /docker/1 /elsewhere rw - cgroup cgroup rw,memory\n\
+                    35 24 8:2 / /media/caf\xe9 rw - vfat /dev/vdb rw\n\
                     34 24 0:29 / / rw - ext4 /dev/vda rw\nnonsense";
         let mounts = Mounts::parse(text);
         assert_eq!(mounts.v2.as_deref(), Some(Path::new("/sys/fs/cgroup")));
         let v1: Vec<&str> = mounts.v1.keys().map(String::as_str).collect();
         assert_eq!(v1, ["cpu", "cpuacct", "pids"]);
         assert_eq!(mounts.v1["cpu"], Path::new("/sys/fs/cgroup/c d"));
-        assert_eq!(Mounts::parse(""), Mounts::default());
+        assert_eq!(Mounts::parse(b""), Mounts::default());
     }
 
     #[test]
