@@ -17,6 +17,9 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 const END_OF_HEAD: &[u8] = b"\r\n\r\n";
 /// How much of the body is searched.
 const BODY_BYTES_MAX: usize = 1 << 20;
+/// How much of a chunked response is read, including the framing. One-byte chunks take six times
+/// the size of the body, but chunk extensions could take a thousand times.
+const CHUNKED_BYTES_MAX: usize = 8 * BODY_BYTES_MAX;
 /// The maximum length of a status line or a chunk size line.
 const LINE_BYTES_MAX: usize = 1 << 10;
 
@@ -105,7 +108,7 @@ impl<S: AsyncRead + Unpin> ResponseReader<S> {
     /// Returns whether the chunked body at offset `at` contains `needle`, which may span chunks.
     async fn chunks_contain(&mut self, needle: &[u8], mut at: usize) -> Result<bool, String> {
         let mut body = Vec::new();
-        while body.len() < BODY_BYTES_MAX {
+        while body.len() < BODY_BYTES_MAX && at < CHUNKED_BYTES_MAX {
             let Some(begin) = self.read_until(b"\r\n", at, at + LINE_BYTES_MAX).await? else { break };
             let size = chunk_size(self.bytes.get(at..begin).unwrap_or_default());
             // The rest of a larger chunk is never searched.

@@ -157,6 +157,41 @@ fn http_probe_checks_status_and_body() {
 }
 
 #[test]
+fn http_probe_accepts_the_incomplete_responses_of_scripts() {
+    let dir = tempfile::tempdir().unwrap();
+    block_on(async {
+        for (response, contains) in [
+            ("HTTP/1.1 200 OK\n", None),
+            ("HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\n", None),
+            ("HTTP/1.1 200 OK\r\nContent-Length: \r\n\r\nok", None),
+            ("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nnode is synced", Some("synced")),
+        ] {
+            let (address, _) = server(response.as_bytes()).await;
+            assert_eq!(probe_once(dir.path(), page(&address, None, contains)).await, Ok(()), "{response:?}");
+        }
+    });
+}
+
+#[test]
+fn http_probe_stops_reading_oversized_responses() {
+    let dir = tempfile::tempdir().unwrap();
+    let interim = "HTTP/1.1 100 Continue\r\n\r\n".repeat(10_000);
+    let padded_chunks = format!("1;{}\r\na\r\n", "x".repeat(1_000)).repeat(9_000);
+    let chunked = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
+    block_on(async {
+        for (response, expected) in [
+            (format!("{interim}HTTP/1.1 200 OK\r\n\r\nok"), "only 1xx responses"),
+            (format!("HTTP/1.1 200 OK\r\n\r\n{}ok", "a".repeat(2 << 20)), "does not contain"),
+            (format!("{chunked}{padded_chunks}2\r\nok\r\n0\r\n\r\n"), "does not contain"),
+        ] {
+            let (address, _) = server(response.leak().as_bytes()).await;
+            let reason = probe_once(dir.path(), page(&address, None, Some("ok"))).await.unwrap_err();
+            assert!(reason.contains(expected), "{reason}");
+        }
+    });
+}
+
+#[test]
 fn a_node_check_reports_each_change_once_and_starts_without_a_probe() {
     let dir = tempfile::tempdir().unwrap();
     let flag = dir.path().join("flag");
