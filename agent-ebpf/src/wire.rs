@@ -120,7 +120,7 @@ impl Heartbeat {
     /// Decodes a heartbeat without checking its magic number or tag.
     #[inline(always)]
     pub const fn read(words: &Words) -> Self {
-        let [kind, node, to, link, flags, leader, silent, _] = words[1].to_le_bytes();
+        let [kind, node, to, link, flags, leader, unreachable, _] = words[1].to_le_bytes();
         Self {
             cluster: (words[0] >> 32) as u32,
             kind,
@@ -129,7 +129,7 @@ impl Heartbeat {
             link,
             flags,
             leader,
-            unreachable: silent,
+            unreachable,
             sequence: words[2],
             stamp: words[3],
             gate_index: words[4],
@@ -159,8 +159,8 @@ pub fn seal(words: &mut Words, key: [u64; 2], stamp: u64) {
 /// Turns a heartbeat into a signed acknowledgment from `me`. The other fields echo the heartbeat.
 #[inline(always)]
 pub fn acknowledge(words: &mut Words, key: [u64; 2], me: u8) {
-    let [_, node, _, link, flags, leader, silent, reserved] = words[1].to_le_bytes();
-    words[1] = u64::from_le_bytes([KIND_ACK, me, node, link, flags, leader, silent, reserved]);
+    let [_, node, _, link, flags, leader, unreachable, reserved] = words[1].to_le_bytes();
+    words[1] = u64::from_le_bytes([KIND_ACK, me, node, link, flags, leader, unreachable, reserved]);
     words[8] = tag(key, words);
 }
 

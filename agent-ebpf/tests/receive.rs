@@ -65,14 +65,14 @@ fn signed(heartbeat: &Heartbeat) -> Words {
     words
 }
 
-fn heartbeat(order: u64, gate_index: u64) -> Heartbeat {
+fn heartbeat(sequence: u64, gate_index: u64) -> Heartbeat {
     Heartbeat {
         cluster: CLUSTER,
         kind: KIND_HEARTBEAT,
         node: 2,
         to: 1,
-        sequence: order,
-        stamp: order,
+        sequence,
+        stamp: sequence,
         gate_index,
         ..Heartbeat::default()
     }
@@ -116,20 +116,20 @@ proptest! {
     /// A heartbeat is accepted if and only if its sequence number is higher than all that were
     /// accepted on its link.
     #[test]
-    fn each_sequence_number_is_accepted_once_and_only_in_order(orders in prop::collection::vec(1u64..40, 1..60)) {
+    fn each_sequence_number_is_accepted_once_and_only_in_order(sequences in prop::collection::vec(1u64..40, 1..60)) {
         let machine = Machine::new(3);
         let (mut newest, mut taken) = (0, 0);
-        for (now, order) in orders.iter().enumerate() {
-            let mut words = signed(&heartbeat(wire::sequence_number(1, *order), 3));
-            let expected = *order > newest;
-            newest = newest.max(*order);
+        for (now, sequence) in sequences.iter().enumerate() {
+            let mut words = signed(&heartbeat(wire::sequence_number(1, *sequence), 3));
+            let expected = *sequence > newest;
+            newest = newest.max(*sequence);
             taken += u64::from(expected);
             let answered = machine.receive(&mut words, now as u64 + 1) == Verdict::Acknowledge;
             prop_assert_eq!(answered, expected);
         }
         let row = &machine.peers[2].links[0];
         prop_assert_eq!(row.received.load(), taken);
-        prop_assert_eq!(row.received.load() + row.reordered.load() + row.replayed.load(), orders.len() as u64);
+        prop_assert_eq!(row.received.load() + row.reordered.load() + row.replayed.load(), sequences.len() as u64);
         // Every sequence number up to the newest either arrived in order or was counted as lost.
         prop_assert!(row.received.load() + row.lost.load() <= newest);
     }
@@ -145,8 +145,8 @@ proptest! {
         let mut end = 0;
         for (sequence, (node, stamp, incarnation)) in acks.iter().enumerate() {
             let now = 30;
-            let order = wire::sequence_number(*incarnation, sequence as u64);
-            let ack = Heartbeat { kind: KIND_ACK, node: *node as u8, stamp: *stamp, ..heartbeat(order, 0) };
+            let sequence = wire::sequence_number(*incarnation, sequence as u64);
+            let ack = Heartbeat { kind: KIND_ACK, node: *node as u8, stamp: *stamp, ..heartbeat(sequence, 0) };
             machine.receive(&mut signed(&ack), now);
             if *node <= voters && *incarnation == 5 && *stamp <= now {
                 let newest = &mut model[*node as usize - 1];
