@@ -11,45 +11,44 @@
 //! - when the local lease begins or expires;
 //! - when Raft's leader, term or log index changes.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use super::{
-    admin_requests::RequestForwarder,
+use crate::{
+    admin::{forwarder::RequestForwarder, validation::validate_request},
     command::{ClusterEvent, Command},
-    context::Context,
-    detector::Detector,
-    election::Election,
-    entry::Entry,
-    handover::Handover,
-    ids::{GroupId, Nanos, VoterId},
-    leader_duties::{self, LeaderDuties},
-    liveness::LivenessTracker,
-    message::{AdminRequest, Message, Report},
-    pair::{self as pairs, LocalStatus, LoneStart, TwoNode},
+    entry::{DrainSummary, Entry, VotersEntry, Writer},
+    failover::{detector::Detector, liveness::LivenessTracker, promises::Promises, rounds::Rounds},
+    ids::{Epoch, GroupId, Index, Nanos, VoterId},
+    leader_duties::{LeaderDuties, membership},
+    leadership::{election::Election, handover::Handover},
+    message::{AdminRequest, Message, Report, Routing, Veto},
+    pair::{self, ClientProbe, ConfirmationRefused, LocalStatus, LoneStart, PairSettings, TwoNode},
     placement::{self, Explanation},
-    promises::Promises,
     reporting::{self, Reporter},
-    rounds::Rounds,
-    state::State,
-    step_output::{Proposals, StepOutput},
-    storage_requests::StorageRequests,
-    transition::Transitions,
+    state::{Effect, State},
+    step::{
+        context::Context,
+        output::{Proposals, StepOutput},
+    },
+    storage_requests::{StorageRequest, StorageRequests},
+    storage_right::StorageRight,
+    transition::{PendingFence, Transitions},
     view::{RaftView, View},
 };
 
-pub use pair::PairStatus;
+use shutdown::Shutdown;
 
 pub use super::{
     mutations::Mutations,
+    pair::PairStatus,
     settings::{FAILURE_EXPIRES, GroupSettings, RequestRefused, Settings},
 };
 
-mod applied;
-mod leaving;
-mod pair;
-mod reports;
-mod requests;
-mod storage;
+mod events;
+mod shutdown;
 #[cfg(test)]
 mod tests;
 
@@ -82,12 +81,8 @@ pub struct Core {
     liveness: LivenessTracker,
     two_node: TwoNode,
     raft: RaftView,
-    leaving_since: Option<Nanos>,
-    /// Whether the agent is moving its groups away before it stops, and must not be assigned any.
-    takes_no_groups: bool,
-    /// Whether the agent will restart immediately, and therefore keeps its groups.
-    restarting: bool,
-    halted: bool,
+    shutdown: Shutdown,
+    aborted: bool,
     now: Nanos,
     wake: Option<Nanos>,
     expiry: Option<Nanos>,
@@ -121,14 +116,136 @@ impl Core {
             liveness: LivenessTracker::default(),
             two_node: TwoNode::default(),
             raft: RaftView::default(),
-            leaving_since: None,
-            takes_no_groups: false,
-            restarting: false,
-            halted: false,
+            shutdown: Shutdown::default(),
+            aborted: false,
             now,
             wake: Some(now),
             expiry: None,
         }
+    }
+
+    /// Runs one step. Call it repeatedly, each time with a fresh view, until it returns no
+    /// commands. Any event takes only a few steps.
+    ///
+    /// The commands must be executed in order. After a [`Command::SetFloor`], a full memory fence
+    /// must precede the next view.
+    pub fn step(&mut self, now: Nanos, view: &View) -> Vec<Command> {
+        self.now = now;
+        self.view.clone_from(view);
+        let hold_ns = self.context(now).hold_ns();
+        let longest_timeout = hold_ns.max(self.settings.timing.wedge_ns).max(reporting::OVERDUE);
+        self.detector.stalls.observe(now, view.stalls, longest_timeout);
+        self.detector.observe(now, view, &self.state, &self.reports, hold_ns);
+        let mut commands = std::mem::take(&mut self.outbox);
+        if let Some(why) = self.context(now).contradiction() {
+            (self.wake, self.expiry) = (None, None);
+            if !std::mem::replace(&mut self.aborted, true) {
+                commands.extend(self.transitions.close_all());
+                commands.push(Command::Abort(why));
+            }
+            return commands;
+        }
+        let (was, is) = (std::mem::replace(&mut self.raft, view.raft), view.raft);
+        if (was.leader, was.term) != (is.leader, is.term) {
+            // Proposals may have been lost with the previous leader. If one was not, its duplicate
+            // is rejected.
+            self.proposals.clear();
+        }
+        let (leaving, releases_groups) = (self.shutdown.has_begun(), self.shutdown.releases_groups());
+
+        let Self { settings, state, view, reports, detector, proposals, .. } = self;
+        let mut out = StepOutput::new(now, commands, proposals, view.raft.leader.is_some());
+        let ctx = Context { now, settings, state, view, reports, detector };
+        self.transitions.step(&ctx, releases_groups, &mut out);
+        let left = releases_groups && self.transitions.idle() && !state.owns_any(settings.me);
+        let local_status =
+            LocalStatus { left, is_frozen: ctx.pair().is_some_and(|pair| self.storage_requests.waits_for(pair.other)) };
+        self.two_node.step(&ctx, local_status, &mut out);
+        let promises_to_self = self.promises.step(&ctx, &mut out);
+        for peer in ctx.others().filter(|v| !ctx.hold_has_expired(*v)) {
+            out.wake_at_expiry(ctx.hold_expires_at(peer));
+        }
+        self.storage_requests.step(&ctx, |id, epoch| self.transitions.may_use(id, epoch), &mut out);
+        self.liveness.step(&ctx, &self.transitions, &mut out);
+        let report = reporting::own_report(&ctx, &self.promises, &self.transitions, self.shutdown.refuses_groups());
+        let never_fences_early = ctx.pair().is_some() && !self.two_node.may_fence_early();
+        let report = Report { never_fences_early, warnings: self.warnings.values().cloned().collect(), ..report };
+        let report = self.reporter.step(&ctx, report, &mut out);
+        reports.insert(settings.me, report);
+
+        let ctx = Context { now, settings, state, view, reports, detector };
+        let may_start = self.two_node.lone_start() == LoneStart::Clear;
+        if let Some(me) = state.voters.get(&settings.me)
+            && me.incarnation < settings.incarnation
+            && may_start
+        {
+            out.propose(Entry::Barrier { voter: settings.me, incarnation: settings.incarnation });
+        }
+        for (node, last) in promises_to_self {
+            if let Some(event) = self.rounds.on_promise(&ctx, settings.me, node, last, settings.incarnation) {
+                out.record(event);
+            }
+        }
+        self.rounds.step(&ctx, &mut self.promises, &mut out);
+        self.requests.step(&ctx, &mut self.leader_duties, &mut out);
+        self.leader_duties.step(&ctx, self.rounds.any_open(), &mut out);
+        let moving = state.groups.values().any(|g| g.movement.is_some());
+        // A leader that is not a voter can only hand over the leadership.
+        let outside = !ctx.votes(ctx.me());
+        let busy = (self.rounds.any_open() || moving) && !outside;
+        self.handover.step(&ctx, busy, leaving || outside, &mut out);
+        if may_start {
+            self.election.step(&ctx, leaving, self.handover.defers_election_until(&ctx), &mut out);
+        }
+        (self.wake, self.expiry) = (out.wake, out.expiry);
+        let mut commands = self.leader_duties.add_successors(&ctx, out.commands);
+        commands.retain(|c| !matches!(c, Command::Propose(entry) if !pair::may_propose(&ctx, entry)));
+        commands
+    }
+
+    /// Applies a committed entry. `entry` is `None` for Raft's blank and membership entries.
+    /// Entries must arrive in order, and those that are already applied are ignored.
+    pub fn on_applied(&mut self, now: Nanos, index: Index, entry: Option<&Entry>) {
+        self.wake = Some(now);
+        if index <= self.state.applied {
+            return;
+        }
+        let Some(entry) = entry else {
+            return self.state.skip(index);
+        };
+        let outcome = self.state.apply_with(index, entry, self.settings.mutations);
+        if let Entry::Storage { what, .. } = entry {
+            let me = (self.settings.me, self.settings.incarnation);
+            self.storage_requests.applied(me, what, outcome.as_ref().map(drop));
+        }
+        match outcome {
+            Ok(effects) => {
+                self.proposals.applied(entry);
+                self.leader_duties.applied(now, entry);
+                self.requests.applied(entry);
+                effects.into_iter().for_each(|e| self.on_effect(now, e));
+            }
+            Err(refusal) => {
+                self.proposals.refused(now, entry);
+                self.enqueue(Command::Record(ClusterEvent::EntryRejected(refusal.name())));
+            }
+        }
+        self.record_barrier(now);
+    }
+
+    /// Replaces the state with a snapshot, unless the snapshot is older.
+    pub fn restore(&mut self, now: Nanos, state: State) {
+        if state.applied < self.state.applied {
+            return;
+        }
+        for (&id, voter) in &state.voters {
+            if self.state.concluded(id).unwrap_or(0) != voter.concluded {
+                self.detector.record_conclusion(now, id);
+            }
+        }
+        self.state = state;
+        self.record_barrier(now);
+        self.wake = Some(now);
     }
 
     /// Returns the replicated state, as far as it is applied here.
@@ -193,7 +310,7 @@ impl Core {
                 // other the leader would pass it back and forth.
                 let leads = self.context(now).leads();
                 let accepted = match leads {
-                    true => leader_duties::validate_request(&self.context(now), &request)
+                    true => validate_request(&self.context(now), &request)
                         .and_then(|()| self.leader_duties.enqueue_request(now, request)),
                     false => Err(RequestRefused::NoLeader),
                 };
@@ -208,31 +325,26 @@ impl Core {
     /// the leader.
     pub fn on_request(&mut self, now: Nanos, request: AdminRequest) -> Result<(), RequestRefused> {
         self.wake = Some(now);
-        leader_duties::validate_request(&self.context(now), &request)?;
+        validate_request(&self.context(now), &request)?;
         self.view.raft.leader.ok_or(RequestRefused::NoLeader)?;
         self.requests.enqueue(now, request)
     }
 
     /// Validates a request against this machine's view, without submitting it.
     pub fn check_request(&self, now: Nanos, request: &AdminRequest) -> Result<(), RequestRefused> {
-        leader_duties::validate_request(&self.context(now), request)
+        validate_request(&self.context(now), request)
     }
 
     /// Whether the group's open flows would survive a move to `to`. Both nodes must have reported
     /// that they can steer to each other.
     pub fn would_steer(&self, group: &GroupId, to: VoterId) -> bool {
-        let Some(owner) = self.state.groups.get(group).and_then(|g| g.owner) else {
-            return false;
-        };
-        let steers = |node: VoterId, peer: VoterId| self.reports.get(&node).is_some_and(|r| r.steers & peer.bit() != 0);
-        steers(owner, to) && steers(to, owner)
+        reporting::would_steer(&self.context(self.now), group, to)
     }
 
     /// Returns what a move would do to forwarded connections, if the group's owner routes stateful
     /// flows for it.
-    pub fn routing(&self, group: &GroupId) -> Option<crate::message::Routing> {
-        let report = self.reports.get(&self.state.groups.get(group)?.owner?)?;
-        report.routers.iter().find(|(id, _)| id == group).map(|(_, routing)| *routing)
+    pub fn routing(&self, group: &GroupId) -> Option<Routing> {
+        reporting::routing(&self.context(self.now), group)
     }
 
     /// Adds the next owner to a release that this machine is about to append as the leader (rule
@@ -280,88 +392,294 @@ impl Core {
         placement::explain(&self.context(self.now), group)
     }
 
-    /// Runs one step. Call it repeatedly, each time with a fresh view, until it returns no
-    /// commands. Any event takes only a few steps.
+    /// Records that all resources of the group have started.
+    pub fn on_started(&mut self, now: Nanos, group: &GroupId, epoch: Epoch) {
+        self.wake = Some(now);
+        self.transitions.started(group, epoch);
+    }
+
+    /// Records that the group's resources are ready to receive for a planned move.
+    pub fn on_received(&mut self, now: Nanos, group: &GroupId, movement: Index) {
+        self.wake = Some(now);
+        self.transitions.received(group, movement);
+    }
+
+    /// Records that the group's resources cannot receive. This node then refuses the planned move.
+    pub fn on_receive_failed(&mut self, now: Nanos, group: &GroupId, movement: Index, reason: String) {
+        self.wake = Some(now);
+        self.transitions.receive_failed(now, group, movement, reason);
+    }
+
+    /// Records that the draining flows have ended, or that the drain has timed out.
+    pub fn on_drained(&mut self, now: Nanos, group: &GroupId, epoch: Epoch, summary: DrainSummary) {
+        self.wake = Some(now);
+        self.transitions.drained(group, epoch, summary);
+    }
+
+    /// Records whether the group's resources are ready for a takeover here. `Some` gives the reason
+    /// why they are not.
+    pub fn on_readiness(&mut self, now: Nanos, group: &GroupId, unready: Option<String>) {
+        self.wake = Some(now);
+        self.transitions.set_readiness(group, unready);
+    }
+
+    /// Sets or clears the veto with which a health check keeps the group off this node. An owner
+    /// releases a vetoed group.
+    pub fn on_veto(&mut self, now: Nanos, group: &GroupId, check: &str, veto: Option<(Veto, String)>) {
+        self.wake = Some(now);
+        self.transitions.set_veto(group, check, veto);
+    }
+
+    /// Sets or removes the warning about a subject, which this node's reports carry to the other members.
+    pub fn on_warning(&mut self, now: Nanos, subject: &str, text: Option<String>) {
+        self.wake = Some(now);
+        self.warnings.remove(subject);
+        self.warnings.extend(text.map(|text| (subject.to_owned(), text)));
+    }
+
+    /// Records what weighted checks add to this node's score for the group.
+    pub fn on_check_weight(&mut self, now: Nanos, group: &GroupId, weight: i64) {
+        self.wake = Some(now);
+        self.transitions.set_check_weight(group, weight);
+    }
+
+    /// Returns the voters that report a group that they could not stop in time, as
+    /// [`VoterId::bit`]s.
+    pub fn cannot_stop_mask(&self) -> u16 {
+        reporting::cannot_stop_mask(&self.context(self.now))
+    }
+
+    /// The nodes that other voters report as powered off by an operator, as [`VoterId::bit`]s. The
+    /// last report of a dead voter counts only for that voter itself, because it is never updated.
+    pub fn kept_off_elsewhere(&self) -> u16 {
+        reporting::kept_off_elsewhere(&self.context(self.now))
+    }
+
+    /// Records a description of the group's weighted checks that are flapping on this node.
+    pub fn on_flapping(&mut self, now: Nanos, group: &GroupId, which: Option<String>) {
+        self.wake = Some(now);
+        self.transitions.set_flapping(group, which);
+    }
+
+    /// Records that all resources of the group have stopped. The executor retries until it can
+    /// report this.
+    pub fn on_stopped(&mut self, now: Nanos, group: &GroupId, epoch: Epoch) {
+        self.wake = Some(now);
+        self.transitions.stopped(group, epoch);
+    }
+
+    /// Records that the group failed to start, or failed later in a way that a local restart does
+    /// not fix.
+    pub fn on_start_failed(&mut self, now: Nanos, group: &GroupId, epoch: Epoch) {
+        self.wake = Some(now);
+        self.transitions.failed(now, group, epoch, self.refused_for(group), true);
+    }
+
+    /// Releases the group because another machine on the client network claims its VIPs.
+    pub fn on_yielded(&mut self, now: Nanos, group: &GroupId, epoch: Epoch) {
+        self.wake = Some(now);
+        self.transitions.failed(now, group, epoch, self.refused_for(group), false);
+    }
+
+    /// Whether any voter has reported a promise about this voter, which means that a round about it
+    /// is in progress.
+    pub fn is_under_round(&self, voter: VoterId) -> bool {
+        self.context(self.now).promised_about(voter)
+    }
+
+    /// Whether the group's resources are running here in the current epoch.
+    pub fn is_running(&self, group: &GroupId) -> bool {
+        self.transitions.running().any(|id| id == group)
+    }
+
+    /// Clears this node's failures of the group at an operator's request. Returns whether the node
+    /// was refusing the group because of them.
+    pub fn cleanup(&mut self, now: Nanos, group: &GroupId) -> bool {
+        self.wake = Some(now);
+        self.transitions.cleanup(now, group)
+    }
+
+    /// Returns this node's right to the storage of some groups, as far as it depends on the log.
+    pub fn storage_right<'g>(&self, groups: impl IntoIterator<Item = &'g GroupId>) -> StorageRight {
+        self.transitions.storage_right(&self.context(self.now), groups)
+    }
+
+    /// Handles the result of a [`Command::Fence`]. `Ok` names the
+    /// fences that have verified that `writer` can no longer write.
+    pub fn on_fenced(&mut self, now: Nanos, group: &GroupId, writer: Writer, outcome: Result<String, String>) {
+        self.wake = Some(now);
+        self.transitions.fenced(now, group, writer, outcome);
+    }
+
+    /// Submits a request of a local storage resource, or of a helper of its storage driver. Returns
+    /// the number that the [`Command::StorageResponse`]
+    /// will carry.
+    pub fn on_storage_request(&mut self, now: Nanos, group: GroupId, request: StorageRequest) -> u64 {
+        self.wake = Some(now);
+        self.storage_requests.submit(now, group, request)
+    }
+
+    /// Records that the replica on node `replica` has caught up. `since` is the index of the entry
+    /// that marked it as outdated. The replica must have been checked after that entry was applied
+    /// here.
+    pub fn on_caught_up(&mut self, now: Nanos, group: &GroupId, replica: VoterId, since: Index) {
+        self.wake = Some(now);
+        self.transitions.caught_up(group, replica, since);
+    }
+
+    /// Returns the fence that this node is waiting for before it starts a group that it owns.
+    pub fn pending_fence(&self, group: &GroupId) -> Option<PendingFence> {
+        self.transitions.pending_fence(group)
+    }
+
+    /// Handles a change of the Raft membership that makes this machine part of another pair, or of
+    /// none.
+    pub fn on_pair_changed(&mut self, pair: Option<PairSettings>) {
+        Arc::make_mut(&mut self.settings).pair = pair;
+        self.two_node.reset();
+    }
+
+    /// Handles the result of a [`crate::pair::PairCommand::Fence`]. `Ok` means that the device has
+    /// verified that the other node is off.
+    pub fn on_power_off(&mut self, now: Nanos, number: u64, outcome: Result<(), String>) {
+        self.wake = Some(now);
+        self.two_node.on_power_off(now, number, outcome);
+    }
+
+    /// Handles the result of a [`crate::pair::PairCommand::ProbeClientNetwork`].
+    pub fn on_client_probe(&mut self, now: Nanos, number: u64, probe: ClientProbe) {
+        self.wake = Some(now);
+        self.two_node.on_client_probe(now, number, probe);
+    }
+
+    /// Handles the result of a [`crate::pair::PairCommand::QueryPower`]. A failed query counts as
+    /// "not off".
+    pub fn on_power_state(&mut self, now: Nanos, number: u64, off: bool) {
+        self.wake = Some(now);
+        self.two_node.on_power_state(now, number, off);
+    }
+
+    /// Handles the failure of a [`crate::pair::PairCommand::TakeTieBreaker`].
+    pub fn on_tie_breaker_refused(&mut self, now: Nanos, number: u64, why: String) {
+        self.wake = Some(now);
+        self.two_node.on_tie_breaker_refused(now, number, why);
+    }
+
+    /// Handles an operator's confirmation that the other node is off, and will stay off until this
+    /// node continues alone. With `forced`, anything that the other node may have written while it
+    /// was alone is discarded.
     ///
-    /// The commands must be executed in order. After a [`Command::SetFloor`], a full memory fence
-    /// must precede the next view.
-    pub fn step(&mut self, now: Nanos, view: &View) -> Vec<Command> {
-        self.now = now;
-        self.view.clone_from(view);
-        let hold_ns = self.context(now).hold_ns();
-        let longest_timeout = hold_ns.max(self.settings.timing.wedge_ns).max(reporting::OVERDUE);
-        self.detector.stalls.observe(now, view.stalls, longest_timeout);
-        self.detector.observe(now, view, &self.state, &self.reports, hold_ns);
-        let mut commands = std::mem::take(&mut self.outbox);
-        if let Some(why) = self.context(now).contradiction() {
-            (self.wake, self.expiry) = (None, None);
-            if !std::mem::replace(&mut self.halted, true) {
-                commands.extend(self.transitions.close_all());
-                commands.push(Command::Abort(why));
-            }
-            return commands;
-        }
-        let (was, is) = (std::mem::replace(&mut self.raft, view.raft), view.raft);
-        if (was.leader, was.term) != (is.leader, is.term) {
-            // Proposals may have been lost with the previous leader. If one was not, its duplicate
-            // is rejected.
-            self.proposals.clear();
-        }
-        let leaving = self.leaving_since.is_some();
+    /// # Errors
+    /// Returns the reason if the confirmation does not allow this node to continue alone.
+    pub fn on_power_off_confirmed(&mut self, now: Nanos, forced: bool) -> Result<(), ConfirmationRefused> {
+        self.wake = Some(now);
+        let Self { settings, state, view, reports, detector, two_node, .. } = self;
+        two_node.on_power_off_confirmed(&Context { now, settings, state, view, reports, detector }, forced)
+    }
 
-        let Self { settings, state, view, reports, detector, proposals, .. } = self;
-        let mut out = StepOutput::new(now, commands, proposals, view.raft.leader.is_some());
-        let ctx = Context { now, settings, state, view, reports, detector };
-        self.transitions.step(&ctx, leaving && !self.restarting, &mut out);
-        let left = leaving && !self.restarting && self.transitions.idle() && !state.owns_any(settings.me);
-        let local_status =
-            LocalStatus { left, is_frozen: ctx.pair().is_some_and(|pair| self.storage_requests.waits_for(pair.other)) };
-        self.two_node.step(&ctx, local_status, &mut out);
-        let promises_to_self = self.promises.step(&ctx, &mut out);
-        for peer in ctx.others().filter(|v| !ctx.hold_has_expired(*v)) {
-            out.wake_at_expiry(ctx.hold_expires_at(peer));
-        }
-        self.storage_requests.step(&ctx, |id, epoch| self.transitions.may_use(id, epoch), &mut out);
-        self.liveness.step(&ctx, &self.transitions, &mut out);
-        let report = reporting::own_report(&ctx, &self.promises, &self.transitions, leaving || self.takes_no_groups);
-        let never_fences_early = ctx.pair().is_some() && !self.two_node.may_fence_early();
-        let report = Report { never_fences_early, warnings: self.warnings.values().cloned().collect(), ..report };
-        let report = self.reporter.step(&ctx, report, &mut out);
-        reports.insert(settings.me, report);
+    /// Returns the machines that should vote in Raft, and whether the tie-breaker of a pair should
+    /// vote too.
+    pub fn raft_members(&self) -> (BTreeSet<VoterId>, bool) {
+        membership::raft_members(&self.context(self.now))
+    }
 
-        let ctx = Context { now, settings, state, view, reports, detector };
-        let may_start = self.two_node.lone_start() == LoneStart::Clear;
-        if let Some(me) = state.voters.get(&settings.me)
-            && me.incarnation < settings.incarnation
-            && may_start
-        {
-            out.propose(Entry::Barrier { voter: settings.me, incarnation: settings.incarnation });
-        }
-        for (node, last) in promises_to_self {
-            if let Some(event) = self.rounds.on_promise(&ctx, settings.me, node, last, settings.incarnation) {
-                out.record(event);
-            }
-        }
-        self.rounds.step(&ctx, &mut self.promises, &mut out);
-        self.requests.step(&ctx, &mut self.leader_duties, &mut out);
-        self.leader_duties.step(&ctx, self.rounds.any_open(), &mut out);
-        let moving = state.groups.values().any(|g| g.movement.is_some());
-        // A leader that is not a voter can only hand over the leadership.
-        let outside = !ctx.votes(ctx.me());
-        let busy = (self.rounds.any_open() || moving) && !outside;
-        self.handover.step(&ctx, busy, leaving || outside, &mut out);
-        if may_start {
-            self.election.step(&ctx, leaving, self.handover.defers_election_until(&ctx), &mut out);
-        }
-        (self.wake, self.expiry) = (out.wake, out.expiry);
-        let mut commands = self.leader_duties.add_successors(&ctx, out.commands);
-        commands.retain(|c| !matches!(c, Command::Propose(entry) if !pairs::may_propose(&ctx, entry)));
-        commands
+    /// Returns the status of the pair, or `None` in clusters of three or more members.
+    pub fn pair_status(&self) -> Option<PairStatus> {
+        self.two_node.status(&self.context(self.now))
+    }
+
+    /// Makes this node ineligible for new groups because the agent is about to stop. The node keeps
+    /// its current groups for now.
+    pub fn stop_accepting_groups(&mut self, now: Nanos) {
+        self.wake = Some(now);
+        self.shutdown.stop_accepting_groups();
+    }
+
+    /// Begins a clean shutdown, which releases all groups and the leadership. This cannot be
+    /// undone.
+    pub fn begin_shutdown(&mut self, now: Nanos) {
+        self.wake = Some(now);
+        self.shutdown.begin(now);
+    }
+
+    /// Begins a planned restart, which releases only the leadership (rule 10). This cannot be
+    /// undone.
+    pub fn begin_restart(&mut self, now: Nanos) {
+        self.wake = Some(now);
+        self.shutdown.begin_restart(now);
+    }
+
+    /// Whether the agent may exit after [`Core::begin_restart`]. It waits for up to a second to
+    /// hand over the leadership.
+    pub fn may_restart(&self) -> bool {
+        self.shutdown.may_restart(&self.context(self.now))
+    }
+
+    /// Whether the log has voters and this machine is not among them, because it was removed or is
+    /// not admitted yet (rule 9). A log may begin before the machine's admission, so the result is
+    /// final only once the whole log is applied.
+    pub fn has_no_vote(&self) -> bool {
+        self.context(self.now).is_non_member()
+    }
+
+    /// Records that the gates in [`Settings::adopted`] could not be kept open until the barrier,
+    /// and are now closed.
+    pub fn forget_adopted(&mut self, now: Nanos) {
+        self.wake = Some(now);
+        self.transitions.forget_adopted();
+    }
+
+    /// Whether the agent may exit after [`Core::begin_shutdown`].
+    ///
+    /// This node must own and run nothing, and the log must not list it as unfenced for a group
+    /// that it can stop. A leader also waits for up to a second to hand over the leadership. The
+    /// driver must limit the wait, because no release is ever applied without a leader.
+    pub fn is_drained(&self) -> bool {
+        self.shutdown.is_drained(&self.context(self.now), &self.transitions)
+    }
+
+    /// Whether nothing runs here and no storage entry is outstanding. After
+    /// [`Core::begin_shutdown`], the shutdown is then waiting only for entries that may no longer
+    /// reach a majority.
+    pub fn is_locally_idle(&self) -> bool {
+        shutdown::is_locally_idle(&self.context(self.now), &self.transitions)
     }
 
     pub(super) fn context(&self, now: Nanos) -> Context<'_> {
         let Self { settings, state, view, reports, detector, .. } = self;
         Context { now, settings, state, view, reports, detector }
+    }
+
+    fn on_effect(&mut self, now: Nanos, effect: Effect) {
+        // Entries before this machine's barrier are being replayed, so their effects are not new.
+        let is_new = self.is_started();
+        match &effect {
+            Effect::Concluded { node, .. } => self.detector.record_conclusion(now, *node),
+            Effect::Voters(VotersEntry::Lease(_) | VotersEntry::Vacate(_)) => {
+                self.state.voters.keys().for_each(|v| self.detector.record_conclusion(now, *v));
+            }
+            Effect::Owner { group, .. } if is_new => {
+                let reason = self.state.groups.get(group).map(|g| g.reason).unwrap_or_default();
+                self.leader_duties.record_owner_change(now, group, reason);
+            }
+            _ => {}
+        }
+        if (is_new || matches!(effect, Effect::Concluded { .. }))
+            && let Some(event) = events::for_effect(&self.state, effect)
+        {
+            self.enqueue(Command::Record(event));
+        }
+    }
+
+    fn record_barrier(&mut self, now: Nanos) {
+        let on_record = self.state.incarnation(self.settings.me);
+        if on_record == Some(self.settings.incarnation) && self.detector.barrier_at.is_none() {
+            self.detector.barrier_at = Some(now);
+        }
+    }
+
+    fn refused_for(&self, group: &GroupId) -> Nanos {
+        self.settings.group(group).map_or(FAILURE_EXPIRES, |g| g.refused_for)
     }
 
     fn enqueue(&mut self, command: Command) {

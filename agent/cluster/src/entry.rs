@@ -86,7 +86,7 @@ pub enum Entry {
         epoch: Epoch,
         to: VoterId,
         to_incarnation: Incarnation,
-        #[serde(default, skip_serializing_if = "MoveReason::is_unsaid")]
+        #[serde(default, skip_serializing_if = "MoveReason::is_unspecified")]
         reason: MoveReason,
     },
     /// The target of a move is ready to receive.

@@ -4,6 +4,8 @@ use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
+use crate::names::MemberName;
+
 /// Wall-clock time in seconds since 1970-01-01 UTC. Unlike [`Nanos`], it survives a reboot.
 pub type UnixSeconds = u64;
 
@@ -21,6 +23,11 @@ impl VoterId {
     /// Returns this voter's bit in a mask of voters.
     pub const fn bit(self) -> u16 {
         1 << self.0
+    }
+
+    /// Returns this member's name for display. See [`crate::names::register`].
+    pub const fn name(self) -> MemberName {
+        MemberName(self)
     }
 }
 

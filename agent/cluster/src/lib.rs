@@ -5,39 +5,38 @@
 //! time, and returns [`command::Command`]s. The agent, the simulation and the tests all run this
 //! code.
 
-mod admin_requests;
-mod backoff;
+// The state machine, and what it exchanges with its driver and with other voters.
 pub mod command;
-mod context;
 pub mod core;
-mod detector;
-mod directives;
-mod election;
-pub mod entry;
-mod handover;
-pub mod ids;
-mod leader_duties;
-pub mod lease;
-mod liveness;
 pub mod message;
-pub mod mutations;
-pub mod names;
+pub mod protocol;
+pub mod settings;
+pub mod view;
+
+// The Raft log and the replicated state.
+pub mod entry;
+pub mod refusal;
+pub mod state;
+
+// The components that the core steps.
+mod admin;
+mod failover;
+mod leader_duties;
+mod leadership;
 pub mod pair;
 pub mod placement;
-mod promises;
-pub mod protocol;
-pub mod refusal;
 mod reporting;
-mod rounds;
-pub mod settings;
-pub mod stalls;
-pub mod state;
-mod step_output;
 pub mod storage_requests;
+mod transition;
+
+// Types and helpers that the components share.
+mod backoff;
+pub mod ids;
+pub mod mutations;
+pub mod names;
+pub mod stalls;
+mod step;
 pub mod storage_right;
 #[cfg(test)]
 mod test_bench;
 pub mod timing;
-mod transition;
-pub mod view;
-mod voters;

@@ -22,7 +22,7 @@ pub fn register(names: impl IntoIterator<Item = (VoterId, Arc<str>)>) {
 
 /// Displays the registered name of a member, or `member N` if it has none.
 #[derive(Clone, Copy, Debug)]
-pub struct MemberName(VoterId);
+pub struct MemberName(pub(crate) VoterId);
 
 impl MemberName {
     fn lookup(self, names: Option<&Names>) -> String {
@@ -34,13 +34,6 @@ impl MemberName {
 impl fmt::Display for MemberName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&self.lookup(NAMES.get()))
-    }
-}
-
-impl VoterId {
-    /// Returns this member's name for display. See [`register`].
-    pub const fn name(self) -> MemberName {
-        MemberName(self)
     }
 }
 

@@ -8,13 +8,12 @@
 //!  └──────────────── the other node is back and has the whole log: `pair` ◄──────────────────┘
 //! ```
 
-use super::{
+use crate::{
     command::Command,
-    context::Context,
     entry::{AdminFlag, Entry, Scope, TieBreakerEntry},
     ids::{Incarnation, Index, MILLISECOND, Nanos, VoterId},
     mutations::Mutation,
-    step_output::StepOutput,
+    step::{context::Context, output::StepOutput},
 };
 
 mod lone_start;
@@ -27,7 +26,7 @@ mod types;
 pub use self::{
     lone_start::LoneStart,
     observations::{ClientProbe, ClientSide},
-    types::{ConfirmationRefused, FenceAttempt, PairCommand, PairSettings, ThirdVote, TieBreakerView},
+    types::{ConfirmationRefused, FenceAttempt, PairCommand, PairSettings, PairStatus, ThirdVote, TieBreakerView},
 };
 use self::{observations::Observations, turns::Evidence};
 
@@ -86,28 +85,25 @@ pub(super) struct TwoNode {
 }
 
 impl TwoNode {
-    pub(super) const fn contact_lost_at(&self) -> Option<Nanos> {
-        self.contact_lost_at
-    }
-
-    pub(super) fn failed(&self) -> Option<&str> {
-        self.failed.as_deref()
-    }
-
-    pub(super) const fn attempt(&self) -> FenceAttempt {
-        self.attempt
-    }
-
-    pub(super) const fn fence_at(&self) -> Option<Nanos> {
-        self.fence_at
+    pub(super) fn status(&self, ctx: &Context<'_>) -> Option<PairStatus> {
+        let pair = ctx.pair()?;
+        Some(PairStatus {
+            other: pair.other,
+            alone: ctx.state.alone.map(|alone| (alone.node, alone.left)),
+            contact_lost_at: self.contact_lost_at,
+            attempt: self.attempt,
+            failed: self.failed.clone(),
+            may_fence: ctx.view.tie_breaker.may_fence,
+            fence_at: self.fence_at,
+            may_fence_early: self.may_fence_early(),
+            maintenance: in_maintenance(ctx, pair.other),
+            client_probe: self.observations.client_probe,
+            lone_start: self.lone_start,
+        })
     }
 
     pub(super) const fn lone_start(&self) -> LoneStart {
         self.lone_start
-    }
-
-    pub(super) const fn client_probe(&self) -> Option<ClientProbe> {
-        self.observations.client_probe
     }
 
     pub(super) const fn may_fence_early(&self) -> bool {
@@ -124,8 +120,8 @@ impl TwoNode {
 
     /// Handles the result of a [`PairCommand::Fence`].
     pub(super) fn on_power_off(&mut self, now: Nanos, number: u64, outcome: Result<(), String>) {
-        let FenceAttempt::Fencing(asked, incarnation) = self.attempt else { return };
-        if asked != number {
+        let FenceAttempt::Fencing(requested, incarnation) = self.attempt else { return };
+        if requested != number {
             return;
         }
         match outcome {
@@ -414,7 +410,7 @@ impl TwoNode {
 }
 
 /// Whether the cluster or one of the two nodes is in maintenance. No power is switched automatically then.
-pub(super) fn in_maintenance(ctx: &Context<'_>, other: VoterId) -> bool {
+fn in_maintenance(ctx: &Context<'_>, other: VoterId) -> bool {
     let scopes = [Scope::Cluster, Scope::Node(ctx.me()), Scope::Node(other)];
     scopes.into_iter().any(|scope| ctx.state.admin_flags.contains(&AdminFlag::Maintenance(scope)))
 }

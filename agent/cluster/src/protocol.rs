@@ -139,8 +139,8 @@ mod tests {
             let text = serde_json::to_string(&protocol).unwrap();
             assert_eq!(serde_json::from_str::<Protocol>(&text).unwrap(), protocol);
             let flags: BTreeMap<String, Value> = serde_json::from_str(&text).unwrap();
-            let said = flags.iter().filter(|(_, flag)| **flag == json!(true)).count();
-            assert_eq!(said, if protocol >= Protocol::RELEASED { 8 } else { 0 }, "{text}");
+            let set_flags = flags.iter().filter(|(_, flag)| **flag == json!(true)).count();
+            assert_eq!(set_flags, if protocol >= Protocol::RELEASED { 8 } else { 0 }, "{text}");
         }
     }
 

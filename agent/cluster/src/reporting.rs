@@ -1,15 +1,14 @@
-//! Builds and sends this voter's report, and keeps the newest report of each other voter.
+//! Builds and sends this voter's report, and keeps and queries the reports of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{
+use crate::{
     command::Command,
-    context::Context,
+    failover::promises::Promises,
     ids::{GroupId, Incarnation, Index, MILLISECOND, Nanos, Role, VoterId},
-    message::{Message, Report},
-    promises::Promises,
+    message::{Message, Report, Routing},
     protocol::Protocol,
-    step_output::StepOutput,
+    step::{context::Context, output::StepOutput},
     transition::Transitions,
 };
 
@@ -112,9 +111,8 @@ fn unpermitted_mask(ctx: &Context<'_>) -> u16 {
 /// would cause more reports.
 fn running_dependencies(ctx: &Context<'_>, transitions: &Transitions) -> Vec<GroupId> {
     let constraints = ctx.settings.groups.iter().map(|g| &g.constraints);
-    let running_dependencies: BTreeSet<&GroupId> =
-        constraints.flat_map(|c| c.after.iter().chain(&c.prefer_after)).collect();
-    transitions.running().filter(|id| running_dependencies.contains(id)).cloned().collect()
+    let dependencies: BTreeSet<&GroupId> = constraints.flat_map(|c| c.after.iter().chain(&c.prefer_after)).collect();
+    transitions.running().filter(|id| dependencies.contains(id)).cloned().collect()
 }
 
 /// Keeps the newest report of each voter, regardless of the order of arrival.
@@ -124,6 +122,37 @@ pub(super) fn keep_newest(reports: &mut BTreeMap<VoterId, Report>, from: VoterId
     if reports.get(&from).is_none_or(|known| age(known) < age(&report)) {
         reports.insert(from, report);
     }
+}
+
+/// See [`crate::core::Core::would_steer`].
+pub(super) fn would_steer(ctx: &Context<'_>, group: &GroupId, to: VoterId) -> bool {
+    let Some(owner) = ctx.state.groups.get(group).and_then(|g| g.owner) else {
+        return false;
+    };
+    let steers = |node: VoterId, peer: VoterId| ctx.reports.get(&node).is_some_and(|r| r.steers & peer.bit() != 0);
+    steers(owner, to) && steers(to, owner)
+}
+
+/// See [`crate::core::Core::routing`].
+pub(super) fn routing(ctx: &Context<'_>, group: &GroupId) -> Option<Routing> {
+    let report = ctx.reports.get(&ctx.state.groups.get(group)?.owner?)?;
+    report.routers.iter().find(|(id, _)| id == group).map(|(_, routing)| *routing)
+}
+
+/// See [`crate::core::Core::cannot_stop_mask`].
+pub(super) fn cannot_stop_mask(ctx: &Context<'_>) -> u16 {
+    ctx.reports
+        .iter()
+        .filter(|(_, report)| !report.cannot_stop.is_empty())
+        .fold(0, |mask, (voter, _)| mask | voter.bit())
+}
+
+/// See [`crate::core::Core::kept_off_elsewhere`].
+pub(super) fn kept_off_elsewhere(ctx: &Context<'_>) -> u16 {
+    let reports = ctx.reports.iter().filter(|(voter, _)| **voter != ctx.me());
+    reports.fold(0, |mask, (voter, report)| {
+        mask | report.kept_off & if ctx.is_reachable(*voter) { u16::MAX } else { voter.bit() }
+    })
 }
 
 #[cfg(test)]

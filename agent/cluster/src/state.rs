@@ -4,25 +4,29 @@
 //! [`State::apply`] is a compare-and-set (docs/internals/safety.md, rules 4 to 7, 9 and 11). An
 //! entry whose preconditions no longer hold is rejected, and changes nothing except
 //! [`State::applied`]. The state is also the Raft snapshot.
+//!
+//! This file has the state and its queries. Each submodule has the functions that apply one kind of
+//! entry, and the types that these entries change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    entry::{
-        AbortReason, AdminFlag, Cause, DrainSummary, Entry, FenceProof, MoveReason, TieBreakerEntry, VotersEntry,
-        Writer,
-    },
+use crate::{
+    entry::{AdminFlag, Entry, Scope, Writer},
     ids::{Epoch, GroupId, Incarnation, Index, Nanos, Role, VoterId},
     mutations::Mutations,
     refusal::Refusal,
+    timing::majority,
 };
 
 mod admin_flags;
+mod apply;
 pub mod attributes;
 mod conclusion;
 mod directives;
+mod effect;
+mod group;
 mod ownership;
 mod storage;
 #[cfg(test)]
@@ -33,9 +37,11 @@ mod voters;
 pub use admin_flags::StayReason;
 pub use attributes::Attributes;
 pub use directives::{Directives, TemporaryMove};
+pub use effect::Effect;
+pub use group::{GroupState, Movement};
 pub use storage::Storage;
 pub use tie_breaker::{Alone, TieBreakerState};
-pub use voters::{Change, MembershipPhase, OpenChange, VOTERS_MIN};
+pub use voters::{Change, MembershipPhase, OpenChange, VOTERS_MIN, VoterState};
 
 /// The result of applying the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,179 +86,25 @@ pub struct State {
     pub alone: Option<Alone>,
 }
 
-/// The replicated state of a voter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VoterState {
-    pub role: Role,
-    /// The incarnation of the voter's last barrier, or 0 if it never had one.
-    pub incarnation: Incarnation,
-    /// The index of the voter's last barrier.
-    pub barrier: Index,
-    /// The index of the last conclusion about the voter, or 0 if there is none. This is every other
-    /// voter's floor for it (rule 1).
-    pub concluded: Index,
-    /// Whether the voter is in standby mode, and should own nothing.
-    pub standby: bool,
-}
-
-/// The replicated state of a group.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GroupState {
-    /// Increases by one whenever the group gets another owner, or a conclusion leaves it without
-    /// one.
-    pub epoch: Epoch,
-    /// The node that may serve the group.
-    pub owner: Option<VoterId>,
-    /// Why the owner last changed.
-    pub cause: Cause,
-    /// The reason for the last change of owner, if that was a planned move.
-    #[serde(default, skip_serializing_if = "MoveReason::is_unsaid")]
-    pub reason: MoveReason,
-    /// The index of the entry that last changed the owner.
-    pub since: Index,
-    /// The planned move in progress.
-    pub movement: Option<Movement>,
-    /// The node that still serves flows from before the last planned move (rule 7). It is never the
-    /// owner.
-    #[serde(default)]
-    pub drain: Option<VoterId>,
-}
-
-/// A planned move that has been prepared, and has not yet been diverted or aborted (rule 7).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Movement {
-    /// The index of the move's `Prepare` entry.
-    pub id: Index,
-    /// The owner.
-    pub from: VoterId,
-    /// The target.
-    pub to: VoterId,
-    /// The owner's incarnation at the `Prepare`.
-    pub from_incarnation: Incarnation,
-    /// The target's incarnation at the `Prepare`.
-    pub to_incarnation: Incarnation,
-    /// Whether the target has reported that it is ready to receive.
-    pub ready: bool,
-    /// Whether the target has reported that it can steer.
-    #[serde(default)]
-    pub steers: bool,
-    #[serde(default, skip_serializing_if = "MoveReason::is_unsaid")]
-    pub reason: MoveReason,
-}
-
-impl Movement {
-    /// Whether `voter` is the owner or the target of the move.
-    pub fn involves(&self, voter: VoterId) -> bool {
-        self.from == voter || self.to == voter
-    }
-}
-
-/// What an applied entry changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
-    /// The cluster has been formed.
-    Formed,
-    Created(GroupId),
-    Removed(GroupId),
-    /// A voter's barrier has been applied.
-    Started(VoterId, Incarnation),
-    /// A round about a node has ended.
-    Concluded {
-        node: VoterId,
-        /// Whether the node has lost its groups.
-        lost: bool,
-    },
-    /// A group's owner has changed.
-    Owner {
-        group: GroupId,
-        /// The group's current epoch.
-        epoch: Epoch,
-        from: Option<VoterId>,
-        to: Option<VoterId>,
-        cause: Cause,
-    },
-    /// A planned move has begun, or its target has become ready.
-    Moving(GroupId),
-    /// A planned move to the node has ended without a change of owner.
-    Abandoned(GroupId, VoterId, AbortReason),
-    /// A drain on the node has ended.
-    Drained(GroupId, VoterId, Option<DrainSummary>),
-    /// A node has been put into standby mode (`true`), or taken out.
-    Standby(VoterId, bool),
-    /// An admin flag has been set (`true`) or cleared.
-    AdminFlagChanged(AdminFlag, bool),
-    /// A directive has been issued or ended.
-    Directive(super::entry::Directive),
-    /// A node that had lost a group can no longer write to the group's storage.
-    Fenced(GroupId, Writer, FenceProof),
-    /// A node's replica of a group's storage has become outdated (`true`), or has caught up.
-    Outdated(GroupId, VoterId, bool),
-    /// A step of a change to the membership or the lease duration has been applied.
-    Voters(VotersEntry),
-    /// One node of a two-node cluster is now alone, or the two are a pair again.
-    TieBreaker(TieBreakerEntry),
-}
-
 impl State {
     /// Applies the entry at `index`. A rejected entry changes nothing except `applied`.
     pub fn apply(&mut self, index: Index, entry: &Entry) -> Result<Vec<Effect>, Refusal> {
         self.apply_with(index, entry, Mutations::default())
     }
 
-    /// Skips one of Raft's blank or membership entries.
-    pub fn skip(&mut self, index: Index) {
-        self.applied = index;
-    }
-
     /// Like [`State::apply`], with the simulation's mutations.
-    pub(super) fn apply_with(
+    pub(crate) fn apply_with(
         &mut self,
         index: Index,
         entry: &Entry,
         mutations: Mutations,
     ) -> Result<Vec<Effect>, Refusal> {
+        apply::apply(self, index, entry, mutations)
+    }
+
+    /// Skips one of Raft's blank or membership entries.
+    pub fn skip(&mut self, index: Index) {
         self.applied = index;
-        match entry {
-            Entry::Configure { voters, groups, lease_ns } => self.configure(voters, groups, *lease_ns),
-            Entry::Barrier { voter, incarnation } => self.barrier(index, *voter, *incarnation),
-            Entry::Conclude { node, last, promised, verdict } => {
-                self.conclude(index, *node, *last, promised, verdict, mutations)
-            }
-            Entry::Release { group, epoch, node, incarnation, reason } => {
-                let effects = self.release(index, group, *epoch, *node, *incarnation, *reason)?;
-                self.forget_claims(group);
-                Ok(effects)
-            }
-            Entry::ReleaseTo { group, epoch, node, incarnation, reason, to } => {
-                let mut effects = self.release(index, group, *epoch, *node, *incarnation, *reason)?;
-                self.forget_claims(group);
-                // An admin flag that was set after the successor was chosen may forbid the
-                // assignment. The group then has no owner for now.
-                effects.extend(self.assign(index, group, *epoch, *to, *reason).unwrap_or_default());
-                Ok(effects)
-            }
-            Entry::Assign { group, epoch, to, cause } => self.assign(index, group, *epoch, *to, *cause),
-            Entry::Prepare { group, epoch, to, to_incarnation, reason } => {
-                self.prepare(index, group, *epoch, (*to, *to_incarnation), *reason)
-            }
-            Entry::Ready { group, epoch, movement, to_incarnation, steers } => {
-                self.ready(group, *epoch, *movement, *to_incarnation, *steers)
-            }
-            Entry::Diverted { group, epoch, movement, from_incarnation, steers } => {
-                let (movement, from_incarnation, steers) = (*movement, *from_incarnation, *steers);
-                let diversion = ownership::Diversion { movement, from_incarnation, steers };
-                self.diverted(index, group, *epoch, diversion, mutations)
-            }
-            Entry::Drained { group, epoch, node, summary } => self.drained(group, *epoch, *node, *summary),
-            Entry::Abandon { group, epoch, movement, why } => self.abandon(group, *epoch, *movement, *why),
-            Entry::Standby { node, on } => self.standby(*node, *on),
-            Entry::AdminFlag { what, on } => self.apply_admin_flag(what, *on),
-            Entry::Directive(what) => self.apply_directive(what),
-            Entry::Attribute(what) => self.apply_attribute(what),
-            Entry::Storage { group, what } => self.apply_storage(index, group, what, mutations),
-            Entry::Voters { last, what } => self.change_voters(index, *last, *what, mutations),
-            Entry::TieBreaker(what) => self.apply_tie_breaker(index, *what),
-        }
     }
 
     /// Returns the index of the last conclusion about `voter`, or `None` for an unknown voter.
@@ -281,71 +133,237 @@ impl State {
         self.groups.iter().filter(move |(_, g)| g.owner == Some(node) || g.movement.is_some_and(|m| m.involves(node)))
     }
 
-    fn configure(
-        &mut self,
-        voters: &[(VoterId, Role)],
-        groups: &[GroupId],
-        lease_ns: Nanos,
-    ) -> Result<Vec<Effect>, Refusal> {
-        let named: BTreeMap<VoterId, Role> = voters.iter().copied().collect();
-        let valid = |v: &VoterId| (1..=VoterId::MAX).contains(&v.0);
-        if named.is_empty() || named.len() != voters.len() || !named.keys().all(valid) {
-            return Err(Refusal::VotersInvalid);
-        }
-        let mut effects = Vec::new();
-        if self.voters.is_empty() {
-            let fresh = |role| VoterState { role, incarnation: 0, barrier: 0, concluded: 0, standby: false };
-            self.voters = named.into_iter().map(|(v, role)| (v, fresh(role))).collect();
-            self.lease_ns = lease_ns;
-            effects.push(Effect::Formed);
-        } else if !self.voters.iter().map(|(v, s)| (*v, s.role)).eq(named) {
-            return Err(Refusal::VotersDiffer);
-        } else if self.lease_ns != lease_ns {
-            return Err(Refusal::LeaseDiffers);
-        }
-        let wanted: BTreeSet<&GroupId> = groups.iter().collect();
-        let gone: Vec<GroupId> = self
-            .groups
-            .iter()
-            .filter(|(id, g)| g.owner.is_none() && !wanted.contains(id))
-            .map(|(id, _)| id.clone())
-            .collect();
-        for id in gone {
-            if let Some(g) = self.groups.remove(&id) {
-                self.retired.insert(id.clone(), g.epoch);
-            }
-            self.forget_admin_flags(&id);
-            self.forget_storage(&id);
-            self.forget_group_directives(&id);
-            effects.push(Effect::Removed(id));
-        }
-        for id in wanted {
-            if !self.groups.contains_key(id) {
-                let epoch = self.retired.remove(id).unwrap_or(0);
-                let (cause, reason) = (Cause::Initial, MoveReason::default());
-                let group = GroupState { epoch, owner: None, cause, reason, since: 0, movement: None, drain: None };
-                self.groups.insert(id.clone(), group);
-                effects.push(Effect::Created(id.clone()));
-            }
-        }
-        Ok(effects)
+    /// Whether the voters and the lease duration have never changed since the cluster was formed.
+    pub fn has_first_voters(&self) -> bool {
+        self.change.is_none() && self.former.is_empty()
     }
 
-    fn barrier(&mut self, index: Index, voter: VoterId, incarnation: Incarnation) -> Result<Vec<Effect>, Refusal> {
-        let v = self.voters.get_mut(&voter).ok_or(Refusal::UnknownVoter(voter))?;
-        if incarnation <= v.incarnation {
-            return Err(Refusal::StaleIncarnation(voter));
-        }
-        v.incarnation = incarnation;
-        v.barrier = index;
-        Ok(vec![Effect::Started(voter, incarnation)])
+    /// Returns the longest lease that an owner may hold. Holds are based on this duration.
+    pub fn longest_lease_ns(&self) -> Nanos {
+        self.lease_ns.max(self.change.open.map_or(0, |open| open.lease_ns))
     }
 
-    fn standby(&mut self, node: VoterId, on: bool) -> Result<Vec<Effect>, Refusal> {
-        self.check_is_node(node)?;
-        let v = self.voters.get_mut(&node).ok_or(Refusal::UnknownVoter(node))?;
-        v.standby = on;
-        Ok(vec![Effect::Standby(node, on)])
+    /// Returns the newest incarnation on record of a current or removed voter.
+    pub fn newest_incarnation(&self, voter: VoterId) -> Option<Incarnation> {
+        self.incarnation(voter).or_else(|| self.former.get(&voter).copied())
+    }
+
+    /// Returns the two nodes of a cluster without a third voter (rule 12). The pair exists from the
+    /// moment that the third voter vacates until the addition of another one is settled.
+    pub fn pair(&self) -> Option<[VoterId; 2]> {
+        let third = self
+            .change
+            .changing_voter()
+            .filter(|(_, phase)| *phase != MembershipPhase::Leaving)
+            .map(|(voter, _)| voter);
+        let mut voters = self.voters.keys().copied().filter(|voter| Some(*voter) != third);
+        let pair = [voters.next()?, voters.next()?];
+        voters.next().is_none().then_some(pair)
+    }
+
+    /// Whether an owner renews its lease by itself. A node of a pair does, until a third voter
+    /// begins to count.
+    pub fn keeps_own_lease(&self) -> bool {
+        self.pair().is_some()
+            && !self.change.changing_voter().is_some_and(|(_, phase)| phase == MembershipPhase::Joining)
+    }
+
+    /// Returns the voters whose acknowledgments and promises count, as [`VoterId::bit`]s.
+    ///
+    /// While a voter joins or leaves, a majority is needed both with and without it. If two lists
+    /// differ by one voter, any majority of the list with an even length contains a majority of the
+    /// other. The even list therefore stands for both.
+    pub fn electorate(&self) -> u16 {
+        let all = mask(self.voters.keys());
+        let Some((voter, phase)) = self.change.changing_voter() else {
+            return all;
+        };
+        let without = all & !voter.bit();
+        if phase == MembershipPhase::Joining && self.pair().is_some() {
+            // No lease has ever been based on a majority of only the two nodes.
+            return all;
+        }
+        if phase == MembershipPhase::Admitted || without.count_ones().is_multiple_of(2) { without } else { all }
+    }
+
+    /// Returns the size of a majority of [`Self::electorate`], or `usize::MAX` while there are no
+    /// voters.
+    pub fn majority(&self) -> usize {
+        match count(self.electorate()) {
+            0 => usize::MAX,
+            voters => majority(voters),
+        }
+    }
+
+    /// Returns how many of these voters are in the electorate.
+    pub fn count_votes<'a>(&self, voters: impl IntoIterator<Item = &'a VoterId>) -> usize {
+        count(mask(voters) & self.electorate())
+    }
+
+    /// Returns the Raft voters, which exclude an admitted voter that does not count yet.
+    pub fn members(&self) -> impl Iterator<Item = VoterId> {
+        let joins = self
+            .change
+            .changing_voter()
+            .filter(|(_, phase)| *phase == MembershipPhase::Admitted)
+            .map(|(voter, _)| voter);
+        self.voters.keys().copied().filter(move |voter| Some(*voter) != joins)
+    }
+
+    /// Whether the voter is joining or leaving, and therefore may own nothing.
+    pub fn is_joining_or_leaving(&self, voter: VoterId) -> bool {
+        self.change.changing_voter().is_some_and(|(changing, _)| changing == voter)
+    }
+
+    /// Checks whether the voter can be removed now.
+    pub fn check_removal(&self, voter: VoterId) -> Result<(), Refusal> {
+        let role = self.voters.get(&voter).ok_or(Refusal::UnknownVoter(voter))?.role;
+        if self.change.changing_voter() == Some((voter, MembershipPhase::Admitted)) {
+            return Ok(());
+        }
+        let nodes = self.voters.values().filter(|v| v.role == Role::Node).count();
+        if self.voters.len() <= VOTERS_MIN || (role == Role::Node && nodes == 1) {
+            return Err(Refusal::TooFewVoters(voter));
+        }
+        self.check_unneeded(voter)
+    }
+
+    /// Returns the two nodes that would be a pair without this voter, if it is one of three.
+    pub fn pair_without(&self, voter: VoterId) -> Option<[VoterId; 2]> {
+        let mut nodes = self.voters.iter().filter(|(id, v)| **id != voter && v.role == Role::Node).map(|(id, _)| *id);
+        let is_third = self.voters.len() == VOTERS_MIN && self.voters.contains_key(&voter) && self.pair().is_none();
+        is_third.then_some([nodes.next()?, nodes.next()?])
+    }
+
+    /// Checks that the voter does not own, move or drain a group, and cannot still write to a
+    /// group's storage.
+    pub fn check_unneeded(&self, voter: VoterId) -> Result<(), Refusal> {
+        let serves = |g: &GroupState| {
+            g.owner == Some(voter) || g.drain == Some(voter) || g.movement.is_some_and(|m| m.involves(voter))
+        };
+        let writes = |s: &Storage| s.unfenced.is_some_and(|writer| writer.node == voter);
+        if self.groups.values().any(serves) || self.storage.values().any(writes) {
+            return Err(Refusal::StillNeeded(voter));
+        }
+        Ok(())
+    }
+
+    /// Returns who has the tie-breaker in this state.
+    pub fn tie_breaker(&self) -> TieBreakerState {
+        TieBreakerState::of(self)
+    }
+
+    /// Returns who has the tie-breaker after these entries, which follow this state in a log.
+    pub fn tie_breaker_after<'a>(&self, entries: impl Iterator<Item = (Index, &'a Entry)> + Clone) -> TieBreakerState {
+        // Only the full state shows whether a pair begins or ends. That is rare, and this function
+        // runs for every request from a peer, so the state is cloned only then.
+        if entries.clone().any(|(_, entry)| matches!(entry, Entry::Configure { .. } | Entry::Voters { .. })) {
+            let mut state = self.clone();
+            entries.for_each(|(index, entry)| drop(state.apply(index, entry)));
+            return state.tie_breaker();
+        }
+        let mut tie_breaker = self.tie_breaker();
+        entries.for_each(|(_, entry)| tie_breaker.apply(entry));
+        tie_breaker
+    }
+
+    /// Returns the node that is alone, if `me` is the other node of the pair.
+    pub(crate) fn peer_running_alone(&self, me: VoterId) -> Option<VoterId> {
+        let pair = self.pair().filter(|pair| pair.contains(&me));
+        self.alone.map(|alone| alone.node).filter(|node| *node != me && pair.is_some())
+    }
+
+    /// Whether an operator has stopped the group, so that it must have no owner.
+    pub fn stopped(&self, group: &GroupId) -> bool {
+        self.is_on(|| AdminFlag::Stopped(group.clone()))
+    }
+
+    /// Whether everything of the group must stop on every node, because the group or the cluster is
+    /// stopped.
+    pub fn must_stop(&self, group: &GroupId) -> bool {
+        self.directives.cluster_stopped || self.stopped(group)
+    }
+
+    /// Returns why the group is in maintenance, if it is. Nothing of it is then moved, restarted or
+    /// stopped automatically.
+    pub fn maintenance(&self, group: &GroupId) -> Option<StayReason> {
+        let owner = self.groups.get(group).and_then(|g| g.owner).or_else(|| self.waiting.get(group).copied());
+        if self.is_on(|| AdminFlag::Maintenance(Scope::Cluster)) {
+            Some(StayReason::Cluster)
+        } else if self.is_on(|| AdminFlag::Maintenance(Scope::Group(group.clone()))) {
+            Some(StayReason::Group)
+        } else {
+            owner.filter(|node| self.in_maintenance(*node)).map(StayReason::Owner)
+        }
+    }
+
+    /// Returns why the group must not be given to any node.
+    pub fn stay_reason(&self, group: &GroupId) -> Option<StayReason> {
+        if self.stopped(group) {
+            Some(StayReason::Stopped)
+        } else if self.directives.cluster_stopped {
+            Some(StayReason::ClusterStopped)
+        } else {
+            self.maintenance(group)
+        }
+    }
+
+    /// Whether the node itself is in maintenance, so that nothing is moved to it.
+    pub fn in_maintenance(&self, node: VoterId) -> bool {
+        self.is_on(|| AdminFlag::Maintenance(Scope::Node(node)))
+    }
+
+    /// Returns the group's resources that are neither started nor stopped.
+    pub fn unmanaged(&self, group: &GroupId) -> BTreeSet<String> {
+        let named = self.admin_flags.iter().filter_map(|flag| match flag {
+            AdminFlag::Unmanaged(of, resource) if of == group => Some(resource.clone()),
+            _ => None,
+        });
+        named.collect()
+    }
+
+    fn is_on(&self, flag: impl FnOnce() -> AdminFlag) -> bool {
+        !self.admin_flags.is_empty() && self.admin_flags.contains(&flag())
+    }
+
+    /// Checks that no admin flag forbids giving the group to the node.
+    fn check_admin_flags(&self, group: &GroupId, to: VoterId) -> Result<(), Refusal> {
+        if self.stay_reason(group).is_some() || self.in_maintenance(to) {
+            return Err(Refusal::StoppedOrInMaintenance(group.clone()));
+        }
+        Ok(())
+    }
+
+    /// Whether an operator has banned the group from the node.
+    pub fn banned(&self, group: &GroupId, node: VoterId) -> bool {
+        self.directives.bans.get(group).is_some_and(|nodes| nodes.contains_key(&node))
+    }
+
+    /// Returns the node that must be fenced before the group's owner may start it.
+    pub fn unfenced(&self, group: &GroupId) -> Option<Writer> {
+        self.storage.get(group)?.unfenced
+    }
+
+    /// Whether the replica of the group's storage on `node` is outdated.
+    pub fn outdated(&self, group: &GroupId, node: VoterId) -> bool {
+        self.outdated_since(group, node).is_some()
+    }
+
+    /// Returns the index of the last entry that marked the replica as outdated.
+    pub(crate) fn outdated_since(&self, group: &GroupId, node: VoterId) -> Option<Index> {
+        self.storage.get(group)?.outdated.get(&node).copied()
+    }
+
+    /// Checks that no outdated replica, membership change or admin flag forbids giving the group to
+    /// the node.
+    pub(crate) fn check_assignable(&self, group: &GroupId, to: VoterId) -> Result<(), Refusal> {
+        if self.outdated(group, to) {
+            return Err(Refusal::Outdated(group.clone(), to));
+        }
+        if self.is_joining_or_leaving(to) {
+            return Err(Refusal::ChangeOpen);
+        }
+        self.check_admin_flags(group, to)
     }
 
     fn group(&self, id: &GroupId, epoch: Epoch) -> Result<&GroupState, Refusal> {
@@ -372,4 +390,12 @@ impl State {
         let v = self.voters.get(&voter).ok_or(Refusal::UnknownVoter(voter))?;
         if v.role == Role::Node { Ok(()) } else { Err(Refusal::NotANode(voter)) }
     }
+}
+
+fn mask<'a>(voters: impl IntoIterator<Item = &'a VoterId>) -> u16 {
+    voters.into_iter().fold(0, |mask, voter| mask | voter.bit())
+}
+
+fn count(mask: u16) -> usize {
+    usize::try_from(mask.count_ones()).unwrap_or(0)
 }

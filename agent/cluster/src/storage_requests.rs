@@ -6,14 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use super::{
+use crate::{
     command::Command,
-    context::Context,
     entry::{Entry, StorageEntry, Tenure},
     ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, VoterId},
     mutations::Mutation,
     refusal::Refusal,
-    step_output::StepOutput,
+    step::{context::Context, output::StepOutput},
 };
 
 /// How long a request may wait for the log.

@@ -28,7 +28,7 @@ pub(super) struct Bench {
     pub(super) now: Nanos,
     pub(super) view: View,
     /// The peers whose heartbeats arrive and are acknowledged during [`Bench::pass_ms`].
-    pub(super) beating: BTreeSet<VoterId>,
+    pub(super) sending: BTreeSet<VoterId>,
     /// The peers whose heartbeats show no progress.
     pub(super) hung: BTreeSet<VoterId>,
     me: VoterId,
@@ -99,7 +99,7 @@ impl Bench {
             ..View::default()
         };
         let core = Core::new(settings, now);
-        Self { core, now, view, beating: others, hung: BTreeSet::new(), me, sequence: 0 }
+        Self { core, now, view, sending: others, hung: BTreeSet::new(), me, sequence: 0 }
     }
 
     fn others(&self) -> Vec<VoterId> {
@@ -180,7 +180,7 @@ impl Bench {
             self.now += MILLISECOND;
             let now = self.now;
             for (id, peer) in &mut self.view.peers {
-                if self.beating.contains(id) {
+                if self.sending.contains(id) {
                     peer.last_seen = now;
                     if !self.hung.contains(id) {
                         peer.progress_changed_at = now;

@@ -16,16 +16,16 @@
 
 use std::collections::BTreeMap;
 
-use super::{
+use crate::{
     backoff::Backoff,
     command::{Command, Electorate, GateRole},
-    context::Context,
-    entry::{Cause, DrainSummary},
-    ids::{Epoch, GroupId, Index, MILLISECOND, Nanos},
+    entry::{Cause, DrainSummary, Writer},
+    ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
     message::Veto,
     mutations::Mutation,
     placement,
-    step_output::StepOutput,
+    step::{context::Context, output::StepOutput},
+    storage_right::StorageRight,
 };
 
 mod local;
@@ -279,5 +279,43 @@ impl Transitions {
     /// Whether no gate is open and no resource is running here.
     pub(super) fn idle(&self) -> bool {
         self.groups.values().all(|l| l.gate.is_none() && l.stage == Stage::Stopped)
+    }
+
+    /// Records whether the group's fences have verified that `writer` no longer writes.
+    pub(super) fn fenced(&mut self, now: Nanos, id: &GroupId, writer: Writer, outcome: Result<String, String>) {
+        if let Some(fencing) = self.groups.get_mut(id).and_then(|local| local.fencing.as_mut()) {
+            fencing.finish(now, writer, outcome);
+        }
+    }
+
+    /// Records that a replica has caught up, as observed after the entry `since` marked it as
+    /// outdated.
+    pub(super) fn caught_up(&mut self, id: &GroupId, replica: VoterId, since: Index) {
+        if let Some(local) = self.groups.get_mut(id) {
+            local.caught_up.insert(replica, since);
+        }
+    }
+
+    /// Returns the fence that must complete before the group starts here.
+    pub(super) fn pending_fence(&self, id: &GroupId) -> Option<PendingFence> {
+        Some(self.groups.get(id)?.fencing.as_ref()?.pending())
+    }
+
+    /// Returns this node's right to the storage of some groups.
+    pub(super) fn storage_right<'g>(
+        &self,
+        ctx: &Context<'_>,
+        groups: impl IntoIterator<Item = &'g GroupId>,
+    ) -> StorageRight {
+        let right = |id| match self.groups.get(id) {
+            Some(local) => storage::right(ctx, id, local.stage, local.is_stuck),
+            None => storage::right_to_leftovers(ctx, id),
+        };
+        groups.into_iter().map(right).max().unwrap_or(StorageRight::Idle)
+    }
+
+    /// See [`storage::may_use`].
+    pub(super) fn may_use(&self, id: &GroupId, epoch: Epoch) -> bool {
+        self.groups.get(id).is_some_and(|local| storage::may_use(local.stage, epoch))
     }
 }

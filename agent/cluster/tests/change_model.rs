@@ -6,7 +6,7 @@
 //! leaves, the two nodes become a pair (rule 12), or the lease duration changes. Node A owns the
 //! group, and B takes over if A is concluded lost.
 
-#![allow(clippy::disallowed_types, reason = "it says how long a search took")]
+#![allow(clippy::disallowed_types, reason = "the test prints the duration of the search")]
 
 use std::time::Instant;
 

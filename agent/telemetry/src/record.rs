@@ -29,7 +29,7 @@ pub struct FailoverRecord {
     pub epoch: Epoch,
     pub cause: Cause,
     /// The reason for a planned move, if the Raft log records one.
-    #[serde(default, skip_serializing_if = "MoveReason::is_unsaid")]
+    #[serde(default, skip_serializing_if = "MoveReason::is_unspecified")]
     pub reason: MoveReason,
     /// The old owner, or the node that the round was about.
     pub from: Option<String>,

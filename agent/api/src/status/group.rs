@@ -21,7 +21,7 @@ pub struct GroupStatus {
     /// The cause of the last change of owner; `None` if the group has never had one.
     pub cause: Option<Cause>,
     /// The reason for the last planned move, if the Raft log records one.
-    #[serde(default, skip_serializing_if = "MoveReason::is_unsaid")]
+    #[serde(default, skip_serializing_if = "MoveReason::is_unspecified")]
     pub reason: MoveReason,
     /// The target of a planned move that is in progress.
     pub moving_to: Option<String>,

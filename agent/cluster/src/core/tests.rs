@@ -1,6 +1,15 @@
 //! Scenarios that run several cores through starts, faults and admin requests. Time is simulated,
 //! so bounds on it are exact.
 
+use super::*;
+use crate::{
+    command::GateRole,
+    entry::Cause,
+    ids::{Index, MILLISECOND, Role},
+    mutations::Mutations,
+    settings::{GroupSettings, RequestRefused, Settings},
+};
+
 mod admin_flags;
 mod chaos;
 mod constraints;
@@ -13,13 +22,6 @@ mod storage;
 mod voters;
 
 use lab::{Lab, g, v};
-
-use super::*;
-use crate::command::GateRole;
-use crate::{
-    entry::Cause,
-    ids::{Index, MILLISECOND, Role},
-};
 
 /// Returns a running cluster in which node 1 serves, node 2 is the leader, and member 3 is the
 /// arbiter.
@@ -153,7 +155,7 @@ fn an_owner_that_is_also_the_leader_is_replaced_when_it_fails() {
     lab.run_ms(100);
     lab.power_off(v(3));
     lab.until(500, "a node leads", |l| l.leader().is_some_and(|x| x != v(3)));
-    assert_eq!(lab.leader(), Some(v(2)), "the node that owns nothing stands first");
+    assert_eq!(lab.leader(), Some(v(2)), "the idle node campaigns first");
     lab.boot(v(3));
     lab.run_ms(500);
     lab.isolate(1, true);

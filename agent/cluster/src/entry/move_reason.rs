@@ -28,7 +28,7 @@ pub enum MoveReason {
 
 impl MoveReason {
     #[must_use]
-    pub fn is_unsaid(&self) -> bool {
+    pub fn is_unspecified(&self) -> bool {
         *self == Self::Unspecified
     }
 }

@@ -2,14 +2,13 @@
 //! have fenced storage.
 
 use crate::{
-    context::Context,
     entry::{Entry, StorageEntry},
     ids::{GroupId, VoterId},
     message::Report,
     protocol::Protocol,
     settings::GroupSettings,
     state::GroupState,
-    step_output::StepOutput,
+    step::{context::Context, output::StepOutput},
 };
 
 /// Forms the cluster, and keeps the list of groups equal to the configured one.

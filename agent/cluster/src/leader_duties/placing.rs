@@ -1,26 +1,70 @@
-//! Executes the placement plan by assigning and moving groups.
+//! Executes the placement plan by assigning and moving groups, and names successors in releases.
 
 use std::collections::BTreeMap;
 
-use super::{AutomaticMoves, CHECK_MOVE_DELAY, LeaderDuties, moves, propose_prepare};
+use super::{
+    automatic_moves::AutomaticMoves,
+    moves::{MoveSupervisor, is_moving, propose_prepare},
+};
 use crate::{
-    context::Context,
     entry::{Entry, MoveReason},
-    ids::{GroupId, Nanos, VoterId},
+    failover::rounds::STARTUP_GRACE,
+    ids::{Epoch, GroupId, MILLISECOND, Nanos, VoterId},
     placement::{
-        self, PlacementReason,
+        self, Constraints, PlacementReason,
         input::{Failback, PinReason},
     },
-    rounds::STARTUP_GRACE,
+    protocol::Protocol,
     settings::{GroupSettings, MIGRATIONS_PER_NODE_MAX},
     state::GroupState,
-    step_output::StepOutput,
+    step::{context::Context, output::StepOutput},
 };
 
-impl LeaderDuties {
+/// on the owner may be about to fail everywhere.
+const CHECK_MOVE_DELAY: Nanos = 1_000 * MILLISECOND;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Placer {
+    /// For each group that may fail back, the better node and since when it has been better.
+    better: BTreeMap<GroupId, (VoterId, Nanos)>,
+    /// The recent automatic moves. Every member records them, so that the next leader knows them
+    /// too.
+    automatic_moves: AutomaticMoves,
+    /// The successors named in releases that are not applied yet, each with the released epoch.
+    /// They count as owners when other groups are placed.
+    pending_successors: BTreeMap<GroupId, (Epoch, VoterId)>,
+}
+
+impl Placer {
+    pub(super) fn record_owner_change(&mut self, now: Nanos, group: &GroupId, reason: MoveReason) {
+        self.automatic_moves.record(now, group, reason);
+    }
+
+    /// Discards what only a leader needs.
+    pub(super) fn reset(&mut self) {
+        self.better.clear();
+        self.pending_successors.clear();
+    }
+
+    pub(super) fn step(
+        &mut self,
+        ctx: &Context<'_>,
+        moves: &MoveSupervisor,
+        rounds_open: bool,
+        out: &mut StepOutput<'_>,
+    ) {
+        if placement::needs_plan(ctx) {
+            self.place(ctx, moves, rounds_open, out);
+        } else {
+            // No node is better now, so the time for which one was better must not count later.
+            self.better.retain(|id, _| is_moving(ctx, id));
+        }
+        self.better.retain(|id, _| ctx.state.groups.contains_key(id));
+    }
+
     /// Proposes the steps of the plan that wait for nothing. Groups without an owner are assigned.
     /// Groups that must leave their node, or may fail back, begin to move.
-    pub(super) fn place(&mut self, ctx: &Context<'_>, rounds_open: bool, out: &mut StepOutput<'_>) {
+    fn place(&mut self, ctx: &Context<'_>, moves: &MoveSupervisor, rounds_open: bool, out: &mut StepOutput<'_>) {
         let after = |automatic_moves: &AutomaticMoves, id: &GroupId| {
             let failback = ctx.settings.group(id).filter(|group| group.failback);
             automatic_moves.delay(ctx.now, id, failback.map_or(CHECK_MOVE_DELAY, |group| group.failback_after))
@@ -29,7 +73,7 @@ impl LeaderDuties {
         let due = |id: &GroupId| self.better.get(id).filter(|(_, since)| is_due(id, *since));
         let failback = |group: &GroupSettings| Failback::Due(due(&group.id).map(|(node, _)| *node));
         let input =
-            placement::plan_input(ctx, None, |id, group| self.pin_reason(ctx, rounds_open, id, group, out), failback);
+            placement::plan_input(ctx, None, |id, group| pin_reason(ctx, moves, rounds_open, id, group, out), failback);
         let plan = placement::plan(&input);
         let mut load = self.load(ctx);
         let mut leaving = migrations_by_source(ctx);
@@ -53,7 +97,7 @@ impl LeaderDuties {
                 (_, None) => {}
             }
         }
-        self.better.retain(|id, _| plan.better.contains_key(id) || moves(ctx, id));
+        self.better.retain(|id, _| plan.better.contains_key(id) || is_moving(ctx, id));
         for (id, node) in plan.better {
             let after = after(&self.automatic_moves, &id);
             let (known, since) = self.better.entry(id).or_insert((node, ctx.now));
@@ -64,29 +108,81 @@ impl LeaderDuties {
         }
     }
 
-    /// Returns why a group that has an owner is not moved automatically now.
-    fn pin_reason(
-        &self,
-        ctx: &Context<'_>,
-        rounds_open: bool,
-        id: &GroupId,
-        group: &GroupState,
-        out: &mut StepOutput<'_>,
-    ) -> Option<PinReason> {
-        let owner = group.owner.filter(|_| group.movement.is_none())?;
-        if rounds_open {
-            return Some(PinReason::Round);
-        }
-        if let Some(until) = self.paused_until(ctx, id) {
-            out.wake_at(until);
-            return Some(PinReason::Paused);
-        }
-        if !ctx.is_reachable(owner) {
-            return Some(PinReason::OwnerUnreachable);
-        }
-        // The group waits until its last move has drained.
-        group.drain.map(PinReason::Draining)
+    /// Returns how many groups each voter owns or is about to own.
+    fn load(&mut self, ctx: &Context<'_>) -> BTreeMap<VoterId, usize> {
+        let groups = &ctx.state.groups;
+        self.pending_successors
+            .retain(|id, (epoch, _)| groups.get(id).is_some_and(|g| g.epoch == *epoch && g.owner.is_some()));
+        let mut load = placement::load(ctx);
+        self.pending_successors.values().for_each(|(_, node)| *load.entry(*node).or_default() += 1);
+        load
     }
+
+    /// Names the next owner in a release, if this machine is the leader and would assign the group
+    /// as soon as it is released.
+    pub(super) fn add_successor(&mut self, ctx: &Context<'_>, entry: Entry) -> Entry {
+        let Entry::Release { group, epoch, node, incarnation, reason } = &entry else {
+            return entry;
+        };
+        let known = ctx.state.groups.get(group).is_some_and(|g| g.epoch == *epoch && g.owner == Some(*node));
+        let supported =
+            ctx.state.voters.keys().all(|v| ctx.report(*v).is_some_and(|r| r.protocol >= Protocol::RELEASED));
+        if !ctx.leads() || !ctx.started() || !known || !supported {
+            return entry;
+        }
+        self.pending_successors.remove(group);
+        let Some(to) = self.successor(ctx, group, *node) else {
+            return entry;
+        };
+        self.pending_successors.insert(group.clone(), (*epoch, to));
+        Entry::ReleaseTo {
+            group: group.clone(),
+            epoch: *epoch,
+            node: *node,
+            incarnation: *incarnation,
+            reason: *reason,
+            to,
+        }
+    }
+
+    /// Chooses the next owner of a group that is being released. A group with constraints gets none
+    /// here and is placed after its release, because several releases may be in flight.
+    fn successor(&mut self, ctx: &Context<'_>, id: &GroupId, owner: VoterId) -> Option<VoterId> {
+        let settings = ctx.settings.group(id).filter(|g| g.constraints == Constraints::default())?;
+        let load = self.load(ctx);
+        let others = |other: &GroupId, _: &GroupState| (other != id).then_some(PinReason::Round);
+        let mut input = placement::plan_input(ctx, Some(owner), others, |_| Failback::Off);
+        for (node, planned) in &mut input.nodes {
+            planned.load = load.get(node).copied().unwrap_or(0);
+        }
+        let step = placement::plan(&input).steps.into_iter().find(|s| s.group == *id && s.waits.is_empty())?;
+        let settled = ctx.now >= ctx.detector.start + STARTUP_GRACE;
+        step.to.filter(|to| settled || !placement::awaits_better(ctx, settings, *to, &load))
+    }
+}
+
+/// Returns why a group that has an owner is not moved automatically now.
+fn pin_reason(
+    ctx: &Context<'_>,
+    moves: &MoveSupervisor,
+    rounds_open: bool,
+    id: &GroupId,
+    group: &GroupState,
+    out: &mut StepOutput<'_>,
+) -> Option<PinReason> {
+    let owner = group.owner.filter(|_| group.movement.is_none())?;
+    if rounds_open {
+        return Some(PinReason::Round);
+    }
+    if let Some(until) = moves.paused_until(ctx, id) {
+        out.wake_at(until);
+        return Some(PinReason::Paused);
+    }
+    if !ctx.is_reachable(owner) {
+        return Some(PinReason::OwnerUnreachable);
+    }
+    // The group waits until its last move has drained.
+    group.drain.map(PinReason::Draining)
 }
 
 fn migrates_live(ctx: &Context<'_>, id: &GroupId) -> bool {

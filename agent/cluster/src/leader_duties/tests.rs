@@ -3,7 +3,8 @@
 use super::*;
 use crate::{
     core::Settings,
-    entry::{AdminFlag, Cause, Scope},
+    entry::{AbortReason, AdminFlag, Cause, Scope},
+    ids::{Epoch, MILLISECOND, VoterId},
     mutations::Mutations,
     protocol::Protocol,
     settings::GroupSettings,
@@ -79,8 +80,8 @@ fn a_move_is_aborted_only_after_the_prepare_timeout() {
 #[test]
 fn a_move_that_the_log_would_refuse_is_not_proposed_again() {
     let mut bench = Bench::new(B);
-    let order = AdminRequest::Move { group: web(), to: B, force: false };
-    bench.core.on_request(bench.now, order).unwrap();
+    let request = AdminRequest::Move { group: web(), to: B, force: false };
+    bench.core.on_request(bench.now, request).unwrap();
     let prepare = Entry::Prepare { group: web(), epoch: 1, to: B, to_incarnation: 1, reason: MoveReason::Requested };
     assert_eq!(proposals(&bench.settle()), std::slice::from_ref(&prepare));
     // The entry reaches the log after the target has entered maintenance.
@@ -141,7 +142,7 @@ fn live_migrations_are_limited_per_node_and_do_not_delay_other_moves() {
     assert!(moved(&bench.settle()).is_empty(), "two are on their way");
     let group = GroupId::new("a");
     bench.apply(&Entry::Abandon { group, epoch: 1, movement, why: AbortReason::TimedOut });
-    assert_eq!(moved(&bench.settle()), ["c"], "the next one goes at once");
+    assert_eq!(moved(&bench.settle()), ["c"], "the next migration starts immediately");
 }
 
 #[test]
@@ -156,7 +157,7 @@ fn aborted_moves_are_retried_with_backoff() {
         bench.apply(&Entry::Abandon { group: web(), epoch: 1, movement, why: AbortReason::Ineligible });
         let began = bench.now;
         while moved(&bench.pass_ms(1)).is_empty() {
-            assert!(bench.now - began < 60_000 * MILLISECOND, "it is never asked again");
+            assert!(bench.now - began < 60_000 * MILLISECOND, "the move is never retried");
         }
         waits.push((bench.now - began) / (1_000 * MILLISECOND));
     }

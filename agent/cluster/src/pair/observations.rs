@@ -2,7 +2,7 @@
 //! and whether the other node has power.
 
 use super::{PairCommand, PairSettings};
-use crate::{command::Command, ids::Nanos, step_output::StepOutput};
+use crate::{command::Command, ids::Nanos, step::output::StepOutput};
 
 /// The number of consecutive failed probes after which a node no longer expects to prove its
 /// position. One is not enough: it may have run into the very fault that breaks the backplane.

@@ -98,7 +98,7 @@ fn an_owner_with_a_frozen_replicated_disk_fences_early() {
     let group = GroupId::new("web");
     bench.apply(&Entry::Storage { group: group.clone(), what: StorageEntry::NeedsFence { epoch: 1, on: true } });
     bench.settle();
-    bench.beating.clear();
+    bench.sending.clear();
     bench.core.on_storage_request(bench.now, group, StorageRequest::Outdate { replica: B });
     assert_eq!(after(&mut bench, SECOND), [], "a stall is tolerated");
     assert_eq!(after(&mut bench, 300 * MILLISECOND), [PairCommand::Fence(1)]);
@@ -107,7 +107,7 @@ fn an_owner_with_a_frozen_replicated_disk_fences_early() {
 #[test]
 fn a_node_not_elected_with_the_tie_breaker_powers_its_peer_on_and_may_fence_again() {
     let mut bench = bench(A);
-    bench.beating.clear();
+    bench.sending.clear();
     assert_eq!(after(&mut bench, TIMEOUT + SECOND), [PairCommand::Fence(1)]);
     bench.core.on_power_off(bench.now, 1, Ok(()));
     bench.settle();
@@ -121,7 +121,7 @@ fn a_node_not_elected_with_the_tie_breaker_powers_its_peer_on_and_may_fence_agai
 #[test]
 fn an_owner_that_loses_contact_fences_its_peer_and_takes_the_tie_breaker() {
     let mut bench = bench(A);
-    bench.beating.clear();
+    bench.sending.clear();
     assert_eq!(after(&mut bench, TIMEOUT - 100 * MILLISECOND), [], "an agent that starts again is back by then");
     assert_eq!(after(&mut bench, 300 * MILLISECOND), [PairCommand::Fence(1)]);
 
@@ -135,7 +135,7 @@ fn an_owner_that_loses_contact_fences_its_peer_and_takes_the_tie_breaker() {
     bench.view.raft = RaftView { leader: Some(A), term: 2, log_index: 5 };
     let alone =
         Entry::TieBreaker(TieBreakerEntry::Alone { node: A, other: B, incarnation: 1, left: false, forced: false });
-    assert_eq!(proposals(&bench.settle()), std::slice::from_ref(&alone), "first of all");
+    assert_eq!(proposals(&bench.settle()), std::slice::from_ref(&alone), "`alone` is the first proposal");
     bench.apply(&alone);
     let commands = bench.settle();
     assert_eq!(pair_commands(&commands), [PairCommand::PowerOn]);
@@ -151,7 +151,7 @@ fn an_owner_that_loses_contact_fences_its_peer_and_takes_the_tie_breaker() {
 #[test]
 fn a_fence_that_fails_is_tried_again_after_a_pause() {
     let mut bench = bench(A);
-    bench.beating.clear();
+    bench.sending.clear();
     assert_eq!(after(&mut bench, TIMEOUT + SECOND), [PairCommand::Fence(1)]);
     bench.core.on_power_off(bench.now, 1, Err("no answer".to_owned()));
     assert_eq!(bench.core.pair_status().and_then(|pair| pair.failed).as_deref(), Some("no answer"));
@@ -166,7 +166,7 @@ fn a_fence_that_fails_is_tried_again_after_a_pause() {
 #[test]
 fn a_standby_never_fences_an_owner_that_serves() {
     let mut bench = standby_after(SERVED);
-    bench.beating.clear();
+    bench.sending.clear();
     assert_eq!(observing(&mut bench, 5 * FENCE, SERVED, false), []);
     assert_eq!(bench.core.on_power_off_confirmed(bench.now, false), Err(ConfirmationRefused::Serving));
     assert_eq!(observing(&mut bench, 2 * SECOND, UNSERVED, false), [PairCommand::Fence(1)]);
@@ -175,7 +175,7 @@ fn a_standby_never_fences_an_owner_that_serves() {
 #[test]
 fn a_standby_with_proof_fences_right_after_the_tolerated_stall() {
     let mut bench = standby_after(SERVED);
-    bench.beating.clear();
+    bench.sending.clear();
     assert_eq!(observing(&mut bench, SECOND + 100 * MILLISECOND, UNSERVED, false), []);
     assert_eq!(observing(&mut bench, 200 * MILLISECOND, UNSERVED, false), [PairCommand::Fence(1)]);
 }
@@ -184,14 +184,14 @@ fn a_standby_with_proof_fences_right_after_the_tolerated_stall() {
 fn a_standby_without_proof_waits_for_its_turn_unless_the_owner_has_no_power() {
     let traffic = ClientProbe { client_side: ClientSide::Traffic, ..UNSERVED };
     let mut bench = standby_after(ClientProbe { vip_answered: Some(true), ..traffic });
-    bench.beating.clear();
+    bench.sending.clear();
     assert_eq!(observing(&mut bench, TIMEOUT + FENCE - SECOND, traffic, false), []);
     let left = bench.core.pair_status().and_then(|pair| pair.fence_at).map(|at| at - bench.now);
     assert!(left.is_some_and(|left| left <= SECOND + 10 * MILLISECOND), "{left:?}");
     assert_eq!(observing(&mut bench, 2 * SECOND, traffic, false), [PairCommand::Fence(1)]);
 
     let mut bench = standby_after(NO_PROBE_TARGETS);
-    bench.beating.clear();
+    bench.sending.clear();
     assert_eq!(observing(&mut bench, SECOND / 2, NO_PROBE_TARGETS, true), [PairCommand::Fence(1)]);
 }
 
@@ -200,16 +200,20 @@ fn maintenance_prevents_fencing() {
     for scope in [Scope::Cluster, Scope::Node(A), Scope::Node(B)] {
         let mut bench = bench(A);
         bench.apply(&Entry::AdminFlag { what: AdminFlag::Maintenance(scope), on: true });
-        bench.beating.clear();
+        bench.sending.clear();
         assert_eq!(observing(&mut bench, 4 * FENCE, NO_PROBE_TARGETS, true), []);
-        assert_eq!(bench.core.on_power_off_confirmed(bench.now, false), Ok(()), "the way out");
+        assert_eq!(
+            bench.core.on_power_off_confirmed(bench.now, false),
+            Ok(()),
+            "an operator can still confirm the fence"
+        );
     }
 }
 
 #[test]
 fn a_node_that_an_operator_confirmed_as_off_is_not_powered_on() {
     let mut bench = bench(A);
-    bench.beating.clear();
+    bench.sending.clear();
     after(&mut bench, SECOND);
     assert_eq!(bench.core.on_power_off_confirmed(bench.now, false), Ok(()));
     bench.settle();
@@ -237,7 +241,7 @@ fn a_node_that_boots_alone_does_not_start_after_another_machine_has_answered() {
         }));
         let (settings, state) =
             (Settings { incarnation: 2, ..bench.core.settings().clone() }, bench.core.state().clone());
-        bench.beating.clear();
+        bench.sending.clear();
         bench.pass_ms(1_000);
         bench.core = crate::core::Core::new(settings, bench.now);
         bench.core.restore(bench.now, state);
@@ -263,7 +267,7 @@ fn a_node_that_boots_alone_does_not_start_after_another_machine_has_answered() {
 #[test]
 fn a_node_without_permission_powers_its_peer_on_instead_of_fencing() {
     let mut bench = bench(B);
-    bench.beating.clear();
+    bench.sending.clear();
     bench.view.tie_breaker.may_fence = false;
     let pair_commands = after(&mut bench, 40 * SECOND);
     assert!(pair_commands.contains(&PairCommand::PowerOn), "{pair_commands:?}");
@@ -296,7 +300,7 @@ fn a_stopping_node_drops_its_permission_before_its_peer_appends_alone() {
 #[test]
 fn a_standby_tolerates_a_stall_of_the_owner_while_the_backplane_is_down() {
     let mut bench = standby_after(SERVED);
-    bench.beating.clear();
+    bench.sending.clear();
     assert_eq!(observing(&mut bench, 3 * SECOND, SERVED, false), []);
     assert_eq!(observing(&mut bench, SECOND, UNSERVED, false), []);
     assert_eq!(observing(&mut bench, SECOND / 2, UNSERVED, false), [PairCommand::Fence(1)]);
@@ -305,7 +309,7 @@ fn a_standby_tolerates_a_stall_of_the_owner_while_the_backplane_is_down() {
 #[test]
 fn a_committed_entry_restarts_the_wait() {
     let mut bench = bench(A);
-    bench.beating.clear();
+    bench.sending.clear();
     assert_eq!(after(&mut bench, TIMEOUT - SECOND / 2), []);
     bench.apply(&Entry::Barrier { voter: B, incarnation: 2 });
     assert_eq!(after(&mut bench, TIMEOUT - SECOND / 2), []);

@@ -1,5 +1,6 @@
 //! The settings, view and commands that the core of a two-node cluster exchanges with its driver.
 
+use super::{ClientProbe, LoneStart};
 use crate::ids::{Incarnation, Nanos, VoterId};
 
 /// The configuration of one node of a pair. All times count from the other node's last heartbeat.
@@ -91,4 +92,30 @@ pub enum FenceAttempt {
     Fenced(u64, Incarnation, bool),
     /// The tie-breaker is being taken. The flag is as in `Fenced`.
     TakingTieBreaker(u64, bool),
+}
+
+/// The status of one node of a two-node cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PairStatus {
+    pub other: VoterId,
+    /// The node that is alone according to the log, and whether the other node left with a clean
+    /// shutdown.
+    pub alone: Option<(VoterId, bool)>,
+    /// When contact with the other node was lost.
+    pub contact_lost_at: Option<Nanos>,
+    pub attempt: FenceAttempt,
+    pub failed: Option<String>,
+    /// Whether this node has the permission to fence, which means that it has been part of the pair
+    /// since it booted.
+    pub may_fence: bool,
+    /// Whether this node may fence before its regular turn.
+    pub may_fence_early: bool,
+    /// When the next fence begins, if one is planned.
+    pub fence_at: Option<Nanos>,
+    /// Whether maintenance mode prevents automatic fencing.
+    pub maintenance: bool,
+    /// The latest probe of the client network.
+    pub client_probe: Option<ClientProbe>,
+    /// Whether and why a node that starts alone still waits.
+    pub lone_start: LoneStart,
 }

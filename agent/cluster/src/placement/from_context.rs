@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Ineligibility, against,
+    Ineligibility, ineligibility,
     input::{Amount, Constraints, Failback, Group, Node, PinReason, PlanInput},
 };
 use crate::{
-    context::Context,
     ids::{GroupId, VoterId},
     settings::GroupSettings,
     state::{GroupState, StayReason},
+    step::context::Context,
 };
 
 /// Whether there is anything to plan: a group that has no owner, must leave its node, may fail
@@ -25,12 +25,12 @@ pub(crate) fn needs_plan(ctx: &Context<'_>) -> bool {
         };
         let at = |id: &GroupId| ctx.state.groups.get(id).and_then(place);
         let here = place(group);
-        let violated_constraints = &settings.constraints;
+        let constraints = &settings.constraints;
         (group.owner.is_none() && ctx.state.stay_reason(&settings.id).is_none())
             || (group.movement.is_none() && (settings.failback || group.owner.is_some_and(|o| leaves(&settings.id, o))))
             || (group.movement.is_none() && ctx.has_weighted_checks(&settings.id))
-            || violated_constraints.with.iter().any(|p| ctx.state.groups.contains_key(p) && at(p) != here)
-            || violated_constraints.apart.iter().any(|o| at(o) == here)
+            || constraints.with.iter().any(|p| ctx.state.groups.contains_key(p) && at(p) != here)
+            || constraints.apart.iter().any(|o| at(o) == here)
     })
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn unplaceable_groups(ctx: &Context<'_>) -> BTreeSet<GroupId> {
 pub(crate) fn plan_input(
     ctx: &Context<'_>,
     lost: Option<VoterId>,
-    mut halt: impl FnMut(&GroupId, &GroupState) -> Option<PinReason>,
+    mut pin: impl FnMut(&GroupId, &GroupState) -> Option<PinReason>,
     failback: impl Fn(&GroupSettings) -> Failback,
 ) -> PlanInput {
     let nodes = ctx.state.voters.iter().map(|(id, v)| {
@@ -71,23 +71,20 @@ pub(crate) fn plan_input(
     let nodes: BTreeMap<VoterId, Node> = nodes.collect();
     let standby = |node: VoterId| nodes.get(&node).is_some_and(|n| n.standby);
     // A group that is named in another group's constraints may have to move for it.
-    let violated_constraints =
-        ctx.settings.groups.iter().flat_map(|g| g.constraints.with.iter().chain(&g.constraints.apart));
-    let named: BTreeSet<&GroupId> = violated_constraints.collect();
+    let constraints = ctx.settings.groups.iter().flat_map(|g| g.constraints.with.iter().chain(&g.constraints.apart));
+    let named: BTreeSet<&GroupId> = constraints.collect();
     let groups = ctx.settings.groups.iter().filter_map(|settings| {
         let state = ctx.state.groups.get(&settings.id)?;
         let movement = state.movement.filter(|m| lost.is_none_or(|l| !m.involves(l)));
         let owner = state.owner.filter(|o| Some(*o) != lost);
         // Eligibility is not computed for a group that stays in any case.
-        let violated_constraints = &settings.constraints;
-        let binds = !violated_constraints.with.is_empty()
-            || !violated_constraints.apart.is_empty()
-            || named.contains(&settings.id);
+        let constraints = &settings.constraints;
+        let binds = !constraints.with.is_empty() || !constraints.apart.is_empty() || named.contains(&settings.id);
         let has_weighted_checks = ctx.has_weighted_checks(&settings.id);
         let leaves = owner.is_none_or(|o| standby(o) || ctx.state.banned(&settings.id, o));
         let open = leaves || settings.failback || has_weighted_checks || binds;
         let against = |node: &VoterId| {
-            let mut against = against(ctx, settings, *node);
+            let mut against = ineligibility(ctx, settings, *node);
             if Some(*node) == lost && !against.contains(&Ineligibility::Unreachable) {
                 against.push(Ineligibility::Unreachable);
             }
@@ -106,7 +103,7 @@ pub(crate) fn plan_input(
             // A temporarily moved group returns only when the move expires.
             by_checks: !settings.failback || ctx.state.directives.temporary_moves.contains_key(&settings.id),
             constraints: settings.constraints.clone(),
-            pin: ctx.state.stay_reason(&settings.id).map(pin_reason).or_else(|| halt(&settings.id, state)),
+            pin: ctx.state.stay_reason(&settings.id).map(pin_reason).or_else(|| pin(&settings.id, state)),
             // If the owner was lost during a move, the group should still go to the prepared
             // target.
             requested_node: state.movement.filter(|m| owner.is_none() && Some(m.to) != lost).map(|m| m.to),

@@ -45,8 +45,8 @@ impl NodeCapacity {
     /// Whether `needs` fits in addition to `used`. An amount of 0 always fits, even on a full or
     /// overloaded node.
     pub fn fits(&self, used: Amount, needs: Amount) -> bool {
-        let fits = |room: Option<u64>, used: u64, needs: u64| {
-            needs == 0 || room.is_none_or(|room| used.saturating_add(needs) <= room)
+        let fits = |capacity: Option<u64>, used: u64, needs: u64| {
+            needs == 0 || capacity.is_none_or(|capacity| used.saturating_add(needs) <= capacity)
         };
         fits(self.cpu, used.cpu, needs.cpu) && fits(self.memory, used.memory, needs.memory)
     }
@@ -84,6 +84,65 @@ pub struct PlanInput {
     /// All voters, including arbiters.
     pub nodes: BTreeMap<VoterId, Node>,
     pub groups: BTreeMap<GroupId, Group>,
+}
+
+// Hypothetical changes, for `baton plan` and the tests.
+impl PlanInput {
+    /// Simulates the failure of a node. Its groups lose their owner, and moves to it are canceled.
+    pub fn lose(&mut self, node: VoterId) {
+        for group in self.groups.values_mut() {
+            if group.owner == Some(node) {
+                group.owner = None;
+                group.running = false;
+                group.requested_node = group.target.take();
+            }
+            group.target = group.target.filter(|to| *to != node);
+            group.requested_node = group.requested_node.filter(|to| *to != node);
+            rule_out(group.ineligible.entry(node).or_default(), Ineligibility::Unreachable);
+        }
+    }
+
+    /// Simulates putting a node into standby mode.
+    pub fn put_on_standby(&mut self, node: VoterId) {
+        if let Some(n) = self.nodes.get_mut(&node) {
+            n.standby = true;
+        }
+        for group in self.groups.values_mut() {
+            rule_out(group.ineligible.entry(node).or_default(), Ineligibility::Standby);
+        }
+    }
+
+    /// Simulates a requested move. [`super::obstacles_to_move`] checks whether the move is allowed.
+    pub fn request_move(&mut self, group: &GroupId, to: VoterId) {
+        if let Some(group) = self.groups.get_mut(group) {
+            group.requested_node = Some(to);
+            // Otherwise, the group would fail back in the same plan.
+            group.failback = Failback::Off;
+        }
+    }
+
+    /// Returns the input as it is after all steps of `plan`.
+    #[must_use]
+    pub fn after(&self, plan: &super::Plan) -> Self {
+        let mut input = self.clone();
+        for (id, group) in &mut input.groups {
+            group.owner = plan.places.get(id).and_then(|p| p.node);
+            group.target = None;
+            group.requested_node = None;
+            group.running = group.owner.is_some();
+        }
+        let owners: Vec<VoterId> = input.groups.values().filter_map(|g| g.owner).collect();
+        for (id, node) in &mut input.nodes {
+            node.load = owners.iter().filter(|o| *o == id).count();
+        }
+        input
+    }
+}
+
+fn rule_out(against: &mut Vec<Ineligibility>, why: Ineligibility) {
+    if !against.contains(&why) {
+        against.push(why);
+    }
 }
 
 /// The planner's view of a node.

@@ -5,13 +5,13 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    context::Context,
+use crate::{
     entry::Cause,
     ids::{Epoch, GroupId, Index, Role, VoterId},
     message::Veto,
     settings::GroupSettings,
     state::Movement,
+    step::context::Context,
 };
 
 mod from_context;
@@ -22,7 +22,6 @@ pub mod size;
 #[cfg(test)]
 mod tests;
 pub mod text;
-mod what_if;
 mod working_plan;
 
 pub(super) use self::from_context::{needs_plan, plan_input, unplaceable_groups};
@@ -183,7 +182,7 @@ impl fmt::Display for Explanation {
 }
 
 /// Returns all reasons why `node` is not eligible for the group.
-pub(super) fn against(ctx: &Context<'_>, group: &GroupSettings, node: VoterId) -> Vec<Ineligibility> {
+pub(super) fn ineligibility(ctx: &Context<'_>, group: &GroupSettings, node: VoterId) -> Vec<Ineligibility> {
     let mut reasons = Vec::new();
     let Some(voter) = ctx.state.voters.get(&node) else {
         return vec![Ineligibility::NotAllowed];
@@ -238,7 +237,7 @@ pub(super) fn against(ctx: &Context<'_>, group: &GroupSettings, node: VoterId) -
 /// Whether `node` may take the group when its owner is gone. Resources that are not ready do not
 /// prevent this. A degraded service is better than none, and the problem may affect all nodes.
 pub(super) fn is_eligible(ctx: &Context<'_>, group: &GroupSettings, node: VoterId) -> bool {
-    permits_failover(&against(ctx, group, node))
+    permits_failover(&ineligibility(ctx, group, node))
 }
 
 /// Returns the reason that `node` reports for the group's resources not being ready.
@@ -279,7 +278,7 @@ pub(super) fn explain(ctx: &Context<'_>, id: &GroupId) -> Option<Explanation> {
     let unconfigured = GroupSettings { nodes: vec![VoterId(0)], ..GroupSettings::anywhere(&id.0) };
     let group = ctx.settings.group(id).unwrap_or(&unconfigured);
     let candidate = |node: &VoterId| {
-        let mut against = against(ctx, group, *node);
+        let mut against = ineligibility(ctx, group, *node);
         if state.owner != Some(*node) {
             against.extend(from_context::violated_constraints(ctx, group, *node));
         }

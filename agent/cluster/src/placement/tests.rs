@@ -34,7 +34,7 @@ fn each_reason_is_named() {
         [Ineligibility::Restarting, Ineligibility::NoReport]
     );
     let unreachable = |b: &mut Bench| {
-        b.beating.remove(&A);
+        b.sending.remove(&A);
         b.pass_ms(30);
     };
     assert_eq!(against_a(unreachable), [Ineligibility::Unreachable]);
@@ -60,17 +60,17 @@ fn chosen(group: &GroupSettings, except: Option<VoterId>, load: &[(VoterId, usiz
         bench.report(from, |_| {});
     }
     bench.pass_ms(10);
-    let mut world = plan_input(&bench.core.context(bench.now), None, |_, _| None, |_| input::Failback::Off);
-    let asked = world.groups.get_mut(&web())?;
-    asked.owner = None;
+    let mut input = plan_input(&bench.core.context(bench.now), None, |_, _| None, |_| input::Failback::Off);
+    let planned = input.groups.get_mut(&web())?;
+    planned.owner = None;
     let candidates = bench.core.explain(&web())?.candidates;
-    asked.ineligible = candidates.into_iter().map(|c| (c.node, c.ineligible)).collect();
-    if let Some(against) = except.and_then(|n| asked.ineligible.get_mut(&n)) {
+    planned.ineligible = candidates.into_iter().map(|c| (c.node, c.ineligible)).collect();
+    if let Some(against) = except.and_then(|n| planned.ineligible.get_mut(&n)) {
         against.push(Ineligibility::Unreachable);
     }
     let load: BTreeMap<VoterId, usize> = load.iter().copied().collect();
-    world.nodes.iter_mut().for_each(|(id, node)| node.load = load.get(id).copied().unwrap_or(0));
-    plan(&world).places.get(&web())?.node
+    input.nodes.iter_mut().for_each(|(id, node)| node.load = load.get(id).copied().unwrap_or(0));
+    plan(&input).places.get(&web())?.node
 }
 
 #[test]

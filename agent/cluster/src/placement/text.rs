@@ -76,7 +76,7 @@ impl PlacementReason {
             Self::Checks { lead } => format!("weighted checks favor this node over the current owner by {lead}"),
             Self::Follows(g) => format!("colocated with {g}"),
             Self::Pinned(PinReason::Stopped) => "stopped by an operator".into(),
-            Self::Pinned(halt) => format!("left unchanged because {}", halt.text(names)),
+            Self::Pinned(pin) => format!("left unchanged because {}", pin.text(names)),
             Self::NowhereElse(against) => format!("no other node is eligible ({})", by_node(against, names)),
             Self::Nowhere(against) => by_node(against, names),
             Self::Evicted(g) => format!("must be kept apart from {g}, and no other node is eligible"),
@@ -113,7 +113,7 @@ impl Obstacle {
             Self::Without(g) => format!("the group must be colocated with {g}, which is not on the node"),
             Self::NoCapacity { needs, used, room: capacity } => missing_capacity(*needs, *used, *capacity),
             Self::After(g) => format!("the group depends on {g}, which is not running"),
-            Self::Pinned(halt) => halt.text(names),
+            Self::Pinned(pin) => pin.text(names),
             Self::Stopping => "the group must be stopped first".into(),
             Self::Cycle => "the groups that must leave the node are waiting for this group to move first".into(),
             Self::DependentBlocked(g, obstacles) => {

@@ -118,7 +118,7 @@ impl<'w> WorkingPlan<'w> {
         }
         let requested = group.requested_node.filter(|_| !self.relocated.contains(&number));
         if let Some(to) = requested.filter(|to| self.at[lead] != Some(*to) && group.target.is_none()) {
-            let trial = self.trial(bundle, to);
+            let trial = Trial::new(self, bundle, to);
             if trial.possible() && !self.must_stay(lead, to) {
                 self.relocated.insert(number);
                 self.why[lead] = PlacementReason::Requested;
@@ -155,7 +155,7 @@ impl<'w> WorkingPlan<'w> {
         } else if !matches!(self.why[lead], PlacementReason::Kept) && group.owner == Some(node) {
             self.why[lead] = PlacementReason::Kept;
         }
-        let trial = self.trial(bundle, node);
+        let trial = Trial::new(self, bundle, node);
         self.commit(bundle, Some(Trial { placed: keep_lead(trial.placed), ..trial }))
     }
 
@@ -167,7 +167,7 @@ impl<'w> WorkingPlan<'w> {
         let mut against = BTreeMap::new();
         let mut best: Option<Trial> = None;
         for node in self.input.nodes.keys().filter(|n| Some(**n) != left) {
-            let trial = self.trial(bundle, *node);
+            let trial = Trial::new(self, bundle, *node);
             if !trial.possible() {
                 against.insert(*node, trial.obstacles.into_iter().next().unwrap_or_default());
             } else if best.as_ref().is_none_or(|b| self.cost(&trial) < self.cost(b)) {
@@ -184,9 +184,9 @@ impl<'w> WorkingPlan<'w> {
                 self.commit(bundle, None)
             }
             (best, Some((node, _))) => {
-                let held = self.relations.groups[lead].pin.filter(|_| best.is_some());
-                self.why[lead] = held.map_or(PlacementReason::NowhereElse(against), PlacementReason::Pinned);
-                let trial = self.trial(bundle, node);
+                let pinned = self.relations.groups[lead].pin.filter(|_| best.is_some());
+                self.why[lead] = pinned.map_or(PlacementReason::NowhereElse(against), PlacementReason::Pinned);
+                let trial = Trial::new(self, bundle, node);
                 self.commit(bundle, Some(Trial { placed: keep_lead(trial.placed), ..trial }))
             }
             (_, None) => {
@@ -207,12 +207,12 @@ impl<'w> WorkingPlan<'w> {
             return false;
         };
         let placed_now = group.owner.is_none() || self.relocated.contains(&number);
-        let held = group.pin.is_some_and(|h| !matches!(h, PinReason::Draining(_)));
+        let pinned = group.pin.is_some_and(|h| !matches!(h, PinReason::Draining(_)));
         if placed_now || self.unwanted(lead, node) {
             return false;
         }
-        let here = self.trial(bundle, node);
-        let others = self.input.nodes.keys().filter(|n| **n != node).map(|n| self.trial(bundle, *n));
+        let here = Trial::new(self, bundle, node);
+        let others = self.input.nodes.keys().filter(|n| **n != node).map(|n| Trial::new(self, bundle, *n));
         // Among nodes with the same gain, the usual order decides.
         let gain = |t: &Trial| if group.by_checks { t.checks } else { t.score };
         let cost = |t: &Trial| (t.missing, t.unready, t.moves, Reverse(gain(t)), self.cost(t));
@@ -227,7 +227,7 @@ impl<'w> WorkingPlan<'w> {
             Failback::Off => false,
         };
         self.better.insert(relations.ids[lead].clone(), best.node);
-        if !due || held || self.must_stay(lead, best.node) || self.would_wait(bundle) {
+        if !due || pinned || self.must_stay(lead, best.node) || self.would_wait(bundle) {
             return false;
         }
         self.relocated.insert(number);
@@ -382,7 +382,7 @@ impl<'w> WorkingPlan<'w> {
         if !relations.with[group].is_empty() {
             return obstacles;
         }
-        let trial = self.trial(bundle, to);
+        let trial = Trial::new(self, bundle, to);
         for (position, found) in trial.obstacles.into_iter().enumerate() {
             let member = bundle.members[position];
             if member == group {

@@ -70,43 +70,41 @@ pub fn score(text: &str) -> Option<i64> {
     }
 }
 
-impl State {
-    pub(super) fn apply_attribute(&mut self, what: &Attribute) -> Result<Vec<Effect>, Refusal> {
-        if let Attribute::Set { node: Some(node), .. } | Attribute::Booted { node, .. } = what {
-            self.check_is_node(*node)?;
-        }
-        if let Attribute::Set { name, value, .. } = what
-            && (name.len() > NAME_BYTES_MAX || value.as_ref().is_some_and(|v| v.len() > VALUE_BYTES_MAX))
-        {
-            return Err(Refusal::AttributeTooLarge);
-        }
-        let Attributes { cluster, nodes } = &mut self.attributes;
-        let (all, name, value) = match what {
-            Attribute::Booted { node, boot } => {
-                let of = nodes.entry(*node).or_default();
-                if of.boot != *boot {
-                    boot.clone_into(&mut of.boot);
-                    of.transient.clear();
-                }
-                return Ok(Vec::new());
-            }
-            Attribute::Set { node: None, name, value, .. } => (cluster, name, value),
-            Attribute::Set { node: Some(node), name, value, reboot } => {
-                let of = nodes.entry(*node).or_default();
-                (if *reboot { &mut of.transient } else { &mut of.forever }, name, value)
-            }
-        };
-        match value {
-            None => {
-                all.remove(name);
-            }
-            Some(value) => {
-                if all.len() >= ATTRIBUTES_MAX && !all.contains_key(name) {
-                    return Err(Refusal::AttributeTooLarge);
-                }
-                all.insert(name.clone(), value.clone());
-            }
-        }
-        Ok(Vec::new())
+pub(super) fn apply(state: &mut State, what: &Attribute) -> Result<Vec<Effect>, Refusal> {
+    if let Attribute::Set { node: Some(node), .. } | Attribute::Booted { node, .. } = what {
+        state.check_is_node(*node)?;
     }
+    if let Attribute::Set { name, value, .. } = what
+        && (name.len() > NAME_BYTES_MAX || value.as_ref().is_some_and(|v| v.len() > VALUE_BYTES_MAX))
+    {
+        return Err(Refusal::AttributeTooLarge);
+    }
+    let Attributes { cluster, nodes } = &mut state.attributes;
+    let (all, name, value) = match what {
+        Attribute::Booted { node, boot } => {
+            let of = nodes.entry(*node).or_default();
+            if of.boot != *boot {
+                boot.clone_into(&mut of.boot);
+                of.transient.clear();
+            }
+            return Ok(Vec::new());
+        }
+        Attribute::Set { node: None, name, value, .. } => (cluster, name, value),
+        Attribute::Set { node: Some(node), name, value, reboot } => {
+            let of = nodes.entry(*node).or_default();
+            (if *reboot { &mut of.transient } else { &mut of.forever }, name, value)
+        }
+    };
+    match value {
+        None => {
+            all.remove(name);
+        }
+        Some(value) => {
+            if all.len() >= ATTRIBUTES_MAX && !all.contains_key(name) {
+                return Err(Refusal::AttributeTooLarge);
+            }
+            all.insert(name.clone(), value.clone());
+        }
+    }
+    Ok(Vec::new())
 }

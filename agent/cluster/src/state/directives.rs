@@ -39,74 +39,66 @@ impl Directives {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
-}
-
-impl State {
-    /// Whether an operator has banned the group from the node.
-    pub fn banned(&self, group: &GroupId, node: VoterId) -> bool {
-        self.directives.bans.get(group).is_some_and(|nodes| nodes.contains_key(&node))
-    }
-
-    pub(super) fn apply_directive(&mut self, what: &entry::Directive) -> Result<Vec<Effect>, Refusal> {
-        use entry::Directive::{Ban, BeginTemporaryMove, Clear, EndTemporaryMove, StopCluster, Unban};
-        let (Ban { group, .. }
-        | Unban { group, .. }
-        | BeginTemporaryMove { group, .. }
-        | EndTemporaryMove { group }
-        | Clear { group }) = what
-        else {
-            self.directives.cluster_stopped = *what == StopCluster(true);
-            return Ok(vec![Effect::Directive(what.clone())]);
-        };
-        let owner = self.groups.get(group).ok_or_else(|| Refusal::UnknownGroup(group.clone()))?.owner;
-        if let Ban { node, .. } = what {
-            self.check_is_node(*node)?;
-        }
-        let Directives { bans, temporary_moves: lent, .. } = &mut self.directives;
-        match what {
-            Ban { node, until, .. } => {
-                bans.entry(group.clone()).or_default().insert(*node, *until);
-            }
-            Unban { node, .. } => {
-                let left = bans.get_mut(group).map(|nodes| {
-                    nodes.remove(node);
-                    nodes.len()
-                });
-                if left == Some(0) {
-                    bans.remove(group);
-                }
-            }
-            BeginTemporaryMove { until, .. } => {
-                let home = owner.ok_or_else(|| Refusal::OtherOwner(group.clone()))?;
-                // After a second temporary move, the group still returns to its first origin.
-                let home = lent.get(group).map_or(home, |loan| loan.origin);
-                lent.insert(group.clone(), TemporaryMove { origin: home, until: *until });
-            }
-            EndTemporaryMove { .. } => {
-                lent.remove(group);
-            }
-            Clear { .. } => {
-                bans.remove(group);
-                lent.remove(group);
-            }
-            StopCluster(_) => {}
-        }
-        Ok(vec![Effect::Directive(what.clone())])
-    }
 
     /// Removes the directives of a removed group.
-    pub(super) fn forget_group_directives(&mut self, group: &GroupId) {
-        self.directives.bans.remove(group);
-        self.directives.temporary_moves.remove(group);
+    pub(super) fn forget_group(&mut self, group: &GroupId) {
+        self.bans.remove(group);
+        self.temporary_moves.remove(group);
     }
 
     /// Removes the bans from, and the returns to, a removed voter.
-    pub(super) fn forget_node_directives(&mut self, node: VoterId) {
-        let Directives { bans, temporary_moves: lent, .. } = &mut self.directives;
-        bans.retain(|_, nodes| {
+    pub(super) fn forget_node(&mut self, node: VoterId) {
+        self.bans.retain(|_, nodes| {
             nodes.remove(&node);
             !nodes.is_empty()
         });
-        lent.retain(|_, loan| loan.origin != node);
+        self.temporary_moves.retain(|_, temporary| temporary.origin != node);
     }
+}
+
+pub(super) fn apply(state: &mut State, what: &entry::Directive) -> Result<Vec<Effect>, Refusal> {
+    use entry::Directive::{Ban, BeginTemporaryMove, Clear, EndTemporaryMove, StopCluster, Unban};
+    let (Ban { group, .. }
+    | Unban { group, .. }
+    | BeginTemporaryMove { group, .. }
+    | EndTemporaryMove { group }
+    | Clear { group }) = what
+    else {
+        state.directives.cluster_stopped = *what == StopCluster(true);
+        return Ok(vec![Effect::Directive(what.clone())]);
+    };
+    let owner = state.groups.get(group).ok_or_else(|| Refusal::UnknownGroup(group.clone()))?.owner;
+    if let Ban { node, .. } = what {
+        state.check_is_node(*node)?;
+    }
+    let Directives { bans, temporary_moves, .. } = &mut state.directives;
+    match what {
+        Ban { node, until, .. } => {
+            bans.entry(group.clone()).or_default().insert(*node, *until);
+        }
+        Unban { node, .. } => {
+            let left = bans.get_mut(group).map(|nodes| {
+                nodes.remove(node);
+                nodes.len()
+            });
+            if left == Some(0) {
+                bans.remove(group);
+            }
+        }
+        BeginTemporaryMove { until, .. } => {
+            let origin = owner.ok_or_else(|| Refusal::OtherOwner(group.clone()))?;
+            // After a second temporary move, the group still returns to its first origin.
+            let origin = temporary_moves.get(group).map_or(origin, |temporary| temporary.origin);
+            temporary_moves.insert(group.clone(), TemporaryMove { origin, until: *until });
+        }
+        EndTemporaryMove { .. } => {
+            temporary_moves.remove(group);
+        }
+        Clear { .. } => {
+            bans.remove(group);
+            temporary_moves.remove(group);
+        }
+        StopCluster(_) => {}
+    }
+    Ok(vec![Effect::Directive(what.clone())])
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Effect, State};
+use super::{Effect, State, ownership};
 use crate::{
     entry::{AbortReason, Cause, FenceProof, StorageEntry, Tenure, Writer},
     ids::{Epoch, GroupId, Index, VoterId},
@@ -33,174 +33,141 @@ pub struct Storage {
     pub outdated: BTreeMap<VoterId, Index>,
 }
 
-impl State {
-    /// Returns the node that must be fenced before the group's owner may start it.
-    pub fn unfenced(&self, group: &GroupId) -> Option<Writer> {
-        self.storage.get(group)?.unfenced
+/// Records that the owner has lost the group and may still write. If a node is already
+/// unfenced, this owner has not started the group, and is not recorded.
+pub(super) fn record_unfenced(state: &mut State, group: &GroupId, node: VoterId, epoch: Epoch) {
+    if let Some(storage) = state.storage.get_mut(group) {
+        storage.unfenced.get_or_insert(Writer { node, epoch });
     }
+}
 
-    /// Whether the replica of the group's storage on `node` is outdated.
-    pub fn outdated(&self, group: &GroupId, node: VoterId) -> bool {
-        self.outdated_since(group, node).is_some()
-    }
-
-    /// Returns the index of the last entry that marked the replica as outdated.
-    pub(crate) fn outdated_since(&self, group: &GroupId, node: VoterId) -> Option<Index> {
-        self.storage.get(group)?.outdated.get(&node).copied()
-    }
-
-    /// Checks that no outdated replica, membership change or admin flag forbids giving the group to
-    /// the node.
-    pub(crate) fn check_assignable(&self, group: &GroupId, to: VoterId) -> Result<(), Refusal> {
-        if self.outdated(group, to) {
-            return Err(Refusal::Outdated(group.clone(), to));
-        }
-        if self.is_joining_or_leaving(to) {
-            return Err(Refusal::ChangeOpen);
-        }
-        self.check_admin_flags(group, to)
-    }
-
-    /// Records that the owner has lost the group and may still write. If a node is already
-    /// unfenced, this owner has not started the group, and is not recorded.
-    pub(super) fn record_unfenced(&mut self, group: &GroupId, node: VoterId, epoch: Epoch) {
-        if let Some(storage) = self.storage.get_mut(group) {
-            storage.unfenced.get_or_insert(Writer { node, epoch });
-        }
-    }
-
-    /// Clears the claims after the owner has stopped everything that used the storage. The claims
-    /// of an unfenced node are kept.
-    pub(super) fn forget_claims(&mut self, group: &GroupId) {
-        if let Some(storage) = self.storage.get_mut(group).filter(|s| s.unfenced.is_none()) {
-            storage.claims.clear();
-        }
-    }
-
-    /// Removes the record of a removed group. A record with an unfenced node or an outdated replica
-    /// is kept for a later group of the same name.
-    pub(super) fn forget_storage(&mut self, group: &GroupId) {
-        if self.storage.get(group).is_some_and(|s| s.unfenced.is_none() && s.outdated.is_empty()) {
-            self.storage.remove(group);
-        }
-    }
-
-    pub(super) fn apply_storage(
-        &mut self,
-        index: Index,
-        group: &GroupId,
-        what: &StorageEntry,
-        mutations: Mutations,
-    ) -> Result<Vec<Effect>, Refusal> {
-        match what {
-            StorageEntry::NeedsFence { epoch, on } => self.set_needs_fence(group, *epoch, *on),
-            StorageEntry::Disown(by) => {
-                let effects = self.release(index, group, by.epoch, by.node, by.incarnation, Cause::Resource)?;
-                self.record_unfenced(group, by.node, by.epoch);
-                Ok(effects)
-            }
-            StorageEntry::Fenced { writer, by } => self.fenced(group, *writer, by),
-            StorageEntry::Claim { by, resource, client, .. } => {
-                let storage = self.writable_storage(group, by)?;
-                let known = storage.claims.contains_key(resource);
-                let fits = resource.len() <= NAME_BYTES_MAX && client.len() <= NAME_BYTES_MAX;
-                if !fits || (!known && storage.claims.len() >= CLAIMS_MAX) {
-                    return Err(Refusal::ClaimTooLarge(group.clone()));
-                }
-                storage.claims.insert(resource.clone(), client.clone());
-                Ok(Vec::new())
-            }
-            StorageEntry::Outdate { by, replica, .. } => self.outdate(index, group, by, *replica),
-            StorageEntry::UpToDate { by, replica, since } => {
-                let storage = self.writable_storage(group, by)?;
-                if storage.outdated.get(replica) != Some(since) && !mutations.has(Mutation::SkipOutdateIndex) {
-                    return Err(Refusal::Outdated(group.clone(), *replica));
-                }
-                storage.outdated.remove(replica);
-                Ok(vec![Effect::Outdated(group.clone(), *replica, false)])
-            }
-            StorageEntry::Accept { replica, since } => {
-                // An owner either has the writes, or will learn from its own storage driver that it
-                // does not.
-                if self.groups.get(group).is_some_and(|g| g.owner.is_some()) {
-                    return Err(Refusal::OtherOwner(group.clone()));
-                }
-                let outdated = self.storage.get_mut(group).map(|storage| &mut storage.outdated);
-                let outdated = outdated.filter(|outdated| outdated.get(replica) == Some(since));
-                outdated.ok_or_else(|| Refusal::Outdated(group.clone(), *replica))?.remove(replica);
-                Ok(vec![Effect::Outdated(group.clone(), *replica, false)])
-            }
-        }
-    }
-
-    fn set_needs_fence(&mut self, group: &GroupId, epoch: Epoch, on: bool) -> Result<Vec<Effect>, Refusal> {
-        self.group(group, epoch)?;
-        if on {
-            self.storage.entry(group.clone()).or_default();
-        } else {
-            self.storage.remove(group);
-        }
-        Ok(Vec::new())
-    }
-
-    fn fenced(&mut self, group: &GroupId, writer: Writer, by: &FenceProof) -> Result<Vec<Effect>, Refusal> {
-        match by {
-            FenceProof::Owner { by, .. } => {
-                self.check_tenure(group, by)?;
-                // A node knows more about itself than its fences do, and must use `Itself`.
-                if by.node == writer.node {
-                    return Err(Refusal::OtherOwner(group.clone()));
-                }
-            }
-            FenceProof::Itself(incarnation) | FenceProof::Operator(incarnation) => {
-                self.check_incarnation(writer.node, *incarnation)?;
-            }
-        }
-        let storage = self.storage.get_mut(group).filter(|s| s.unfenced == Some(writer));
-        let storage = storage.ok_or_else(|| Refusal::OtherWriter(group.clone()))?;
-        storage.unfenced = None;
+/// Clears the claims after the owner has stopped everything that used the storage. The claims
+/// of an unfenced node are kept.
+pub(super) fn forget_claims(state: &mut State, group: &GroupId) {
+    if let Some(storage) = state.storage.get_mut(group).filter(|s| s.unfenced.is_none()) {
         storage.claims.clear();
-        Ok(vec![Effect::Fenced(group.clone(), writer, by.clone())])
     }
+}
 
-    fn outdate(
-        &mut self,
-        index: Index,
-        group: &GroupId,
-        by: &Tenure,
-        replica: VoterId,
-    ) -> Result<Vec<Effect>, Refusal> {
-        self.check_is_node(replica)?;
-        if replica == by.node {
-            return Err(Refusal::OtherOwner(group.clone()));
-        }
-        let known = self.writable_storage(group, by)?.outdated.insert(replica, index).is_some();
-        let mut effects = Vec::new();
-        if !known {
-            effects.push(Effect::Outdated(group.clone(), replica, true));
-        }
-        // A move to that node that is in progress must not complete.
-        let movement = self.groups.get_mut(group).and_then(|g| g.movement.take_if(|m| m.to == replica));
-        if movement.is_some() {
-            effects.push(Effect::Abandoned(group.clone(), replica, AbortReason::Ineligible));
-        }
-        Ok(effects)
+/// Removes the record of a removed group. A record with an unfenced node or an outdated replica
+/// is kept for a later group of the same name.
+pub(super) fn forget_group(state: &mut State, group: &GroupId) {
+    if state.storage.get(group).is_some_and(|s| s.unfenced.is_none() && s.outdated.is_empty()) {
+        state.storage.remove(group);
     }
+}
 
-    /// Checks that `of` describes the group's current owner, incarnation and epoch.
-    fn check_tenure(&self, group: &GroupId, of: &Tenure) -> Result<(), Refusal> {
-        self.check_incarnation(of.node, of.incarnation)?;
-        if self.group(group, of.epoch)?.owner == Some(of.node) {
-            Ok(())
-        } else {
-            Err(Refusal::OtherOwner(group.clone()))
+pub(super) fn apply(
+    state: &mut State,
+    index: Index,
+    group: &GroupId,
+    what: &StorageEntry,
+    mutations: Mutations,
+) -> Result<Vec<Effect>, Refusal> {
+    match what {
+        StorageEntry::NeedsFence { epoch, on } => set_needs_fence(state, group, *epoch, *on),
+        StorageEntry::Disown(by) => {
+            let effects = ownership::release(state, index, group, by.epoch, by.node, by.incarnation, Cause::Resource)?;
+            record_unfenced(state, group, by.node, by.epoch);
+            Ok(effects)
+        }
+        StorageEntry::Fenced { writer, by } => fenced(state, group, *writer, by),
+        StorageEntry::Claim { by, resource, client, .. } => {
+            let storage = writable_storage(state, group, by)?;
+            let known = storage.claims.contains_key(resource);
+            let fits = resource.len() <= NAME_BYTES_MAX && client.len() <= NAME_BYTES_MAX;
+            if !fits || (!known && storage.claims.len() >= CLAIMS_MAX) {
+                return Err(Refusal::ClaimTooLarge(group.clone()));
+            }
+            storage.claims.insert(resource.clone(), client.clone());
+            Ok(Vec::new())
+        }
+        StorageEntry::Outdate { by, replica, .. } => outdate(state, index, group, by, *replica),
+        StorageEntry::UpToDate { by, replica, since } => {
+            let storage = writable_storage(state, group, by)?;
+            if storage.outdated.get(replica) != Some(since) && !mutations.has(Mutation::SkipOutdateIndex) {
+                return Err(Refusal::Outdated(group.clone(), *replica));
+            }
+            storage.outdated.remove(replica);
+            Ok(vec![Effect::Outdated(group.clone(), *replica, false)])
+        }
+        StorageEntry::Accept { replica, since } => {
+            // An owner either has the writes, or will learn from its own storage driver that it
+            // does not.
+            if state.groups.get(group).is_some_and(|g| g.owner.is_some()) {
+                return Err(Refusal::OtherOwner(group.clone()));
+            }
+            let outdated = state.storage.get_mut(group).map(|storage| &mut storage.outdated);
+            let outdated = outdated.filter(|outdated| outdated.get(replica) == Some(since));
+            outdated.ok_or_else(|| Refusal::Outdated(group.clone(), *replica))?.remove(replica);
+            Ok(vec![Effect::Outdated(group.clone(), *replica, false)])
         }
     }
+}
 
-    /// Returns the storage record, if `by` is the current owner and may have started the group.
-    fn writable_storage(&mut self, group: &GroupId, by: &Tenure) -> Result<&mut Storage, Refusal> {
-        self.check_tenure(group, by)?;
-        let storage = self.storage.get_mut(group).filter(|s| s.unfenced.is_none());
-        storage.ok_or_else(|| Refusal::OtherWriter(group.clone()))
+fn set_needs_fence(state: &mut State, group: &GroupId, epoch: Epoch, on: bool) -> Result<Vec<Effect>, Refusal> {
+    state.group(group, epoch)?;
+    if on {
+        state.storage.entry(group.clone()).or_default();
+    } else {
+        state.storage.remove(group);
     }
+    Ok(Vec::new())
+}
+
+fn fenced(state: &mut State, group: &GroupId, writer: Writer, by: &FenceProof) -> Result<Vec<Effect>, Refusal> {
+    match by {
+        FenceProof::Owner { by, .. } => {
+            check_tenure(state, group, by)?;
+            // A node knows more about itself than its fences do, and must use `Itself`.
+            if by.node == writer.node {
+                return Err(Refusal::OtherOwner(group.clone()));
+            }
+        }
+        FenceProof::Itself(incarnation) | FenceProof::Operator(incarnation) => {
+            state.check_incarnation(writer.node, *incarnation)?;
+        }
+    }
+    let storage = state.storage.get_mut(group).filter(|s| s.unfenced == Some(writer));
+    let storage = storage.ok_or_else(|| Refusal::OtherWriter(group.clone()))?;
+    storage.unfenced = None;
+    storage.claims.clear();
+    Ok(vec![Effect::Fenced(group.clone(), writer, by.clone())])
+}
+
+fn outdate(
+    state: &mut State,
+    index: Index,
+    group: &GroupId,
+    by: &Tenure,
+    replica: VoterId,
+) -> Result<Vec<Effect>, Refusal> {
+    state.check_is_node(replica)?;
+    if replica == by.node {
+        return Err(Refusal::OtherOwner(group.clone()));
+    }
+    let known = writable_storage(state, group, by)?.outdated.insert(replica, index).is_some();
+    let mut effects = Vec::new();
+    if !known {
+        effects.push(Effect::Outdated(group.clone(), replica, true));
+    }
+    // A move to that node that is in progress must not complete.
+    let movement = state.groups.get_mut(group).and_then(|g| g.movement.take_if(|m| m.to == replica));
+    if movement.is_some() {
+        effects.push(Effect::Abandoned(group.clone(), replica, AbortReason::Ineligible));
+    }
+    Ok(effects)
+}
+
+/// Checks that `of` describes the group's current owner, incarnation and epoch.
+fn check_tenure(state: &State, group: &GroupId, of: &Tenure) -> Result<(), Refusal> {
+    state.check_incarnation(of.node, of.incarnation)?;
+    if state.group(group, of.epoch)?.owner == Some(of.node) { Ok(()) } else { Err(Refusal::OtherOwner(group.clone())) }
+}
+
+/// Returns the storage record, if `by` is the current owner and may have started the group.
+fn writable_storage<'a>(state: &'a mut State, group: &GroupId, by: &Tenure) -> Result<&'a mut Storage, Refusal> {
+    check_tenure(state, group, by)?;
+    let storage = state.storage.get_mut(group).filter(|s| s.unfenced.is_none());
+    storage.ok_or_else(|| Refusal::OtherWriter(group.clone()))
 }

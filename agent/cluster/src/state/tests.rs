@@ -1,7 +1,8 @@
 //! Tests the effects of every entry, and each reason for rejecting it.
 
 use super::*;
-use crate::entry::{AbortReason, Verdict};
+use super::{Effect, GroupState, MembershipPhase, State, StayReason};
+use crate::entry::{AbortReason, Cause, FenceProof, MoveReason, Verdict, VotersEntry};
 
 mod admin_flags;
 mod attributes;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Effect, State};
+use super::{Effect, State, admin_flags};
 use crate::{
     entry::{AbortReason, Cause, Entry, FenceProof, Tenure, TieBreakerEntry},
     ids::{GroupId, Incarnation, Index, VoterId},
@@ -32,6 +32,14 @@ pub struct TieBreakerState {
 }
 
 impl TieBreakerState {
+    pub(super) fn of(state: &State) -> Self {
+        let Some(pair) = state.pair() else { return Self::default() };
+        Self {
+            alone: state.alone.map(|alone| alone.node),
+            starts: pair.into_iter().map(|voter| (voter, state.incarnation(voter).unwrap_or(0))).collect(),
+        }
+    }
+
     /// Returns the node that is alone.
     pub const fn alone(&self) -> Option<VoterId> {
         self.alone
@@ -60,7 +68,7 @@ impl TieBreakerState {
     }
 
     /// Applies the next entry, which must not change the voters.
-    fn apply(&mut self, entry: &Entry) {
+    pub(super) fn apply(&mut self, entry: &Entry) {
         match entry {
             Entry::Barrier { voter, incarnation } => {
                 if let Some(known) = self.starts.get_mut(voter) {
@@ -78,87 +86,56 @@ impl TieBreakerState {
     }
 }
 
-impl State {
-    /// Returns who has the tie-breaker in this state.
-    pub fn tie_breaker(&self) -> TieBreakerState {
-        let Some(pair) = self.pair() else { return TieBreakerState::default() };
-        TieBreakerState {
-            alone: self.alone.map(|alone| alone.node),
-            starts: pair.into_iter().map(|voter| (voter, self.incarnation(voter).unwrap_or(0))).collect(),
+pub(super) fn apply(state: &mut State, index: Index, what: TieBreakerEntry) -> Result<Vec<Effect>, Refusal> {
+    if !state.tie_breaker().allows(&what) {
+        return Err(Refusal::OtherTieBreaker);
+    }
+    let mut effects = vec![Effect::TieBreaker(what)];
+    match what {
+        TieBreakerEntry::Pair => state.alone = None,
+        TieBreakerEntry::Alone { node, other, left, .. } => {
+            state.alone = Some(Alone { node, left, since: index });
+            effects.extend(revoke_all(state, index, node, other, left));
         }
     }
+    Ok(effects)
+}
 
-    /// Returns who has the tie-breaker after these entries, which follow this state in a log.
-    pub fn tie_breaker_after<'a>(&self, entries: impl Iterator<Item = (Index, &'a Entry)> + Clone) -> TieBreakerState {
-        // Only the full state shows whether a pair begins or ends. That is rare, and this function
-        // runs for every request from a peer, so the state is cloned only then.
-        if entries.clone().any(|(_, entry)| matches!(entry, Entry::Configure { .. } | Entry::Voters { .. })) {
-            let mut state = self.clone();
-            entries.for_each(|(index, entry)| drop(state.apply(index, entry)));
-            return state.tie_breaker();
+/// Takes all groups, moves and drains from the other node. Its groups have no owner until the
+/// leader assigns them.
+fn revoke_all(state: &mut State, index: Index, node: VoterId, other: VoterId, left: bool) -> Vec<Effect> {
+    let mut effects = vec![Effect::Concluded { node: other, lost: true }];
+    let concerned: Vec<GroupId> = state.groups_involving(other).map(|(id, _)| id.clone()).collect();
+    for id in concerned {
+        if state.groups.get(&id).is_some_and(|g| g.owner == Some(other)) {
+            admin_flags::wait_for_maintenance(state, &id, other);
         }
-        let mut tie_breaker = self.tie_breaker();
-        entries.for_each(|(_, entry)| tie_breaker.apply(entry));
-        tie_breaker
+        let Some(g) = state.groups.get_mut(&id) else { continue };
+        g.movement = None;
+        effects.push(if g.owner == Some(other) {
+            g.hand_over(&id, index, None, if left { Cause::Shutdown } else { Cause::Silent })
+        } else {
+            Effect::Abandoned(id, other, AbortReason::Unreachable)
+        });
     }
-
-    /// Returns the node that is alone, if `me` is the other node of the pair.
-    pub(crate) fn peer_running_alone(&self, me: VoterId) -> Option<VoterId> {
-        let pair = self.pair().filter(|pair| pair.contains(&me));
-        self.alone.map(|alone| alone.node).filter(|node| *node != me && pair.is_some())
+    for (id, g) in state.groups.iter_mut().filter(|(_, g)| g.drain == Some(other)) {
+        g.drain = None;
+        effects.push(Effect::Drained(id.clone(), other, None));
     }
-
-    pub(super) fn apply_tie_breaker(&mut self, index: Index, what: TieBreakerEntry) -> Result<Vec<Effect>, Refusal> {
-        if !self.tie_breaker().allows(&what) {
-            return Err(Refusal::OtherTieBreaker);
+    // A machine without power writes nothing. A node that shut down cleanly reports by itself
+    // that it has stopped.
+    let incarnation = state.incarnation(node).unwrap_or(0);
+    for (id, storage) in state.storage.iter_mut().filter(|_| !left) {
+        if let Some(writer) = storage.unfenced.take_if(|writer| writer.node == other) {
+            storage.claims.clear();
+            let by = Tenure { node, incarnation, epoch: state.groups.get(id).map_or(0, |g| g.epoch) };
+            effects.push(Effect::Fenced(id.clone(), writer, FenceProof::Owner { by, fences: "device".to_owned() }));
         }
-        let mut effects = vec![Effect::TieBreaker(what)];
-        match what {
-            TieBreakerEntry::Pair => self.alone = None,
-            TieBreakerEntry::Alone { node, other, left, .. } => {
-                self.alone = Some(Alone { node, left, since: index });
-                effects.extend(self.revoke_all(index, node, other, left));
-            }
-        }
-        Ok(effects)
     }
-
-    /// Takes all groups, moves and drains from the other node. Its groups have no owner until the
-    /// leader assigns them.
-    fn revoke_all(&mut self, index: Index, node: VoterId, other: VoterId, left: bool) -> Vec<Effect> {
-        let mut effects = vec![Effect::Concluded { node: other, lost: true }];
-        let concerned: Vec<GroupId> = self.groups_involving(other).map(|(id, _)| id.clone()).collect();
-        for id in concerned {
-            if self.groups.get(&id).is_some_and(|g| g.owner == Some(other)) {
-                self.wait_for_maintenance(&id, other);
-            }
-            let Some(g) = self.groups.get_mut(&id) else { continue };
-            g.movement = None;
-            effects.push(if g.owner == Some(other) {
-                g.hand_over(&id, index, None, if left { Cause::Shutdown } else { Cause::Silent })
-            } else {
-                Effect::Abandoned(id, other, AbortReason::Unreachable)
-            });
-        }
-        for (id, g) in self.groups.iter_mut().filter(|(_, g)| g.drain == Some(other)) {
-            g.drain = None;
-            effects.push(Effect::Drained(id.clone(), other, None));
-        }
-        // A machine without power writes nothing. A node that shut down cleanly reports by itself
-        // that it has stopped.
-        let incarnation = self.incarnation(node).unwrap_or(0);
-        for (id, storage) in self.storage.iter_mut().filter(|_| !left) {
-            if let Some(writer) = storage.unfenced.take_if(|writer| writer.node == other) {
-                storage.claims.clear();
-                let by = Tenure { node, incarnation, epoch: self.groups.get(id).map_or(0, |g| g.epoch) };
-                effects.push(Effect::Fenced(id.clone(), writer, FenceProof::Owner { by, fences: "device".to_owned() }));
-            }
-        }
-        if let Some(v) = self.voters.get_mut(&other) {
-            v.concluded = index;
-        }
-        effects
+    if let Some(v) = state.voters.get_mut(&other) {
+        v.concluded = index;
     }
+    effects
 }
 
 #[cfg(test)]

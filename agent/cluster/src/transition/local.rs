@@ -2,18 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use super::storage;
+use super::{retry, storage};
 use crate::{
     backoff::Backoff,
     command::{Command, GateRole},
-    context::Context,
     entry::{Cause, DrainSummary, Entry, StorageEntry, Tenure},
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
     message::Veto,
     mutations::Mutation,
     settings::GroupSettings,
     state::{GroupState, Movement},
-    step_output::StepOutput,
+    step::{context::Context, output::StepOutput},
 };
 
 /// A group that its constraints leave without a place is released after this long. A group that it
@@ -29,9 +28,9 @@ pub(super) struct LocalGroup {
     /// (rule 6).
     pub(super) released: Option<(Epoch, Cause)>,
     /// The move for which the gate accepts no new flows (rule 7), and whether it forwards them.
-    pub(super) diverting: Option<(Index, bool)>,
+    diverting: Option<(Index, bool)>,
     /// The move for which the resources' state has been exported.
-    pub(super) exported: Option<Index>,
+    exported: Option<Index>,
     /// Why the resources are not ready for a takeover here.
     pub(super) unready: Option<String>,
     /// The health checks that keep the group off this node, each with its reason.
@@ -49,7 +48,7 @@ pub(super) struct LocalGroup {
     /// Since when the constraints have left the group without a place, although this node owns it.
     pub(super) unplaceable_since: Option<Nanos>,
     /// Since when the group has been stopping. `is_stuck` is set once that has taken too long.
-    pub(super) stopping_since: Option<Nanos>,
+    stopping_since: Option<Nanos>,
     pub(super) is_stuck: bool,
     /// The fence that must complete before this node starts the group.
     pub(super) fencing: Option<storage::Fencing>,
@@ -146,7 +145,13 @@ impl LocalGroup {
         out: &mut StepOutput<'_>,
     ) {
         let group = ctx.state.groups.get(id);
-        self.retry_if_no_alternative(ctx, id, group, out);
+        let failures = self.failed.filter(|_| ctx.now < self.refused_until);
+        if let Some(at) = failures.and_then(|failures| retry::retry_at(ctx, id, failures)) {
+            out.wake_at(at);
+            if ctx.now >= at {
+                self.refused_until = ctx.now;
+            }
+        }
         out.wake_at(self.refused_until);
         let owned = group.filter(|g| g.owner == Some(ctx.me()));
         if let Some(since) = self.unplaceable_since {
@@ -178,12 +183,11 @@ impl LocalGroup {
             over.get_or_insert_default();
         }
         self.advance_stage(ctx, id, group, want, actions);
-        if let Stage::Fencing(_) = self.stage {
-            self.advance_fence(ctx, id, actions, out);
-        } else {
-            self.fencing = None;
-        }
-        self.report_storage(ctx, id, actions);
+        self.fencing = match self.stage {
+            Stage::Fencing(_) => storage::advance_fence(self.fencing.take(), ctx, id, actions, out),
+            _ => None,
+        };
+        storage::report(ctx, id, self.stage, &mut self.caught_up, actions);
         // A group that must not run twice stays on this node until it has stopped (rule 6).
         let may_hand_over =
             !exclusive || self.stage == Stage::Stopped || self.is_stuck || ctx.mutated(Mutation::ReleaseRunning);
@@ -268,8 +272,9 @@ impl LocalGroup {
             // The owner forwards nothing before the target has reported that it is ready.
             Stage::Receiving { draining, .. } => {
                 let from = group.movement.filter(|m| m.to == ctx.me())?.from;
-                let held = draining.is_some() && group.drain == Some(ctx.me());
-                (held || (may_steer && steers_to(ctx, from))).then_some((group.epoch, GateRole::Receive { from }))
+                let still_draining = draining.is_some() && group.drain == Some(ctx.me());
+                (still_draining || (may_steer && steers_to(ctx, from)))
+                    .then_some((group.epoch, GateRole::Receive { from }))
             }
             Stage::Draining { epoch, .. } if group.drain == Some(ctx.me()) => {
                 // Until the group has an owner again, new flows go nowhere.

@@ -1,12 +1,10 @@
 //! Retries a group that has failed on every node that may run it, with exponential backoff.
 
-use super::local::LocalGroup;
 use crate::{
-    context::Context,
+    backoff::Backoff,
     ids::{GroupId, MILLISECOND, Nanos, Role, VoterId},
     placement,
-    state::GroupState,
-    step_output::StepOutput,
+    step::context::Context,
 };
 
 /// The delay after the first failure, which doubles with each further one.
@@ -14,27 +12,12 @@ const BACKOFF_MIN: Nanos = 1_000 * MILLISECOND;
 /// The longest delay.
 const BACKOFF_MAX: Nanos = 300_000 * MILLISECOND;
 
-impl LocalGroup {
-    /// Ends this node's refusal if no other node can take the group. A service that may fail again
-    /// is better than none.
-    pub(super) fn retry_if_no_alternative(
-        &mut self,
-        ctx: &Context<'_>,
-        id: &GroupId,
-        group: Option<&GroupState>,
-        out: &mut StepOutput<'_>,
-    ) {
-        let Some(failed) = self.failed.filter(|_| ctx.now < self.refused_until) else { return };
-        if group.is_none_or(|g| g.owner.is_some()) || ctx.state.stay_reason(id).is_some() || has_eligible_peer(ctx, id)
-        {
-            return;
-        }
-        let over = failed.ends_at(BACKOFF_MIN, BACKOFF_MAX);
-        out.wake_at(over);
-        if ctx.now >= over {
-            self.refused_until = ctx.now;
-        }
-    }
+/// Returns when this node should retry a group that has failed here, if no other node can take it.
+/// A service that may fail again is better than none.
+pub(super) fn retry_at(ctx: &Context<'_>, id: &GroupId, failures: Backoff) -> Option<Nanos> {
+    let is_unowned = ctx.state.groups.get(id).is_some_and(|group| group.owner.is_none());
+    (is_unowned && ctx.state.stay_reason(id).is_none() && !has_eligible_peer(ctx, id))
+        .then(|| failures.ends_at(BACKOFF_MIN, BACKOFF_MAX))
 }
 
 /// Whether another node can take the group now.

@@ -2,14 +2,16 @@
 //! any node that may still write is fenced, and a node that has lost a group reports when it has
 //! stopped it.
 
-use super::{Actions, LocalGroup, Stage, Transitions};
+use std::collections::BTreeMap;
+
+use super::local::{Actions, Stage};
 use crate::{
     command::{ClusterEvent, Command},
-    context::Context,
     entry::{Entry, FenceProof, StorageEntry, Tenure, Writer},
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
     mutations::Mutation,
-    step_output::StepOutput,
+    state::Movement,
+    step::{context::Context, output::StepOutput},
     storage_right::StorageRight,
 };
 
@@ -50,62 +52,38 @@ pub struct PendingFence {
     pub why: Option<String>,
 }
 
-impl Transitions {
+impl Fencing {
     /// Records whether the group's fences have verified that `writer` no longer writes.
-    pub(crate) fn fenced(&mut self, now: Nanos, id: &GroupId, writer: Writer, outcome: Result<String, String>) {
-        let fencing = self.groups.get_mut(id).and_then(|l| l.fencing.as_mut());
-        let Some(fencing) = fencing.filter(|f| f.writer == writer && f.attempt == Attempt::Running) else {
+    pub(super) fn finish(&mut self, now: Nanos, writer: Writer, outcome: Result<String, String>) {
+        if self.writer != writer || self.attempt != Attempt::Running {
             return;
-        };
+        }
         match outcome {
-            Ok(fences) => fencing.attempt = Attempt::Verified(fences),
+            Ok(fences) => self.attempt = Attempt::Verified(fences),
             Err(why) => {
-                let pause = RETRY_MIN.saturating_mul(1 << fencing.failures.min(20)).min(RETRY_MAX);
-                fencing.attempt = Attempt::Failed(now.saturating_add(pause));
-                fencing.failures += 1;
-                fencing.why = Some(why);
+                let pause = RETRY_MIN.saturating_mul(1 << self.failures.min(20)).min(RETRY_MAX);
+                self.attempt = Attempt::Failed(now.saturating_add(pause));
+                self.failures += 1;
+                self.why = Some(why);
             }
         }
     }
 
-    /// Records that a replica has caught up, as observed after the entry `since` marked it as
-    /// outdated.
-    pub(crate) fn caught_up(&mut self, id: &GroupId, replica: VoterId, since: Index) {
-        if let Some(local) = self.groups.get_mut(id) {
-            local.caught_up.insert(replica, since);
-        }
+    pub(super) fn pending(&self) -> PendingFence {
+        PendingFence { writer: self.writer, since: self.since, why: self.why.clone() }
     }
+}
 
-    /// Returns the fence that must complete before the group starts here.
-    pub(crate) fn pending_fence(&self, id: &GroupId) -> Option<PendingFence> {
-        let fencing = self.groups.get(id)?.fencing.as_ref()?;
-        Some(PendingFence { writer: fencing.writer, since: fencing.since, why: fencing.why.clone() })
-    }
-
-    /// Returns this node's right to the storage of some groups.
-    pub(crate) fn storage_right<'g>(
-        &self,
-        ctx: &Context<'_>,
-        groups: impl IntoIterator<Item = &'g GroupId>,
-    ) -> StorageRight {
-        let right = |id| match self.groups.get(id) {
-            Some(local) => local.storage_right(ctx, id),
-            None => right_to_leftovers(ctx, id),
-        };
-        groups.into_iter().map(right).max().unwrap_or(StorageRight::Idle)
-    }
-
-    /// Whether whatever uses the group's storage here may have started in `epoch`, in which this
-    /// node owns the group.
-    pub(crate) fn may_use(&self, id: &GroupId, epoch: Epoch) -> bool {
-        self.groups.get(id).is_some_and(|local| match local.stage {
-            Stage::Starting(e) | Stage::Running(e) => e == epoch,
-            // What an earlier incarnation left belongs to the epoch in which this node still owns
-            // the group. For any other epoch, the node has been fenced.
-            Stage::Stopping(e) => e == epoch || e == 0,
-            Stage::Unknown => true,
-            Stage::Stopped | Stage::Fencing(_) | Stage::Receiving { .. } | Stage::Draining { .. } => false,
-        })
+/// Whether whatever uses the group's storage here may have started in `epoch`, in which this
+/// node owns the group.
+pub(super) fn may_use(stage: Stage, epoch: Epoch) -> bool {
+    match stage {
+        Stage::Starting(e) | Stage::Running(e) => e == epoch,
+        // What an earlier incarnation left belongs to the epoch in which this node still owns
+        // the group. For any other epoch, the node has been fenced.
+        Stage::Stopping(e) => e == epoch || e == 0,
+        Stage::Unknown => true,
+        Stage::Stopped | Stage::Fencing(_) | Stage::Receiving { .. } | Stage::Draining { .. } => false,
     }
 }
 
@@ -122,7 +100,7 @@ pub(super) fn may_start(ctx: &Context<'_>, id: &GroupId) -> bool {
 
 /// Returns the right to the storage of a group that this incarnation does not manage, or not yet.
 /// An earlier incarnation may have left it running.
-fn right_to_leftovers(ctx: &Context<'_>, id: &GroupId) -> StorageRight {
+pub(super) fn right_to_leftovers(ctx: &Context<'_>, id: &GroupId) -> StorageRight {
     let me = ctx.me();
     // A node that might write is never removed. However, a replayed log may not have reached this
     // machine's admission yet.
@@ -137,85 +115,89 @@ fn right_to_leftovers(ctx: &Context<'_>, id: &GroupId) -> StorageRight {
     if owned || unfenced { StorageRight::Lost } else { StorageRight::Idle }
 }
 
-impl LocalGroup {
-    fn storage_right(&self, ctx: &Context<'_>, id: &GroupId) -> StorageRight {
-        let group = ctx.state.groups.get(id);
-        let owned = |epoch| group.is_some_and(|g| g.owner == Some(ctx.me()) && (epoch == 0 || g.epoch == epoch));
-        let held = match self.stage {
-            Stage::Stopped | Stage::Fencing(_) => return StorageRight::Idle,
-            // This node may own what an earlier incarnation left. Until the log shows that, its
-            // lease decides.
-            Stage::Unknown => !ctx.started() || owned(0),
-            Stage::Starting(epoch) | Stage::Running(epoch) | Stage::Stopping(epoch) => owned(epoch) && !self.is_stuck,
-            // During a live migration, the group is briefly on both nodes.
-            Stage::Receiving { .. } | Stage::Draining { .. } => {
-                let here = |m: crate::state::Movement| m.to == ctx.me() || m.from == ctx.me();
-                owned(0) || group.and_then(|g| g.movement).is_some_and(here)
-            }
-        };
-        if held { StorageRight::Owned } else { StorageRight::Lost }
-    }
+/// Returns the right to the storage of a group that this incarnation manages.
+pub(super) fn right(ctx: &Context<'_>, id: &GroupId, stage: Stage, is_stuck: bool) -> StorageRight {
+    let group = ctx.state.groups.get(id);
+    let owned = |epoch| group.is_some_and(|g| g.owner == Some(ctx.me()) && (epoch == 0 || g.epoch == epoch));
+    let is_entitled = match stage {
+        Stage::Stopped | Stage::Fencing(_) => return StorageRight::Idle,
+        // This node may own what an earlier incarnation left. Until the log shows that, its
+        // lease decides.
+        Stage::Unknown => !ctx.started() || owned(0),
+        Stage::Starting(epoch) | Stage::Running(epoch) | Stage::Stopping(epoch) => owned(epoch) && !is_stuck,
+        // During a live migration, the group is briefly on both nodes.
+        Stage::Receiving { .. } | Stage::Draining { .. } => {
+            let here = |m: Movement| m.to == ctx.me() || m.from == ctx.me();
+            owned(0) || group.and_then(|g| g.movement).is_some_and(here)
+        }
+    };
+    if is_entitled { StorageRight::Owned } else { StorageRight::Lost }
+}
 
-    /// Proposes this node's storage entries: that it has stopped a lost group, and which replicas
-    /// have caught up.
-    pub(super) fn report_storage(&mut self, ctx: &Context<'_>, id: &GroupId, actions: &mut Actions) {
-        let Some(storage) = ctx.state.storage.get(id) else {
-            self.caught_up.clear();
-            return;
-        };
-        let mut propose = |what| actions.proposals.push(Entry::Storage { group: id.clone(), what });
-        let stopped = matches!(self.stage, Stage::Stopped | Stage::Fencing(_)) || ctx.mutated(Mutation::VouchRunning);
-        // A group that is not configured for this node counts as stopped here, even if an earlier
-        // configuration started it.
-        let knows = stopped && ctx.settings.may_run(id);
-        if let Some(writer) = storage.unfenced.filter(|w| w.node == ctx.me() && knows) {
-            propose(StorageEntry::Fenced { writer, by: FenceProof::Itself(ctx.incarnation()) });
-        }
-        let Some(by) = tenure(ctx, id).filter(|_| storage.unfenced.is_none()) else {
-            self.caught_up.clear();
-            return;
-        };
-        let any = ctx.mutated(Mutation::SkipOutdateIndex);
-        self.caught_up.retain(|replica, since| storage.outdated.get(replica).is_some_and(|now| now == since || any));
-        for (&replica, &since) in &self.caught_up {
-            propose(StorageEntry::UpToDate { by, replica, since });
-        }
+/// Proposes this node's storage entries: that it has stopped a lost group, and which replicas
+/// have caught up.
+pub(super) fn report(
+    ctx: &Context<'_>,
+    id: &GroupId,
+    stage: Stage,
+    caught_up: &mut BTreeMap<VoterId, Index>,
+    actions: &mut Actions,
+) {
+    let Some(storage) = ctx.state.storage.get(id) else {
+        caught_up.clear();
+        return;
+    };
+    let mut propose = |what| actions.proposals.push(Entry::Storage { group: id.clone(), what });
+    let stopped = matches!(stage, Stage::Stopped | Stage::Fencing(_)) || ctx.mutated(Mutation::VouchRunning);
+    // A group that is not configured for this node counts as stopped here, even if an earlier
+    // configuration started it.
+    let knows = stopped && ctx.settings.may_run(id);
+    if let Some(writer) = storage.unfenced.filter(|w| w.node == ctx.me() && knows) {
+        propose(StorageEntry::Fenced { writer, by: FenceProof::Itself(ctx.incarnation()) });
     }
+    let Some(by) = tenure(ctx, id).filter(|_| storage.unfenced.is_none()) else {
+        caught_up.clear();
+        return;
+    };
+    let any = ctx.mutated(Mutation::SkipOutdateIndex);
+    caught_up.retain(|replica, since| storage.outdated.get(replica).is_some_and(|now| now == since || any));
+    for (&replica, &since) in caught_up.iter() {
+        propose(StorageEntry::UpToDate { by, replica, since });
+    }
+}
 
-    /// Starts, retries or completes the fence that the owner is waiting for.
-    pub(super) fn advance_fence(
-        &mut self,
-        ctx: &Context<'_>,
-        id: &GroupId,
-        actions: &mut Actions,
-        out: &mut StepOutput<'_>,
-    ) {
-        let lost = ctx.state.unfenced(id).filter(|w| w.node != ctx.me());
-        let (Some(writer), Some(by)) = (lost, tenure(ctx, id)) else {
-            self.fencing = None;
-            return;
-        };
-        let known = self.fencing.take_if(|f| f.writer == writer);
-        let mut fencing = known.unwrap_or_else(|| {
-            out.record(ClusterEvent::FenceAwaited { group: id.clone(), epoch: by.epoch, node: writer.node });
-            Fencing { writer, since: ctx.now, attempt: Attempt::Failed(ctx.now), failures: 0, why: None }
-        });
-        match &fencing.attempt {
-            Attempt::Running => {}
-            Attempt::Verified(fences) => {
-                let by = FenceProof::Owner { by, fences: fences.clone() };
-                let what = StorageEntry::Fenced { writer, by };
-                actions.proposals.push(Entry::Storage { group: id.clone(), what });
-            }
-            Attempt::Failed(again) if ctx.now >= *again => {
-                fencing.attempt = Attempt::Running;
-                let claims = ctx.state.storage.get(id).map(|s| s.claims.clone()).unwrap_or_default();
-                actions.starts.push(Command::Fence { group: id.clone(), epoch: by.epoch, writer, claims });
-            }
-            Attempt::Failed(again) => out.wake_at(*again),
+/// Starts, retries or completes the fence that the owner is waiting for.
+pub(super) fn advance_fence(
+    previous: Option<Fencing>,
+    ctx: &Context<'_>,
+    id: &GroupId,
+    actions: &mut Actions,
+    out: &mut StepOutput<'_>,
+) -> Option<Fencing> {
+    let lost = ctx.state.unfenced(id).filter(|w| w.node != ctx.me());
+    let (Some(writer), Some(by)) = (lost, tenure(ctx, id)) else {
+        return None;
+    };
+    let known = previous.filter(|f| f.writer == writer);
+    let mut fencing = known.unwrap_or_else(|| {
+        out.record(ClusterEvent::FenceAwaited { group: id.clone(), epoch: by.epoch, node: writer.node });
+        Fencing { writer, since: ctx.now, attempt: Attempt::Failed(ctx.now), failures: 0, why: None }
+    });
+    match &fencing.attempt {
+        Attempt::Running => {}
+        Attempt::Verified(fences) => {
+            let by = FenceProof::Owner { by, fences: fences.clone() };
+            let what = StorageEntry::Fenced { writer, by };
+            actions.proposals.push(Entry::Storage { group: id.clone(), what });
         }
-        self.fencing = Some(fencing);
+        Attempt::Failed(again) if ctx.now >= *again => {
+            fencing.attempt = Attempt::Running;
+            let claims = ctx.state.storage.get(id).map(|s| s.claims.clone()).unwrap_or_default();
+            actions.starts.push(Command::Fence { group: id.clone(), epoch: by.epoch, writer, claims });
+        }
+        Attempt::Failed(again) => out.wake_at(*again),
     }
+    Some(fencing)
 }
 
 /// Returns this node's tenure, if it owns the group.

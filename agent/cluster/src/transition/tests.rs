@@ -153,12 +153,12 @@ fn the_gate_closes_before_diverted_and_only_for_a_reachable_target() {
         reason: MoveReason::Unspecified,
     });
     assert!(!group_commands(bench.settle()).contains(&gate(1, false)));
-    bench.beating.remove(&B);
+    bench.sending.remove(&B);
     bench.pass_ms(30);
     let ready = Entry::Ready { group: web(), epoch: 1, movement, to_incarnation: 1, steers: false };
     bench.apply(&ready);
     assert!(!group_commands(bench.settle()).contains(&gate(1, false)));
-    bench.beating.insert(B);
+    bench.sending.insert(B);
     bench.pass_ms(1);
     let commands = bench.settle();
     assert_eq!(group_commands(commands.clone()), [gate(1, false)]);
@@ -166,7 +166,7 @@ fn the_gate_closes_before_diverted_and_only_for_a_reachable_target() {
     assert_eq!(proposals(&commands), std::slice::from_ref(&diverted));
     // The gate stays closed although the target becomes unreachable, because the entry may be in
     // flight.
-    bench.beating.remove(&B);
+    bench.sending.remove(&B);
     assert!(!group_commands(bench.pass_ms(100)).contains(&gate(1, true)));
     let mut moved = Bench::new(B);
     for entry in [
@@ -176,7 +176,10 @@ fn the_gate_closes_before_diverted_and_only_for_a_reachable_target() {
     ] {
         moved.apply(&entry);
     }
-    assert!(group_commands(moved.settle()).contains(&gate(2, true)), "a snapshot's reader sees the result alone");
+    assert!(
+        group_commands(moved.settle()).contains(&gate(2, true)),
+        "a node that applies all steps together still opens its gate"
+    );
     bench.apply(&Entry::Abandon { group: web(), epoch: 1, movement, why: AbortReason::TimedOut });
     assert!(group_commands(bench.settle()).contains(&gate(1, true)));
 }
@@ -237,7 +240,7 @@ fn the_owner_forwards_from_before_diverted_until_its_flows_have_ended() {
     assert_eq!(proposals(&commands), [diverted(true)]);
     bench.apply(&diverted(true));
     assert!(group_commands(bench.settle()).contains(&Command::Drain { group: web(), epoch: 1 }));
-    assert_eq!(group_commands(bench.pass_ms(3_000)), [], "it goes on for as long as it takes");
+    assert_eq!(group_commands(bench.pass_ms(3_000)), [], "the drain continues until the flows end");
     let summary = DrainSummary { kept: 3, ..DrainSummary::default() };
     bench.core.on_drained(bench.now, &web(), 1, summary);
     let drained = Entry::Drained { group: web(), epoch: 2, node: A, summary: Some(summary) };
@@ -300,16 +303,16 @@ fn a_target_that_cannot_receive_refuses_and_stops_what_it_prepared() {
         proposals(&commands),
         [Entry::Abandon { group: web(), epoch: 1, movement, why: AbortReason::Ineligible }]
     );
-    let order = AdminRequest::Move { group: web(), to: B, force: false };
-    assert!(bench.core.check_request(bench.now, &order).unwrap_err().to_string().contains("already being moved"));
+    let request = AdminRequest::Move { group: web(), to: B, force: false };
+    assert!(bench.core.check_request(bench.now, &request).unwrap_err().to_string().contains("already being moved"));
     bench.apply(&Entry::Abandon { group: web(), epoch: 1, movement, why: AbortReason::TimedOut });
     bench.settle();
-    let refused = bench.core.check_request(bench.now, &order).unwrap_err().to_string();
+    let refused = bench.core.check_request(bench.now, &request).unwrap_err().to_string();
     assert!(refused.contains("a resource is not ready: no back end is up"), "{refused}");
     // An ordinary readiness check finds nothing wrong, because a move has stricter requirements.
     bench.core.on_readiness(bench.now, &web(), None);
     bench.settle();
-    let refused = bench.core.check_request(bench.now, &order).unwrap_err().to_string();
+    let refused = bench.core.check_request(bench.now, &request).unwrap_err().to_string();
     assert!(refused.contains("a resource is not ready: no back end is up"), "{refused}");
     bench.stopped(0);
     assert!(!group_commands(bench.pass_ms(1_000)).contains(&Command::Receive { group: web(), movement }));
@@ -325,8 +328,8 @@ fn a_target_that_timed_out_still_reports_the_reason() {
     assert!(group_commands(bench.settle()).contains(&stop(0)));
     bench.core.on_receive_failed(bench.now, &web(), movement, "stick tables are still being learnt".to_owned());
     bench.settle();
-    let order = AdminRequest::Move { group: web(), to: B, force: false };
-    let refused = bench.core.check_request(bench.now, &order).unwrap_err().to_string();
+    let request = AdminRequest::Move { group: web(), to: B, force: false };
+    let refused = bench.core.check_request(bench.now, &request).unwrap_err().to_string();
     assert!(refused.contains("a resource is not ready: stick tables are still being learnt"), "{refused}");
 }
 
@@ -363,7 +366,7 @@ fn a_draining_group_that_returns_is_not_stopped() {
     bench.settle();
     bench.apply(&Entry::Abandon { group: web(), epoch: 2, movement, why: AbortReason::TimedOut });
     let acts_now = group_commands(bench.settle());
-    assert!(acts_now.contains(&role(1, GateRole::Drain { to: B })), "given up, its flows go on: {acts_now:?}");
+    assert!(acts_now.contains(&role(1, GateRole::Drain { to: B })), "the drain resumes after the abort: {acts_now:?}");
     assert!(acts_now.contains(&Command::Drain { group: web(), epoch: 1 }) && !acts_now.contains(&stop(1)));
 }
 
@@ -388,7 +391,7 @@ fn adopting(role: GateRole, epoch: Epoch, log: &[Entry]) -> Bench {
     bench.view.steers = B.bit();
     bench.apply_all(&formation());
     bench.apply_all(log);
-    assert_eq!(group_commands(bench.settle()), [], "nothing before the own barrier");
+    assert_eq!(group_commands(bench.settle()), [], "no command precedes the barrier");
     bench
 }
 
@@ -450,5 +453,5 @@ fn a_restart_hands_over_the_leadership_and_keeps_the_groups() {
     assert!(!bench.core.may_restart(), "it leads");
     bench.settle();
     bench.pass_ms(1_100);
-    assert!(bench.core.may_restart(), "nobody took it");
+    assert!(bench.core.may_restart(), "the handover has timed out");
 }

@@ -33,7 +33,7 @@ impl Facts {
             return;
         }
         let free = self.0.iter().position(|f| *f == Fact::None);
-        self.0[free.expect("the bounds allow fewer facts than there are places")] = fact;
+        self.0[free.expect("the bounds allow fewer facts than there are slots")] = fact;
         self.0.sort_unstable_by(|a, b| b.cmp(a));
     }
 

@@ -4,7 +4,11 @@
 //! With all rules, no state has two serving nodes. With any single rule disabled, there is such a
 //! state within the same bounds.
 
-#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it says what a search took")]
+#![allow(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "the test prints the time and memory of the search"
+)]
 
 mod bounds;
 mod facts;

@@ -7,6 +7,7 @@ use super::facts::Fact;
 use super::log::{Entry, Id, MAJORITY, Movement, NODES, VOTERS};
 use super::rules::Rule;
 use super::state::State;
+use super::step::step;
 
 /// The model, with its bounds and the rule that it disables.
 #[derive(Clone, Debug)]
@@ -244,7 +245,7 @@ impl Model for Lease {
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut next = *last;
-        next.step(self, action);
+        step(&mut next, self, action);
         next.normalize(&self.bounds, self.off);
         (next != *last).then_some(next)
     }

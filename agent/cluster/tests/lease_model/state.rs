@@ -105,6 +105,14 @@ pub struct Node {
     pub acknowledged: Option<u8>,
 }
 
+impl Node {
+    /// Returns the epoch for which the gate should be open in a state of the log, or 0 for closed.
+    pub fn wanted_epoch(&self, view: &LogState, node: Id) -> u8 {
+        let diverted = self.diverted != 0 && view.movement.is_some_and(|m| m.id == self.diverted);
+        if view.owned_by(node) && self.released != view.epoch && !diverted { view.epoch } else { 0 }
+    }
+}
+
 impl State {
     /// All machines are up, and node 0 is the owner with an open gate.
     pub fn initial(bounds: &Bounds) -> Self {

@@ -4,7 +4,7 @@
 //! With all parts of the rule, at most one node serves, no committed entry is lost, and a node that
 //! is alone has the group. Disabling any one part breaks one of these properties.
 
-#![allow(clippy::disallowed_types, reason = "it says how long a search took")]
+#![allow(clippy::disallowed_types, reason = "the test prints the duration of the search")]
 
 mod lost_node;
 mod rules;
@@ -29,7 +29,7 @@ fn one_of_two_machines_serves_with_all_rules() {
     println!("{states} states, {steps} steps between them, {:.1} s", start.elapsed().as_secs_f64());
     for broken in [SAFE, SERVED] {
         if let Some(path) = checker.discovery(broken) {
-            panic!("not so: {broken}: {:#?}\nafter {:#?}", path.last_state(), path.clone().into_actions());
+            panic!("violated: {broken}: {:#?}\nafter {:#?}", path.last_state(), path.clone().into_actions());
         }
     }
     assert!(checker.is_done(), "not explored to the end");
@@ -42,7 +42,7 @@ fn break_without(rule: Rule, broken: &'static str, faults: u8) {
     let start = Instant::now();
     let checker = Pair { faults, off: Some(rule) }.checker().threads(THREADS);
     let checker = checker.finish_when(HasDiscoveries::AnyOf([broken].into())).spawn_bfs().join();
-    let path = checker.discovery(broken).expect("without this it must be broken");
+    let path = checker.discovery(broken).expect("disabling this rule must violate the property");
     let (actions, states) = (path.into_actions(), checker.unique_state_count());
     let took = start.elapsed().as_secs_f64();
     println!("without {rule:?}, after {} steps ({states} states, {took:.1} s)\n  {actions:?}", actions.len());

@@ -289,9 +289,9 @@ impl Pair {
 }
 
 /// Violated if two machines serve at once, or a committed entry is lost.
-pub const SAFE: &str = "one serves, and nothing committed is lost";
+pub const SAFE: &str = "at most one node serves, and no committed entry is lost";
 /// Violated if one machine is permanently off, and the one that is alone does not have the group.
-pub const SERVED: &str = "whoever is alone has the group";
+pub const SERVED: &str = "a node that is alone has the group";
 /// These two properties show that the model makes progress.
 pub const TAKEN_OVER: &str = "the other takes over";
 pub const PAIR_AGAIN: &str = "both are a pair again";

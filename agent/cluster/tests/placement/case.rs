@@ -82,7 +82,7 @@ struct FileGroup {
 /// A parsed test case.
 pub struct Case {
     pub reason: String,
-    pub world: PlanInput,
+    pub input: PlanInput,
     pub expected: String,
     names: Vec<String>,
     order: Option<(GroupId, VoterId)>,
@@ -95,12 +95,12 @@ impl Case {
         let file: File = toml::from_str(text)?;
         let names: Vec<String> = file.nodes.keys().cloned().collect();
         let id = |name: &String| {
-            let position = names.iter().position(|n| n == name).unwrap_or_else(|| panic!("no node is called {name}"));
+            let position = names.iter().position(|n| n == name).unwrap_or_else(|| panic!("unknown node {name}"));
             VoterId(position as u8 + 1)
         };
-        let mut world = PlanInput::default();
+        let mut input = PlanInput::default();
         for (name, node) in &file.nodes {
-            world.nodes.insert(
+            input.nodes.insert(
                 id(name),
                 Node { standby: node.standby, configuration_differs: node.differs, capacity: node.capacity(), load: 0 },
             );
@@ -111,23 +111,23 @@ impl Case {
                 None => vec![name.clone()],
             };
             for copy in copies {
-                world.groups.insert(GroupId::new(&copy), group.read(&file, &id));
+                input.groups.insert(GroupId::new(&copy), group.read(&file, &id));
             }
         }
-        for group in world.groups.values() {
-            if let Some(node) = group.owner.and_then(|o| world.nodes.get_mut(&o)) {
+        for group in input.groups.values() {
+            if let Some(node) = group.owner.and_then(|o| input.nodes.get_mut(&o)) {
                 node.load += 1;
             }
         }
-        file.down.iter().for_each(|n| world.lose(id(n)));
-        file.standby.iter().for_each(|n| world.put_on_standby(id(n)));
+        file.down.iter().for_each(|n| input.lose(id(n)));
+        file.standby.iter().for_each(|n| input.put_on_standby(id(n)));
         let order = file.order.as_ref().map(|(group, node)| (GroupId::new(group), id(node)));
         if let Some((group, node)) = &order {
-            world.request_move(group, *node);
+            input.request_move(group, *node);
         }
         Ok(Self {
             reason: file.reason,
-            world,
+            input,
             expected: file.expect,
             names,
             order,
@@ -139,19 +139,19 @@ impl Case {
     /// Whether only the plan changes this input, because no group is pinned, starting or moving.
     pub fn settles(&self) -> bool {
         let changes = |g: &Group| g.pin.is_some() || g.target.is_some() || (g.owner.is_some() && !g.running);
-        !self.goes_on && !self.world.groups.values().any(changes)
+        !self.goes_on && !self.input.groups.values().any(changes)
     }
 
     /// Returns the plan as text, or the reason why the requested move is refused.
     pub fn planned(&self) -> String {
         let name = |node: VoterId| self.names[usize::from(node.0) - 1].clone();
         if let Some((group, to)) = &self.order {
-            let against = obstacles_to_move(&self.world, group, *to);
+            let against = obstacles_to_move(&self.input, group, *to);
             if !against.is_empty() {
                 return format!("refused: {}\n", text::list(&against, &name));
             }
         }
-        let plan = plan(&self.world);
+        let plan = plan(&self.input);
         if !self.summary {
             return plan.render(&name);
         }
@@ -173,7 +173,7 @@ fn thousandths(n: f64) -> u64 {
 }
 
 fn bytes(text: &str) -> u64 {
-    size::parse(text).unwrap_or_else(|| panic!("{text} is no size"))
+    size::parse(text).unwrap_or_else(|| panic!("invalid size {text}"))
 }
 
 impl FileNode {
@@ -239,7 +239,7 @@ fn unfit(name: &str) -> Ineligibility {
         "refuses" => Ineligibility::Refuses,
         "unready" => Ineligibility::Unready,
         "no lease" => Ineligibility::NoLease,
-        other => panic!("{other} is no reason"),
+        other => panic!("invalid reason {other}"),
     }
 }
 
@@ -251,6 +251,6 @@ fn halt(name: &str) -> PinReason {
         "paused" => PinReason::Paused,
         "round" => PinReason::Round,
         "unheard" => PinReason::OwnerUnreachable,
-        other => panic!("{other} is no halt"),
+        other => panic!("invalid halt {other}"),
     }
 }

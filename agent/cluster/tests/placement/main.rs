@@ -3,7 +3,7 @@
 //!
 //! `BATON_BLESS=1 cargo test -p baton-cluster --test placement` writes the actual plans into the
 //! files. Review the diff before you commit it.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test fails by panicking")]
 #![allow(clippy::disallowed_methods, reason = "the cases are files")]
 
 mod case;
@@ -59,11 +59,11 @@ fn every_case_has_a_distinct_reason_and_converges() {
         let words = case.reason.split_whitespace().count();
         assert!(words >= 5 && case.reason.ends_with('.'), "{}: \"{}\"", file.display(), case.reason);
         if let Some(other) = reasons.insert(case.reason.clone(), file.clone()) {
-            panic!("{} and {} have one reason", file.display(), other.display());
+            panic!("{} and {} have the same reason", file.display(), other.display());
         }
         if case.settles() {
-            let plan = baton_cluster::placement::plan(&case.world);
-            let again = baton_cluster::placement::plan(&case.world.after(&plan));
+            let plan = baton_cluster::placement::plan(&case.input);
+            let again = baton_cluster::placement::plan(&case.input.after(&plan));
             assert!(again.steps.is_empty(), "{}: then {:#?}", file.display(), again.steps);
         }
     }

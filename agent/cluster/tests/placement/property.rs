@@ -58,27 +58,27 @@ fn id(number: usize) -> GroupId {
 
 /// Builds an input. Constraints name only earlier groups, so there are no cycles. A colocated group
 /// has no anti-colocation.
-fn world(capacities: &[(u64, u64, bool)], draws: &[Draw], failback: bool) -> PlanInput {
-    let mut world = PlanInput::default();
+fn input(capacities: &[(u64, u64, bool)], draws: &[Draw], failback: bool) -> PlanInput {
+    let mut input = PlanInput::default();
     for (number, (cpu, memory, standby)) in capacities.iter().enumerate() {
-        let room = NodeCapacity { cpu: Some(*cpu), memory: Some(*memory).filter(|m| *m > 0) };
-        world.nodes.insert(
+        let capacity = NodeCapacity { cpu: Some(*cpu), memory: Some(*memory).filter(|m| *m > 0) };
+        input.nodes.insert(
             VoterId(number as u8 + 1),
-            Node { standby: *standby, configuration_differs: false, capacity: room, load: 0 },
+            Node { standby: *standby, configuration_differs: false, capacity, load: 0 },
         );
     }
     for (number, d) in draws.iter().enumerate() {
         let earlier =
             |link: Option<usize>| -> Vec<GroupId> { link.filter(|l| *l < number).map(id).into_iter().collect() };
         let with = earlier(d.with);
-        let against = world.nodes.iter().map(|(node, n)| {
+        let against = input.nodes.iter().map(|(node, n)| {
             let mut why = Vec::new();
             why.extend((d.unfit >> (node.0 - 1) & 1 == 1 && d.unready & 2 == 2).then_some(Ineligibility::Refuses));
             why.extend((d.unready >> (node.0 - 1) & 1 == 1).then_some(Ineligibility::Unready));
             why.extend(n.standby.then_some(Ineligibility::Standby));
             (*node, why)
         });
-        let owner = Some(VoterId(d.owner)).filter(|o| world.nodes.contains_key(o));
+        let owner = Some(VoterId(d.owner)).filter(|o| input.nodes.contains_key(o));
         let group = Group {
             owner,
             running: owner.is_some(),
@@ -96,53 +96,53 @@ fn world(capacities: &[(u64, u64, bool)], draws: &[Draw], failback: bool) -> Pla
             },
             ..Group::default()
         };
-        world.groups.insert(id(number), group);
+        input.groups.insert(id(number), group);
     }
-    count(&mut world);
-    world
+    count(&mut input);
+    input
 }
 
-fn count(world: &mut PlanInput) {
-    let owners: Vec<VoterId> = world.groups.values().filter_map(|g| g.owner).collect();
-    for (id, node) in &mut world.nodes {
+fn count(input: &mut PlanInput) {
+    let owners: Vec<VoterId> = input.groups.values().filter_map(|g| g.owner).collect();
+    for (id, node) in &mut input.nodes {
         node.load = owners.iter().filter(|o| *o == id).count();
     }
 }
 
-fn used(world: &PlanInput, places: &BTreeMap<GroupId, Vec<VoterId>>, node: VoterId) -> Amount {
+fn used(input: &PlanInput, places: &BTreeMap<GroupId, Vec<VoterId>>, node: VoterId) -> Amount {
     let there = places.iter().filter(|(_, nodes)| nodes.contains(&node));
-    there.fold(Amount::ZERO, |sum, (id, _)| sum.plus(world.groups[id].constraints.needs))
+    there.fold(Amount::ZERO, |sum, (id, _)| sum.plus(input.groups[id].constraints.needs))
 }
 
 /// Asserts that no group came to a node that lacks the capacity, or that runs a group that it must
 /// be kept apart from.
 fn assert_capacity_and_anti_colocation(
-    world: &PlanInput,
+    input: &PlanInput,
     before: &PlanInput,
     places: &BTreeMap<GroupId, Vec<VoterId>>,
 ) {
     for (id, nodes) in places {
         for node in nodes.iter().filter(|n| before.groups[id].owner != Some(**n)) {
-            let needs = world.groups[id].constraints.needs;
-            let others = used(world, places, *node).minus(needs);
-            assert!(world.nodes[node].capacity.fits(others, needs), "{id} has no room on {node}: {places:?}");
+            let needs = input.groups[id].constraints.needs;
+            let others = used(input, places, *node).minus(needs);
+            assert!(input.nodes[node].capacity.fits(others, needs), "{id} exceeds the capacity of {node}: {places:?}");
             for (other, there) in places.iter().filter(|(other, _)| *other != id) {
-                let names = |a: &GroupId, b: &GroupId| world.groups[a].constraints.apart.contains(b);
+                let names = |a: &GroupId, b: &GroupId| input.groups[a].constraints.apart.contains(b);
                 let apart = names(id, other) || names(other, id);
                 assert!(!apart || !there.contains(node), "{id} came to {other} on {node}: {places:?}");
             }
-            let against = &world.groups[id].ineligible[node];
+            let against = &input.groups[id].ineligible[node];
             assert!(against.iter().all(|w| *w == Ineligibility::Unready), "{id} on {node}: {against:?}");
         }
     }
 }
 
-fn assert_mandatory(world: &PlanInput, plan: &Plan) {
+fn assert_mandatory(input: &PlanInput, plan: &Plan) {
     let at = |id: &GroupId| plan.places[id].node;
     let places: BTreeMap<GroupId, Vec<VoterId>> =
         plan.places.iter().map(|(id, p)| (id.clone(), p.node.into_iter().collect())).collect();
-    assert_capacity_and_anti_colocation(world, world, &places);
-    for (id, group) in &world.groups {
+    assert_capacity_and_anti_colocation(input, input, &places);
+    for (id, group) in &input.groups {
         let bound = &group.constraints;
         if at(id).is_some() {
             assert!(bound.with.iter().all(|p| at(p) == at(id)), "{id} is not with {:?}: {plan:#?}", bound.with);
@@ -155,15 +155,15 @@ fn assert_mandatory(world: &PlanInput, plan: &Plan) {
 }
 
 /// Asserts that groups stay unless something requires them to leave.
-fn assert_no_needless_move(world: &PlanInput, plan: &Plan) {
-    let bound: BTreeSet<&GroupId> = world
+fn assert_no_needless_move(input: &PlanInput, plan: &Plan) {
+    let bound: BTreeSet<&GroupId> = input
         .groups
         .iter()
         .filter(|(_, g)| !g.constraints.with.is_empty() || !g.constraints.apart.is_empty())
         .flat_map(|(id, g)| g.constraints.with.iter().chain(&g.constraints.apart).chain([id]))
         .collect();
-    for (id, group) in &world.groups {
-        let Some(owner) = group.owner.filter(|o| !world.nodes[o].standby) else {
+    for (id, group) in &input.groups {
+        let Some(owner) = group.owner.filter(|o| !input.nodes[o].standby) else {
             continue;
         };
         if group.failback == Failback::Off && !bound.contains(id) {
@@ -174,37 +174,37 @@ fn assert_no_needless_move(world: &PlanInput, plan: &Plan) {
 
 /// Executes plans as the leader does. It takes only the steps that wait for nothing, and then plans
 /// again.
-fn execute_plans(mut world: PlanInput) {
-    let start = world.clone();
+fn execute_plans(mut input: PlanInput) {
+    let start = input.clone();
     for _ in 0..60 {
-        let plan = plan(&world);
-        if plan.steps.is_empty() && world.groups.values().all(|g| g.target.is_none() && g.running == g.owner.is_some())
+        let plan = plan(&input);
+        if plan.steps.is_empty() && input.groups.values().all(|g| g.target.is_none() && g.running == g.owner.is_some())
         {
             return;
         }
-        let before = world.clone();
+        let before = input.clone();
         // Complete the steps that were begun.
-        for group in world.groups.values_mut() {
+        for group in input.groups.values_mut() {
             group.owner = group.target.take().or(group.owner);
             group.running = group.owner.is_some();
         }
         for step in plan.steps.iter().filter(|s| s.waits.is_empty()) {
-            let group = world.groups.get_mut(&step.group).expect("a step is about a group of the world");
+            let group = input.groups.get_mut(&step.group).expect("a step names a known group");
             match (step.from, step.to) {
                 (None, to) => (group.owner, group.running) = (to, false),
                 (Some(_), Some(to)) => (group.target, group.running) = (Some(to), group.running),
                 (Some(_), None) => (group.owner, group.running) = (None, false),
             }
         }
-        count(&mut world);
-        let places = world.groups.iter().map(|(id, g)| (id.clone(), g.owner.into_iter().chain(g.target).collect()));
+        count(&mut input);
+        let places = input.groups.iter().map(|(id, g)| (id.clone(), g.owner.into_iter().chain(g.target).collect()));
         let known = before.groups.iter().filter_map(|(id, g)| Some((id.clone(), g.target?)));
         let known: BTreeMap<GroupId, VoterId> = known.collect();
         let mut old = before.clone();
         old.groups.iter_mut().for_each(|(id, g)| g.owner = known.get(id).copied().or(g.owner));
-        assert_capacity_and_anti_colocation(&world, &old, &places.collect());
+        assert_capacity_and_anti_colocation(&input, &old, &places.collect());
     }
-    panic!("the leader never comes to an end: {:#?}\n{start:#?}", plan(&world));
+    panic!("the leader does not converge: {:#?}\n{start:#?}", plan(&input));
 }
 
 fn capacities() -> impl Strategy<Value = Vec<(u64, u64, bool)>> {
@@ -216,36 +216,36 @@ proptest! {
 
     #[test]
     fn mandatory_constraints_hold_and_plans_converge(capacities in capacities(), draws in prop::collection::vec(draw(), 1..10)) {
-        let mut world = world(&capacities, &draws, false);
-        let planned = plan(&world);
-        prop_assert_eq!(&planned, &plan(&world));
-        assert_mandatory(&world, &planned);
-        assert_no_needless_move(&world, &planned);
+        let mut input = input(&capacities, &draws, false);
+        let planned = plan(&input);
+        prop_assert_eq!(&planned, &plan(&input));
+        assert_mandatory(&input, &planned);
+        assert_no_needless_move(&input, &planned);
         // A stopped group may free capacity for another.
         let mut last = planned;
         for _ in 0..3 {
             let stops = last.steps.iter().any(|s| s.to.is_none());
-            world = world.after(&last);
-            let again = plan(&world);
+            input = input.after(&last);
+            let again = plan(&input);
             prop_assert!(stops || again.steps.is_empty(), "after {:#?}\nstill {:#?}", last, again);
             last = again;
         }
-        prop_assert!(last.steps.is_empty(), "it goes on for ever: {:#?}", last);
+        prop_assert!(last.steps.is_empty(), "the plans do not converge: {:#?}", last);
     }
 
     #[test]
     fn failback_keeps_constraints_and_converges(capacities in capacities(), draws in prop::collection::vec(draw(), 1..10)) {
-        let mut world = world(&capacities, &draws, true);
+        let mut input = input(&capacities, &draws, true);
         for _ in 0..8 {
-            let planned = plan(&world);
-            assert_mandatory(&world, &planned);
-            assert_no_needless_move(&world, &planned);
+            let planned = plan(&input);
+            assert_mandatory(&input, &planned);
+            assert_no_needless_move(&input, &planned);
             if planned.steps.is_empty() {
                 return Ok(());
             }
-            world = world.after(&planned);
+            input = input.after(&planned);
         }
-        prop_assert!(false, "it goes on for ever: {:#?}", plan(&world));
+        prop_assert!(false, "the plans do not converge: {:#?}", plan(&input));
     }
 
     #[test]
@@ -255,11 +255,11 @@ proptest! {
         failback: bool,
         lost in prop::option::of(1_u8..3),
     ) {
-        let mut world = world(&capacities, &draws, failback);
+        let mut input = input(&capacities, &draws, failback);
         if let Some(lost) = lost {
-            world.lose(VoterId(lost));
-            count(&mut world);
+            input.lose(VoterId(lost));
+            count(&mut input);
         }
-        execute_plans(world);
+        execute_plans(input);
     }
 }

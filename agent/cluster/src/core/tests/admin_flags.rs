@@ -64,8 +64,8 @@ fn maintenance_prevents_moves_and_reassignment() {
         set_flag(&mut lab, maintenance(scope.clone()), true);
         lab.run_ms(20);
         let now = lab.now;
-        let order = AdminRequest::Move { group: g(), to: v(2), force: false };
-        let refused = lab.host(v(1)).core.on_request(now, order).unwrap_err();
+        let request = AdminRequest::Move { group: g(), to: v(2), force: false };
+        let refused = lab.host(v(1)).core.on_request(now, request).unwrap_err();
         assert!(
             matches!(refused, RequestRefused::StoppedOrInMaintenance { why, .. } if why != StayReason::Stopped),
             "{refused}"
@@ -101,8 +101,8 @@ fn a_node_in_maintenance_takes_nothing() {
     set_flag(&mut lab, maintenance(Scope::Node(v(2))), true);
     lab.run_ms(20);
     let now = lab.now;
-    let order = AdminRequest::Move { group: g(), to: v(2), force: false };
-    let refused = lab.host(v(1)).core.on_request(now, order).unwrap_err().to_string();
+    let request = AdminRequest::Move { group: g(), to: v(2), force: false };
+    let refused = lab.host(v(1)).core.on_request(now, request).unwrap_err().to_string();
     assert!(refused.contains("the node is in maintenance"), "{refused}");
     lab.power_off(v(1));
     lab.run_ms(2_000);
@@ -117,9 +117,9 @@ fn flags_for_unknown_groups_or_nodes_are_refused() {
     let mut lab = serving();
     let now = lab.now;
     let unknown = GroupId::new("nope");
-    let mut order = |what| lab.host(v(1)).core.on_request(now, AdminRequest::SetFlag { what, on: true });
-    assert_eq!(order(AdminFlag::Stopped(unknown.clone())), Err(RequestRefused::UnknownGroup(unknown)));
-    assert_eq!(order(maintenance(Scope::Node(v(3)))), Err(RequestRefused::NotANode(v(3))));
+    let mut request = |what| lab.host(v(1)).core.on_request(now, AdminRequest::SetFlag { what, on: true });
+    assert_eq!(request(AdminFlag::Stopped(unknown.clone())), Err(RequestRefused::UnknownGroup(unknown)));
+    assert_eq!(request(maintenance(Scope::Node(v(3)))), Err(RequestRefused::NotANode(v(3))));
 }
 
 #[test]

@@ -40,8 +40,8 @@ fn run(seed: u64, mutation: Option<&str>, faults: u32) -> Vec<String> {
                 lab.host(v(id)).interfaces_up = up;
             }
             10 => {
-                let (now, order) = (lab.now, AdminRequest::Move { group: g(), to: v(other), force: false });
-                let _refused = lab.host(v(id)).core.on_request(now, order);
+                let (now, request) = (lab.now, AdminRequest::Move { group: g(), to: v(other), force: false });
+                let _refused = lab.host(v(id)).core.on_request(now, request);
             }
             _ => {
                 let (now, on) = (lab.now, lab.rng.random_bool(0.3));

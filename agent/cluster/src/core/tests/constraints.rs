@@ -97,7 +97,7 @@ fn a_conclusion_assigns_no_group_whose_dependency_is_not_running() {
     let to: Vec<Option<VoterId>> = moves.iter().map(|(_, _, to)| *to).collect();
     assert_eq!(to, [None, Some(v(2))], "app waits until db runs");
     assert!(entries.iter().any(|e| matches!(e, Entry::Assign { group, .. } if *group == id("app"))), "{entries:?}");
-    assert_eq!(lab.state().groups[&id("app")].cause, Cause::Silent, "why it moved is not forgotten");
+    assert_eq!(lab.state().groups[&id("app")].cause, Cause::Silent, "the cause is kept");
     lab.assert_safe();
 }
 
@@ -179,8 +179,8 @@ fn anti_colocated_groups_never_share_a_node() {
 fn no_group_is_placed_on_a_node_without_capacity() {
     let groups = vec![group("a", needs(2_000)), group("b", needs(2_000)), group("c", needs(1_000))];
     let mut lab = Lab::with(&PAIR, groups, 0);
-    let room = NodeCapacity { cpu: Some(3_000), memory: None };
-    lab.set_capacities([(v(1), room), (v(2), room)].into());
+    let capacity = NodeCapacity { cpu: Some(3_000), memory: None };
+    lab.set_capacities([(v(1), capacity), (v(2), capacity)].into());
     lab.until(4_000, "all three are served", |l| !l.state().groups.is_empty() && l.all_served());
     lab.run_ms(2_500);
     let (a, b) = (owner(&lab, "a").unwrap(), owner(&lab, "b").unwrap());

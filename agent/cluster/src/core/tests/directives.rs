@@ -51,7 +51,11 @@ fn a_banned_group_stays_while_no_other_node_is_eligible() {
     lab.until(1_500, "node 2 serves", |l| l.server() == Some(v(2)));
     request_directive(&mut lab, Clear { group: g() }).unwrap();
     lab.run_ms(7_000);
-    assert_eq!((lab.server(), lab.state().directives.is_empty()), (Some(v(2)), true), "nothing goes back by itself");
+    assert_eq!(
+        (lab.server(), lab.state().directives.is_empty()),
+        (Some(v(2)), true),
+        "the group does not return automatically"
+    );
     lab.assert_safe();
 }
 
@@ -66,7 +70,7 @@ fn a_temporary_move_is_reverted_once_it_expires_and_the_origin_is_eligible() {
     lab.until(500, "node 2 serves", |l| l.server() == Some(v(2)));
     lab.host(v(1)).interfaces_up = false;
     lab.run_ms(6_000);
-    assert_eq!(lab.server(), Some(v(2)), "home is not fit yet");
+    assert_eq!(lab.server(), Some(v(2)), "the origin is not eligible yet");
     lab.host(v(1)).interfaces_up = true;
     lab.until(1_500, "node 1 serves", |l| l.server() == Some(v(1)));
     lab.run_ms(200);
@@ -132,10 +136,10 @@ fn a_colocated_group_cannot_be_banned_separately() {
     let (app, now) = (GroupId::new("app"), lab.now);
     let alone = request_directive(&mut lab, Ban { group: app.clone(), node: v(1), until: None });
     assert_eq!(alone, Err(RequestRefused::Colocated(app.clone(), g())), "at {now}");
-    let home = lab.state().groups[&g()].owner.unwrap();
-    request_directive(&mut lab, Ban { group: g(), node: home, until: None }).unwrap();
+    let origin = lab.state().groups[&g()].owner.unwrap();
+    request_directive(&mut lab, Ban { group: g(), node: origin, until: None }).unwrap();
     lab.until(9_000, "both have left", |l| {
-        l.state().groups.values().all(|g| g.owner.is_some_and(|owner| owner != home) && g.movement.is_none())
+        l.state().groups.values().all(|g| g.owner.is_some_and(|owner| owner != origin) && g.movement.is_none())
     });
     lab.assert_safe();
 }

@@ -99,14 +99,14 @@ impl Lab {
         let timing = Timing::QUICK;
         let mutations = Mutations::default();
         let (me, role, incarnation, adopted) = (v(1), Role::Node, 1, BTreeMap::new());
-        let rooms = BTreeMap::new();
+        let capacities = BTreeMap::new();
         let settings = Settings {
             keys: Vec::new(),
             me,
             role,
             voters,
             groups,
-            capacities: rooms,
+            capacities,
             timing,
             incarnation,
             adopted,
@@ -134,8 +134,8 @@ impl Lab {
     }
 
     /// Restarts all cores with these node capacities.
-    pub(super) fn set_capacities(&mut self, rooms: BTreeMap<VoterId, NodeCapacity>) {
-        self.settings.capacities = rooms;
+    pub(super) fn set_capacities(&mut self, capacities: BTreeMap<VoterId, NodeCapacity>) {
+        self.settings.capacities = capacities;
         self.mutate(Mutations::default());
     }
 
@@ -290,7 +290,7 @@ impl Lab {
 
     pub(super) fn tick(&mut self) {
         self.now += TICK;
-        self.append_delayed_entries();
+        work::append_delayed_entries(self);
         if self.now.is_multiple_of(self.settings.timing.interval_ns) {
             for id in self.ids() {
                 self.send_heartbeat(id);
@@ -299,7 +299,7 @@ impl Lab {
         for _ in 0..60 {
             let mut quiet = true;
             for id in self.ids() {
-                quiet &= !self.work(id);
+                quiet &= !work::run_host(self, id);
             }
             if quiet {
                 return;

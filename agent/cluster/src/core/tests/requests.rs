@@ -188,7 +188,7 @@ fn the_last_node_to_stop_becomes_idle_without_a_quorum() {
     lab.host(v(1)).core.begin_shutdown(now);
     lab.until(50, "nothing runs", |l| l.core(1).is_locally_idle());
     lab.run_ms(2_000);
-    assert!(!lab.core(1).is_drained(), "there is nobody to take what it gives up");
+    assert!(!lab.core(1).is_drained(), "no quorum can commit the release");
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn an_owner_that_restarts_keeps_its_group_and_opens_after_its_barrier() {
     let index = position(&commands, |c| matches!(c, Command::SetGateIndex(_)));
     assert!(barrier < leftover && leftover < gate && barrier < index, "{commands:?}");
     let replayed = commands.iter().find(|c| matches!(c, Command::Record(ClusterEvent::OwnerChanged { .. })));
-    assert_eq!(replayed, None, "what the log replays is no news");
+    assert_eq!(replayed, None, "replayed entries produce no events");
     lab.assert_safe();
 }
 

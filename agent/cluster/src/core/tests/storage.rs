@@ -100,7 +100,7 @@ fn the_next_owner_starts_once_the_node_before_it_is_fenced() {
     assert!(commands.contains(&Command::Record(ClusterEvent::FenceAwaited { group: web(), epoch: 2, node: A })));
     let open = |c: &Command| matches!(c, Command::SetGate { .. } | Command::Start { .. });
     assert!(!commands.iter().any(open), "nothing is served, and nothing runs: {commands:?}");
-    assert_eq!(fences(&bench.pass_ms(1_000)), 0, "it is asked once, however long it takes");
+    assert_eq!(fences(&bench.pass_ms(1_000)), 0, "a running fence is not requested again");
 
     bench.core.on_fenced(bench.now, &web(), LOST, Ok("test".to_owned()));
     let entry = &proposals(&bench.settle())[0];
@@ -137,7 +137,7 @@ fn losing_the_group_cancels_a_pending_fence() {
     assert!(commands.contains(&Command::Stop { group: web(), epoch: 2 }), "{commands:?}");
     bench.core.on_fenced(bench.now, &web(), LOST, Ok("test".to_owned()));
     bench.stopped(2);
-    assert_eq!(proposals(&bench.settle()), [], "A is to say it itself");
+    assert_eq!(proposals(&bench.settle()), [], "A must report itself as fenced");
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn leftovers_of_an_earlier_incarnation_count_as_storage_use() {
     bench.apply_all(&formation());
     bench.apply(&needs_fence(1, true));
     bench.settle();
-    assert_eq!(right(&bench), StorageRight::Owned, "the log does not know of this start");
+    assert_eq!(right(&bench), StorageRight::Owned, "the barrier is not applied yet");
     bench.apply(&Entry::Barrier { voter: A, incarnation: 2 });
     bench.settle();
     bench.apply(&lost(A, 0, 1, B));
@@ -217,9 +217,9 @@ fn a_group_is_listed_only_after_its_former_owner_has_stopped_it() {
     bench.apply(&lost(A, 0, 1, B));
     bench.report(ARBITER, |_| {});
     let lists = |commands: Vec<Command>| proposals(&commands).contains(&needs_fence(2, true));
-    assert!(!lists(bench.settle()), "A has not said yet that it knows");
+    assert!(!lists(bench.settle()), "A has not reported the conclusion yet");
     bench.report(A, |r| r.refused_groups = vec![web()]);
-    assert!(!lists(bench.pass_ms(300)), "A still stops it");
+    assert!(!lists(bench.pass_ms(300)), "A is still stopping the group");
     bench.report(A, |_| {});
     assert!(lists(bench.pass_ms(300)));
 }
@@ -231,12 +231,12 @@ fn the_list_is_frozen_while_a_voter_is_unreachable_or_misconfigured() {
     bench = Bench::of(Settings { groups: vec![plain], ..bench.core.settings().clone() });
     bench.apply_all(&formation());
     bench.apply(&needs_fence(1, true));
-    bench.beating.remove(&A);
+    bench.sending.remove(&A);
     bench.pass_ms(100);
     [A, ARBITER].into_iter().for_each(|from| bench.report(from, |_| {}));
     let delists = |commands: Vec<Command>| proposals(&commands).contains(&needs_fence(1, false));
-    assert!(!delists(bench.pass_ms(300)), "who is left may be one against one");
-    bench.beating.insert(A);
+    assert!(!delists(bench.pass_ms(300)), "the two reachable voters may disagree with A");
+    bench.sending.insert(A);
     bench.report(ARBITER, |r| r.same_configuration = false);
     assert!(!delists(bench.pass_ms(300)));
     bench.report(ARBITER, |_| {});
@@ -251,7 +251,7 @@ fn a_node_that_may_no_longer_run_its_group_does_not_report_itself_fenced() {
     bench.core.on_readiness(bench.now, &web(), None);
     bench.pass_ms(100);
     bench.stopped(0);
-    assert_eq!(proposals(&bench.settle()), [], "who gives it up before it is listed is not written down");
+    assert_eq!(proposals(&bench.settle()), [], "an earlier release would record no unfenced node");
     bench.apply(&needs_fence(1, true));
     let disowned = storage_entry(StorageEntry::Disown(Tenure { node: A, incarnation: 1, epoch: 1 }));
     assert_eq!(proposals(&bench.settle()), std::slice::from_ref(&disowned));
@@ -260,7 +260,7 @@ fn a_node_that_may_no_longer_run_its_group_does_not_report_itself_fenced() {
     assert_eq!(proposals(&bench.pass_ms(300)), []);
     bench.core.begin_shutdown(bench.now);
     bench.settle();
-    assert!(bench.core.is_drained(), "it has nothing more to say");
+    assert!(bench.core.is_drained(), "no storage entry is outstanding");
 }
 
 #[test]
@@ -308,10 +308,10 @@ fn a_clean_shutdown_waits_until_the_fenced_entry_is_applied() {
     bench.core.begin_shutdown(bench.now);
     bench.settle();
     bench.stopped(1);
-    let vouched = proposals(&bench.settle());
-    assert_eq!(vouched, [storage_entry(StorageEntry::Fenced { writer: LOST, by: FenceProof::Itself(1) })]);
-    assert!(!bench.core.is_drained(), "the word may still be lost");
-    bench.apply(&vouched[0]);
+    let reported = proposals(&bench.settle());
+    assert_eq!(reported, [storage_entry(StorageEntry::Fenced { writer: LOST, by: FenceProof::Itself(1) })]);
+    assert!(!bench.core.is_drained(), "the entry may still be lost");
+    bench.apply(&reported[0]);
     bench.settle();
     assert!(bench.core.is_drained());
 }
@@ -328,8 +328,8 @@ fn responses(commands: &[Command]) -> Vec<(u64, Result<(), StorageRequestRefused
 #[test]
 fn a_storage_request_is_answered_only_by_its_own_entry() {
     let mut bench = with_storage(A);
-    let ask = || StorageRequest::Outdate { replica: B };
-    let first = bench.core.on_storage_request(bench.now, web(), ask());
+    let request = || StorageRequest::Outdate { replica: B };
+    let first = bench.core.on_storage_request(bench.now, web(), request());
     let commands = bench.settle();
     let entry = proposals(&commands)[0].clone();
     assert_eq!(responses(&commands), []);
@@ -337,11 +337,11 @@ fn a_storage_request_is_answered_only_by_its_own_entry() {
     assert_eq!(responses(&bench.settle()), [(first, Ok(()))]);
     assert_eq!(bench.core.explain(&web()).unwrap().candidates[1].ineligible, [Ineligibility::Outdated]);
 
-    let second = bench.core.on_storage_request(bench.now, web(), ask());
+    let second = bench.core.on_storage_request(bench.now, web(), request());
     let commands = bench.settle();
-    assert_eq!(responses(&commands), [], "what the state says may be old");
+    assert_eq!(responses(&commands), [], "the local state may be stale");
     bench.apply(&entry);
-    assert_eq!(responses(&bench.settle()), [], "and so may be the entry of an earlier question");
+    assert_eq!(responses(&bench.settle()), [], "an earlier request's entry is no response");
     let by = Tenure { node: A, incarnation: 1, epoch: 1 };
     assert_eq!(proposals(&commands), [storage_entry(StorageEntry::Outdate { by, replica: B, number: second })]);
     bench.apply(&lost(A, 0, 1, B));
@@ -381,7 +381,11 @@ fn a_caught_up_replica_is_reported_until_the_entry_is_applied() {
     bench.core.on_caught_up(bench.now, &web(), B, since);
     let entry = storage_entry(StorageEntry::UpToDate { by, replica: B, since });
     assert_eq!(proposals(&bench.settle()), std::slice::from_ref(&entry));
-    assert_eq!(proposals(&bench.pass_ms(60)), std::slice::from_ref(&entry), "nobody has answered");
+    assert_eq!(
+        proposals(&bench.pass_ms(60)),
+        std::slice::from_ref(&entry),
+        "the entry is repeated until it is applied"
+    );
     bench.apply(&entry);
     assert_eq!(proposals(&bench.pass_ms(1_000)), []);
 }
@@ -396,7 +400,7 @@ fn an_unfenced_owner_does_not_report_caught_up_replicas() {
     bench.apply(&Entry::Conclude { node: A, last: 0, promised: vec![(B, 1), (ARBITER, 1)], verdict: to_nobody });
     bench.apply(&Entry::Assign { group: web(), epoch: 2, to: A, cause: Cause::Silent });
     assert_eq!(bench.core.state().unfenced(&web()), Some(LOST));
-    assert_eq!(proposals(&bench.settle()), [], "the log would refuse it, again and again");
+    assert_eq!(proposals(&bench.settle()), [], "the state would reject every attempt");
 }
 
 #[test]

@@ -43,7 +43,7 @@ fn a_voter_is_removed_and_readmitted_on_request() {
     lab.until(1_000, "four vote", |l| voters(l) == [1, 2, 3, 4] && l.state().change.open.is_none());
     lab.until(1_000, "it has begun", |l| l.core(4).is_started());
     assert_eq!(lab.state().voters[&v(4)].incarnation, 2);
-    assert_eq!(lab.server(), Some(owner), "nobody noticed");
+    assert_eq!(lab.server(), Some(owner), "the owner is unaffected");
     lab.assert_safe();
 }
 

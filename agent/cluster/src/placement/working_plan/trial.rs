@@ -3,7 +3,13 @@
 use super::WorkingPlan;
 use crate::{
     ids::VoterId,
-    placement::{Ineligibility, input::PinReason, permits_failover, plan::Obstacle, relations::Bundle},
+    placement::{
+        Ineligibility,
+        input::{Group, PinReason},
+        permits_failover,
+        plan::Obstacle,
+        relations::Bundle,
+    },
 };
 
 /// The result of placing one bundle on one node.
@@ -26,20 +32,13 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    /// Whether the bundle's leader could be on the node.
-    pub fn possible(&self) -> bool {
-        self.placed.first() == Some(&true)
-    }
-}
-
-impl WorkingPlan<'_> {
     /// Evaluates the bundle on a node.
-    pub(super) fn trial(&self, bundle: &Bundle, node: VoterId) -> Trial {
-        let relations = self.relations;
+    pub fn new(plan: &WorkingPlan<'_>, bundle: &Bundle, node: VoterId) -> Self {
+        let relations = plan.relations;
         let number = relations.bundle_of[bundle.lead()];
-        let mut used = self.used.get(&node).copied().unwrap_or_default();
-        let capacity = self.input.nodes.get(&node).map(|n| n.capacity).unwrap_or_default();
-        let mut trial = Trial {
+        let mut used = plan.used.get(&node).copied().unwrap_or_default();
+        let capacity = plan.input.nodes.get(&node).map(|n| n.capacity).unwrap_or_default();
+        let mut trial = Self {
             node,
             placed: Vec::with_capacity(bundle.members.len()),
             obstacles: Vec::with_capacity(bundle.members.len()),
@@ -54,7 +53,7 @@ impl WorkingPlan<'_> {
         for (position, &m) in bundle.members.iter().enumerate() {
             let group = relations.groups[m];
             let mut obstacles = Vec::new();
-            let here = self.at[m] == Some(node);
+            let here = plan.at[m] == Some(node);
             match group.ineligible.get(&node) {
                 // A group that is already on the node stays even if the node is not eligible.
                 _ if here => {}
@@ -64,16 +63,16 @@ impl WorkingPlan<'_> {
             }
             let is_there = |o: &usize| match bundle.members.iter().position(|b| b == o) {
                 Some(p) => trial.placed.get(p) == Some(&true),
-                None => self.at[*o] == Some(node),
+                None => plan.at[*o] == Some(node),
             };
             // A group that is already on the node stays if the conflicting group has to leave.
-            let yields = |o: &usize| here && relations.bundle_of[*o] != number && !self.has_priority(*o, number);
+            let yields = |o: &usize| here && relations.bundle_of[*o] != number && !plan.has_priority(*o, number);
             let conflicts = relations.apart[m].iter().filter(|o| is_there(o) && !yields(o));
             obstacles.extend(conflicts.map(|o| Obstacle::Apart(relations.ids[*o].clone())));
-            if self.blocked.contains(&(m, node)) {
+            if plan.blocked.contains(&(m, node)) {
                 obstacles.push(Obstacle::Cycle);
             }
-            let uses_capacity = here || self.leaving[m] == Some(node);
+            let uses_capacity = here || plan.leaving[m] == Some(node);
             if !uses_capacity && !capacity.fits(used, group.constraints.needs) {
                 obstacles.push(Obstacle::NoCapacity { needs: group.constraints.needs, used, room: capacity });
             }
@@ -83,8 +82,8 @@ impl WorkingPlan<'_> {
                 // A group of the bundle that is not on this node has no place at all, unless it is
                 // already moving or is pinned.
                 let has_place = |a: &usize| match bundle.members[..position].iter().position(|b| b == a) {
-                    Some(p) => trial.placed[p] || self.is_immovable(*a),
-                    None => self.at[*a].is_some(),
+                    Some(p) => trial.placed[p] || is_immovable(relations.groups[*a]),
+                    None => plan.at[*a].is_some(),
                 };
                 let first = relations.after[m].iter().find(|a| !has_place(a));
                 let starts = !here || group.owner.is_none();
@@ -93,25 +92,25 @@ impl WorkingPlan<'_> {
                     Some(pin) if group.owner.is_none() || pin == PinReason::Stopped => {
                         obstacles.push(Obstacle::Pinned(pin));
                     }
-                    Some(pin) if !here && self.must_stay(m, node) => obstacles.push(Obstacle::Pinned(pin)),
+                    Some(pin) if !here && plan.must_stay(m, node) => obstacles.push(Obstacle::Pinned(pin)),
                     _ => {}
                 }
             }
-            if self.gone[m] && obstacles.is_empty() {
+            if plan.gone[m] && obstacles.is_empty() {
                 obstacles.push(Obstacle::Stopping);
             }
             if obstacles.is_empty() {
                 used = if uses_capacity { used } else { used.plus(group.constraints.needs) };
                 let checks = group.checks.get(&node).copied().unwrap_or(0);
                 trial.score += group.scores.get(&node).copied().unwrap_or(0) + checks;
-                let neighbours = relations.prefer_with[m].iter().filter(|(other, _)| self.at[*other] == Some(node));
+                let neighbours = relations.prefer_with[m].iter().filter(|(other, _)| plan.at[*other] == Some(node));
                 trial.score += neighbours.map(|(_, score)| score).sum::<i64>();
                 trial.checks += checks;
                 trial.promotion += group.promotion.get(&node).copied().unwrap_or(0);
-                trial.differs |= !here && self.input.nodes.get(&node).is_some_and(|node| node.configuration_differs);
+                trial.differs |= !here && plan.input.nodes.get(&node).is_some_and(|node| node.configuration_differs);
                 let unready = |why: &Vec<Ineligibility>| why.contains(&Ineligibility::Unready);
                 trial.unready += usize::from(group.ineligible.get(&node).is_some_and(unready));
-                trial.moves += usize::from(position > 0 && !here && self.at[m].is_some());
+                trial.moves += usize::from(position > 0 && !here && plan.at[m].is_some());
             } else {
                 trial.missing += 1;
             }
@@ -121,10 +120,14 @@ impl WorkingPlan<'_> {
         trial
     }
 
-    /// Whether a colocated group keeps its place even if the rest of its bundle moves. See
-    /// [`WorkingPlan::place_dependent`].
-    fn is_immovable(&self, group: usize) -> bool {
-        let group = self.relations.groups[group];
-        group.target.is_some() || (group.owner.is_some() && group.pin.is_some_and(|h| h != PinReason::Stopped))
+    /// Whether the bundle's leader could be on the node.
+    pub fn possible(&self) -> bool {
+        self.placed.first() == Some(&true)
     }
+}
+
+/// Whether a colocated group keeps its place even if the rest of its bundle moves. See
+/// [`WorkingPlan::place_dependent`].
+fn is_immovable(group: &Group) -> bool {
+    group.target.is_some() || (group.owner.is_some() && group.pin.is_some_and(|h| h != PinReason::Stopped))
 }

@@ -41,7 +41,7 @@ fn a_flag_stays_set_until_cleared_and_changes_nothing_else() {
         let index = state.applied + 1;
         assert_eq!(state.apply(index, &on(what.clone())), Ok(vec![Effect::AdminFlagChanged(what.clone(), true)]));
         assert_eq!(state.apply(index + 1, &on(what.clone())), Ok(Vec::new()), "it was on already");
-        assert_eq!(state.groups, owned().groups, "the owner itself gives a stopped group up");
+        assert_eq!(state.groups, owned().groups, "only the owner releases a stopped group");
         let after = applied(&state, &[off(what)]);
         assert_eq!((after.admin_flags.len(), after.groups), (0, owned().groups));
     }
@@ -50,19 +50,19 @@ fn a_flag_stays_set_until_cleared_and_changes_nothing_else() {
 #[test]
 fn a_flagged_group_cannot_move_and_gets_no_owner_from_a_conclusion() {
     for what in blocking_flags() {
-        let held = applied(&owned(), &[on(what.clone())]);
-        assert_eq!(refused(&held, &prepare(1, B, 1)), Refusal::StoppedOrInMaintenance(web()), "{what:?}");
+        let flagged = applied(&owned(), &[on(what.clone())]);
+        assert_eq!(refused(&flagged, &prepare(1, B, 1)), Refusal::StoppedOrInMaintenance(web()), "{what:?}");
         // The leader did not know about the flag.
-        let after = applied(&held, &[lost(0, Some(B))]);
+        let after = applied(&flagged, &[lost(0, Some(B))]);
         assert_eq!((after.groups[&web()].owner, after.groups[&web()].epoch), (None, 2), "{what:?}");
         assert_eq!(refused(&after, &assign(2, B)), Refusal::StoppedOrInMaintenance(web()), "{what:?}");
         let again = applied(&after, &[off(what.clone()), assign(2, B)]);
         assert_eq!((again.groups[&web()].owner, again.waiting.len()), (Some(B), 0));
         // A group that its owner has released waits too.
-        let given_up = applied(&held, &[release(1, A, 1)]);
+        let given_up = applied(&flagged, &[release(1, A, 1)]);
         assert_eq!(refused(&given_up, &assign(1, B)), Refusal::StoppedOrInMaintenance(web()), "{what:?}");
     }
-    assert_eq!(applied(&owned(), &[lost(0, Some(B))]).groups[&web()].owner, Some(B), "and without a switch it moves");
+    assert_eq!(applied(&owned(), &[lost(0, Some(B))]).groups[&web()].owner, Some(B), "without a flag the group moves");
 }
 
 #[test]

@@ -30,7 +30,7 @@ fn transient_attributes_are_cleared_at_boot_and_permanent_ones_kept() {
     assert!(of(&after, A).transient.is_empty() && of(&after, A).forever.len() == 1 && of(&after, B) == of(&state, B));
     assert_eq!(after.attributes.cluster["last"], "lb1");
     assert!(applied(&after, &[set(None, "last", None, false)]).attributes.cluster.is_empty());
-    assert_eq!(state.groups, owned().groups, "nobody's group changes by it");
+    assert_eq!(state.groups, owned().groups, "attributes change no group");
 }
 
 #[test]

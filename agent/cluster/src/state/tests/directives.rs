@@ -32,9 +32,9 @@ fn a_ban_holds_until_it_is_ended_or_cleared_and_moves_nothing_itself() {
 #[test]
 fn a_second_temporary_move_keeps_the_first_origin() {
     let lend = |until| directive(BeginTemporaryMove { group: web(), until });
-    let lent = applied(&owned(), &[lend(7)]);
-    assert_eq!(lent.directives.temporary_moves[&web()], TemporaryMove { origin: A, until: 7 });
-    let moved = applied(&lent, &[release(1, A, 1), assign(1, B), lend(9)]);
+    let temporary = applied(&owned(), &[lend(7)]);
+    assert_eq!(temporary.directives.temporary_moves[&web()], TemporaryMove { origin: A, until: 7 });
+    let moved = applied(&temporary, &[release(1, A, 1), assign(1, B), lend(9)]);
     assert_eq!(moved.directives.temporary_moves[&web()], TemporaryMove { origin: A, until: 9 });
     assert!(applied(&moved, &[directive(EndTemporaryMove { group: web() })]).directives.is_empty());
     let nowhere = applied(&owned(), &[release(1, A, 1)]);
@@ -43,16 +43,16 @@ fn a_second_temporary_move_keeps_the_first_origin() {
 
 #[test]
 fn a_stopped_cluster_assigns_no_groups_until_it_is_started() {
-    let halted = applied(&owned(), &[directive(StopCluster(true))]);
-    assert_eq!(halted.groups, owned().groups, "the owners themselves give their groups up");
-    assert_eq!((halted.stay_reason(&web()), halted.must_stop(&web())), (Some(StayReason::ClusterStopped), true));
+    let stopped = applied(&owned(), &[directive(StopCluster(true))]);
+    assert_eq!(stopped.groups, owned().groups, "only the owners release their groups");
+    assert_eq!((stopped.stay_reason(&web()), stopped.must_stop(&web())), (Some(StayReason::ClusterStopped), true));
     let stopping = applied(&moving(), &[directive(StopCluster(true))]);
     assert_eq!(
         refused(&stopping, &diverted(1, 6, 1)),
         Refusal::StoppedOrInMaintenance(web()),
-        "nor by a move that has begun"
+        "a move in progress cannot complete either"
     );
-    let free = applied(&halted, &[release(1, A, 1)]);
+    let free = applied(&stopped, &[release(1, A, 1)]);
     assert_eq!(refused(&free, &assign(1, B)), Refusal::StoppedOrInMaintenance(web()));
     assert_eq!(applied(&free, &[directive(StopCluster(false)), assign(1, B)]).groups[&web()].owner, Some(B));
 }

@@ -67,7 +67,11 @@ fn a_conclusion_leaves_its_node_unfenced_until_a_fenced_entry() {
     assert_eq!(refused(&taken(), &fenced((A, 1), by(A, 2))), Refusal::OtherOwner(web()));
     assert_eq!(refused(&taken(), &itself(A, 1, 2)), Refusal::StaleIncarnation(A));
     let restarted = applied(&taken(), &[barrier(A, 2)]);
-    assert_eq!(refused(&restarted, &off), Refusal::StaleIncarnation(A), "the word was about the machine before");
+    assert_eq!(
+        refused(&restarted, &off),
+        Refusal::StaleIncarnation(A),
+        "the confirmation was for an earlier incarnation"
+    );
     assert_eq!(refused(&stored(), &itself(A, 1, 1)), other, "nobody lost anything");
 }
 
@@ -89,7 +93,7 @@ fn a_release_or_move_leaves_no_node_unfenced() {
     assert_eq!((moved.groups[&web()].owner, writer(&moved)), (Some(B), None));
     let disowned = applied(&stored(), &[claim(by(A, 1), "a"), of(StorageEntry::Disown(by(A, 1)))]);
     assert_eq!((disowned.groups[&web()].owner, writer(&disowned)), (None, Some((A, 1))));
-    assert_eq!(disowned.storage[&web()].claims.len(), 1, "whoever fences it knows its client");
+    assert_eq!(disowned.storage[&web()].claims.len(), 1, "the claim is kept for the fence");
 }
 
 #[test]
@@ -125,7 +129,7 @@ fn no_entry_assigns_the_group_to_an_outdated_replica() {
     assert_eq!(refused(&outdated, &prepare(1, B, 1)), why);
     assert_eq!(refused(&applied(&outdated, &[release(1, A, 1)]), &assign(1, B)), why);
     let taken_away = applied(&outdated, &[lost(A, 0, &[(B, 1), (ARBITER, 1)], &[(1, Some(B))])]);
-    assert_eq!(taken_away.groups[&web()].owner, None, "whoever proposed it did not know");
+    assert_eq!(taken_away.groups[&web()].owner, None, "the outdated node does not get the group");
     let moving = applied(&stored(), &[prepare(1, B, 1), ready(1, 7, 1)]);
     let broken = applied(&moving, &[outdate(by(A, 1), B)]);
     assert_eq!(refused(&broken, &diverted(1, 7, 1)), Refusal::OtherMovement(web()));
@@ -153,7 +157,7 @@ fn writes_can_be_discarded_only_while_the_group_has_no_owner() {
     let nobodys = applied(&outdated, &[lost(A, 0, &[(B, 1), (ARBITER, 1)], &[(1, None)])]);
     assert_eq!(refused(&nobodys, &accept(6)), Refusal::Outdated(web(), B), "it lacks more than the operator knew");
     let accepted = applied(&nobodys, &[accept(7), assign(2, B)]);
-    assert_eq!((accepted.groups[&web()].owner, writer(&accepted)), (Some(B), Some((A, 1))), "A is fenced as ever");
+    assert_eq!((accepted.groups[&web()].owner, writer(&accepted)), (Some(B), Some((A, 1))), "A must still be fenced");
 }
 
 #[test]

@@ -28,7 +28,7 @@ fn a_change_waits_until_the_one_before_it_is_settled() {
     let open = applied(&state, &[admit(0)]);
     assert_eq!(open.change.changing_voter(), Some((FOURTH, MembershipPhase::Admitted)));
     assert_eq!(refused(&open, &step(6, VotersEntry::Lease(60))), Refusal::ChangeOpen);
-    assert_eq!(refused(&open, &step(6, VotersEntry::Settled)), Refusal::OtherChange, "both come between");
+    assert_eq!(refused(&open, &step(6, VotersEntry::Settled)), Refusal::OtherChange, "`both` must come first");
     let both = applied(&open, &[step(6, VotersEntry::Both)]);
     assert_eq!(refused(&both, &step(6, VotersEntry::Settled)), Refusal::OtherChange);
     assert_eq!(refused(&both, &step(7, VotersEntry::Remove(FOURTH))), Refusal::ChangeOpen);
@@ -43,7 +43,7 @@ fn a_majority_during_a_change_is_a_majority_of_both_lists() {
     let majority_of = |list: u16, of: u16| (list & of).count_ones() > of.count_ones() / 2;
     for voters in 3..=VoterId::MAX {
         let all: Vec<_> = (1..=voters).map(|id| (VoterId(id), Role::Node)).collect();
-        let passing = VoterId(voters);
+        let changing = VoterId(voters);
         for phase in [MembershipPhase::Joining, MembershipPhase::Leaving] {
             if (voters, phase) == (3, MembershipPhase::Joining) {
                 // Two nodes had no majority rule before the change.
@@ -51,9 +51,9 @@ fn a_majority_during_a_change_is_a_majority_of_both_lists() {
             }
             let mut state = State::default();
             state.apply(1, &Entry::Configure { voters: all.clone(), groups: Vec::new(), lease_ns: 50 }).unwrap();
-            state.change.open = Some(OpenChange { lease_ns: 50, changing_voter: Some((passing, phase)) });
+            state.change.open = Some(OpenChange { lease_ns: 50, changing_voter: Some((changing, phase)) });
             let with = all.iter().fold(0, |mask, (voter, _)| mask | voter.bit());
-            let without = with & !passing.bit();
+            let without = with & !changing.bit();
             for some in (0..=with).filter(|some| some & !with == 0) {
                 let some_of: Vec<VoterId> = all.iter().map(|(v, _)| *v).filter(|v| some & v.bit() != 0).collect();
                 let enough = state.count_votes(&some_of) >= state.majority();
@@ -66,11 +66,16 @@ fn a_majority_during_a_change_is_a_majority_of_both_lists() {
 #[test]
 fn adding_a_third_voter_ends_the_pair() {
     let voters = vec![(A, Role::Node), (B, Role::Node)];
-    let seat = |what| Entry::TieBreaker(what);
+    let tie_breaker = |what| Entry::TieBreaker(what);
     let alone = TieBreakerEntry::Alone { node: A, other: B, incarnation: 1, left: false, forced: false };
     let pair = applied(
         &State::default(),
-        &[Entry::Configure { voters, groups: vec![web()], lease_ns: 50 }, barrier(A, 1), barrier(B, 1), seat(alone)],
+        &[
+            Entry::Configure { voters, groups: vec![web()], lease_ns: 50 },
+            barrier(A, 1),
+            barrier(B, 1),
+            tie_breaker(alone),
+        ],
     );
     assert_eq!(refused(&pair, &step(0, VotersEntry::Remove(B))), Refusal::TooFewVoters(B));
     let joins =
@@ -82,10 +87,10 @@ fn adding_a_third_voter_ends_the_pair() {
     // The lease now needs two of the three voters, but the state still records who is alone.
     assert_eq!((both.pair(), both.keeps_own_lease(), both.majority()), (Some([A, B]), false, 2));
     assert_eq!(both.count_votes(&[A, ARBITER]), 2);
-    assert!(applied(&both, &[seat(TieBreakerEntry::Pair)]).alone.is_none() && both.alone.is_some());
+    assert!(applied(&both, &[tie_breaker(TieBreakerEntry::Pair)]).alone.is_none() && both.alone.is_some());
     let three = applied(&both, &[step(7, VotersEntry::Settled)]);
     assert_eq!((three.pair(), three.alone), (None, None));
-    assert_eq!(refused(&three, &seat(alone)), Refusal::OtherTieBreaker);
+    assert_eq!(refused(&three, &tie_breaker(alone)), Refusal::OtherTieBreaker);
 }
 
 #[test]

@@ -1,0 +1,87 @@
+//! What an agent releases before it stops or restarts, and when it may exit.
+
+use crate::{
+    ids::{MILLISECOND, Nanos},
+    step::context::Context,
+    transition::Transitions,
+};
+
+/// How long a stopping leader tries to hand over the leadership.
+const HANDOVER_TIMEOUT: Nanos = 1_000 * MILLISECOND;
+
+/// The progress of a clean shutdown or a planned restart.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Shutdown {
+    /// When the shutdown or restart began.
+    since: Option<Nanos>,
+    /// Whether the agent is moving its groups away before it stops, and must not be assigned any.
+    refuses_groups: bool,
+    /// Whether the agent will restart immediately, and therefore keeps its groups.
+    restarting: bool,
+}
+
+impl Shutdown {
+    pub(super) fn stop_accepting_groups(&mut self) {
+        self.refuses_groups = true;
+    }
+
+    pub(super) fn begin(&mut self, now: Nanos) {
+        self.restarting = false;
+        self.since.get_or_insert(now);
+    }
+
+    pub(super) fn begin_restart(&mut self, now: Nanos) {
+        self.restarting = self.since.is_none();
+        self.since.get_or_insert(now);
+    }
+
+    pub(super) fn has_begun(self) -> bool {
+        self.since.is_some()
+    }
+
+    pub(super) fn releases_groups(self) -> bool {
+        self.has_begun() && !self.restarting
+    }
+
+    pub(super) fn refuses_groups(self) -> bool {
+        self.has_begun() || self.refuses_groups
+    }
+
+    /// See [`super::Core::may_restart`].
+    pub(super) fn may_restart(self, ctx: &Context<'_>) -> bool {
+        self.since.is_some_and(|since| !is_handing_over(ctx, since))
+    }
+
+    /// See [`super::Core::is_drained`].
+    pub(super) fn is_drained(self, ctx: &Context<'_>, transitions: &Transitions) -> bool {
+        let Some(since) = self.since else {
+            return false;
+        };
+        if !ctx.started() && !ctx.is_non_member() {
+            return true;
+        }
+        let me = ctx.me();
+        let unfenced = |id| ctx.settings.may_run(id) && ctx.state.unfenced(id).is_some_and(|w| w.node == me);
+        // In a two-node cluster, the other node needs no fence once the log records that this one
+        // has left.
+        let peer_informed = ctx.pair().is_none_or(|pair| ctx.state.alone.is_some() || !ctx.has_contact(pair.other));
+        peer_informed
+            && !ctx.state.owns_any(me)
+            && transitions.idle()
+            && !ctx.state.storage.keys().any(unfenced)
+            && !is_handing_over(ctx, since)
+    }
+}
+
+/// Whether this machine is still the leader, and should keep waiting for a successor.
+fn is_handing_over(ctx: &Context<'_>, since: Nanos) -> bool {
+    ctx.leads() && ctx.reachable_voters() > 1 && ctx.now < since + HANDOVER_TIMEOUT
+}
+
+/// See [`super::Core::is_locally_idle`].
+pub(super) fn is_locally_idle(ctx: &Context<'_>, transitions: &Transitions) -> bool {
+    let me = Some(ctx.me());
+    let owned = |id| ctx.state.groups.get(id).is_some_and(|g| g.owner == me);
+    let unfenced = |id| ctx.state.unfenced(id).map(|w| w.node) == me;
+    transitions.idle() && !ctx.state.storage.keys().any(|id| owned(id) || unfenced(id))
+}

@@ -1,0 +1,125 @@
+//! The failure detector's memory of each peer: since when it has lacked a lease, had an unknown
+//! incarnation, or sent no reports.
+//!
+//! Deadlines are lazy, so no timer is armed per heartbeat. At the end of a hold, the core checks
+//! again and goes back to sleep.
+
+use std::collections::BTreeMap;
+
+use super::hold::Hold;
+use crate::{
+    ids::{Index, Nanos, VoterId},
+    message::Report,
+    stalls::StallHistory,
+    state::State,
+    view::{PeerView, View},
+};
+
+/// What this machine remembers about its peers between steps.
+#[derive(Clone, Debug)]
+pub(crate) struct Detector {
+    /// When this core started.
+    pub(crate) start: Nanos,
+    /// When this machine's barrier was applied here.
+    pub(crate) barrier_at: Option<Nanos>,
+    /// This machine's own recent stalls.
+    pub(crate) stalls: StallHistory,
+    peers: BTreeMap<VoterId, PeerHistory>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PeerHistory {
+    /// When the last conclusion about the peer was applied here.
+    pub(crate) concluded_at: Nanos,
+    /// Whether a heartbeat of the peer has arrived since this core started.
+    pub(crate) seen: bool,
+    /// Whether the peer has ever reported that it holds a lease.
+    pub(crate) held_lease: bool,
+    /// Since when the peer has been able to obtain a lease: its gate reflects the last conclusion,
+    /// and no voter is promising about it.
+    pub(crate) lease_possible_since: Option<Nanos>,
+    /// Since when the peer has reported no lease although it could obtain one.
+    pub(crate) no_lease_since: Option<Nanos>,
+    /// Since when the peer's heartbeats have carried an incarnation whose barrier is not in the
+    /// log.
+    pub(crate) unknown_incarnation_since: Option<Nanos>,
+    /// When the peer's last report arrived, or when its heartbeats were last missing.
+    pub(crate) reported_at: Nanos,
+}
+
+impl Detector {
+    pub(crate) fn new(start: Nanos) -> Self {
+        Self { start, barrier_at: None, stalls: StallHistory::default(), peers: BTreeMap::new() }
+    }
+
+    pub(crate) fn history(&self, peer: VoterId) -> PeerHistory {
+        self.peers.get(&peer).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn record_conclusion(&mut self, now: Nanos, peer: VoterId) {
+        let history = self.peers.entry(peer).or_default();
+        *history = PeerHistory { concluded_at: now, lease_possible_since: None, no_lease_since: None, ..*history };
+    }
+
+    pub(crate) fn record_report(&mut self, now: Nanos, peer: VoterId) {
+        self.peers.entry(peer).or_default().reported_at = now;
+    }
+
+    /// Returns the times from which the hold for `peer` counts.
+    pub(crate) fn hold(&self, peer: VoterId, seen: &PeerView) -> Hold {
+        Hold {
+            last_acknowledged: seen.last_acknowledged,
+            started: self.start,
+            barrier: self.barrier_at.unwrap_or(0),
+            concluded: self.history(peer).concluded_at,
+        }
+    }
+
+    /// Updates the history of each peer in the view.
+    pub(crate) fn observe(
+        &mut self,
+        now: Nanos,
+        view: &View,
+        state: &State,
+        reports: &BTreeMap<VoterId, Report>,
+        hold_ns: Nanos,
+    ) {
+        for (&id, peer) in &view.peers {
+            let Some(on_record) = state.voters.get(&id) else {
+                continue;
+            };
+            let is_reachable = is_reachable(now, peer, hold_ns);
+            let known = is_reachable && peer.incarnation == on_record.incarnation;
+            let able = known
+                && peer.gate_index >= on_record.concluded
+                && !promised_about(id, on_record.concluded, state, reports);
+            let history = self.peers.entry(id).or_default();
+            history.seen |= peer.last_seen > self.start;
+            if !is_reachable {
+                history.reported_at = now;
+            }
+            history.held_lease |= is_reachable && peer.holds_lease;
+            history.lease_possible_since = able.then(|| history.lease_possible_since.unwrap_or(now));
+            history.no_lease_since = (able && !peer.holds_lease).then(|| history.no_lease_since.unwrap_or(now));
+            let unknown = is_reachable && peer.incarnation > on_record.incarnation;
+            history.unknown_incarnation_since = unknown.then(|| history.unknown_incarnation_since.unwrap_or(now));
+        }
+    }
+}
+
+/// Whether a valid heartbeat of the peer has arrived within the last hold, acknowledged or not.
+pub(crate) fn is_reachable(now: Nanos, peer: &PeerView, hold_ns: Nanos) -> bool {
+    peer.last_seen > 0 && now < peer.last_seen.saturating_add(hold_ns)
+}
+
+/// Whether any voter reports a promise about `node` in the current round. Reports from before the
+/// last conclusion do not count, and neither do reports of machines that no longer vote.
+pub(crate) fn promised_about(
+    node: VoterId,
+    concluded: Index,
+    state: &State,
+    reports: &BTreeMap<VoterId, Report>,
+) -> bool {
+    let promises = |r: &Report| r.promising & node.bit() != 0 && r.applied >= concluded;
+    reports.iter().any(|(voter, r)| promises(r) && state.voters.contains_key(voter))
+}

@@ -1,0 +1,239 @@
+//! The leader's part in changes of the membership and the lease duration (docs/internals/safety.md,
+//! rule 9).
+//!
+//! The lease duration follows the configuration once all voters have the same one. Voters join and
+//! leave at an operator's request.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    entry::{Entry, VotersEntry},
+    ids::{Index, VoterId},
+    mutations::Mutation,
+    pair::ThirdVote,
+    protocol::Protocol,
+    settings::RequestRefused,
+    state::MembershipPhase,
+    step::{context::Context, output::StepOutput},
+    view::PeerView,
+};
+
+/// The maximum number of entries by which a machine may lag when it is admitted.
+const LAG_MAX: Index = 64;
+
+/// Advances the open change. An admitted voter begins to count once it acknowledges heartbeats, and
+/// a change is settled once every owner has applied it. If no change is open, this proposes the
+/// configured lease duration.
+pub(crate) fn advance_change(ctx: &Context<'_>, out: &mut StepOutput<'_>) {
+    let change = ctx.state.change;
+    if change.open.is_some() {
+        let (due, what) = match change.changing_voter() {
+            Some((voter, MembershipPhase::Admitted)) => (acknowledges(ctx, voter), VotersEntry::Both),
+            // Until the third voter has its Raft vote, each of the other two needs a fence to
+            // continue without the other (rule 12).
+            Some((_, MembershipPhase::Joining)) if ctx.state.pair().is_some() => {
+                (ctx.view.tie_breaker.third == ThirdVote::Machine, VotersEntry::Settled)
+            }
+            Some((_, MembershipPhase::Vacating)) => {
+                (ctx.view.tie_breaker.third == ThirdVote::TieBreaker, VotersEntry::Settled)
+            }
+            _ => (owners(ctx).all(|node| has_applied_to_gate(ctx, node, change.index)), VotersEntry::Settled),
+        };
+        if due || (ctx.mutated(Mutation::SkipSettled) && what == VotersEntry::Settled) {
+            out.propose(change_entry(ctx, what));
+        } else {
+            out.wake_at(ctx.now + ctx.interval_ns());
+        }
+        return;
+    }
+    let wanted = ctx.settings.timing.lease_ns;
+    let healthy = |v: &VoterId| {
+        let report =
+            ctx.report(*v).is_some_and(|r| r.ready && r.same_configuration && r.protocol >= Protocol::RELEASED);
+        ctx.is_reachable(*v) && report
+    };
+    let agreed =
+        ctx.voters_match_configuration() && !ctx.view.configuration_differs && ctx.state.voters.keys().all(healthy);
+    if wanted != ctx.state.lease_ns && agreed && all_owners_know_leader(ctx) {
+        out.propose(change_entry(ctx, VotersEntry::Lease(wanted)));
+    }
+}
+
+/// Returns the machines that should vote in Raft, and whether the tie-breaker of a pair should vote
+/// too.
+///
+/// A third machine replaces the tie-breaker once every owner's lease is counted by all three. From
+/// then on, the others may conclude without a fence. The tie-breaker gets its vote back as soon as
+/// that machine vacates.
+pub(crate) fn raft_members(ctx: &Context<'_>) -> (BTreeSet<VoterId>, bool) {
+    let (state, members) = (ctx.state, ctx.state.members().collect());
+    let Some(pair) = state.pair() else { return (members, false) };
+    let counted = || owners(ctx).all(|node| has_applied_to_gate(ctx, node, state.change.index));
+    let begun = ctx.view.tie_breaker.third != ThirdVote::TieBreaker || ctx.mutated(Mutation::SkipSettled);
+    let comes = state.change.changing_voter().is_some_and(|(_, phase)| phase == MembershipPhase::Joining);
+    if comes && (begun || counted()) { (members, false) } else { (pair.into(), true) }
+}
+
+/// Whether an admitted voter acknowledges the heartbeats of all nodes that may be serving, so that
+/// no lease expires when it begins to count. It reports no node as unreachable for one hold after
+/// its start, so this waits for two holds.
+fn acknowledges(ctx: &Context<'_>, voter: VoterId) -> bool {
+    let healthy = |since| ctx.now >= since + 2 * ctx.hold_ns();
+    let answers = |node: VoterId| ctx.report(voter).is_some_and(|r| r.ready && r.unreachable & node.bit() == 0);
+    ctx.is_reachable(voter)
+        && ctx.detector.history(voter).lease_possible_since.is_some_and(healthy)
+        && owners(ctx).all(answers)
+}
+
+/// Returns the nodes whose gates may be open according to the log. A node that becomes an owner
+/// later has applied this log by then.
+fn owners<'a>(ctx: &Context<'a>) -> impl Iterator<Item = VoterId> + 'a {
+    ctx.state.groups.values().flat_map(|g| [g.owner, g.drain, g.movement.map(|m| m.to)]).flatten()
+}
+
+/// Whether the node's lease is based on the entry at `index`. Its heartbeats carry its gate index,
+/// and it passes the electorate to its BPF programs before it publishes that index.
+fn has_applied_to_gate(ctx: &Context<'_>, node: VoterId, index: Index) -> bool {
+    let shows = |p: &PeerView| {
+        p.gate_index >= index && ctx.state.incarnation(node).is_some_and(|i| i == p.incarnation && i != 0)
+    };
+    node == ctx.me() || ctx.peer(node).is_some_and(shows)
+}
+
+/// Whether the agent of every owner is running and follows this leader. A restart helper does not,
+/// and a change would end the lease that it maintains.
+fn all_owners_know_leader(ctx: &Context<'_>) -> bool {
+    let follows = |node| node == ctx.me() || ctx.peer(node).is_some_and(|p| p.leader == Some(ctx.me()));
+    owners(ctx).all(follows)
+}
+
+fn change_entry(ctx: &Context<'_>, what: VotersEntry) -> Entry {
+    Entry::Voters { last: ctx.state.change.index, what }
+}
+
+/// Proposes a requested membership change if that is possible now. The caller retries the request
+/// for a while.
+pub(crate) fn propose_change(ctx: &Context<'_>, voter: VoterId, on: bool, out: &mut StepOutput<'_>) {
+    let role = ctx.settings.voters.iter().find(|(v, _)| *v == voter).map(|(_, role)| *role);
+    let what = match role {
+        Some(role) if on => VotersEntry::Admit { voter, role },
+        _ if ctx.state.pair_without(voter).is_some() => VotersEntry::Vacate(voter),
+        _ => VotersEntry::Remove(voter),
+    };
+    let timely = !matches!(what, VotersEntry::Vacate(_)) || all_owners_know_leader(ctx);
+    if timely
+        && validate_change(ctx, voter, on).is_ok()
+        && ctx.state.clone().apply(Index::MAX, &change_entry(ctx, what)).is_ok()
+    {
+        out.propose(change_entry(ctx, what));
+    } else {
+        out.wake_at(ctx.now + ctx.interval_ns());
+    }
+}
+
+/// Checks whether a voter may be admitted or removed, based on this machine's view.
+pub(crate) fn validate_change(ctx: &Context<'_>, voter: VoterId, on: bool) -> Result<(), RequestRefused> {
+    let old = |v: &&VoterId| {
+        **v != voter && ctx.is_reachable(**v) && ctx.report(**v).is_none_or(|r| r.protocol < Protocol::RELEASED)
+    };
+    if let Some(old) = ctx.state.voters.keys().find(old) {
+        return Err(RequestRefused::OldVersion(*old));
+    }
+    let joins = ctx
+        .state
+        .change
+        .changing_voter()
+        .filter(|(_, phase)| *phase == MembershipPhase::Admitted)
+        .map(|(joins, _)| joins);
+    match (on, ctx.state.voters.contains_key(&voter)) {
+        (true, true) if joins == Some(voter) => Err(RequestRefused::Admission(
+            voter,
+            "it has already been added, and will vote once it acknowledges all active nodes; run `baton \
+                     status` on it"
+                .to_owned(),
+        )),
+        (true, true) => Err(RequestRefused::AlreadyAVoter(voter)),
+        (false, false) => Err(RequestRefused::NotAVoter(voter)),
+        // The admitted voter may never become ready, and only one change can be open at a time.
+        (_, _) if joins.is_some_and(|other| other != voter) => Err(RequestRefused::Removal(format!(
+            "{} was added but does not acknowledge all active nodes yet; wait, or remove it first with \
+                     `baton member remove`",
+            joins.unwrap_or(voter).name()
+        ))),
+        (false, true) => {
+            if let Some(pair) = ctx.state.pair_without(voter) {
+                return check_vacating(ctx, voter, pair);
+            }
+            ctx.state.check_removal(voter).map_err(|why| RequestRefused::Removal(why.to_string()))?;
+            if ctx.state.change.open.is_some() || keeps_quorum(ctx, voter) {
+                return Ok(());
+            }
+            Err(RequestRefused::Removal(format!(
+                "removing {} would leave the cluster without quorum; start the members that are down, or \
+                         add a member first",
+                voter.name()
+            )))
+        }
+        (true, false) => check_admission(ctx, voter),
+    }
+}
+
+/// Checks whether two nodes can run without the third voter. Afterward, one can continue without
+/// the other only by fencing it.
+fn check_vacating(ctx: &Context<'_>, voter: VoterId, [a, b]: [VoterId; 2]) -> Result<(), RequestRefused> {
+    let refuse = |why: String| {
+        Err(RequestRefused::Removal(format!("removing {} would leave fewer than three members, {why}", voter.name())))
+    };
+    for (node, other) in [(a, b), (b, a)] {
+        let Some(report) = ctx.report(node).filter(|r| r.ready && ctx.is_reachable(node)) else {
+            return refuse(format!("and {} is down; start it, or use `baton member replace`", node.name()));
+        };
+        if report.pairs_with & other.bit() == 0 {
+            return refuse(format!(
+                "and {} has no fence device for {} or has a group that uses watchdog fencing; add a \
+                         member first, use `baton member replace`, or see docs/how-to/two-node-cluster.md",
+                node.name(),
+                other.name()
+            ));
+        }
+    }
+    if ctx.is_reachable(voter) && ctx.report(voter).is_some_and(|r| r.protocol < Protocol::VACATE) {
+        return Err(RequestRefused::OldVersion(voter));
+    }
+    ctx.state.check_unneeded(voter).map_err(|why| RequestRefused::Removal(why.to_string()))
+}
+
+/// Whether the reachable voters are a majority both during and after the removal.
+fn keeps_quorum(ctx: &Context<'_>, leaves: VoterId) -> bool {
+    let mut state = ctx.state.clone();
+    let reachable: Vec<VoterId> = state.voters.keys().copied().filter(|v| ctx.is_reachable(*v)).collect();
+    let mut after = |index, last, what| {
+        state.apply(index, &Entry::Voters { last, what }).is_ok() && state.count_votes(&reachable) >= state.majority()
+    };
+    let index = ctx.state.applied + 1;
+    after(index, ctx.state.change.index, VotersEntry::Remove(leaves)) && after(index + 1, index, VotersEntry::Settled)
+}
+
+fn check_admission(ctx: &Context<'_>, voter: VoterId) -> Result<(), RequestRefused> {
+    let refuse = |why: &str| Err(RequestRefused::Admission(voter, why.to_owned()));
+    if !ctx.settings.voters.iter().any(|(v, _)| *v == voter) {
+        return Err(RequestRefused::UnknownVoter(voter));
+    }
+    let report = if voter == ctx.me() { None } else { ctx.reports.get(&voter) };
+    match report {
+        _ if ctx.view.configuration_differs => refuse(
+            "this machine's configuration differs from the majority's; use the same configuration on all \
+                     members",
+        ),
+        _ if !ctx.is_reachable(voter) => refuse("it is unreachable; start its agent and check the agent log"),
+        None => refuse("it has not sent a status report yet; try again shortly on another member"),
+        Some(r) if r.protocol < Protocol::RELEASED => refuse("it runs an older version of Baton; upgrade it"),
+        Some(r) if !r.same_configuration => {
+            refuse("its configuration differs from the other members'; use the same configuration on all members")
+        }
+        Some(r) if r.applied + LAG_MAX < ctx.state.applied => {
+            refuse("it has not caught up with the Raft log yet; try again shortly")
+        }
+        Some(_) => Ok(()),
+    }
+}

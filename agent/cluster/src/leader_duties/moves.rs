@@ -1,0 +1,161 @@
+//! Supervises planned moves and drains, and ends those that cannot continue.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    entry::{AbortReason, Entry, MoveReason},
+    ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
+    state::{GroupState, Movement},
+    step::{context::Context, output::StepOutput},
+};
+
+/// A planned move is aborted if its target takes longer than this to prepare. The timeout is
+/// generous, because the owner keeps serving and the target may be busy.
+const PREPARE_TIMEOUT: Nanos = 10_000 * MILLISECOND;
+const MOVE_TIMEOUT: Nanos = 2_000 * MILLISECOND;
+/// doubles with each further abort.
+const MOVE_PAUSE: Nanos = 1_000 * MILLISECOND;
+const MOVE_PAUSE_MAX: Nanos = 16_000 * MILLISECOND;
+const DRAIN_TIMEOUT: Nanos = 2_000 * MILLISECOND;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct MoveSupervisor {
+    /// When the current step of each planned move was first seen.
+    moves: BTreeMap<GroupId, MoveProgress>,
+    /// The groups whose last planned move was aborted.
+    paused: BTreeMap<GroupId, MoveBackoff>,
+    /// The groups whose draining node is unreachable, and since when.
+    drain_unreachable_since: BTreeMap<GroupId, Nanos>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct MoveProgress {
+    id: Index,
+    ready: bool,
+    since: Nanos,
+}
+
+/// No automatic move of the group begins before `until`. The next pause in the same epoch is
+/// longer, unless no move was attempted for a long time.
+#[derive(Clone, Copy, Debug)]
+struct MoveBackoff {
+    epoch: Epoch,
+    until: Nanos,
+    length: Nanos,
+}
+
+impl MoveBackoff {
+    fn is_remembered(&self, now: Nanos) -> bool {
+        now < self.until.saturating_add(self.length + 2 * PREPARE_TIMEOUT)
+    }
+}
+
+impl MoveSupervisor {
+    /// Starts a pause if an applied entry aborts a move.
+    pub(super) fn applied(&mut self, now: Nanos, entry: &Entry) {
+        if let Entry::Abandon { group, epoch, .. } = entry {
+            let before = self.paused.get(group).filter(|pause| pause.epoch == *epoch);
+            let length = before.map_or(MOVE_PAUSE, |pause| MOVE_PAUSE_MAX.min(2 * pause.length));
+            self.paused.insert(group.clone(), MoveBackoff { epoch: *epoch, until: now.saturating_add(length), length });
+        }
+    }
+
+    pub(super) fn step(&mut self, ctx: &Context<'_>, out: &mut StepOutput<'_>) {
+        for (id, group) in &ctx.state.groups {
+            self.end_drain_if_unreachable(ctx, id, group, out);
+            if let (Some(_), Some(movement)) = (group.owner, group.movement) {
+                self.abort_move_if_stuck(ctx, id, group, &movement, out);
+            }
+        }
+        self.moves.retain(|id, _| is_moving(ctx, id));
+        // A failing move may take minutes to be aborted, and its pause must be remembered until
+        // then.
+        self.paused.retain(|id, pause| is_moving(ctx, id) || pause.is_remembered(ctx.now));
+    }
+
+    /// Returns the end of the pause during which the group is not moved automatically.
+    pub(super) fn paused_until(&self, ctx: &Context<'_>, id: &GroupId) -> Option<Nanos> {
+        self.paused.get(id).map(|pause| pause.until).filter(|until| *until > ctx.now)
+    }
+
+    /// Aborts a planned move that cannot continue or has timed out.
+    fn abort_move_if_stuck(
+        &mut self,
+        ctx: &Context<'_>,
+        id: &GroupId,
+        group: &GroupState,
+        m: &Movement,
+        out: &mut StepOutput<'_>,
+    ) {
+        let now = MoveProgress { id: m.id, ready: m.ready, since: ctx.now };
+        let progress = self.moves.entry(id.clone()).or_insert(now);
+        if (progress.id, progress.ready) != (m.id, m.ready) {
+            *progress = now;
+        }
+        // The owner must stop exclusive resources first, which extends the timeout.
+        let timeout = if m.ready { MOVE_TIMEOUT } else { PREPARE_TIMEOUT };
+        let deadline = progress.since + timeout + ctx.settings.exclusive_stop_timeout(id).unwrap_or(0);
+        out.wake_at(deadline);
+        let target = ctx.report(m.to);
+        let why = if ctx.state.incarnation(m.to) != Some(m.to_incarnation)
+            || ctx.state.incarnation(m.from) != Some(m.from_incarnation)
+            || target.is_some_and(|r| !r.ready)
+        {
+            AbortReason::Restart
+        } else if !ctx.is_reachable(m.to) {
+            AbortReason::Unreachable
+        } else if target.is_some_and(|r| r.has_interface_down(id)) {
+            AbortReason::InterfaceDown
+        } else if target.is_some_and(|r| r.refuses(id)) {
+            AbortReason::Ineligible
+        } else if ctx.now >= deadline {
+            AbortReason::TimedOut
+        } else {
+            return;
+        };
+        out.propose(Entry::Abandon { group: id.clone(), epoch: group.epoch, movement: m.id, why });
+    }
+
+    /// Ends a drain whose node has been unreachable for a long time, because nothing serves its
+    /// flows any longer.
+    fn end_drain_if_unreachable(
+        &mut self,
+        ctx: &Context<'_>,
+        id: &GroupId,
+        group: &GroupState,
+        out: &mut StepOutput<'_>,
+    ) {
+        let Some(node) = group.drain.filter(|node| !ctx.is_reachable(*node)) else {
+            self.drain_unreachable_since.remove(id);
+            return;
+        };
+        let over = *self.drain_unreachable_since.entry(id.clone()).or_insert(ctx.now) + DRAIN_TIMEOUT;
+        out.wake_at(over);
+        if ctx.now >= over {
+            propose_drained(id, group, node, out);
+        }
+    }
+}
+
+pub(super) fn is_moving(ctx: &Context<'_>, id: &GroupId) -> bool {
+    ctx.state.groups.get(id).is_some_and(|group| group.movement.is_some())
+}
+
+pub(super) fn propose_drained(id: &GroupId, group: &GroupState, node: VoterId, out: &mut StepOutput<'_>) {
+    out.propose(Entry::Drained { group: id.clone(), epoch: group.epoch, node, summary: None });
+}
+
+/// Begins a planned move, unless the state would reject it now. Proposing it repeatedly would keep
+/// renewing the voters' Raft leases for this leader, so that no other voter could replace it.
+pub(super) fn propose_prepare(
+    ctx: &Context<'_>,
+    id: &GroupId,
+    group: &GroupState,
+    to: VoterId,
+    reason: MoveReason,
+    out: &mut StepOutput<'_>,
+) {
+    if let Some(to_incarnation) = ctx.state.incarnation(to).filter(|_| ctx.state.check_assignable(id, to).is_ok()) {
+        out.propose(Entry::Prepare { group: id.clone(), epoch: group.epoch, to, to_incarnation, reason });
+    }
+}

@@ -1,0 +1,203 @@
+//! Collects the output of one step: the ordered commands, the proposals that are not already in
+//! flight, and the next wake-up.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    command::{ClusterEvent, Command},
+    entry::{AdminFlag, Attribute, Directive, Entry, StorageEntry, Verdict, VotersEntry},
+    ids::{GroupId, Index, MILLISECOND, Nanos, VoterId},
+    timing::Timing,
+};
+
+/// The minimum time before a proposal with an unknown outcome is repeated.
+const RETRY_MIN: Nanos = 50 * MILLISECOND;
+/// Each proposal in flight beyond the first few extends that time.
+const QUEUE_FREE: usize = 8;
+const RETRY_PER_QUEUED: Nanos = 4 * MILLISECOND;
+/// The minimum delay after a failed proposal.
+const FAILURE_DELAY_MIN: Nanos = 5 * MILLISECOND;
+
+/// What a proposal is about. At most one proposal per subject is in flight.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Subject {
+    Configure,
+    Barrier(VoterId),
+    Conclude {
+        node: VoterId,
+        lost: bool,
+    },
+    Standby(VoterId),
+    AdminFlag(AdminFlag),
+    Directive(Directive),
+    Attribute(Attribute),
+    Group(GroupId, Step),
+    Voters(Index, VotersEntry),
+    TieBreaker,
+    /// A node's storage request, with its number.
+    StorageRequest(VoterId, u64),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Step {
+    Release,
+    Assign,
+    Prepare,
+    Ready,
+    Diverted,
+    Drained,
+    Abandon,
+    Storage,
+    Fenced,
+    UpToDate(VoterId),
+}
+
+impl Subject {
+    fn of(entry: &Entry) -> Self {
+        let group = |id: &GroupId, step| Self::Group(id.clone(), step);
+        match entry {
+            Entry::Configure { .. } => Self::Configure,
+            Entry::Barrier { voter, .. } => Self::Barrier(*voter),
+            Entry::Conclude { node, verdict, .. } => {
+                Self::Conclude { node: *node, lost: matches!(verdict, Verdict::Lost { .. }) }
+            }
+            Entry::Voters { last, what } => Self::Voters(*last, *what),
+            Entry::TieBreaker(_) => Self::TieBreaker,
+            Entry::Standby { node, .. } => Self::Standby(*node),
+            Entry::AdminFlag { what, .. } => Self::AdminFlag(what.clone()),
+            Entry::Directive(what) => Self::Directive(what.clone()),
+            Entry::Attribute(what) => Self::Attribute(what.clone()),
+            Entry::Release { group: id, .. } | Entry::ReleaseTo { group: id, .. } => group(id, Step::Release),
+            Entry::Assign { group: id, .. } => group(id, Step::Assign),
+            Entry::Prepare { group: id, .. } => group(id, Step::Prepare),
+            Entry::Ready { group: id, .. } => group(id, Step::Ready),
+            Entry::Diverted { group: id, .. } => group(id, Step::Diverted),
+            Entry::Drained { group: id, .. } => group(id, Step::Drained),
+            Entry::Abandon { group: id, .. } => group(id, Step::Abandon),
+            Entry::Storage { group: id, what } => match what {
+                StorageEntry::NeedsFence { .. } => group(id, Step::Storage),
+                StorageEntry::Disown(_) => group(id, Step::Release),
+                StorageEntry::Fenced { .. } => group(id, Step::Fenced),
+                StorageEntry::UpToDate { replica, .. } | StorageEntry::Accept { replica, .. } => {
+                    group(id, Step::UpToDate(*replica))
+                }
+                StorageEntry::Claim { by, number, .. } | StorageEntry::Outdate { by, number, .. } => {
+                    Self::StorageRequest(by.node, *number)
+                }
+            },
+        }
+    }
+}
+
+/// The proposals in flight, which keep the level-triggered core from repeating itself at every
+/// step.
+#[derive(Clone, Debug)]
+pub(crate) struct Proposals {
+    in_flight: BTreeMap<Subject, Nanos>,
+    retry_ns: Nanos,
+    failure_delay_ns: Nanos,
+}
+
+impl Proposals {
+    pub(crate) fn new(timing: &Timing) -> Self {
+        Self {
+            in_flight: BTreeMap::new(),
+            retry_ns: RETRY_MIN.max(10 * timing.interval_ns),
+            failure_delay_ns: FAILURE_DELAY_MIN.max(2 * timing.interval_ns),
+        }
+    }
+
+    /// Records an applied entry. The next proposal about its subject may be sent immediately.
+    pub(crate) fn applied(&mut self, entry: &Entry) {
+        self.in_flight.remove(&Subject::of(entry));
+    }
+
+    /// Records that there was no leader or that the outcome is unknown. The proposal may be
+    /// repeated after a delay.
+    pub(crate) fn failed(&mut self, now: Nanos, entry: &Entry) {
+        if let Some(retry_at) = self.in_flight.get_mut(&Subject::of(entry)) {
+            *retry_at = now + self.failure_delay_ns;
+        }
+    }
+
+    /// Records a rejected entry. The next proposal about its subject is delayed, so that the log
+    /// does not fill up if that is rejected too.
+    pub(crate) fn refused(&mut self, now: Nanos, entry: &Entry) {
+        self.in_flight.insert(Subject::of(entry), now + self.failure_delay_ns);
+    }
+
+    /// Allows every proposal to be repeated, after a change of leader.
+    pub(crate) fn clear(&mut self) {
+        self.in_flight.clear();
+    }
+
+    /// Removes the proposals that may be repeated anyway, which keeps the table small.
+    fn expire(&mut self, now: Nanos) {
+        self.in_flight.retain(|_, retry_at| *retry_at > now);
+    }
+}
+
+/// The output of one step.
+pub(crate) struct StepOutput<'a> {
+    pub(crate) now: Nanos,
+    pub(crate) commands: Vec<Command>,
+    pub(crate) wake: Option<Nanos>,
+    /// The earliest of the deadlines that every acknowledged heartbeat postpones.
+    pub(crate) expiry: Option<Nanos>,
+    proposals: &'a mut Proposals,
+    has_leader: bool,
+}
+
+impl<'a> StepOutput<'a> {
+    pub(crate) fn new(now: Nanos, commands: Vec<Command>, proposals: &'a mut Proposals, has_leader: bool) -> Self {
+        proposals.expire(now);
+        Self { now, commands, wake: None, expiry: None, proposals, has_leader }
+    }
+
+    pub(crate) fn push(&mut self, command: Command) {
+        self.commands.push(command);
+    }
+
+    pub(crate) fn record(&mut self, event: ClusterEvent) {
+        self.push(Command::Record(event));
+    }
+
+    /// Requests a step at `at`. A time in the past is ignored, because the current step handles
+    /// what was due then.
+    pub(crate) fn wake_at(&mut self, at: Nanos) {
+        if at > self.now {
+            self.wake = Some(self.wake.map_or(at, |w| w.min(at)));
+        }
+    }
+
+    /// Like [`Self::wake_at`], for the expiry of a hold or of the local lease, which is reached
+    /// only if heartbeats stop.
+    pub(crate) fn wake_at_expiry(&mut self, at: Nanos) {
+        if at > self.now {
+            self.expiry = Some(self.expiry.map_or(at, |expiry| expiry.min(at)));
+        }
+    }
+
+    /// Proposes an entry, unless one about the same subject is in flight. Returns whether it was
+    /// sent now.
+    pub(crate) fn propose(&mut self, entry: Entry) -> bool {
+        let subject = Subject::of(&entry);
+        if let Some(retry_at) = self.proposals.in_flight.get(&subject).copied() {
+            self.wake_at(retry_at);
+            return false;
+        }
+        if !self.has_leader {
+            // The driver steps the core when it learns of a leader. This wake-up covers a missed
+            // notification.
+            self.wake_at(self.now + self.proposals.failure_delay_ns);
+            return false;
+        }
+        // Repeating what merely waits behind other proposals would make the queue longer still.
+        let queued = self.proposals.in_flight.len().saturating_sub(QUEUE_FREE) as u64;
+        let retry_at = self.now + self.proposals.retry_ns + queued * RETRY_PER_QUEUED;
+        self.proposals.in_flight.insert(subject, retry_at);
+        self.wake_at(retry_at);
+        self.push(Command::Propose(entry));
+        true
+    }
+}
