@@ -141,7 +141,10 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
         .map_err(|error| anyhow!("cannot arm {}: {error}", config.this.watchdog.display()))?;
     let executor_context = ExecutorContext {
         adopted: adopted.keys().cloned().collect(),
-        reports: sender.clone(),
+        reports: Arc::new({
+            let sender = sender.clone();
+            move |report| drop(sender.send(Input::Executor(report)))
+        }),
         recorder: recorder.clone(),
         handovers: Arc::clone(&handovers),
         flows: Arc::new({
@@ -151,16 +154,6 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
         holds_lease: Box::new({
             let kernel = Arc::clone(&kernel);
             move || kernel.tables().lease_end() > clock::now()
-        }),
-        addresses: Box::new({
-            let (kernel, config) = (Arc::clone(&kernel), Arc::clone(&config));
-            move |id, withheld| {
-                let group =
-                    config.shared.groups.get(id).ok_or_else(|| format!("the configuration has no group {id}"))?;
-                let is_withheld = |vip: &IpAddr| withheld.contains(vip);
-                stacks::addresses(&config, group, kernel.gated_interfaces().as_deref(), is_withheld)
-                    .map_err(|error| format!("{error:#}"))
-            }
         }),
         max_concurrent_starts: config.this.max_concurrent_starts,
         realtime,
@@ -172,8 +165,17 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
     })
     .with_log_queries(inputs::asking(sender.clone()))
     .with_memory(inputs::remembering(sender.clone()));
-    let (withheld, exits) = (withheld_vips.withheld(), kernel.exit_monitor());
-    let stacks = stacks::stacks(&config, gated.as_deref(), withheld, &notifier, exits.as_ref(), (&switch, &watchdog))?;
+    let stack_builder = stacks::StackBuilder {
+        gated: Arc::new({
+            let kernel = Arc::clone(&kernel);
+            move || kernel.gated_interfaces()
+        }),
+        notifier,
+        exits: kernel.exit_monitor(),
+        power: switch.clone(),
+        watchdog: watchdog.clone(),
+    };
+    let stacks = stack_builder.build_all(&config, withheld_vips.withheld())?;
     let isolator = Isolator::start(&stacks, &executor_context.adopted)?;
     let executor = Executor::start(stacks, executor_context)?;
     let reachability = driver::Reachability::start(&config, &slots, kernel.tables(), sender.clone())?;

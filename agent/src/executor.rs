@@ -1,163 +1,199 @@
-//! The executor: a thread that starts and stops the resources of this node's groups, announces and repairs them, and reports.
+//! The executor: a thread with one reconciler task per group, which starts, stops, monitors and
+//! repairs the group's resources on this node.
 //!
 //! ```text
-//! driver ─Wanted─► the newest state of a group ─► its task (following): starting · watching · moving ─Report─► driver
-//!        ─Job────► what has happened ───────────►
+//!        ─DesiredState─► the newest state only ─►┐
+//! node   ─Job──────────► a queue ───────────────►├ GroupReconciler ─Report─► node
+//!        ─Stack────────► the same queue ────────►┘
 //! ```
-//! The core never waits for it. A group's task follows the newest wanted state, which it may see without those before it; groups do not
-//! wait for one another, since no task of theirs blocks the thread.
+//!
+//! The caller never waits for the executor. A reconciler sees only the newest desired state, and
+//! may skip the states in between. Groups do not wait for each other, because no task blocks the
+//! thread.
+
+mod addresses;
+mod admin;
+mod benchmark;
+mod desired;
+mod failures;
+mod group;
+mod inbox;
+mod jobs;
+mod live_migration;
+mod local_group;
+mod monitoring;
+mod planned_move;
+mod reconfiguration;
+mod slot;
+mod stack;
+mod starting;
+mod stopping;
+mod storage;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    net::IpAddr,
     rc::Rc,
     sync::Arc,
     thread::JoinHandle,
 };
 
-use futures::future::join_all;
 use tokio::{
-    sync::{Semaphore, mpsc::UnboundedSender},
-    task::LocalSet,
+    sync::{
+        Mutex, Semaphore,
+        mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
+        oneshot,
+    },
+    task::{JoinSet, LocalSet},
 };
 use tracing::{error, warn};
 
-use super::{inputs::Input, peer_message::HandoverInbox};
+pub use self::{
+    benchmark::{StackTiming, measure_stack},
+    desired::{AdminMode, DesiredState, Stage},
+    jobs::{Action, Job, Report, Ticket},
+    slot::{Policy, Slot},
+    stack::{AddressSource, Stack},
+};
+use self::{
+    group::GroupReconciler,
+    inbox::{Inbox, Outbox},
+};
+use crate::peer_message::HandoverInbox;
 use baton_cluster::{ids::GroupId, settings::MIGRATIONS_PER_NODE_MAX};
 use baton_host::realtime;
 use baton_kernel::{Flow, KernelError};
-use baton_resources::vip::Vip;
 use baton_telemetry::recorder::Recorder;
 
-mod addresses;
-mod benchmark;
-mod desired;
-mod failures;
-mod following;
-mod group;
-mod inbox;
-mod jobs;
-mod live_migration;
-mod monitoring;
-mod operations;
-mod operator_orders;
-mod planned_move;
-mod recurring;
-mod stack;
-mod starting;
-mod storage;
-#[cfg(test)]
-mod tests;
+/// The number of groups that may list the TCP sockets concurrently, each on its own thread.
+const CONCURRENT_RESETS: usize = 2;
 
-pub use benchmark::{StackTiming, measure_stack};
-pub use desired::{AdminMode, DesiredState, Stage};
-use group::{GroupReconciler, SharedContext};
-use inbox::Outbox;
-pub use jobs::{Action, Job, Report, Ticket};
-pub use stack::{Policy, Slot, Stack};
+/// Receives the executor's reports. It is called on the executor's threads and must not block.
+pub type ReportSink = Arc<dyn Fn(Report) + Send + Sync>;
 
-/// Reads the flows without connections of a row of the gate.
+/// Reads the connectionless flows of a gate slot.
 pub type FlowSource = Arc<dyn Fn(u32) -> Result<Vec<Flow>, KernelError> + Send + Sync>;
 
-/// Whether this node holds its lease.
+/// Returns whether this node holds its lease.
 pub type LeaseCheck = Box<dyn Fn() -> bool + Send>;
 
-/// Makes the addresses of a group that leave some VIPs out, and says how many are in them.
-pub type AddressSource = Box<dyn Fn(&GroupId, &BTreeSet<IpAddr>) -> Result<(Vip, usize), String> + Send>;
-
-/// What the thread needs of the rest of the agent.
+/// What the executor needs from the rest of the agent.
 pub struct ExecutorContext {
-    /// Where its reports go.
-    pub reports: UnboundedSender<Input>,
-    /// The flight recorder.
+    pub reports: ReportSink,
     pub recorder: Recorder,
-    /// What arrives from other agents.
+    /// The resource state that other agents send for planned moves.
     pub handovers: Arc<HandoverInbox>,
-    /// The flows that are known here.
     pub flows: FlowSource,
-    /// Whether this node holds its lease.
     pub holds_lease: LeaseCheck,
-    /// What makes addresses anew.
-    pub addresses: AddressSource,
-    /// Groups that are adopted as they are: what runs of them is not stopped.
+    /// The groups that the previous agent handed over. Their running resources are not stopped.
     pub adopted: BTreeSet<GroupId>,
-    /// How many groups with resources may be starting at once.
+    /// The number of groups with exclusive resources that may start concurrently.
     pub max_concurrent_starts: usize,
-    /// Whether the thread gets a realtime priority.
+    /// Whether the thread gets real-time priority.
     pub realtime: bool,
 }
 
-/// The handle of the executor's thread.
-#[derive(Debug)]
+/// What the reconcilers of all groups share.
+struct SharedContext {
+    reports: ReportSink,
+    recorder: Recorder,
+    handovers: Arc<HandoverInbox>,
+    flows: FlowSource,
+    holds_lease: LeaseCheck,
+    starts: Semaphore,
+    resets: Semaphore,
+    migrations: Semaphore,
+}
+
+/// A group for which the thread must start a reconciler.
+struct NewGroup {
+    id: GroupId,
+    stack: Stack,
+    inbox: Inbox,
+    adopted: bool,
+}
+
+/// The handle of the executor's thread. Dropping it ends the thread, and leaves the resources as
+/// they are.
 pub struct Executor {
     groups: BTreeMap<GroupId, Outbox>,
-    reports: UnboundedSender<Input>,
-    thread: Option<JoinHandle<()>>,
+    /// The removed groups that may still be stopping.
+    retiring: Vec<Outbox>,
+    reports: ReportSink,
+    thread: Option<(UnboundedSender<NewGroup>, JoinHandle<()>)>,
 }
 
 impl Executor {
-    /// Starts the thread with the stacks of all groups that may run here. What still runs of an earlier agent, and is not
-    /// adopted, is stopped first.
-    pub fn start(stacks: BTreeMap<GroupId, Stack>, executor_context: ExecutorContext) -> io::Result<Self> {
+    /// Starts the thread with the stacks of all groups that may run on this node. Resources that a
+    /// previous agent left running are stopped first, unless their group is adopted.
+    pub fn start(stacks: BTreeMap<GroupId, Stack>, context: ExecutorContext) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let reports = executor_context.reports.clone();
-        let mut groups = BTreeMap::new();
-        let mut tasks = Vec::new();
-        for (id, stack) in stacks {
-            let (outbox, inbox) = inbox::channel();
-            groups.insert(id.clone(), outbox);
-            tasks.push((id, stack, inbox));
-        }
+        let shared = SharedContext {
+            reports: Arc::clone(&context.reports),
+            recorder: context.recorder,
+            handovers: context.handovers,
+            flows: context.flows,
+            holds_lease: context.holds_lease,
+            starts: Semaphore::new(context.max_concurrent_starts),
+            resets: Semaphore::new(CONCURRENT_RESETS),
+            migrations: Semaphore::new(MIGRATIONS_PER_NODE_MAX),
+        };
+        let (sender, new_groups) = unbounded_channel();
         let thread = std::thread::Builder::new().name("executor".into()).spawn(move || {
-            let ExecutorContext {
-                reports,
-                recorder,
-                handovers,
-                flows,
-                holds_lease: leased,
-                addresses,
-                adopted,
-                max_concurrent_starts,
-                realtime,
-            } = executor_context;
-            // Threads and processes that come of it get no such priority: they block.
-            if realtime && let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY) {
+            // The threads and processes that resources start do not inherit the priority.
+            if context.realtime
+                && let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY)
+            {
                 warn!(%error, "resource executor is running without real-time priority");
             }
-            let (starts, sends) = (Semaphore::new(max_concurrent_starts), Semaphore::new(MIGRATIONS_PER_NODE_MAX));
-            let resets = Semaphore::new(2);
-            let shared = Rc::new(SharedContext {
-                reports,
-                recorder,
-                handovers,
-                flows,
-                holds_lease: leased,
-                addresses,
-                starts,
-                resets,
-                migrations: sends,
-            });
-            let local = LocalSet::new();
-            let tasks: Vec<_> = tasks
-                .into_iter()
-                .map(|(id, stack, inbox)| {
-                    let adopted = adopted.contains(&id);
-                    local.spawn_local(GroupReconciler::new(id, stack, inbox, Rc::clone(&shared)).run(adopted))
-                })
-                .collect();
-            let ended = runtime.block_on(local.run_until(join_all(tasks)));
-            if let Some(error) = ended.into_iter().find_map(Result::err) {
-                // A group's task that is gone would leave its group to nobody: as with any other thread of the core's, all ends.
-                std::panic::resume_unwind(error.into_panic());
-            }
-            // What a resource left to a thread that hangs does not hold up the end.
+            runtime.block_on(LocalSet::new().run_until(run_reconcilers(new_groups, Rc::new(shared))));
+            // A blocking call that hangs must not delay the exit.
             runtime.shutdown_background();
         })?;
-        Ok(Self { groups, reports, thread: Some(thread) })
+        let (groups, retiring, thread) = (BTreeMap::new(), Vec::new(), Some((sender, thread)));
+        let mut executor = Self { groups, retiring, reports: context.reports, thread };
+        for (id, stack) in stacks {
+            let adopted = context.adopted.contains(&id);
+            executor.add(id, stack, adopted);
+        }
+        Ok(executor)
     }
 
-    /// Changes what is wanted of a group; `change` says whether something is different. Never waits.
+    /// Adds, changes or removes a group without blocking.
+    ///
+    /// - A new group starts like one that was not adopted, and `done` is signaled immediately.
+    /// - An existing group takes on the VIPs, health checks and settings of `stack` after its
+    ///   current operation. All other resources must be unchanged, and keep running. After `done`,
+    ///   a removed VIP is never added again, and the caller must remove it from its interface.
+    ///   [`DesiredState::withheld`] is reset, because `stack` already omits the withheld VIPs.
+    /// - With `None`, the group's resources and standby instances are stopped before `done`. From
+    ///   this call on, the group is treated as unknown.
+    ///
+    /// `done` is dropped if the executor shuts down first.
+    pub fn reconfigure(&mut self, group: GroupId, stack: Option<Stack>, done: oneshot::Sender<()>) {
+        self.retiring.retain(|outbox| !outbox.is_closed());
+        match (self.groups.get(&group), stack) {
+            (Some(outbox), Some(stack)) => {
+                outbox.publish(|desired| desired.withheld.take().is_some());
+                outbox.reconfigure(Some(stack), done);
+            }
+            (Some(outbox), None) => {
+                outbox.reconfigure(None, done);
+                self.retiring.extend(self.groups.remove(&group));
+            }
+            (None, stack) => {
+                if let Some(stack) = stack {
+                    self.add(group, stack, false);
+                }
+                done.send(()).ok();
+            }
+        }
+    }
+
+    /// Changes the desired state of a group without blocking. `change` returns whether it changed
+    /// anything.
     pub fn publish(&self, id: &GroupId, change: impl FnOnce(&mut DesiredState) -> bool) {
         if let Some(outbox) = self.groups.get(id) {
             return outbox.publish(change);
@@ -168,49 +204,81 @@ impl Executor {
         }
     }
 
-    /// The same for all groups.
+    /// Like [`Self::publish`], for all groups.
     pub fn publish_all(&self, mut change: impl FnMut(&GroupId, &mut DesiredState) -> bool) {
         for (id, outbox) in &self.groups {
             outbox.publish(|desired| change(id, desired));
         }
     }
 
-    /// Hands a job over; never waits.
+    /// Queues a job without blocking.
     pub fn send(&self, job: Job) {
-        let Some(id) = job.group() else {
-            for outbox in self.groups.values() {
-                // A task that has ended needs no job.
-                drop(outbox.send(job.clone()));
+        let Some(id) = job.group().cloned() else {
+            for outbox in self.groups.values().chain(&self.retiring) {
+                outbox.send(job.clone());
             }
             return;
         };
-        if let Some(outbox) = self.groups.get(id)
-            && let Err(job) = outbox.send(job)
-        {
-            error!(?job, "resource executor has exited");
+        if self.groups.get(&id).is_some_and(|outbox| !outbox.send(job)) {
+            error!(group = %id, "resource executor has exited");
         }
     }
 
-    /// A group that this node's configuration does not name: what the core waits for is answered.
+    fn add(&mut self, id: GroupId, stack: Stack, adopted: bool) {
+        let (outbox, inbox) = inbox::channel();
+        self.groups.insert(id.clone(), outbox);
+        if let Some((new_groups, _)) = &self.thread {
+            // If the thread has panicked, the next job reports that.
+            new_groups.send(NewGroup { id, stack, inbox, adopted }).ok();
+        }
+    }
+
+    /// Answers a request for a group that is not in this node's configuration, because the core
+    /// waits for a report.
     fn refuse(&self, id: &GroupId, desired: &DesiredState) {
         let (id, reason) = (id.clone(), "the group is not in this node's configuration".to_owned());
-        let report = match (&desired.stage, desired.stop) {
+        (self.reports)(match (&desired.stage, desired.stop) {
             (Stage::Running { epoch, .. }, _) => Report::StartFailed(id, *epoch, reason),
             (Stage::Receiving(movement), _) => Report::ReceiveFailed(id, *movement, reason),
             (Stage::Stopped, Some((_, epoch))) => Report::Stopped(id, epoch),
             _ => return,
-        };
-        drop(self.reports.send(Input::Executor(report)));
+        });
     }
 }
 
 impl Drop for Executor {
     fn drop(&mut self) {
-        // What waits is worked off first; a thread that has ended needs no job.
+        // Each reconciler first handles the jobs that are already queued.
         self.send(Job::Shutdown);
-        if let Some(thread) = self.thread.take() {
-            // An error is a panic of the thread, which was printed already.
+        if let Some((new_groups, thread)) = self.thread.take() {
+            drop(new_groups);
+            // An error means that the thread panicked, which has already been printed.
             drop(thread.join());
+        }
+    }
+}
+
+/// Runs a reconciler for each new group, until the channel is closed and all of them have ended.
+async fn run_reconcilers(mut new_groups: UnboundedReceiver<NewGroup>, shared: Rc<SharedContext>) {
+    let mut tasks = JoinSet::new();
+    // A group that is removed and added again waits until its previous reconciler has ended.
+    let mut locks: BTreeMap<GroupId, Rc<Mutex<()>>> = BTreeMap::new();
+    loop {
+        tokio::select! {
+            Some(NewGroup { id, stack, inbox, adopted }) = new_groups.recv() => {
+                let lock = Rc::clone(locks.entry(id.clone()).or_default());
+                let reconciler = GroupReconciler::new(id, stack, inbox, Rc::clone(&shared));
+                tasks.spawn_local(async move {
+                    let _exclusive = lock.lock().await;
+                    reconciler.run(adopted).await;
+                });
+            }
+            Some(ended) = tasks.join_next() => match ended {
+                Ok(()) => locks.retain(|_, lock| Rc::strong_count(lock) > 1),
+                // Nothing would manage the group anymore, so the panic must end the agent.
+                Err(error) => std::panic::resume_unwind(error.into_panic()),
+            },
+            else => return,
         }
     }
 }

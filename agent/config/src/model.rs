@@ -232,6 +232,58 @@ impl Group {
         on_every_node && check.on_failure != FailurePolicy::Ignore
     }
 
+    /// Returns whether a running agent can switch from this configuration of the group to `new`
+    /// without touching any resource except the VIPs and the health checks.
+    pub fn is_reloadable_to(&self, new: &Self) -> bool {
+        // Listing every field forces a decision about each new one.
+        let Self {
+            id,
+            nodes,
+            fence,
+            virtual_mac,
+            routes,
+            rules,
+            haproxies,
+            resources: _,
+            prefer: _,
+            stickiness: _,
+            failback: _,
+            failback_delay_ns: _,
+            constraints: _,
+            tracks: _,
+            notifies: _,
+            vips: _,
+            drain_timeout_ns: _,
+            announce_interval_ns: _,
+            migration_threshold: _,
+            failure_timeout_ns: _,
+            on_conflict: _,
+            required_interfaces: _,
+        } = self;
+        (id, nodes, fence, virtual_mac) == (&new.id, &new.nodes, &new.fence, &new.virtual_mac)
+            && (routes, rules, haproxies) == (&new.routes, &new.rules, &new.haproxies)
+            && self.without_checks() == new.without_checks()
+    }
+
+    /// Returns the resources that are not health checks. A check in `requires` is replaced by its
+    /// own requirements.
+    fn without_checks(&self) -> Vec<Resource> {
+        let resolve = |resource: &Resource| {
+            let (mut seen, mut pending, mut requires) =
+                (BTreeSet::new(), Vec::from_iter(&resource.requires), Vec::new());
+            while let Some(name) = pending.pop() {
+                match self.resources.iter().find(|other| other.name == *name && other.is_health_check()) {
+                    _ if !seen.insert(name) => {}
+                    Some(check) => pending.extend(&check.requires),
+                    None => requires.push(name.clone()),
+                }
+            }
+            requires.sort();
+            Resource { requires, ..resource.clone() }
+        };
+        self.resources.iter().filter(|resource| !resource.is_health_check()).map(resolve).collect()
+    }
+
     /// Returns whether the group uses the DRBD resource with this name.
     pub fn has_drbd(&self, name: &str) -> bool {
         self.resources.iter().any(|r| matches!(&r.kind, Kind::Drbd(drbd) if drbd.resource == name))

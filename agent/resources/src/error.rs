@@ -3,7 +3,6 @@
 
 use std::{fmt, time::Duration};
 
-use super::Context;
 use baton_netlink::NetlinkError;
 
 /// An operation on a resource. It selects the timeout and appears in errors.
@@ -26,7 +25,6 @@ pub enum Operation {
     Migrate,
     AbortMigration,
     Drain,
-    Drained,
 }
 
 impl fmt::Display for Operation {
@@ -49,7 +47,6 @@ impl fmt::Display for Operation {
             Self::Migrate => "migrate",
             Self::AbortMigration => "stay",
             Self::Drain => "drain",
-            Self::Drained => "drained",
         })
     }
 }
@@ -65,7 +62,6 @@ impl Operation {
             Self::Import => "state import",
             Self::Migrate => "live migration",
             Self::AbortMigration => "switchover rollback",
-            Self::Drained => "drain check",
             other => return other.to_string(),
         };
         noun.to_owned()
@@ -106,11 +102,6 @@ pub enum ResourceError {
     UnusableState { resource: String, operation: Operation, cause: String, remedy: String },
     #[error("cannot reload {resource} because {why}; use `baton resource restart`")]
     NoReload { resource: String, why: &'static str },
-    #[error(
-        "cannot {operation} {resource} in group {group} because this resource kind has no roles; remove its role \
-         from the configuration"
-    )]
-    NoRoles { resource: String, operation: Operation, group: String },
 }
 
 impl ResourceError {
@@ -119,18 +110,13 @@ impl ResourceError {
             Self::Network { operation, .. }
             | Self::Failed { operation, .. }
             | Self::TimedOut { operation, .. }
-            | Self::UnusableState { operation, .. }
-            | Self::NoRoles { operation, .. } => *operation,
+            | Self::UnusableState { operation, .. } => *operation,
             Self::NoReload { .. } => Operation::Reload,
         }
     }
 
-    pub(super) fn no_reload(resource: &str, why: &'static str) -> Self {
+    pub fn no_reload(resource: &str, why: &'static str) -> Self {
         Self::NoReload { resource: resource.to_owned(), why }
-    }
-
-    pub(super) fn no_roles(resource: &str, operation: Operation, context: &Context) -> Self {
-        Self::NoRoles { resource: resource.to_owned(), operation, group: context.group.to_string() }
     }
 }
 

@@ -14,8 +14,8 @@ use std::{
 };
 
 use super::{
-    Context, Health, HealthEvent, Notifier, Readiness, ReloadStep, Resource, ResourceError, ResourceInfo, Timeouts,
-    Work,
+    Capabilities, Context, Drainable, Health, HealthEvent, Notifier, Readiness, Reloadable, Resource, ResourceError,
+    ResourceInfo, Restartable, Standby, StandbyMode, Timeouts, Work,
 };
 
 /// The monitor interval for a kind that otherwise only reports events. On a standby, nothing else
@@ -103,7 +103,9 @@ impl Everywhere {
     }
 
     async fn start_service(&mut self, stop_first: bool) -> Result<(), ResourceError> {
-        self.service.start_standby().done().await?;
+        if let Some(standby) = self.service.standby() {
+            standby.start_standby().done().await?;
+        }
         if stop_first {
             self.service.stop(&self.context).done().await?;
         }
@@ -122,24 +124,8 @@ impl Resource for Everywhere {
         Timeouts { start: own.monitor + own.stop + own.start, ..own }
     }
 
-    fn runs_everywhere(&self) -> bool {
-        true
-    }
-
-    fn replicates(&self) -> bool {
-        true
-    }
-
     fn probe(&mut self) -> Work<'_, Health> {
         self.service.probe()
-    }
-
-    fn start_standby(&mut self) -> Work<'_, ()> {
-        self.ensure_running()
-    }
-
-    fn standby_interval(&self) -> Option<Duration> {
-        self.monitor_interval()
     }
 
     fn start(&mut self, _context: &Context) -> Work<'_, ()> {
@@ -147,21 +133,8 @@ impl Resource for Everywhere {
         if matches!(*self.state.lock(), ServiceState::Running) { Work::ok(()) } else { self.ensure_running() }
     }
 
-    /// Checks the service first, because a planned move has time for that.
-    fn receive(&mut self, _context: &Context) -> Work<'_, ()> {
-        if self.required { self.ensure_running() } else { Work::ok(()) }
-    }
-
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
         Work::ok(())
-    }
-
-    fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
-        self.service.reload(step)
-    }
-
-    fn restart_at_next_start(&mut self) {
-        self.state.replace(ServiceState::MustRestart);
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
@@ -187,8 +160,55 @@ impl Resource for Everywhere {
             _ => Readiness::Ready,
         })
     }
+}
 
-    fn set_unmanaged(&mut self, on: bool) {
-        self.service.set_unmanaged(on);
+impl Capabilities for Everywhere {
+    fn standby(&mut self) -> Option<&mut dyn Standby> {
+        Some(self)
+    }
+
+    fn reloadable(&mut self) -> Option<&mut dyn Reloadable> {
+        self.service.reloadable()
+    }
+
+    fn restartable(&mut self) -> Option<&mut dyn Restartable> {
+        Some(self)
+    }
+
+    fn drainable(&mut self) -> Option<&mut dyn Drainable> {
+        Some(self)
+    }
+}
+
+impl Standby for Everywhere {
+    fn standby_mode(&self) -> StandbyMode {
+        StandbyMode::Clone
+    }
+
+    fn start_standby(&mut self) -> Work<'_, ()> {
+        self.ensure_running()
+    }
+
+    fn stop_standby(&mut self) -> Work<'_, ()> {
+        self.service.stop(&self.context)
+    }
+
+    fn set_unmanaged(&mut self, unmanaged: bool) {
+        if let Some(standby) = self.service.standby() {
+            standby.set_unmanaged(unmanaged);
+        }
+    }
+}
+
+impl Restartable for Everywhere {
+    fn restart_at_next_start(&mut self) {
+        self.state.replace(ServiceState::MustRestart);
+    }
+}
+
+impl Drainable for Everywhere {
+    /// Checks the service first, because a planned move has time for that.
+    fn receive(&mut self, _context: &Context) -> Work<'_, ()> {
+        if self.required { self.ensure_running() } else { Work::ok(()) }
     }
 }

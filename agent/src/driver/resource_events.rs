@@ -11,7 +11,6 @@ use baton_cluster::{
     ids::{Epoch, GroupId, Nanos},
     message::Veto,
 };
-use baton_config::{Kind, kinds::Scope};
 use baton_resources::{HealthEvent, ResourceEvent, check::CheckState};
 use baton_telemetry::{
     mark::Mark,
@@ -108,7 +107,7 @@ impl Driver {
         let Some(configured) = self.facts.config.shared.groups.get(group) else { return };
         let Some(resource) = configured.resources.iter().find(|resource| resource.name == name) else { return };
         let decides = configured.decides_eligibility(resource);
-        let follows_primary = matches!(&resource.kind, Kind::Check(check) if check.scope == Scope::Primary);
+        let follows_primary = resource.follows_primary();
         let owned = self.owned_epoch(group);
         let notice = |happened, text: &str| {
             let notice = Notice::for_group(happened, group, text).resource(name);

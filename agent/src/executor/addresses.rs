@@ -1,105 +1,161 @@
-//! What the executor does with a group's addresses besides starting and stopping them.
+//! Maintains a group's VIPs between its start and its stop: repeats announcements, passes on
+//! network events, and rebuilds the VIP resource when the withheld VIPs change.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
 use tracing::{error, info, warn};
 
-use super::{
-    AddressSource,
-    group::GroupReconciler,
-    operations::{run_on_each, run_with_timeout},
-    recurring::log_attempt,
-    stack::{Slot, Stack},
-};
-use baton_cluster::ids::GroupId;
-use baton_config::ADDRESSES;
+use super::{AddressSource, Slot, failures::log_attempt, local_group::LocalGroup};
+use baton_cluster::ids::{GroupId, Nanos};
 use baton_host::{clock, repeats::Repeats};
-use baton_netlink::{announce::Schedule, sock_diag::TcpSockets};
-use baton_resources::{Context, Operation, ResourceError, Work};
+use baton_netlink::{announce::Schedule, sock_diag::TcpSockets, watch::Event};
+use baton_resources::{Context, Operation, Resource, ResourceError};
 
-impl GroupReconciler {
-    /// Has the group serve all its VIPs but these.
-    pub(super) async fn withhold(&mut self, vips: &BTreeSet<IpAddr>) {
-        // Also while what runs of it is with the target of a planned move: they are served here still.
-        let epoch = self.running.or(self.migration.sent.map(|(_, epoch)| epoch));
-        let context = epoch.map(|epoch| self.context(epoch));
-        let Self { id, stack: Stack { slots, addresses, .. }, shared, reported, .. } = self;
-        let (slots, repeats) = (slots.iter_mut().enumerate(), &mut reported.failures.addresses);
-        let renewed = renew(id, slots, addresses, &shared.addresses, vips, context.as_ref(), repeats);
-        match renewed.await {
-            // This is tried again.
-            None => return,
-            Some(Ok(())) => reported.withheld = Some(vips.clone()),
-            Some(Err((at, error))) => {
-                reported.withheld = Some(vips.clone());
-                self.record_failure(at, &error);
-            }
-        }
-        self.schedule = epoch.map(|_| Schedule::starting_at(clock::now()));
+#[derive(Debug, Default)]
+pub(super) struct AddressTracker {
+    /// The remaining quick repeats after a takeover.
+    schedule: Option<Schedule>,
+    announced_at: Nanos,
+    /// Whether announcements were suspended, and must resume when the lease returns.
+    suspended: bool,
+    /// The VIPs that the resource omits, or `None` if it is the one that the stack came with.
+    withheld: Option<BTreeSet<IpAddr>>,
+    build_failures: Repeats,
+    event_failures: Repeats,
+}
+
+impl AddressTracker {
+    pub fn next_due(&self) -> Option<Nanos> {
+        self.schedule.as_ref().and_then(Schedule::due)
     }
 
-    /// Announces the addresses on the schedule of a takeover, and then periodically for neighbors that missed it.
-    pub(super) async fn repeat_announcement(&mut self) {
-        let (now, interval) = (clock::now(), self.stack.announce_interval);
+    /// Schedules an immediate announcement and its quick repeats.
+    pub fn announce_now(&mut self) {
+        self.schedule = Some(Schedule::starting_at(clock::now()));
+    }
+
+    /// Schedules the quick repeats of the announcement that a start has just made.
+    pub fn schedule_repeats(&mut self) {
+        let now = clock::now();
+        self.schedule.insert(Schedule::starting_at(now)).take_due(now);
+    }
+
+    pub fn stop_announcing(&mut self) {
+        (self.schedule, self.suspended) = (None, false);
+    }
+
+    /// Announces the VIPs if a quick repeat is due, or the periodic one for neighbors that missed
+    /// them all.
+    pub fn repeat_announcement(&mut self, group: &mut LocalGroup) {
+        let (now, interval, running) = (clock::now(), group.stack.announce_interval, group.state.running.is_some());
         let due = match &mut self.schedule {
             Some(schedule) => schedule.take_due(now),
-            None => self.running.is_some() && interval > 0 && now >= self.announced_at + interval,
+            None => running && interval > 0 && now >= self.announced_at + interval,
         };
-        if !due {
+        if due {
+            self.announced_at = now;
+            self.schedule.take_if(|schedule| schedule.due().is_none());
+        }
+        if !due && !running {
             return;
         }
-        self.announced_at = now;
-        self.schedule.take_if(|schedule| schedule.due().is_none());
-        // The gate would drop the frames, which the kernel reports as a full queue. All is announced again when the lease is back.
-        if !(self.shared.holds_lease)() {
-            return;
+        let holds_lease = group.holds_lease();
+        let announced = group.stack.slots.iter_mut().filter_map(|slot| slot.resource.announced());
+        if !holds_lease {
+            // The gate would drop the frames, and another node may be announcing by now. The core
+            // requests a new announcement when the lease returns.
+            announced.for_each(|vips| self.suspended |= vips.suspend_announcements());
+        } else if std::mem::take(&mut self.suspended) || due {
+            announced.for_each(|vips| vips.announce());
         }
-        let errors = run_on_each(self.stack.slots.iter_mut(), Operation::Announce, |r| r.announce()).await;
+    }
+
+    pub async fn handle_event(&mut self, group: &mut LocalGroup, event: &Event) {
+        let errors = pass_event(group.stack.slots.iter_mut(), event).await;
         log_attempt(
-            &mut self.reported.failures.announcements,
+            &mut self.event_failures,
             &errors,
-            |error| warn!(group = %self.id, %error, "cannot send gratuitous ARP or unsolicited NA"),
-            |failures| info!(group = %self.id, failures, "gratuitous ARP and unsolicited NA are sent again"),
+            |error| warn!(group = %group.id, %error, "cannot apply network change"),
+            |failures| info!(group = %group.id, failures, "network changes are applied again"),
         );
     }
 
-    /// Resets the TCP connections of the VIPs. Once the addresses are removed, the kernel can no longer tell the clients.
-    pub(super) async fn reset_connections(&self) {
-        if self.stack.vips.is_empty() {
-            return;
+    /// Makes the group serve all its VIPs except `withheld`.
+    pub async fn withhold(&mut self, group: &mut LocalGroup, withheld: &BTreeSet<IpAddr>) {
+        if let Some(resource) = self.rebuild(&group.id, group.stack.address_source.as_ref(), withheld) {
+            self.install(group, resource).await;
         }
-        let (_turn, vips) = (self.shared.resets.acquire().await, self.stack.vips.clone());
-        match tokio::task::spawn_blocking(move || TcpSockets::open()?.reset(&vips)).await {
-            Ok(Ok(0)) | Err(_) => {}
-            Ok(Ok(connections)) => info!(group = %self.id, connections, "reset the open connections"),
-            Ok(Err(error)) => warn!(group = %self.id, %error, "cannot reset the open connections"),
+    }
+
+    /// Builds a VIP resource without `withheld`. Returns `None` if the current one already omits
+    /// exactly those, or after a failure, in which case the next call tries again.
+    pub fn rebuild(
+        &mut self,
+        group: &GroupId,
+        source: Option<&AddressSource>,
+        withheld: &BTreeSet<IpAddr>,
+    ) -> Option<Box<dyn Resource>> {
+        let built = source.filter(|_| self.withheld.as_ref() != Some(withheld))?(withheld);
+        log_attempt(
+            &mut self.build_failures,
+            built.as_ref().err().as_slice(),
+            |error| error!(%group, %error, "cannot prepare the group's new VIPs; they stay blocked, will retry"),
+            |failures| info!(%group, failures, "prepared the group's new VIPs"),
+        );
+        let resource = built.ok()?;
+        self.withheld = Some(withheld.clone());
+        Some(resource)
+    }
+
+    /// Switches to the VIP resource of a new stack.
+    pub async fn reconfigure(&mut self, group: &mut LocalGroup, resource: Box<dyn Resource>) {
+        self.withheld = None;
+        self.install(group, resource).await;
+    }
+
+    async fn install(&mut self, group: &mut LocalGroup, resource: Box<dyn Resource>) {
+        let Some(at) = group.stack.slots.iter().position(|slot| slot.carries_addresses) else { return };
+        let context = group.serving_context();
+        if let Err(error) = replace(&mut group.stack.slots[at], resource, context.as_ref()).await {
+            group.record_failure(at, &error);
         }
+        self.schedule = context.map(|_| Schedule::starting_at(clock::now()));
     }
 }
 
-/// Makes the addresses of a group anew, without some VIPs, and puts them into the slot that has them; with a context they stand at once.
-/// `None`: they could not be made.
-pub(super) async fn renew<'s>(
-    id: &GroupId,
-    mut slots: impl Iterator<Item = (usize, &'s mut Slot)>,
-    addresses: &mut usize,
-    source: &AddressSource,
-    withheld: &BTreeSet<IpAddr>,
+/// Replaces the VIP resource without stopping the old one, so that the VIPs of both stay in place.
+/// With a context, the new resource is started. Otherwise, a probe tells it what is on the node.
+pub(super) async fn replace(
+    slot: &mut Slot,
+    resource: Box<dyn Resource>,
     context: Option<&Context>,
-    repeats: &mut Repeats,
-) -> Option<Result<(), (usize, ResourceError)>> {
-    let Some((at, slot)) = slots.find(|(_, slot)| slot.kind == ADDRESSES) else { return Some(Ok(())) };
-    let prepared = source(id, withheld);
-    log_attempt(
-        repeats,
-        prepared.as_ref().err().as_slice(),
-        |error| error!(group = %id, %error, "cannot prepare the group's new VIPs; they stay blocked, will retry"),
-        |failures| info!(group = %id, failures, "prepared the group's new VIPs"),
-    );
-    let (vip, count) = prepared.ok()?;
-    (slot.resource, *addresses) = (Box::new(vip), count);
-    let started = run_with_timeout(slot.resource.as_mut(), Operation::Start, |r| {
-        context.map_or_else(|| Work::ok(()), |c| r.start(c))
-    });
-    Some(started.await.map_err(|error| (at, error)))
+) -> Result<(), ResourceError> {
+    slot.resource = resource;
+    match context {
+        Some(context) => slot.run(Operation::Start, |r| r.start(context)).await,
+        None => slot.run(Operation::Probe, |r| r.probe()).await.map(drop),
+    }
+}
+
+/// Passes a network event to each resource that tracks the network, and returns the errors.
+pub(super) async fn pass_event(slots: impl Iterator<Item = &mut Slot>, event: &Event) -> Vec<ResourceError> {
+    let mut errors = Vec::new();
+    for slot in slots {
+        errors.extend(slot.run_if(Operation::Monitor, |r| Some(r.network_aware()?.on_network(event))).await.err());
+    }
+    errors
+}
+
+/// Resets the TCP connections of the VIPs. Once the addresses are removed, the kernel can no longer
+/// notify the clients.
+pub(super) async fn reset_connections(group: &LocalGroup) {
+    if group.stack.vips.is_empty() {
+        return;
+    }
+    let (_permit, vips) = (group.shared.resets.acquire().await, group.stack.vips.clone());
+    match tokio::task::spawn_blocking(move || TcpSockets::open()?.reset(&vips)).await {
+        Ok(Ok(0)) | Err(_) => {}
+        Ok(Ok(connections)) => info!(group = %group.id, connections, "reset the open connections"),
+        Ok(Err(error)) => warn!(group = %group.id, %error, "cannot reset the open connections"),
+    }
 }

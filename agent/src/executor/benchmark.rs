@@ -1,4 +1,5 @@
-//! How long the executor itself takes: it starts and stops a stack of resources that have nothing to do. For `cargo xtask bench stack`.
+//! Measures the executor's own overhead by starting and stopping resources that do nothing.
+//! `cargo xtask bench stack` uses this.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,25 +11,21 @@ use anyhow::{Context as _, bail};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use super::{Executor, ExecutorContext, Policy, Report, Slot, Stack, Stage};
-use crate::inputs::Input;
 use baton_cluster::ids::{GroupId, Nanos, VoterId};
 use baton_host::clock;
-use baton_resources::{Context, Health, Resource, Timeouts, Work};
+use baton_resources::{Capabilities, Context, Health, Resource, Timeouts, Work};
 use baton_telemetry::{history::History, recorder::Recorder};
 
-/// No operation here waits for anything.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One round, in nanoseconds from the order to the report.
+/// The durations of one round, in nanoseconds from the request to the report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StackTiming {
-    /// For the start of the stack.
     pub start: Nanos,
-    /// For its stop.
     pub stop: Nanos,
 }
 
-/// A resource whose operations are futures that are done when they are first asked.
+/// A resource whose operations are futures that complete on their first poll.
 struct Idle(String);
 
 impl Resource for Idle {
@@ -61,10 +58,12 @@ impl Resource for Idle {
     }
 }
 
-/// Starts and stops a stack of so many resources, each of which requires the one before it, so many times.
+impl Capabilities for Idle {}
+
+/// Starts and stops a chain of `resources` resources, `rounds` times.
 ///
 /// # Errors
-/// Threads that cannot be started, or an executor that reports something else than what it was asked.
+/// Fails if a thread cannot be started, or if the executor sends an unexpected report.
 pub fn measure_stack(resources: usize, rounds: u64, realtime: bool) -> anyhow::Result<Vec<StackTiming>> {
     let slots = (0..resources).map(|at| {
         let name = format!("r{at}");
@@ -75,12 +74,11 @@ pub fn measure_stack(resources: usize, rounds: u64, realtime: bool) -> anyhow::R
     let stack = Stack { slots: slots.collect(), stops_first: true, threshold: 1, ..Stack::default() };
     let (sender, mut reports) = unbounded_channel();
     let executor_context = ExecutorContext {
-        reports: sender,
+        reports: Arc::new(move |report| drop(sender.send(report))),
         recorder: Recorder::start(VoterId(1), BTreeMap::new(), History::in_memory())?,
-        handovers: std::sync::Arc::default(),
+        handovers: Arc::default(),
         flows: Arc::new(|_| Ok(Vec::new())),
         holds_lease: Box::new(|| true),
-        addresses: Box::new(|_, _| Err("no addresses are configured".to_owned())),
         adopted: BTreeSet::new(),
         max_concurrent_starts: 1,
         realtime,
@@ -88,22 +86,22 @@ pub fn measure_stack(resources: usize, rounds: u64, realtime: bool) -> anyhow::R
     let executor = Executor::start(BTreeMap::from([(group.clone(), stack)]), executor_context)?;
     let mut round = |epoch| -> anyhow::Result<StackTiming> {
         let began = clock::now();
-        executor.publish(&group, |wanted| wanted.set_stage(Stage::Running { epoch, by_move: None }));
+        executor.publish(&group, |desired| desired.set_stage(Stage::Running { epoch, by_move: None }));
         let start = wait(&mut reports, |report| matches!(report, Report::Started(..)))? - began;
         let began = clock::now();
-        executor.publish(&group, |wanted| wanted.request_stop(epoch));
+        executor.publish(&group, |desired| desired.request_stop(epoch));
         let stop = wait(&mut reports, |report| matches!(report, Report::Stopped(..)))? - began;
         Ok(StackTiming { start, stop })
     };
     (1..=rounds).map(&mut round).collect()
 }
 
-/// When a report arrived; those of how the resources run are passed over.
-fn wait(reports: &mut UnboundedReceiver<Input>, expected: impl Fn(&Report) -> bool) -> anyhow::Result<Nanos> {
+/// Waits for the expected report and returns its arrival time. Status reports are skipped.
+fn wait(reports: &mut UnboundedReceiver<Report>, expected: impl Fn(&Report) -> bool) -> anyhow::Result<Nanos> {
     loop {
         match reports.blocking_recv().context("the executor has exited")? {
-            Input::Executor(report) if expected(&report) => return Ok(clock::now()),
-            Input::Executor(Report::Run(..) | Report::Readiness(..)) => {}
+            report if expected(&report) => return Ok(clock::now()),
+            Report::Run(..) | Report::Readiness(..) => {}
             other => bail!("unexpected executor report: {other:?}"),
         }
     }

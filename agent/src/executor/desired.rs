@@ -1,5 +1,5 @@
-//! What a group shall be like on this node: one state, published anew whenever something of it changes. Its task sees the newest alone, and
-//! brings the group there.
+//! The desired state of a group on this node. It is published after every change, and the
+//! reconciler sees only the newest version.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,83 +9,84 @@ use std::{
 use baton_cluster::ids::{Epoch, Index, VoterId};
 use baton_resources::fencing::Target;
 
-/// What is wanted of a group here.
 #[derive(Clone, Debug, Default)]
 pub struct DesiredState {
-    /// What the core has ordered last. It waits for a report of each order, also of one that is like the order before.
+    /// The stage that the core requested last. The core waits for a report on each request, even if
+    /// the stage is the same as before.
     pub stage: Stage,
-    /// How many orders there were.
+    /// The number of stage requests so far.
     pub generation: u64,
-    /// The number of the last order to stop, and the epoch that ended. It is never passed over: what was ordered after it waits until all is
-    /// stopped.
+    /// The generation of the last stop request, and the epoch that it ends. A stop is never
+    /// skipped: later stages wait until it has succeeded.
     pub stop: Option<(u64, Epoch)>,
-    /// The epoch in which this node owns the group, by the log.
+    /// The epoch in which this node owns the group, according to the Raft log.
     pub owned: Option<Epoch>,
-    /// Another node owns it: once it is to be stopped, nothing here may keep its storage.
+    /// Whether another node owns the group. A stop must then release the storage unconditionally.
     pub owned_elsewhere: bool,
-    /// The planned move away from here that goes on, and its target.
+    /// The planned move away from this node that is in progress, and its target.
     pub leaving: Option<(Index, VoterId)>,
-    /// What operators have switched; nothing until the log is known.
+    /// The admin flags, or `None` until the Raft log is known.
     pub mode: Option<AdminMode>,
-    /// Whose replicas of its storage lack writes, by the log, and since which entry.
+    /// The nodes whose replicas the Raft log marks as outdated, with the index of that entry.
     pub outdated: BTreeMap<VoterId, Index>,
-    /// The VIPs that it does not serve here yet; nothing while these are the ones that it was built without.
+    /// The VIPs that must not be served here yet, or `None` for those that the stack was built
+    /// without.
     pub withheld: Option<BTreeSet<IpAddr>>,
 }
 
-/// A stage that the core orders.
+/// A stage that the core requests.
 #[derive(Clone, Debug, Default)]
 pub enum Stage {
-    /// Nothing was ordered yet.
+    /// Nothing has been requested yet.
     #[default]
     Untouched,
-    /// Nothing of it runs, but for replicas; the gate is closed.
+    /// Nothing runs except standby instances, and the gate is closed.
     Stopped,
-    /// It can take what its owner forwards, for this planned move.
+    /// The node accepts the traffic that the owner forwards during this planned move.
     Receiving(Index),
-    /// A node that lost the group cannot write to its storage any more.
+    /// A previous owner can no longer write to the group's storage.
     Fenced(Target),
-    /// It runs; its gate is open.
+    /// The group runs, and its gate is open.
     Running {
-        /// The epoch.
         epoch: Epoch,
-        /// The planned move that has made this node the owner, if it was one.
+        /// The planned move that made this node the owner, if any.
         by_move: Option<Index>,
     },
-    /// It went to another node: what is open of this epoch is served alone.
+    /// The group has moved to another node, and only the open flows of this epoch are served.
     Draining(Epoch),
 }
 
-/// What operators have switched of a group.
+/// The admin flags of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AdminMode {
-    /// Failures are only reported.
+    /// Whether failures are only reported, and not repaired.
     pub maintenance: bool,
-    /// Resources that are neither started, stopped nor restarted.
+    /// The resources that are not started, stopped or restarted.
     pub unmanaged: BTreeSet<String>,
 }
 
 impl DesiredState {
-    /// The core orders a stage. Returns that something is different, as [`Executor::publish`](super::Executor::publish) asks.
+    /// Requests a stage. Always returns true, for use in
+    /// [`Executor::publish`](super::Executor::publish).
     pub fn set_stage(&mut self, stage: Stage) -> bool {
         self.generation += 1;
         self.stage = stage;
         true
     }
 
-    /// The core orders a stop: this epoch has ended.
+    /// Requests a stop that ends `epoch`.
     pub fn request_stop(&mut self, epoch: Epoch) -> bool {
         self.set_stage(Stage::Stopped);
         self.stop = Some((self.generation, epoch));
         true
     }
 
-    /// Whether a stop was ordered after this order.
+    /// Returns whether a stop was requested after this generation.
     pub fn stops_after(&self, generation: u64) -> bool {
         self.stop.is_some_and(|(number, _)| number > generation)
     }
 
-    /// Whether this planned move away from here goes on.
+    /// Returns whether this planned move away from the node is still in progress.
     pub fn leaves_by(&self, movement: Index) -> bool {
         self.leaving.is_some_and(|(now, _)| now == movement)
     }

@@ -1,8 +1,8 @@
-//! What reaches a group's task: the newest wanted state, and jobs in order; and what of it ends something that is under way.
+//! The input of a reconciler: the newest desired state and a queue of messages. The inbox also
+//! cancels an operation in progress when the input makes it obsolete.
 
 use std::{
     collections::VecDeque,
-    future::Future,
     pin::pin,
     sync::{
         Arc,
@@ -12,173 +12,195 @@ use std::{
 
 use tokio::sync::{
     mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
-    watch,
+    oneshot, watch,
 };
 
-use super::{desired::DesiredState, jobs::Job};
+use super::{DesiredState, Job, Stack};
 use baton_cluster::ids::Index;
 
-/// Network events that may wait for one group; what comes beyond is dropped, and everything is looked at once instead.
+/// The number of network events that can be queued for one group. Further events are dropped, and
+/// the reconciler rechecks everything instead.
 pub(super) const EVENTS_MAX: usize = 4096;
 
-/// The sending side.
-#[derive(Debug)]
-pub(super) struct Outbox {
-    newest: watch::Sender<DesiredState>,
-    jobs: UnboundedSender<QueuedJob>,
-    events: Arc<EventCounter>,
+pub(super) enum Message {
+    /// A job, and the generation of the desired state when it was sent.
+    Job { generation: u64, job: Job },
+    /// See [`Executor::reconfigure`](super::Executor::reconfigure).
+    Reconfigure { stack: Option<Box<Stack>>, done: oneshot::Sender<()> },
 }
 
-/// The receiving side.
-#[derive(Debug)]
-pub(super) struct Inbox {
-    newest: watch::Receiver<DesiredState>,
-    /// What was wanted when it was looked at last.
-    pub desired: DesiredState,
-    /// It has changed since the task followed it.
-    pub changed: bool,
-    /// The number of the order that the task carries out, or has carried out last.
-    pub taken: u64,
-    queue: UnboundedReceiver<QueuedJob>,
-    /// Taken out of the queue while something was under way, oldest first.
-    pending: VecDeque<QueuedJob>,
-    /// The agent ends.
-    shutting_down: bool,
-    pub events: Arc<EventCounter>,
-}
-
-/// A job, and how many orders there were when it was sent.
-#[derive(Debug)]
-pub(super) struct QueuedJob {
-    pub generation: u64,
-    pub job: Job,
-}
-
-/// The network events in a queue.
-#[derive(Debug, Default)]
-pub(super) struct EventCounter {
-    waiting: AtomicUsize,
-    /// Some were dropped since everything was last looked at.
-    missed: AtomicBool,
-}
-
-/// What ends something that is under way.
+/// The input that cancels an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CancelOn {
-    /// Nothing: it is done to its end.
-    Never,
-    /// The end of the agent. All that follow include it.
+    /// The agent is exiting. All other variants include this one.
     Shutdown,
-    /// The group is not wanted here any more.
+    /// A stop is requested.
     Stop,
-    /// Any newer order: the group comes otherwise, or not at all.
+    /// Any newer stage is requested.
     NewStage,
-    /// A stop, or the end of this planned move away from here.
+    /// A stop is requested, or this outgoing move ends.
     MoveEnded(Index),
-    /// Whatever there is to do.
+    /// Any message or change of the desired state arrives.
     Anything,
 }
 
-/// What arrives while something is under way.
+/// Input that arrives during an operation.
 #[derive(Debug)]
-pub(super) enum Arrival<'w> {
+pub(super) enum Arrival<'d> {
     Job(Job),
-    Desired(&'w DesiredState),
+    Desired(&'d DesiredState),
 }
 
-/// The way to a group's task.
 pub(super) fn channel() -> (Outbox, Inbox) {
-    let (jobs, queue) = unbounded_channel();
+    let (messages, queue) = unbounded_channel();
     let (sender, newest) = watch::channel(DesiredState::default());
     let events = Arc::new(EventCounter::default());
-    let outbox = Outbox { newest: sender, jobs, events: Arc::clone(&events) };
-    let (wanted, pending) = (DesiredState::default(), VecDeque::new());
-    (outbox, Inbox { newest, desired: wanted, changed: false, taken: 0, queue, pending, shutting_down: false, events })
+    let outbox = Outbox { newest: sender, messages, events: Arc::clone(&events) };
+    let (desired, pending) = (DesiredState::default(), VecDeque::new());
+    (outbox, Inbox { newest, desired, changed: false, generation: 0, queue, pending, shutting_down: false, events })
+}
+
+pub(super) struct Outbox {
+    newest: watch::Sender<DesiredState>,
+    messages: UnboundedSender<Message>,
+    events: Arc<EventCounter>,
 }
 
 impl Outbox {
-    /// How many network events wait.
+    /// Returns the number of queued network events.
     #[cfg(test)]
     pub fn waiting(&self) -> usize {
         self.events.waiting.load(SeqCst)
     }
 
-    /// Changes what is wanted. The task hears of it if `change` says that something is different.
+    /// Changes the desired state, and wakes the reconciler if `change` returns true.
     pub fn publish(&self, change: impl FnOnce(&mut DesiredState) -> bool) {
         self.newest.send_if_modified(change);
     }
 
-    /// Hands a job over.
-    ///
-    /// # Errors
-    /// The job, when nobody takes it any more.
-    pub fn send(&self, job: Job) -> Result<(), Job> {
+    /// Queues a job. Returns false if the reconciler has ended.
+    pub fn send(&self, job: Job) -> bool {
         if matches!(job, Job::Network(_)) && !self.events.admit() {
-            return Ok(());
+            return true;
         }
-        let orders = self.newest.borrow().generation;
-        self.jobs.send(QueuedJob { generation: orders, job }).map_err(|refused| refused.0.job)
+        let generation = self.newest.borrow().generation;
+        self.messages.send(Message::Job { generation, job }).is_ok()
+    }
+
+    /// Queues a new configuration. If the reconciler has ended, `done` is dropped.
+    pub fn reconfigure(&self, stack: Option<Stack>, done: oneshot::Sender<()>) {
+        self.messages.send(Message::Reconfigure { stack: stack.map(Box::new), done }).ok();
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.messages.is_closed()
     }
 }
 
+/// Limits the network events in a queue to [`EVENTS_MAX`].
+#[derive(Debug, Default)]
+pub(super) struct EventCounter {
+    waiting: AtomicUsize,
+    overflowed: AtomicBool,
+}
+
 impl EventCounter {
-    /// Whether one more may wait.
     fn admit(&self) -> bool {
         if self.waiting.fetch_add(1, SeqCst) < EVENTS_MAX {
             return true;
         }
-        // Before the place is given back: whoever takes the last event out sees it.
-        self.missed.store(true, SeqCst);
+        // Set the flag before the decrement, so that the consumer of the last event sees it.
+        self.overflowed.store(true, SeqCst);
         self.waiting.fetch_sub(1, SeqCst);
         false
     }
 
-    /// One was taken out; whether some were dropped meanwhile.
-    pub fn taken(&self) -> bool {
+    /// Counts one event as handled. Returns whether events were dropped since the last call.
+    pub fn take_one(&self) -> bool {
         self.waiting.fetch_sub(1, SeqCst);
-        self.missed.swap(false, SeqCst)
+        self.overflowed.swap(false, SeqCst)
     }
 }
 
+pub(super) struct Inbox {
+    newest: watch::Receiver<DesiredState>,
+    /// The last desired state that was received.
+    desired: DesiredState,
+    /// Whether `desired` has changed since the reconciler took it.
+    changed: bool,
+    /// The generation of the stage that is being applied, or was applied last.
+    generation: u64,
+    queue: UnboundedReceiver<Message>,
+    /// The messages that arrived during an operation, oldest first.
+    pending: VecDeque<Message>,
+    shutting_down: bool,
+    events: Arc<EventCounter>,
+}
+
 impl Inbox {
-    /// The next job, or `None` once something else is wanted. The last one is [`Job::End`].
-    pub async fn next(&mut self) -> Option<QueuedJob> {
+    /// Returns the next message, or `None` if the desired state has changed. The last message is
+    /// [`Job::Shutdown`].
+    pub async fn next(&mut self) -> Option<Message> {
         if self.changed {
             return None;
         }
-        let end = QueuedJob { generation: self.taken, job: Job::Shutdown };
-        let sent = match self.pending.pop_front() {
-            Some(sent) => sent,
-            None if self.shutting_down => end,
+        let shutdown = Message::Job { generation: self.generation, job: Job::Shutdown };
+        let message = match self.pending.pop_front() {
+            Some(message) => message,
+            None if self.shutting_down => shutdown,
             None => tokio::select! {
                 biased;
                 Ok(()) = self.newest.changed() => {
                     self.refresh();
                     return None;
                 }
-                sent = self.queue.recv() => sent.unwrap_or(end),
+                message = self.queue.recv() => message.unwrap_or(shutdown),
             },
         };
-        // What was wanted when it was sent comes first.
+        // A desired state that was published before the message must be applied before it.
         if self.newest.has_changed().unwrap_or(false) {
             self.refresh();
         }
-        Some(sent)
+        Some(message)
     }
 
-    fn refresh(&mut self) {
-        self.desired.clone_from(&self.newest.borrow_and_update());
+    /// Returns the desired state, and clears [`Self::has_changed`].
+    pub fn take_desired(&mut self) -> DesiredState {
+        self.changed = false;
+        self.desired.clone()
+    }
+
+    pub fn has_changed(&self) -> bool {
+        self.changed
+    }
+
+    /// Makes the reconciler apply the desired state again without waiting.
+    pub fn mark_changed(&mut self) {
         self.changed = true;
     }
 
-    /// Does something to its end, unless something arrives that ends it: then it is dropped, and `None` returned. Jobs that arrive
-    /// meanwhile wait.
-    pub async fn run_cancellable<T>(&mut self, cancel_on: CancelOn, work: impl Future<Output = T>) -> Option<T> {
-        let waits = async |arrival: Arrival<'_>| if let Arrival::Job(job) = arrival { Some(job) } else { None };
-        self.run_cancellable_with(cancel_on, work, waits).await
+    pub fn generation(&self) -> u64 {
+        self.generation
     }
 
-    /// The same; what arrives meanwhile goes to `takes` first, which hands back the jobs that have to wait.
+    /// Records that the stage of this generation is being applied. Only newer stages cancel it.
+    pub fn begin(&mut self, generation: u64) {
+        self.generation = generation;
+    }
+
+    pub fn events(&self) -> &Arc<EventCounter> {
+        &self.events
+    }
+
+    /// Runs `work` to completion, or drops it and returns `None` once `cancel_on` applies. Messages
+    /// that arrive in the meantime are kept for later.
+    pub async fn run_cancellable<T>(&mut self, cancel_on: CancelOn, work: impl Future<Output = T>) -> Option<T> {
+        let keep = async |arrival: Arrival<'_>| if let Arrival::Job(job) = arrival { Some(job) } else { None };
+        self.run_cancellable_with(cancel_on, work, keep).await
+    }
+
+    /// Like [`Self::run_cancellable`], but passes jobs and desired states to `intercept` as they
+    /// arrive. It returns the jobs that must wait.
     pub async fn run_cancellable_with<T>(
         &mut self,
         cancel_on: CancelOn,
@@ -194,26 +216,34 @@ impl Inbox {
                     self.refresh();
                     intercept(Arrival::Desired(&self.desired)).await;
                 }
-                sent = self.queue.recv() => match sent {
-                    None | Some(QueuedJob { job: Job::Shutdown, .. }) => self.shutting_down = true,
-                    Some(QueuedJob { generation: orders, job }) => {
-                        self.pending.extend(intercept(Arrival::Job(job)).await.map(|job| QueuedJob { generation: orders, job }));
+                message = self.queue.recv() => match message {
+                    None | Some(Message::Job { job: Job::Shutdown, .. }) => self.shutting_down = true,
+                    Some(Message::Job { generation, job }) => {
+                        let kept = intercept(Arrival::Job(job)).await;
+                        self.pending.extend(kept.map(|job| Message::Job { generation, job }));
                     }
+                    Some(message) => self.pending.push_back(message),
                 }
             }
         }
         None
     }
 
+    fn refresh(&mut self) {
+        self.desired.clone_from(&self.newest.borrow_and_update());
+        self.changed = true;
+    }
+
     fn is_cancelled(&self, cancel_on: CancelOn) -> bool {
-        let stops = self.shutting_down || self.desired.stops_after(self.taken);
-        match cancel_on {
-            CancelOn::Never => false,
-            CancelOn::Shutdown => self.shutting_down,
-            CancelOn::Stop => stops,
-            CancelOn::NewStage => self.shutting_down || self.desired.generation > self.taken,
-            CancelOn::MoveEnded(movement) => stops || !self.desired.leaves_by(movement),
-            CancelOn::Anything => self.shutting_down || self.changed || !self.pending.is_empty(),
-        }
+        self.shutting_down
+            || match cancel_on {
+                CancelOn::Shutdown => false,
+                CancelOn::Stop => self.desired.stops_after(self.generation),
+                CancelOn::NewStage => self.desired.generation > self.generation,
+                CancelOn::MoveEnded(movement) => {
+                    self.desired.stops_after(self.generation) || !self.desired.leaves_by(movement)
+                }
+                CancelOn::Anything => self.changed || !self.pending.is_empty(),
+            }
     }
 }

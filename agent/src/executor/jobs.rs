@@ -1,4 +1,4 @@
-//! What the executor is told once, and what it answers.
+//! The one-time jobs that the executor receives, and the reports that it sends.
 
 use std::sync::Arc;
 
@@ -11,67 +11,57 @@ use baton_netlink::watch::Event;
 use baton_resources::ReloadStep;
 use baton_telemetry::run::GroupRun;
 
-/// What happened, or is asked for once. What lasts is in [`Wanted`](super::Wanted).
+/// An event or a one-time request. Lasting state is in [`DesiredState`](super::DesiredState).
 #[derive(Clone, Debug)]
 pub enum Job {
-    /// Tell the new owner which flows without connections this node goes on serving.
+    /// Send the new owner the connectionless flows that this node keeps serving.
     SendFlows {
-        /// The group.
         group: GroupId,
-        /// Its row in the gate.
+        /// The group's slot in the gate.
         slot: u32,
-        /// The epoch whose flows drain.
+        /// The epoch whose flows are draining.
         epoch: Epoch,
         /// The new owner.
         to: VoterId,
     },
-    /// Announce a group's addresses again, and repeat it on the schedule.
+    /// Announce a group's VIPs again, with the quick repeats of a takeover.
     Announce(GroupId),
-    /// Look again whether the groups could be taken over here.
+    /// Check now whether this node could take over each group.
     CheckReadiness,
-    /// The instances of the group's agents have changed somewhere: look at the ones here now.
+    /// Monitor the group's resources now, because their instances on another node have changed.
     MonitorNow(GroupId),
-    /// A resource of a group reports that it has died.
+    /// The named resource has died with this exit status.
     Died(GroupId, String, String),
-    /// Something changed in the network.
+    /// A link, an address or a route has changed.
     Network(Arc<Event>),
-    /// Carry out an operator's order for a resource, and send [`Report::Answer`].
-    Operate {
-        /// The group.
-        group: GroupId,
-        /// The resource.
-        resource: String,
-        /// What to do.
-        action: Action,
-        /// Who waits for the answer.
-        ticket: Ticket,
-    },
-    /// Forget what failed of a resource, or of all of the group, and try again at once what could not be stopped.
+    /// Perform an operator's request for a resource, and send [`Report::Answer`].
+    Operate { group: GroupId, resource: String, action: Action, ticket: Ticket },
+    /// Clear the failures of one resource or of the whole group, and retry a blocked stop now.
     Cleanup(GroupId, Option<String>),
-    /// End the group's task.
+    /// End the reconciler, and leave the resources as they are.
     Shutdown,
 }
 
-/// What an operator can order for a resource.
+/// An operator's request for a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Stop it and what requires it, and start them again.
+    /// Stop the resource and its dependents, and start them again.
     Restart,
     /// Perform one step of a reload.
     Reload(ReloadStep),
 }
 
-/// Identifies an operator's order.
+/// Identifies an operator's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
-    /// The member on which the order was given.
+    /// The member that received the request.
     pub requester: VoterId,
-    /// The order's number there.
+    /// The request's number on that member.
     pub number: u64,
 }
 
 impl Job {
-    /// The group that it is for; `None`: all of them.
+    /// Returns the group that the job is for, or `None` if it is for all groups.
     pub fn group(&self) -> Option<&GroupId> {
         match self {
             Self::SendFlows { group, .. }
@@ -85,34 +75,35 @@ impl Job {
     }
 }
 
-/// What the executor has done.
+/// The outcome of a stage or a job, or a change that a reconciler has observed.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "it travels inside `Input`, which is as large anyway")]
+#[expect(clippy::large_enum_variant, reason = "reports are rare, and boxing would allocate on the failover path")]
 pub enum Report {
-    /// The group runs.
     Started(GroupId, Epoch),
-    /// Nothing of the group runs here any more.
+    /// Nothing of the group runs on this node anymore, except standby instances.
     Stopped(GroupId, Epoch),
-    /// The fences of the group have verified that a node can write to its storage no more, and which they are; or why not.
+    /// The names of the fences that verified that a node can no longer write, or the error.
     Fenced(GroupId, Writer, Result<String, String>),
-    /// A node's replica of the group's storage has all writes again. It was looked at after the entry that had called it outdated.
+    /// A node's replica has all writes again. It was checked after the entry with this index marked
+    /// it as outdated.
     CaughtUp(GroupId, VoterId, Index),
-    /// It lacks writes, and the log has not said so here.
+    /// A node's replica is missing writes, although the Raft log does not say so.
     Behind(GroupId, VoterId),
-    /// The group can receive, for a planned move.
+    /// This node is ready to receive traffic for the planned move with this index.
     Received(GroupId, Index),
-    /// It cannot; what was begun of it is stopped by the core.
+    /// The preparation for a planned move failed. The core requests a stop of what was prepared.
     ReceiveFailed(GroupId, Index, String),
     /// The outcome of [`Job::Operate`].
     Answer(Ticket, Result<String, String>),
-    /// A letter for another agent.
+    /// A message for another agent.
     Message(VoterId, PeerMessage),
-    /// Whether a group could be taken over here; the text says why not.
+    /// Why this node cannot take over the group, or `None` if it can.
     Readiness(GroupId, Option<String>),
-    /// A resource of a running group failed beyond what a restart in place mends: the group is to be given up.
+    /// A resource of the running group has failed and cannot be restarted in place, so the group
+    /// must be released.
     Failed(GroupId, Epoch, String),
-    /// How the group's resources run here now; told at each change.
+    /// The state of the group's resources, which is sent after every change.
     Run(GroupId, GroupRun),
-    /// The group could not be started; what was started of it has been stopped.
+    /// The group could not be started, so it must be released.
     StartFailed(GroupId, Epoch, String),
 }

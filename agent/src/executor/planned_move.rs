@@ -1,218 +1,249 @@
-//! What a planned move asks of a group: to receive, to tell what it knows, to drain.
+//! A group's part in a planned move. The owner exports its resources' state and later drains, and
+//! the target prepares to receive traffic.
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tracing::{error, warn};
 
 use super::{
-    Report,
-    group::GroupReconciler,
-    inbox::CancelOn,
-    monitoring::unready,
-    operations::{run_on_each, run_with_timeout},
+    DesiredState, Report, Slot,
+    addresses::AddressTracker,
+    inbox::{CancelOn, Inbox},
+    live_migration::{self, Migrator},
+    local_group::LocalGroup,
+    monitoring::unready_reason,
 };
-use crate::{
-    inputs::Input,
-    peer_message::{FLOWS_MAX, PeerMessage},
-};
+use crate::peer_message::{FLOWS_MAX, PeerMessage};
 use baton_backplane::channel::MESSAGE_BYTES_MAX;
 use baton_cluster::ids::{Epoch, Index, MILLISECOND, Nanos, VoterId};
 use baton_host::clock;
 use baton_kernel::Flow;
-use baton_resources::{EXPORT_BYTES_MAX, Operation};
+use baton_resources::{Context, EXPORT_BYTES_MAX, Operation, ResourceError, Work};
 use baton_telemetry::mark::Mark;
 
-/// How long a target waits for what the owner's resources know: longer than they take to tell. Without an answer they start with what
-/// they have.
+/// How long the target waits for the owner's handover message, which is longer than an export
+/// takes. Without the message, the resources start with their local state.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often the owner tells what they know, until the move is over: a letter may be lost.
+/// How often the owner repeats the handover message until the move ends, because it can be lost.
 const RESEND_INTERVAL: Nanos = 1_000 * MILLISECOND;
-/// How long after its addresses a group's services are asked to drain. HAProxy is reloaded for that, and sends its clients away: by then the
-/// neighbours have heard three announcements, and the move has the processors to itself.
+/// How long after the VIPs the other resources begin to drain. A drain can reload a service and
+/// send its clients away. By then, the neighbors have received three announcements, and the move no
+/// longer needs the CPUs.
 const SERVICE_DRAIN_DELAY: Duration = Duration::from_millis(250);
-/// What it tells of a resource that it has sent as it ran.
+/// The exported state of a resource that was migrated live. This is part of the wire format.
 const MIGRATED_MARKER: &str = "sent as it runs";
-// It goes over as text within text, which may double it.
+
+// The state is embedded as a JSON string, and escaping can double its size.
 const _: () = assert!(2 * EXPORT_BYTES_MAX < MESSAGE_BYTES_MAX);
 
-/// What the owner of a group tells the target of a planned move.
-#[derive(Debug)]
-pub(super) struct PendingHandover {
-    pub movement: Index,
-    pub to: VoterId,
-    pub message: PeerMessage,
-    /// When it is sent again.
-    pub due: Nanos,
+/// The owner's side of a planned move, up to the change of ownership.
+#[derive(Debug, Default)]
+pub(super) struct OutgoingMove {
+    /// The last move for which the resources were exported.
+    exported: Option<Index>,
+    handover: Option<PendingHandover>,
+    migrator: Migrator,
 }
 
-impl GroupReconciler {
-    /// Makes the group able to receive: what the owner's resources know first.
-    pub(super) async fn receive(&mut self, movement: Index) {
-        let report = match self.try_receive(movement).await {
-            // The move is over.
-            None => return,
-            Some(Ok(())) => Report::Received(self.id.clone(), movement),
-            Some(Err(reason)) => {
-                // The next look at its readiness takes this back.
-                self.reported.unready = Some(reason.clone());
-                Report::ReceiveFailed(self.id.clone(), movement, reason)
-            }
-        };
-        self.report(report);
+#[derive(Debug)]
+struct PendingHandover {
+    movement: Index,
+    to: VoterId,
+    message: PeerMessage,
+    /// When the message is sent again.
+    due: Nanos,
+}
+
+impl OutgoingMove {
+    pub fn next_due(&self) -> Option<Nanos> {
+        self.handover.as_ref().map(|handover| handover.due)
     }
 
-    /// `None`: a job ended it.
-    async fn try_receive(&mut self, movement: Index) -> Option<Result<(), String>> {
-        let context = self.context(0);
-        // Whoever cannot take it says so before the owner has sent what runs: afterwards that could only begin anew.
-        let comes_along = self.stack.migrating().is_some();
-        for slot in &mut self.stack.slots {
-            let within = slot.resource.timeouts().of(Operation::Readiness);
-            if let Some(why) = unready(slot.resource.as_mut(), within).await {
-                return Some(Err(why));
-            }
-            if comes_along
-                && slot.resource.runs_everywhere()
-                && let Err(error) =
-                    run_with_timeout(slot.resource.as_mut(), Operation::Receive, |r| r.receive(&context)).await
-            {
-                return Some(Err(error.to_string()));
-            }
-        }
-        let mut known = BTreeMap::new();
-        if self.stack.transfers_state {
-            let sending =
-                self.stack.migrating().map(|at| self.stack.slots[at].resource.timeouts().of(Operation::Migrate));
-            let within = HANDOVER_TIMEOUT + sending.unwrap_or_default();
-            let Self { inbox, shared, id, .. } = self;
-            let reported = shared.handovers.take(id, movement, within);
-            match inbox.run_cancellable(CancelOn::NewStage, reported).await? {
-                Some(Ok(resources)) => known = resources,
-                Some(Err(why)) => return Some(Err(format!("the owner cannot hand over the group now: {why}"))),
-                // What runs may have left there, or not.
-                None if sending.is_some() => {
-                    return Some(Err("the owner did not confirm the result of the live migration".to_owned()));
-                }
-                None => {
-                    warn!(group = %self.id, "no resource state received from the owner; continuing with local state")
-                }
-            }
-        }
-        for slot in &mut self.stack.slots {
-            let resource = slot.resource.as_mut();
-            if resource.migrates() && known.contains_key(resource.name()) {
-                self.migration.arrived = Some(movement);
-            }
-            // What must not run twice is not touched before its owner has stopped it.
-            if self.stack.stops_first && !resource.runs_everywhere() {
-                continue;
-            }
-            if let Some(text) = known.get(resource.name())
-                && let Err(error) = run_with_timeout(resource, Operation::Import, |r| r.import(text.as_bytes())).await
-            {
-                return Some(Err(error.to_string()));
-            }
-            let resource = slot.resource.as_mut();
-            if let Err(error) = run_with_timeout(resource, Operation::Receive, |r| r.receive(&context)).await {
-                return Some(Err(error.to_string()));
-            }
-        }
-        Some(Ok(()))
+    pub fn cancel_handover(&mut self) {
+        self.handover = None;
     }
 
-    /// Tells the target of a planned move what the resources here know.
-    pub(super) async fn export(&mut self, movement: Index, to: VoterId) {
-        if !self.stack.transfers_state {
+    pub fn reset_backoff(&mut self) {
+        self.migrator.reset_backoff();
+    }
+
+    /// Rolls back a move that has ended, and begins a new one.
+    pub async fn reconcile(
+        &mut self,
+        group: &mut LocalGroup,
+        inbox: &mut Inbox,
+        addresses: &mut AddressTracker,
+        desired: &DesiredState,
+    ) {
+        self.handover.take_if(|handover| !desired.leaves_by(handover.movement));
+        // If another node has owned the group since, the core has requested a stop instead.
+        if let Some((movement, epoch)) = group.state.sent
+            && !desired.leaves_by(movement)
+            && desired.owned == Some(epoch)
+        {
+            live_migration::resume(group, inbox, movement).await;
+        }
+        let Some((movement, to)) = desired.leaving else { return };
+        if self.exported.replace(movement) == Some(movement) || !group.stack.transfers_state {
             return;
         }
-        let (mut resources, mut refused) = (BTreeMap::new(), None);
-        for slot in &mut self.stack.slots {
-            let name = slot.resource.name().to_owned();
-            let known = run_with_timeout(slot.resource.as_mut(), Operation::Export, |r| r.export()).await;
-            match known.map(String::from_utf8) {
-                Ok(Ok(text)) if text.is_empty() => {}
-                Ok(Ok(text)) => drop(resources.insert(name, text)),
-                Ok(Err(error)) => refused = Some(format!("the exported state of {name} is not valid UTF-8: {error}")),
-                Err(error) => refused = Some(error.to_string()),
+        let (resources, refused) = match export(group).await {
+            Err(why) => {
+                warn!(group = %group.id, reason = why, "move refused because resource state would be lost");
+                (BTreeMap::new(), Some(why))
             }
-        }
-        let bytes = resources.values().map(String::len).sum::<usize>();
-        if bytes > EXPORT_BYTES_MAX {
-            refused = Some(format!(
-                "the exported resource state is {bytes} bytes, which exceeds the limit of {EXPORT_BYTES_MAX}"
-            ));
-        }
-        if let Some(why) = &refused {
-            warn!(group = %self.id, reason = why, "move refused because resource state would be lost");
-            resources.clear();
-        } else {
-            match self.migrate(movement, to).await {
+            Ok(mut resources) => match self.migrator.migrate(group, inbox, addresses, (movement, to)).await {
                 None => return,
-                Some(Ok(sent)) => resources.extend(sent.map(|name| (name, MIGRATED_MARKER.to_owned()))),
-                Some(Err(why)) => refused = Some(why),
-            }
-        }
-        let stays = refused.is_some();
-        let message = PeerMessage::Handover { group: self.id.clone(), movement, resources, refused };
-        self.migration.handover = Some(PendingHandover { movement, to, message, due: 0 });
-        self.resend_handover();
-        if stays {
-            self.resume(movement).await;
+                Some(Ok(migrated)) => {
+                    resources.extend(migrated.map(|name| (name, MIGRATED_MARKER.to_owned())));
+                    (resources, None)
+                }
+                Some(Err(why)) => (resources, Some(why)),
+            },
+        };
+        let is_refused = refused.is_some();
+        let message = PeerMessage::Handover { group: group.id.clone(), movement, resources, refused };
+        self.handover = Some(PendingHandover { movement, to, message, due: 0 });
+        self.resend_handover(group);
+        if is_refused {
+            live_migration::resume(group, inbox, movement).await;
         }
     }
 
-    /// Tells the target again what it may not have heard: it waits for that.
-    pub(super) fn resend_handover(&mut self) {
+    /// Sends the handover message if it is due. The target waits for it.
+    pub fn resend_handover(&mut self, group: &LocalGroup) {
         let now = clock::now();
-        let Some(handover) = self.migration.handover.as_mut().filter(|handover| handover.due <= now) else { return };
-        handover.due = now + RESEND_INTERVAL;
-        let (to, message) = (handover.to, handover.message.clone());
-        self.report(Report::Message(to, message));
+        if let Some(handover) = self.handover.as_mut().filter(|handover| handover.due <= now) {
+            handover.due = now + RESEND_INTERVAL;
+            group.report(Report::Message(handover.to, handover.message.clone()));
+        }
     }
+}
 
-    /// Tells the new owner which flows without connections this node goes on serving. It accepts none any more, so these are all. The
-    /// table is read on a thread of its own: a full one takes longer than other groups can wait.
-    pub(super) fn send_flows(&self, slot: u32, epoch: Epoch, to: VoterId) {
-        let (group, source, reports) = (self.id.clone(), Arc::clone(&self.shared.flows), self.shared.reports.clone());
-        tokio::task::spawn_blocking(move || {
-            let flows = source(slot).unwrap_or_else(|error| {
-                warn!(%group, %error, "cannot read connectionless flows; they will move to the new owner");
-                Vec::new()
-            });
-            let mut messages: Vec<Vec<Flow>> = flows.chunks(FLOWS_MAX).map(<[Flow]>::to_vec).collect();
-            let last = messages.pop().unwrap_or_default();
-            let messages = messages.into_iter().map(|flows| (flows, false)).chain([(last, true)]);
-            for (flows, last) in messages {
-                let handover = PeerMessage::Flows { group: group.clone(), epoch, flows, last };
-                // The driver ends first only at a stop.
-                drop(reports.send(Input::Executor(Report::Message(to, handover))));
+/// Returns the state of each resource that has any, by resource name.
+async fn export(group: &mut LocalGroup) -> Result<BTreeMap<String, String>, String> {
+    let mut resources = BTreeMap::new();
+    for slot in &mut group.stack.slots {
+        let bytes = slot.run_if(Operation::Export, |r| Some(r.stateful()?.export())).await;
+        let name = slot.resource.name();
+        let text = String::from_utf8(bytes.map_err(|error| error.to_string())?)
+            .map_err(|error| format!("the exported state of {name} is not valid UTF-8: {error}"))?;
+        if !text.is_empty() {
+            resources.insert(name.to_owned(), text);
+        }
+    }
+    match resources.values().map(String::len).sum::<usize>() {
+        ..=EXPORT_BYTES_MAX => Ok(resources),
+        bytes => {
+            Err(format!("the exported resource state is {bytes} bytes, which exceeds the limit of {EXPORT_BYTES_MAX}"))
+        }
+    }
+}
+
+/// Prepares the target of a move, using the state from the owner. An error refuses the move, and
+/// `None` means that the move has ended.
+pub(super) async fn receive(group: &mut LocalGroup, inbox: &mut Inbox, movement: Index) -> Option<Result<(), String>> {
+    let context = group.context(0);
+    let migration_timeout =
+        group.stack.migrating().map(|at| group.stack.slots[at].resource.timeouts().of(Operation::Migrate));
+    // Refuse before the owner migrates a resource, because afterward it could only be restarted.
+    for slot in &mut group.stack.slots {
+        let timeout = slot.resource.timeouts().of(Operation::Readiness);
+        if let Some(why) = unready_reason(slot, timeout).await {
+            return Some(Err(why));
+        }
+        if migration_timeout.is_some()
+            && slot.standby_mode.is_symmetric()
+            && let Err(error) = prepare(slot, None, &context).await
+        {
+            return Some(Err(error.to_string()));
+        }
+    }
+    let mut states = BTreeMap::new();
+    if group.stack.transfers_state {
+        let timeout = HANDOVER_TIMEOUT + migration_timeout.unwrap_or_default();
+        let handover = group.shared.handovers.take(&group.id, movement, timeout);
+        match inbox.run_cancellable(CancelOn::NewStage, handover).await? {
+            Some(Ok(resources)) => states = resources,
+            Some(Err(why)) => return Some(Err(format!("the owner cannot hand over the group now: {why}"))),
+            // The resource may or may not have left the owner.
+            None if migration_timeout.is_some() => {
+                return Some(Err("the owner did not confirm the result of the live migration".to_owned()));
             }
+            None => warn!(group = %group.id, "no resource state received from the owner; continuing with local state"),
+        }
+    }
+    for slot in &mut group.stack.slots {
+        let state = states.get(slot.resource.name());
+        if slot.migrates && state.is_some() {
+            group.state.arrived = Some(movement);
+        }
+        // In a group that must not run twice, only symmetric resources may be touched before the
+        // owner has stopped.
+        if (!group.stack.stops_first || slot.standby_mode.is_symmetric())
+            && let Err(error) = prepare(slot, state, &context).await
+        {
+            return Some(Err(error.to_string()));
+        }
+    }
+    Some(Ok(()))
+}
+
+/// Imports the owner's state, if there is any, and lets the resource prepare for traffic.
+async fn prepare(slot: &mut Slot, state: Option<&String>, context: &Context) -> Result<(), ResourceError> {
+    if let Some(state) = state {
+        let unsupported = ResourceError::UnusableState {
+            resource: slot.resource.name().to_owned(),
+            operation: Operation::Import,
+            cause: format!("received {} bytes, but this resource kind has no state to import", state.len()),
+            remedy: "run the same Baton version and configuration on both nodes".to_owned(),
+        };
+        slot.run(Operation::Import, |r| {
+            r.stateful().map_or(Work::Done(Err(unsupported)), |r| r.import(state.as_bytes()))
+        })
+        .await?;
+    }
+    slot.run_if(Operation::Receive, |r| Some(r.drainable()?.receive(context))).await
+}
+
+/// Lets the open connections finish after the group has moved to another node.
+pub(super) async fn drain(group: &mut LocalGroup, inbox: &mut Inbox, epoch: Epoch) {
+    // The services that run everywhere serve the open connections, and are polled as on a standby.
+    (group.state.running, group.state.adopted, group.state.at_rest) = (None, false, true);
+    drain_slots(group, epoch, |slot| slot.carries_addresses).await;
+    group.mark(Mark::Draining { group: group.id.clone(), epoch });
+    // If the group returns during the delay, it waits for nothing and its services are untouched.
+    if group.stack.slots.iter().any(|slot| !slot.carries_addresses)
+        && inbox.run_cancellable(CancelOn::NewStage, tokio::time::sleep(SERVICE_DRAIN_DELAY)).await.is_some()
+    {
+        drain_slots(group, epoch, |slot| !slot.carries_addresses).await;
+    }
+}
+
+async fn drain_slots(group: &mut LocalGroup, epoch: Epoch, select: impl Fn(&Slot) -> bool) {
+    let context = group.context(epoch);
+    for slot in group.stack.slots.iter_mut().rev().filter(|slot| select(slot)) {
+        if let Err(error) = slot.run_if(Operation::Drain, |r| Some(r.drainable()?.drain(&context))).await {
+            error!(group = %group.id, %error, "cannot drain resource; open connections may break");
+        }
+    }
+}
+
+/// Sends the new owner the connectionless flows that this node keeps serving. The list is complete,
+/// because the node accepts no new flows. Reading a full table would delay the other groups, so it
+/// runs on another thread.
+pub(super) fn send_flows(group: &LocalGroup, slot: u32, epoch: Epoch, to: VoterId) {
+    let (source, reports) = (Arc::clone(&group.shared.flows), Arc::clone(&group.shared.reports));
+    let group = group.id.clone();
+    tokio::task::spawn_blocking(move || {
+        let flows = source(slot).unwrap_or_else(|error| {
+            warn!(%group, %error, "cannot read connectionless flows; they will move to the new owner");
+            Vec::new()
         });
-    }
-
-    /// The group went to another node: what is open goes on, and nobody is told of the addresses any more.
-    pub(super) async fn drain(&mut self, epoch: Epoch) {
-        (self.running, self.migration.handover, self.adopted) = (None, None, false);
-        self.schedule = None;
-        // What runs everywhere serves the open connections, and is looked after as on a standby.
-        self.stop.at_rest = true;
-        let addresses = self.stack.slots.len().saturating_sub(1);
-        self.drain_slots(addresses..self.stack.slots.len(), epoch).await;
-        self.shared.recorder.mark(clock::now(), Mark::Draining { group: self.id.clone(), epoch });
-        // A group that comes back meanwhile waits for nothing, and its services go on as they are.
-        if addresses > 0
-            && self.inbox.run_cancellable(CancelOn::NewStage, tokio::time::sleep(SERVICE_DRAIN_DELAY)).await.is_some()
-        {
-            self.drain_slots(0..addresses, epoch).await;
+        let mut chunks: Vec<Vec<Flow>> = flows.chunks(FLOWS_MAX).map(<[Flow]>::to_vec).collect();
+        let last = chunks.pop().unwrap_or_default();
+        for (flows, last) in chunks.into_iter().map(|flows| (flows, false)).chain([(last, true)]) {
+            reports(Report::Message(to, PeerMessage::Flows { group: group.clone(), epoch, flows, last }));
         }
-    }
-
-    async fn drain_slots(&mut self, slots: Range<usize>, epoch: Epoch) {
-        let context = self.context(epoch);
-        for error in
-            run_on_each(self.stack.slots[slots].iter_mut().rev(), Operation::Drain, |r| r.drain(&context)).await
-        {
-            error!(group = %self.id, %error, "cannot drain resource; open connections may break");
-        }
-    }
+    });
 }

@@ -1,126 +1,63 @@
-//! What one group consists of, and in which order its parts start: each once what it requires runs. They stop the other way round.
+//! The resources of one group and their dependency order. A resource starts once everything that it
+//! requires is running, and resources stop in the opposite order.
 
 use std::{collections::BTreeSet, net::IpAddr, path::PathBuf};
 
-use baton_cluster::ids::{Nanos, VoterId};
-use baton_resources::Resource;
-use baton_resources::fencing::Fence;
+use futures::{StreamExt as _, stream::FuturesUnordered};
 
-/// What one group consists of.
+use super::Slot;
+use baton_cluster::ids::{Nanos, VoterId};
+use baton_resources::{Resource, ResourceError, fencing::Fence};
+
+/// Builds the resource with a group's VIPs, except the given withheld ones.
+pub type AddressSource = Box<dyn Fn(&BTreeSet<IpAddr>) -> Result<Box<dyn Resource>, String> + Send>;
+
+/// The resources and settings of one group on this node.
 #[derive(Default)]
 pub struct Stack {
-    /// Its resources, in an order in which they may start one after the other.
     pub slots: Vec<Slot>,
-    /// How many addresses they carry, for the flight recorder.
-    pub addresses: usize,
-    /// The VIPs whose connections are reset when the group stops. Empty without a gate, where the addresses must go first.
+    /// Rebuilds the slot that carries the addresses when the withheld VIPs change.
+    pub address_source: Option<AddressSource>,
+    /// The VIPs whose connections are reset when the group stops. The set is empty without a gate,
+    /// because the addresses must then be removed first.
     pub vips: BTreeSet<IpAddr>,
-    /// The interval at which the owner announces the addresses again; 0 for never.
+    /// The interval at which the owner announces the VIPs again, or 0 for never.
     pub announce_interval: Nanos,
-    /// Whether a resource needs to know what the owner's knows before a planned move.
+    /// Whether the target of a planned move waits for a handover message from the owner.
     pub transfers_state: bool,
-    /// The other nodes that have a replica of its storage.
+    /// The other nodes that have a replica of the group's storage.
     pub replicas: Vec<VoterId>,
-    /// What keeps a node that lost it from writing to its storage.
+    /// The fences that keep a previous owner from writing to the group's storage.
     pub fences: Vec<Box<dyn Fence>>,
-    /// Whether it must not run twice: it is stopped before its group is given up.
+    /// Whether the group must not run twice, and is therefore stopped before it is released.
     pub stops_first: bool,
-    /// Whether it is taken off the network while this node has no lease: the next owner starts it without waiting for this node's word.
+    /// Whether the group is disconnected from the network while this node has no lease, because the
+    /// next owner starts it without waiting for this node.
     pub isolates: bool,
-    /// So many failures of one resource are too many.
+    /// The number of failures of one resource that releases the group.
     pub threshold: u32,
-    /// After how long a failure is forgotten.
+    /// The time after which a failure no longer counts.
     pub failure_timeout: Nanos,
-    /// Where the next agent finds which of its resources are unmanaged.
+    /// The file that tells the next agent which resources are unmanaged.
     pub unmanaged: Option<PathBuf>,
 }
 
-/// One resource and its place.
-pub struct Slot {
-    /// The resource.
-    pub resource: Box<dyn Resource>,
-    /// Its name within its group, for `requires` and orders.
-    pub name: String,
-    /// The word of its kind, for people.
-    pub kind: &'static str,
-    /// What it holds on the machine while it runs ([`Kind::holds`](baton_config::Kind::holds)).
-    pub holds: Option<String>,
-    /// The slots that must run before it.
-    pub requires: Vec<usize>,
-    /// What its failure means.
-    pub policy: Policy,
-    /// What it does.
-    pub condition: Condition,
-    /// What failed last.
-    pub last_error: Option<String>,
-}
-
-/// What a resource's failure means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Policy {
-    /// It sees to itself, and reports a failure that shall cost its owner the group; a start that fails does so at once.
-    SelfManaged,
-    /// It is restarted in place, until it has failed too often.
-    Restart,
-    /// The group is given up at once.
-    Move,
-    /// It is only told of.
-    Ignore,
-}
-
-/// What a resource does.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Condition {
-    /// Nothing of it runs, as far as is known.
-    #[default]
-    Stopped,
-    /// It is being started.
-    Starting,
-    /// It runs.
-    Running,
-    /// It runs for the owner, which is another node.
-    Replica,
-    /// It was started, and failed.
-    Failed(String),
-    /// It is being stopped.
-    Stopping,
-    /// It could not be stopped: something of it may still run.
-    Stuck(String),
-}
-
-impl Condition {
-    /// That of a resource which does not run for its group any more.
-    pub fn stopped(resource: &dyn Resource) -> Self {
-        if resource.replicates() { Self::Replica } else { Self::Stopped }
-    }
-}
-
-impl Slot {
-    /// A resource that sees to itself and requires nothing.
-    pub fn plain(name: &str, kind: &'static str, resource: Box<dyn Resource>) -> Self {
-        let (requires, policy, condition) = (Vec::new(), Policy::SelfManaged, Condition::Stopped);
-        Self { resource, name: name.to_owned(), kind, holds: None, requires, policy, condition, last_error: None }
-    }
-
-    /// Whether it runs on every node alike (`everywhere = true`), whoever has its group.
-    pub fn is_clone(&self) -> bool {
-        self.resource.runs_everywhere() && self.resource.replicates()
-    }
-
-    /// How often it is looked at while it runs, in nanoseconds; 0: it is not.
-    pub fn interval_ns(&self) -> Nanos {
-        self.resource.monitor_interval().map_or(0, |i| u64::try_from(i.as_nanos()).unwrap_or(Nanos::MAX / 2))
-    }
+pub(super) enum Direction {
+    /// A slot waits for everything that it requires, directly or indirectly.
+    Up,
+    /// A slot waits for everything that requires it, directly or indirectly.
+    Down,
 }
 
 impl Stack {
-    /// The slot that a planned move takes along as it runs; the configuration allows one.
-    pub fn migrating(&self) -> Option<usize> {
-        self.slots.iter().position(|slot| slot.resource.migrates())
+    /// Returns the slot that a planned move migrates live. The configuration allows at most one.
+    pub(super) fn migrating(&self) -> Option<usize> {
+        self.slots.iter().position(|slot| slot.migrates)
     }
 
-    /// These slots and what they require, directly or by others.
-    pub fn with_requirements(&self, of: &BTreeSet<usize>) -> BTreeSet<usize> {
+    /// Returns these slots and everything that they require, directly or indirectly.
+    pub(super) fn with_requirements(&self, of: &BTreeSet<usize>) -> BTreeSet<usize> {
         let (mut found, mut next) = (BTreeSet::new(), of.clone());
         while let Some(at) = next.pop_first() {
             if found.insert(at) {
@@ -130,8 +67,8 @@ impl Stack {
         found
     }
 
-    /// The slots that require one of these, directly or by others, these included.
-    pub fn dependents(&self, of: &BTreeSet<usize>) -> BTreeSet<usize> {
+    /// Returns these slots and everything that requires them, directly or indirectly.
+    pub(super) fn dependents(&self, of: &BTreeSet<usize>) -> BTreeSet<usize> {
         let mut found = of.clone();
         loop {
             let more = self.slots.iter().enumerate().filter(|(_, s)| s.requires.iter().any(|r| found.contains(r)));
@@ -140,6 +77,43 @@ impl Stack {
                 return found;
             }
             found.extend(more);
+        }
+    }
+
+    /// Runs an operation on `slots`, as concurrently as their order allows, and returns the
+    /// failures. A failure holds back only the slots that wait for it. Dropping the future cancels
+    /// the operations in progress.
+    pub(super) async fn run_in_order<'s, F: Future<Output = Result<(), ResourceError>>>(
+        &'s mut self,
+        slots: &BTreeSet<usize>,
+        direction: Direction,
+        mut begin: impl FnMut(&'s mut Slot) -> F,
+    ) -> Vec<(usize, ResourceError)> {
+        let waits_for = |at| {
+            let itself = BTreeSet::from([at]);
+            // The order is transitive, because a slot between two selected ones may be left out.
+            let others = match direction {
+                Direction::Up => self.with_requirements(&itself),
+                Direction::Down => self.dependents(&itself),
+            };
+            &(&others & slots) - &itself
+        };
+        let waits_for: Vec<BTreeSet<usize>> = (0..self.slots.len()).map(waits_for).collect();
+        let mut waiting: Vec<Option<&'s mut Slot>> =
+            self.slots.iter_mut().enumerate().map(|(at, slot)| slots.contains(&at).then_some(slot)).collect();
+        let (mut succeeded, mut failed, mut running) = (BTreeSet::new(), Vec::new(), FuturesUnordered::new());
+        loop {
+            for (at, slot) in waiting.iter_mut().enumerate() {
+                if let Some(slot) = slot.take_if(|_| waits_for[at].is_subset(&succeeded)) {
+                    let work = begin(slot);
+                    running.push(async move { (at, work.await) });
+                }
+            }
+            match running.next().await {
+                Some((at, Ok(()))) => drop(succeeded.insert(at)),
+                Some((at, Err(error))) => failed.push((at, error)),
+                None => return failed,
+            }
         }
     }
 }

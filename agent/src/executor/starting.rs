@@ -1,324 +1,256 @@
-//! Starting a group: its resources as the order allows, again in place where that is the policy, until it runs or is given up.
+//! Starts a group, restarts failed resources in place, and gives up when the failure policy says
+//! so.
+//!
+//! Functions that return an `Option` return `None` if a stop or the shutdown canceled them.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
-use futures::future::BoxFuture;
+use tokio::time::sleep;
 
 use super::{
     Report,
     failures::restart_backoff,
-    group::GroupReconciler,
-    inbox::CancelOn,
-    operations::{Direction, run_in_order, run_with_timeout},
-    stack::{Condition, Policy, Slot},
+    inbox::{CancelOn, Inbox},
+    local_group::LocalGroup,
+    slot::{Condition, Policy, Slot},
+    stack::Direction,
 };
 use baton_cluster::ids::Epoch;
-use baton_host::clock;
-use baton_host::rcu;
-use baton_netlink::announce::Schedule;
-use baton_resources::{Context, Operation, ResourceError};
-use baton_telemetry::{
-    mark::Mark,
-    notice::{Notice, NoticeKind},
-    recorder::Recorder,
-};
+use baton_host::{clock, rcu};
+use baton_resources::{Context, Health, Operation};
+use baton_telemetry::mark::Mark;
 
-/// Between two looks whether this node holds its lease again.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How a group is brought up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StartMode {
-    /// Only while not too many other groups are starting: many that load disks and processors at once would all be late.
+enum StartMode {
+    /// Wait while too many other groups are starting. If many groups loaded the disks and CPUs at
+    /// the same time, all of them would be late.
     Throttled,
-    /// At once.
     Immediate,
-    /// In maintenance: what runs already is taken on, and all else is left as it is.
+    /// Adopt what is running and leave everything else stopped, for maintenance mode.
     AdoptOnly,
 }
 
-/// How bringing a group up ended.
-#[derive(Debug, PartialEq, Eq)]
-enum StartOutcome {
-    /// All runs that shall.
-    Up,
-    /// A job that waits ended it.
-    Interrupted,
-    /// It cannot be, and why not.
-    GivenUp(String),
+/// Starts the group and reports the outcome. A canceled start is not reported. Returns whether the
+/// group is running.
+pub(super) async fn start(group: &mut LocalGroup, inbox: &mut Inbox, epoch: Epoch) -> bool {
+    group.state.at_rest = false;
+    if group.stack.stops_first {
+        rcu::expedite();
+    }
+    // Anything that still runs from a drain or a previous agent is adopted by starting it again.
+    group.stack.slots.iter_mut().for_each(|slot| slot.condition = Condition::Stopped);
+    let mode = if std::mem::take(&mut group.state.adopted) && group.mode.maintenance {
+        StartMode::AdoptOnly
+    } else if group.stack.stops_first && group.state.arrived.is_none() {
+        StartMode::Throttled
+    } else {
+        // A migrated guest is paused until its start, so it must not wait for other groups.
+        StartMode::Immediate
+    };
+    let (id, outcome) = (group.id.clone(), bring_up(group, inbox, epoch, mode).await);
+    match outcome {
+        None => false,
+        Some(Err(reason)) => {
+            group.mark(Mark::StartFailed { group: id.clone(), epoch, reason: reason.clone() });
+            group.report(Report::StartFailed(id, epoch, reason));
+            false
+        }
+        Some(Ok(())) => {
+            group.state.running = Some(epoch);
+            group.postpone_monitors();
+            group.mark(Mark::Started { group: id.clone(), epoch });
+            group.report(Report::Started(id, epoch));
+            true
+        }
+    }
 }
 
-impl GroupReconciler {
-    /// Starts the group and reports what came of it; a stop that arrives meanwhile ends it without a report.
-    pub(super) async fn start(&mut self, epoch: Epoch) {
-        (self.stop.at_rest, self.stop.lost) = (false, false);
-        if self.stack.stops_first {
-            rcu::expedite();
+/// Starts the resources of a running group that were unmanaged or not configured at its start.
+pub(super) async fn start_missing(group: &mut LocalGroup, inbox: &mut Inbox) {
+    let is_missing = |slot: &Slot| slot.condition == Condition::Stopped && !group.is_unmanaged(slot);
+    let Some(epoch) = group.state.running.filter(|_| group.stack.slots.iter().any(is_missing)) else { return };
+    let mode = if group.mode.maintenance { StartMode::AdoptOnly } else { StartMode::Immediate };
+    if let Some(Err(reason)) = bring_up(group, inbox, epoch, mode).await {
+        give_up(group, epoch, reason);
+    }
+}
+
+/// Handles a resource's report that its process has died. Self-managed resources need nothing.
+pub(super) async fn handle_death(group: &mut LocalGroup, inbox: &mut Inbox, resource: &str, status: String) {
+    let named = |slot: &Slot| slot.name == resource || slot.resource.name() == resource;
+    let Some(at) = group.stack.slots.iter().position(named) else { return };
+    let slot = &group.stack.slots[at];
+    if slot.policy != Policy::SelfManaged && slot.condition == Condition::Running {
+        handle_failure(group, inbox, at, &status).await;
+    }
+}
+
+/// Applies the failure policy to a resource of the running group.
+pub(super) async fn handle_failure(group: &mut LocalGroup, inbox: &mut Inbox, at: usize, reason: &str) {
+    let Some(epoch) = group.state.running else { return };
+    group.stack.slots[at].set_failed(reason);
+    if group.is_unmanaged(&group.stack.slots[at]) {
+        return;
+    }
+    if group.stack.slots[at].policy == Policy::Ignore || group.mode.maintenance {
+        group.stack.slots[at].failures.record(clock::now(), group.stack.failure_timeout);
+        return;
+    }
+    if !group.holds_lease() {
+        // The missing lease may be the cause: storage that depends on the Raft log freezes, and its
+        // writers hang. No client is served here in the meantime, and if the other members have a
+        // majority, one of them takes over.
+        group.state.failed_without_lease = true;
+        return;
+    }
+    if let Err(reason) = count_failure(group, at, reason) {
+        return give_up(group, epoch, reason);
+    }
+    let why = format!("failure {} of {} before failover", recent_failures(group, at), group.stack.threshold);
+    // A failed restart has already released the group.
+    drop(restart_with_dependents(group, inbox, at, epoch, &why).await);
+}
+
+/// Stops a slot and its dependents, and starts them again. If that fails, the group is released.
+pub(super) async fn restart_with_dependents(
+    group: &mut LocalGroup,
+    inbox: &mut Inbox,
+    at: usize,
+    epoch: Epoch,
+    why: &str,
+) -> Option<Result<(), String>> {
+    let mut outcome = stop_for_restart(group, inbox, &BTreeSet::from([at]), epoch).await?;
+    if outcome.is_ok() {
+        wait_before_restart(group, inbox, at).await?;
+        outcome = bring_up(group, inbox, epoch, StartMode::Immediate).await?;
+    }
+    match &outcome {
+        Err(reason) => give_up(group, epoch, reason.clone()),
+        Ok(()) => {
+            group.record_restart(at, why);
+            group.postpone_monitors();
         }
-        // Whatever runs already, from a drain or of an earlier agent, is taken over by being started again.
-        for slot in &mut self.stack.slots {
-            slot.condition = Condition::Stopped;
-        }
-        let start_mode = if std::mem::take(&mut self.adopted) && self.mode.maintenance {
-            StartMode::AdoptOnly
-        } else if self.stack.stops_first && self.migration.arrived.is_none() {
-            StartMode::Throttled
-        } else {
-            // What has come as it ran stands still until then.
-            StartMode::Immediate
+    }
+    Some(outcome)
+}
+
+fn give_up(group: &mut LocalGroup, epoch: Epoch, reason: String) {
+    group.state.running = None;
+    group.mark(Mark::ResourceFailed { group: group.id.clone(), epoch, reason: reason.clone() });
+    group.report(Report::Failed(group.id.clone(), epoch, reason));
+}
+
+/// Starts everything that is not running, and retries until it runs or the policy gives up. In
+/// maintenance mode, resources that have already failed are not repaired.
+async fn bring_up(
+    group: &mut LocalGroup,
+    inbox: &mut Inbox,
+    epoch: Epoch,
+    mode: StartMode,
+) -> Option<Result<(), String>> {
+    let adopt_only = mode == StartMode::AdoptOnly;
+    if adopt_only {
+        inbox.run_cancellable(CancelOn::Stop, mark_stopped_as_failed(group)).await?;
+    }
+    let shared = Rc::clone(&group.shared);
+    loop {
+        let permit = match mode {
+            StartMode::Throttled => Some(inbox.run_cancellable(CancelOn::Stop, shared.starts.acquire()).await?),
+            StartMode::Immediate | StartMode::AdoptOnly => None,
         };
-        match self.bring_up(epoch, start_mode).await {
-            StartOutcome::Interrupted => {}
-            StartOutcome::GivenUp(reason) => {
-                let mark = Mark::StartFailed { group: self.id.clone(), epoch, reason: reason.clone() };
-                self.shared.recorder.mark(clock::now(), mark);
-                self.report(Report::StartFailed(self.id.clone(), epoch, reason));
-            }
-            StartOutcome::Up => {
-                self.running = Some(epoch);
-                let now = clock::now();
-                let mut schedule = Schedule::starting_at(now);
-                // The start has announced already.
-                schedule.take_due(now);
-                self.schedule = Some(schedule);
-                self.postpone_monitors();
-                self.shared.recorder.mark(now, Mark::Started { group: self.id.clone(), epoch });
-                self.report(Report::Started(self.id.clone(), epoch));
-            }
+        let mut slots = group.managed();
+        slots.retain(|at| match group.stack.slots[*at].condition {
+            Condition::Running => false,
+            Condition::Failed(_) => !group.mode.maintenance,
+            _ => true,
+        });
+        group.set_condition(&slots, &Condition::Starting);
+        group.report_progress();
+        // Only the first attempt may resume a migrated resource.
+        let context = Context { migrated: group.state.arrived.take().is_some(), ..group.context(epoch) };
+        let work =
+            group.stack.run_in_order(&slots, Direction::Up, |slot| slot.start(&context, &shared.recorder, adopt_only));
+        let failed = inbox.run_cancellable(CancelOn::Stop, work).await?;
+        let Some((at, error)) = failed.first() else { return Some(Ok(())) };
+        if let Err(reason) = count_failure(group, *at, &error.to_string()) {
+            return Some(Err(reason));
         }
-    }
-
-    /// A resource of the running group has failed: what stands on it is stopped, and all is started again, or the group is given up.
-    pub(super) async fn handle_failure(&mut self, at: usize, reason: String) {
-        let Some(epoch) = self.running else { return };
-        let policy = self.stack.slots[at].policy;
-        self.stack.slots[at].condition = Condition::Failed(reason.clone());
-        self.stack.slots[at].last_error = Some(reason.clone());
-        if self.mode.unmanaged.contains(&self.stack.slots[at].name) {
-            return;
+        // The dependents may still be running from a previous agent.
+        let slots = failed.iter().map(|(at, _)| *at).collect();
+        if let Err(reason) = stop_for_restart(group, inbox, &slots, epoch).await? {
+            return Some(Err(reason));
         }
-        if policy == Policy::Ignore || self.mode.maintenance {
-            self.watch.failures.record(at, clock::now(), self.stack.failure_timeout);
-            return;
-        }
-        if !(self.shared.holds_lease)() {
-            // It may fail for that alone: storage that asks the log freezes, and whoever writes to it hangs. Nobody is served here meanwhile,
-            // and if the others have a majority, one of them takes the group.
-            self.watch.failed_without_lease = true;
-            return;
-        }
-        if let Err(reason) = self.may_restart(at, &reason) {
-            return self.give_up(epoch, reason);
-        }
-        let (failures, threshold) =
-            (self.watch.failures.count(at, clock::now(), self.stack.failure_timeout), self.stack.threshold);
-        let why = format!("failure {failures} of {threshold} before failover");
-        // A restart that fails gives the group up.
-        drop(self.restart_with_dependents(at, epoch, &why).await);
-    }
-
-    /// Where something has failed while there was no lease, all is looked at as soon as there is one: what that stands on may be the cause.
-    pub(super) fn recheck_after_lease_lapse(&mut self) {
-        if self.watch.failed_without_lease && (self.shared.holds_lease)() {
-            self.watch.failed_without_lease = false;
-            self.watch.due.fill(clock::now());
-        }
-    }
-
-    /// Stops a slot and what requires it, and starts them again, for this reason. `None`: a stop interrupted it.
-    pub(super) async fn restart_with_dependents(
-        &mut self,
-        at: usize,
-        epoch: Epoch,
-        why: &str,
-    ) -> Option<Result<(), String>> {
-        let affected = self.affected(&BTreeSet::from([at]), CancelOn::Stop).await?;
-        let outcome = match self.stop_for_restart(&affected, epoch).await? {
-            Err(reason) => StartOutcome::GivenUp(reason),
-            Ok(()) if self.wait_before_restart(at).await => self.bring_up(epoch, StartMode::Immediate).await,
-            Ok(()) => StartOutcome::Interrupted,
-        };
-        match outcome {
-            StartOutcome::Interrupted => None,
-            StartOutcome::GivenUp(reason) => {
-                self.give_up(epoch, reason.clone());
-                Some(Err(reason))
-            }
-            StartOutcome::Up => {
-                let notice = Notice::for_group(NoticeKind::ResourceRestarted, &self.id, why);
-                self.shared.recorder.notice(notice.resource(&self.stack.slots[at].name));
-                self.postpone_monitors();
-                Some(Ok(()))
-            }
-        }
-    }
-
-    /// Takes on what was unmanaged when the group was started, and is not any more.
-    pub(super) async fn start_managed_again(&mut self) {
-        let idle = |slot: &Slot| slot.condition == Condition::Stopped && !self.mode.unmanaged.contains(&slot.name);
-        let Some(epoch) = self.running.filter(|_| self.stack.slots.iter().any(idle)) else { return };
-        let start_mode = if self.mode.maintenance { StartMode::AdoptOnly } else { StartMode::Immediate };
-        if let StartOutcome::GivenUp(reason) = self.bring_up(epoch, start_mode).await {
-            self.give_up(epoch, reason);
-        }
-    }
-
-    /// These slots and what requires them, as far as they may be stopped: what an unmanaged one stands on is only started again. `None`: a
-    /// job ended the look.
-    pub(super) async fn affected(&mut self, slots: &BTreeSet<usize>, until: CancelOn) -> Option<BTreeSet<usize>> {
-        let left_running = self.running_unmanaged(until).await?;
-        let spared = self.stack.with_requirements(&left_running);
-        Some(&(&self.stack.dependents(slots) & &self.managed()) - &spared)
-    }
-
-    fn give_up(&mut self, epoch: Epoch, reason: String) {
-        self.running = None;
-        self.shared
-            .recorder
-            .mark(clock::now(), Mark::ResourceFailed { group: self.id.clone(), epoch, reason: reason.clone() });
-        self.report(Report::Failed(self.id.clone(), epoch, reason));
-    }
-
-    /// Starts what does not run, until all does or the policy says that it is enough. In maintenance what has failed before is not mended.
-    async fn bring_up(&mut self, epoch: Epoch, start_mode: StartMode) -> StartOutcome {
-        let (in_turn, as_it_is) = (start_mode == StartMode::Throttled, start_mode == StartMode::AdoptOnly);
-        if as_it_is && self.mark_stopped_as_failed().await.is_none() {
-            return StartOutcome::Interrupted;
-        }
-        let turns = std::rc::Rc::clone(&self.shared);
-        loop {
-            let turn =
-                if in_turn { self.inbox.run_cancellable(CancelOn::Stop, turns.starts.acquire()).await } else { None };
-            if in_turn && turn.is_none() {
-                return StartOutcome::Interrupted;
-            }
-            let maintenance = self.mode.maintenance;
-            let down = |slot: &Slot| match slot.condition {
-                Condition::Running => false,
-                Condition::Failed(_) => !maintenance,
-                _ => true,
-            };
-            let managed = self.managed();
-            let mut slots = BTreeSet::new();
-            for (at, slot) in self.stack.slots.iter_mut().enumerate().filter(|(at, s)| managed.contains(at) && down(s))
-            {
-                slot.condition = Condition::Starting;
-                slots.insert(at);
-            }
-            self.report_progress();
-            // Only the first attempt finds it as it came.
-            let context = Context { migrated: self.migration.arrived.take().is_some(), ..self.context(epoch) };
-            let addresses = self.stack.addresses;
-            let Self { stack, inbox, shared, .. } = self;
-            let begin = |slot| start(slot, context.clone(), &shared.recorder, addresses, as_it_is);
-            let work = run_in_order(stack, &slots, Direction::Up, begin);
-            let Some(failed) = inbox.run_cancellable(CancelOn::Stop, work).await else {
-                return StartOutcome::Interrupted;
-            };
-            let Some((at, error)) = failed.first() else { return StartOutcome::Up };
-            let (at, reason) = (*at, error.to_string());
-            if let Err(reason) = self.may_restart(at, &reason) {
-                return StartOutcome::GivenUp(reason);
-            }
-            // What stands on them may run still, since an agent before this one.
-            let failed = failed.iter().map(|(at, _)| *at).collect();
-            let Some(affected) = self.affected(&failed, CancelOn::Stop).await else { return StartOutcome::Interrupted };
-            match self.stop_for_restart(&affected, epoch).await {
-                None => return StartOutcome::Interrupted,
-                Some(Err(reason)) => return StartOutcome::GivenUp(reason),
-                Some(Ok(())) => {}
-            }
-            // Nobody waits for one that waits itself.
-            drop(turn);
-            if !self.wait_before_restart(at).await || !self.wait_for_lease().await {
-                return StartOutcome::Interrupted;
-            }
-        }
-    }
-
-    /// Whether a resource that has failed once more may be started again in place; else why not.
-    fn may_restart(&mut self, at: usize, reason: &str) -> Result<(), String> {
-        let slot = &self.stack.slots[at];
-        // Without a lease storage gets no leave from the log: that does not count.
-        if slot.policy != Policy::SelfManaged && !(self.shared.holds_lease)() {
-            return Ok(());
-        }
-        if matches!(slot.policy, Policy::SelfManaged | Policy::Move) {
-            return Err(reason.to_owned());
-        }
-        let failures = self.watch.failures.record(at, clock::now(), self.stack.failure_timeout);
-        if failures < self.stack.threshold {
-            return Ok(());
-        }
-        let within = baton_config::duration::show(self.stack.failure_timeout);
-        Err(format!("{} failed {failures} times within {within} (last error: {reason})", slot.name))
-    }
-
-    /// Stops some slots. `None`: a job ended it. An error: something of them may still run.
-    async fn stop_for_restart(&mut self, slots: &BTreeSet<usize>, epoch: Epoch) -> Option<Result<(), String>> {
-        let failed = self.stop_slots(slots, epoch, CancelOn::Stop).await?;
-        failed.iter().for_each(|(at, error)| self.record_failure(*at, error));
-        let failed = failed.into_iter().next();
-        Some(failed.map_or(Ok(()), |(_, error)| Err(format!("cannot stop the resource for a restart: {error}"))))
-    }
-
-    /// False: a job ended the wait.
-    async fn wait_before_restart(&mut self, at: usize) -> bool {
-        let pause = restart_backoff(self.watch.failures.count(at, clock::now(), self.stack.failure_timeout));
-        self.inbox.run_cancellable(CancelOn::Stop, tokio::time::sleep(Duration::from_nanos(pause))).await.is_some()
-    }
-
-    /// False: a job ended the wait.
-    async fn wait_for_lease(&mut self) -> bool {
-        let Self { inbox, shared, .. } = self;
-        let held = async {
+        // Let other groups start during the backoff.
+        drop(permit);
+        wait_before_restart(group, inbox, *at).await?;
+        let lease_held = async {
             while !(shared.holds_lease)() {
-                tokio::time::sleep(LEASE_POLL_INTERVAL).await;
+                sleep(LEASE_POLL_INTERVAL).await;
             }
         };
-        inbox.run_cancellable(CancelOn::Stop, held).await.is_some()
+        inbox.run_cancellable(CancelOn::Stop, lease_held).await?;
     }
 }
 
-/// Starts a slot that is marked so, promotes it if it has roles, and stamps it. A start that is dropped leaves it `Starting`: it is
-/// stopped by all means. `runs`: it was seen to run, so that a failure is only told of, unless it sees to itself.
-fn start<'s>(
-    slot: &'s mut Slot,
-    context: Context,
-    recorder: &'s Recorder,
-    addresses: usize,
-    runs: bool,
-) -> BoxFuture<'s, Result<(), ResourceError>> {
-    Box::pin(async move {
-        let mut result = run_with_timeout(slot.resource.as_mut(), Operation::Start, |r| r.start(&context)).await;
-        let started = clock::now();
-        let has_roles = slot.resource.has_roles();
-        if has_roles && result.is_ok() {
-            result = run_with_timeout(slot.resource.as_mut(), Operation::Promote, |r| r.promote(&context)).await;
-        }
-        if let Err(error) = result {
-            slot.condition = Condition::Failed(error.to_string());
-            slot.last_error = Some(error.to_string());
-            recorder.notice(Notice::failed(&context.group, &slot.name, error.operation(), error.to_string()));
-            // What requires one whose failures are ignored starts all the same.
-            let ignored = slot.policy == Policy::Ignore || runs && slot.policy != Policy::SelfManaged;
-            return if ignored { Ok(()) } else { Err(error) };
-        }
-        slot.condition = Condition::Running;
-        let Context { group, epoch, .. } = context;
-        for milestone in slot.resource.milestones().iter().filter(|m| m.at != 0) {
-            let mark = match milestone.phase {
-                "address" => Mark::AddressesAdded { group: group.clone(), epoch, count: addresses },
-                "announce" => Mark::Announced { group: group.clone(), epoch },
-                _ => continue,
-            };
-            recorder.mark(milestone.at, mark);
-        }
-        let resource = slot.resource.name().to_owned();
-        recorder.mark(started, Mark::ResourceStarted { group: group.clone(), epoch, resource: resource.clone() });
-        if has_roles {
-            recorder.mark(clock::now(), Mark::ResourcePromoted { group, epoch, resource });
-        }
-        Ok(())
-    })
+/// Marks the resources that are not running as failed, so that maintenance mode does not start
+/// them. An operator may be working on a guest's disk, or may have migrated the guest.
+async fn mark_stopped_as_failed(group: &mut LocalGroup) {
+    let managed = group.managed();
+    let would_start = |at, slot: &Slot| {
+        let has_effect = slot.policy != Policy::SelfManaged && !slot.is_check;
+        has_effect && slot.condition == Condition::Stopped && managed.contains(&at)
+    };
+    for (at, found) in group.probe(would_start).await {
+        let problem = match found {
+            Ok(Health::Running) => continue,
+            Ok(Health::Stopped) => format!("{} is not running", group.stack.slots[at].name),
+            Ok(Health::Failed(problem)) => problem,
+            Err(error) => error.to_string(),
+        };
+        let text = format!("{problem}; no action is taken until maintenance ends");
+        group.stack.slots[at].set_failed(&text);
+        group.record_problem(at, Operation::Probe, text);
+    }
+}
+
+/// Counts a failure. Returns the reason to release the group, unless the resource may be restarted.
+fn count_failure(group: &mut LocalGroup, at: usize, reason: &str) -> Result<(), String> {
+    // Without a lease, the Raft log cannot permit storage to write, so the failure does not count.
+    if group.stack.slots[at].policy != Policy::SelfManaged && !group.holds_lease() {
+        return Ok(());
+    }
+    let slot = &mut group.stack.slots[at];
+    if matches!(slot.policy, Policy::SelfManaged | Policy::Move) {
+        return Err(reason.to_owned());
+    }
+    let failures = slot.failures.record(clock::now(), group.stack.failure_timeout);
+    if failures < group.stack.threshold {
+        return Ok(());
+    }
+    let within = baton_config::duration::show(group.stack.failure_timeout);
+    Err(format!("{} failed {failures} times within {within} (last error: {reason})", slot.name))
+}
+
+fn recent_failures(group: &LocalGroup, at: usize) -> u32 {
+    group.stack.slots[at].failures.count(clock::now(), group.stack.failure_timeout)
+}
+
+/// Stops slots and their dependents. After an error, some of them may still be running.
+async fn stop_for_restart(
+    group: &mut LocalGroup,
+    inbox: &mut Inbox,
+    slots: &BTreeSet<usize>,
+    epoch: Epoch,
+) -> Option<Result<(), String>> {
+    let slots = inbox.run_cancellable(CancelOn::Stop, group.stoppable_with_dependents(slots)).await?;
+    let failed = inbox.run_cancellable(CancelOn::Stop, group.stop_slots(&slots, epoch)).await?;
+    failed.iter().for_each(|(at, error)| group.record_failure(*at, error));
+    Some(failed.first().map_or(Ok(()), |(_, error)| Err(format!("cannot stop the resource for a restart: {error}"))))
+}
+
+async fn wait_before_restart(group: &LocalGroup, inbox: &mut Inbox, at: usize) -> Option<()> {
+    let backoff = Duration::from_nanos(restart_backoff(recent_failures(group, at)));
+    inbox.run_cancellable(CancelOn::Stop, sleep(backoff)).await
 }

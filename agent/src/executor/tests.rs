@@ -3,6 +3,7 @@
 
 mod migration;
 mod random_failures;
+mod reconfiguration;
 mod scripted;
 
 use std::{
@@ -18,7 +19,9 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use super::{inbox::EVENTS_MAX, *};
 use baton_cluster::ids::{Epoch, Index, VoterId};
 use baton_netlink::{link::Link, watch::Event as Change};
-use baton_resources::{Context, Health, Operation, Resource, ResourceError, Timeouts, Work};
+use baton_resources::{
+    Capabilities, Context, Health, NetworkAware, Operation, Resource, ResourceError, Timeouts, Work,
+};
 use baton_telemetry::{
     event::Event,
     history::History,
@@ -71,7 +74,15 @@ impl Resource for Stubborn {
     fn monitor(&mut self) -> Work<'_, Health> {
         Work::ok(Health::Running)
     }
+}
 
+impl Capabilities for Stubborn {
+    fn network_aware(&mut self) -> Option<&mut dyn NetworkAware> {
+        Some(self)
+    }
+}
+
+impl NetworkAware for Stubborn {
     fn on_network(&mut self, event: &Change) -> Work<'_, ()> {
         if matches!(event, Change::Resynced) {
             self.resyncs.fetch_add(1, SeqCst);
@@ -95,21 +106,21 @@ pub(super) fn group() -> GroupId {
     GroupId::new("web")
 }
 
-fn executor(resource: Stubborn) -> (Executor, UnboundedReceiver<Input>) {
+fn executor(resource: Stubborn) -> (Executor, UnboundedReceiver<Report>) {
     start(Stack { slots: vec![Slot::plain("stubborn", "test", Box::new(resource))], ..Stack::default() })
 }
 
 /// Starts an executor with one group.
-pub(super) fn start(stack: Stack) -> (Executor, UnboundedReceiver<Input>) {
+pub(super) fn start(stack: Stack) -> (Executor, UnboundedReceiver<Report>) {
     start_all(BTreeMap::from([(group(), stack)]), 4)
 }
 
 /// Starts an executor that receives handover messages from `handovers`.
-pub(super) fn start_with(stack: Stack, handovers: Arc<HandoverInbox>) -> (Executor, UnboundedReceiver<Input>) {
+pub(super) fn start_with(stack: Stack, handovers: Arc<HandoverInbox>) -> (Executor, UnboundedReceiver<Report>) {
     start_recorded(BTreeMap::from([(group(), stack)]), 4, History::in_memory(), handovers)
 }
 
-fn start_all(stacks: BTreeMap<GroupId, Stack>, starts_at_once: usize) -> (Executor, UnboundedReceiver<Input>) {
+fn start_all(stacks: BTreeMap<GroupId, Stack>, starts_at_once: usize) -> (Executor, UnboundedReceiver<Report>) {
     start_recorded(stacks, starts_at_once, History::in_memory(), Arc::default())
 }
 
@@ -118,7 +129,7 @@ fn start_recorded(
     starts_at_once: usize,
     history: History,
     handovers: Arc<HandoverInbox>,
-) -> (Executor, UnboundedReceiver<Input>) {
+) -> (Executor, UnboundedReceiver<Report>) {
     let (executor_context, reports) = executor_context(history);
     (
         Executor::start(
@@ -131,16 +142,15 @@ fn start_recorded(
 }
 
 /// Returns the context of an executor that has no peers.
-pub(super) fn executor_context(history: History) -> (ExecutorContext, UnboundedReceiver<Input>) {
+pub(super) fn executor_context(history: History) -> (ExecutorContext, UnboundedReceiver<Report>) {
     let recorder = Recorder::start(VoterId(1), BTreeMap::new(), history).unwrap();
     let (sender, reports) = unbounded_channel();
     let executor_context = ExecutorContext {
-        reports: sender,
+        reports: Arc::new(move |report| drop(sender.send(report))),
         recorder,
         handovers: Arc::default(),
         flows: Arc::new(|_| Ok(Vec::new())),
         holds_lease: Box::new(|| true),
-        addresses: Box::new(|_, _| Err("there are none".to_owned())),
         adopted: BTreeSet::new(),
         max_concurrent_starts: 4,
         realtime: false,
@@ -150,29 +160,26 @@ pub(super) fn executor_context(history: History) -> (ExecutorContext, UnboundedR
 
 /// Assigns a group to this node and requests its start, as the core would.
 pub(super) fn request_start(executor: &Executor, group: &GroupId, epoch: Epoch, by_move: Option<Index>) {
-    executor.publish(group, |wanted| {
-        (wanted.owned, wanted.owned_elsewhere) = (Some(epoch), false);
-        wanted.set_stage(Stage::Running { epoch, by_move })
+    executor.publish(group, |desired| {
+        (desired.owned, desired.owned_elsewhere) = (Some(epoch), false);
+        desired.set_stage(Stage::Running { epoch, by_move })
     });
 }
 
 /// Requests a stop of the group, as the core would.
 pub(super) fn request_stop(executor: &Executor, epoch: Epoch) {
-    executor.publish(&group(), |wanted| wanted.request_stop(epoch));
+    executor.publish(&group(), |desired| desired.request_stop(epoch));
 }
 
 /// Returns the next report of any type.
-pub(super) fn report(reports: &mut UnboundedReceiver<Input>) -> Report {
+pub(super) fn report(reports: &mut UnboundedReceiver<Report>) -> Report {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let input = runtime.block_on(async { tokio::time::timeout(TIMEOUT, reports.recv()).await });
-    match input.expect("a report within the limit") {
-        Some(Input::Executor(report)) => report,
-        other => panic!("{other:?}"),
-    }
+    input.expect("a report within the limit").expect("the executor is running")
 }
 
 /// Returns the next report other than [`Report::Run`].
-pub(super) fn next(reports: &mut UnboundedReceiver<Input>) -> Report {
+pub(super) fn next(reports: &mut UnboundedReceiver<Report>) -> Report {
     loop {
         match report(reports) {
             Report::Run(..) => {}
@@ -182,7 +189,7 @@ pub(super) fn next(reports: &mut UnboundedReceiver<Input>) -> Report {
 }
 
 /// Waits until the group's stop is blocked, and returns the reason.
-fn blocked(reports: &mut UnboundedReceiver<Input>) -> String {
+fn blocked(reports: &mut UnboundedReceiver<Report>) -> String {
     loop {
         match report(reports) {
             Report::Run(id, GroupRun { blocked: Some(why), resources, .. }) => {

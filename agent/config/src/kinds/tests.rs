@@ -215,3 +215,35 @@ fn digest_matches_released_versions() {
         [[group.resource]]\nname = \"11\"\nkind = \"lvm\"\nvg = \"v\"\n";
     assert_eq!(load(all).digest, 0x2c4a_25ab_5dc5_c723);
 }
+
+#[test]
+fn only_vips_checks_and_settings_are_reloadable() {
+    let script = |name: &str| format!("[[group.resource]]\nname = \"{name}\"\nkind = \"script\"\ncommand = \"/s\"\n");
+    let check = "[[group.resource]]\nname = \"up\"\nkind = \"check\"\ntcp = \"127.0.0.1:80\"\n";
+    let vip = "[[group.vip]]\naddress = \"192.0.2.10/24\"\n";
+    let group = |text: &str| load(text).shared.groups.into_values().next().unwrap();
+    let (a, b) = (script("a"), script("b"));
+    let is_reloadable = |text: String| group(&format!("{a}{b}")).is_reloadable_to(&group(&text));
+    assert!(is_reloadable(format!("{a}{check}{b}")), "`b` still requires `a` through the check");
+    assert!(is_reloadable(format!("stickiness = 5\nmigration_threshold = 9\n{vip}{a}{b}")));
+    assert!(!is_reloadable(format!("{a}{b}requires = []\n")));
+    assert!(!is_reloadable(format!("{a}{b}stop_timeout = \"5s\"\n")));
+    assert!(!is_reloadable(format!("nodes = [\"a\"]\n{a}{b}")));
+    assert!(!is_reloadable(a.clone()));
+}
+
+/// Pins the overall digest and the per-key digests, which old and new agents compare.
+#[test]
+fn digests_of_the_shipped_examples_match_released_versions() {
+    let digests = |name: &str| {
+        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../config/{name}.toml"));
+        let text = fs::read_to_string(&file).unwrap();
+        let config = crate::check_text(&file, &text, None, &ClusterKey::from_bytes([7; 32])).unwrap().config;
+        let per_key = crate::sections(&config.shared).into_iter();
+        let per_key = per_key.flat_map(|(key, digest)| key.into_bytes().into_iter().chain(digest.to_le_bytes()));
+        let per_key = per_key.fold(0_u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+        format!("{name} {:016x} {per_key:08x}", config.digest)
+    };
+    let expected = ["haproxy-pair", "kvm-hosts", "lb-pair", "lxc-ceph", "lxc-hosts", "nat-router"];
+    assert_eq!(expected.map(|line| digests(line.split(' ').next().unwrap())), expected);
+}

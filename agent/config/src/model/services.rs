@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use serde::Serialize;
 
-use crate::kinds::Kind;
+use crate::kinds::{Kind, Scope};
 use baton_cluster::ids::{Nanos, VoterId};
 
 /// One `[[group.resource]]` section.
@@ -34,6 +34,17 @@ impl Resource {
     /// runs everywhere is never stopped, so it counts as holding nothing.
     pub fn holds(&self) -> Option<String> {
         self.kind.holds().filter(|_| !self.everywhere)
+    }
+
+    /// Returns whether the resource only observes, and runs nothing.
+    pub fn is_health_check(&self) -> bool {
+        matches!(self.kind, Kind::Check(_))
+    }
+
+    /// Returns whether the resource is a health check whose group follows the one node where it
+    /// passes.
+    pub fn follows_primary(&self) -> bool {
+        matches!(&self.kind, Kind::Check(check) if check.scope == Scope::Primary)
     }
 
     /// Returns whether the resource also runs on the standbys.

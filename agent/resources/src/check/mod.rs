@@ -30,8 +30,8 @@ pub use self::{
     state::{CheckState, RiseFall},
 };
 use super::{
-    Build, Context, Health, HealthEvent, Notifier, Operation, Readiness, Resource, ResourceError, ResourceInfo,
-    Timeouts, Work,
+    Build, Capabilities, Context, Health, HealthEvent, Notifier, Operation, Readiness, Resource, ResourceError,
+    ResourceInfo, Standby, Timeouts, Work,
     process::{INNER_TIMEOUT_PERCENT, percent_of},
 };
 use baton_config::kinds::{self, Scope};
@@ -185,14 +185,6 @@ impl Resource for Check {
         Work::ok(if self.shared.status().started { Health::Running } else { Health::Stopped })
     }
 
-    fn start_standby(&mut self) -> Work<'_, ()> {
-        if self.scope() != Scope::Group && self.task.is_none() {
-            self.shared.notifier.report(self.shared.prober.common.event(HealthEvent::Checked(CheckState::Pending)));
-            self.resume_probing();
-        }
-        Work::ok(())
-    }
-
     fn start(&mut self, _context: &Context) -> Work<'_, ()> {
         let passing = self.shared.status().state == CheckState::Passing;
         // The cluster releases the group on a replica, which is not a failed start.
@@ -238,5 +230,21 @@ impl Resource for Check {
     /// Monitoring only reads the cached state, so it can run as often as the probes.
     fn monitor_interval(&self) -> Option<Duration> {
         Some(self.shared.probe_interval(true).max(Duration::from_secs(1)))
+    }
+}
+
+impl Capabilities for Check {
+    fn standby(&mut self) -> Option<&mut dyn Standby> {
+        Some(self)
+    }
+}
+
+impl Standby for Check {
+    fn start_standby(&mut self) -> Work<'_, ()> {
+        if self.scope() != Scope::Group && self.task.is_none() {
+            self.shared.notifier.report(self.shared.prober.common.event(HealthEvent::Checked(CheckState::Pending)));
+            self.resume_probing();
+        }
+        Work::ok(())
     }
 }

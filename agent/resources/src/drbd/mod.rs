@@ -32,8 +32,8 @@ use self::{
     role::PromoteError,
 };
 use super::{
-    Build, Context, Health, Notifier, Operation, Readiness, Replica, Resource, ResourceError, ResourceInfo, Timeouts,
-    Work,
+    Build, Capabilities, Context, Health, Notifier, Operation, Promotable, Readiness, Replica, Replicated, Resource,
+    ResourceError, ResourceInfo, Standby, StandbyMode, Timeouts, Work,
     blocking_calls::{self, BlockingCalls},
     command_runner::CommandRunner,
 };
@@ -293,40 +293,12 @@ impl Resource for Drbd {
         self.shared.common.timeouts
     }
 
-    fn start_standby(&mut self) -> Work<'_, ()> {
-        Work::pending(self.start_replica())
-    }
-
     fn probe(&mut self) -> Work<'_, Health> {
         Work::pending(self.probe_role())
     }
 
-    fn has_roles(&self) -> bool {
-        true
-    }
-
-    fn replicates(&self) -> bool {
-        true
-    }
-
     fn start(&mut self, _context: &Context) -> Work<'_, ()> {
         Work::pending(self.ensure_up())
-    }
-
-    fn promote(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.promote_to_primary())
-    }
-
-    fn release_storage(&mut self) -> Work<'_, ()> {
-        Work::pending(self.abandon_primary())
-    }
-
-    fn unblock(&mut self) -> Work<'_, ()> {
-        Work::pending(self.abort_suspended_io())
-    }
-
-    fn demote(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.demote_to_secondary())
     }
 
     /// The resource stays up as a replica of the next owner.
@@ -334,21 +306,8 @@ impl Resource for Drbd {
         Work::ok(())
     }
 
-    fn fence(&self) -> Option<Box<dyn Fence>> {
-        Some(Box::new(DisconnectFence(Arc::clone(&self.shared))))
-    }
-
-    fn replica(&mut self, node: VoterId) -> Work<'_, Replica> {
-        Work::pending(async move { Ok(self.replica_state(node).await) })
-    }
-
     fn monitor(&mut self) -> Work<'_, Health> {
         Work::pending(self.monitor_role())
-    }
-
-    fn set_unmanaged(&mut self, on: bool) {
-        lock(&self.shared.cached).unmanaged = on;
-        self.shared.set_marker(UNMANAGED_MARKER, on);
     }
 
     fn readiness(&mut self) -> Work<'_, Readiness> {
@@ -361,5 +320,62 @@ impl Resource for Drbd {
 
     fn monitor_interval(&self) -> Option<Duration> {
         self.shared.common.monitor_interval
+    }
+}
+
+impl Capabilities for Drbd {
+    fn standby(&mut self) -> Option<&mut dyn Standby> {
+        Some(self)
+    }
+
+    fn promotable(&mut self) -> Option<&mut dyn Promotable> {
+        Some(self)
+    }
+
+    fn replicated(&mut self) -> Option<&mut dyn Replicated> {
+        Some(self)
+    }
+}
+
+impl Standby for Drbd {
+    fn standby_mode(&self) -> StandbyMode {
+        StandbyMode::Replica
+    }
+
+    fn start_standby(&mut self) -> Work<'_, ()> {
+        Work::pending(self.start_replica())
+    }
+
+    fn set_unmanaged(&mut self, on: bool) {
+        lock(&self.shared.cached).unmanaged = on;
+        self.shared.set_marker(UNMANAGED_MARKER, on);
+    }
+}
+
+impl Promotable for Drbd {
+    fn promote(&mut self, _context: &Context) -> Work<'_, ()> {
+        Work::pending(self.promote_to_primary())
+    }
+
+    fn demote(&mut self, _context: &Context) -> Work<'_, ()> {
+        Work::pending(self.demote_to_secondary())
+    }
+}
+
+impl Replicated for Drbd {
+    fn replica(&mut self, node: VoterId) -> Work<'_, Replica> {
+        Work::pending(async move { Ok(self.replica_state(node).await) })
+    }
+
+    fn fence(&self) -> Option<Box<dyn Fence>> {
+        Some(Box::new(DisconnectFence(Arc::clone(&self.shared))))
+    }
+
+    fn release_storage(&mut self) -> Work<'_, ()> {
+        Work::pending(self.abandon_primary())
+    }
+
+    fn unblock(&mut self) -> Work<'_, ()> {
+        Work::pending(self.abort_suspended_io())
     }
 }

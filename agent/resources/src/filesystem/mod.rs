@@ -29,7 +29,8 @@ use self::{
     target::Target,
 };
 use super::{
-    Build, Context, Health, Notifier, Operation, Readiness, Resource, ResourceError, ResourceInfo, Timeouts, Work,
+    Build, Capabilities, Context, Health, Notifier, Operation, Readiness, Resource, ResourceError, ResourceInfo,
+    Timeouts, Work,
     blocking_calls::{BlockingCalls, deadline},
     command_runner::CommandRunner,
 };
@@ -321,3 +322,5 @@ impl Resource for Filesystem {
         self.common.monitor_interval
     }
 }
+
+impl Capabilities for Filesystem {}

@@ -154,7 +154,7 @@ pub fn successor(setup: &Setup, before: &Running) -> Option<Running> {
     Some(Running { unit: unit::of(&master), master: Arc::new(master), ..before.with_worker(setup, worker, release) })
 }
 
-fn stop_softly(setup: &Setup, master: &Process) {
+pub fn stop_softly(setup: &Setup, master: &Process) {
     if let Err(error) = master.signal(Signal::USR1)
         && !master.has_exited()
     {

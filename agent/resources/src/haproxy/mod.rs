@@ -38,7 +38,10 @@ use self::{
     state::State,
     supervisor::Supervisor,
 };
-use super::{Context, Health, Notifier, Operation, Readiness, ReloadStep, Resource, ResourceError, Timeouts, Work};
+use super::{
+    Capabilities, Context, Drainable, Health, Notifier, Operation, Readiness, ReloadStep, Reloadable, Resource,
+    ResourceError, Restartable, Standby, StandbyMode, Stateful, Timeouts, Work,
+};
 use baton_config::{DrainMode, ManagedBy};
 use baton_host::process::Process;
 use baton_kernel::ExitMonitor;
@@ -211,12 +214,88 @@ impl Resource for Haproxy {
         Timeouts::new(SHORT_TIMEOUT, LONG_TIMEOUT, LONG_TIMEOUT, SHORT_TIMEOUT)
     }
 
-    fn runs_everywhere(&self) -> bool {
-        true
-    }
-
     fn probe(&mut self) -> Work<'_, Health> {
         Work::ok(if self.running().is_ok() { Health::Running } else { Health::Stopped })
+    }
+
+    fn readiness(&mut self) -> Work<'_, Readiness> {
+        let (running, min) = (self.running(), self.setup.spec.backends_min);
+        let failure = self.failure(Operation::Readiness);
+        let running = match running {
+            Ok(running) => running,
+            Err(reason) => return Work::ok(Readiness::NotReady(reason)),
+        };
+        Work::pending(async move {
+            let queried = tokio::task::spawn_blocking(move || readiness::query_readiness(&running.client, min)).await;
+            Ok(match queried.map_err(|e| failure(format!("the readiness query did not finish ({e})")))? {
+                Ok((_, problems)) if problems.is_empty() => Readiness::Ready,
+                Ok((_, problems)) => Readiness::NotReady(problems.join("; ")),
+                Err(error) => Readiness::NotReady(with_remedy(error)),
+            })
+        })
+    }
+
+    fn start(&mut self, _context: &Context) -> Work<'_, ()> {
+        let failure = self.failure(Operation::Start);
+        Work::Done(match self.running() {
+            // A worker may have just been replaced. If it has crashed, the supervisor reports that.
+            Ok(running) if !running.master.has_exited() => Ok(()),
+            Ok(_) => Err(failure("HAProxy has just exited".to_owned())),
+            Err(reason) => Err(failure(reason)),
+        })
+    }
+
+    /// HAProxy keeps running, so that the group can return.
+    fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
+        Work::ok(())
+    }
+
+    fn monitor(&mut self) -> Work<'_, Health> {
+        let running = match self.running() {
+            Ok(running) => running,
+            Err(_) => return Work::ok(Health::Stopped),
+        };
+        let failure = self.failure(Operation::Monitor);
+        Work::pending(async move {
+            let queried =
+                tokio::task::spawn_blocking(move || launch::query_worker(&running.client, &running.master)).await;
+            Ok(match queried.map_err(|e| failure(format!("the drain query did not finish ({e})")))? {
+                Ok(_) => Health::Running,
+                Err(reason) => Health::Failed(reason.to_string()),
+            })
+        })
+    }
+
+    fn monitor_interval(&self) -> Option<Duration> {
+        Some(Duration::from_secs(2))
+    }
+}
+
+impl Capabilities for Haproxy {
+    fn standby(&mut self) -> Option<&mut dyn Standby> {
+        Some(self)
+    }
+
+    fn reloadable(&mut self) -> Option<&mut dyn Reloadable> {
+        Some(self)
+    }
+
+    fn restartable(&mut self) -> Option<&mut dyn Restartable> {
+        Some(self)
+    }
+
+    fn drainable(&mut self) -> Option<&mut dyn Drainable> {
+        Some(self)
+    }
+
+    fn stateful(&mut self) -> Option<&mut dyn Stateful> {
+        Some(self)
+    }
+}
+
+impl Standby for Haproxy {
+    fn standby_mode(&self) -> StandbyMode {
+        StandbyMode::Active
     }
 
     fn start_standby(&mut self) -> Work<'_, ()> {
@@ -245,23 +324,53 @@ impl Resource for Haproxy {
         })
     }
 
-    fn readiness(&mut self) -> Work<'_, Readiness> {
-        let (running, min) = (self.running(), self.setup.spec.backends_min);
-        let failure = self.failure(Operation::Readiness);
-        let running = match running {
-            Ok(running) => running,
-            Err(reason) => return Work::ok(Readiness::NotReady(reason)),
+    /// Stops HAProxy softly, unless it belongs to a systemd unit.
+    fn stop_standby(&mut self) -> Work<'_, ()> {
+        let (running, supervisor, setup) = (self.running(), self.supervisor.take(), Arc::clone(&self.setup));
+        let failure = self.failure(Operation::Stop);
+        let stop = move || {
+            // This joins the supervisor thread, which would otherwise restart HAProxy.
+            drop(supervisor);
+            if let Some(running) = running.ok().filter(|running| running.unit.is_none()) {
+                launch::stop_softly(&setup, &running.master);
+            }
         };
-        Work::pending(async move {
-            let queried = tokio::task::spawn_blocking(move || readiness::query_readiness(&running.client, min)).await;
-            Ok(match queried.map_err(|e| failure(format!("the readiness query did not finish ({e})")))? {
-                Ok((_, problems)) if problems.is_empty() => Readiness::Ready,
-                Ok((_, problems)) => Readiness::NotReady(problems.join("; ")),
-                Err(error) => Readiness::NotReady(with_remedy(error)),
-            })
-        })
+        Work::pending(async move { tokio::task::spawn_blocking(stop).await.map_err(|e| failure(e.to_string())) })
     }
+}
 
+impl Reloadable for Haproxy {
+    fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
+        match (step, self.running().is_ok()) {
+            (ReloadStep::Validate, true) => Work::pending(self.with_running(Operation::Reload, reload::validate)),
+            (ReloadStep::Validate, false) => Work::pending(self.validate_file(Operation::Reload)),
+            (ReloadStep::Apply, true) => Work::pending(self.replace_worker(Operation::Reload, reload::load_files)),
+            // The new file may be what HAProxy needs to start.
+            (ReloadStep::Apply, false) => self.start_standby(),
+        }
+    }
+}
+
+impl Restartable for Haproxy {
+    fn restart_in_place(&mut self) -> Option<Work<'_, ()>> {
+        Some(Work::pending(async {
+            self.validate_file(Operation::Restart).await?;
+            let before = self.running().ok();
+            if let Some(supervisor) = &self.supervisor {
+                supervisor.shared.request_restart();
+            }
+            self.start_standby().done().await?;
+            match (before, self.running()) {
+                (Some(before), Ok(now)) if before.master.pid() == now.master.pid() => {
+                    Err(self.failure(Operation::Restart)("the old HAProxy process is still running".to_owned()))
+                }
+                _ => Ok(()),
+            }
+        }))
+    }
+}
+
+impl Drainable for Haproxy {
     fn receive(&mut self, _context: &Context) -> Work<'_, ()> {
         Work::pending(self.with_running(Operation::Receive, |setup, running| {
             // A configuration file that has become invalid would break the reload after the next
@@ -278,6 +387,15 @@ impl Resource for Haproxy {
         }))
     }
 
+    fn drain(&mut self, _context: &Context) -> Work<'_, ()> {
+        if self.setup.spec.drain == DrainMode::Leave {
+            return Work::ok(());
+        }
+        Work::pending(self.replace_worker(Operation::Drain, reload::soft_stop))
+    }
+}
+
+impl Stateful for Haproxy {
     fn export(&mut self) -> Work<'_, Vec<u8>> {
         // A group may leave a node on which HAProxy is dead, because there is no state to lose.
         if self.running().is_err() {
@@ -327,87 +445,5 @@ impl Resource for Haproxy {
             }
             Ok(())
         }))
-    }
-
-    fn start(&mut self, _context: &Context) -> Work<'_, ()> {
-        let failure = self.failure(Operation::Start);
-        Work::Done(match self.running() {
-            // A worker may have just been replaced. If it has crashed, the supervisor reports that.
-            Ok(running) if !running.master.has_exited() => Ok(()),
-            Ok(_) => Err(failure("HAProxy has just exited".to_owned())),
-            Err(reason) => Err(failure(reason)),
-        })
-    }
-
-    /// HAProxy keeps running, so that the group can return.
-    fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::ok(())
-    }
-
-    fn restart_in_place(&mut self) -> Option<Work<'_, ()>> {
-        Some(Work::pending(async {
-            self.validate_file(Operation::Restart).await?;
-            let before = self.running().ok();
-            if let Some(supervisor) = &self.supervisor {
-                supervisor.shared.request_restart();
-            }
-            self.start_standby().done().await?;
-            match (before, self.running()) {
-                (Some(before), Ok(now)) if before.master.pid() == now.master.pid() => {
-                    Err(self.failure(Operation::Restart)("the old HAProxy process is still running".to_owned()))
-                }
-                _ => Ok(()),
-            }
-        }))
-    }
-
-    fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
-        match (step, self.running().is_ok()) {
-            (ReloadStep::Validate, true) => Work::pending(self.with_running(Operation::Reload, reload::validate)),
-            (ReloadStep::Validate, false) => Work::pending(self.validate_file(Operation::Reload)),
-            (ReloadStep::Apply, true) => Work::pending(self.replace_worker(Operation::Reload, reload::load_files)),
-            // The new file may be what HAProxy needs to start.
-            (ReloadStep::Apply, false) => self.start_standby(),
-        }
-    }
-
-    fn monitor(&mut self) -> Work<'_, Health> {
-        let running = match self.running() {
-            Ok(running) => running,
-            Err(_) => return Work::ok(Health::Stopped),
-        };
-        let failure = self.failure(Operation::Monitor);
-        Work::pending(async move {
-            let queried =
-                tokio::task::spawn_blocking(move || launch::query_worker(&running.client, &running.master)).await;
-            Ok(match queried.map_err(|e| failure(format!("the drain query did not finish ({e})")))? {
-                Ok(_) => Health::Running,
-                Err(reason) => Health::Failed(reason.to_string()),
-            })
-        })
-    }
-
-    fn drain(&mut self, _context: &Context) -> Work<'_, ()> {
-        if self.setup.spec.drain == DrainMode::Leave {
-            return Work::ok(());
-        }
-        Work::pending(self.replace_worker(Operation::Drain, reload::soft_stop))
-    }
-
-    fn drained(&mut self, _context: &Context) -> Work<'_, ()> {
-        // The old workers are left alone. They may serve other clients than this group's, and exit
-        // on their own.
-        let workers = self.draining_workers();
-        if workers > 0 {
-            info!(
-                resource = self.setup.name,
-                workers, "drain complete; old HAProxy workers are finishing other connections"
-            );
-        }
-        Work::ok(())
-    }
-
-    fn monitor_interval(&self) -> Option<Duration> {
-        Some(Duration::from_secs(2))
     }
 }

@@ -39,12 +39,12 @@ pub use self::{
 };
 use self::{
     domain::{CallerToken, Domain, GuestPresence, RunningGuest},
-    standby::Standby,
+    standby::StandbyCheck,
     virsh::State,
 };
 use super::{
-    Build, Context, Health, Isolate, Notifier, Operation, Readiness, Resource, ResourceError, ResourceInfo, Timeouts,
-    Work,
+    Build, Capabilities, Context, Health, Isolate, Migratable, Notifier, Operation, Readiness, Resource, ResourceError,
+    ResourceInfo, Standby, Timeouts, Work,
     output::OutputFile,
     process::{INNER_TIMEOUT_PERCENT, blocking, percent_of},
 };
@@ -66,7 +66,7 @@ pub struct Libvirt {
     label: String,
     domain: Arc<Domain>,
     notifier: Notifier,
-    standby: Standby,
+    standby: StandbyCheck,
     watch: Option<JoinHandle<()>>,
     /// Whether the guest was live-migrated away, which leaves nothing to stop on this node.
     migrated: bool,
@@ -105,7 +105,7 @@ impl Libvirt {
     pub fn new(common: &ResourceInfo, spec: kinds::Libvirt, notifier: &Notifier) -> Self {
         Self {
             label: common.name(),
-            standby: Standby::new(common.name(), &spec),
+            standby: StandbyCheck::new(common.name(), &spec),
             domain: Arc::new(Domain::new(common.clone(), spec)),
             notifier: notifier.clone(),
             watch: None,
@@ -341,30 +341,8 @@ impl Resource for Libvirt {
         Work::pending(self.stop_guest(Operation::Stop))
     }
 
-    fn isolation(&self) -> Option<Arc<dyn Isolate>> {
-        Some(Arc::clone(&self.domain) as Arc<dyn Isolate>)
-    }
-
     fn monitor(&mut self) -> Work<'_, Health> {
         Work::pending(self.check_health(Operation::Monitor))
-    }
-
-    fn start_standby(&mut self) -> Work<'_, ()> {
-        // This runs in the background, so a hung libvirt blocks nothing.
-        self.standby.disable_autostart();
-        Work::ok(())
-    }
-
-    fn migrates(&self) -> bool {
-        self.domain.spec.migrate.is_some()
-    }
-
-    fn migrate(&mut self, to: VoterId) -> Work<'_, ()> {
-        Work::pending(self.migrate_to(to))
-    }
-
-    fn abort_migration(&mut self) -> Work<'_, Health> {
-        Work::pending(self.resume_after_abort())
     }
 
     fn readiness(&mut self) -> Work<'_, Readiness> {
@@ -377,5 +355,37 @@ impl Resource for Libvirt {
 
     fn monitor_interval(&self) -> Option<Duration> {
         self.domain.common.monitor_interval
+    }
+}
+
+impl Capabilities for Libvirt {
+    fn standby(&mut self) -> Option<&mut dyn Standby> {
+        Some(self)
+    }
+
+    fn migratable(&mut self) -> Option<&mut dyn Migratable> {
+        if self.domain.spec.migrate.is_some() { Some(self) } else { None }
+    }
+
+    fn isolation(&self) -> Option<Arc<dyn Isolate>> {
+        Some(Arc::clone(&self.domain) as Arc<dyn Isolate>)
+    }
+}
+
+impl Standby for Libvirt {
+    fn start_standby(&mut self) -> Work<'_, ()> {
+        // This runs in the background, so a hung libvirt blocks nothing.
+        self.standby.disable_autostart();
+        Work::ok(())
+    }
+}
+
+impl Migratable for Libvirt {
+    fn migrate(&mut self, to: VoterId) -> Work<'_, ()> {
+        Work::pending(self.migrate_to(to))
+    }
+
+    fn abort_migration(&mut self) -> Work<'_, Health> {
+        Work::pending(self.resume_after_abort())
     }
 }

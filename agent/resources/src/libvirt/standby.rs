@@ -24,7 +24,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The readiness of this node for one guest.
 #[derive(Debug)]
-pub struct Standby {
+pub struct StandbyCheck {
     /// The name of the resource in log messages.
     label: String,
     spec: kinds::Libvirt,
@@ -33,7 +33,7 @@ pub struct Standby {
     last_check: Option<(Instant, JoinHandle<()>)>,
 }
 
-impl Standby {
+impl StandbyCheck {
     pub fn new(label: String, spec: &kinds::Libvirt) -> Self {
         Self { label, spec: spec.clone(), missing: Arc::default(), last_check: None }
     }

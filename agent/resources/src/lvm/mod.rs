@@ -20,7 +20,8 @@ use self::{
     tools::{CommandError, Tools, VgReport},
 };
 use super::{
-    Build, Context, Health, Notifier, Operation, Resource, ResourceError, ResourceInfo, Timeouts, Work, block_device,
+    Build, Capabilities, Context, Health, Notifier, Operation, Resource, ResourceError, ResourceInfo, Timeouts, Work,
+    block_device,
     blocking_calls::{BlockingCalls, deadline},
 };
 use baton_config::kinds;
@@ -423,6 +424,8 @@ impl Resource for Lvm {
         self.common.monitor_interval
     }
 }
+
+impl Capabilities for Lvm {}
 
 #[cfg(test)]
 mod tests {

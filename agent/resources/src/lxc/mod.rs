@@ -28,8 +28,8 @@ use tracing::{error, info, warn};
 
 use self::container::{Container, ContainerPresence, RunningContainer};
 use super::{
-    Build, Context, Health, HealthEvent, Isolate, Notifier, Operation, Readiness, Resource, ResourceError,
-    ResourceInfo, Timeouts, Work,
+    Build, Capabilities, Context, Health, HealthEvent, Isolate, Notifier, Operation, Readiness, Resource,
+    ResourceError, ResourceInfo, Timeouts, Work,
     command_runner::CommandRunner,
     process::{INNER_TIMEOUT_PERCENT, KILL_AFTER_PERCENT, blocking, describe_processes, percent_of},
 };
@@ -335,10 +335,6 @@ impl Resource for Lxc {
         Work::pending(self.stop_container(Operation::Stop))
     }
 
-    fn isolation(&self) -> Option<Arc<dyn Isolate>> {
-        Some(Arc::clone(&self.container) as Arc<dyn Isolate>)
-    }
-
     fn monitor(&mut self) -> Work<'_, Health> {
         Work::pending(self.check_health(Operation::Monitor))
     }
@@ -356,5 +352,11 @@ impl Resource for Lxc {
 
     fn monitor_interval(&self) -> Option<Duration> {
         self.container.common.monitor_interval
+    }
+}
+
+impl Capabilities for Lxc {
+    fn isolation(&self) -> Option<Arc<dyn Isolate>> {
+        Some(Arc::clone(&self.container) as Arc<dyn Isolate>)
     }
 }

@@ -30,8 +30,8 @@ use self::{
     peers::{AttributeStore, Peers},
 };
 use super::{
-    Build, Context, Health, Notifier, Operation, Readiness, ReloadStep, Resource, ResourceError, ResourceInfo,
-    Timeouts, Work,
+    Build, Capabilities, Context, Health, Notifier, Operation, Promotable, Readiness, ReloadStep, Reloadable, Resource,
+    ResourceError, ResourceInfo, Standby, StandbyMode, Timeouts, Work,
     command_runner::{CommandResult, CommandRunner},
 };
 use baton_cluster::ids::Epoch;
@@ -368,41 +368,6 @@ impl Resource for Ocf {
         self.common.timeouts
     }
 
-    fn start_standby(&mut self) -> Work<'_, ()> {
-        Work::pending(async move {
-            let errors = match self.load_metadata().await {
-                Ok(meta) => parameters::validate(&self.spec, &meta),
-                Err(e) => vec![format!("{} is not usable on this node ({e})", self.spec.full_name())],
-            };
-            if !errors.is_empty() {
-                let remedy = "correct the configuration, or install the resource agent on this node";
-                return Err(self.failed(Operation::StartStandby, errors.join("; "), remedy));
-            }
-            if self.spec.replicas { self.ensure_replica_running().await } else { Ok(()) }
-        })
-    }
-
-    fn standby_interval(&self) -> Option<Duration> {
-        self.common.monitor_interval.filter(|_| self.spec.replicas)
-    }
-
-    fn has_roles(&self) -> bool {
-        self.promoted()
-    }
-
-    fn replicates(&self) -> bool {
-        self.spec.replicas
-    }
-
-    fn promote(&mut self, context: &Context) -> Work<'_, ()> {
-        self.epoch = context.epoch;
-        Work::pending(self.promote_instance())
-    }
-
-    fn demote(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.demote_instance())
-    }
-
     fn readiness(&mut self) -> Work<'_, Readiness> {
         Work::pending(async move {
             Ok(match self.load_metadata().await {
@@ -433,6 +398,69 @@ impl Resource for Ocf {
         Work::pending(self.stop_resource())
     }
 
+    fn monitor(&mut self) -> Work<'_, Health> {
+        let interval = self.common.monitor_interval.unwrap_or(Duration::from_secs(10));
+        Work::pending(self.check_health(Operation::Monitor, interval))
+    }
+
+    fn monitor_interval(&self) -> Option<Duration> {
+        self.common.monitor_interval
+    }
+}
+
+impl Capabilities for Ocf {
+    fn standby(&mut self) -> Option<&mut dyn Standby> {
+        Some(self)
+    }
+
+    fn promotable(&mut self) -> Option<&mut dyn Promotable> {
+        if self.promoted() { Some(self) } else { None }
+    }
+
+    fn reloadable(&mut self) -> Option<&mut dyn Reloadable> {
+        Some(self)
+    }
+}
+
+impl Standby for Ocf {
+    fn standby_mode(&self) -> StandbyMode {
+        if self.spec.replicas { StandbyMode::PolledReplica } else { StandbyMode::Idle }
+    }
+
+    fn start_standby(&mut self) -> Work<'_, ()> {
+        Work::pending(async move {
+            let errors = match self.load_metadata().await {
+                Ok(meta) => parameters::validate(&self.spec, &meta),
+                Err(e) => vec![format!("{} is not usable on this node ({e})", self.spec.full_name())],
+            };
+            if !errors.is_empty() {
+                let remedy = "correct the configuration, or install the resource agent on this node";
+                return Err(self.failed(Operation::StartStandby, errors.join("; "), remedy));
+            }
+            if self.spec.replicas { self.ensure_replica_running().await } else { Ok(()) }
+        })
+    }
+
+    fn stop_standby(&mut self) -> Work<'_, ()> {
+        if !self.spec.replicas {
+            return Work::ok(());
+        }
+        Work::pending(self.require_success(Operation::Stop, "stop", action_deadline(self.common.timeouts.stop)))
+    }
+}
+
+impl Promotable for Ocf {
+    fn promote(&mut self, context: &Context) -> Work<'_, ()> {
+        self.epoch = context.epoch;
+        Work::pending(self.promote_instance())
+    }
+
+    fn demote(&mut self, _context: &Context) -> Work<'_, ()> {
+        Work::pending(self.demote_instance())
+    }
+}
+
+impl Reloadable for Ocf {
     fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
         Work::pending(async move {
             if !self.load_metadata().await.is_ok_and(|meta| meta.action("reload", false).is_some()) {
@@ -445,14 +473,5 @@ impl Resource for Ocf {
                 }
             }
         })
-    }
-
-    fn monitor(&mut self) -> Work<'_, Health> {
-        let interval = self.common.monitor_interval.unwrap_or(Duration::from_secs(10));
-        Work::pending(self.check_health(Operation::Monitor, interval))
-    }
-
-    fn monitor_interval(&self) -> Option<Duration> {
-        self.common.monitor_interval
     }
 }

@@ -33,8 +33,8 @@ use self::{
     unit::{Phase, ProcessPresence, RunningProcess, SpawnError, Spawned, Unit},
 };
 use super::{
-    Build, Context, Health, HealthEvent, Notifier, Operation, ReloadStep, Resource, ResourceError, ResourceInfo,
-    Timeouts, Work, command_runner::CommandRunner,
+    Build, Capabilities, Context, Health, HealthEvent, Notifier, Operation, ReloadStep, Reloadable, Resource,
+    ResourceError, ResourceInfo, Timeouts, Work, command_runner::CommandRunner,
 };
 use baton_config::kinds::{self, Ready};
 use baton_host::{sanitize, secrets};
@@ -369,6 +369,22 @@ impl Resource for Process {
         Work::pending(self.stop_process(Operation::Stop))
     }
 
+    fn monitor(&mut self) -> Work<'_, Health> {
+        Work::pending(self.check_health(Operation::Monitor))
+    }
+
+    fn monitor_interval(&self) -> Option<Duration> {
+        self.unit.common.monitor_interval
+    }
+}
+
+impl Capabilities for Process {
+    fn reloadable(&mut self) -> Option<&mut dyn Reloadable> {
+        Some(self)
+    }
+}
+
+impl Reloadable for Process {
     fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
         let Some(signal) = self.unit.spec.reload_signal.and_then(Signal::from_named_raw) else {
             return Work::Done(Err(ResourceError::no_reload(&self.label, "`reload_signal` is not set")));
@@ -380,13 +396,5 @@ impl Resource for Process {
         };
         let (leftovers, remedy) = ("cannot send the reload signal", "see `baton group show`");
         Work::Done(sent.map_err(|e| self.unit.common.io_error(Operation::Reload, "process", leftovers, &e, remedy)))
-    }
-
-    fn monitor(&mut self) -> Work<'_, Health> {
-        Work::pending(self.check_health(Operation::Monitor))
-    }
-
-    fn monitor_interval(&self) -> Option<Duration> {
-        self.unit.common.monitor_interval
     }
 }

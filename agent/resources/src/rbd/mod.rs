@@ -38,8 +38,8 @@ use self::{
     nbd::SERVER,
 };
 use super::{
-    Build, Context, Health, Notifier, Operation, Readiness, Resource, ResourceError, ResourceInfo, Timeouts, Work,
-    block_device,
+    Build, Capabilities, Context, Health, Notifier, Operation, Readiness, Resource, ResourceError, ResourceInfo,
+    Standby, Timeouts, Work, block_device,
     blocking_calls::{BlockingCalls, deadline},
     command_runner::CommandRunner,
 };
@@ -344,35 +344,6 @@ impl Resource for Rbd {
         self.common.timeouts
     }
 
-    /// Loads the kernel module.
-    fn start_standby(&mut self) -> Work<'_, ()> {
-        if is_loaded(&self.spec) {
-            return Work::ok(());
-        }
-        Work::pending(async move {
-            let modprobe = CommandRunner::new(self.common.file("log"), self.common.file("json"));
-            let module = module(&self.spec);
-            let argv = ["modprobe", module].map(str::to_owned).to_vec();
-            let remedy = "install a kernel that includes this module (Debian kernels do), or choose another `driver`";
-            match modprobe.call(argv, Vec::new()).await {
-                Ok(_) if is_loaded(&self.spec) => Ok(()),
-                Ok(outcome) => Err(self.common.failed(
-                    Operation::StartStandby,
-                    format!("kernel module {module}"),
-                    outcome.describe(),
-                    remedy,
-                )),
-                Err(error) => Err(self.common.io_error(
-                    Operation::StartStandby,
-                    "modprobe",
-                    "cannot run the command",
-                    &error,
-                    remedy,
-                )),
-            }
-        })
-    }
-
     fn readiness(&mut self) -> Work<'_, Readiness> {
         let not_ready = |reason: String| Work::ok(Readiness::NotReady(reason));
         if !is_loaded(&self.spec) {
@@ -410,6 +381,43 @@ impl Resource for Rbd {
 
     fn monitor_interval(&self) -> Option<Duration> {
         self.common.monitor_interval
+    }
+}
+
+impl Capabilities for Rbd {
+    fn standby(&mut self) -> Option<&mut dyn Standby> {
+        Some(self)
+    }
+}
+
+impl Standby for Rbd {
+    /// Loads the kernel module.
+    fn start_standby(&mut self) -> Work<'_, ()> {
+        if is_loaded(&self.spec) {
+            return Work::ok(());
+        }
+        Work::pending(async move {
+            let modprobe = CommandRunner::new(self.common.file("log"), self.common.file("json"));
+            let module = module(&self.spec);
+            let argv = ["modprobe", module].map(str::to_owned).to_vec();
+            let remedy = "install a kernel that includes this module (Debian kernels do), or choose another `driver`";
+            match modprobe.call(argv, Vec::new()).await {
+                Ok(_) if is_loaded(&self.spec) => Ok(()),
+                Ok(outcome) => Err(self.common.failed(
+                    Operation::StartStandby,
+                    format!("kernel module {module}"),
+                    outcome.describe(),
+                    remedy,
+                )),
+                Err(error) => Err(self.common.io_error(
+                    Operation::StartStandby,
+                    "modprobe",
+                    "cannot run the command",
+                    &error,
+                    remedy,
+                )),
+            }
+        })
     }
 }
 

@@ -10,7 +10,8 @@ mod tests;
 use std::time::Duration;
 
 use super::{
-    Build, Context, Health, Notifier, Operation, ReloadStep, Resource, ResourceError, ResourceInfo, Timeouts, Work,
+    Build, Capabilities, Context, Health, Notifier, Operation, ReloadStep, Reloadable, Resource, ResourceError,
+    ResourceInfo, Timeouts, Work,
     command_runner::{CommandResult, CommandRunner},
 };
 use baton_cluster::ids::Epoch;
@@ -133,6 +134,22 @@ impl Resource for Script {
         })
     }
 
+    fn monitor(&mut self) -> Work<'_, Health> {
+        Work::pending(async { self.check_health(Operation::Monitor).await })
+    }
+
+    fn monitor_interval(&self) -> Option<Duration> {
+        self.common.monitor_interval
+    }
+}
+
+impl Capabilities for Script {
+    fn reloadable(&mut self) -> Option<&mut dyn Reloadable> {
+        Some(self)
+    }
+}
+
+impl Reloadable for Script {
     fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
         match step {
             // Many scripts exit with 0 for an action that they do not know.
@@ -142,13 +159,5 @@ impl Resource for Script {
             ReloadStep::Validate => Work::ok(()),
             ReloadStep::Apply => Work::pending(self.run_action(Operation::Reload, "reload")),
         }
-    }
-
-    fn monitor(&mut self) -> Work<'_, Health> {
-        Work::pending(async { self.check_health(Operation::Monitor).await })
-    }
-
-    fn monitor_interval(&self) -> Option<Duration> {
-        self.common.monitor_interval
     }
 }

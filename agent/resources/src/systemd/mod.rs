@@ -28,8 +28,8 @@ use tracing::{error, info, warn};
 use self::bus::{Bus, BusError, UnitState};
 pub(crate) use self::cgroup::{CGROUP_ROOTS, find_unit_cgroup};
 use super::{
-    Build, Context, Health, HealthEvent, Notifier, Operation, Readiness, ReloadStep, Resource, ResourceError,
-    ResourceInfo, Timeouts, Work,
+    Build, Capabilities, Context, Health, HealthEvent, Notifier, Operation, Readiness, ReloadStep, Reloadable,
+    Resource, ResourceError, ResourceInfo, Timeouts, Work,
     command_runner::CommandRunner,
     process::{cgroup::members, describe_processes},
 };
@@ -397,18 +397,6 @@ impl Resource for Systemd {
         Work::pending(self.stop_unit())
     }
 
-    fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
-        Work::pending(async move {
-            let UnitHandle { bus, unit, common, .. } = &*self.shared;
-            let failed = |error| self.shared.failed(Operation::Reload, &error);
-            if !self.shared.state().await.map_err(failed)?.can_reload {
-                return Err(ResourceError::no_reload(&self.label, "its unit has no `ExecReload=`"));
-            }
-            let deadline = Instant::now() + common.timeouts.start * INNER_TIMEOUT_PERCENT / 100;
-            if step == ReloadStep::Apply { bus.reload(unit, deadline).await.map_err(failed) } else { Ok(()) }
-        })
-    }
-
     fn monitor(&mut self) -> Work<'_, Health> {
         Work::pending(self.check_health(Operation::Monitor))
     }
@@ -429,5 +417,25 @@ impl Resource for Systemd {
 
     fn monitor_interval(&self) -> Option<Duration> {
         self.shared.common.monitor_interval
+    }
+}
+
+impl Capabilities for Systemd {
+    fn reloadable(&mut self) -> Option<&mut dyn Reloadable> {
+        Some(self)
+    }
+}
+
+impl Reloadable for Systemd {
+    fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
+        Work::pending(async move {
+            let UnitHandle { bus, unit, common, .. } = &*self.shared;
+            let failed = |error| self.shared.failed(Operation::Reload, &error);
+            if !self.shared.state().await.map_err(failed)?.can_reload {
+                return Err(ResourceError::no_reload(&self.label, "its unit has no `ExecReload=`"));
+            }
+            let deadline = Instant::now() + common.timeouts.start * INNER_TIMEOUT_PERCENT / 100;
+            if step == ReloadStep::Apply { bus.reload(unit, deadline).await.map_err(failed) } else { Ok(()) }
+        })
     }
 }

@@ -12,15 +12,14 @@ use tracing::warn;
 
 use super::{
     ErrorList, VipSpec,
+    announcer::Announcers,
     backlog::{Backlog, INLINE_IPV4_MAX, INLINE_IPV6_MAX, Progress},
+    repair::Repair,
     subnets::Subnets,
 };
-use baton_cluster::ids::Nanos;
-use baton_host::clock;
 use baton_netlink::{
     NetlinkError, RequestSocket,
     address::{self, Address, AddressSet, AssignedAddress, Scope},
-    announce::Announcer,
     link::{self, Link},
     membership::Membership,
 };
@@ -38,9 +37,11 @@ pub(super) struct VipInterface {
     gated: Option<BTreeSet<u32>>,
     /// The addresses that remain to be added or removed in time slices.
     backlog: Option<Backlog>,
-    /// Whether the existing addresses were inspected since the interface was found. An earlier
-    /// version may have left them with the prefix length of their subnet.
+    /// Whether the existing addresses are known to have the correct form. An earlier version may
+    /// have left them with the prefix length of their subnet.
     inspected: bool,
+    /// Whether the announcers were prepared for the current index and MAC address.
+    announcers_prepared: bool,
 }
 
 /// The requests and sockets that are prepared for an existing interface.
@@ -48,39 +49,8 @@ pub(super) struct VipInterface {
 pub(super) struct PreparedInterface {
     pub(super) link: Link,
     pub(super) set: AddressSet,
-    pub(super) announcer: Announcer,
     /// The kernel leaves the multicast groups when this is dropped.
     _membership: Membership,
-}
-
-/// When the last address was added and the last announcement was sent, or 0 if that has not
-/// happened.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Timestamps {
-    pub(super) added: Nanos,
-    pub(super) announced: Nanos,
-}
-
-/// The repair that a network change requires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Repair {
-    Nothing,
-    /// The neighbors must learn a new MAC address.
-    Announce,
-    /// The VIP at this position has been removed.
-    Missing(usize),
-    /// Other software added the VIP at this position, and it is unusable or has the wrong prefix
-    /// length.
-    Mismatched(usize),
-    /// A VIP was added in the correct form, which is fine if the group runs here.
-    Present,
-    /// VIPs may be present although the group does not run here.
-    Orphan,
-    /// The node has gained its own address, listed after a VIP. The kernel would use the first
-    /// address as the source.
-    Reorder,
-    /// The interface is new or has come back up.
-    All,
 }
 
 impl VipInterface {
@@ -94,6 +64,7 @@ impl VipInterface {
             gated: None,
             backlog: None,
             inspected: false,
+            announcers_prepared: false,
         }
     }
 
@@ -129,12 +100,11 @@ impl VipInterface {
             return Err(NetlinkError::Ungated { device: link.name, index: link.index });
         }
         let set = AddressSet::new(self.addresses(link.index))?;
-        let ips: Vec<IpAddr> = self.specs.iter().map(|spec| spec.ip).collect();
-        let announcer = Announcer::new(&link, &ips)?;
-        let v6: Vec<_> = ips.iter().filter_map(|ip| if let IpAddr::V6(v6) = ip { Some(*v6) } else { None }).collect();
+        let ipv6 = |spec: &VipSpec| if let IpAddr::V6(ip) = spec.ip { Some(ip) } else { None };
+        let v6: Vec<_> = self.specs.iter().filter_map(ipv6).collect();
         let membership = Membership::join(&self.name, link.index, &v6)?;
         self.subnets.attach(link.index, requests)?;
-        self.prepared = Some(PreparedInterface { link, set, announcer, _membership: membership });
+        self.prepared = Some(PreparedInterface { link, set, _membership: membership });
         Ok(())
     }
 
@@ -142,8 +112,18 @@ impl VipInterface {
     pub(super) fn forget(&mut self) {
         self.prepared = None;
         self.backlog = None;
-        self.inspected = false;
+        (self.inspected, self.announcers_prepared) = (false, false);
         self.subnets.detach();
+    }
+
+    /// Prepares the announcers for this interface, unless they are up to date.
+    pub(super) fn prepare_announcers(&mut self, announcers: &mut Announcers, force: bool) -> Result<(), NetlinkError> {
+        if force || !self.announcers_prepared {
+            let vips: Vec<IpAddr> = self.specs.iter().map(|spec| spec.ip).collect();
+            announcers.prepare(&self.name, self.prepared.as_ref().map(|ready| &ready.link), &vips)?;
+            self.announcers_prepared = true;
+        }
+        Ok(())
     }
 
     /// Returns whether [`Self::run_slice`] has work left.
@@ -151,44 +131,32 @@ impl VipInterface {
         self.backlog.is_some()
     }
 
-    /// Makes the node accept packets for all VIPs, and announces them. Addresses that are slow to
-    /// add go to the backlog. `accepted` means that the VIPs are already on the loopback interface.
-    pub(super) fn bring_up(
-        &mut self,
-        accepted: bool,
-        requests: &mut RequestSocket,
-        stamps: &mut Timestamps,
-        errors: &mut ErrorList,
-    ) {
+    /// Makes the node accept packets for all VIPs. Addresses that are slow to add go to the backlog.
+    /// `accepted` means that the VIPs are already on the loopback interface.
+    pub(super) fn bring_up(&mut self, accepted: bool, requests: &mut RequestSocket, errors: &mut ErrorList) {
         if self.prepared.is_none()
             && let Err(error) = self.prepare(requests)
         {
             return errors.push(error);
         }
         let mut first = ErrorList::default();
-        self.add_and_announce(accepted, requests, stamps, &mut first);
+        self.add_addresses(accepted, requests, &mut first);
         if !first.failures.iter().any(|failure| failure.errno() == Some(Errno::NODEV)) {
             return errors.merge(first);
         }
         // The interface was re-created and its event has not arrived yet. Retry with the new index.
         match self.prepare(requests) {
-            Ok(()) => self.add_and_announce(accepted, requests, stamps, errors),
+            Ok(()) => self.add_addresses(accepted, requests, errors),
             Err(error) => errors.push(error),
         }
     }
 
-    fn add_and_announce(
-        &mut self,
-        accepted: bool,
-        requests: &mut RequestSocket,
-        stamps: &mut Timestamps,
-        errors: &mut ErrorList,
-    ) {
+    fn add_addresses(&mut self, accepted: bool, requests: &mut RequestSocket, errors: &mut ErrorList) {
         let (inline, v4) = (self.inline_count(), self.ipv4_count());
         let Some(ready) = &mut self.prepared else { return };
         let count = ready.set.addresses().len();
         let added = ready.set.add_range(requests, 0..inline);
-        let found_some = added.as_ref().is_ok_and(|outcome| outcome.unchanged > 0);
+        self.inspected &= !added.as_ref().is_ok_and(|outcome| outcome.unchanged > 0);
         errors.collect(added);
         self.backlog = (inline < count).then_some(Backlog::Add(inline..count));
         if inline < count && !accepted {
@@ -197,12 +165,12 @@ impl VipInterface {
             }
             errors.collect(ready.set.add_ipv6_routes(requests));
         }
-        stamps.added = clock::now();
-        // Announce only once packets are accepted. A client that learns the route too early loses
-        // its SYN and waits for 1 s.
-        errors.announced(ready.announcer.send_range(0..count));
-        stamps.announced = clock::now();
-        if found_some || !self.inspected {
+    }
+
+    /// Re-creates mismatched VIPs if [`Self::bring_up`] may have found some. This lists all
+    /// addresses, so it runs after the announcement.
+    pub(super) fn inspect(&mut self, requests: &mut RequestSocket, errors: &mut ErrorList) {
+        if !self.inspected {
             self.recreate_mismatched(requests, errors);
         }
     }
@@ -269,9 +237,9 @@ impl VipInterface {
         }
     }
 
-    /// Adds those of the given addresses that belong to this interface, without announcing them.
+    /// Adds those of the given addresses that belong to this interface, ahead of the others.
     /// Failures are reported by [`Self::bring_up`], which follows.
-    pub(super) fn add_unannounced(&mut self, some: &BTreeSet<IpAddr>, requests: &mut RequestSocket) {
+    pub(super) fn add_early(&mut self, some: &BTreeSet<IpAddr>, requests: &mut RequestSocket) {
         let Some(ready) = &mut self.prepared else { return };
         for position in (0..self.specs.len()).filter(|at| some.contains(&self.specs[*at].ip)) {
             drop(ready.set.add_range(requests, position..position + 1));
@@ -311,13 +279,12 @@ impl VipInterface {
         }
     }
 
-    /// Restores one VIP and announces it. Returns whether it was missing.
+    /// Restores one VIP. Returns whether it was missing.
     pub(super) fn restore(&mut self, position: usize, requests: &mut RequestSocket, errors: &mut ErrorList) -> bool {
         let Some(ready) = &mut self.prepared else { return false };
         let added = ready.set.add_range(requests, position..position + 1);
         let there = added.as_ref().is_ok_and(|outcome| outcome.unchanged > 0);
         errors.collect(added);
-        errors.announced(ready.announcer.send_range(position..position + 1));
         !there
     }
 
@@ -327,12 +294,6 @@ impl VipInterface {
         if let Some(ready) = &mut self.prepared {
             errors.collect(ready.set.delete_range(requests, v4.clone()));
             errors.collect(ready.set.add_range(requests, v4));
-        }
-    }
-
-    pub(super) fn announce(&self, errors: &mut ErrorList) {
-        if let Some(ready) = &self.prepared {
-            errors.announced(ready.announcer.send());
         }
     }
 
@@ -374,17 +335,15 @@ impl VipInterface {
                 Err(error) => Err(error),
             };
         };
+        let mac_changed = now.mac.is_some() && now.mac != ready.link.mac;
         ready.link = now.clone();
-        let moved = now.mac.filter(|mac| *mac != ready.announcer.mac());
-        if let Some(mac) = moved {
-            ready.announcer.set_mac(mac);
-        }
+        self.announcers_prepared &= !mac_changed;
         // The kernel removes IPv6 addresses when the link goes down, and the neighbors' caches may
         // have expired.
         if now.ready() && !before.is_some_and(Link::ready) {
             return Ok(Repair::All);
         }
-        Ok(if moved.is_some() { Repair::Announce } else { Repair::Nothing })
+        Ok(if mac_changed { Repair::Announce } else { Repair::Nothing })
     }
 
     /// Checks that all VIPs are present. This is used when events may have been missed.

@@ -4,7 +4,7 @@
 //! Everything is prepared in advance: requests are encoded, frames built, sockets opened and
 //! multicast groups joined. `start` then takes a few system calls and completes synchronously. The
 //! exception is an interface with more than [`INLINE_IPV4_MAX`] or [`INLINE_IPV6_MAX`] addresses,
-//! which the kernel adds slowly (see [`address`]). A future adds those in short time slices, after
+//! which the kernel adds slowly (see [`baton_netlink::address`]). A future adds those in short time slices, after
 //! packets are accepted and all addresses are announced.
 //!
 //! Each VIP is added as /32 or /128, regardless of its configured prefix length. With a shorter
@@ -12,70 +12,51 @@
 //! node's own address secondary and add no route to the subnet, so no client would get a response.
 //! [`subnets`] adds the route that the prefix would provide if the node lacks it.
 
+mod announcer;
 mod backlog;
 mod check;
+mod errors;
+mod health;
 mod interface;
 mod loopback;
-mod network;
+mod repair;
 mod routes;
+mod spec;
 mod subnets;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-pub use backlog::{INLINE_IPV4_MAX, INLINE_IPV6_MAX};
-pub use check::{check_local_addresses, enslaved_interface_warning};
-use interface::{Timestamps, VipInterface};
-use loopback::Loopback;
-use routes::Routing;
-pub use routes::RoutingSpec;
 use rustix::io::Errno;
-use subnets::VipUsage;
+use tracing::warn;
 
-use super::{Context, Health, Milestone, Operation, Resource, ResourceError, Timeouts, Work};
-use baton_netlink::{
-    NetlinkError, RequestSocket,
-    address::{self, AddressSet, AssignedAddress, Outcome, Scope},
-    announce::SendReport,
-    watch::Event,
+use self::{
+    announcer::Announcers,
+    errors::ErrorList,
+    interface::VipInterface,
+    loopback::Loopback,
+    repair::{Expected, Repair},
+    routes::Routing,
+    subnets::VipUsage,
 };
+pub use self::{
+    announcer::{Announcer, Selection},
+    backlog::{INLINE_IPV4_MAX, INLINE_IPV6_MAX},
+    check::{check_local_addresses, enslaved_interface_warning},
+    routes::RoutingSpec,
+    spec::{VipSpec, build},
+};
+use crate::{
+    Announced, Capabilities, Context, Drainable, Health, Milestones, NetworkAware, Operation, Resource, ResourceError,
+    Timeouts, Work,
+};
+use baton_cluster::ids::Epoch;
+use baton_host::clock;
+use baton_netlink::{NetlinkError, RequestSocket, address::AddressSet, watch::Event};
 
 /// The interval of the periodic check, which backs up the immediate netlink notifications.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
 /// Bounds the time slices for thousands of IPv6 addresses. Nothing else is awaited.
 const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// One VIP on this node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VipSpec {
-    pub ip: IpAddr,
-    /// The prefix length of the VIP's subnet.
-    pub prefix: u8,
-    pub interface: Arc<str>,
-    /// The IPv4 address label.
-    pub label: Option<String>,
-    pub scope: Scope,
-    /// Whether the kernel may select the address as a source.
-    pub preferred: bool,
-}
-
-impl VipSpec {
-    /// Returns a host address on an interface, with the recommended settings.
-    pub fn host(ip: IpAddr, device: &str) -> Self {
-        Self {
-            ip,
-            prefix: address::host_prefix(ip),
-            interface: Arc::from(device),
-            label: None,
-            scope: Scope::Universe,
-            preferred: false,
-        }
-    }
-}
 
 /// A group's virtual addresses.
 #[derive(Debug)]
@@ -85,12 +66,12 @@ pub struct Vip {
     interfaces: Vec<VipInterface>,
     loopback: Loopback,
     routing: Routing,
-    started: bool,
-    /// Whether the VIPs are known to be absent from the client interfaces. This is false while a
-    /// previous agent may have left them there.
-    known_absent: bool,
+    announcers: Announcers,
+    expected: Expected,
+    /// The epoch of the last start.
+    epoch: Epoch,
     repairs: u64,
-    milestones: [Milestone; 2],
+    milestones: Milestones,
 }
 
 impl Vip {
@@ -103,15 +84,17 @@ impl Vip {
     pub fn new(name: &str, specs: Vec<VipSpec>) -> Result<Self, NetlinkError> {
         let mut requests = RequestSocket::open()?;
         let loopback = Loopback::new(specs.iter())?;
-        let mut by_device: Vec<(Arc<str>, Vec<VipSpec>)> = Vec::new();
+        let milestones = Milestones { addresses: specs.len(), ..Milestones::default() };
+        let mut announcers = Announcers::new(name);
+        let mut by_interface: Vec<(Arc<str>, Vec<VipSpec>)> = Vec::new();
         for spec in specs {
-            match by_device.iter_mut().find(|(device, _)| *device == spec.interface) {
+            match by_interface.iter_mut().find(|(name, _)| *name == spec.interface) {
                 Some((_, specs)) => specs.push(spec),
-                None => by_device.push((Arc::clone(&spec.interface), vec![spec])),
+                None => by_interface.push((Arc::clone(&spec.interface), vec![spec])),
             }
         }
         let mut interfaces: Vec<_> =
-            by_device.into_iter().map(|(device, specs)| VipInterface::new(name, device, specs)).collect();
+            by_interface.into_iter().map(|(interface, specs)| VipInterface::new(name, interface, specs)).collect();
         for interface in &mut interfaces {
             match interface.prepare(&mut requests) {
                 Ok(()) => {}
@@ -121,21 +104,31 @@ impl Vip {
                 }
                 Err(error) => return Err(error),
             }
+            interface.prepare_announcers(&mut announcers, false)?;
         }
-        let milestones = [Milestone { phase: "address", at: 0 }, Milestone { phase: "announce", at: 0 }];
-        let paths = Routing::new(RoutingSpec::default(), &mut requests)?;
-        let name = name.to_owned();
+        let routing = Routing::new(RoutingSpec::default(), &mut requests)?;
+        let (name, expected) = (name.to_owned(), Expected::Unknown);
         Ok(Self {
             name,
             requests,
             interfaces,
             loopback,
-            routing: paths,
-            started: false,
-            known_absent: false,
+            routing,
+            announcers,
+            expected,
+            epoch: 0,
             repairs: 0,
             milestones,
         })
+    }
+
+    /// Adds an announcer to the default ones.
+    pub fn with_announcer(mut self, announcer: Box<dyn Announcer>) -> Result<Self, NetlinkError> {
+        self.announcers.push(announcer);
+        self.interfaces
+            .iter_mut()
+            .try_for_each(|interface| interface.prepare_announcers(&mut self.announcers, true))?;
+        Ok(self)
     }
 
     /// Adds the routes and rules that move with the VIPs.
@@ -171,19 +164,27 @@ impl Vip {
 
     /// Returns whether the VIPs should be on this node.
     pub fn started(&self) -> bool {
-        self.started
+        self.expected == Expected::Present
     }
 
     fn start_now(&mut self, operation: Operation) -> Result<(), ResourceError> {
-        (self.started, self.known_absent) = (true, false);
+        self.expected = Expected::Present;
         let mut errors = ErrorList::default();
-        let mut stamps = Timestamps::default();
         self.install_routing(&mut errors);
         for interface in &mut self.interfaces {
-            interface.bring_up(self.loopback.has_all(), &mut self.requests, &mut stamps, &mut errors);
+            interface.bring_up(self.loopback.has_all(), &mut self.requests, &mut errors);
+            errors.failures.extend(interface.prepare_announcers(&mut self.announcers, false).err());
         }
-        self.milestones[0].at = stamps.added;
-        self.milestones[1].at = stamps.announced;
+        let added = clock::now();
+        // Announce only once packets are accepted. A client that learns the route too early loses
+        // its SYN and waits for 1 s.
+        self.announcers.announce(self.epoch, Selection::All);
+        if self.interfaces.iter().any(|interface| interface.prepared.is_some()) {
+            (self.milestones.added, self.milestones.announced) = (added, clock::now());
+        }
+        for interface in &mut self.interfaces {
+            interface.inspect(&mut self.requests, &mut errors);
+        }
         errors.into_result(&self.name, operation)
     }
 
@@ -193,7 +194,7 @@ impl Vip {
         self.apply_subnets(VipUsage::Owner, errors);
         let sources = self.routing.sources();
         for interface in self.interfaces.iter_mut().filter(|_| !sources.is_empty()) {
-            interface.add_unannounced(&sources, &mut self.requests);
+            interface.add_early(&sources, &mut self.requests);
         }
         self.routing.install_owner(&mut self.requests, errors);
     }
@@ -207,7 +208,8 @@ impl Vip {
     }
 
     fn stop_now(&mut self) -> Result<(), ResourceError> {
-        self.started = false;
+        self.expected = Expected::Absent;
+        self.announcers.withdraw();
         let mut errors = ErrorList::default();
         self.routing.remove(&mut self.requests, &mut errors);
         self.apply_subnets(VipUsage::Stopped, &mut errors);
@@ -215,7 +217,6 @@ impl Vip {
             interface.take_down(false, &mut self.requests, &mut errors);
         }
         self.loopback.remove(&mut self.requests, &mut errors);
-        self.known_absent = true;
         errors.into_result(&self.name, Operation::Stop)
     }
 
@@ -231,7 +232,8 @@ impl Vip {
     /// Removes the VIPs from the client interfaces but keeps accepting their packets, on the old
     /// owner of a planned move.
     fn drain_now(&mut self) -> Result<(), ResourceError> {
-        self.started = false;
+        self.expected = Expected::Absent;
+        self.announcers.withdraw();
         let mut errors = ErrorList::default();
         self.loopback.add(&mut self.requests, &mut errors);
         self.routing.install_moving(&mut self.requests, &mut errors);
@@ -241,7 +243,6 @@ impl Vip {
         self.apply_subnets(VipUsage::Moving, &mut errors);
         // The kernel removes all routes of an interface with its last address.
         self.routing.restore_moving(&mut self.requests, &mut errors);
-        self.known_absent = true;
         errors.into_result(&self.name, Operation::Drain)
     }
 
@@ -281,88 +282,46 @@ impl Vip {
     }
 
     fn health(&mut self, operation: Operation) -> Result<Health, ResourceError> {
-        let (mut there, mut mismatched, mut all, mut problem) = (0, 0, 0, None);
-        let left = self
-            .loopback
-            .count(&mut self.requests)
-            .map_err(|error| network_error(&self.name, operation, vec![error]))?;
-        for interface in &self.interfaces {
-            all += interface.specs.len();
-            let Some(ready) = &interface.prepared else {
-                problem.get_or_insert_with(|| format!("interface {} does not exist", interface.name));
-                continue;
-            };
-            let present = address::list(&mut self.requests, ready.link.index)
-                .map_err(|error| network_error(&self.name, operation, vec![error]))?;
-            // If an address exists several times, the correct form is listed last and wins.
-            let present = present.iter().filter(|found| !interface.subnets.is_twin(found));
-            let found: BTreeMap<IpAddr, &AssignedAddress> = present.map(|found| (found.ip, found)).collect();
-            for spec in &interface.specs {
-                match found.get(&spec.ip) {
-                    Some(found) if !interface.is_mismatched(found) => there += 1,
-                    Some(found) => {
-                        mismatched += 1;
-                        let how = if found.unusable {
-                            "is tentative or a duplicate"
-                        } else {
-                            "has a subnet prefix instead of a host prefix"
-                        };
-                        problem.get_or_insert_with(|| format!("{}/{} {how}", spec.ip, found.prefix));
-                    }
-                    None => {
-                        problem.get_or_insert_with(|| format!("{} is missing on {}", spec.ip, interface.name));
-                    }
-                }
-            }
-        }
-        Ok(match (there, problem) {
-            (_, None) => Health::Running,
-            (0, _) if left == 0 && mismatched == 0 => Health::Stopped,
-            (0, _) if left > 0 => Health::Failed(format!(
-                "{left} of {all} addresses are on the loopback interface, as during connection draining"
-            )),
-            (_, Some(problem)) => Health::Failed(format!("{there} of {all} addresses are assigned ({problem})")),
+        health::check(&self.interfaces, &self.loopback, &mut self.requests).map_err(|error| ResourceError::Network {
+            resource: self.name.clone(),
+            operation,
+            failures: vec![error],
         })
     }
-}
 
-/// Collects the errors from several interfaces.
-#[derive(Debug, Default)]
-struct ErrorList {
-    failures: Vec<NetlinkError>,
-}
-
-impl ErrorList {
-    fn collect(&mut self, result: Result<Outcome, NetlinkError>) {
-        match result {
-            Ok(outcome) => self.failures.extend(outcome.failures),
-            Err(error) => self.failures.push(error),
+    /// Adds the routes and rules that are missing.
+    fn restore_routing(&mut self, errors: &mut ErrorList) {
+        for interface in &mut self.interfaces {
+            interface.subnets.check_routes(&mut self.requests, errors);
+        }
+        let lost = if self.started() { self.routing.restore(&mut self.requests, errors) } else { 0 };
+        if lost > 0 {
+            self.repairs += 1;
+            warn!(resource = %self.name, lost, "restored missing routes or rules");
         }
     }
 
-    fn push(&mut self, error: NetlinkError) {
-        self.failures.push(error);
-    }
-
-    fn merge(&mut self, other: Self) {
-        self.failures.extend(other.failures);
-    }
-
-    /// Logs announcements that could not be sent. They do not fail the start, because they are
-    /// repeated on a schedule.
-    fn announced(&mut self, announced: SendReport) {
-        for failure in announced.failures {
-            tracing::warn!(error = %failure, "gratuitous ARP or unsolicited NA not yet sent for some VIPs");
+    /// Repairs and announces the VIPs after an event. Returns whether routes may have been lost.
+    fn repair_addresses(&mut self, event: &Event, errors: &mut ErrorList) -> bool {
+        let mut lost_routes = false;
+        for interface in &mut self.interfaces {
+            // Do this first, so that the node's own address is no longer secondary to a VIP.
+            interface.subnets.network_changed(event, &mut self.requests, errors);
+            let repair = Repair::for_event(event, self.expected, interface, &mut self.requests);
+            let repair = repair.map_err(|error| errors.push(error)).unwrap_or(Repair::Nothing);
+            let restored = repair.apply(&self.name, interface, &mut self.loopback, &mut self.requests, errors);
+            errors.failures.extend(interface.prepare_announcers(&mut self.announcers, false).err());
+            if let Some(selection) = repair.to_announce(interface) {
+                self.announcers.announce(self.epoch, selection);
+            }
+            if repair == Repair::All {
+                interface.inspect(&mut self.requests, errors);
+            }
+            self.repairs += u64::from(restored);
+            lost_routes |= restored || repair == Repair::Reorder;
         }
+        lost_routes
     }
-
-    fn into_result(self, resource: &str, operation: Operation) -> Result<(), ResourceError> {
-        if self.failures.is_empty() { Ok(()) } else { Err(network_error(resource, operation, self.failures)) }
-    }
-}
-
-fn network_error(resource: &str, operation: Operation, failures: Vec<NetlinkError>) -> ResourceError {
-    ResourceError::Network { resource: resource.to_owned(), operation, failures }
 }
 
 impl Resource for Vip {
@@ -376,11 +335,14 @@ impl Resource for Vip {
 
     fn probe(&mut self) -> Work<'_, Health> {
         let found = self.health(Operation::Probe);
-        self.known_absent |= !self.started && matches!(found, Ok(Health::Stopped));
+        if !self.started() && found == Ok(Health::Stopped) {
+            self.expected = Expected::Absent;
+        }
         Work::Done(found)
     }
 
-    fn start(&mut self, _context: &Context) -> Work<'_, ()> {
+    fn start(&mut self, context: &Context) -> Work<'_, ()> {
+        self.epoch = context.epoch;
         let done = self.start_now(Operation::Start);
         self.work(done, Operation::Start)
     }
@@ -390,27 +352,20 @@ impl Resource for Vip {
         self.work(done, Operation::Stop)
     }
 
-    fn receive(&mut self, _context: &Context) -> Work<'_, ()> {
-        let done = self.receive_now();
-        self.work(done, Operation::Receive)
-    }
-
-    fn drain(&mut self, _context: &Context) -> Work<'_, ()> {
-        let done = self.drain_now();
-        self.work(done, Operation::Drain)
-    }
-
     fn monitor(&mut self) -> Work<'_, Health> {
         let found = self.health(Operation::Monitor);
-        if !self.started || !matches!(found, Ok(Health::Stopped | Health::Failed(_))) {
-            return Work::Done(self.restore_routing().and(found));
+        if !self.started() || !matches!(found, Ok(Health::Stopped | Health::Failed(_))) {
+            let mut errors = ErrorList::default();
+            self.restore_routing(&mut errors);
+            let found = errors.into_result(&self.name, Operation::Monitor).and(found);
+            return Work::Done(found.map(|health| self.announcers.unconfirmed().map_or(health, Health::Failed)));
         }
         self.repairs += 1;
         let reason = match &found {
             Ok(Health::Failed(why)) => why.as_str(),
             _ => "no address is assigned",
         };
-        tracing::warn!(
+        warn!(
             resource = %self.name,
             reason,
             "restoring missing VIPs; check whether a network manager or script manages the interface"
@@ -426,24 +381,74 @@ impl Resource for Vip {
         Work::Done(repaired.and_then(|()| self.health(Operation::Monitor)))
     }
 
-    fn announce(&mut self) -> Work<'_, ()> {
-        let mut errors = ErrorList::default();
-        for interface in &self.interfaces {
-            interface.announce(&mut errors);
-        }
-        Work::Done(errors.into_result(&self.name, Operation::Announce))
-    }
-
-    fn on_network(&mut self, event: &Event) -> Work<'_, ()> {
-        let done = self.network_changed(event);
-        self.work(done, Operation::Monitor)
-    }
-
     fn monitor_interval(&self) -> Option<Duration> {
         Some(MONITOR_INTERVAL)
     }
+}
 
-    fn milestones(&self) -> &[Milestone] {
-        &self.milestones
+impl Capabilities for Vip {
+    fn drainable(&mut self) -> Option<&mut dyn Drainable> {
+        Some(self)
+    }
+
+    fn network_aware(&mut self) -> Option<&mut dyn NetworkAware> {
+        Some(self)
+    }
+
+    fn announced(&mut self) -> Option<&mut dyn Announced> {
+        Some(self)
+    }
+}
+
+impl Drainable for Vip {
+    fn receive(&mut self, _context: &Context) -> Work<'_, ()> {
+        let done = self.receive_now();
+        self.work(done, Operation::Receive)
+    }
+
+    fn drain(&mut self, _context: &Context) -> Work<'_, ()> {
+        let done = self.drain_now();
+        self.work(done, Operation::Drain)
+    }
+}
+
+impl NetworkAware for Vip {
+    fn on_network(&mut self, event: &Event) -> Work<'_, ()> {
+        let mut errors = ErrorList::default();
+        // The kernel removes routes together with their interface or source address.
+        let mut lost_routes = match event {
+            Event::Link { now, before } => {
+                let changed = self.routing.link_changed(now, before.as_ref(), &mut self.requests);
+                changed.map_err(|error| errors.push(error)).unwrap_or(false)
+            }
+            Event::Resynced => true,
+            Event::LinkRemoved(_) | Event::Address(_) | Event::AddressRemoved(_) | Event::RouteOrRuleRemoved => false,
+        };
+        lost_routes |= self.repair_addresses(event, &mut errors);
+        if lost_routes && self.started() {
+            self.apply_subnets(VipUsage::Owner, &mut errors);
+            self.routing.install_owner(&mut self.requests, &mut errors);
+        } else if matches!(event, Event::RouteOrRuleRemoved | Event::Address(_) | Event::AddressRemoved(_)) {
+            // A gateway becomes reachable again once the node has its own address back.
+            self.restore_routing(&mut errors);
+        }
+        let done = errors.into_result(&self.name, Operation::Monitor);
+        self.work(done, Operation::Monitor)
+    }
+}
+
+impl Announced for Vip {
+    fn announce(&mut self) {
+        if self.started() {
+            self.announcers.announce(self.epoch, Selection::All);
+        }
+    }
+
+    fn suspend_announcements(&mut self) -> bool {
+        self.announcers.suspend()
+    }
+
+    fn milestones(&self) -> Milestones {
+        self.milestones
     }
 }

@@ -11,7 +11,7 @@ use std::{
 
 use baton_config::DrainMode;
 use baton_host::process::Process;
-use baton_resources::Resource as _;
+use baton_resources::{Drainable as _, Standby as _};
 
 use crate::lab::{Client, Lab, Node, context, echo_server, isolated, until};
 
@@ -63,7 +63,6 @@ fn long_connection_survives_a_soft_stop() {
         assert!(node.query("show servers state").contains(" s1 127.0.0.1 2 0 42 5 "), "runtime changes should be kept");
         long.echo("meanwhile");
         Client::connect(8001).echo("new");
-        lab.complete(node.haproxy.drained(&context())).unwrap();
         long.echo("after");
         assert!(!old.has_exited());
         drop(long);

@@ -1,7 +1,7 @@
 //! Tests with two HAProxy instances: the transfer of runtime state, and stick table
 //! synchronization.
 
-use baton_resources::Resource as _;
+use baton_resources::{Drainable as _, Standby as _, Stateful as _};
 
 use crate::lab::{Client, Lab, Node, context, echo_server, isolated, kill, until};
 

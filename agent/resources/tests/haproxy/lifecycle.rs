@@ -11,7 +11,7 @@ use baton_netlink::{
     RequestSocket,
     address::{Address, AddressSet},
 };
-use baton_resources::{Health, HealthEvent, Resource as _};
+use baton_resources::{Drainable as _, Health, HealthEvent, Resource as _, Standby as _};
 
 use rustix::process::Signal;
 

@@ -2,7 +2,7 @@
 
 use std::{fs, time::Duration};
 
-use baton_resources::{Health, Resource as _};
+use baton_resources::{Health, Resource as _, Standby as _};
 
 use crate::lab::{assert_contains, context, isolated, until};
 

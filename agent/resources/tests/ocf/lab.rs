@@ -4,7 +4,9 @@ use std::{fs, ops::Deref, os::unix::fs::PermissionsExt as _, path::PathBuf, time
 
 use baton_cluster::ids::GroupId;
 use baton_config::kinds::{self, ExplicitTimes, OCF_ROOT, OcfRole};
-use baton_resources::{Context, Notifier, PeerNodes, Resource as _, ResourceInfo, ocf::Ocf};
+use baton_resources::{
+    Capabilities as _, Context, Notifier, PeerNodes, Promotable as _, Resource as _, ResourceInfo, ocf::Ocf,
+};
 
 use crate::resource_support::{self, Harness, timeouts};
 pub use crate::resource_support::{TIMEOUT, output, text, until};
@@ -97,14 +99,14 @@ impl Lab {
     /// Starts the resource and promotes it if it has roles, as the executor does.
     pub fn start(&self, resource: &mut Ocf) {
         self.complete(resource.start(&context())).unwrap();
-        if resource.has_roles() {
+        if resource.promotable().is_some() {
             self.complete(resource.promote(&context())).unwrap();
         }
     }
 
     /// Demotes the resource if it has roles and stops it, as the executor does.
     pub fn stop(&self, resource: &mut Ocf) {
-        if resource.has_roles() {
+        if resource.promotable().is_some() {
             self.complete(resource.demote(&context())).unwrap();
         }
         self.complete(resource.stop(&context())).unwrap();

@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use baton_config::kinds::OcfRole;
-use baton_resources::{Health, Readiness, Resource as _};
+use baton_resources::{Capabilities as _, Health, Promotable as _, Readiness, Resource as _, Standby as _};
 
 use crate::lab::{assert_contains, context, isolated, output, text, until};
 
@@ -129,7 +129,11 @@ fn a_replica_runs_everywhere_and_is_promoted_where_the_group_is() {
         let mut spec = lab.spec("Stateful", &[("state", text(&state))]);
         (spec.role, spec.replicas) = (OcfRole::Promoted, true);
         let mut resource = lab.resource(&spec);
-        assert!(resource.has_roles() && resource.replicates() && resource.standby_interval().is_some());
+        assert!(
+            resource.promotable().is_some()
+                && resource.standby_mode().is_replica()
+                && resource.standby_mode().is_polled()
+        );
         let role = || fs::read_to_string(&state).unwrap_or_default();
         lab.complete(resource.start_standby()).unwrap();
         assert_contains(&role(), &["slave"]);

@@ -8,7 +8,7 @@ use baton_netlink::{
     watch::{Event, Watch},
 };
 use baton_resources::{
-    Health, Resource,
+    Health, NetworkAware as _, Resource,
     vip::{RoutingSpec, Vip},
 };
 

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use baton_resources::{
-    Health, Resource, Work,
+    Drainable as _, Health, Resource, Work,
     vip::{INLINE_IPV4_MAX, Vip, VipSpec},
 };
 

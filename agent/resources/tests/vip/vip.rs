@@ -11,7 +11,8 @@ use baton_netlink::{
     watch::{Event, Watch},
 };
 use baton_resources::{
-    Context, Health, Operation, Resource, ResourceError, Work,
+    Announced as _, Capabilities as _, Context, Drainable as _, Health, NetworkAware as _, Operation, Resource,
+    ResourceError, Work,
     vip::{INLINE_IPV6_MAX, RoutingSpec, Vip, VipSpec},
 };
 
@@ -58,7 +59,7 @@ fn starts_and_stops_as_a_unit_over_several_interfaces() {
             assert!(has("front", V4) && has("second", V6));
             assert_eq!(done(vip.monitor()), Ok(Health::Running));
         }
-        assert!(vip.milestones().iter().all(|m| m.at > 0));
+        assert!(vip.milestones().added > 0 && vip.milestones().announced > 0);
         lab.resolve(V4.parse().unwrap(), lab::link().mac.unwrap());
         for _ in 0..2 {
             done(vip.stop(&context())).unwrap();
@@ -302,10 +303,7 @@ fn timed_out_work_names_the_operation() {
 fn a_vip_has_no_roles() {
     lab::run(|_| {
         let mut vip = Vip::new("web-vip", specs(["front", "front"])).unwrap();
-        assert!(matches!(
-            done(vip.promote(&context())),
-            Err(ResourceError::NoRoles { operation: Operation::Promote, .. })
-        ));
+        assert!(vip.promotable().is_none());
     });
 }
 

@@ -12,7 +12,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use super::*;
 use crate::peer_message::PeerMessage;
 use baton_cluster::ids::{Epoch, Index, VoterId};
-use baton_resources::{Context, Health, Operation, Resource, Timeouts, Work};
+use baton_resources::{Capabilities, Context, Health, Migratable, Operation, Resource, Timeouts, Work};
 
 const SEEDS: u64 = 1_000;
 const MOVES: u64 = 6;
@@ -145,11 +145,15 @@ impl Resource for FakeGuest {
     fn monitor_interval(&self) -> Option<Duration> {
         Some(Duration::from_millis(1))
     }
+}
 
-    fn migrates(&self) -> bool {
-        true
+impl Capabilities for FakeGuest {
+    fn migratable(&mut self) -> Option<&mut dyn Migratable> {
+        Some(self)
     }
+}
 
+impl Migratable for FakeGuest {
     fn migrate(&mut self, _to: VoterId) -> Work<'_, ()> {
         let (at, world) = (self.at, Arc::clone(&self.world));
         Work::pending(async move {
@@ -176,7 +180,7 @@ impl Resource for FakeGuest {
 
 /// Two executors, driven as their cores would drive them.
 struct Pair {
-    executors: [(Executor, UnboundedReceiver<Input>); 2],
+    executors: [(Executor, UnboundedReceiver<Report>); 2],
     inboxes: [Arc<HandoverInbox>; 2],
     reports: [Vec<Report>; 2],
 }
@@ -206,20 +210,20 @@ impl Pair {
     }
 
     fn publish(&self, node: usize, change: impl FnOnce(&mut DesiredState)) {
-        self.executors[node].0.publish(&group(), |wanted| {
-            change(wanted);
+        self.executors[node].0.publish(&group(), |desired| {
+            change(desired);
             true
         });
     }
 
     /// Aborts the planned move away from a node.
     fn abort_move(&self, node: usize) {
-        self.publish(node, |wanted| wanted.leaving = None);
+        self.publish(node, |desired| desired.leaving = None);
     }
 
     /// Assigns the group to the other node.
     fn lose(&self, node: usize) {
-        self.publish(node, |wanted| (wanted.owned, wanted.owned_elsewhere, wanted.leaving) = (None, true, None));
+        self.publish(node, |desired| (desired.owned, desired.owned_elsewhere, desired.leaving) = (None, true, None));
     }
 
     fn start(&mut self, node: usize, epoch: Epoch, by_move: Option<Index>) {
@@ -237,26 +241,22 @@ impl Pair {
         for from in [0, 1] {
             while let Ok(input) = self.executors[from].1.try_recv() {
                 match input {
-                    Input::Executor(Report::Message(
-                        _,
-                        PeerMessage::Handover { group, movement, resources, refused },
-                    )) => {
+                    Report::Message(_, PeerMessage::Handover { group, movement, resources, refused }) => {
                         let known = refused.map_or(Ok(resources), Err);
                         self.inboxes[1 - from].put(group, movement, known);
                     }
-                    Input::Executor(report) => self.reports[from].push(report),
-                    other => panic!("{other:?}"),
+                    report => self.reports[from].push(report),
                 }
             }
         }
     }
 
     /// Waits for a matching report from a node, and discards the reports before it.
-    fn until(&mut self, node: usize, wanted: impl Fn(&Report) -> bool) -> Report {
+    fn until(&mut self, node: usize, desired: impl Fn(&Report) -> bool) -> Report {
         let deadline = Instant::now() + LIMIT;
         loop {
             self.pump();
-            if let Some(at) = self.reports[node].iter().position(&wanted) {
+            if let Some(at) = self.reports[node].iter().position(&desired) {
                 return self.reports[node].drain(..=at).next_back().unwrap();
             }
             assert!(Instant::now() < deadline, "node {node} reported {:?}", self.reports[node]);
@@ -283,8 +283,8 @@ fn run(seed: u64) -> (u32, u32) {
     pair.start(owner, epoch, None);
     for movement in 1..=MOVES {
         let target = 1 - owner;
-        pair.publish(owner, |wanted| wanted.leaving = Some((movement, VoterId(1))));
-        pair.executors[target].0.publish(&group(), |wanted| wanted.set_stage(Stage::Receiving(movement)));
+        pair.publish(owner, |desired| desired.leaving = Some((movement, VoterId(1))));
+        pair.executors[target].0.publish(&group(), |desired| desired.set_stage(Stage::Receiving(movement)));
         // Neither of these may restart the guest while it could be on the target.
         if random.random_ratio(1, 2) {
             std::thread::sleep(Duration::from_micros(random.random_range(0..4_000)));
@@ -334,9 +334,9 @@ fn run(seed: u64) -> (u32, u32) {
             }
             // The owner loses the group and regains it, and sees only the final state.
             9 => {
-                pair.publish(owner, |wanted| {
-                    (wanted.owned, wanted.leaving) = (Some(epoch + 2), None);
-                    wanted.request_stop(epoch);
+                pair.publish(owner, |desired| {
+                    (desired.owned, desired.leaving) = (Some(epoch + 2), None);
+                    desired.request_stop(epoch);
                 });
                 epoch += 2;
                 pair.start(owner, epoch, None);
@@ -378,5 +378,5 @@ fn migrated_guest_never_runs_twice_or_resumes_with_stale_memory() {
         }
     });
     let (resumed, booted) = sum.into_inner().unwrap();
-    assert!(resumed > 1_000 && booted > 1_000, "went on {resumed} times, began anew {booted} times");
+    assert!(resumed > 1_000 && booted > 1_000, "resumed {resumed} times, booted {booted} times");
 }

@@ -10,7 +10,9 @@ use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 
 use super::*;
 use baton_cluster::ids::Epoch;
-use baton_resources::{Context, Health, Operation, Resource, ResourceError, Timeouts, Work};
+use baton_resources::{
+    Capabilities, Context, Health, Operation, Promotable, Resource, ResourceError, Standby, StandbyMode, Timeouts, Work,
+};
 
 const SEEDS: u64 = 200;
 /// The timeout, which is far longer than any operation that does not hang.
@@ -204,22 +206,6 @@ impl Resource for FakeResource {
         self.change(Operation::Stop)
     }
 
-    fn has_roles(&self) -> bool {
-        lock(&self.world).parts[self.at].roles
-    }
-
-    fn replicates(&self) -> bool {
-        lock(&self.world).parts[self.at].replica
-    }
-
-    fn promote(&mut self, _context: &Context) -> Work<'_, ()> {
-        self.change(Operation::Promote)
-    }
-
-    fn demote(&mut self, _context: &Context) -> Work<'_, ()> {
-        self.change(Operation::Demote)
-    }
-
     fn monitor(&mut self) -> Work<'_, Health> {
         let (took, succeeds) = lock(&self.world).draw_outcome(Operation::Monitor);
         Work::pending(async move {
@@ -230,6 +216,36 @@ impl Resource for FakeResource {
 
     fn monitor_interval(&self) -> Option<Duration> {
         Some(Duration::from_millis(5))
+    }
+}
+
+impl Capabilities for FakeResource {
+    fn standby(&mut self) -> Option<&mut dyn Standby> {
+        Some(self)
+    }
+
+    fn promotable(&mut self) -> Option<&mut dyn Promotable> {
+        if lock(&self.world).parts[self.at].roles { Some(self) } else { None }
+    }
+}
+
+impl Standby for FakeResource {
+    fn standby_mode(&self) -> StandbyMode {
+        if lock(&self.world).parts[self.at].replica { StandbyMode::Replica } else { StandbyMode::Idle }
+    }
+
+    fn start_standby(&mut self) -> Work<'_, ()> {
+        Work::ok(())
+    }
+}
+
+impl Promotable for FakeResource {
+    fn promote(&mut self, _context: &Context) -> Work<'_, ()> {
+        self.change(Operation::Promote)
+    }
+
+    fn demote(&mut self, _context: &Context) -> Work<'_, ()> {
+        self.change(Operation::Demote)
     }
 }
 

@@ -13,7 +13,10 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use super::*;
 use crate::peer_message::PeerMessage;
 use baton_cluster::ids::{Index, VoterId};
-use baton_resources::{Context, Health, Operation, Replica, Resource, Timeouts, Work};
+use baton_resources::{
+    Capabilities, Context, Drainable, Health, Migratable, Operation, Replica, Replicated, Resource, Standby,
+    StandbyMode, Timeouts, Work,
+};
 use baton_telemetry::{
     history::History,
     run::{GroupRun, RunState},
@@ -21,41 +24,43 @@ use baton_telemetry::{
 
 /// The simulated machine on which the resources run.
 #[derive(Default)]
-struct Machine {
-    running: BTreeSet<&'static str>,
+pub(super) struct Machine {
+    pub running: BTreeSet<&'static str>,
     /// The recorded operations, such as "start db".
-    calls: Vec<String>,
+    pub calls: Vec<String>,
     /// The replica state that the storage reports, if it has replicas.
     replica: Option<Replica>,
     /// The resources that were told that they are unmanaged.
     unmanaged: BTreeSet<&'static str>,
 }
 
-type SharedMachine = Arc<Mutex<Machine>>;
+pub(super) type SharedMachine = Arc<Mutex<Machine>>;
 
-fn lock(machine: &SharedMachine) -> MutexGuard<'_, Machine> {
+pub(super) fn lock(machine: &SharedMachine) -> MutexGuard<'_, Machine> {
     machine.lock().unwrap()
 }
 
-struct Scripted {
-    name: &'static str,
-    machine: SharedMachine,
+pub(super) struct Scripted {
+    pub name: &'static str,
+    /// The resource's name, if it differs from the one in the recorded calls.
+    pub label: Option<&'static str>,
+    pub machine: SharedMachine,
     /// The number of starts that fail.
-    broken: u32,
+    pub broken: u32,
     /// A start, a migration and a drain each wait for a permit from this semaphore.
-    hold: Option<Arc<Semaphore>>,
-    migrates: bool,
+    pub hold: Option<Arc<Semaphore>>,
+    pub migrates: bool,
     /// Whether the resource runs on every node and refuses planned moves.
-    strict: bool,
+    pub strict: bool,
 }
 
 impl Scripted {
-    fn new(name: &'static str, machine: &SharedMachine) -> Self {
-        Self { name, machine: Arc::clone(machine), broken: 0, hold: None, migrates: false, strict: false }
+    pub fn new(name: &'static str, machine: &SharedMachine) -> Self {
+        Self { name, label: None, machine: Arc::clone(machine), broken: 0, hold: None, migrates: false, strict: false }
     }
 
     /// Returns a slot that requires the given slots and is restarted on failure.
-    fn on(self, requires: &[usize]) -> Slot {
+    pub fn on(self, requires: &[usize]) -> Slot {
         let requires = requires.to_vec();
         Slot { requires, policy: Policy::Restart, ..Slot::plain(self.name, "test", Box::new(self)) }
     }
@@ -81,7 +86,7 @@ impl Scripted {
 
 impl Resource for Scripted {
     fn name(&self) -> &str {
-        self.name
+        self.label.unwrap_or(self.name)
     }
 
     fn timeouts(&self) -> Timeouts {
@@ -116,9 +121,40 @@ impl Resource for Scripted {
     fn monitor_interval(&self) -> Option<Duration> {
         Some(Duration::from_millis(5))
     }
+}
 
-    fn replica(&mut self, _node: VoterId) -> Work<'_, Replica> {
-        Work::ok(lock(&self.machine).replica.unwrap_or(Replica::None))
+impl Capabilities for Scripted {
+    fn standby(&mut self) -> Option<&mut dyn Standby> {
+        Some(self)
+    }
+
+    fn replicated(&mut self) -> Option<&mut dyn Replicated> {
+        Some(self)
+    }
+
+    fn drainable(&mut self) -> Option<&mut dyn Drainable> {
+        Some(self)
+    }
+
+    fn migratable(&mut self) -> Option<&mut dyn Migratable> {
+        if self.migrates { Some(self) } else { None }
+    }
+}
+
+impl Standby for Scripted {
+    fn standby_mode(&self) -> StandbyMode {
+        if self.strict { StandbyMode::Active } else { StandbyMode::Idle }
+    }
+
+    fn start_standby(&mut self) -> Work<'_, ()> {
+        Work::ok(())
+    }
+
+    fn stop_standby(&mut self) -> Work<'_, ()> {
+        if self.strict {
+            self.note("stop standby");
+        }
+        Work::ok(())
     }
 
     fn set_unmanaged(&mut self, on: bool) {
@@ -129,69 +165,68 @@ impl Resource for Scripted {
             alone.remove(self.name)
         };
     }
+}
 
-    fn migrates(&self) -> bool {
-        self.migrates
+impl Replicated for Scripted {
+    fn replica(&mut self, _node: VoterId) -> Work<'_, Replica> {
+        Work::ok(lock(&self.machine).replica.unwrap_or(Replica::None))
     }
+}
 
-    fn migrate(&mut self, _to: VoterId) -> Work<'_, ()> {
-        self.note("send");
-        self.ends();
-        self.waits()
+impl Drainable for Scripted {
+    fn receive(&mut self, _context: &Context) -> Work<'_, ()> {
+        if self.strict { Work::Done(Err(refusal(Operation::Receive))) } else { Work::ok(()) }
     }
 
     fn drain(&mut self, _context: &Context) -> Work<'_, ()> {
         self.note("drain");
         self.waits()
     }
+}
 
-    fn runs_everywhere(&self) -> bool {
-        self.strict
+impl Migratable for Scripted {
+    fn migrate(&mut self, _to: VoterId) -> Work<'_, ()> {
+        self.note("send");
+        self.ends();
+        self.waits()
     }
 
-    fn receive(&mut self, _context: &Context) -> Work<'_, ()> {
-        if self.strict { Work::Done(Err(refusal(Operation::Receive))) } else { Work::ok(()) }
+    fn abort_migration(&mut self) -> Work<'_, Health> {
+        self.monitor()
     }
 }
 
-fn stack(slots: Vec<Slot>) -> Stack {
-    let knowledge = slots.iter().any(|slot| slot.resource.migrates());
-    Stack {
-        slots,
-        transfers_state: knowledge,
-        stops_first: true,
-        threshold: 3,
-        failure_timeout: u64::MAX,
-        ..Stack::default()
-    }
+pub(super) fn stack(slots: Vec<Slot>) -> Stack {
+    let transfers_state = slots.iter().any(|slot| slot.migrates);
+    Stack { slots, transfers_state, stops_first: true, threshold: 3, failure_timeout: u64::MAX, ..Stack::default() }
 }
 
 /// Starts an executor that adopts what the previous agent left running.
-fn adopting(slots: Vec<Slot>) -> (Executor, UnboundedReceiver<Input>) {
+fn adopting(slots: Vec<Slot>) -> (Executor, UnboundedReceiver<Report>) {
     let (executor_context, reports) = executor_context(History::in_memory());
     let executor_context = ExecutorContext { adopted: BTreeSet::from([group()]), ..executor_context };
     (Executor::start(BTreeMap::from([(group(), stack(slots))]), executor_context).unwrap(), reports)
 }
 
 /// Sets the admin flags of the group.
-fn set_mode(executor: &Executor, maintenance: bool, unmanaged: &[&str]) {
+pub(super) fn set_mode(executor: &Executor, maintenance: bool, unmanaged: &[&str]) {
     let unmanaged = unmanaged.iter().map(|name| (*name).to_owned()).collect();
-    executor.publish(&group(), |wanted| {
-        wanted.mode = Some(AdminMode { maintenance, unmanaged });
+    executor.publish(&group(), |desired| {
+        desired.mode = Some(AdminMode { maintenance, unmanaged });
         true
     });
 }
 
 /// Begins a planned move away from this node.
 fn leave(executor: &Executor, group: &str, movement: Index) {
-    executor.publish(&GroupId::new(group), |wanted| {
-        wanted.leaving = Some((movement, VoterId(2)));
+    executor.publish(&GroupId::new(group), |desired| {
+        desired.leaving = Some((movement, VoterId(2)));
         true
     });
 }
 
 /// Waits for a run report that satisfies the predicate.
-fn wait_for_run(reports: &mut UnboundedReceiver<Input>, so: impl Fn(&GroupRun) -> bool) {
+pub(super) fn wait_for_run(reports: &mut UnboundedReceiver<Report>, so: impl Fn(&GroupRun) -> bool) {
     loop {
         match report(reports) {
             Report::Run(_, run) if so(&run) => return,
@@ -201,7 +236,7 @@ fn wait_for_run(reports: &mut UnboundedReceiver<Input>, so: impl Fn(&GroupRun) -
     }
 }
 
-fn wait_until_all_run(reports: &mut UnboundedReceiver<Input>) {
+fn wait_until_all_run(reports: &mut UnboundedReceiver<Report>) {
     wait_for_run(reports, |run| run.resources.iter().all(|r| r.state == RunState::Running));
 }
 
@@ -225,7 +260,7 @@ fn agent_restart_in_maintenance_does_not_start_stopped_resources() {
 }
 
 /// Starts an executor whose lease is controlled by `held`.
-fn leased(slots: Vec<Slot>, held: &Arc<AtomicBool>) -> (Executor, UnboundedReceiver<Input>) {
+fn leased(slots: Vec<Slot>, held: &Arc<AtomicBool>) -> (Executor, UnboundedReceiver<Report>) {
     let ((executor_context, reports), held) = (executor_context(History::in_memory()), Arc::clone(held));
     let executor_context = ExecutorContext { holds_lease: Box::new(move || held.load(SeqCst)), ..executor_context };
     (Executor::start(BTreeMap::from([(group(), stack(slots))]), executor_context).unwrap(), reports)
@@ -253,7 +288,7 @@ fn a_start_that_fails_without_a_lease_does_not_count() {
     let disk = Scripted { broken: 3, ..Scripted::new("disk", &machine) };
     let (executor, mut reports) = leased(vec![disk.on(&[])], &held);
     request_start(&executor, &group(), 1, None);
-    asked(&machine, "stop disk");
+    wait_for_call(&machine, "stop disk");
     held.store(true, SeqCst);
     assert!(matches!(next(&mut reports), Report::Started(_, 1)));
 }
@@ -301,7 +336,7 @@ fn site(machine: &SharedMachine) -> Stack {
 }
 
 /// Starts the stack, and then makes "db" unmanaged.
-fn start_with_unmanaged_database(machine: &SharedMachine, site: Stack) -> (Executor, UnboundedReceiver<Input>) {
+fn start_with_unmanaged_database(machine: &SharedMachine, site: Stack) -> (Executor, UnboundedReceiver<Report>) {
     let (executor, mut reports) = start(site);
     request_start(&executor, &group(), 1, None);
     assert!(matches!(next(&mut reports), Report::Started(_, 1)));
@@ -337,8 +372,8 @@ fn lost_group_releases_storage_even_under_an_unmanaged_resource() {
             request_stop(&executor, 1);
             wait_for_run(&mut reports, |run| run.blocked.is_some());
         }
-        executor.publish(&group(), |wanted| {
-            wanted.owned_elsewhere = true;
+        executor.publish(&group(), |desired| {
+            desired.owned_elsewhere = true;
             true
         });
         request_stop(&executor, 1);
@@ -395,8 +430,8 @@ fn lagging_replica_is_reported_behind_and_then_caught_up() {
     request_start(&executor, &group(), 1, None);
     assert!(matches!(next(&mut reports), Report::Started(_, 1)));
     assert!(matches!(next(&mut reports), Report::Behind(_, VoterId(2))));
-    executor.publish(&group(), |wanted| {
-        wanted.outdated = [(VoterId(2), 7)].into();
+    executor.publish(&group(), |desired| {
+        desired.outdated = [(VoterId(2), 7)].into();
         true
     });
     lock(&machine).replica = Some(Replica::UpToDate);
@@ -414,7 +449,8 @@ fn lagging_replica_is_reported_behind_and_then_caught_up() {
 fn services_drain_after_the_vips_unless_the_group_returns() {
     let (machine, hold) = (SharedMachine::default(), Arc::new(Semaphore::new(0)));
     let vip = Scripted { hold: Some(Arc::clone(&hold)), ..Scripted::new("vip", &machine) };
-    let (executor, mut reports) = start(stack(vec![Scripted::new("proxy", &machine).on(&[]), vip.on(&[0])]));
+    let (executor, mut reports) =
+        start(stack(vec![Scripted::new("proxy", &machine).on(&[]), Slot { carries_addresses: true, ..vip.on(&[0]) }]));
     let asked = |last: &str| {
         let deadline = std::time::Instant::now() + Duration::from_secs(60);
         while lock(&machine).calls.last().is_none_or(|asked| asked != last) {
@@ -423,13 +459,13 @@ fn services_drain_after_the_vips_unless_the_group_returns() {
         }
         std::mem::take(&mut lock(&machine).calls)
     };
-    executor.publish(&group(), |wanted| wanted.set_stage(Stage::Draining(1)));
+    executor.publish(&group(), |desired| desired.set_stage(Stage::Draining(1)));
     assert_eq!(asked("drain vip"), ["drain vip"]);
-    executor.publish(&group(), |wanted| wanted.set_stage(Stage::Running { epoch: 3, by_move: None }));
+    executor.publish(&group(), |desired| desired.set_stage(Stage::Running { epoch: 3, by_move: None }));
     hold.add_permits(3);
     assert!(matches!(next(&mut reports), Report::Started(_, 3)));
     assert_eq!(asked("start vip"), ["start proxy", "start vip"]);
-    executor.publish(&group(), |wanted| wanted.set_stage(Stage::Draining(3)));
+    executor.publish(&group(), |desired| desired.set_stage(Stage::Draining(3)));
     assert_eq!(asked("drain proxy"), ["drain vip", "drain proxy"]);
 }
 
@@ -439,7 +475,7 @@ fn target_refuses_a_move_before_the_migration_starts() {
     let guest = Scripted { migrates: true, ..Scripted::new("guest", &machine) };
     let proxy = Scripted { strict: true, ..Scripted::new("proxy", &machine) };
     let (executor, mut reports) = start(stack(vec![guest.on(&[]), proxy.on(&[])]));
-    executor.publish(&group(), |wanted| wanted.set_stage(Stage::Receiving(7)));
+    executor.publish(&group(), |desired| desired.set_stage(Stage::Receiving(7)));
     // The refusal comes before any handover message from the owner.
     assert!(matches!(next(&mut reports), Report::ReceiveFailed(_, 7, why) if why.contains("it will not")));
 }
@@ -456,9 +492,9 @@ fn migrated_guest_bypasses_the_start_limit() {
         ExecutorContext { handovers: Arc::clone(&handovers), max_concurrent_starts: 1, ..executor_context };
     let executor = Executor::start(stacks, executor_context).unwrap();
     request_start(&executor, &slow, 1, None);
-    asked(&machine, "start slow");
+    wait_for_call(&machine, "start slow");
     handovers.put(group(), 7, Ok(BTreeMap::from([("guest".to_owned(), "sent".to_owned())])));
-    executor.publish(&group(), |wanted| wanted.set_stage(Stage::Receiving(7)));
+    executor.publish(&group(), |desired| desired.set_stage(Stage::Receiving(7)));
     assert!(matches!(next(&mut reports), Report::Received(_, 7)));
     request_start(&executor, &group(), 2, Some(7));
     assert!(matches!(next(&mut reports), Report::Started(id, 2) if id == group()));
@@ -484,7 +520,7 @@ fn concurrent_migrations_are_limited() {
     }
     for name in ["a", "b"] {
         leave(&executor, name, 1);
-        asked(&machine, &format!("send {name}"));
+        wait_for_call(&machine, &format!("send {name}"));
     }
     let mut answer = |name: &str, movement: Index| loop {
         if let Report::Message(_, PeerMessage::Handover { group, movement: of, refused, .. }) = next(&mut reports)
@@ -504,7 +540,7 @@ fn concurrent_migrations_are_limited() {
 }
 
 /// Waits until the operation has been recorded.
-fn asked(machine: &SharedMachine, what: &str) {
+pub(super) fn wait_for_call(machine: &SharedMachine, what: &str) {
     let deadline = std::time::Instant::now() + Duration::from_secs(30);
     while !lock(machine).calls.iter().any(|asked| asked == what) {
         assert!(std::time::Instant::now() < deadline, "`{what}` was not called");
@@ -522,10 +558,10 @@ fn a_group_that_was_lost_and_regained_unseen_is_stopped_before_it_starts() {
     leave(&executor, "web", 7);
     assert!(matches!(next(&mut reports), Report::Message(..)));
     // Another node owned the group in epoch 2, but the reconciler sees only the final state.
-    executor.publish(&group(), |wanted| {
-        (wanted.owned, wanted.leaving) = (Some(3), None);
-        wanted.request_stop(1);
-        wanted.set_stage(Stage::Running { epoch: 3, by_move: None })
+    executor.publish(&group(), |desired| {
+        (desired.owned, desired.leaving) = (Some(3), None);
+        desired.request_stop(1);
+        desired.set_stage(Stage::Running { epoch: 3, by_move: None })
     });
     assert!(matches!(next(&mut reports), Report::Stopped(_, 1)));
     assert!(matches!(next(&mut reports), Report::Started(_, 3)));

@@ -17,7 +17,8 @@ use baton_config::kinds;
 use baton_netlink::drbd::{Drbd as Kernel, state::Role};
 use baton_resources::fencing::Target;
 use baton_resources::{
-    Context, Notifier, Operation, PeerNodes, Readiness, Resource, ResourceInfo, Timeouts, Work, drbd::Drbd,
+    Context, Notifier, Operation, PeerNodes, Promotable as _, Readiness, Replicated as _, Resource, ResourceInfo,
+    Standby as _, Timeouts, Work, drbd::Drbd,
 };
 
 use crate::vm::remote_resource;

@@ -2,7 +2,7 @@
 //! until the watchdog is armed and its timeout is in the Raft log.
 
 use super::Watchdog;
-use crate::{Context, Health, Notifier, Operation, Resource, ResourceError, Timeouts, Work};
+use crate::{Capabilities, Context, Health, Notifier, Operation, Resource, ResourceError, Timeouts, Work};
 use baton_cluster::ids::GroupId;
 
 /// The name of the guard among the group's resources and in the Raft log. It is not a valid name
@@ -73,3 +73,5 @@ impl Resource for Guard {
         Work::Done(Ok(if armed { Health::Running } else { Health::Failed("the watchdog is not armed".to_owned()) }))
     }
 }
+
+impl Capabilities for Guard {}

@@ -1,0 +1,71 @@
+//! The ways in which the network learns which node has a group's VIPs.
+//!
+//! An announcement only decides which node is *reached*. The gate decides which node *serves*, so
+//! a late or stale announcement can cause an outage but never a second owner.
+//!
+//! To add a way, implement [`Announcer`] in a module of this directory and add it to [`defaults`].
+
+mod neighbor;
+mod set;
+#[cfg(test)]
+mod tests;
+
+use std::{fmt, net::IpAddr, time::Duration};
+
+use crate::Work;
+use baton_cluster::ids::Epoch;
+use baton_netlink::{NetlinkError, link::Link};
+
+pub(super) use set::Announcers;
+
+/// Returns the announcers of a group.
+fn defaults(resource: &str) -> Vec<Box<dyn Announcer>> {
+    vec![Box::new(neighbor::NeighborAnnouncer::new(resource))]
+}
+
+/// The VIPs that an announcement must cover. An announcer may cover more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Selection<'a> {
+    All,
+    /// The VIPs on the interface with this configured name.
+    Interface(&'a str),
+    /// One VIP on the interface with this configured name.
+    Address(&'a str, IpAddr),
+}
+
+/// One way to direct the traffic for a group's VIPs to this node.
+///
+/// The methods are called on the failover path and must not block. Slow work belongs in a
+/// [`Work::Pending`] future, which runs in the background, is limited to 30 s, and is dropped when
+/// the node's lease or epoch ends.
+///
+/// A group counts as started once its VIPs accept packets, whether or not the announcement is
+/// confirmed. An unconfirmed announcement never fails the group, because no other node could do
+/// better if, for example, a provider's API is down. It is retried with backoff, logged, and
+/// reported as the last error of the group's `vip` resource.
+///
+/// Each implementation must document what happens to its announcement when the agent dies.
+pub trait Announcer: fmt::Debug + Send {
+    /// Returns the name for messages, such as "gratuitous ARP or unsolicited NA".
+    fn name(&self) -> &'static str;
+
+    /// Prepares to announce the VIPs of one interface. This is called in advance for each
+    /// interface, and again whenever the interface is re-created or its MAC address changes. `link`
+    /// is `None` while the interface does not exist.
+    fn prepare(&mut self, interface: &str, link: Option<&Link>, vips: &[IpAddr]) -> Result<(), NetlinkError>;
+
+    /// Announces the VIPs, which already accept packets on this node. Success confirms the
+    /// announcement. Epochs increase with every change of owner.
+    fn announce(&mut self, epoch: Epoch, selection: Selection<'_>) -> Work<'static, ()>;
+
+    /// Withdraws this node's announcement, if there is one. The next owner may already have made
+    /// its own, which must stay in effect.
+    fn withdraw(&mut self) -> Work<'static, ()>;
+
+    /// Returns whether the announcement is still in effect. If it is not, it is made again.
+    fn verify(&mut self, epoch: Epoch) -> Work<'static, bool>;
+
+    /// Returns the time between calls to [`Self::verify`]. With `None`, the announcement cannot be
+    /// verified, and is instead repeated after a takeover, after repairs and periodically.
+    fn verify_interval(&self) -> Option<Duration>;
+}

@@ -1,0 +1,55 @@
+//! Compares a group's VIPs with the addresses that the kernel has.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use super::{interface::VipInterface, loopback::Loopback};
+use crate::Health;
+use baton_netlink::{
+    NetlinkError, RequestSocket,
+    address::{self, AssignedAddress},
+};
+
+pub(super) fn check(
+    interfaces: &[VipInterface],
+    loopback: &Loopback,
+    requests: &mut RequestSocket,
+) -> Result<Health, NetlinkError> {
+    let (mut assigned, mut mismatched, mut all, mut problem) = (0, 0, 0, None);
+    let on_loopback = loopback.count(requests)?;
+    for interface in interfaces {
+        all += interface.specs.len();
+        let Some(ready) = &interface.prepared else {
+            problem.get_or_insert_with(|| format!("interface {} does not exist", interface.name));
+            continue;
+        };
+        let present = address::list(requests, ready.link.index)?;
+        // If an address exists several times, the correct form is listed last and wins.
+        let present = present.iter().filter(|found| !interface.subnets.is_twin(found));
+        let found: BTreeMap<IpAddr, &AssignedAddress> = present.map(|found| (found.ip, found)).collect();
+        for spec in &interface.specs {
+            match found.get(&spec.ip) {
+                Some(found) if !interface.is_mismatched(found) => assigned += 1,
+                Some(found) => {
+                    mismatched += 1;
+                    let how = if found.unusable {
+                        "is tentative or a duplicate"
+                    } else {
+                        "has a subnet prefix instead of a host prefix"
+                    };
+                    problem.get_or_insert_with(|| format!("{}/{} {how}", spec.ip, found.prefix));
+                }
+                None => {
+                    problem.get_or_insert_with(|| format!("{} is missing on {}", spec.ip, interface.name));
+                }
+            }
+        }
+    }
+    Ok(match (assigned, problem) {
+        (_, None) => Health::Running,
+        (0, _) if on_loopback == 0 && mismatched == 0 => Health::Stopped,
+        (0, _) if on_loopback > 0 => Health::Failed(format!(
+            "{on_loopback} of {all} addresses are on the loopback interface, as during connection draining"
+        )),
+        (_, Some(problem)) => Health::Failed(format!("{assigned} of {all} addresses are assigned ({problem})")),
+    })
+}

@@ -1,0 +1,103 @@
+//! Builds a group's VIP resource from the configuration.
+
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
+
+use tracing::warn;
+
+use super::{RoutingSpec, Vip};
+use baton_cluster::ids::VoterId;
+use baton_config::{self as config, ADDRESSES, AddressScope, Group, RouteKind};
+use baton_netlink::{
+    NetlinkError,
+    address::{self, Scope},
+    route::{self, Route},
+    rule::Rule,
+};
+
+/// One VIP on this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VipSpec {
+    pub ip: IpAddr,
+    /// The prefix length of the VIP's subnet.
+    pub prefix: u8,
+    pub interface: Arc<str>,
+    /// The IPv4 address label.
+    pub label: Option<String>,
+    pub scope: Scope,
+    /// Whether the kernel may select the address as a source.
+    pub preferred: bool,
+}
+
+impl VipSpec {
+    /// Returns a host address on an interface, with the recommended settings.
+    pub fn host(ip: IpAddr, interface: &str) -> Self {
+        Self {
+            ip,
+            prefix: address::host_prefix(ip),
+            interface: Arc::from(interface),
+            label: None,
+            scope: Scope::Universe,
+            preferred: false,
+        }
+    }
+}
+
+/// Prepares a group's VIPs, routes and rules on `node`. `gated` has the indexes of the interfaces to
+/// which the gate is attached, if there is a gate.
+///
+/// Withheld VIPs are left out, because local programs would treat them as the node's own addresses.
+pub fn build(
+    group: &Group,
+    node: VoterId,
+    gated: Option<&BTreeSet<u32>>,
+    is_withheld: impl Fn(&IpAddr) -> bool,
+) -> Result<Vip, NetlinkError> {
+    let spec = |vip: &config::Vip| {
+        let scope = match vip.scope {
+            AddressScope::Global => Scope::Universe,
+            AddressScope::Link => Scope::Link,
+            AddressScope::Host => Scope::Host,
+        };
+        let host = VipSpec::host(vip.address, vip.interface.get(&node)?);
+        Some(VipSpec { prefix: vip.prefix, label: vip.label.clone(), scope, ..host })
+    };
+    let specs = group.vips.iter().filter(|vip| !is_withheld(&vip.address)).filter_map(spec).collect();
+    let mut vip = Vip::new(&format!("{}/{ADDRESSES}", group.id), specs)?.with_routing(routing(group, node))?;
+    if let Some(gated) = gated {
+        vip.restrict_to_gated(gated)?;
+    }
+    for interface in vip.missing_interfaces() {
+        warn!(group = %group.id, %interface, "interface does not exist yet; its VIPs will be added when it appears");
+    }
+    Ok(vip)
+}
+
+fn routing(group: &Group, node: VoterId) -> RoutingSpec {
+    let route = |route: &config::Route| {
+        let resolved = Route {
+            gateway: route.gateway(node),
+            source: route.source,
+            metric: route.metric,
+            table: route.table,
+            kind: match route.kind {
+                RouteKind::Unicast => route::Kind::Unicast,
+                RouteKind::Blackhole => route::Kind::Blackhole,
+                RouteKind::Unreachable => route::Kind::Unreachable,
+                RouteKind::Prohibit => route::Kind::Prohibit,
+            },
+            onlink: route.onlink,
+            ..Route::to(route.to, route.prefix)
+        };
+        (resolved, route.interface.get(&node).filter(|_| !route.any_interface).map(|name| Arc::from(name.as_str())))
+    };
+    let rule = |rule: &config::Rule| Rule {
+        ipv6: rule.from.or(rule.to).is_some_and(|(ip, _)| ip.is_ipv6()),
+        priority: rule.priority,
+        table: rule.table,
+        from: rule.from,
+        to: rule.to,
+        interface: rule.iif.clone(),
+        mark: rule.mark,
+    };
+    RoutingSpec { routes: group.routes.iter().map(route).collect(), rules: group.rules.iter().map(rule).collect() }
+}
