@@ -244,6 +244,13 @@ fn digests_of_the_shipped_examples_match_released_versions() {
         let per_key = per_key.fold(0_u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
         format!("{name} {:016x} {per_key:08x}", config.digest)
     };
-    let expected = ["haproxy-pair", "kvm-hosts", "lb-pair", "lxc-ceph", "lxc-hosts", "nat-router"];
+    let expected = [
+        "haproxy-pair 5b4d0e327311d8e2 28460c5a",
+        "kvm-hosts 1e9da8799981cc5e 607efafa",
+        "lb-pair 7d792f8b141826e7 e35f2ba6",
+        "lxc-ceph edf9a412e526ceed ac1f7ed4",
+        "lxc-hosts 62d7c45ff3298ea4 362d2a48",
+        "nat-router 620a69ae8ab71e2a e9a96851",
+    ];
     assert_eq!(expected.map(|line| digests(line.split(' ').next().unwrap())), expected);
 }
