@@ -25,6 +25,7 @@ use crate::{
     leader_duties::{LeaderDuties, membership},
     leadership::{election::Election, handover::Handover},
     message::{AdminRequest, Message, Report, Routing, Veto},
+    mutations::Mutation,
     pair::{self, ClientProbe, ConfirmationRefused, LocalStatus, LoneStart, PairSettings, TwoNode},
     placement::{self, Explanation},
     reporting::{self, Reporter},
@@ -255,6 +256,19 @@ impl Core {
 
     pub fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    /// Replaces the group settings after a reload (rule 10). The next step releases the groups that
+    /// this node may no longer run.
+    pub fn reconfigure(&mut self, now: Nanos, groups: Vec<GroupSettings>) {
+        self.wake = Some(now);
+        for (id, group) in &self.state.groups {
+            let was_unconfigured = group.owner == Some(self.settings.me) && !self.settings.may_run(id);
+            if was_unconfigured && !self.context(now).mutated(Mutation::ReopenAfterReload) {
+                self.transitions.keep_released(id, group.epoch);
+            }
+        }
+        Arc::make_mut(&mut self.settings).groups = groups;
     }
 
     /// Returns the latest report of a voter.

@@ -59,6 +59,8 @@ mutations! {
     SkipReleaseClose = "skip_release_close",
     /// Rule 6: a released epoch is opened again while the release is in flight.
     ReopenReleased = "reopen_released",
+    /// Rule 10: a reload that adds a group opens its gate in an epoch that may have been released.
+    ReopenAfterReload = "reopen_after_reload",
     /// Rule 6: a group that must not run twice is released while its resources are still running.
     ReleaseRunning = "release_running",
     /// Rule 9: a change is settled although an owner's lease is still based on the previous voters
