@@ -10,7 +10,7 @@ use baton_cluster::{
 };
 
 use super::{
-    machine::Item,
+    agent::Stimulus,
     random::Random,
     world::{Event, World},
 };
@@ -66,7 +66,7 @@ impl World {
         let at = random.index(self.machines.len());
         let next = self.now + random.spread(hold / 2, 8 * hold);
         self.trace_line(Some(at), || format!("! operator: {order:?}"));
-        self.queue.push(self.now, Event::Deliver(at, Box::new(Item::Order(order))));
+        self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Request(order))));
         if next < self.plan.until {
             self.queue.push(next, Event::AdminFlag);
         }

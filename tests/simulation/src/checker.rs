@@ -62,6 +62,8 @@ pub struct Statistics {
     pub shrunk_to_pair: u64,
     /// Starts of resources that failed.
     pub failed_starts: u64,
+    /// Reloads that changed the groups of a running agent.
+    pub reloads: u64,
     /// From the end of the faults until every group was served for good, and everybody had caught up.
     pub recovery_ns: u64,
     /// From the end of the faults until the leader also stood where it belongs.

@@ -7,12 +7,14 @@ use baton_cluster::{
     ids::{Role, VoterId},
     message::AdminRequest,
 };
+use baton_node::Input;
 
 use super::{
+    agent::{self, Stimulus},
     clock::Instant,
-    machine::Item,
     network::Conditions,
     random::Random,
+    reconfiguration,
     world::{Event, World},
 };
 
@@ -234,7 +236,7 @@ impl World {
                     machine.client_link_up = false;
                 }
                 self.schedule_end(duration, FaultEnd::ClientLink(target));
-                self.call(target, self.now);
+                agent::wake(self, target);
             }
             b'R' => {
                 self.trace_line(Some(target), || "! resources do not start".to_owned());
@@ -251,7 +253,7 @@ impl World {
             }
             b't' => {
                 self.trace_line(Some(target), || "! agent is told to stop".to_owned());
-                self.queue.push(self.now, Event::Deliver(target, Box::new(Item::Shutdown)));
+                self.queue.push(self.now, Event::Deliver(target, Box::new(Stimulus::Input(Input::Stop(8 * hold)))));
                 let life = self.machines.get(target).map_or(0, |machine| machine.generation);
                 self.schedule_end(8 * hold + soon, FaultEnd::Stop(target, life));
             }
@@ -309,7 +311,7 @@ impl World {
                 if let Some(machine) = self.machines.get_mut(at) {
                     machine.client_link_up = true;
                 }
-                self.call(at, self.now);
+                agent::wake(self, at);
             }
             FaultEnd::Starts(at) => {
                 if let Some(machine) = self.machines.get_mut(at) {
@@ -357,8 +359,9 @@ impl World {
             self.resume(at);
             self.boot(at);
             self.start_agent(at);
-            self.call(at, self.now);
+            agent::wake(self, at);
         }
+        reconfiguration::restore_all(self);
         self.queue.push(self.now, Event::CheckRecovery);
     }
 
@@ -410,7 +413,7 @@ impl World {
     pub fn submit_request(&mut self, order: AdminRequest) {
         let at = self.plan.random.index(self.machines.len());
         self.trace_line(Some(at), || format!("! operator: {order:?}"));
-        self.queue.push(self.now, Event::Deliver(at, Box::new(Item::Order(order))));
+        self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Request(order))));
     }
 
     pub(super) fn schedule_end(&mut self, after: u64, ends: FaultEnd) {

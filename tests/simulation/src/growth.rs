@@ -5,9 +5,11 @@ use baton_cluster::{
     ids::{Role, VoterId},
     message::AdminRequest,
 };
+use baton_node::Input;
 
 use super::{
-    machine::{Item, Machine},
+    agent::Stimulus,
+    machine::Machine,
     mutation::Mutation,
     raft::members::THIRD,
     random::Random,
@@ -59,11 +61,14 @@ impl World {
             self.submit_request(AdminRequest::Voter { voter: THIRD, on: false });
         } else {
             let behind = |machine: &Machine| {
-                machine.agent.as_ref().is_some_and(|agent| agent.core.settings().voters.len() < self.voters.len())
+                machine
+                    .agent
+                    .as_ref()
+                    .is_some_and(|agent| agent.node.core().settings().voters.len() < self.voters.len())
             };
             if let Some(at) = self.machines.iter().position(behind) {
                 if calm || third_member.random.per_mille(700) {
-                    self.queue.push(self.now, Event::Deliver(at, Box::new(Item::Restart)));
+                    self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Input(Input::Restart))));
                 } else {
                     self.crash_agent(at);
                     self.queue.push(self.now + hold / 4, Event::Start(at));

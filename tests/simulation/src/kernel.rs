@@ -275,6 +275,12 @@ impl Kernel {
         summary
     }
 
+    /// Returns the first instant at which a hold or the lease would expire without more heartbeats.
+    pub fn next_expiry(&self, hold_ns: Nanos) -> Nanos {
+        let holds = self.peers.values().map(|row| row.acknowledged.min(row.seen) + hold_ns);
+        holds.fold(self.control.lease_end, Nanos::min)
+    }
+
     /// Sets a floor.
     pub fn set_floor(&mut self, peer: VoterId, floor: Index) {
         if let Some(row) = self.peers.get_mut(&peer) {

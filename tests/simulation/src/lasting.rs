@@ -10,9 +10,11 @@ use baton_cluster::{
     ids::{MILLISECOND, Nanos, Role},
     message::AdminRequest,
 };
+use baton_node::Input;
 
 use super::{
-    machine::{Item, Running},
+    agent::Stimulus,
+    machine::Running,
     world::{Event, World},
 };
 
@@ -111,9 +113,7 @@ impl World {
         let (at, slot) = (nodes[self.plan.random.index(nodes.len())], self.plan.random.index(self.group_ids.len()));
         let node = self.machines[at].id;
         match self.plan.random.below(3) {
-            // The agent refuses a reload during a reload.
-            0 if self.machines[at].agent.as_ref().is_some_and(|agent| agent.restarting) => {}
-            0 => self.queue.push(self.now, Event::Deliver(at, Box::new(Item::Restart))),
+            0 => self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Input(Input::Restart)))),
             1 => {
                 self.submit_request(AdminRequest::Move { group: self.group_ids[slot].clone(), to: node, force: false })
             }
@@ -137,7 +137,7 @@ impl World {
             };
             let server = (0..self.machines.len()).find(serves).map(|at| self.machines[at].id);
             let healthy = self.machines.iter().enumerate().filter(|(at, _)| !lasting.failed.contains(at));
-            let mut cores = healthy.filter_map(|(_, machine)| machine.agent.as_ref()).map(|agent| &agent.core);
+            let mut cores = healthy.filter_map(|(_, machine)| machine.agent.as_ref()).map(|agent| agent.node.core());
             let witness = cores.clone().next();
             if server.is_some() {
                 *served_at = self.now;

@@ -1,26 +1,34 @@
-//! The seeded simulation: the real cluster core of several voters in a world of its own.
+//! A seeded simulation of a whole cluster.
 //!
-//! A seed decides everything: clocks that drift up to the bound, a network that delays, loses, duplicates, reorders and
-//! cuts, slow and hanging disks, paused processes, stalled machines, crashes, restarts (planned ones too), orders, switches. Running a seed again gives the
-//! same run, bit by bit. What is real: all of [`baton_cluster`]. What is modelled: the kernel side ([`kernel`], with
-//! the arithmetic of crate `baton_ebpf`), raft ([`raft`], its differences from openraft are stated there), the driver and
-//! the executor, which lag.
+//! The seed decides everything: clock drift up to the bound, a network that delays, loses,
+//! duplicates, reorders and partitions, slow and hanging disks, paused processes, stalled machines,
+//! crashes, restarts, reloads and operator requests. The same seed always produces the same run.
 //!
-//! Asserted at each step, in true time (`checker`): at most one node has an open gate and a valid lease for a group; logs and
-//! states agree; epochs grow by one; a term has one leader; a group's resources stop before they start in a later epoch; a stopped group gets no owner, and one in maintenance no
-//! other than that of a move under way. When
-//! the faults stop, every group is served for good, by an owner that is not the leader where that is possible, no floor
-//! is infinite, and nothing changes any more, all within [`RECOVERY_MAX_NS`].
+//! The cluster core ([`baton_cluster`]) and the event loop ([`baton_node`]) are the production code.
+//! The BPF programs ([`kernel`], with the arithmetic of `baton_ebpf`), Raft ([`raft`], which lists
+//! its differences from openraft) and the group reconcilers are models.
 //!
-//! A machine that stalls as a whole keeps its clock running, as CLOCK_BOOTTIME does in a suspend. A virtual machine whose clock
-//! stands still while it is paused may keep its lease after it resumes; docs/internals/safety.md says so, and this is not simulated.
+//! The checker asserts at every step, in true time, that:
+//!
+//! - at most one node has an open gate and a valid lease for a group;
+//! - logs and states agree, epochs increase by one, and each term has one leader;
+//! - a group's resources stop before they start in a later epoch;
+//! - a stopped group gets no owner, and a group in maintenance only completes a move in progress;
+//! - no request is refused because of an unreachable node whose heartbeats arrive.
+//!
+//! Within [`RECOVERY_MAX_NS`] after the faults end, every group must be served, no floor may be
+//! infinite, and nothing may change any more. The leader must own no group if that is possible.
+//!
+//! The clock of a stalled machine keeps running, as `CLOCK_BOOTTIME` does during a suspend. A paused
+//! virtual machine whose clock stops may keep its lease after it resumes. That case is described in
+//! docs/internals/safety.md and is not simulated.
 
 mod admin_flags;
-mod carry;
+mod agent;
 mod checker;
 pub mod clock;
 mod disk;
-mod driver;
+
 mod faults;
 mod growth;
 pub mod kernel;
@@ -34,6 +42,7 @@ mod pair;
 mod queue;
 pub mod raft;
 mod random;
+mod reconfiguration;
 mod recovery;
 mod restarts;
 mod runner;

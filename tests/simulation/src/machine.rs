@@ -1,27 +1,19 @@
 //! A machine: clock, kernel side, disk, and the agent on it while one runs.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::rc::Rc;
+use std::collections::BTreeMap;
 
 use baton_cluster::{
-    command::{Command, GateRole},
-    core::Core,
-    entry::{Entry, Writer},
+    command::GateRole,
     ids::{Epoch, Index, Nanos, Role, VoterId},
-    message::{AdminRequest, Message},
-    state::State,
-    storage_requests::StorageRequest,
-    view::View,
 };
 
 use super::{
+    agent::Agent,
     clock::{Clock, Instant},
     disk::Disk,
-    kernel::{Kernel, PeerSummary},
-    raft::Raft,
+    kernel::Kernel,
     restarts::RestartHelper,
-    storage::PendingQuery,
-    world::{Event, Outcome},
+    world::Event,
 };
 
 /// Most events that a stalled machine keeps for later (its rings and socket buffers); the rest is dropped.
@@ -71,6 +63,8 @@ pub struct Machine {
     pub off: bool,
     /// Whether it may fence the other one of two.
     pub permitted: bool,
+    /// The slot of the group that is missing from this machine's configuration.
+    pub omitted_group: Option<usize>,
     /// Grows with every start and end of the agent; events of an earlier one are void.
     pub generation: u64,
     /// What raft is, for the trace.
@@ -101,59 +95,6 @@ impl Machine {
     }
 }
 
-/// What the driver hands to the core.
-#[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "most items are messages")]
-pub enum Item {
-    /// An entry to apply.
-    Applied(Index, Option<Entry>),
-    /// A snapshot to take.
-    Restore(Rc<State>),
-    /// A message of another core.
-    Message(VoterId, Message),
-    /// An operator's order.
-    Order(AdminRequest),
-    /// An entry that somebody proposes here.
-    Propose(Entry),
-    /// A proposal that came to nothing, as far as is known.
-    ProposalFailed(Entry),
-    /// The executor has done something with a group, at an epoch or for a movement.
-    Executed(usize, u64, Outcome),
-    /// The service manager stops the agent.
-    Shutdown,
-    /// The agent is to restart.
-    Restart,
-    /// The keeper has ended by itself.
-    RestartHelperGone,
-    /// The storage here, or its driver, asks the log.
-    Ask(StorageRequest, PendingQuery),
-    /// A node was fenced, or could not be.
-    Fenced(Writer, bool),
-    /// The result of a probe of the client network.
-    Front(u64, baton_cluster::pair::ClientProbe),
-    /// Whether the other machine is off.
-    PowerState(u64, bool),
-    /// The device has answered about the other machine's power: it is off, or it failed.
-    PowerOff(u64, bool),
-    /// The third seat could not be taken.
-    SeatRefused(u64),
-    /// A node's replica has all writes, which the log has called outdated since this entry.
-    CaughtUp(VoterId, Index),
-}
-
-/// Where the driver is.
-#[derive(Debug)]
-pub enum Stage {
-    /// It waits for something to do.
-    Idle,
-    /// It has to step the core again.
-    Due,
-    /// It has taken a view, and not yet stepped.
-    Viewed(Nanos, Box<View>),
-    /// It carries out commands.
-    Carrying(VecDeque<Command>),
-}
-
 /// What the executor has running of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Running {
@@ -167,40 +108,4 @@ pub enum Running {
     Draining(Epoch),
     /// It is being stopped.
     Stopping(Epoch),
-}
-
-/// One run of the agent.
-pub struct Agent {
-    /// The real core.
-    pub core: Core,
-    /// The raft model.
-    pub raft: Raft,
-    /// What the core has not been told yet.
-    pub inbox: VecDeque<Item>,
-    /// The driver.
-    pub stage: Stage,
-    /// When the driver is called next (true time), if it is.
-    pub called: Option<Instant>,
-    /// Proposals whose fate is open, and until when (local) they are waited for.
-    pub proposals: Vec<(Entry, Nanos)>,
-    /// What the executor does, per group.
-    pub running: BTreeMap<usize, Running>,
-    /// The number of the next beat.
-    pub heartbeat: u64,
-    /// When the pulse is due (local).
-    pub pulse_due: Nanos,
-    /// What the pulse found when it last looked.
-    pub news: PeerSummary,
-    /// What raft said of itself in the core's last view.
-    pub raft_seen: (Option<VoterId>, u64, Index),
-    /// Whether the service manager has asked it to stop.
-    pub stopping: bool,
-    /// Whether it is about to restart.
-    pub restarting: bool,
-    /// Whether a keeper beats for it, and the gates are those of before its start.
-    pub adopting: bool,
-    /// What the log was asked, by the core's numbers.
-    pub questions: BTreeMap<u64, PendingQuery>,
-    /// Wake-ups by a deadline that led to nothing, in a row at one instant of the clock.
-    pub idle_wakes: u32,
 }

@@ -12,7 +12,8 @@ use baton_cluster::{
 };
 
 use super::{
-    machine::{Item, Machine},
+    agent::Stimulus,
+    machine::Machine,
     mutation::Mutation,
     random::Random,
     world::{Event, World},
@@ -48,7 +49,7 @@ impl World {
         let entry = Entry::Voters { last: state.change.index, what };
         let at = random.index(self.machines.len());
         let next = self.now + random.spread(hold / 32, 4 * hold);
-        self.queue.push(self.now, Event::Deliver(at, Box::new(Item::Propose(entry))));
+        self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Propose(entry))));
         if next < self.plan.until {
             self.queue.push(next, Event::MembershipChange);
         }

@@ -31,11 +31,13 @@ pub enum Mutation {
     TakeVoid,
     /// Machine: the permission to fence outlives a power cut (rule 12).
     PermissionStays,
+    /// Event loop: an input is judged by the heartbeats of the last step, however old they are.
+    StaleView,
 }
 
 impl Mutation {
     /// The mutations outside the core, by name.
-    pub const KERNEL: [(&'static str, Self); 12] = [
+    pub const KERNEL: [(&'static str, Self); 13] = [
         ("skip_second_floor_check", Self::SkipSecondFloorCheck),
         ("plain_exchange", Self::PlainExchange),
         ("beat_claims_applied", Self::HeartbeatClaimsApplied),
@@ -48,6 +50,7 @@ impl Mutation {
         ("fence_unverified", Self::FenceUnverified),
         ("take_void", Self::TakeVoid),
         ("permission_stays", Self::PermissionStays),
+        ("stale_view", Self::StaleView),
     ];
 
     /// A mutation by its name, of the core or of the kernel side.

@@ -6,12 +6,12 @@
 use baton_cluster::{
     command::GateRole,
     ids::{Nanos, VoterId},
-    pair::{ClientProbe, ClientSide, PairCommand, PairSettings, ThirdVote, TieBreakerView},
+    pair::{ClientProbe, ClientSide, PairCommand, PairSettings},
 };
+use baton_node::PairEvent;
 
 use super::{
-    faults::Trigger,
-    machine::{Agent, Item, Machine},
+    machine::Machine,
     mutation::Mutation,
     random::Random,
     world::{Event, World},
@@ -55,43 +55,33 @@ pub const fn other(me: VoterId) -> VoterId {
     VoterId(3 - me.0)
 }
 
-/// What the core of a machine sees of the seat.
-pub fn tie_breaker_view(machine: &Machine, agent: &Agent) -> TieBreakerView {
-    let (third, may_fence) = (agent.raft.third(), machine.permitted);
-    let Some(seating) = agent.raft.record().filter(|_| third != ThirdVote::Machine) else {
-        return TieBreakerView { third, may_fence, ..TieBreakerView::default() };
-    };
-    TieBreakerView {
-        third,
-        mine: agent.raft.has_tie_breaker(),
-        alone: seating.alone(),
-        other_incarnation: seating.incarnation(other(machine.id)),
-        may_fence,
-    }
+/// The completion of a [`PairCommand`], with the command's number.
+#[derive(Clone, Copy, Debug)]
+pub enum PairResult {
+    ClientProbe(u64),
+    PowerState(u64),
+    /// Whether the fence device reports success.
+    PowerOff(u64, bool),
 }
 
 impl World {
     /// What the core asks of the shell.
-    pub fn carry_out_pair(&mut self, position: usize, agent: &mut Agent, command: PairCommand) {
+    pub fn execute_pair_command(&mut self, position: usize, command: PairCommand) {
         let Some(machine) = self.machines.get_mut(position) else { return };
         let (id, generation) = (machine.id, machine.generation);
         match command {
             PairCommand::Permit(on) => machine.permitted = on,
             PairCommand::ProbeClientNetwork(number) => {
                 let takes = self.random.spread(self.timing.interval_ns, 2 * self.timing.hold_ns());
-                self.queue.push(self.now + takes, Event::ProbeDone(position, generation, number));
+                self.queue.push(self.now + takes, Event::Pair(position, generation, PairResult::ClientProbe(number)));
             }
             PairCommand::QueryPower(number) => {
                 let takes = self.random.spread(self.timing.interval_ns, 2 * self.timing.hold_ns());
-                self.queue.push(self.now + takes, Event::PowerState(position, generation, number));
+                self.queue.push(self.now + takes, Event::Pair(position, generation, PairResult::PowerState(number)));
             }
             PairCommand::Fence(number) => self.request_power_off(position, generation, number),
-            PairCommand::TakeTieBreaker(number, incarnation, _) => {
-                self.trigger(position, Trigger::TakingTieBreaker);
-                if !agent.raft.take_tie_breaker(other(id), incarnation) {
-                    agent.inbox.push_back(Item::SeatRefused(number));
-                }
-            }
+            // The event loop passes this command to the log.
+            PairCommand::TakeTieBreaker(..) => {}
             PairCommand::PowerOn => {
                 let at = Self::position(other(id));
                 if let Some(machine) = self.machines.get_mut(at) {
@@ -103,7 +93,17 @@ impl World {
         }
     }
 
-    /// A fence is on its way.
+    /// Returns the event that reports a completed command to the event loop.
+    pub fn pair_event(&self, position: usize, result: PairResult) -> PairEvent {
+        match result {
+            PairResult::ClientProbe(number) => PairEvent::ClientProbe(number, self.probe_client_network(position)),
+            PairResult::PowerState(number) => PairEvent::PowerState(number, self.other_is_off(position)),
+            PairResult::PowerOff(number, true) => PairEvent::PowerOff(number, Ok(())),
+            PairResult::PowerOff(number, false) => PairEvent::PowerOff(number, Err("no response".to_owned())),
+        }
+    }
+
+    /// Asks the fence device to power the other node off.
     fn request_power_off(&mut self, position: usize, generation: u64, number: u64) {
         let unverified = self.mutation == Some(Mutation::FenceUnverified);
         let calm = self.faults_ended;
@@ -124,7 +124,7 @@ impl World {
         if let Some(at) = acts {
             self.queue.push(at, Event::PowerCut(target));
         }
-        self.queue.push(answer.0, Event::Device(position, generation, number, answer.1));
+        self.queue.push(answer.0, Event::Pair(position, generation, PairResult::PowerOff(number, answer.1)));
     }
 
     /// A device cuts a machine's power.

@@ -161,7 +161,7 @@ impl World {
             let (Some(kernel), Some(agent)) = (&machine.kernel, &machine.agent) else {
                 return Some(format!("no agent runs on {}", machine.id));
             };
-            let applied = agent.core.state().applied;
+            let applied = agent.node.core().state().applied;
             if applied != index || kernel.control.gate_index < index {
                 return Some(format!(
                     "{} has applied {applied} and its gate {} of {index} entries",
@@ -185,9 +185,12 @@ impl World {
 
     fn leader_problem(&self) -> Option<String> {
         let leads = |raft: &Raft| raft.leading() == Some(false);
-        let newest = self.machines.iter().filter_map(|m| m.agent.as_ref()).map(|a| a.raft.status().1).max()?;
+        let newest = self.machines.iter().filter_map(|m| m.agent.as_ref()).map(|a| a.process.raft.status().1).max()?;
         let leader = self.machines.iter().find(|machine| {
-            machine.agent.as_ref().is_some_and(|agent| leads(&agent.raft) && agent.raft.status().1 == newest)
+            machine
+                .agent
+                .as_ref()
+                .is_some_and(|agent| leads(&agent.process.raft) && agent.process.raft.status().1 == newest)
         });
         let Some(leader) = leader else {
             return Some("there is no working leader".to_owned());

@@ -3,6 +3,7 @@
 //!
 //! They come from a source of chance of their own, in one world of three.
 
+use baton_node::Input;
 use std::collections::BTreeMap;
 
 use baton_cluster::{
@@ -12,9 +13,10 @@ use baton_cluster::{
 use baton_ebpf::wire::sequence_number;
 
 use super::{
+    agent::Stimulus,
     clock::Instant,
     kernel::Heartbeat,
-    machine::{Agent, Item, Running},
+    machine::Running,
     mutation::Mutation,
     random::Random,
     world::{Event, World},
@@ -54,7 +56,7 @@ impl World {
         let at = if random.per_mille(700) { owner.map_or(any, Self::position) } else { any };
         let next = self.now + random.spread(hold, 16 * hold);
         self.trace_line(Some(at), || "! agent is told to restart".to_owned());
-        self.queue.push(self.now, Event::Deliver(at, Box::new(Item::Restart)));
+        self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Input(Input::Restart))));
         if next < self.plan.until {
             self.queue.push(next, Event::Upgrade);
         }
@@ -72,9 +74,9 @@ impl World {
             return;
         };
         let control = kernel.control;
-        let (generation, incarnation, number) = (machine.generation, control.incarnation, agent.heartbeat);
+        let (generation, incarnation, number) = (machine.generation, control.incarnation, agent.process.heartbeat);
         let (token, term, log_index) = (control.token, control.term, control.log_index);
-        machine.adoptable = agent.running.clone();
+        machine.adoptable = agent.process.running.clone();
         machine.restart_helper = Some(RestartHelper { incarnation, number, token, term, log_index, until, generation });
         self.trace_line(Some(position), || "! agent ends for a restart, a keeper beats on".to_owned());
         self.crash_agent(position);
@@ -130,7 +132,8 @@ impl World {
         if over {
             self.trace_line(Some(position), || "~ the keeper ends".to_owned());
             if !replaced {
-                self.queue.push(self.now, Event::Deliver(position, Box::new(Item::RestartHelperGone)));
+                self.queue
+                    .push(self.now, Event::Deliver(position, Box::new(Stimulus::Input(Input::RestartHelperExited))));
             }
         } else {
             self.queue.push(self.now + self.timing.interval_ns, Event::RestartHelperTimer(position, generation));
@@ -156,33 +159,6 @@ impl World {
             machine.adoptable.iter().filter(|(slot, _)| set(slot)).map(|(slot, what)| (*slot, *what)).collect();
         let gates = self.group_ids.iter().cloned().zip(kernel.gates.iter().copied());
         Some((gates.filter(|(_, (_, role))| *role != GateRole::Closed).collect(), running))
-    }
-
-    /// The first gate index after the own barrier: from here on the new agent beats itself.
-    pub fn take_over(&mut self, position: usize, agent: &mut Agent) {
-        agent.adopting = false;
-        let incarnation = agent.core.settings().incarnation;
-        if let Some(kernel) = self.machines.get_mut(position).and_then(|machine| machine.kernel.as_mut()) {
-            kernel.control.incarnation = incarnation;
-        }
-        self.trace_line(Some(position), || "  beats itself now".to_owned());
-    }
-
-    /// The keeper has gone too early: the gates close, and the start goes on in the ordinary way.
-    pub fn restart_helper_gone(&mut self, position: usize, agent: &mut Agent) {
-        if !agent.adopting {
-            return;
-        }
-        let keeps_gates = self.mutation == Some(Mutation::OrphanKeepsGates);
-        if let Some(machine) = self.machines.get_mut(position) {
-            let now = machine.local(self.now);
-            if let Some(kernel) = machine.kernel.as_mut().filter(|_| !keeps_gates) {
-                kernel.control.gate_index = 0;
-                kernel.gates.iter_mut().for_each(|gate| gate.1 = GateRole::Closed);
-            }
-            agent.core.forget_adopted(now);
-        }
-        self.take_over(position, agent);
     }
 }
 

@@ -93,6 +93,7 @@ impl Summary {
         sum.fenced += one.fenced;
         sum.outdated += one.outdated;
         sum.terms += one.terms;
+        sum.reloads += one.reloads;
         sum.membership_changes += one.membership_changes;
         sum.shrunk_to_pair += one.shrunk_to_pair;
         sum.failed_starts += one.failed_starts;

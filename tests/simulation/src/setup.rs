@@ -23,6 +23,7 @@ use super::{
     queue::Queue,
     raft::members::THIRD,
     random::Random,
+    reconfiguration,
     storage::Storage,
     trace::Trace,
     world::{Event, World},
@@ -113,6 +114,7 @@ impl World {
             served_since: None,
             healthy_since: None,
             upgrades: Self::upgrades(seed),
+            reloads: reconfiguration::for_seed(seed, options.mutation),
             admin_flags: Self::admin_flags(seed),
             membership_changes: reforms,
             storage,
@@ -143,6 +145,9 @@ impl World {
         if world.storage.is_some() {
             world.queue.push(begin, Event::Write);
             world.queue.push(begin, Event::Watchdogs);
+        }
+        if world.reloads.is_some() {
+            world.queue.push(begin, Event::Reload);
         }
         world.queue.push(begin, Event::Fault);
         world.queue.push(until, Event::EndAllFaults);
@@ -224,6 +229,7 @@ fn machine(id: VoterId, role: Role, preempted: u64, random: &mut Random) -> Mach
         adoptable: BTreeMap::new(),
         off: false,
         permitted: false,
+        omitted_group: None,
         generation: 0,
         raft_role: ' ',
         agent_gone: true,

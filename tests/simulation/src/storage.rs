@@ -7,6 +7,7 @@
 mod replicas;
 mod watchdogs;
 
+use baton_node::{GroupEvent, Input};
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_cluster::{
@@ -17,7 +18,8 @@ use baton_cluster::{
 };
 
 use super::{
-    machine::{Agent, Item, Running},
+    agent::Process,
+    machine::Running,
     mutation::Mutation,
     random::Random,
     world::{Event, Outcome, World},
@@ -151,11 +153,11 @@ impl World {
     }
 
     /// The agent's part of it goes on.
-    pub fn continue_storage_step(&mut self, position: usize, agent: &mut Agent, step: StorageStep) {
+    pub fn continue_storage_step(&mut self, position: usize, process: &mut Process, step: StorageStep) {
         let unclaimed = self.mutation == Some(Mutation::StartUnclaimed);
         let Some(storage) = self.storage.as_mut() else { return };
         // The end of an earlier start in the same epoch may have been taken for that of this one.
-        let begun = match agent.running.get(&SLOT) {
+        let begun = match process.running.get(&SLOT) {
             Some(Running::Starting(epoch) | Running::Started(epoch)) => Some(*epoch),
             _ => None,
         };
@@ -163,7 +165,7 @@ impl World {
             StorageStep::Open(epoch, _) | StorageStep::Begin(epoch, ..) if begun != Some(epoch) => {}
             // It runs already, and is adopted.
             StorageStep::Open(epoch, outcome) if storage.writers.contains_key(&position) => {
-                self.execute(position, SLOT, epoch, outcome);
+                self.finish_later(position, SLOT, epoch, outcome, 0);
             }
             StorageStep::Open(epoch, outcome) => {
                 storage.last += 1;
@@ -175,7 +177,7 @@ impl World {
                     self.storage_step(position, StorageStep::Begin(epoch, outcome, client), 4 * self.timing.hold_ns());
                 } else {
                     let ask = StorageRequest::Claim { resource: "disk".to_owned(), client: client.to_string() };
-                    agent.inbox.push_back(Item::Ask(ask, PendingQuery::Claim(epoch, outcome, client)));
+                    process.request_storage(self, ask, PendingQuery::Claim(epoch, outcome, client));
                 }
             }
             StorageStep::Begin(epoch, outcome, number) => {
@@ -191,7 +193,7 @@ impl World {
                     self.checker.record_violation(self.now, what);
                 }
                 self.trace_line(Some(position), || format!("  client {number} begins to write, epoch {epoch}"));
-                self.execute(position, SLOT, epoch, outcome);
+                self.finish_later(position, SLOT, epoch, outcome, 0);
             }
             StorageStep::Fence(writer, claims, works) => {
                 let (victim, kind) = (Self::position(writer.node), storage.kind);
@@ -206,20 +208,21 @@ impl World {
                 self.trace_line(Some(position), || {
                     format!("  the fence of {writer:?} by its claims {claims:?}: {works}")
                 });
-                agent.inbox.push_back(Item::Fenced(writer, works));
+                let outcome = if works { Ok("test".to_owned()) } else { Err("the fence failed".to_owned()) };
+                process
+                    .inbox
+                    .push_back(Input::Group(self.group_ids[SLOT].clone(), GroupEvent::Fenced(writer, outcome)));
             }
         }
     }
 
     /// The log has answered.
-    pub fn answered(
+    pub fn storage_answered(
         &mut self,
         position: usize,
-        agent: &mut Agent,
-        number: u64,
+        query: PendingQuery,
         answer: Result<(), StorageRequestRefused>,
     ) {
-        let Some(query) = agent.questions.remove(&number) else { return };
         match (query, answer) {
             (PendingQuery::Claim(epoch, outcome, client), Ok(())) => {
                 self.storage_step(position, StorageStep::Begin(epoch, outcome, client), 4 * self.timing.hold_ns());

@@ -1,27 +1,30 @@
 //! The discrete-event world: machines, network, events, and what an event does to the machine that it reaches.
 
-use std::collections::{BTreeMap, VecDeque};
+use baton_node::Input;
+use std::collections::BTreeMap;
 
 use baton_cluster::{
     command::{Electorate, GateRole},
-    core::{Core, GroupSettings, Settings},
+    core::{GroupSettings, Settings},
     ids::{Epoch, GroupId, Index, Nanos, Role, VoterId},
     message::Message,
     timing::Timing,
 };
 
 use super::{
+    agent::{self, Agent, Process, Stimulus},
     checker::Checker,
     clock::{Clock, Instant},
     faults::{FaultEnd, FaultPlan},
     growth::ThirdMember,
-    kernel::{Acknowledgement, Heartbeat, InFlight, Kernel, PeerSummary},
-    machine::{Agent, Item, Machine, Running, Stage},
+    kernel::{Acknowledgement, Heartbeat, InFlight, Kernel},
+    machine::{Machine, Running},
     mutation::Mutation,
     network::Network,
-    pair::Pair,
+    pair::{Pair, PairResult},
     raft::{Raft, RaftMessage, members::THIRD},
     random::Random,
+    reconfiguration,
     storage::{Storage, StorageStep},
     trace::Trace,
 };
@@ -56,7 +59,7 @@ pub enum Outcome {
 }
 
 /// An event. The first field of most is the position of the machine, `life` the boot or the run of the agent it belongs to.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub enum Event {
     /// The pulse's timer.
     HeartbeatTimer(usize, u64),
@@ -75,11 +78,11 @@ pub enum Event {
     /// Raft's heartbeat timer.
     RaftTick(usize, u64),
     /// The driver goes on.
-    Drive(usize, u64, Instant),
+    Run(usize, u64, Instant),
     /// The executor has done something.
     Executed(usize, u64, usize, Epoch, Outcome),
     /// An operator gives an order to this machine's agent, or the service manager stops it.
-    Deliver(usize, Box<Item>),
+    Deliver(usize, Box<Stimulus>),
     /// The machine boots.
     Boot(usize),
     /// The agent starts.
@@ -94,12 +97,10 @@ pub enum Event {
     Watchdogs,
     /// A device cuts a machine's power.
     PowerCut(usize),
-    /// A device answers whoever asked it.
-    Device(usize, u64, u64, bool),
-    /// A probe of the client network completes: the machine, its generation and the probe's number.
-    ProbeDone(usize, u64, u64),
-    /// A query of the other machine's power state completes.
-    PowerState(usize, u64, u64),
+    /// A two-node command completes.
+    Pair(usize, u64, PairResult),
+    /// The next reload that adds or removes a group.
+    Reload,
     /// The next tick of the lasting faults.
     Lasting,
     /// The next planned restart.
@@ -173,6 +174,8 @@ pub struct World {
     pub healthy_since: Option<(Instant, Index)>,
     /// Chance for planned restarts, where the world has them.
     pub upgrades: Option<Random>,
+    /// The random stream of reloads that add or remove a group, if this seed has them.
+    pub reloads: Option<Random>,
     /// The source of chance of the operators' switches, in worlds that have them.
     pub admin_flags: Option<Random>,
     /// The source of chance of changes of voters and lease, in worlds that have them.
@@ -189,6 +192,25 @@ impl World {
     /// The position of a voter among the machines.
     pub fn position(voter: VoterId) -> usize {
         usize::from(voter.0).saturating_sub(1)
+    }
+
+    /// Returns the gate slot of a group.
+    pub fn slot(&self, group: &GroupId) -> Option<usize> {
+        self.group_ids.iter().position(|id| id == group)
+    }
+
+    /// Sends a message on the channel between two agents.
+    pub fn send(&mut self, from: VoterId, to: VoterId, payload: Payload) {
+        for arrival in self.network.message(self.now, from.0, to.0).into_iter().flatten() {
+            self.queue.push(arrival, Event::Channel(Self::position(to), from, Box::new(payload.clone())));
+        }
+    }
+
+    /// Completes an operation of a reconciler after `delay` and a random time.
+    pub fn finish_later(&mut self, position: usize, slot: usize, epoch: Epoch, outcome: Outcome, delay: u64) {
+        let longest = if self.faults_ended { 10_000_000 } else { 4 * self.timing.hold_ns() };
+        let at = self.now + delay + self.random.spread(100_000, longest);
+        self.queue.push(at, Event::Executed(position, self.machines[position].generation, slot, epoch, outcome));
     }
 
     /// Writes a line into the trace.
@@ -259,7 +281,7 @@ impl World {
             me: machine.id,
             role: machine.role,
             voters: named.clone(),
-            groups: self.groups.clone(),
+            groups: reconfiguration::groups_of(machine, &self.groups),
             capacities: BTreeMap::new(),
             timing,
             incarnation: machine.disk.incarnation,
@@ -270,37 +292,18 @@ impl World {
         };
         let raft = Raft::new(machine.id, &voters, self.raft_lease_ns, &machine.disk.durable);
         let raft = if self.pair.is_some() { raft.of_pair(mutation) } else { raft };
-        let mut agent = Box::new(Agent {
-            core: Core::new(settings, now),
-            raft,
-            inbox: VecDeque::new(),
-            stage: Stage::Due,
-            called: None,
-            proposals: Vec::new(),
-            running,
-            heartbeat: 0,
-            pulse_due: now + jitter,
-            news: PeerSummary::default(),
-            raft_seen: (None, 0, 0),
-            stopping: false,
-            restarting: false,
-            adopting,
-            questions: BTreeMap::new(),
-            idle_wakes: 0,
-        });
+        let agent = Agent::new(settings, adopting, mutation, now, Process::new(raft, running, now + jitter));
+        machine.agent = Some(Box::new(agent));
         let (generation, incarnation) = (machine.generation, machine.disk.incarnation);
         machine.paused = false;
         machine.hung = false;
         machine.agent_gone = false;
         let how = if adopting { ", adopts the gates" } else { "" };
         self.trace_line(Some(position), || format!("~ agent starts, incarnation {incarnation}{how}"));
-        self.raft_outputs(position, &mut agent);
-        if let Some(machine) = self.machines.get_mut(position) {
-            machine.agent = Some(agent);
-        }
+
         self.queue.push(self.now + jitter, Event::HeartbeatTimer(position, generation));
         self.queue.push(self.now + self.random.below(timing.interval_ns), Event::RaftTick(position, generation));
-        self.call(position, self.now);
+        agent::deliver(self, position, Event::Deliver(position, Box::new(Stimulus::Input(Input::Wake))));
     }
 
     /// The agent is gone, from one instant to the next; the kernel side stays.
@@ -361,11 +364,9 @@ impl World {
             Event::HeartbeatTimer(to, generation)
             | Event::Written(to, generation, _)
             | Event::RaftTick(to, generation)
-            | Event::Drive(to, generation, _)
+            | Event::Run(to, generation, _)
             | Event::Storage(to, generation, _)
-            | Event::Device(to, generation, ..)
-            | Event::ProbeDone(to, generation, _)
-            | Event::PowerState(to, generation, _)
+            | Event::Pair(to, generation, _)
             | Event::Executed(to, generation, ..) => {
                 let Some(machine) = self.machines.get_mut(to) else {
                     return;
@@ -383,6 +384,7 @@ impl World {
             },
             Event::PowerCut(at) => self.cut_power(at),
             Event::Lasting => self.lasting_tick(),
+            Event::Reload => reconfiguration::reload_one(self),
             Event::Upgrade => self.upgrade(),
             Event::AdminFlag => self.change_admin_flag(),
             Event::MembershipChange => self.change_membership(),
@@ -410,13 +412,13 @@ impl World {
         }
         match event {
             Event::HeartbeatTimer(..) => self.heartbeat_tick(to),
-            Event::Drive(_, _, at) => self.drive(to, at),
-            other => self.input(to, other),
+            Event::Run(_, _, at) => agent::run(self, to, at),
+            other => agent::deliver(self, to, other),
         }
     }
 
     /// What a machine's executor has running, for the checks.
     pub fn running(&self, position: usize, slot: usize) -> Option<Running> {
-        self.machines.get(position)?.agent.as_ref()?.running.get(&slot).copied()
+        self.machines.get(position)?.agent.as_ref()?.process.running.get(&slot).copied()
     }
 }

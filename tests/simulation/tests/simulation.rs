@@ -26,6 +26,7 @@ fn all_pass(voters: u8, seeds: u64) {
     assert!(sum.admin_flags > seeds && sum.released_stopped > seeds / 10, "{sum:?}");
     assert!(sum.membership_changes > seeds / 2, "{sum:?}");
     assert!(sum.fenced > seeds / 10 && sum.outdated > seeds / 20, "{sum:?}");
+    assert!(sum.reloads > seeds / 2, "{sum:?}");
     assert!(sum.moves > seeds / 10 && sum.terms > seeds, "{sum:?}");
 }
 
@@ -163,6 +164,7 @@ macro_rules! mutations {
 }
 
 mutations! {
+    stale_view: 3 voters, 500 seeds from 1;
     skip_hold: 3 voters, 100 seeds from 1;
     trust_clock: 3 voters, 400 seeds from 1;
     skip_floor_raise: 3 voters, 100 seeds from 1;
@@ -177,6 +179,7 @@ mutations! {
     skip_divert: 3 voters, 300 seeds from 1;
     skip_release_close: 3 voters, 300 seeds from 1;
     reopen_released: 3 voters, 600 seeds from 1;
+    reopen_after_reload: 3 voters, 2000 seeds from 1;
     release_running: 3 voters, 600 seeds from 1;
     skip_second_floor_check: 3 voters, 8000 seeds from 700;
     plain_exchange: 3 voters, 3000 seeds from 400;

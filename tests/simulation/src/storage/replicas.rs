@@ -3,6 +3,7 @@
 //!
 //! Asserted: whoever writes has every write that was ever acknowledged.
 
+use baton_node::{GroupEvent, Input};
 use std::collections::BTreeSet;
 
 use baton_cluster::{
@@ -12,7 +13,7 @@ use baton_cluster::{
 
 use super::{Client, Kind, PendingQuery, Storage};
 use crate::{
-    machine::{Agent, Item},
+    agent::{Agent, Stimulus},
     world::{Event, World},
 };
 
@@ -122,7 +123,8 @@ impl World {
     /// Whether an agent owns the group as far as it knows, or nobody can tell.
     fn may_own(&self, at: usize) -> bool {
         let agent = self.machines.get(at).and_then(|machine| machine.agent.as_ref());
-        let group = |agent: &Agent| agent.core.state().groups.get(&self.group_ids[super::SLOT]).and_then(|g| g.owner);
+        let group =
+            |agent: &Agent| agent.node.core().state().groups.get(&self.group_ids[super::SLOT]).and_then(|g| g.owner);
         agent.is_none_or(|agent| group(agent) == Some(Self::voter(at)))
     }
 
@@ -175,19 +177,22 @@ impl World {
         }
         peer.asked = Some(generation);
         let ask = StorageRequest::Outdate { replica: Self::voter(at) };
-        let item = Item::Ask(ask, PendingQuery::Alone(at, peer.connection));
+        let item = Stimulus::StorageRequest(ask, PendingQuery::Alone(at, peer.connection));
         self.queue.push(self.now, Event::Deliver(writer, Box::new(item)));
     }
 
     /// The executor sees that a replica has all writes, which the log calls outdated; the core hears of it later.
     fn report_caught_up(&mut self, storage: &mut Storage, writer: usize, at: usize) {
         let agent = self.machines.get(writer).and_then(|machine| machine.agent.as_ref());
-        let known = agent.and_then(|agent| agent.core.state().storage.get(&self.group_ids[super::SLOT]));
+        let known = agent.and_then(|agent| agent.node.core().state().storage.get(&self.group_ids[super::SLOT]));
         let since: Option<Index> = known.and_then(|s| s.outdated.get(&Self::voter(at)).copied());
         if let Some(since) = since {
             let slow = if self.faults_ended { 1_000_000 } else { 3 * self.timing.hold_ns() };
             let later = self.now + storage.random.spread(10_000, slow);
-            let item = Item::CaughtUp(Self::voter(at), since);
+            let item = Stimulus::Input(Input::Group(
+                self.group_ids[super::SLOT].clone(),
+                GroupEvent::CaughtUp(Self::voter(at), since),
+            ));
             self.queue.push(later, Event::Deliver(writer, Box::new(item)));
         }
     }

@@ -45,7 +45,7 @@ impl World {
         let may = |machine: &Machine| {
             let agent = machine.agent.as_ref().filter(|_| !machine.paused && !machine.stalled)?;
             let lease = machine.kernel.as_ref()?.control.lease_end;
-            Some(match agent.core.storage_right(&group) {
+            Some(match agent.node.core().storage_right(&group) {
                 StorageRight::Idle => true,
                 StorageRight::Owned => fed_always || machine.local(now) < lease,
                 StorageRight::Lost => fed_always,

@@ -88,24 +88,26 @@ impl World {
         let (Some(kernel), Some(agent)) = (machine.kernel.as_mut(), machine.agent.as_mut()) else {
             return;
         };
-        let stalled = now > agent.pulse_due + interval / 2;
+        let stalled = now > agent.process.heartbeat_due + interval / 2;
         if stalled {
-            kernel.control.stalls.total += now - agent.pulse_due;
+            kernel.control.stalls.total += now - agent.process.heartbeat_due;
             kernel.control.stalls.last_end = now;
         }
         // Missed beats are not made up for.
-        agent.pulse_due = (agent.pulse_due + interval).max(now + interval / 2);
-        let next = machine.clock.instant(agent.pulse_due);
+        agent.process.heartbeat_due = (agent.process.heartbeat_due + interval).max(now + interval / 2);
+        let next = machine.clock.instant(agent.process.heartbeat_due);
         let regained = kernel.renew_alone(now);
         let summary = kernel.summary(now, self.timing.hold_ns());
-        let wakes = std::mem::replace(&mut agent.news, summary) != summary || stalled;
+        let steady = kernel.next_expiry(self.timing.hold_ns()) > now + interval + interval / 2;
+        let expiry_is_near = std::mem::replace(&mut agent.process.steady, steady) && !steady;
+        let wakes = std::mem::replace(&mut agent.process.summary, summary) != summary || stalled || expiry_is_near;
         if regained {
             self.check_serving();
         }
         self.send_heartbeats(position);
         self.queue.push(next, Event::HeartbeatTimer(position, generation));
         if wakes {
-            self.call(position, self.now);
+            crate::agent::wake(self, position);
         }
     }
 
@@ -119,11 +121,11 @@ impl World {
         let (Some(kernel), Some(agent)) = (machine.kernel.as_mut(), machine.agent.as_mut()) else {
             return;
         };
-        if agent.adopting {
+        if agent.node.lifecycle().is_adopting() {
             return;
         }
-        agent.heartbeat += 1;
-        let heartbeat = kernel.heartbeat(agent.heartbeat, now);
+        agent.process.heartbeat += 1;
+        let heartbeat = kernel.heartbeat(agent.process.heartbeat, now);
         let peers: Vec<VoterId> = self.voters.iter().map(|(voter, _)| *voter).filter(|&voter| voter != me).collect();
         for peer in peers {
             for link in 0..self.network.links() {
