@@ -1,12 +1,17 @@
-//! The `baton` binary. The crates beside it contain all of its logic.
+//! The `baton` binary, which connects the command line to the agent.
 
 use std::process::ExitCode;
+
+use baton_cli::Preflight;
 
 fn main() -> ExitCode {
     baton_host::version::set_commit(env!("BATON_COMMIT"));
     baton_cli::main(baton_cli::Agent {
         run: baton::run,
-        preflight: baton::preflight,
+        preflight: |config, depth| match depth {
+            Preflight::Unprivileged => baton::check_start(config),
+            Preflight::Reload => baton::check_reload(config),
+        },
         is_unchanged: baton::is_unchanged,
     })
 }

@@ -11,7 +11,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-use super::{driver::ServiceReport, event_exchange::EventMessage};
+use crate::observe::{downtime::ServiceReport, event_exchange::EventMessage};
 use baton_api::resource_request::ResourceRequest;
 use baton_cluster::{
     ids::{Epoch, GroupId, Index},
@@ -89,7 +89,7 @@ pub enum PeerMessage {
         /// How it runs; none: nothing of it has run there.
         run: Option<GroupRun>,
     },
-    /// The answer to [`Self::ResourceOrder`].
+    /// The answer to [`Self::ResourceRequest`].
     #[serde(rename = "mended")]
     ResourceReply {
         /// The number of the request.

@@ -9,10 +9,10 @@ use std::{
 
 use anyhow::Context as _;
 
-use super::{
+use crate::{
     executor::{Policy, Slot, Stack},
-    slots::GateSlots,
-    vip_history::Withheld,
+    lifecycle::vip_history::Withheld,
+    network::slots::GateSlots,
 };
 use baton_cluster::ids::GroupId;
 use baton_config::{self as config, ADDRESSES, Config, FailurePolicy, Fence, Group, HAPROXY};
@@ -35,7 +35,7 @@ const NO_SLOT: u32 = u32::MAX;
 ///
 /// A withheld VIP has no slot. A link-local VIP on several interfaces has no interface, because a
 /// packet that another node forwards does not show where it arrived.
-pub(super) fn vips(config: &Config, slots: &GateSlots, interfaces: &[Interface], withheld: &Withheld) -> Vec<VipRow> {
+pub fn vips(config: &Config, slots: &GateSlots, interfaces: &[Interface], withheld: &Withheld) -> Vec<VipRow> {
     let known =
         |vip: &&IpAddr| config.shared.groups.values().any(|group| group.vips.iter().any(|v| v.address == **vip));
     let gone = withheld.not_removed.iter().filter(|vip| !known(vip));
@@ -59,18 +59,18 @@ pub(super) fn vips(config: &Config, slots: &GateSlots, interfaces: &[Interface],
 }
 
 /// Returns the groups' virtual MAC addresses with their gate slots.
-pub(super) fn macs(config: &Config, slots: &GateSlots) -> Vec<GroupMac> {
+pub fn macs(config: &Config, slots: &GateSlots) -> Vec<GroupMac> {
     let groups = config.shared.groups.values();
     groups.filter_map(|group| Some(GroupMac { slot: slots.of(&group.id)?, mac: group.virtual_mac? })).collect()
 }
 
 /// Returns the interfaces to which the gate is attached now, or `None` if there is no gate.
-pub(super) type GatedInterfaces = Arc<dyn Fn() -> Option<Vec<Interface>> + Send + Sync>;
+pub type GatedInterfaces = Arc<dyn Fn() -> Option<Vec<Interface>> + Send + Sync>;
 
 /// Builds the stacks of groups, at the agent's start and for a live reconfiguration. Building opens
 /// sockets and queries netlink, but starts nothing.
 #[derive(Clone)]
-pub(super) struct StackBuilder {
+pub struct StackBuilder {
     pub gated: GatedInterfaces,
     /// Receives the events that resources report.
     pub notifier: Notifier,

@@ -15,7 +15,11 @@ fn packages(which: &[&str]) -> BTreeSet<String> {
 fn dependencies_have_the_same_features_whatever_is_built() {
     // The simulation's `mutations` feature must differ. The next test covers it.
     let without_mutations = |line: String| {
-        if line.starts_with("baton-cluster ") { line.trim_end_matches("mutations").to_owned() } else { line }
+        if line.starts_with("baton-cluster ") || line.starts_with("baton-node ") {
+            line.trim_end_matches("mutations").to_owned()
+        } else {
+            line
+        }
     };
     let all: BTreeSet<_> =
         packages(&["--workspace"]).into_iter().flat_map(|l| [l.clone(), without_mutations(l)]).collect();

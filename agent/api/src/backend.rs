@@ -1,5 +1,7 @@
 //! The interface between the agent and its control socket and HTTP servers.
 
+use std::sync::Arc;
+
 use std::future::Future;
 
 use thiserror::Error;
@@ -15,7 +17,7 @@ use baton_cluster::{
     message::AdminRequest,
     storage_requests::StorageRequest,
 };
-use baton_config::ClusterConfig;
+use baton_config::Config;
 use baton_resources::ocf::peers::Peers;
 use baton_telemetry::{
     event::Event, history::History, metrics::MetricsSnapshot, notice::Notice, recorder::MoveRequest,
@@ -26,11 +28,8 @@ use baton_telemetry::{
 /// The servers call these methods from a runtime with normal priority, never from the real-time
 /// one.
 pub trait Backend: Send + Sync + 'static {
-    /// Returns the cluster-wide configuration, which has the names of members and groups.
-    fn cluster_config(&self) -> &ClusterConfig;
-
-    /// Returns the ID of this member.
-    fn me(&self) -> VoterId;
+    /// Returns the configuration that is in effect.
+    fn config(&self) -> Arc<Config>;
 
     /// Returns the event history.
     fn history(&self) -> &History;
@@ -80,6 +79,9 @@ pub trait Backend: Send + Sync + 'static {
     /// With `exit`, the process exits instead and must be started externally. Returns a message
     /// that confirms that the restart has begun.
     fn restart(&self, timeout_ns: Nanos, exit: bool) -> impl Future<Output = Result<String, RequestError>> + Send;
+
+    /// Applies the configuration file in the running process. Fails if that needs a restart.
+    fn reconfigure(&self) -> impl Future<Output = Result<String, RequestError>> + Send;
 
     /// Sends a request to the nodes of a group. Returns a message that describes what they do.
     fn resource_request(&self, request: ResourceRequest) -> impl Future<Output = Result<String, RequestError>> + Send;

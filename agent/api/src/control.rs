@@ -249,7 +249,9 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, access: Acces
                 let limit = match request {
                     Request::Restart { .. } => RESTART_RESPONSE_TIMEOUT,
                     // These requests are limited by the timeouts of the resource.
-                    Request::RestartResource { .. } | Request::ReloadResource { .. } => Duration::MAX,
+                    Request::RestartResource { .. } | Request::ReloadResource { .. } | Request::Reconfigure {} => {
+                        Duration::MAX
+                    }
                     _ => RESPONSE_TIMEOUT,
                 };
                 let response = match timeout(limit, handle_and_record(backend, request, client)).await {
@@ -298,7 +300,7 @@ async fn handle_request<B: Backend>(backend: &B, request: Request) -> Response {
             Response::Status { status: Box::new(status_with_runs(backend, group.as_deref()).await) }
         }
         Request::Explain { group } => match resolve_group(backend, &group) {
-            Ok(_) => match explain(backend.cluster_config(), &status_with_runs(backend, Some(&group)).await, &group) {
+            Ok(_) => match explain(&backend.config().shared, &status_with_runs(backend, Some(&group)).await, &group) {
                 Some(explanation) => Response::Explanation { explanation: Box::new(explanation) },
                 None => error(ErrorKind::Refused, format!("group {group} is not in the cluster state yet; try again")),
             },
@@ -334,6 +336,7 @@ async fn execute<B: Backend>(backend: &B, request: Request) -> Result<String, Re
         _ => {}
     }
     match request {
+        Request::Reconfigure {} => backend.reconfigure().await,
         Request::Restart { within_ns, exit } => backend.restart(within_ns.min(RESTART_TIMEOUT_MAX), exit).await,
         Request::Move { group, node, force, dry_run } => {
             let (group, to) = resolve_group_and_voter(backend, &group, &node)?;
@@ -367,7 +370,7 @@ async fn execute<B: Backend>(backend: &B, request: Request) -> Result<String, Re
         Request::OutdateReplica { resource, peer } => {
             outdate_replica(
                 backend,
-                PeerNodes::find_drbd_peer(backend.cluster_config(), backend.me(), &resource, peer)?,
+                PeerNodes::find_drbd_peer(&backend.config().shared, backend.config().this.id, &resource, peer)?,
             )
             .await
         }

@@ -56,6 +56,8 @@ pub struct HeartbeatState {
     links: [AtomicU32; VoterId::MAX as usize + 1],
     /// The voters whose hold has expired on this member, as a bit mask (bit = ID - 1).
     pub unreachable: AtomicU32,
+    /// The digest of the shared configuration, which a reload can change.
+    pub digest: AtomicU32,
     /// The time at which the thread last ran.
     last_tick: AtomicU64,
     /// The length and the end time of the thread's last stall.
@@ -220,6 +222,7 @@ impl HeartbeatSender {
         let wake = Arc::new(eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC).map_err(start_error)?);
         let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC).map_err(start_error)?;
         let (now, raw) = (clock::now(), clock::raw());
+        shared.digest.store(config.digest, Relaxed);
         shared.last_tick.store(now, Relaxed);
         shared.observing_since.store(now, Relaxed);
         shared.hold.fetch_max(config.hold, Relaxed);
@@ -354,7 +357,7 @@ impl HeartbeatLoop {
             leader: (leader != 0).then_some(VoterId(leader)),
             unreachable: self.shared.unreachable.load(Relaxed) as u8,
             token: self.shared.progress.load(Relaxed),
-            digest: self.config.digest,
+            digest: self.shared.digest.load(Relaxed),
             term: self.shared.term.load(Relaxed),
             log_index: self.shared.log_index.load(Relaxed),
         };

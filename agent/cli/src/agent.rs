@@ -51,7 +51,7 @@ pub(super) fn run(args: &Args, file: Option<&Path>, agent: Agent) -> Result<Exit
         lease = duration::show(timing.lease_ns),
         "agent starting"
     );
-    let result = (agent.run)(config);
+    let result = (agent.run)(config, file, args.name.as_deref());
     log::flush();
     result.map_err(CliError::Agent)?;
     Ok(Exit::Success)

@@ -54,8 +54,8 @@ use baton_host::{process, version};
 /// The entry points of the agent, which this crate cannot depend on.
 #[derive(Clone, Copy, Debug)]
 pub struct Agent {
-    /// Runs the agent until it is stopped.
-    pub run: fn(Config) -> anyhow::Result<()>,
+    /// Runs the agent until it is stopped. It reloads the configuration from the same file and member name.
+    pub run: fn(Config, &Path, Option<&str>) -> anyhow::Result<()>,
     /// Returns everything that would prevent the agent from starting on this machine.
     pub preflight: fn(&Config, Preflight) -> Vec<String>,
     /// Whether the agent that runs this check has the same shared configuration, so that a reload changes no group.
@@ -185,10 +185,12 @@ enum Command {
     Plan(plan::Args),
     /// Reload the configuration or binary without moving groups
     ///
-    /// Validates the configuration, then replaces the local agent with the installed binary while the VIPs keep
-    /// serving. `systemctl reload baton` does the same. In contrast, `systemctl restart baton` moves the groups.
-    #[command(visible_alias = "restart")]
+    /// Validates the configuration and applies it while the VIPs keep serving. Changes to VIPs, health checks and
+    /// groups take effect in the running agent. For a new binary or any other change, the agent restarts in place.
+    /// `systemctl reload baton` does the same. In contrast, `systemctl restart baton` moves the groups.
     Reload(reload::Args),
+    /// Like `reload`, but always restart the agent in place
+    Restart(reload::Args),
     /// Generate, list and rotate cluster keys
     Key(key::Args),
     /// Generate a new cluster key file (same as `key generate`)
@@ -275,6 +277,7 @@ fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, CliError> {
         Command::Resource(args) => resource::run(args, client),
         Command::Maintenance(args) => maintenance::run(args, client()?),
         Command::Reload(args) => reload::run(args, client),
+        Command::Restart(args) => reload::restart(args, client),
         // Unreachable: `main` handles this command, because it has its own exit codes.
         Command::DrbdFencePeer => Ok(Exit::Error),
         Command::Keeper => restart_helper::run(),

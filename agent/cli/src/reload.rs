@@ -1,4 +1,4 @@
-//! `baton reload`: replaces the local agent with the installed binary while the VIPs keep serving.
+//! `baton reload` and `baton restart`: apply a new configuration or binary while the VIPs keep serving.
 
 use std::{
     io::{self, Write as _},
@@ -40,8 +40,22 @@ pub(super) fn parse_duration(text: &str) -> Result<Nanos, String> {
         .ok_or_else(|| "expected a positive duration with a unit, such as 10s, 500ms or 2h".to_owned())
 }
 
-/// Requests the reload and waits until the Raft log records the start of the new agent.
+/// Applies the configuration in the running agent if possible, and restarts the agent otherwise.
 pub(super) fn run(args: &Args, connect: impl Fn() -> Result<Client, CliError>) -> Result<Exit, CliError> {
+    if !args.exit {
+        let mut client = connect()?;
+        client.disable_read_timeout()?;
+        // An older agent rejects this request. If the configuration is invalid, the restart reports that.
+        if let Ok(message) = client.execute(&Request::Reconfigure {}) {
+            writeln!(io::stdout().lock(), "reloaded: {message}")?;
+            return Ok(Exit::Success);
+        }
+    }
+    restart(args, connect)
+}
+
+/// Requests a restart and waits until the Raft log records the start of the new agent.
+pub(super) fn restart(args: &Args, connect: impl Fn() -> Result<Client, CliError>) -> Result<Exit, CliError> {
     let Args { timeout, exit, no_wait } = args;
     let mut client = connect()?;
     let old_incarnation = client.identity()?.incarnation;

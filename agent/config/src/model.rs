@@ -67,7 +67,7 @@ pub struct ClusterConfig {
 }
 
 /// The part of the configuration that applies only to this machine.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalConfig {
     pub id: VoterId,
     pub name: Arc<str>,
@@ -98,7 +98,7 @@ pub struct LocalConfig {
 }
 
 /// A member of the cluster: a node or an arbiter.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Voter {
     pub id: VoterId,
     pub name: Arc<str>,
@@ -366,6 +366,11 @@ pub struct Vip {
 }
 
 impl Config {
+    /// Returns the other members.
+    pub fn peers(&self) -> impl Iterator<Item = &Voter> {
+        self.shared.voters.values().filter(|voter| voter.id != self.this.id)
+    }
+
     /// Returns this machine's member entry. Validation guarantees that it exists.
     pub fn me(&self) -> Option<&Voter> {
         self.shared.voters.get(&self.this.id)

@@ -1,5 +1,7 @@
 //! Suppression of repeated log lines in retry loops.
 
+use std::collections::BTreeMap;
+
 /// Counts consecutive failures of one operation, so that the caller logs the first failure and the recovery only.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Repeats(u64);
@@ -14,6 +16,24 @@ impl Repeats {
     /// Records a success. Returns the number of failures that preceded it, if there were any.
     pub fn recovered(&mut self) -> Option<u64> {
         Some(std::mem::take(&mut self.0)).filter(|failures| *failures > 0)
+    }
+}
+
+/// Lets each distinct message be logged once per minute.
+#[derive(Debug, Default)]
+pub struct LogThrottle(BTreeMap<String, u64>);
+
+impl LogThrottle {
+    const INTERVAL_NS: u64 = 60_000_000_000;
+
+    pub const fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    /// Returns whether the message with this key should be logged at `now`, in nanoseconds.
+    pub fn is_due(&mut self, now: u64, key: String) -> bool {
+        self.0.retain(|_, logged_at| now.saturating_sub(*logged_at) < Self::INTERVAL_NS);
+        !self.0.contains_key(&key) && self.0.insert(key, now).is_none()
     }
 }
 

@@ -41,6 +41,8 @@ impl LocalClients {
 
     /// Follows a change of a group's gate.
     pub(super) fn role_changed(&mut self, group: GroupId, vips: BTreeSet<IpAddr>, role: GateRole) {
+        // A reload may have added VIPs.
+        self.all_vips.extend(&vips);
         for vip in &vips {
             self.taken_over.remove(vip);
         }

@@ -47,23 +47,31 @@ const SLOW: &[Suite] = &[
     },
     Suite {
         tests: "chaos::",
-        paths: &["agent/src", "agent/quorum", "agent/backplane", "tests/src/chaos", "tests/src/oracle"],
+        paths: &["agent/src", "agent/node", "agent/quorum", "agent/backplane", "tests/src/chaos", "tests/src/oracle"],
     },
     Suite {
         tests: "soak::",
-        paths: &["agent/src", "agent/cluster", "agent/quorum", "agent/backplane", "tests/src/soak", "tests/src/oracle"],
+        paths: &[
+            "agent/src",
+            "agent/node",
+            "agent/cluster",
+            "agent/quorum",
+            "agent/backplane",
+            "tests/src/soak",
+            "tests/src/oracle",
+        ],
     },
     Suite {
         tests: "moves::systemd::",
         paths: &["agent/resources/src/haproxy", "agent/resources/src/systemd", "config"],
     },
-    Suite { tests: "moves::nat::", paths: &["agent-ebpf", "agent/kernel", "agent/netlink", "agent/src/drains.rs"] },
-    Suite { tests: "cluster::dashboard::", paths: &["agent/telemetry", "agent/src/status", "config"] },
+    Suite { tests: "moves::nat::", paths: &["agent-ebpf", "agent/kernel", "agent/netlink", "agent/src/drains"] },
+    Suite { tests: "cluster::dashboard::", paths: &["agent/telemetry", "agent/src/observe", "config"] },
     Suite { tests: "demo::", paths: &["tests/src/bin/baton-demo"] },
     Suite { tests: "keepalived::", paths: &["tests/src/keepalived.rs"] },
     Suite { tests: "pacemaker::", paths: &["tests/src/pacemaker"] },
-    Suite { tests: "cluster::libvirt::", paths: &["agent/resources/src/libvirt", "agent/src/isolator.rs"] },
-    Suite { tests: "cluster::containers::", paths: &["agent/resources/src/lxc", "agent/src/isolator.rs"] },
+    Suite { tests: "cluster::libvirt::", paths: &["agent/resources/src/libvirt", "agent/src/groups/isolator.rs"] },
+    Suite { tests: "cluster::containers::", paths: &["agent/resources/src/lxc", "agent/src/groups/isolator.rs"] },
     Suite { tests: "cluster::stacks::", paths: &["agent/src/executor", "agent/resources/src"] },
 ];
 
@@ -122,7 +130,7 @@ const UPGRADES: &[&str] = &[
 const MODEL_TESTS: &str = "binary_id(/^baton-cluster::(lease|change)_model$/) \
     | (package(baton-simulation) & test(/^rule_left_out::/))";
 /// The paths that the models and the long simulation run cover.
-const MODELS: &[&str] = &["agent/cluster", "agent-ebpf", "tests/simulation"];
+const MODELS: &[&str] = &["agent/cluster", "agent/node", "agent-ebpf", "tests/simulation"];
 
 impl Suite {
     fn filter(self) -> String {

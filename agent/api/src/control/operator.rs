@@ -71,7 +71,7 @@ pub(super) fn describe(request: &Request) -> Option<Notice> {
             (None, format!("fence confirm {node}{}", either(forget, " --forget", "")))
         }
         Request::AcceptLoss { group, node } => (Some(group), format!("group accept-loss {group} {node}")),
-        Request::Restart { .. } => (None, "reload".to_owned()),
+        Request::Restart { .. } | Request::Reconfigure {} => (None, "reload".to_owned()),
         Request::Status { .. }
         | Request::Explain { .. }
         | Request::Metrics {}
@@ -90,14 +90,14 @@ pub(super) fn describe(request: &Request) -> Option<Notice> {
 
 /// Returns what a command may move, stop or start, or `None` if it changes no owner.
 pub(super) fn move_request<B: Backend>(backend: &B, request: &Request, user: &str) -> Option<MoveRequest> {
-    let shared = backend.cluster_config();
+    let shared = &backend.config().shared;
     let (group, standby) = match request {
         Request::Move { group, .. } | Request::Stopped { group, .. } => (Some(GroupId::new(group)), None),
         Request::Standby { node, on: true, .. } => (None, Some(shared.voter_named(node)?.id)),
         Request::Cluster { .. } => (None, None),
         _ => return None,
     };
-    Some(MoveRequest { operator: format!("{user} on {}", shared.name_of(backend.me())), group, standby })
+    Some(MoveRequest { operator: format!("{user} on {}", shared.name_of(backend.config().this.id)), group, standby })
 }
 
 #[cfg(test)]

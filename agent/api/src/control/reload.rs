@@ -11,7 +11,7 @@ pub(super) async fn on_all_nodes<B: Backend>(
     group: &GroupId,
     resource: &str,
 ) -> Result<String, RequestError> {
-    let (shared, status) = (backend.cluster_config(), backend.status().await);
+    let (shared, status) = (&backend.config().shared, backend.status().await);
     let owner = status.group(&group.0).and_then(|group| shared.voter_named(group.owner.as_deref()?)).map(|v| v.id);
     let configured = shared.groups.get(group).ok_or_else(|| format!("unknown group {group}"))?;
     let everywhere = resource == HAPROXY || configured.resources.iter().any(|r| r.name == resource && r.replicates());

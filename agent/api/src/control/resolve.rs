@@ -55,7 +55,8 @@ pub(super) fn admin_flag<B: Backend>(backend: &B, request: Request) -> Result<(A
 
 pub(super) fn resolve_resource<B: Backend>(backend: &B, group: &str, name: &str) -> Result<(GroupId, String), String> {
     let group = resolve_group(backend, group)?;
-    let configured = backend.cluster_config().groups.get(&group);
+    let config = backend.config();
+    let configured = config.shared.groups.get(&group);
     let known = configured.map(|g| g.resource_names()).unwrap_or_default();
     if known.contains(&name) {
         return Ok((group, name.to_owned()));
@@ -66,7 +67,7 @@ pub(super) fn resolve_resource<B: Backend>(backend: &B, group: &str, name: &str)
 }
 
 pub(super) fn resolve_group<B: Backend>(backend: &B, name: &str) -> Result<GroupId, String> {
-    let groups = &backend.cluster_config().groups;
+    let groups = &backend.config().shared.groups;
     let known = || groups.keys().map(|g| &*g.0);
     match groups.keys().find(|g| *g.0 == *name) {
         Some(group) => Ok(group.clone()),
@@ -88,7 +89,7 @@ pub(super) fn resolve_group_and_voter<B: Backend>(
 }
 
 pub(super) fn resolve_voter<B: Backend>(backend: &B, name: &str) -> Result<VoterId, String> {
-    let shared = backend.cluster_config();
+    let shared = &backend.config().shared;
     let known = || shared.voters.values().map(|v| &*v.name);
     match shared.voter_named(name) {
         Some(voter) => Ok(voter.id),

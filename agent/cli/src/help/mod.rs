@@ -22,7 +22,7 @@ const SECTIONS: [(&str, &[&str]); 5] = [
     ("Monitoring", &["status", "top", "explain", "events", "timeline", "report"]),
     ("Groups and resources", &["move", "ban", "unban", "group", "resource"]),
     ("Nodes and members", &["standby", "online", "maintenance", "member", "fence"]),
-    ("Configuration and keys", &["check", "config", "plan", "reload", "key", "keygen"]),
+    ("Configuration and keys", &["check", "config", "plan", "reload", "restart", "key", "keygen"]),
 ];
 const OTHER: &str = "Other commands";
 

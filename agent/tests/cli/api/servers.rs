@@ -25,7 +25,8 @@ use baton_cluster::{
     timing::Timing,
 };
 use baton_config::{
-    AddressScope, ClusterConfig, Drbd, FailurePolicy, Group, Hook, Kind, Link, OnConflict, Resource, Script, Vip, Voter,
+    AddressScope, ClusterConfig, ClusterKey, Config, Drbd, FailurePolicy, Group, Hook, Kind, Link, OnConflict,
+    Resource, Script, Vip, Voter,
 };
 use baton_resources::ocf::peers::Peers;
 use baton_telemetry::{
@@ -38,7 +39,7 @@ use tempfile::TempDir;
 
 /// A cluster that consists of one status. Requests are applied or refused immediately.
 pub struct FakeBackend {
-    shared: ClusterConfig,
+    config: Arc<Config>,
     pub status: Mutex<StatusReport>,
     pub history: History,
     /// The cluster-wide attributes that OCF agents have set.
@@ -46,12 +47,8 @@ pub struct FakeBackend {
 }
 
 impl Backend for FakeBackend {
-    fn cluster_config(&self) -> &ClusterConfig {
-        &self.shared
-    }
-
-    fn me(&self) -> VoterId {
-        VoterId(1)
+    fn config(&self) -> Arc<Config> {
+        Arc::clone(&self.config)
     }
 
     fn history(&self) -> &History {
@@ -61,7 +58,7 @@ impl Backend for FakeBackend {
     fn status(&self) -> impl Future<Output = StatusReport> + Send {
         let mut status = self.status.lock().unwrap().clone();
         status.add_warnings();
-        risks::add(&self.shared, &mut status);
+        risks::add(&self.config.shared, &mut status);
         async move { status }
     }
 
@@ -86,6 +83,10 @@ impl Backend for FakeBackend {
         let incarnation = status.incarnation;
         status.voters.iter_mut().filter(|v| v.id == number).for_each(|v| v.incarnation = incarnation);
         Ok(format!("restarts within {within} ns, exit {exit}"))
+    }
+
+    async fn reconfigure(&self) -> Result<String, RequestError> {
+        Err("this change needs a restart of the agent".to_owned().into())
     }
 
     async fn resource_request(&self, resource_order: ResourceRequest) -> Result<String, RequestError> {
@@ -113,7 +114,7 @@ impl Backend for FakeBackend {
     async fn confirm_peer_off(&self, node: VoterId, forget: bool) -> Result<String, RequestError> {
         let refused = |message: &str| Err(RequestError { kind: ErrorKind::Refused, message: message.to_owned() });
         let mut status = self.status.lock().unwrap();
-        let (me, name) = (status.node.clone(), self.shared.name_of(node));
+        let (me, name) = (status.node.clone(), self.config.shared.name_of(node));
         match &mut status.pair {
             Some(pair) if *pair.other == *name && (pair.may_fence || forget) => {
                 pair.alone = Some(me);
@@ -152,7 +153,7 @@ impl Backend for FakeBackend {
                 Err(RequestError { kind: ErrorKind::Refused, message: "arbiter owns nothing".into() })
             }
             AdminRequest::Move { to, .. } => {
-                let name = self.shared.name_of(to).to_string();
+                let name = self.config.shared.name_of(to).to_string();
                 status.groups[0].owner = Some(name.clone());
                 status.groups[0].epoch += 1;
                 Ok(format!("web moves to {name}"))
@@ -191,7 +192,7 @@ impl Backend for FakeBackend {
                 Ok("switched".into())
             }
             AdminRequest::Directive(what) => {
-                let name = |node: &VoterId| self.shared.name_of(*node).to_string();
+                let name = |node: &VoterId| self.config.shared.name_of(*node).to_string();
                 let web = &mut status.groups[0];
                 match &what {
                     Directive::Ban { node, until, .. } => {
@@ -214,7 +215,7 @@ impl Backend for FakeBackend {
                 Ok("it is off".into())
             }
             AdminRequest::AcceptOutdated { group, node } => {
-                let node = self.shared.name_of(node);
+                let node = self.config.shared.name_of(node);
                 status
                     .groups
                     .iter_mut()
@@ -223,7 +224,7 @@ impl Backend for FakeBackend {
                 Ok("it is given up".into())
             }
             AdminRequest::Standby { node, on } => {
-                let name = self.shared.name_of(node).to_string();
+                let name = self.config.shared.name_of(node).to_string();
                 for v in status.voters.iter_mut().filter(|v| v.name == name) {
                     v.standby = on;
                 }
@@ -268,6 +269,12 @@ fn run() -> GroupRun {
         blocked: None,
         resources: vec![resource("data", 0, None), resource("daemon", 2, Some("exit status 7"))],
     }
+}
+
+fn config() -> Config {
+    let (example, key) = (include_str!("../../../../config/lb-pair.toml"), ClusterKey::from_bytes([7; 32]));
+    let loaded = baton_config::check_text("baton.toml".as_ref(), example, Some("lb1"), &key).unwrap();
+    Config { shared: shared(), ..loaded.config }
 }
 
 fn shared() -> ClusterConfig {
@@ -470,7 +477,7 @@ impl Servers {
         let dir = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let backend = Arc::new(FakeBackend {
-            shared: shared(),
+            config: Arc::new(config()),
             status: Mutex::new(report()),
             history: History::in_memory(),
             attributes: Mutex::default(),

@@ -1,0 +1,359 @@
+//! Handles the requests that arrive on the control socket and over HTTP, on the main thread.
+//!
+//! Queries read a snapshot. Only the commands themselves go to the core thread.
+
+pub mod attributes;
+mod confirmation;
+mod move_plan;
+pub mod resource_requests;
+pub mod run_queries;
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{
+    sync::{mpsc, oneshot},
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout},
+};
+
+use self::move_plan::Plan;
+use crate::{
+    fencing::{device_tests::DeviceTests, pair_status},
+    health::local::LocalHealth,
+    lifecycle::{
+        active_config::ConfigStore,
+        reload::{Method, ReloadRequest},
+    },
+    network::forwarded_flows::Sampler,
+    node::NodeHandle,
+    observe::{event_exchange::EventExchange, metrics, status},
+    peer_message::PeerMessage,
+};
+use baton_api::{
+    Backend, RequestError,
+    protocol::{ErrorKind, MissingMember},
+    resource_request::ResourceRequest,
+    risks,
+    status::{NodeRun, StatusReport},
+};
+use baton_cluster::{
+    core::RequestRefused,
+    entry::Attribute,
+    ids::{GroupId, Nanos, Role, VoterId},
+    message::AdminRequest,
+    names,
+    pair::ConfirmationRefused,
+    storage_requests::{StorageRequest, StorageRequestRefused},
+};
+use baton_config::Config;
+use baton_host::causes::causes;
+use baton_node::{Input, PairEvent};
+use baton_quorum::Formation;
+use baton_resources::{fencing::device::KeptOff, ocf::peers::Peers};
+use baton_telemetry::{
+    event::Event,
+    history::History,
+    metrics::MetricsSnapshot,
+    notice::{Notice, NoticeKind},
+    recorder::{MoveRequest, Recorder},
+};
+
+/// How long the core thread may take to respond.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a request waits for a transient obstacle to pass before it is refused.
+const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The timeout of a storage request. The core gives up earlier, unless it is stuck.
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a request waits for a new cluster to form. This is enough if all members are running.
+const FORMATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The agent as its servers see it.
+pub struct AdminService {
+    pub store: ConfigStore,
+    pub node: NodeHandle,
+    pub history: History,
+    pub recorder: Recorder,
+    pub events: Arc<EventExchange>,
+    pub formation: Formation,
+    pub reloads: mpsc::UnboundedSender<ReloadRequest>,
+    pub device_tests: Arc<DeviceTests>,
+    pub kept_off: KeptOff,
+    pub routers: Arc<Sampler>,
+    pub health: Arc<LocalHealth>,
+}
+
+impl AdminService {
+    fn name(&self, member: VoterId) -> Arc<str> {
+        self.config().shared.name_of(member)
+    }
+
+    /// Adds the parts of the status that the main thread knows.
+    fn complete(&self, status: &mut StatusReport) {
+        risks::add(&self.config().shared, status);
+        status.add_fence_devices(self.device_tests.report());
+        status.warnings.extend(self.health.warnings());
+    }
+
+    /// Refuses a move to an arbiter. Returns a message if the group is already on the target.
+    async fn check_target(&self, request: &AdminRequest) -> Result<Option<String>, RequestError> {
+        let AdminRequest::Move { group, to, .. } = request else { return Ok(None) };
+        let name = self.name(*to);
+        if self.config().shared.voters.get(to).is_some_and(|member| member.role == Role::Arbiter) {
+            return Err(format!("cannot move {group} to {name}: arbiters cannot run groups").into());
+        }
+        let plan = Plan::for_request(&*in_time(self.node.snapshot()).await?, request);
+        Ok(matches!(plan, Err(RequestRefused::AlreadyThere(..))).then(|| format!("{group} is already on {name}")))
+    }
+
+    /// Returns what a request would do. It waits for transient obstacles, such as a lease that has
+    /// expired in a stall, or an agent that has just started and cannot steer yet.
+    async fn plan(&self, request: &AdminRequest) -> Result<Plan, RequestError> {
+        self.routers.refresh().await;
+        let deadline = Instant::now() + TRANSIENT_TIMEOUT;
+        loop {
+            let plan = Plan::for_request(&*in_time(self.node.snapshot()).await?, request);
+            let is_transient = match &plan {
+                Ok(plan) => plan.breaks.is_some_and(|obstacle| !obstacle.permanent),
+                Err(refused) => matches!(refused, RequestRefused::Ineligible { transient: true, .. }),
+            };
+            if !is_transient || Instant::now() >= deadline {
+                return self.explain_refusal(plan).await;
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Adds the cause and the next step to the core's refusal.
+    async fn explain_refusal<T>(&self, response: Result<T, RequestRefused>) -> Result<T, RequestError> {
+        let refused = match response {
+            Ok(value) => return Ok(value),
+            Err(refused) => refused,
+        };
+        let kind = if refused == RequestRefused::NoLeader { ErrorKind::NoQuorum } else { ErrorKind::Refused };
+        let RequestRefused::Ineligible { group, node, reason, refuses, .. } = &refused else {
+            return Err(RequestError { kind, message: refused.to_string() });
+        };
+        let name = self.name(*node);
+        let next = if *refuses {
+            // Only the node itself knows what failed.
+            let runs = self.group_runs(group.clone()).await;
+            let failure = runs.iter().find(|run| run.node == *name).and_then(|run| run.run.failure());
+            let failure = failure.map_or_else(String::new, |failure| format!(" ({failure})"));
+            format!("{failure}; fix the cause, then run `baton group cleanup {group}`")
+        } else {
+            "; fix the cause or choose another node".to_owned()
+        };
+        Err(RequestError { kind, message: format!("cannot move {group} to {name}: {reason}{next}") })
+    }
+
+    /// Passes a command to the core, without the checks of [`Backend::submit`].
+    pub async fn submit_unchecked(&self, request: AdminRequest) -> Result<(), RequestError> {
+        let response = in_time(self.node.request(|reply| Input::Request(request, reply))).await?;
+        self.explain_refusal(response.ok_or_else(timed_out)?).await
+    }
+
+    async fn reload(&self, method: Method) -> Result<String, RequestError> {
+        let (reply, response) = oneshot::channel();
+        drop(self.reloads.send(ReloadRequest { method, reply: Some(reply) }));
+        response.await.unwrap_or_else(|_| Err("the agent is already stopping or reloading".to_owned().into()))
+    }
+}
+
+impl Backend for AdminService {
+    fn config(&self) -> Arc<Config> {
+        self.store.config()
+    }
+
+    fn history(&self) -> &History {
+        &self.history
+    }
+
+    async fn ensure_formed(&self) -> Result<(), RequestError> {
+        let deadline = Instant::now() + FORMATION_TIMEOUT;
+        while let Some(missing) = self.formation.waiting_for() {
+            if Instant::now() >= deadline {
+                let message = if missing.is_empty() {
+                    "this member has no cluster state and cannot join yet; see the agent log".to_owned()
+                } else {
+                    format!("cluster is not formed yet: waiting for {}", names::list(missing))
+                };
+                // Scripts recognize this situation by the exit code of a timeout.
+                return Err(RequestError { kind: ErrorKind::Timeout, message });
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn remote_events(&self) -> (Vec<Event>, Vec<MissingMember>) {
+        let snapshot = timeout(FORMATION_TIMEOUT, self.node.snapshot()).await.ok();
+        let obstacle = |peer| snapshot.as_ref().map_or(Some("not connected yet"), |it| it.event_obstacle(peer));
+        let sources = self.config().peers().map(|peer| (peer.id, obstacle(peer.id))).collect();
+        self.events.collect(sources).await
+    }
+
+    fn announce_move(&self, request: MoveRequest) {
+        if let Some(snapshot) = self.node.latest() {
+            let message = PeerMessage::MoveRequest(request.clone());
+            snapshot.event_receivers().for_each(|peer| self.node.send_message(peer, &message));
+        }
+        self.recorder.request(request);
+    }
+
+    fn record(&self, notice: Notice) {
+        self.recorder.notice(notice);
+    }
+
+    async fn status(&self) -> StatusReport {
+        let mut status = self.node.status().await;
+        self.complete(&mut status);
+        status
+    }
+
+    async fn group_runs(&self, group: GroupId) -> Vec<NodeRun> {
+        let runs = self.node.call(move |components, context| components.run_queries.begin(&group, context)).await;
+        runs.await.unwrap_or_default()
+    }
+
+    async fn overview(&self) -> (StatusReport, MetricsSnapshot) {
+        let collect = self.node.call(|components, context| {
+            let status = status::report(components, context);
+            (metrics::collect(components, context, &status), status)
+        });
+        let (mut metrics, mut status) = collect.await;
+        self.complete(&mut status);
+        metrics::add_health(&mut metrics, &status);
+        (status, metrics)
+    }
+
+    async fn metrics(&self) -> MetricsSnapshot {
+        self.overview().await.1
+    }
+
+    async fn submit(&self, request: AdminRequest) -> Result<String, RequestError> {
+        if let Some(already_there) = self.check_target(&request).await? {
+            return Ok(already_there);
+        }
+        if let AdminRequest::Move { force: false, .. } = &request {
+            self.plan(&request).await?.ensure_lossless("")?;
+        }
+        let confirmation = confirmation::describe(&self.config().shared, &request);
+        self.submit_unchecked(request).await.map(|()| confirmation)
+    }
+
+    async fn dry_run(&self, request: AdminRequest) -> Result<String, RequestError> {
+        if let Some(already_there) = self.check_target(&request).await? {
+            return Ok(already_there);
+        }
+        let plan = self.plan(&request).await?;
+        let AdminRequest::Move { group, to, .. } = request else {
+            return Ok("the command would be accepted".to_owned());
+        };
+        let stops_first = self.config().shared.groups.get(&group).is_some_and(|group| group.stop_limit().is_some());
+        Ok(format!("{group} would move to {}; {}", self.name(to), plan.describe(stops_first)))
+    }
+
+    async fn check_lossless_release(&self, node: VoterId, group: Option<GroupId>) -> Result<(), RequestError> {
+        self.routers.refresh().await;
+        let deadline = Instant::now() + TRANSIENT_TIMEOUT;
+        loop {
+            let plans = Plan::for_release(&*in_time(self.node.snapshot()).await?, node, group.as_ref());
+            let is_final = plans.iter().all(|(_, plan)| plan.breaks.is_some_and(|obstacle| obstacle.permanent));
+            if is_final || Instant::now() >= deadline {
+                return plans.iter().try_for_each(|(group, plan)| plan.ensure_lossless(&format!("{group}: ")));
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn query_storage(&self, group: GroupId, request: StorageRequest) -> Result<String, RequestError> {
+        let text = match &request {
+            StorageRequest::Outdate { replica } => {
+                format!("{} cannot run {group} until its replica is in sync", self.name(*replica))
+            }
+            StorageRequest::Claim { client, .. } => format!("{client} may write to the storage of {group}"),
+        };
+        let response = timeout(STORAGE_TIMEOUT, self.node.request_storage(group, request)).await;
+        response.unwrap_or(Err(StorageRequestRefused::TimedOut)).map(|()| text).map_err(|refused| RequestError {
+            kind: match refused {
+                StorageRequestRefused::TimedOut => ErrorKind::NoQuorum,
+                StorageRequestRefused::Busy => ErrorKind::Busy,
+                StorageRequestRefused::NotOwner(_)
+                | StorageRequestRefused::NotListed(_)
+                | StorageRequestRefused::Refused(_) => ErrorKind::Refused,
+            },
+            message: causes(&refused),
+        })
+    }
+
+    async fn confirm_peer_off(&self, node: VoterId, force: bool) -> Result<String, RequestError> {
+        self.keep_off(node).await?;
+        let (name, deadline) = (self.name(node), Instant::now() + TRANSIENT_TIMEOUT);
+        if in_time(self.node.snapshot()).await?.core.pair_status().is_none_or(|pair| pair.other != node) {
+            return Err(format!("this node is not waiting for {name} to be fenced").into());
+        }
+        loop {
+            let confirm = self.node.request(|reply| Input::Pair(PairEvent::ConfirmPowerOff { force, reply }));
+            match in_time(confirm).await?.ok_or_else(timed_out)? {
+                Ok(()) => break,
+                // Both are normal for a moment after a power-off.
+                Err(ConfirmationRefused::Alive | ConfirmationRefused::Serving) if Instant::now() < deadline => {
+                    sleep(RETRY_INTERVAL).await;
+                }
+                Err(refused) => return Err(pair_status::describe_refusal(refused, &name).into()),
+            }
+        }
+        let how = if force { "confirmed by an operator with --forget" } else { "confirmed by an operator" };
+        self.recorder.notice(Notice::for_node(NoticeKind::NodeFenced, name.to_string(), how.to_owned()));
+        Ok(format!("{name} is off"))
+    }
+
+    async fn keep_off(&self, node: VoterId) -> Result<String, RequestError> {
+        let name = self.name(node);
+        if !self.config().shared.fence_devices.is_empty() {
+            let kept_off = self.kept_off.clone();
+            let recorded = spawn_blocking(move || kept_off.add(node)).await.map_err(std::io::Error::other).flatten();
+            recorded.map_err(|error| format!("cannot record in `data_dir` that {name} must stay off: {error}"))?;
+            // The next report carries the change to the other members.
+            self.node.wake();
+        }
+        Ok(format!("{name} stays off until an operator powers it on"))
+    }
+
+    async fn peers(&self) -> Peers {
+        attributes::peers(&*self.node.snapshot().await)
+    }
+
+    async fn set_attribute(&self, attribute: Attribute) -> Result<String, RequestError> {
+        let stored = in_time(attributes::set(&self.node, attribute)).await?;
+        stored
+            .map(|()| "attribute stored".to_owned())
+            .map_err(|message| RequestError { kind: ErrorKind::NoQuorum, message })
+    }
+
+    async fn resource_request(&self, request: ResourceRequest) -> Result<String, RequestError> {
+        let begin = self.node.call(move |components, context| components.resource_requests.begin(&request, context));
+        let answer = in_time(begin).await??;
+        Ok(answer.await.map_err(|_| timed_out())??)
+    }
+
+    async fn restart(&self, timeout: Nanos, exit: bool) -> Result<String, RequestError> {
+        self.reload(Method::Restart { timeout, exit }).await
+    }
+
+    async fn reconfigure(&self) -> Result<String, RequestError> {
+        self.reload(Method::InProcess).await
+    }
+}
+
+/// Waits for a response of the core thread.
+pub async fn in_time<T>(response: impl Future<Output = T>) -> Result<T, RequestError> {
+    timeout(RESPONSE_TIMEOUT, response).await.map_err(|_| timed_out())
+}
+
+fn timed_out() -> RequestError {
+    let message = "the agent did not respond within 3 s; it is still connecting to the other members, or is hung \
+                   (see the agent log)";
+    RequestError { kind: ErrorKind::Timeout, message: message.to_owned() }
+}

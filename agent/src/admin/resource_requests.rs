@@ -1,0 +1,212 @@
+//! Sends `baton resource restart`, `baton resource reload` and `baton group cleanup` to the nodes
+//! concerned, executes them there, and collects the answers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tokio::sync::oneshot;
+
+use crate::{
+    components::{Action, Component, Context, Event},
+    executor::{self, Job, Ticket},
+    node::Snapshot,
+    peer_message::PeerMessage,
+};
+use baton_api::resource_request::ResourceRequest;
+use baton_cluster::ids::{GroupId, MILLISECOND, Nanos, VoterId};
+use baton_config::ClusterConfig;
+use baton_node::GroupEvent;
+use baton_resources::ReloadStep;
+use baton_telemetry::notice::{Notice, NoticeKind};
+
+const CLEANUP_TIMEOUT: Nanos = 2_000 * MILLISECOND;
+/// The timeout of an operation on HAProxy or the VIPs, which have no configurable timeouts.
+const BUILT_IN_TIMEOUT: Nanos = 30_000 * MILLISECOND;
+/// The most requests that wait for answers.
+const PENDING_MAX: usize = 16;
+
+/// What a node has done, or why it has not.
+pub type Answer = Result<String, String>;
+
+/// Returns how long the nodes may take to execute a request.
+pub fn timeout(cluster: &ClusterConfig, request: &ResourceRequest) -> Nanos {
+    let resources = cluster.groups.get(request.group()).into_iter().flat_map(|group| &group.resources);
+    let restart_all: Nanos = resources.map(|resource| resource.stop_timeout_ns + resource.start_timeout_ns).sum();
+    match request {
+        ResourceRequest::Cleanup { .. } => CLEANUP_TIMEOUT,
+        ResourceRequest::Reload { step: ReloadStep::Validate, .. } => BUILT_IN_TIMEOUT,
+        ResourceRequest::Reload { .. } | ResourceRequest::Restart { .. } => restart_all + 2 * BUILT_IN_TIMEOUT,
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct ResourceRequests {
+    /// The requests of this machine's operators that wait for answers, by number.
+    pending: BTreeMap<u64, Pending>,
+    last_number: u64,
+}
+
+#[derive(Debug)]
+struct Pending {
+    reply: oneshot::Sender<Answer>,
+    waiting: BTreeSet<VoterId>,
+    answers: BTreeMap<VoterId, Answer>,
+    deadline: Nanos,
+}
+
+impl ResourceRequests {
+    /// Begins a request of an operator on this machine. It succeeds if any node succeeds.
+    pub fn begin(
+        &mut self,
+        request: &ResourceRequest,
+        context: &mut Context<'_>,
+    ) -> Result<oneshot::Receiver<Answer>, String> {
+        let nodes = recipients(context.snapshot, request)?;
+        if self.pending.len() >= PENDING_MAX {
+            return Err(format!("too many pending requests (the limit is {PENDING_MAX}); try again"));
+        }
+        self.last_number += 1;
+        let (number, (reply, result)) = (self.last_number, oneshot::channel());
+        let deadline = context.now + timeout(&context.snapshot.config().shared, request);
+        self.pending.insert(number, Pending { reply, waiting: nodes.clone(), answers: BTreeMap::new(), deadline });
+        for node in nodes {
+            if node == context.snapshot.me() {
+                self.execute(request, Ticket { requester: node, number }, context);
+            } else {
+                context.send(node, PeerMessage::ResourceRequest { number, request: request.clone() });
+            }
+        }
+        self.update(context);
+        Ok(result)
+    }
+
+    /// Executes a request on this node. The reconciler answers a restart or a reload when it is done.
+    fn execute(&mut self, request: &ResourceRequest, ticket: Ticket, context: &mut Context<'_>) {
+        let (group, resource, action) = match request.clone() {
+            ResourceRequest::Restart { group, resource } => (group, resource, executor::Action::Restart),
+            ResourceRequest::Reload { group, resource, step, .. } => (group, resource, executor::Action::Reload(step)),
+            ResourceRequest::Cleanup { group, resource } => {
+                let done = clean_up(group, resource, context);
+                return self.answer(ticket, Ok(done), context);
+            }
+        };
+        match check_operation(context.snapshot, &group, &resource, action) {
+            Ok(()) => context.act(Action::Job(Job::Operate { group, resource, action, ticket })),
+            Err(reason) => self.answer(ticket, Err(reason), context),
+        }
+    }
+
+    fn answer(&mut self, Ticket { requester, number }: Ticket, answer: Answer, context: &mut Context<'_>) {
+        if requester == context.snapshot.me() {
+            self.record_answer(requester, number, answer);
+        } else {
+            context.send(requester, PeerMessage::ResourceReply { number, answer });
+        }
+    }
+
+    fn record_answer(&mut self, from: VoterId, number: u64, answer: Answer) {
+        if let Some(pending) = self.pending.get_mut(&number)
+            && pending.waiting.remove(&from)
+        {
+            pending.answers.insert(from, answer);
+        }
+    }
+}
+
+impl Component for ResourceRequests {
+    fn on_event(&mut self, event: &Event, context: &mut Context<'_>) {
+        match event {
+            Event::ResourceRequestDone(ticket, answer) => self.answer(*ticket, answer.clone(), context),
+            Event::Peer(from, message) => match &**message {
+                PeerMessage::ResourceRequest { number, request } => {
+                    self.execute(request, Ticket { requester: *from, number: *number }, context);
+                }
+                PeerMessage::ResourceReply { number, answer } => self.record_answer(*from, *number, answer.clone()),
+                _ => {}
+            },
+            _ => {}
+        }
+    }
+
+    fn update(&mut self, context: &mut Context<'_>) {
+        let snapshot = context.snapshot;
+        let is_over = |pending: &Pending| {
+            pending.waiting.iter().all(|node| snapshot.is_unreachable(*node)) || pending.deadline <= context.now
+        };
+        for (_, Pending { reply, waiting, mut answers, .. }) in
+            self.pending.extract_if(.., |_, pending| is_over(pending))
+        {
+            let late = "timed out; the node may still be working, or may run an older version of Baton";
+            let missing =
+                |node| (node, Err(if snapshot.is_unreachable(node) { "unreachable" } else { late }.to_owned()));
+            answers.extend(waiting.into_iter().map(missing));
+            let lines = answers.iter().map(|(node, Ok(text) | Err(text))| format!("{}: {text}", snapshot.name(*node)));
+            let text = lines.collect::<Vec<_>>().join("; ");
+            drop(reply.send(if answers.values().any(Result::is_ok) { Ok(text) } else { Err(text) }));
+        }
+    }
+
+    fn deadline(&self) -> Option<Nanos> {
+        self.pending.values().map(|pending| pending.deadline).min()
+    }
+}
+
+/// Returns the nodes that must execute a request.
+fn recipients(snapshot: &Snapshot, request: &ResourceRequest) -> Result<BTreeSet<VoterId>, String> {
+    let group = request.group();
+    let Some((state, configured)) =
+        snapshot.core.state().groups.get(group).zip(snapshot.config().shared.groups.get(group))
+    else {
+        return Err(format!("group {group} is not in the cluster state yet; see `baton status`"));
+    };
+    match request {
+        ResourceRequest::Restart { .. } => (state.owner.map(|owner| BTreeSet::from([owner])))
+            .ok_or_else(|| format!("group {group} is not running on any node; see `baton explain {group}`")),
+        ResourceRequest::Reload { node, .. } => Ok(BTreeSet::from([*node])),
+        ResourceRequest::Cleanup { .. } => Ok(configured.nodes.iter().copied().collect()),
+    }
+}
+
+fn check_operation(
+    snapshot: &Snapshot,
+    group: &GroupId,
+    resource: &str,
+    action: executor::Action,
+) -> Result<(), String> {
+    let (core, owns) = (&snapshot.core, snapshot.owned_epoch(group).is_some());
+    if !core.settings().may_run(group) {
+        Err(format!("this node's configuration does not allow it to run {group}"))
+    } else if action == executor::Action::Restart && !owns {
+        Err(format!("this node no longer owns {group}; run the command again"))
+    } else if owns && !core.is_running(group) {
+        Err(format!("{group} is starting or stopping; try again when it has finished"))
+    } else if core.state().unmanaged(group).contains(resource) {
+        Err(format!("{group}/{resource} is unmanaged; run `baton resource manage {group} {resource}` first"))
+    } else {
+        Ok(())
+    }
+}
+
+/// Clears the failures of a group or of one of its resources, and describes what that changes.
+fn clean_up(group: GroupId, resource: Option<String>, context: &mut Context<'_>) -> String {
+    let run = context.runs.get(&group);
+    let is_selected = |name: &str| resource.as_ref().is_none_or(|selected| selected == name);
+    let states = run.into_iter().flat_map(|run| &run.resources).filter(|state| is_selected(&state.name));
+    let mut done = match states.map(|state| state.failures).sum::<u32>() {
+        0 => Vec::new(),
+        1 => vec!["cleared 1 failure".to_owned()],
+        failures => vec![format!("cleared {failures} failures")],
+    };
+    // A copy of the core shows what the cleanup will do to the real one.
+    if context.snapshot.core.clone().cleanup(context.now, &group) {
+        done.push("the node is eligible again".to_owned());
+    }
+    if run.is_some_and(|run| run.blocked.is_some()) {
+        done.push("retrying the failed stop".to_owned());
+    }
+    let text = if done.is_empty() { "nothing to clean up".to_owned() } else { done.join(", ") };
+    let notice = Notice::for_group(NoticeKind::CleanedUp, &group, &*text);
+    context.act(Action::Notice(Notice { resource: resource.clone(), ..notice }));
+    context.act(Action::Job(Job::Cleanup(group.clone(), resource)));
+    context.act(Action::Group(group, GroupEvent::Cleanup));
+    text
+}

@@ -1,0 +1,110 @@
+//! The components that subscribe to snapshots. They share one thread with normal priority, so a
+//! failover never waits for them.
+//!
+//! A [`Component`] has private state and does no I/O. It receives events and snapshots, and adds
+//! [`Action`]s to its [`Context`]. To add one, implement the trait and list it in [`Components`].
+
+mod host;
+#[cfg(test)]
+pub mod testing;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+pub use self::host::{Call, Components, Sources, Update, spawn};
+use crate::{
+    admin::resource_requests::Answer,
+    drains::LostGroup,
+    executor::{Job, Ticket},
+    health::weighted_checks::CheckResult,
+    node::Snapshot,
+    peer_message::{PeerMessage, ProbeRequest},
+    reachability::VipConflict,
+};
+use baton_api::status::NodeRun;
+use baton_cluster::{
+    command::ClusterEvent,
+    ids::{Epoch, GroupId, Nanos, VoterId},
+};
+use baton_node::GroupEvent;
+use baton_telemetry::{mark::Mark, notice::Notice, outage::ServiceState, recorder::MoveRequest, run::GroupRun};
+
+/// Something that has happened. Every component receives every event, together with the first
+/// snapshot that was taken after it.
+#[derive(Debug)]
+pub enum Event {
+    Cluster(ClusterEvent),
+    /// All resources of a group have started on this node.
+    GroupStarted(GroupId, Epoch),
+    /// This node releases a group because of a failure.
+    GroupFailed(GroupId, Epoch, ServiceState),
+    /// The state of a group's resources on this node has changed.
+    Run(GroupId, GroupRun),
+    /// A reconciler has finished an operator's request.
+    ResourceRequestDone(Ticket, Answer),
+    /// A message from another member that is not for the core or the reconcilers.
+    Peer(VoterId, Box<PeerMessage>),
+    WeightedCheck(CheckResult),
+    VipConflict(VipConflict),
+    /// An interface, an address or a route has changed.
+    NetworkChanged,
+    /// The first snapshot has arrived, or a reload has changed the configuration.
+    ConfigChanged,
+}
+
+/// Something that a component wants done.
+#[derive(Debug)]
+pub enum Action {
+    Send(VoterId, Box<PeerMessage>),
+    /// Passes an event to the core.
+    Group(GroupId, GroupEvent),
+    /// Passes a job to a reconciler.
+    Job(Job),
+    /// Passes an event to the other components.
+    Emit(Event),
+    Mark(Nanos, Mark),
+    Notice(Notice),
+    /// Records in the history that a group's service changed at this time.
+    RecordService(Nanos, GroupId, Epoch, ServiceState),
+    /// Records in the history who is about to move groups.
+    RecordMoveRequest(MoveRequest),
+    /// Probes VIPs on the client network for their owner.
+    Probe(VoterId, ProbeRequest),
+    ResetConnections(LostGroup),
+}
+
+/// What a component can read, and where it puts its actions.
+pub struct Context<'a> {
+    /// The time of the event, or the current time.
+    pub now: Nanos,
+    pub snapshot: &'a Arc<Snapshot>,
+    /// The state of each group's resources on this node.
+    pub runs: &'a BTreeMap<GroupId, GroupRun>,
+    pub actions: &'a mut Vec<Action>,
+}
+
+impl Context<'_> {
+    pub fn act(&mut self, action: Action) {
+        self.actions.push(action);
+    }
+
+    /// Returns the state of a group's resources on this node.
+    pub fn local_run(&self, group: &GroupId) -> Option<NodeRun> {
+        self.runs.get(group).map(|run| NodeRun { node: self.snapshot.name(self.snapshot.me()), run: run.clone() })
+    }
+
+    pub fn send(&mut self, to: VoterId, message: PeerMessage) {
+        self.act(Action::Send(to, Box::new(message)));
+    }
+}
+
+pub trait Component {
+    fn on_event(&mut self, _event: &Event, _context: &mut Context<'_>) {}
+
+    /// Called with each snapshot after its events, and with the last snapshot at a deadline.
+    fn update(&mut self, _context: &mut Context<'_>) {}
+
+    /// Returns when [`Self::update`] must be called, even without a new snapshot.
+    fn deadline(&self) -> Option<Nanos> {
+        None
+    }
+}

@@ -1,0 +1,1 @@
+//! Builds snapshots for the tests of components.

@@ -1,0 +1,275 @@
+//! The thread that watches connections drain after a planned move, and resets stale ones.
+//!
+//! A drain is over when no TCP connection to the group's VIPs is left, local or translated, and
+//! [`Progress`] finds the other traffic quiet. At its timeout the remaining sockets are reset, so
+//! that their clients notice immediately.
+
+mod local_clients;
+mod move_settings;
+mod progress;
+mod stale;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::IpAddr,
+    sync::{
+        Arc,
+        mpsc::{self, Receiver, RecvTimeoutError},
+    },
+    time::{Duration, Instant},
+};
+
+use tracing::{info, warn};
+
+pub use self::stale::{LostGroup, StaleConnections};
+use self::{
+    local_clients::LocalClients,
+    progress::{Counters, Progress},
+};
+use crate::node::NodeHandle;
+use baton_cluster::{
+    command::GateRole,
+    ids::{Epoch, GroupId, Nanos},
+};
+use baton_config::Config;
+use baton_host::clock;
+use baton_kernel::Kernel;
+use baton_netlink::{NetlinkError, conntrack, sock_diag::TcpSockets};
+use baton_node::{GroupEvent, Input};
+
+/// How often the flows are looked at.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Of the time, connections are counted for so small a part at most: one in so many.
+const COUNT_SHARE: u64 = 20;
+/// How long the resets of connections may take to leave.
+const RESET_FLUSH_TIME: Duration = Duration::from_millis(20);
+/// The thread's stack: memory may be locked.
+const STACK_BYTES: usize = 256 << 10;
+
+/// A drain to watch.
+#[derive(Clone, Debug)]
+pub struct Drain {
+    /// The group.
+    pub group: GroupId,
+    /// The epoch whose flows drain.
+    pub epoch: Epoch,
+    /// The group's row in the gate.
+    pub slot: u32,
+    /// The group's VIPs.
+    pub vips: BTreeSet<IpAddr>,
+    /// How long it may take, ns.
+    pub timeout: Nanos,
+}
+
+#[derive(Debug)]
+enum Task {
+    Begin(Drain),
+    End(GroupId),
+    LostGroup(LostGroup),
+    Role(GroupId, BTreeSet<IpAddr>, GateRole),
+}
+
+/// The handle of the thread, which ends with it.
+#[derive(Clone, Debug)]
+pub struct Drains(mpsc::Sender<Task>);
+
+impl Drains {
+    /// Starts the thread. To be called from a thread of ordinary priority, in the agent's network namespace.
+    ///
+    /// # Errors
+    /// A thread that cannot be started.
+    pub fn start(config: &Config, kernel: Arc<Kernel>, node: NodeHandle) -> io::Result<Self> {
+        let local_clients = LocalClients::new(config);
+        let (sender, tasks) = mpsc::channel();
+        let thread = std::thread::Builder::new().name("drains".into()).stack_size(STACK_BYTES);
+        thread.spawn(move || DrainWorker { kernel, node, drains: BTreeMap::new(), local_clients }.run(&tasks))?;
+        Ok(Self(sender))
+    }
+
+    /// Watches a drain from now on; it takes the place of an earlier one of the group.
+    pub fn begin(&self, drain: Drain) {
+        // The thread ends only with the last handle.
+        self.0.send(Task::Begin(drain)).ok();
+    }
+
+    /// Resets the connections of a group that was lost, unless it is back by then.
+    pub fn lost(&self, lost: LostGroup) {
+        self.0.send(Task::LostGroup(lost)).ok();
+    }
+
+    /// The gate of a group has a new role.
+    pub fn role_changed(&self, group: GroupId, vips: BTreeSet<IpAddr>, role: GateRole) {
+        self.0.send(Task::Role(group, vips, role)).ok();
+    }
+
+    /// The group drains here no more.
+    pub fn end(&self, group: GroupId) {
+        self.0.send(Task::End(group)).ok();
+    }
+}
+
+/// Schedules the periodic check of the drains, so that a stream of tasks cannot postpone it.
+#[derive(Default)]
+struct CheckSchedule {
+    due: Option<Instant>,
+}
+
+impl CheckSchedule {
+    /// Returns the next task, or a timeout when a check is due. No checks are due unless `draining`.
+    fn next<T>(&mut self, tasks: &Receiver<T>, draining: bool) -> Result<T, RecvTimeoutError> {
+        if !draining {
+            self.due = None;
+            return tasks.recv().map_err(|_ended| RecvTimeoutError::Disconnected);
+        }
+        let due = *self.due.get_or_insert_with(|| Instant::now() + CHECK_INTERVAL);
+        let left = due.checked_duration_since(Instant::now()).ok_or(RecvTimeoutError::Timeout);
+        left.and_then(|left| tasks.recv_timeout(left)).inspect_err(|_| self.due = None)
+    }
+}
+
+struct DrainWorker {
+    kernel: Arc<Kernel>,
+    node: NodeHandle,
+    drains: BTreeMap<GroupId, (Drain, Progress)>,
+    local_clients: LocalClients,
+}
+
+impl DrainWorker {
+    fn run(&mut self, tasks: &Receiver<Task>) {
+        let mut sockets = None;
+        let mut schedule = CheckSchedule::default();
+        loop {
+            let task = schedule.next(tasks, !self.drains.is_empty() || self.local_clients.is_busy());
+            match task {
+                Ok(Task::Begin(drain)) => self.begin(drain, &mut sockets),
+                Ok(Task::End(group)) => drop(self.drains.remove(&group)),
+                Ok(Task::LostGroup(lost)) => self.reset_stale_connections(&lost, &mut sockets),
+                Ok(Task::Role(group, vips, role)) => self.local_clients.role_changed(group, vips, role),
+                Err(RecvTimeoutError::Timeout) => {
+                    self.check_drains(&mut sockets);
+                    self.local_clients.check();
+                }
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+        }
+    }
+
+    fn begin(&mut self, drain: Drain, sockets: &mut Option<TcpSockets>) {
+        let (group, counters, now) = (&drain.group, counters(&self.kernel, drain.slot), clock::now());
+        let connections = count_connections(sockets, &drain.vips).unwrap_or_else(|error| {
+            warn!(%group, %error, "cannot count open connections; the drain may last until its timeout");
+            0
+        });
+        let last_flow = self.kernel.last_multi_packet_flow(drain.slot).unwrap_or_else(|error| {
+            warn!(%group, %error, "cannot read connectionless flows; assuming that some are active");
+            Some(now)
+        });
+        info!(%group, connections, "drain started");
+        let progress = Progress::new(now, drain.timeout, counters, connections, last_flow);
+        self.drains.insert(group.clone(), (drain, progress));
+    }
+
+    fn reset_stale_connections(&self, lost: &LostGroup, sockets: &mut Option<TcpSockets>) {
+        let closed = || self.kernel.tables().gates().state(lost.slot).1 == GateRole::Closed;
+        // Closed before and after the list is made: then none of them is of the group's next time here.
+        let cleared = opened(sockets).and_then(|open| if closed() { open.reset_if(&lost.vips, closed) } else { Ok(0) });
+        match cleared {
+            Ok(0) => {}
+            Ok(connections) => {
+                info!(group = %lost.group, connections, "reset stale connections after failover")
+            }
+            Err(error) => {
+                *sockets = None;
+                warn!(group = %lost.group, %error, "cannot reset stale connections after failover");
+            }
+        }
+    }
+
+    fn check_drains(&mut self, sockets: &mut Option<TcpSockets>) {
+        self.drains.retain(|group, (drain, progress)| {
+            let (counters, now) = (counters(&self.kernel, drain.slot), clock::now());
+            if !progress.should_count(now, counters) {
+                return true;
+            }
+            let counted = count_connections(sockets, &drain.vips);
+            progress.counted(now, clock::now());
+            let reset = match counted {
+                Ok(0) => 0,
+                _ if !progress.is_overdue(now) => return true,
+                Ok(_) => reset(sockets, drain),
+                Err(error) => {
+                    warn!(%group, %error, "drain timed out; cannot reset the remaining connections");
+                    0
+                }
+            };
+            self.node.send(Input::Group(
+                group.clone(),
+                GroupEvent::Drained(drain.epoch, progress.summary(now, counters, reset)),
+            ));
+            false
+        });
+    }
+}
+
+fn counters(kernel: &Kernel, slot: u32) -> Counters {
+    let row = kernel.tables().gates().counters(slot).unwrap_or_default();
+    Counters { new_flows: row.new_steered, packets: row.drained, last_packet_at: row.drained_at }
+}
+
+/// The socket to the kernel, which is opened when it is first needed and again after an error.
+fn opened(sockets: &mut Option<TcpSockets>) -> Result<&mut TcpSockets, NetlinkError> {
+    match sockets {
+        Some(open) => Ok(open),
+        None => Ok(sockets.insert(TcpSockets::open()?)),
+    }
+}
+
+/// Counts the connections, wherever they end.
+fn count_connections(sockets: &mut Option<TcpSockets>, vips: &BTreeSet<IpAddr>) -> Result<usize, NetlinkError> {
+    let count = opened(sockets)?.count_connections(vips);
+    if count.is_err() {
+        *sockets = None;
+    }
+    Ok(count? + conntrack::count_translated(vips)?)
+}
+
+fn reset(sockets: &mut Option<TcpSockets>, drain: &Drain) -> u64 {
+    let Some(open) = sockets else { return 0 };
+    match open.reset(&drain.vips) {
+        Ok(0) => {
+            warn!(group = %drain.group, "drain timed out; connections forwarded through this node will break");
+            0
+        }
+        Ok(reset) => {
+            warn!(
+                group = %drain.group,
+                connections = reset,
+                "drain timed out; reset the remaining connections"
+            );
+            std::thread::sleep(RESET_FLUSH_TIME);
+            reset as u64
+        }
+        Err(error) => {
+            warn!(group = %drain.group, %error, "drain timed out; cannot reset the remaining connections");
+            0
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_of_tasks_does_not_postpone_the_check() {
+        let (sender, tasks) = std::sync::mpsc::channel();
+        let (mut schedule, began) = (CheckSchedule::default(), Instant::now());
+        sender.send(()).unwrap();
+        while schedule.next(&tasks, true).is_ok() {
+            assert!(began.elapsed() < 50 * CHECK_INTERVAL, "the check never became due");
+            sender.send(()).unwrap();
+        }
+        assert!(began.elapsed() >= CHECK_INTERVAL);
+    }
+}

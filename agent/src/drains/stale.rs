@@ -1,0 +1,49 @@
+//! Has the connections reset that a group leaves behind when another node takes it over.
+//!
+//! They can never continue. If the group returned, a leftover socket would also answer its client's
+//! next connection from the same port.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
+
+use crate::components::{Action, Component, Context};
+use baton_cluster::{
+    command::GateRole,
+    ids::{Epoch, GroupId},
+};
+
+/// A group that another node owns, and that does not drain on this one.
+#[derive(Clone, Debug)]
+pub struct LostGroup {
+    pub group: GroupId,
+    pub slot: u32,
+    pub vips: BTreeSet<IpAddr>,
+}
+
+/// Requests one reset for each change of owner.
+#[derive(Debug, Default)]
+pub struct StaleConnections {
+    handled: BTreeMap<GroupId, Epoch>,
+}
+
+impl Component for StaleConnections {
+    fn update(&mut self, context: &mut Context<'_>) {
+        let (snapshot, me) = (context.snapshot, context.snapshot.me());
+        for (id, group) in &snapshot.core.state().groups {
+            let is_elsewhere = group.owner.is_some_and(|owner| owner != me) && group.drain != Some(me);
+            // A gate that is not closed means that the group is about to return.
+            if is_elsewhere
+                && self.handled.get(id).is_none_or(|epoch| *epoch < group.epoch)
+                && snapshot.gate(id) == GateRole::Closed
+                && let Some((slot, configured)) =
+                    snapshot.active.slots.of(id).zip(snapshot.config().shared.groups.get(id))
+            {
+                let vips = configured.vips.iter().map(|vip| vip.address).collect();
+                context.act(Action::ResetConnections(LostGroup { group: id.clone(), slot, vips }));
+                self.handled.insert(id.clone(), group.epoch);
+            }
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Executes the core's commands in a two-node cluster (docs/internals/safety.md, rule 12).
+//!
+//! The permission to fence is written on the core thread, because the core's next view must
+//! reflect it. Fence agents and probes run on the `power` thread.
+
+use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
+
+use tokio::{runtime, sync::oneshot};
+use tracing::{debug, error, warn};
+
+use super::{
+    client_probe::{self, ProbePlan},
+    permission::FencePermission,
+};
+use crate::{lifecycle::active_config::ConfigStore, node::NodeHandle};
+use baton_cluster::{
+    command::GateRole,
+    core::Core,
+    ids::{GroupId, Incarnation, MILLISECOND, Nanos, VoterId},
+    pair::{PairCommand, PairSettings},
+};
+use baton_config::ClusterConfig;
+use baton_kernel::Tables;
+use baton_node::{Input, PairEvent};
+use baton_resources::fencing::device::{Fenced, Power, PowerControl};
+use baton_telemetry::{
+    notice::{Notice, NoticeKind},
+    recorder::Recorder,
+};
+
+/// The earliest regular turn to fence. systemd has restarted a crashed agent by then.
+const FIRST_TURN_MIN: Nanos = 2_000 * MILLISECOND;
+/// The shortest and the longest time that a probe waits for replies in each round.
+const PROBE_ROUND: (Nanos, Nanos) = (5 * MILLISECOND, 100 * MILLISECOND);
+
+pub struct PairFencer {
+    store: ConfigStore,
+    incarnation: Incarnation,
+    tables: Arc<Tables>,
+    power: PowerControl,
+    node: NodeHandle,
+    recorder: Recorder,
+    partner: Option<Partner>,
+}
+
+struct Partner {
+    settings: PairSettings,
+    permission: FencePermission,
+    worker: runtime::Handle,
+    /// The worker thread exits when this is dropped.
+    _stop_worker: oneshot::Sender<()>,
+}
+
+impl PairFencer {
+    pub fn new(
+        store: ConfigStore,
+        incarnation: Incarnation,
+        tables: Arc<Tables>,
+        power: PowerControl,
+        node: NodeHandle,
+        recorder: Recorder,
+    ) -> Self {
+        Self { store, incarnation, tables, power, node, recorder, partner: None }
+    }
+
+    /// Sets the other node of the pair, and returns the core's settings for it.
+    pub fn set_partner(&mut self, other: Option<VoterId>) -> io::Result<Option<PairSettings>> {
+        self.partner = None;
+        let (Some(other), config) = (other, self.store.config()) else { return Ok(None) };
+        if !self.power.devices.has_device_for(other) {
+            // `baton check` requires devices only if the file lists two members, and this one lists three.
+            warn!(
+                node = %other.name(),
+                hint = "restore its [[fence_device]], or add a third member (`baton member list`)",
+                "no fence device for the other node; its groups cannot fail over"
+            );
+        }
+        let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
+        let (worker, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
+        std::thread::Builder::new().name("power".into()).spawn(move || drop(runtime.block_on(stopped)))?;
+        let permission = FencePermission::open(&config.this.run_dir, self.incarnation)?;
+        let settings = settings(&config.shared, other);
+        self.partner = Some(Partner { settings, permission, worker, _stop_worker: stop });
+        Ok(Some(settings))
+    }
+
+    pub fn may_fence(&self) -> bool {
+        self.partner.as_ref().is_some_and(|partner| partner.permission.is_granted())
+    }
+
+    pub fn execute(&mut self, core: &Core, command: PairCommand) {
+        let Some(Partner { settings, permission, worker, .. }) = &mut self.partner else { return };
+        let (other, node, devices) = (settings.other, self.node.clone(), self.power.devices.clone().power_only());
+        let (name, report) = (other.name(), move |event| node.send(Input::Pair(event)));
+        match command {
+            PairCommand::Permit(granted) => {
+                if let Err(error) = permission.set(granted) {
+                    error!(node = %name, %error, "cannot save the permission to fence; failover is disabled");
+                }
+            }
+            PairCommand::ProbeClientNetwork(number) => {
+                let active = self.store.active();
+                let is_served_here =
+                    |id| active.slots.of(id).is_some_and(|slot| self.tables.gates().state(slot).1 != GateRole::Closed);
+                let is_owned_there = |id| core.state().groups.get(id).is_some_and(|group| group.owner == Some(other));
+                // Until its own start is committed, this node does not know what the other one owns.
+                let is_probed = |id| if core.is_started() { is_owned_there(id) } else { !is_served_here(id) };
+                let groups: BTreeSet<GroupId> =
+                    active.config.shared.groups.keys().filter(|id| is_probed(*id)).cloned().collect();
+                let round =
+                    (settings.early_ns / u64::from(4 * client_probe::ROUNDS)).clamp(PROBE_ROUND.0, PROBE_ROUND.1);
+                let config = Arc::clone(&active.config);
+                worker.spawn(async move {
+                    let plan = ProbePlan::new(&config, |id| groups.contains(id), Duration::from_nanos(round));
+                    report(PairEvent::ClientProbe(number, plan.run().await));
+                });
+            }
+            PairCommand::QueryPower(number) => {
+                worker.spawn(async move {
+                    let state = devices.status(other).await.inspect_err(|error| debug!(%error, "power query failed"));
+                    report(PairEvent::PowerState(number, state == Ok(Power::Off)));
+                });
+            }
+            PairCommand::Fence(number) => {
+                warn!(node = %name, "fencing the unreachable node");
+                let (recorder, last_error) = (self.recorder.clone(), core.pair_status().and_then(|pair| pair.failed));
+                worker.spawn(async move {
+                    let outcome = devices.off(other).await.map_err(|error| error.to_string());
+                    if let Some((kind, text)) = describe_fence(&outcome, last_error.as_deref()) {
+                        recorder.notice(Notice::for_node(kind, name.to_string(), text));
+                    }
+                    report(PairEvent::PowerOff(number, outcome.map(drop)));
+                });
+            }
+            PairCommand::PowerOn => {
+                let pending = self.power.pending_power_on.clone();
+                worker.spawn(async move {
+                    if let Err(error) = pending.add(other).await {
+                        warn!(node = %name, %error, "cannot schedule the power-on; run `baton fence on {name}`");
+                    }
+                });
+            }
+            // The event loop passes this command to the log.
+            PairCommand::TakeTieBreaker(..) => {}
+        }
+    }
+}
+
+fn settings(cluster: &ClusterConfig, other: VoterId) -> PairSettings {
+    let tolerance = cluster.pair_fencing.stall_tolerance_ns;
+    // After a stall, heartbeats must travel in both directions before the contact is restored.
+    let early_ns = tolerance + (tolerance / 4).max(4 * cluster.timing.interval_ns);
+    PairSettings {
+        other,
+        early_ns,
+        first_turn_ns: FIRST_TURN_MIN.max(early_ns),
+        fence_ns: cluster.pair_fencing.delay_ns,
+    }
+}
+
+/// Returns the event for the outcome of a fence. A retry that fails in the same way has none.
+fn describe_fence(outcome: &Result<Fenced, String>, last_error: Option<&str>) -> Option<(NoticeKind, String)> {
+    match outcome {
+        Ok(Fenced { took, devices }) => Some((
+            NoticeKind::NodeFenced,
+            format!("powered off by {} in {:.1} s", devices.join(" and "), took.as_secs_f64()),
+        )),
+        Err(error) => (last_error != Some(error)).then(|| (NoticeKind::FenceFailed, error.clone())),
+    }
+}

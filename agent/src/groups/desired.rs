@@ -1,0 +1,45 @@
+//! Derives the part of a group's desired state that comes from the cluster state.
+
+use crate::executor::{AdminMode, DesiredState};
+use baton_cluster::{
+    core::Core,
+    entry::{AdminFlag, Scope},
+    ids::{Epoch, GroupId},
+};
+
+/// Returns the epoch in which this node owns a group.
+pub fn owned_epoch(core: &Core, group: &GroupId) -> Option<Epoch> {
+    core.state().groups.get(group).filter(|state| state.owner == Some(core.settings().me)).map(|state| state.epoch)
+}
+
+/// Returns whether a failure of the group on this node is only reported.
+pub fn in_maintenance(core: &Core, group: &GroupId) -> bool {
+    let flags = &core.state().admin_flags;
+    let scopes = || [Scope::Cluster, Scope::Node(core.settings().me), Scope::Group(group.clone())];
+    !flags.is_empty() && scopes().into_iter().any(|scope| flags.contains(&AdminFlag::Maintenance(scope)))
+}
+
+/// Updates a desired state from the cluster state, and returns whether it has changed.
+pub(super) fn update_from_log(core: &Core, id: &GroupId, desired: &mut DesiredState) -> bool {
+    let (state, owned) = (core.state(), owned_epoch(core, id));
+    let group = state.groups.get(id);
+    let movement = group.filter(|_| owned.is_some()).and_then(|group| group.movement).map(|movement| movement.id);
+    let leaving = desired.leaving.filter(|(of, _)| movement == Some(*of));
+    let mut changed = set(&mut desired.owned, owned);
+    changed |= set(&mut desired.owned_elsewhere, owned.is_none() && group.is_some_and(|group| group.owner.is_some()));
+    changed |= set(&mut desired.leaving, leaving);
+    // Before its barrier, this node may not have the latest admin flags.
+    if core.is_started() {
+        let mode = AdminMode { maintenance: in_maintenance(core, id), unmanaged: state.unmanaged(id) };
+        changed |= set(&mut desired.mode, Some(mode));
+    }
+    let outdated = state.storage.get(id).map(|storage| storage.outdated.clone());
+    changed | set(&mut desired.outdated, outdated.unwrap_or_default())
+}
+
+/// Assigns a value, and returns whether it differs from the previous one.
+fn set<T: PartialEq>(field: &mut T, value: T) -> bool {
+    let changed = *field != value;
+    *field = value;
+    changed
+}

@@ -1,0 +1,285 @@
+//! The core thread's side of this node's groups. It turns the core's commands into desired states
+//! for the reconcilers, and their reports into inputs. This is on the failover path.
+
+mod desired;
+mod isolator;
+mod reports;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
+
+use tokio::sync::oneshot;
+use tracing::{info, warn};
+
+pub use self::{
+    desired::{in_maintenance, owned_epoch},
+    reports::Translation,
+};
+use self::{isolator::Isolator, reports::ReportTranslator};
+use crate::{
+    drains::{Drain, Drains},
+    executor::{DesiredState, Executor, ExecutorContext, Job, Report, Stack, Stage},
+    lifecycle::active_config::ConfigStore,
+    node::Parts,
+    peer_message::HandoverInbox,
+    reachability,
+};
+use baton_cluster::{
+    command::{Command, GateRole},
+    core::Core,
+    entry::{Cause, Entry},
+    ids::{Epoch, GroupId, Index, MILLISECOND, Nanos},
+};
+use baton_config::Group;
+use baton_host::clock;
+use baton_kernel::{Flow, Kernel};
+use baton_resources::{ResourceEvent, fencing::Target};
+use baton_telemetry::{mark::Mark, record::describe_cause, recorder::Recorder};
+
+/// How long the new owner waits for the old owner's list of connectionless flows. Until the list
+/// arrives, it steers unknown flows to the old owner.
+const FLOWS_TIMEOUT: Nanos = 1_000 * MILLISECOND;
+
+/// A change to a group that does not come from the core.
+pub enum GroupUpdate {
+    /// A reload has changed, added or removed the group. The sender is notified when the reconciler
+    /// has applied the change.
+    Stack(Option<Box<Stack>>, oneshot::Sender<()>),
+    /// These VIPs of the group are still withheld.
+    Withheld(BTreeSet<IpAddr>),
+    /// The old owner keeps serving these connectionless flows of `epoch`.
+    Flows { epoch: Epoch, flows: Vec<Flow>, last: bool },
+}
+
+pub struct Groups {
+    executor: Executor,
+    translator: ReportTranslator,
+    drains: Drains,
+    isolator: Isolator,
+    store: ConfigStore,
+    kernel: Arc<Kernel>,
+    recorder: Recorder,
+    /// The applied index, and whether the core had started, when the desired states were updated.
+    published: Option<(Index, bool)>,
+    /// The index of the entry that last diverted each group, and the index of its planned move.
+    diverted: BTreeMap<GroupId, (Index, Index)>,
+    /// The last epoch for which the old owner's list of flows is complete.
+    flows_received: BTreeMap<GroupId, Epoch>,
+}
+
+impl Groups {
+    /// Starts a reconciler for each local group. What runs of groups that are not `adopted` is stopped.
+    pub fn start(
+        parts: &Parts,
+        adopted: BTreeSet<GroupId>,
+        handovers: Arc<HandoverInbox>,
+        drains: Drains,
+    ) -> anyhow::Result<Self> {
+        let (active, kernel, node) = (parts.store.active(), Arc::clone(&parts.kernel), parts.node.clone());
+        let stacks = parts.stacks.build_all(&active.config, &active.withheld)?;
+        let isolator = Isolator::start(&stacks, &adopted)?;
+        let tables = kernel.tables();
+        let context = ExecutorContext {
+            adopted,
+            reports: Arc::new(move |report| node.report(report)),
+            recorder: parts.recorder.clone(),
+            handovers,
+            flows: Arc::new(move |slot| kernel.recent_flows(slot)),
+            holds_lease: Box::new(move || tables.lease_end() > clock::now()),
+            max_concurrent_starts: active.config.this.max_concurrent_starts,
+            realtime: active.config.this.realtime,
+        };
+        Ok(Self {
+            executor: Executor::start(stacks, context)?,
+            translator: ReportTranslator::new(parts.store.clone(), parts.recorder.clone(), parts.node.clone()),
+            drains,
+            isolator,
+            store: parts.store.clone(),
+            kernel: Arc::clone(&parts.kernel),
+            recorder: parts.recorder.clone(),
+            published: None,
+            diverted: BTreeMap::new(),
+            flows_received: BTreeMap::new(),
+        })
+    }
+
+    /// Executes a command of the core that concerns a group.
+    pub fn execute(&mut self, core: &Core, command: Command) {
+        match command {
+            Command::SetGate { group, epoch, role } => self.gate_changed(core, group, epoch, role),
+            Command::Start { group, epoch, cause } => self.start_group(core, &group, epoch, cause),
+            Command::Stop { group, epoch } => {
+                info!(%group, epoch, "stopping group");
+                self.drains.end(group.clone());
+                self.publish(core, &group, |desired| desired.request_stop(epoch));
+            }
+            Command::Receive { group, movement } => self.set_stage(core, &group, Stage::Receiving(movement)),
+            Command::Export { group, movement, to } => {
+                let state = core.state();
+                let current = state.groups.get(&group).and_then(|group| group.movement).filter(|m| m.id == movement);
+                // A move that began before this agent started will be aborted.
+                if current.is_some_and(|m| state.incarnation(core.settings().me) == Some(m.from_incarnation)) {
+                    self.publish(core, &group, |desired| {
+                        desired.leaving = Some((movement, to));
+                        true
+                    });
+                }
+            }
+            Command::Drain { group, epoch } => self.drain(core, &group, epoch),
+            Command::Fence { group, epoch, writer, claims } => {
+                let name = self.store.config().shared.name_of(writer.node);
+                let target = Target { group: group.clone(), epoch, writer, name, claims };
+                self.set_stage(core, &group, Stage::Fenced(target));
+            }
+            Command::Announce { group } => self.send(Job::Announce(group)),
+            // The event loop and the dispatcher execute all other commands.
+            _ => {}
+        }
+    }
+
+    pub fn send(&self, job: Job) {
+        self.executor.send(job);
+    }
+
+    pub fn on_report(&mut self, core: &Core, report: Report, out: &mut Translation) {
+        self.translator.on_report(core, report, out);
+    }
+
+    pub fn on_resource_event(&mut self, core: &Core, event: ResourceEvent, out: &mut Translation) {
+        for job in self.translator.on_resource_event(core, event, out) {
+            self.executor.send(job);
+        }
+    }
+
+    /// Removes the vetoes of health checks that a reload has removed.
+    pub fn clear_removed_checks(&mut self, out: &mut Translation) {
+        self.translator.clear_removed_checks(out);
+    }
+
+    pub fn update(&mut self, core: &Core, group: GroupId, update: GroupUpdate) {
+        match update {
+            GroupUpdate::Stack(stack, done) => {
+                // Dropping `done` makes the reload fail.
+                if let Err(error) = self.isolator.reconfigure(&group, stack.as_deref()) {
+                    return warn!(%group, %error, "cannot start the isolator thread");
+                }
+                self.executor.reconfigure(group, stack.map(|stack| *stack), done);
+                self.published = None;
+            }
+            GroupUpdate::Withheld(vips) => self.publish(core, &group, |desired| {
+                desired.withheld = Some(vips);
+                true
+            }),
+            GroupUpdate::Flows { epoch, flows, last } => {
+                let Some(slot) = self.store.active().slots.of(&group) else { return };
+                if let Err(error) = self.kernel.learn_flows(slot, &flows) {
+                    warn!(%group, %error, "cannot store the UDP flows of the old owner; they move to this node");
+                }
+                if last {
+                    self.kernel.tables().tenures().flows_received(slot, epoch + 1);
+                    self.flows_received.insert(group, epoch);
+                }
+            }
+        }
+    }
+
+    /// Records the planned move by which an entry has changed a group's owner.
+    pub fn applied(&mut self, core: &Core, index: Index, entry: Option<&Entry>) {
+        if let Some(Entry::Diverted { group, movement, .. }) = entry
+            && core.state().groups.get(group).is_some_and(|state| state.since == index)
+        {
+            self.diverted.insert(group.clone(), (index, *movement));
+        }
+    }
+
+    /// Passes changes of the cluster state to the reconcilers and to the isolator.
+    pub fn settled(&mut self, core: &Core) {
+        let position = (core.state().applied, core.is_started());
+        if self.published.replace(position) != Some(position) {
+            self.executor.publish_all(|group, desired| desired::update_from_log(core, group, desired));
+        }
+        // An agent that has adopted a lease does not know the owners until its barrier is applied.
+        let holds_lease = self.kernel.tables().lease_end() > clock::now();
+        if core.is_started() || !holds_lease {
+            self.isolator.update(|group| !holds_lease || owned_epoch(core, group).is_none());
+        }
+    }
+
+    /// Leaves guests and containers as they are, for the next agent.
+    pub fn detach(&mut self) {
+        self.isolator.detach();
+    }
+
+    /// Disconnects all guests and containers from the network.
+    pub fn isolate_all(&mut self) {
+        self.isolator.shutdown();
+    }
+
+    /// Changes a group's desired state, and updates the rest of that state from the log.
+    fn publish(&self, core: &Core, group: &GroupId, change: impl FnOnce(&mut DesiredState) -> bool) {
+        self.executor.publish(group, |desired| desired::update_from_log(core, group, desired) | change(desired));
+    }
+
+    fn set_stage(&self, core: &Core, group: &GroupId, stage: Stage) {
+        self.publish(core, group, |desired| desired.set_stage(stage));
+    }
+
+    fn start_group(&self, core: &Core, group: &GroupId, epoch: Epoch, cause: Cause) {
+        let state = core.state().groups.get(group);
+        // The old owner's list of flows may arrive before or after the entry that moves the group.
+        if state.is_some_and(|state| state.drain.is_some())
+            && self.flows_received.get(group).is_none_or(|previous| previous + 1 != epoch)
+            && let Some(slot) = self.store.active().slots.of(group)
+        {
+            self.kernel.tables().tenures().await_flows(slot, epoch, FLOWS_TIMEOUT);
+        }
+        // A Raft snapshot does not name the move, and nothing relies on it then.
+        let diverted = self.diverted.get(group).filter(|(index, _)| state.is_some_and(|state| state.since == *index));
+        self.set_stage(core, group, Stage::Running { epoch, by_move: diverted.map(|(_, movement)| *movement) });
+        // Clients wait for the start, so the rest comes after it.
+        self.drains.end(group.clone());
+        let reason = state.map(|state| state.reason).unwrap_or_default();
+        info!(%group, epoch, cause = describe_cause(cause, reason), "starting group");
+    }
+
+    fn drain(&self, core: &Core, group: &GroupId, epoch: Epoch) {
+        let active = self.store.active();
+        let Some((slot, configured)) = active.slots.of(group).zip(active.config.shared.groups.get(group)) else {
+            return;
+        };
+        info!(%group, epoch, "draining connections");
+        let (vips, timeout) = (addresses(configured), configured.drain_timeout_ns);
+        self.drains.begin(Drain { group: group.clone(), epoch, slot, vips, timeout });
+        self.set_stage(core, group, Stage::Draining(epoch));
+    }
+
+    fn gate_changed(&self, core: &Core, group: GroupId, epoch: Epoch, role: GateRole) {
+        let (now, active) = (clock::now(), self.store.active());
+        let Some(slot) = active.slots.of(&group) else { return };
+        let configured = active.config.shared.groups.get(&group);
+        self.drains.role_changed(group.clone(), configured.map(addresses).unwrap_or_default(), role);
+        match role {
+            GateRole::Owner { .. } => {
+                if configured
+                    .is_some_and(|group| reachability::choose_prober(core, &active.config, group, None).is_some())
+                {
+                    self.recorder.mark(now, Mark::ProbeScheduled { group: group.clone(), epoch });
+                }
+                self.recorder.mark(now, Mark::GateOpen { group, epoch });
+            }
+            GateRole::Closed => self.recorder.mark(now, Mark::GateClosed { group, epoch }),
+            GateRole::Receive { .. } => {}
+            GateRole::Drain { to } => {
+                self.recorder.mark(now, Mark::Diverted { group: group.clone(), epoch });
+                self.send(Job::SendFlows { group, slot, epoch, to });
+            }
+        }
+    }
+}
+
+fn addresses(group: &Group) -> BTreeSet<IpAddr> {
+    group.vips.iter().map(|vip| vip.address).collect()
+}

@@ -1,0 +1,234 @@
+//! Translates the reports of reconcilers and resources into inputs for the core and events for the
+//! components.
+
+use std::collections::BTreeSet;
+
+use tracing::{error, info, warn};
+
+use super::{in_maintenance, owned_epoch};
+use crate::{
+    components::Event,
+    executor::{Job, Report},
+    lifecycle::active_config::ConfigStore,
+    node::NodeHandle,
+};
+use baton_cluster::{
+    core::Core,
+    ids::{Epoch, GroupId, VoterId},
+    message::Veto,
+    storage_requests::StorageRequest,
+};
+use baton_host::{clock, repeats::LogThrottle};
+use baton_node::{GroupEvent, Input};
+use baton_resources::{HealthEvent, ResourceEvent, check::CheckState};
+use baton_telemetry::{
+    mark::Mark,
+    notice::{CHECK, Notice, NoticeKind},
+    outage::ServiceState,
+    recorder::Recorder,
+};
+
+/// What results from one report.
+#[derive(Default)]
+pub struct Translation {
+    pub inputs: Vec<Input>,
+    pub events: Vec<Event>,
+}
+
+impl Translation {
+    fn input(&mut self, group: &GroupId, event: GroupEvent) {
+        self.inputs.push(Input::Group(group.clone(), event));
+    }
+
+    fn failure(&mut self, group: &GroupId, epoch: Epoch, state: ServiceState) {
+        self.events.push(Event::GroupFailed(group.clone(), epoch, state));
+    }
+}
+
+pub(super) struct ReportTranslator {
+    store: ConfigStore,
+    recorder: Recorder,
+    node: NodeHandle,
+    /// The health checks that fail on this node, by group and name.
+    failing_checks: BTreeSet<(GroupId, String)>,
+    /// The health checks whose result the core has received.
+    deciding_checks: BTreeSet<(GroupId, String)>,
+    throttle: LogThrottle,
+}
+
+impl ReportTranslator {
+    pub fn new(store: ConfigStore, recorder: Recorder, node: NodeHandle) -> Self {
+        let (failing_checks, deciding_checks) = Default::default();
+        Self { store, recorder, node, failing_checks, deciding_checks, throttle: LogThrottle::new() }
+    }
+
+    pub fn on_report(&mut self, core: &Core, report: Report, out: &mut Translation) {
+        match report {
+            Report::Started(group, epoch) => {
+                out.input(&group, GroupEvent::Started(epoch));
+                out.events.push(Event::GroupStarted(group, epoch));
+            }
+            Report::Stopped(group, epoch) => out.input(&group, GroupEvent::Stopped(epoch)),
+            Report::Received(group, movement) => out.input(&group, GroupEvent::Received(movement)),
+            Report::ReceiveFailed(group, movement, reason) => {
+                error!(%group, error = reason, "cannot prepare to receive group");
+                out.input(&group, GroupEvent::ReceiveFailed(movement, reason));
+            }
+            Report::Fenced(group, writer, outcome) => {
+                let node = writer.node.name();
+                match &outcome {
+                    Ok(fences) => info!(%group, %node, fences, "node fenced"),
+                    Err(error) if self.throttle.is_due(clock::now(), format!("fence {group}/{node}: {error}")) => {
+                        warn!(%group, %node, error, "fencing failed; the group cannot start yet");
+                    }
+                    Err(_) => {}
+                }
+                out.input(&group, GroupEvent::Fenced(writer, outcome));
+            }
+            Report::CaughtUp(group, node, since) => out.input(&group, GroupEvent::CaughtUp(node, since)),
+            Report::Behind(group, node) => self.outdate(core, group, node),
+            Report::Answer(ticket, answer) => out.events.push(Event::ResourceRequestDone(ticket, answer)),
+            Report::Message(to, message) => self.node.send_message(to, &message),
+            Report::Readiness(group, unready) => {
+                if let Some(reason) = &unready {
+                    warn!(%group, reason, "this node is not ready to take over the group");
+                }
+                out.input(&group, GroupEvent::Readiness(unready));
+            }
+            Report::Failed(group, epoch, reason) => {
+                error!(%group, epoch, error = reason, "group failed; releasing it");
+                out.failure(&group, epoch, ServiceState::Failed(reason));
+                out.input(&group, GroupEvent::Failed(epoch));
+            }
+            Report::StartFailed(group, epoch, reason) => {
+                error!(%group, epoch, error = reason, "group failed to start");
+                out.failure(&group, epoch, ServiceState::StartFailed(reason));
+                out.input(&group, GroupEvent::Failed(epoch));
+            }
+            Report::Run(group, run) => out.events.push(Event::Run(group, run)),
+        }
+    }
+
+    /// Handles an event that a resource sends on its own, and returns the jobs for the reconcilers.
+    pub fn on_resource_event(&mut self, core: &Core, event: ResourceEvent, out: &mut Translation) -> Vec<Job> {
+        let ResourceEvent { group, resource, kind } = event;
+        let name = resource.strip_prefix(&format!("{group}/")).unwrap_or(&resource);
+        let notice = |kind, text: &str| self.recorder.notice(Notice::for_group(kind, &group, text).resource(name));
+        let mut jobs = Vec::new();
+        match kind {
+            HealthEvent::Died { status, release } => {
+                notice(NoticeKind::ResourceFailed, &status);
+                // In maintenance, a failure is only reported.
+                if let Some(epoch) = owned_epoch(core, &group).filter(|_| release && !in_maintenance(core, &group)) {
+                    let reason = format!("{resource}: {status}");
+                    out.failure(&group, epoch, ServiceState::Failed(reason.clone()));
+                    self.recorder.mark(clock::now(), Mark::ResourceFailed { group: group.clone(), epoch, reason });
+                    out.input(&group, GroupEvent::Failed(epoch));
+                }
+                jobs.push(Job::Died(group, resource, status));
+            }
+            HealthEvent::Restarted => notice(NoticeKind::ResourceRestarted, "automatic restart"),
+            HealthEvent::Degraded(reason) => notice(NoticeKind::ResourceUnhealthy, &reason),
+            HealthEvent::Recovered => notice(NoticeKind::ResourceRecovered, ""),
+            HealthEvent::Warning(text) => {
+                text.iter().for_each(|text| warn!("{text}"));
+                out.inputs.push(Input::Warning(resource, text));
+            }
+            HealthEvent::Checked(state) => jobs.extend(self.on_check(core, &group, name, state, out)),
+        }
+        // Any event may change whether this node can take over a group.
+        jobs.push(Job::CheckReadiness);
+        jobs
+    }
+
+    /// Removes the vetoes of the checks that no longer decide on this node's eligibility.
+    pub fn clear_removed_checks(&mut self, out: &mut Translation) {
+        let config = self.store.config();
+        let decides = |(group, name): &(GroupId, String)| {
+            let group = config.shared.groups.get(group)?;
+            group.resources.iter().find(|resource| resource.name == *name).map(|check| group.decides_eligibility(check))
+        };
+        for check in self.deciding_checks.extract_if(.., |check| decides(check) != Some(true)) {
+            if self.failing_checks.remove(&check) {
+                out.input(&check.0, GroupEvent::Cleanup);
+            }
+            out.input(&check.0, GroupEvent::Veto(check.1.clone(), None));
+        }
+        self.failing_checks.retain(|check| decides(check).is_some());
+    }
+
+    /// Applies the new state of a health check. A check that does not decide on eligibility is
+    /// handled like any other resource that has died, so its job is returned.
+    fn on_check(
+        &mut self,
+        core: &Core,
+        group: &GroupId,
+        name: &str,
+        state: CheckState,
+        out: &mut Translation,
+    ) -> Option<Job> {
+        let config = self.store.config();
+        let configured = config.shared.groups.get(group)?;
+        let resource = configured.resources.iter().find(|resource| resource.name == name)?;
+        let (decides, follows_primary) = (configured.decides_eligibility(resource), resource.follows_primary());
+        let notice = |kind, text: &str| {
+            let notice = Notice::for_group(kind, group, text).resource(name);
+            self.recorder.notice(Notice { action: Some(CHECK.to_owned()), ..notice });
+        };
+        let (key, owned, mut job) = ((group.clone(), name.to_owned()), owned_epoch(core, group), None);
+        let veto = match state {
+            CheckState::Pending => Some((Veto::Pending, String::new())),
+            CheckState::Passing => {
+                let was_failing = self.failing_checks.remove(&key);
+                if follows_primary {
+                    info!(resource = %format_args!("{group}/{name}"), "this node is the primary");
+                } else if was_failing {
+                    notice(NoticeKind::ResourceRecovered, "");
+                }
+                if was_failing {
+                    // The node may take the group again without `baton group cleanup`.
+                    out.input(group, GroupEvent::Cleanup);
+                }
+                None
+            }
+            CheckState::Failing(reason) if follows_primary => {
+                info!(resource = %format_args!("{group}/{name}"), reason, "this node is not the primary");
+                self.failing_checks.insert(key.clone());
+                Some((Veto::NotPrimary, reason))
+            }
+            CheckState::Failing(error) => {
+                notice(
+                    if owned.is_some() { NoticeKind::ResourceFailed } else { NoticeKind::ResourceUnhealthy },
+                    &error,
+                );
+                let reason = format!("{name}: {error}");
+                if !decides {
+                    job = Some(Job::Died(group.clone(), name.to_owned(), error));
+                } else if let Some(epoch) = owned.filter(|_| !in_maintenance(core, group)) {
+                    out.failure(group, epoch, ServiceState::Failed(format!("health check {group}/{reason}")));
+                    let mark = Mark::ResourceFailed { group: group.clone(), epoch, reason: reason.clone() };
+                    self.recorder.mark(clock::now(), mark);
+                }
+                self.failing_checks.insert(key.clone());
+                Some((Veto::Failed, reason))
+            }
+        };
+        if decides {
+            out.input(group, GroupEvent::Veto(name.to_owned(), veto));
+            self.deciding_checks.insert(key);
+        }
+        job
+    }
+
+    /// Marks a replica as outdated that has missed writes although the storage driver did not ask.
+    fn outdate(&mut self, core: &Core, group: GroupId, replica: VoterId) {
+        // The log does not list groups whose storage needs no fence.
+        if core.state().storage.get(&group).is_some_and(|storage| !storage.outdated.contains_key(&replica)) {
+            if self.throttle.is_due(clock::now(), format!("{group}/{replica}")) {
+                warn!(%group, node = %replica.name(), "replica is out of date; marking it as outdated");
+            }
+            let node = self.node.clone();
+            tokio::spawn(async move { node.request_storage(group, StorageRequest::Outdate { replica }).await });
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Runs the weighted checks of this node's groups, on the main thread.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
+
+use tokio::{task::JoinHandle, time::sleep};
+
+use crate::{components::Event, lifecycle::active_config::ConfigStore, node::NodeHandle};
+use baton_cluster::ids::{GroupId, MILLISECOND, Nanos};
+use baton_config::Track;
+use baton_host::clock;
+use baton_resources::{
+    ResourceInfo,
+    check::{CheckState, Prober, RiseFall},
+};
+
+/// For how long a failure of a check is remembered.
+pub const FLAP_WINDOW: Nanos = 600_000 * MILLISECOND;
+/// A check that has failed so often in this time comes and goes.
+const FLAP_THRESHOLD: usize = 3;
+
+/// A check changed its verdict about this node, or comes and goes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckResult {
+    /// The group.
+    pub group: GroupId,
+    /// The check.
+    pub name: String,
+    /// Whether it holds here; else why not.
+    pub outcome: Result<(), String>,
+    /// How often it has failed of late, if that is too often; else 0.
+    pub flaps: usize,
+}
+
+/// Runs the checks until the agent exits. A reload restarts only the checks that it changes.
+pub async fn run(store: ConfigStore, node: NodeHandle) {
+    let (mut configs, mut running) = (store.subscribe(), BTreeMap::<_, (Track, JoinHandle<()>)>::new());
+    loop {
+        let (config, mut previous) = (store.config(), std::mem::take(&mut running));
+        for group in config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id)) {
+            for track in &group.tracks {
+                let id = (group.id.clone(), track.name.clone());
+                let unchanged = previous.get(&id).is_some_and(|(before, _)| before == track);
+                let task = unchanged.then(|| previous.remove(&id)).flatten().unwrap_or_else(|| {
+                    let prober =
+                        Prober::for_track(ResourceInfo::of_track(&config, group, &track.name), track.check.clone());
+                    (track.clone(), tokio::spawn(run_check(group.id.clone(), track.clone(), prober, node.clone())))
+                });
+                running.insert(id, task);
+            }
+        }
+        previous.values().for_each(|(_, task)| task.abort());
+        if configs.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn run_check(group: GroupId, track: Track, prober: Prober, node: NodeHandle) {
+    let mut counter = RiseFall::new(track.rise, track.fall, CheckState::Passing);
+    let mut failures = Failures::default();
+    let (mut outcome, mut reported_flaps) = (Ok(()), None);
+    loop {
+        let seen = prober.probe().await.map_err(|why| prober.describe_failure(track.fall, &why));
+        let changed = counter.record(seen.clone());
+        if changed {
+            outcome = seen;
+        }
+        let flaps = failures.record(clock::now(), changed && outcome.is_err());
+        // The first result replaces that of the check before a reload.
+        if reported_flaps.replace(flaps) != Some(flaps) || changed {
+            let (group, name, outcome) = (group.clone(), track.name.clone(), outcome.clone());
+            node.emit(Event::WeightedCheck(CheckResult { group, name, outcome, flaps }));
+        }
+        sleep(Duration::from_nanos(track.check.interval_ns)).await;
+    }
+}
+
+/// When a check has failed of late.
+#[derive(Debug, Default)]
+struct Failures(VecDeque<Nanos>);
+
+impl Failures {
+    /// How often it has failed of late, if that is too often; else 0.
+    fn record(&mut self, now: Nanos, failed: bool) -> usize {
+        self.0.retain(|at| now.saturating_sub(*at) < FLAP_WINDOW);
+        if failed {
+            self.0.push_back(now);
+        }
+        if self.0.len() < FLAP_THRESHOLD { 0 } else { self.0.len() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flapping_check_is_reported_until_its_failures_expire() {
+        const MINUTE: Nanos = 60_000 * MILLISECOND;
+        let mut failures = Failures::default();
+        let samples = [(0, true), (1, false), (2, true), (3, true), (4, true), (9, false), (10, false), (12, false)];
+        let reported: Vec<usize> = samples.iter().map(|(at, failed)| failures.record(at * MINUTE, *failed)).collect();
+        assert_eq!(reported, [0, 0, 0, 3, 4, 4, 3, 0]);
+    }
+}

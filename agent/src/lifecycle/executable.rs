@@ -1,0 +1,147 @@
+//! The binary that a restart executes, which may be newer than the running one.
+
+use std::{
+    env,
+    ffi::OsString,
+    fs,
+    os::unix::{
+        fs::{MetadataExt as _, PermissionsExt as _},
+        process::CommandExt as _,
+    },
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+use anyhow::{Context as _, anyhow};
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use super::early_reload;
+use crate::startup::preflight::{Identity, RUNNING_AGENT};
+
+/// The number of further attempts to execute the binary, and the delay before each.
+const EXECUTE_RETRIES: u32 = 50;
+const EXECUTE_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// The flag that makes an agent validate its configuration and exit. Every released version has it.
+const CHECK_FLAG: &str = "--check";
+/// The number of characters of the validation's output that are passed on.
+const ERRORS_MAX: usize = 16 << 10;
+
+/// The program that this process is, and how it was called.
+#[derive(Clone, Debug)]
+pub struct Executable {
+    path: PathBuf,
+    name: OsString,
+    arguments: Vec<OsString>,
+}
+
+impl Executable {
+    /// To be asked at the start, when the file at the path is still what runs.
+    pub fn of_this_process() -> anyhow::Result<Self> {
+        let itself = env::current_exe().context("cannot find the path of the running binary")?;
+        let mut args = env::args_os();
+        let name = args.next().unwrap_or_else(|| "baton".into());
+        // By the name that it was called by: an upgrade may put another file behind a symbolic link.
+        let called = env::current_dir().map(|here| here.join(&name)).ok();
+        let same = |path: &PathBuf| path.canonicalize().is_ok_and(|path| path == itself);
+        let path = called.filter(same).unwrap_or(itself);
+        Ok(Self { path, name, arguments: args.collect() })
+    }
+
+    /// Returns whether the file at the path is still the one that this process runs.
+    pub fn is_running(&self) -> bool {
+        let inode = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+        inode(&self.path).is_some_and(|file| Some(file) == inode(Path::new("/proc/self/exe")))
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Whether there is something to execute at the path.
+    pub fn check(&self) -> Result<(), String> {
+        let path = self.path.display();
+        let found = self.path.metadata().map_err(|error| format!("{path}: {error}"))?;
+        if found.is_file() && found.permissions().mode() & 0o111 != 0 {
+            return Ok(());
+        }
+        Err(format!("{path} is not an executable file"))
+    }
+
+    /// Runs the binary at the path to validate the current configuration. Anything except a clean
+    /// exit within `limit` is a refusal.
+    pub async fn validate(&self, running: &Identity, limit: Duration) -> Result<(), String> {
+        let path = self.path.display();
+        let mut check = tokio::process::Command::new(&self.path);
+        check.arg0(&self.name).args(&self.arguments).arg(CHECK_FLAG);
+        check.env(RUNNING_AGENT, serde_json::to_string(running).map_err(|error| error.to_string())?);
+        check.stdin(Stdio::null()).kill_on_drop(true);
+        let output = match timeout(limit, check.output()).await {
+            Ok(output) => output.map_err(|error| format!("cannot run {path}: {error}"))?,
+            Err(_) => return Err(format!("{path} did not finish validating the configuration within {limit:?}")),
+        };
+        if output.status.success() {
+            return Ok(());
+        }
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let errors: String = errors.trim_end().chars().take(ERRORS_MAX).collect();
+        Err(format!(
+            "the new agent would fail to start ({}), so the running agent is unchanged:\n{errors}",
+            output.status
+        ))
+    }
+
+    /// Becomes what is at the path now. Returns only if that fails.
+    pub fn execute(&self) -> anyhow::Error {
+        info!(binary = %self.path.display(), "executing the new agent");
+        if let Err(error) = early_reload::block() {
+            warn!(%error, "cannot block SIGHUP; another reload during startup would terminate the agent");
+        }
+        baton_telemetry::log::flush();
+        let attempt = || Command::new(&self.path).arg0(&self.name).args(&self.arguments).exec();
+        let mut error = attempt();
+        for _ in 0..EXECUTE_RETRIES {
+            // Somebody may be replacing the file just now; the keeper beats meanwhile.
+            std::thread::sleep(EXECUTE_RETRY_INTERVAL);
+            error = attempt();
+        }
+        anyhow!(error).context(format!("cannot execute {}", self.path.display()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+
+    #[tokio::test]
+    async fn only_a_clean_exit_in_time_passes_the_validation() {
+        let running = r#"{"cluster":"c","id":1,"port":1,"keys":[],"data_dir":"/","run_dir":"/","bpffs":"/"}"#;
+        let running: Identity = serde_json::from_str(running).unwrap();
+        let validate = async |script: &str, limit| {
+            let arguments = vec!["-c".into(), script.into()];
+            Executable { path: "/bin/sh".into(), name: "sh".into(), arguments }.validate(&running, limit).await
+        };
+        assert_eq!(validate("exit 0", CHECK_TIMEOUT).await, Ok(()));
+        let floods = "head -c 1000000 /dev/zero | tr '\\0' x >&2; exit 2";
+        for script in ["echo 'typo near --check' >&2; exit 2", "exit 1", "kill -SEGV $$", floods] {
+            let refused = validate(script, CHECK_TIMEOUT).await.unwrap_err();
+            assert!(refused.contains("would fail") && refused.len() < 2 * ERRORS_MAX, "{script}");
+        }
+        assert!(validate("exec sleep 60", Duration::from_millis(50)).await.unwrap_err().contains("did not finish"));
+    }
+
+    #[test]
+    fn the_executable_is_the_running_binary_and_must_be_executable() {
+        let executable = Executable::of_this_process().unwrap();
+        assert_eq!(executable.path.canonicalize().unwrap(), env::current_exe().unwrap());
+        assert_eq!((executable.check(), executable.is_running()), (Ok(()), true));
+        assert!(!Executable { path: "/bin/sh".into(), ..executable.clone() }.is_running());
+        let gone = Executable { path: "/nonexistent/baton".into(), ..executable.clone() };
+        assert!(gone.check().unwrap_err().contains("/nonexistent/baton"));
+        let dir = Executable { path: "/".into(), ..executable };
+        assert!(dir.check().unwrap_err().contains("not an executable file"));
+    }
+}

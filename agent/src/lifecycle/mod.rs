@@ -1,0 +1,13 @@
+//! The main thread's part of the agent's lifecycle: signals, reloads, restarts and the orderly stop.
+
+pub mod active_config;
+mod blocked_threads;
+pub mod early_reload;
+pub mod executable;
+pub mod reconfigure;
+pub mod reload;
+mod sd_notify;
+pub mod serve;
+mod shutdown_drain;
+pub mod vip_history;
+pub mod withheld;

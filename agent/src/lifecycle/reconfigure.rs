@@ -1,0 +1,202 @@
+//! Applies a new configuration in the running process, and enables withheld VIPs.
+//!
+//! Both change the VIPs in the gate and in the reconcilers, so they share one lock.
+
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
+
+use anyhow::{Context as _, ensure};
+use baton_ebpf::layout::SLOTS;
+use tokio::{
+    sync::{Mutex, oneshot},
+    task::spawn_blocking,
+    time::sleep,
+};
+use tracing::{error, info};
+
+use super::{
+    active_config::{ActiveConfig, ConfigStore},
+    vip_history::{VipHistory, Withheld, format_list},
+    withheld::{self, Release},
+};
+use crate::{
+    groups::GroupUpdate,
+    node::{NodeHandle, settings},
+    observe::start_events,
+    stacks::{self, StackBuilder},
+};
+use baton_config::{ClusterConfig, Config, Group};
+use baton_kernel::{Interface, Kernel};
+use baton_node::Input;
+use baton_telemetry::{history::History, recorder::Recorder};
+
+/// The delay before another attempt to enable withheld VIPs.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Returns whether the agent can go from `old` to `new` without executing itself again.
+/// `is_privileged` is false if the agent has dropped the capabilities that resources may need.
+pub fn is_possible(old: &Config, new: &Config, is_privileged: bool) -> bool {
+    let ClusterConfig { name, timing, port, voters, groups, two_nodes, pair_fencing, fence_devices } = &old.shared;
+    let shared = &new.shared;
+    let same_cluster = (name, timing, port, voters) == (&shared.name, &shared.timing, &shared.port, &shared.voters)
+        && (two_nodes, pair_fencing, fence_devices) == (&shared.two_nodes, &shared.pair_fencing, &shared.fence_devices)
+        && old.key.fingerprints(name) == new.key.fingerprints(name);
+    // Virtual MAC addresses select the BPF programs, and fences are set up once per process.
+    let is_plain = |group: &Group| group.virtual_mac.is_none() && group.fence.is_empty();
+    let needs_privileges = |group: &Group| {
+        group.nodes.contains(&new.this.id) && group.resources.iter().any(|resource| !resource.is_health_check())
+    };
+    let removed_are_plain = groups.values().all(|group| shared.groups.contains_key(&group.id) || is_plain(group));
+    let others_are_supported = shared.groups.values().all(|group| match groups.get(&group.id) {
+        Some(before) => before.is_reloadable_to(group),
+        None => is_plain(group) && (is_privileged || !needs_privileges(group)),
+    });
+    old.digest != new.digest && old.this == new.this && same_cluster && removed_are_plain && others_are_supported
+}
+
+/// The parts of the agent that a configuration change affects.
+pub struct Targets {
+    pub store: ConfigStore,
+    pub node: NodeHandle,
+    pub kernel: Arc<Kernel>,
+    pub client_interfaces: Vec<Interface>,
+    pub stacks: StackBuilder,
+    pub history: History,
+    pub recorder: Recorder,
+}
+
+struct VipState {
+    history: VipHistory,
+    /// Whether all nodes have been seen with the active configuration.
+    all_agree: bool,
+}
+
+pub struct Reconfigurer {
+    targets: Targets,
+    vips: Mutex<VipState>,
+}
+
+impl Reconfigurer {
+    pub fn new(targets: Targets, history: VipHistory) -> Self {
+        Self { targets, vips: Mutex::new(VipState { history, all_agree: false }) }
+    }
+
+    /// Applies a validated configuration for which [`is_possible`] holds. Each intermediate state
+    /// serves only VIPs that both configurations allow, so after an error a restart can finish the
+    /// change.
+    pub async fn apply(&self, config: Arc<Config>) -> anyhow::Result<()> {
+        let Targets { store, node, kernel, .. } = &self.targets;
+        let mut vips = self.vips.lock().await;
+        let old = store.active();
+        ensure!(node.snapshot().await.digest() == old.config.digest as u32, "an earlier reload was not completed");
+        let slots = old.slots.extended(config.shared.groups.keys(), SLOTS as u32).context("no gate slot is free")?;
+        slots.iter().filter(|(group, _)| old.slots.of(group).is_none()).for_each(|(_, slot)| {
+            kernel.tables().gates().clear(slot);
+        });
+        let withheld = vips.history.withheld(&config);
+        let mut active = ActiveConfig { config: Arc::clone(&config), slots, withheld, ..(*old).clone() };
+        vips.all_agree = false;
+
+        // The gate blocks a removed VIP until the address is gone.
+        let kept: BTreeSet<IpAddr> = config.shared.groups.values().flat_map(addresses).collect();
+        let before = old.config.shared.groups.values().flat_map(addresses).chain(old.withheld.not_removed.clone());
+        let not_removed = before.filter(|vip| !kept.contains(vip)).collect();
+        self.set_gate_vips(&active, &Withheld { not_removed, ..active.withheld.clone() })?;
+        store.replace(active.clone());
+        self.targets.history.track_groups(config.shared.groups.keys());
+        self.update_reconcilers(&old, &active).await?;
+
+        let (history, new) = (vips.history.clone(), Arc::clone(&config));
+        active.withheld = spawn_blocking(move || history.remove_stale(&new)).await?;
+        self.set_gate_vips(&active, &active.withheld)?;
+        // The other nodes act on the new digest, so the history must reach the disk first.
+        spawn_blocking(vips.history.update(&config, active.slots.rows(), &active.withheld, false)).await?;
+        store.replace(ActiveConfig { vips_confirmed: vips.history.is_confirmed(), ..active });
+        let groups = settings::groups(&config, kernel.enforced());
+        node.request(|reply| Input::Reconfigure(groups, config.digest as u32, reply))
+            .await
+            .context("the agent is exiting")?;
+        let recorder = self.targets.recorder.clone();
+        spawn_blocking(move || start_events::record_config_change(&config, &recorder));
+        Ok(())
+    }
+
+    /// Gives each local group that differs its new stack, or removes it, and waits until all are done.
+    async fn update_reconcilers(&self, old: &ActiveConfig, new: &ActiveConfig) -> anyhow::Result<()> {
+        let local = |active: &ActiveConfig, id| {
+            let group =
+                active.config.shared.groups.get(id).filter(|group| group.nodes.contains(&active.config.this.id))?;
+            let withheld: Vec<IpAddr> = addresses(group).filter(|vip| active.withheld.has(vip)).collect();
+            Some((serde_json::to_vec(group).ok(), withheld))
+        };
+        let ids: BTreeSet<_> = old.config.shared.groups.keys().chain(new.config.shared.groups.keys()).collect();
+        let mut pending = Vec::new();
+        for id in ids.into_iter().filter(|id| local(old, *id) != local(new, *id)) {
+            let group = new.config.shared.groups.get(id);
+            let stack = group.map(|group| self.targets.stacks.build(&new.config, group, &new.withheld)).transpose()?;
+            let (done, finished) = oneshot::channel();
+            self.targets.node.update_group(id.clone(), GroupUpdate::Stack(stack.map(Box::new), done));
+            pending.push(finished);
+        }
+        futures::future::try_join_all(pending).await.context("a group's reconciler has exited")?;
+        Ok(())
+    }
+
+    /// Enables withheld VIPs as soon as no other node can serve them in another group. Runs until
+    /// the agent exits.
+    pub async fn release_withheld_vips(&self) {
+        let (mut snapshots, mut changes) = (self.targets.node.subscribe(), self.targets.store.subscribe());
+        while snapshots.changed().await.is_ok() {
+            changes.mark_unchanged();
+            let mut vips = self.vips.lock().await;
+            let (snapshot, active) = (snapshots.borrow_and_update().clone(), self.targets.store.active());
+            let current = snapshot.filter(|snapshot| {
+                Arc::ptr_eq(&snapshot.active, &active) && snapshot.digest() == active.config.digest as u32
+            });
+            let release = current.filter(|_| !vips.all_agree).and_then(|snapshot| withheld::evaluate(&snapshot));
+            let released = match release {
+                Some(release) => self.release(&mut vips, &active, release).await,
+                None => Ok(()),
+            };
+            let all_agree = vips.all_agree;
+            drop(vips);
+            if let Err(error) = released {
+                error!(error = format!("{error:#}"), "cannot enable new VIPs; retrying");
+                sleep(RETRY_INTERVAL).await;
+            } else if all_agree && changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn release(&self, vips: &mut VipState, active: &ActiveConfig, release: Release) -> anyhow::Result<()> {
+        let (Release { withheld, all_agree }, config) = (release, &active.config);
+        if withheld != active.withheld {
+            self.set_gate_vips(active, &withheld)?;
+        }
+        let write = vips.history.update(config, active.slots.rows(), &withheld, all_agree);
+        let vips_confirmed = vips.history.is_confirmed();
+        self.targets.store.replace(ActiveConfig { withheld: withheld.clone(), vips_confirmed, ..active.clone() });
+        for group in config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id)) {
+            let enabled: Vec<IpAddr> =
+                addresses(group).filter(|vip| active.withheld.has(vip) && !withheld.has(vip)).collect();
+            if !enabled.is_empty() {
+                info!(group = %group.id, vips = format_list(&enabled), "enabling new VIPs");
+                let still_withheld = addresses(group).filter(|vip| withheld.has(vip)).collect();
+                self.targets.node.update_group(group.id.clone(), GroupUpdate::Withheld(still_withheld));
+            }
+        }
+        self.targets.node.wake();
+        vips.all_agree = all_agree;
+        // The disk may hang. What is not written is withheld again after the next start.
+        Ok(spawn_blocking(write).await?)
+    }
+
+    fn set_gate_vips(&self, active: &ActiveConfig, withheld: &Withheld) -> anyhow::Result<()> {
+        let rows = stacks::vips(&active.config, &active.slots, &self.targets.client_interfaces, withheld);
+        Ok(self.targets.kernel.set_vips(&rows)?)
+    }
+}
+
+fn addresses(group: &Group) -> impl Iterator<Item = IpAddr> {
+    group.vips.iter().map(|vip| vip.address)
+}

@@ -1,0 +1,270 @@
+//! Handles a reload: applies the configuration in this process if that is possible, and otherwise
+//! prepares a restart during which a helper sends the heartbeats (docs/internals/safety.md, rule 10).
+
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use anyhow::anyhow;
+use tokio::{
+    sync::oneshot,
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+use tracing::{info, warn};
+
+use super::{
+    active_config::ConfigStore,
+    blocked_threads,
+    executable::Executable,
+    reconfigure::{self, Reconfigurer},
+};
+use crate::{
+    admin::in_time,
+    node::{NodeHandle, Snapshot, settings},
+    startup::preflight::Identity,
+};
+use baton_api::RequestError;
+use baton_cluster::{
+    ids::{MILLISECOND, Nanos, Role},
+    pair::FenceAttempt,
+};
+use baton_config::Voter;
+use baton_host::{files, sanitize};
+use baton_keeper::{HelperIdentity, HelperProcess, HelperSettings};
+use baton_telemetry::{
+    notice::{Notice, NoticeKind},
+    recorder::Recorder,
+};
+
+/// How long the restart helper sends heartbeats unless the request says otherwise.
+pub const DEFAULT_TIMEOUT: Nanos = 10_000 * MILLISECOND;
+/// The timeout of the validation, which runs the metadata action of fence agents and OCF agents.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a restart waits for a pending fence. It then proceeds, because the new configuration
+/// may be the fix.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(20);
+const FENCE_INTERVAL: Duration = Duration::from_millis(100);
+/// What an agent writes before it serves: its incarnation, a log segment's header and the VIP history.
+const START_BYTES: usize = 1 << 20;
+/// The time for the response to reach the client before the process exits.
+const REPLY_FLUSH_TIME: Duration = Duration::from_millis(30);
+
+#[derive(Clone, Copy, Debug)]
+pub enum Method {
+    /// Applies the configuration in this process, or fails.
+    InProcess,
+    /// Executes the installed binary. With `exit`, a process manager must start it.
+    Restart { timeout: Nanos, exit: bool },
+}
+
+#[derive(Debug)]
+pub struct ReloadRequest {
+    pub method: Method,
+    pub reply: Option<oneshot::Sender<Result<String, RequestError>>>,
+}
+
+/// How heartbeats continue during a restart.
+#[derive(Debug, PartialEq, Eq)]
+enum Handover {
+    NewHelper,
+    /// The helper of the previous restart is still sending them.
+    SameHelper,
+}
+
+pub struct Reloader {
+    pub executable: Executable,
+    /// The configuration file, and the member name from the command line.
+    pub source: (PathBuf, Option<String>),
+    /// False if the agent has dropped the capabilities that resources may need.
+    pub is_privileged: bool,
+    pub node: NodeHandle,
+    pub store: ConfigStore,
+    pub reconfigurer: Arc<Reconfigurer>,
+    pub recorder: Recorder,
+}
+
+impl Reloader {
+    /// Handles a request, and returns whether it has succeeded. A restart has only begun by then.
+    pub async fn handle(&self, ReloadRequest { method, reply }: ReloadRequest) -> bool {
+        let Method::Restart { timeout, exit } = method else {
+            let applied = self.apply_in_process().await;
+            let is_applied = applied.is_ok();
+            drop(reply.map(|reply| reply.send(applied)));
+            return is_applied;
+        };
+        let prepared = self.prepare_restart(timeout).await;
+        if let Err(refused) = &prepared {
+            // Validation errors quote the configuration file, and the status page shows events to anyone.
+            let text = match refused.message.split_once('\n') {
+                Some((summary, errors)) => format!("{summary} {}", sanitize::quote_output(errors)),
+                None => refused.message.clone(),
+            };
+            self.recorder.notice(Notice::new(NoticeKind::ReloadFailed, text));
+        }
+        if let Some(reply) = reply {
+            let how = if exit { "is exiting so that it can be restarted" } else { "is reloading" };
+            let text = format!("the agent {how}; heartbeats continue for up to {} ms", timeout / MILLISECOND);
+            drop(reply.send(prepared.as_ref().map(|_| text).map_err(RequestError::clone)));
+            sleep(REPLY_FLUSH_TIME).await;
+        }
+        prepared.map(|helper| self.node.restart(helper)).is_ok()
+    }
+
+    /// After any error the caller falls back to a restart, which reports what the operator must fix.
+    async fn apply_in_process(&self) -> Result<String, RequestError> {
+        let (old, (file, name)) = (self.store.config(), self.source.clone());
+        let load = move || baton_config::load(&file, name.as_deref()).ok().map(|loaded| Arc::new(loaded.config));
+        let loaded = spawn_blocking(load.clone()).await.ok().flatten();
+        let new = loaded
+            .filter(|new| self.executable.is_running() && reconfigure::is_possible(&old, new, self.is_privileged));
+        let new = new.ok_or_else(|| "this change needs a restart of the agent".to_owned())?;
+        self.validate().await?;
+        // The validation has read the file again.
+        if spawn_blocking(load).await.ok().flatten().is_none_or(|again| again.digest != new.digest) {
+            return Err("the configuration file changed during its validation".to_owned().into());
+        }
+        let snapshot = in_time(self.node.snapshot()).await?;
+        if check_state(&snapshot)? != Handover::NewHelper || !snapshot.core.is_started() {
+            return Err("the agent has not joined the cluster yet".to_owned().into());
+        }
+        let limit = Duration::from_nanos(settings::stop_timeout(&old) + DEFAULT_TIMEOUT);
+        if let Err(error) = timeout(limit, self.reconfigurer.apply(new)).await.map_err(anyhow::Error::from).flatten() {
+            let error = format!("{error:#}");
+            warn!(error, "cannot apply the configuration in the running agent");
+            return Err(error.into());
+        }
+        info!("configuration applied without a restart");
+        Ok("the configuration was applied without restarting the agent".to_owned())
+    }
+
+    async fn validate(&self) -> Result<(), String> {
+        self.executable.validate(&Identity::of(&self.store.config()), CHECK_TIMEOUT).await
+    }
+
+    /// Checks that the next agent can start, and starts the restart helper unless one is running.
+    async fn prepare_restart(&self, timeout: Nanos) -> Result<Option<HelperProcess>, RequestError> {
+        self.executable.check()?;
+        if let Some(thread) = blocked_threads::find_blocked_thread().await {
+            let message = format!(
+                "cannot reload while thread \"{thread}\" is blocked on disk I/O, because all groups would fail over; \
+                 find the disk with `dmesg`, and try again when it responds"
+            );
+            return Err(message.into());
+        }
+        self.validate().await?;
+        if self.wait_for_fence().await {
+            // The file may have changed during the wait.
+            self.validate().await?;
+        }
+        let data_dir = self.store.config().this.data_dir.clone();
+        spawn_blocking(move || check_space(&data_dir)).await.map_err(|error| error.to_string())??;
+        let snapshot = in_time(self.node.snapshot()).await?;
+        if !snapshot.datapath.acknowledges_heartbeats {
+            let message = "reload needs BPF, which this member does not use; run `systemctl restart baton` instead, \
+                           which moves its groups first";
+            return Err(message.to_owned().into());
+        }
+        if check_state(&snapshot)? == Handover::SameHelper {
+            return Ok(None);
+        }
+        let settings = helper_settings(&snapshot, timeout);
+        let spawned =
+            spawn_blocking(move || HelperProcess::spawn(&settings)).await.map_err(|error| error.to_string())?;
+        Ok(Some(spawned.map_err(|error| format!("{:#}", anyhow!(error)))?))
+    }
+
+    /// Waits until a pair's pending failover is over, and returns whether there was one. A new agent
+    /// would start the wait before the fence from the beginning, and so prolong the outage.
+    async fn wait_for_fence(&self) -> bool {
+        let is_pending = async || in_time(self.node.snapshot()).await.is_ok_and(|snapshot| is_fence_pending(&snapshot));
+        if !is_pending().await {
+            return false;
+        }
+        info!("reload is waiting until the other node is fenced");
+        let deadline = Instant::now() + FENCE_TIMEOUT;
+        while Instant::now() < deadline && is_pending().await {
+            sleep(FENCE_INTERVAL).await;
+        }
+        true
+    }
+}
+
+/// Checks that the agent can be reloaded now without interrupting its groups.
+fn check_state(snapshot: &Snapshot) -> Result<Handover, String> {
+    let (core, is_adopting) = (&snapshot.core, snapshot.lifecycle.is_adopting());
+    let moving =
+        core.state().groups.iter().find(|(_, group)| group.movement.is_some_and(|it| it.involves(snapshot.me())));
+    if snapshot.lifecycle.is_exiting() {
+        Err("the agent is already stopping or reloading".to_owned())
+    } else if !core.is_started() && core.pair_status().is_some_and(|pair| pair.contact_lost_at.is_some()) {
+        // The operator may be fixing the fence device, which is the only way to end the wait.
+        Ok(if is_adopting { Handover::SameHelper } else { Handover::NewHelper })
+    } else if is_adopting || !(core.is_started() || baton_node::has_no_vote(core, snapshot.view.raft)) {
+        Err("the agent has just started and has not rejoined the cluster yet; try again in a moment".to_owned())
+    } else if let Some((group, _)) = moving {
+        Err(format!("group {group} is moving from or to this node; try again when the move has finished"))
+    } else {
+        Ok(Handover::NewHelper)
+    }
+}
+
+/// Returns whether the other node's groups wait for a fence that is scheduled or running, and has
+/// not failed yet.
+fn is_fence_pending(snapshot: &Snapshot) -> bool {
+    snapshot.core.pair_status().is_some_and(|pair| {
+        let is_planned = pair.fence_at.is_some() || pair.attempt != FenceAttempt::None;
+        is_planned && pair.failed.is_none() && snapshot.core.state().owns_any(pair.other)
+    })
+}
+
+/// Checks that the next agent can write its first files. Otherwise the node would lose its groups.
+fn check_space(data_dir: &Path) -> Result<(), String> {
+    files::check_free_space(data_dir, START_BYTES).map_err(|error| {
+        format!(
+            "the new agent could not start because {} is not writable ({error}); free some space (`df -h {0}`, \
+             `df -i {0}`) and try again",
+            data_dir.display()
+        )
+    })
+}
+
+fn helper_settings(snapshot: &Snapshot, timeout: Nanos) -> HelperSettings {
+    let (config, settings) = (snapshot.config(), snapshot.core.settings());
+    let addresses =
+        |voter: &Voter| voter.links.iter().map(|link| SocketAddr::new(link.address, config.shared.port)).collect();
+    HelperSettings {
+        hello: HelperIdentity { incarnation: settings.incarnation, groups: snapshot.active.slots.rows(), pid: 0 },
+        bpffs: config.this.bpffs.clone(),
+        cluster: config.shared.name.clone(),
+        node: config.this.name.to_string(),
+        me: settings.me,
+        is_node: settings.role == Role::Node,
+        digest: snapshot.digest(),
+        interval: snapshot.datapath.heartbeat_interval,
+        hold: config.shared.timing.hold_ns(),
+        links: config.me().map(addresses).unwrap_or_default(),
+        peers: config.peers().map(|peer| (peer.id, addresses(peer))).collect(),
+        realtime: config.this.realtime,
+        within: timeout,
+        socket: baton_keeper::socket_path(&config.this.run_dir),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_data_dir_refuses_the_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(check_space(dir.path()), Ok(()));
+        // Every write to it ends as on a full disk.
+        std::os::unix::fs::symlink("/dev/full", dir.path().join("space.new")).unwrap();
+        let refused = check_space(dir.path()).unwrap_err();
+        assert!(refused.contains("No space left") && refused.contains("df -h"), "{refused}");
+    }
+}

@@ -1,0 +1,82 @@
+//! The first phase of an orderly stop: groups with open connections leave by planned moves, and the agent waits for the drain.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{info, warn};
+
+use crate::admin::AdminService;
+use baton_api::{
+    Backend as _,
+    plan_input::{ConfigSource, world},
+    status::{GroupStatus, StatusReport},
+};
+use baton_cluster::{ids::GroupId, message::AdminRequest, placement};
+use baton_netlink::{conntrack, sock_diag::TcpSockets};
+use baton_node::Input;
+use baton_telemetry::recorder::MoveRequest;
+
+/// How long the core may take to answer, and an order to show in the log.
+const TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Returns when no connection drains on this node any more, or after `shutdown_drain_timeout`.
+pub(super) async fn run(service: &AdminService) {
+    let limit = Duration::from_nanos(service.config().this.shutdown_drain_timeout_ns);
+    if !limit.is_zero() && timeout(limit, drain(service)).await.is_err() {
+        warn!("`shutdown_drain_timeout` has expired; the remaining connections are reset");
+    }
+}
+
+async fn drain(service: &AdminService) -> Option<()> {
+    service.node.send(Input::StopAcceptingGroups);
+    let status = with_quorum(service).await?;
+    let mut requested = BTreeSet::new();
+    for (group, request) in moves(service, &status) {
+        let operator = format!("the stopping agent on {}", status.node);
+        service.announce_move(MoveRequest { operator, group: Some(group.clone()), standby: None });
+        if let Ok(Ok(())) = timeout(TIMEOUT, service.submit_unchecked(request)).await {
+            info!(%group, "stopping: moving the group and draining its connections");
+            requested.insert(group);
+        }
+    }
+    let (me, began) = (Some(&status.node), Instant::now());
+    let mut status = status.clone();
+    loop {
+        let is_pending = |group: &GroupStatus| {
+            let is_requested = began.elapsed() < TIMEOUT && requested.contains(&GroupId::new(&group.name));
+            let leaves = group.owner.as_ref() == me && (group.moving_to.is_some() || is_requested);
+            leaves || group.draining_on.as_ref() == me
+        };
+        if !status.groups.iter().any(is_pending) {
+            return Some(());
+        }
+        sleep(POLL_INTERVAL).await;
+        status = with_quorum(service).await?;
+    }
+}
+
+async fn with_quorum(service: &AdminService) -> Option<StatusReport> {
+    timeout(TIMEOUT, service.status()).await.ok().filter(|status| status.quorum)
+}
+
+/// The moves of the groups whose connections can go on, to the nodes that `baton standby` would choose.
+fn moves(service: &AdminService, status: &StatusReport) -> Vec<(GroupId, AdminRequest)> {
+    let config = service.config();
+    let (shared, me) = (&config.shared, config.this.id);
+    let vips = shared.groups.values().flat_map(|group| &group.vips).map(|vip| vip.address).collect();
+    let mut in_use = TcpSockets::open().and_then(|mut sockets| sockets.in_use(&vips)).unwrap_or_default();
+    drop(conntrack::for_each(|flow| in_use.extend(flow.translated_address().filter(|to| vips.contains(to)))));
+    let drains = |id: &GroupId| {
+        let group = shared.groups.get(id).filter(|group| group.stop_limit().is_none());
+        group.is_some_and(|group| group.vips.iter().any(|vip| in_use.contains(&vip.address)))
+    };
+    let mut world = world(shared, Some(status), ConfigSource::Running);
+    world.put_on_standby(me);
+    let steps = placement::plan(&world).steps.into_iter().filter(|step| step.from == Some(me) && drains(&step.group));
+    steps
+        .filter_map(|step| {
+            Some((step.group.clone(), AdminRequest::Move { group: step.group, to: step.to?, force: false }))
+        })
+        .collect()
+}

@@ -1,0 +1,134 @@
+//! Follows changes of interfaces and addresses, as a task on the core thread. A client interface
+//! that goes down starts a failover, so this work has real-time priority.
+
+use std::{cell::RefCell, rc::Rc, sync::Arc, time::Duration};
+
+use tokio::sync::mpsc;
+use tracing::{error, info};
+
+use super::{gate_watch::GateWatch, state::NetworkState, steering::Steering};
+use crate::{components::Event, executor::Job, lifecycle::active_config::ConfigStore, node::NodeHandle};
+use baton_cluster::{command::GateRole, ids::GroupId};
+use baton_host::{clock, repeats::LogThrottle};
+use baton_kernel::{Interface, Kernel, Tables, interfaces::Interfaces};
+use baton_netlink::{
+    address::host_prefix,
+    watch::{self, Watch},
+};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What the monitor shares with the datapath.
+#[derive(Debug)]
+pub struct Links {
+    /// Snapshots share this state, so it is copied before a change.
+    pub network: Arc<NetworkState>,
+    pub steering: Steering,
+    /// The interface name of each backplane link.
+    pub backplane: Vec<String>,
+}
+
+pub struct NetworkMonitor {
+    watch: Watch,
+    links: Rc<RefCell<Links>>,
+    gate_watch: Arc<GateWatch>,
+    /// Backplane links, by number, that the gate watch has found on another interface.
+    moved_links: mpsc::UnboundedReceiver<(usize, Interface)>,
+    store: ConfigStore,
+    tables: Arc<Tables>,
+    node: NodeHandle,
+}
+
+impl NetworkMonitor {
+    /// Subscribes to changes, reads the current state, and starts the gate watch.
+    pub fn open(
+        store: &ConfigStore,
+        interfaces: &Interfaces,
+        kernel: &Arc<Kernel>,
+        node: &NodeHandle,
+    ) -> anyhow::Result<Self> {
+        let (config, watch) = (store.config(), Watch::open()?);
+        let network = Arc::new(NetworkState::new(&config, kernel.gated_interfaces().as_deref(), &watch));
+        let addresses = config.me().into_iter().flat_map(|me| &me.links).map(|link| link.address);
+        let backplane = addresses.zip(interfaces.links.iter().cloned()).collect();
+        let (moves, moved_links) = mpsc::unbounded_channel();
+        let gate_watch = Arc::new(GateWatch::start(Arc::clone(kernel), backplane, store.clone(), node.clone(), moves)?);
+        let backplane = interfaces.links.iter().map(|interface| interface.name.clone()).collect();
+        let links = Rc::new(RefCell::new(Links { network, steering: Steering::find(&config, interfaces)?, backplane }));
+        Ok(Self {
+            watch,
+            links,
+            gate_watch,
+            moved_links,
+            store: store.clone(),
+            tables: kernel.tables(),
+            node: node.clone(),
+        })
+    }
+
+    pub fn links(&self) -> Rc<RefCell<Links>> {
+        Rc::clone(&self.links)
+    }
+
+    pub fn gate_watch(&self) -> Arc<GateWatch> {
+        Arc::clone(&self.gate_watch)
+    }
+
+    pub async fn run(mut self) {
+        // Interfaces may have appeared between attaching the programs and subscribing.
+        self.gate_watch.interfaces_changed();
+        let (mut throttle, mut configs) = (LogThrottle::new(), self.store.subscribe());
+        loop {
+            tokio::select! {
+                biased;
+                Ok(()) = configs.changed() => {
+                    Arc::make_mut(&mut self.links.borrow_mut().network).set_vips(&self.store.config());
+                }
+                event = self.watch.next() => match event {
+                    Ok(event) => self.apply(event),
+                    Err(error) => {
+                        if throttle.is_due(clock::now(), error.to_string()) {
+                            error!(%error, "cannot monitor network changes; retrying");
+                        }
+                        tokio::time::sleep(RETRY_INTERVAL).await;
+                    }
+                },
+                Some((link, interface)) = self.moved_links.recv() => self.move_link(link, interface),
+            }
+        }
+    }
+
+    fn apply(&self, event: watch::Event) {
+        let Links { network, steering, .. } = &mut *self.links.borrow_mut();
+        if network.changes_interfaces(&event) {
+            self.gate_watch.interfaces_changed();
+        }
+        steering.apply(&event);
+        for (interface, up) in Arc::make_mut(network).apply(&event) {
+            info!(%interface, up, "interface state changed");
+        }
+        // A failover adds thousands of host addresses, which concern neither the core nor the probes.
+        let adds_host = matches!(&event, watch::Event::Address(address) if address.prefix == host_prefix(address.ip));
+        if !adds_host || network.changes_own_addresses(&event) {
+            self.node.emit(Event::NetworkChanged);
+        }
+        let is_served = |group: &GroupId| {
+            let slot = self.store.active().slots.of(group);
+            slot.is_some_and(|slot| matches!(self.tables.gates().state(slot).1, GateRole::Owner { .. }))
+        };
+        if network.concerns_resources(&event, is_served) {
+            self.node.send_job(Job::Network(Arc::new(event)));
+        }
+    }
+
+    fn move_link(&self, number: usize, interface: Interface) {
+        let Links { network, steering, backplane } = &mut *self.links.borrow_mut();
+        if let Some((link, prefix)) = network.backplane_interface(number, interface.ifindex) {
+            steering.move_link(number, link, prefix);
+        }
+        if let Some(name) = backplane.get_mut(number) {
+            *name = interface.name;
+        }
+        self.node.wake();
+    }
+}

@@ -1,0 +1,224 @@
+//! The handle through which all other threads reach the event loop.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tracing::{error, warn};
+
+use super::Snapshot;
+use crate::{
+    admin::attributes,
+    components::{Call, Components, Context, Event},
+    executor::{Job, Report},
+    groups::GroupUpdate,
+    peer_message::PeerMessage,
+};
+use baton_api::status::StatusReport;
+use baton_cluster::{
+    entry::Entry,
+    ids::{GroupId, Index, Nanos, VoterId},
+    message::Routing,
+    storage_requests::{StorageRequest, StorageRequestRefused},
+};
+use baton_host::{causes::causes, clock, repeats::LogThrottle};
+use baton_keeper::HelperProcess;
+use baton_node::{Input, Reply};
+use baton_resources::{Notifier, ResourceEvent, ocf::peers::AttributeStore};
+
+/// The most calls that wait for a snapshot. Further callers wait for a free place, and time out.
+const CALLS_MAX: usize = 1_024;
+
+/// An item in the core thread's queue.
+///
+/// The queue has no fixed size, because most items report a change and must not be lost. It is
+/// bounded by its producers: the channel limits the messages in flight, and [`CALLS_MAX`] the calls.
+pub(super) enum Envelope {
+    Input(Input),
+    Report(Report),
+    Resource(ResourceEvent),
+    Job(Job),
+    Group(GroupId, GroupUpdate),
+    /// An encoded message for another member.
+    Send(VoterId, Vec<u8>),
+    /// An entry to propose. The response is its index.
+    Propose(Entry, oneshot::Sender<Result<Index, String>>),
+    /// The groups for which this node forwards stateful flows.
+    Routers(Vec<(GroupId, Routing)>),
+    /// Begins a restart. The new helper is missing if the previous one is still running.
+    Restart(Option<HelperProcess>),
+    /// An event for the components, which get it with the next snapshot.
+    Event(Event),
+    Call(Call, OwnedSemaphorePermit),
+}
+
+/// The core thread's end of a [`NodeHandle`].
+pub struct Inbox {
+    pub(super) receiver: mpsc::UnboundedReceiver<Envelope>,
+    pub(super) snapshots: watch::Sender<Option<Arc<Snapshot>>>,
+}
+
+/// Sends to the core thread. Whatever is sent after that thread has exited is dropped, because the
+/// process is about to exit too.
+#[derive(Clone, Debug)]
+pub struct NodeHandle {
+    sender: mpsc::UnboundedSender<Envelope>,
+    snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
+    calls: Arc<Semaphore>,
+    stop: Arc<Notify>,
+}
+
+impl NodeHandle {
+    pub fn new() -> (Self, Inbox) {
+        let ((sender, receiver), (publisher, snapshots)) = (mpsc::unbounded_channel(), watch::channel(None));
+        let handle = Self { sender, snapshots, calls: Arc::new(Semaphore::new(CALLS_MAX)), stop: Arc::default() };
+        (handle, Inbox { receiver, snapshots: publisher })
+    }
+
+    fn enqueue(&self, envelope: Envelope) {
+        drop(self.sender.send(envelope));
+    }
+
+    pub fn send(&self, input: Input) {
+        self.enqueue(Envelope::Input(input));
+    }
+
+    /// Makes the core step with a new view.
+    pub fn wake(&self) {
+        self.send(Input::Wake);
+    }
+
+    /// Passes an event to the components.
+    pub fn emit(&self, event: Event) {
+        self.enqueue(Envelope::Event(event));
+    }
+
+    pub fn report(&self, report: Report) {
+        self.enqueue(Envelope::Report(report));
+    }
+
+    pub fn send_job(&self, job: Job) {
+        self.enqueue(Envelope::Job(job));
+    }
+
+    pub fn update_group(&self, group: GroupId, update: GroupUpdate) {
+        self.enqueue(Envelope::Group(group, update));
+    }
+
+    /// Sends a message to another member. It may be lost.
+    pub fn send_message(&self, to: VoterId, message: &PeerMessage) {
+        match serde_json::to_vec(message) {
+            Ok(bytes) => self.enqueue(Envelope::Send(to, bytes)),
+            Err(error) => error!(%error, "cannot encode a peer message"),
+        }
+    }
+
+    pub fn set_routers(&self, routers: Vec<(GroupId, Routing)>) {
+        self.enqueue(Envelope::Routers(routers));
+    }
+
+    pub fn restart(&self, helper: Option<HelperProcess>) {
+        self.enqueue(Envelope::Restart(helper));
+    }
+
+    /// Begins an orderly stop. This also works while the agent waits for Raft to start.
+    pub fn stop(&self, timeout: Nanos) {
+        self.send(Input::Stop(timeout));
+        self.stop.notify_one();
+    }
+
+    pub(super) async fn stop_requested(&self) {
+        self.stop.notified().await;
+    }
+
+    /// Sends an input and waits for its reply. Returns `None` if the event loop has exited.
+    pub fn request<T: Send + 'static, F: FnOnce(Reply<T>) -> Input>(
+        &self,
+        input: F,
+    ) -> impl Future<Output = Option<T>> + use<T, F> {
+        let (sender, response) = oneshot::channel();
+        self.send(input(Reply::new(move |value| drop(sender.send(value)))));
+        async move { response.await.ok() }
+    }
+
+    /// Appends an entry to the log, and returns its index.
+    pub async fn propose(&self, entry: Entry) -> Result<Index, String> {
+        let (reply, response) = oneshot::channel();
+        self.enqueue(Envelope::Propose(entry, reply));
+        response.await.unwrap_or_else(|_| Err("the agent is stopping".to_owned()))
+    }
+
+    /// Asks the log for a decision about a group's storage (rule 11).
+    pub async fn request_storage(&self, group: GroupId, request: StorageRequest) -> Result<(), StorageRequestRefused> {
+        static THROTTLE: std::sync::Mutex<LogThrottle> = std::sync::Mutex::new(LogThrottle::new());
+        let response = self.request(|reply| Input::StorageRequest(group.clone(), request, reply)).await;
+        response.unwrap_or(Err(StorageRequestRefused::TimedOut)).inspect_err(|refused| {
+            let error = causes(refused);
+            if THROTTLE.try_lock().is_ok_and(|mut throttle| throttle.is_due(clock::now(), format!("{group}: {error}")))
+            {
+                warn!(%group, error, "permission to write to storage denied");
+            }
+        })
+    }
+
+    /// Runs a function on the components' thread, with a snapshot that is newer than this call.
+    /// Never returns while the event loop is not running, so callers need a timeout.
+    pub async fn call<T: Send + 'static>(
+        &self,
+        function: impl FnOnce(&mut Components, &mut Context<'_>) -> T + Send + 'static,
+    ) -> T {
+        let (sender, response) = oneshot::channel();
+        if let Ok(permit) = Arc::clone(&self.calls).acquire_owned().await {
+            let call: Call = Box::new(move |components, context| {
+                if !sender.is_closed() {
+                    drop(sender.send(function(components, context)));
+                }
+            });
+            self.enqueue(Envelope::Call(call, permit));
+        }
+        match response.await {
+            Ok(value) => value,
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// Returns a snapshot that is newer than this call.
+    pub async fn snapshot(&self) -> Arc<Snapshot> {
+        self.call(|_, context| Arc::clone(context.snapshot)).await
+    }
+
+    /// Returns the status, without the parts that [`AdminService`](crate::admin::AdminService) adds.
+    pub async fn status(&self) -> StatusReport {
+        self.call(|components, context| crate::observe::status::report(components, context)).await
+    }
+
+    /// Returns the last snapshot, or `None` before the event loop has started.
+    pub fn latest(&self) -> Option<Arc<Snapshot>> {
+        self.snapshots.borrow().clone()
+    }
+
+    /// Returns a receiver of all future snapshots.
+    pub fn subscribe(&self) -> watch::Receiver<Option<Arc<Snapshot>>> {
+        self.snapshots.clone()
+    }
+
+    /// Returns the notifier through which resources report events and query the cluster.
+    pub fn notifier(&self) -> Notifier {
+        let [events, storage, reader, writer] = [(); 4].map(|()| self.clone());
+        let request_storage = move |group, request| -> BoxFuture<'static, _> {
+            let node = storage.clone();
+            Box::pin(async move { node.request_storage(group, request).await })
+        };
+        let read = move || -> BoxFuture<'static, _> {
+            let node = reader.clone();
+            Box::pin(async move { Some(attributes::peers(&*node.snapshot().await)) })
+        };
+        let attributes = AttributeStore::new(read, move |attribute| {
+            let node = writer.clone();
+            Box::pin(async move { attributes::set(&node, attribute).await })
+        });
+        Notifier::new(move |event| events.enqueue(Envelope::Resource(event)))
+            .with_log_queries(request_storage)
+            .with_memory(attributes)
+    }
+}

@@ -1,0 +1,293 @@
+//! The real-time `core` thread, which runs the event loop ([`baton_node::Node`]) and Raft.
+//!
+//! This module assembles the loop's environment and takes it down in order. Its submodules
+//! implement the loop's interfaces for Linux. All other threads use a [`NodeHandle`].
+
+mod datapath;
+mod dispatcher;
+mod handle;
+mod log;
+mod rejected_start;
+pub mod settings;
+mod snapshot;
+mod timer;
+mod transport;
+
+use std::{
+    collections::BTreeMap,
+    io,
+    net::SocketAddr,
+    os::fd::OwnedFd,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    thread::JoinHandle,
+    time::Duration,
+};
+
+use anyhow::{Context as _, anyhow};
+use tokio::{
+    io::unix::AsyncFd,
+    sync::{mpsc, oneshot},
+    task::{LocalSet, spawn_local, yield_now},
+    time::sleep,
+};
+use tracing::{error, info, warn};
+
+use self::{
+    datapath::KernelDatapath,
+    dispatcher::Dispatcher,
+    log::RaftLog,
+    timer::{BootClock, Timer},
+    transport::ChannelTransport,
+};
+pub use self::{
+    handle::{Inbox, NodeHandle},
+    snapshot::{DatapathState, Snapshot},
+};
+use crate::{
+    components::{self, Sources},
+    drains::Drains,
+    fencing::{pair::PairFencer, permission::FencePermission},
+    groups::Groups,
+    lifecycle::active_config::ConfigStore,
+    network::monitor::NetworkMonitor,
+    observe::event_exchange::EventMessage,
+    peer_message::HandoverInbox,
+    stacks::StackBuilder,
+};
+use baton_backplane::{
+    heartbeat::{self, HeartbeatConfig, HeartbeatSender, HeartbeatState},
+    responder::Responder,
+};
+use baton_cluster::{
+    command::GateRole,
+    ids::{Incarnation, Role, VoterId},
+};
+use baton_config::{Config, Voter};
+use baton_host::{clock, realtime};
+use baton_keeper::{HandoverState, HelperConnection, HelperProcess};
+use baton_kernel::{Kernel, interfaces::Interfaces};
+use baton_node::{
+    Exit, Input, Node, Turn, Wait,
+    io::{Components as _, Io, Platform},
+};
+use baton_quorum::{Formation, incarnation};
+use baton_resources::fencing::{device::PowerControl, watchdog::Watchdog};
+use baton_telemetry::recorder::Recorder;
+
+/// The event loop's environment in the agent.
+struct Linux;
+
+impl Platform for Linux {
+    type Clock = BootClock;
+    type Datapath = KernelDatapath;
+    type Log = RaftLog;
+    type Transport = ChannelTransport;
+    type Components = Dispatcher;
+}
+
+/// What the main thread prepares for the core thread.
+pub struct Parts {
+    pub store: ConfigStore,
+    pub incarnation: Incarnation,
+    pub interfaces: Interfaces,
+    pub kernel: Arc<Kernel>,
+    /// The previous agent's restart helper, if its gates were adopted.
+    pub restart_helper: Option<HelperConnection>,
+    pub heartbeats: Arc<HeartbeatState>,
+    pub power: PowerControl,
+    pub watchdog: Watchdog,
+    pub stacks: StackBuilder,
+    pub recorder: Recorder,
+    pub formation: Formation,
+    pub event_inbox: mpsc::Sender<(VoterId, EventMessage)>,
+    pub node: NodeHandle,
+}
+
+/// Starts the core thread, which sends its result to `exit`.
+pub fn spawn(parts: Parts, inbox: Inbox, exit: oneshot::Sender<anyhow::Result<Exit>>) -> io::Result<JoinHandle<()>> {
+    let thread = move || {
+        if parts.store.config().this.realtime {
+            realtime::become_fifo(realtime::CORE_PRIORITY)?;
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let result = LocalSet::new().block_on(&runtime, start_and_run(parts, inbox));
+        // A Raft snapshot that is being written must not delay the exit.
+        runtime.shutdown_background();
+        result
+    };
+    std::thread::Builder::new().name("core".into()).spawn(move || drop(exit.send(thread())))
+}
+
+/// Starts the groups' reconcilers, the heartbeats, the channel and Raft, and then runs the loop.
+async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
+    let (restart_helper, started_at) = (parts.restart_helper.take(), clock::now());
+    let Parts { store, incarnation, kernel, node: handle, .. } = &parts;
+    let (active, adopting) = (store.active(), restart_helper.is_some());
+    let config = &active.config;
+    let monitor = NetworkMonitor::open(store, &parts.interfaces, kernel, handle)?;
+    let gates = active.slots.iter().map(|(group, slot)| (group.clone(), kernel.tables().gates().state(slot)));
+    let adopted: BTreeMap<_, _> = gates.filter(|(_, (_, role))| adopting && *role != GateRole::Closed).collect();
+    parts
+        .watchdog
+        .arm_for(adopted.keys())
+        .map_err(|error| anyhow!("cannot arm {}: {error}", config.this.watchdog.display()))?;
+    let handovers = Arc::new(HandoverInbox::default());
+    let drains = Drains::start(config, Arc::clone(kernel), handle.clone()).context("cannot start the drains thread")?;
+    let groups = Groups::start(&parts, adopted.keys().cloned().collect(), Arc::clone(&handovers), drains.clone())?;
+
+    parts.heartbeats.paused.store(adopting, Relaxed);
+    if let Some(helper) = &restart_helper {
+        let handle = handle.clone();
+        helper.on_exit(move || handle.send(Input::RestartHelperExited))?;
+    }
+    let (heartbeat_thread, _responder) = start_heartbeats(&parts, config)?;
+    let heartbeat_event = timer::readable(heartbeat_thread.wake_fd().try_clone_to_owned()?)?;
+    let mut datapath = KernelDatapath::new(&parts, monitor.links(), restart_helper, started_at);
+    let (transport, messages) = ChannelTransport::start(&parts, config)?;
+    let may_fence = FencePermission::open(&config.this.run_dir, *incarnation).is_ok_and(|file| file.is_granted());
+    info!("connecting to the other members");
+    let log = tokio::select! {
+        log = RaftLog::start(&parts, transport.channel(), may_fence) => log?,
+        // Nothing is owned before Raft has started.
+        () = handle.stop_requested() => {
+            datapath.close();
+            return Ok(Exit::Stopped);
+        }
+    };
+    spawn_local(transport::receive(messages, handle.clone(), handovers, parts.event_inbox.clone()));
+    let sources = Sources {
+        kernel: Arc::clone(kernel),
+        channel: transport.channel(),
+        quorum: log.quorum(),
+        heartbeats: Arc::clone(&parts.heartbeats),
+        gate_watch: monitor.gate_watch(),
+        kept_off: parts.power.kept_off.clone(),
+    };
+    spawn_local(monitor.run());
+    let updates = components::spawn(sources, handle.clone(), parts.recorder.clone(), drains, inbox.snapshots.clone())?;
+    let fencer = PairFencer::new(
+        store.clone(),
+        *incarnation,
+        kernel.tables(),
+        parts.power.clone(),
+        handle.clone(),
+        parts.recorder.clone(),
+    );
+    let mut dispatcher = Dispatcher::new(&parts, inbox, groups, fencer, &log, &transport, updates);
+    let pair = dispatcher.set_partner(log.quorum().partner()).map_err(|error| anyhow!(error))?;
+    let settings = settings::of(config, *incarnation, adopted, pair, kernel.enforced());
+    let mut node = Node::new(settings, adopting, clock::now());
+    let mut io = Io::<Linux> { clock: BootClock, datapath, log, transport, components: dispatcher };
+
+    let exit = run(&mut node, &mut io, heartbeat_event).await;
+    if let Ok(Exit::Restarting) = exit {
+        // The restart helper takes over the heartbeats before this agent's threads exit.
+        let successor = io.components.detach();
+        drop(heartbeat_thread);
+        hand_over_heartbeats(successor, &parts.heartbeats);
+        return Ok(Exit::Restarting);
+    }
+    // The heartbeat thread keeps renewing the lease, and nothing else would close the gates.
+    io.datapath.close();
+    io.components.isolate_groups();
+    if (node.is_superseded() || io.transport.is_superseded())
+        && let Err(error) = incarnation::mark_stale(&config.this.data_dir, *incarnation)
+    {
+        warn!(%error, "cannot mark `data_dir` as an outdated copy");
+    }
+    if let Ok(Exit::Stopped) = exit {
+        // The heartbeats end last, so that this member stays reachable until its groups have stopped.
+        let snapshot = Snapshot::capture(&node, io.datapath.state());
+        io.components.finish(snapshot).await;
+        drop(io);
+        drop(heartbeat_thread);
+    } else {
+        // The process is about to exit, and must not wait for a disk or a resource that hangs.
+        drop(heartbeat_thread);
+        std::mem::forget(io);
+    }
+    Ok(exit?)
+}
+
+/// Runs the event loop, and waits whenever it has nothing to do.
+async fn run(node: &mut Node, io: &mut Io<Linux>, heartbeat_event: AsyncFd<OwnedFd>) -> io::Result<Exit> {
+    let timer = Timer::new()?;
+    loop {
+        let Wait { deadline, inputs_from } = match node.turn(io) {
+            Turn::Continue => continue,
+            Turn::Wait(wait) => wait,
+            Turn::Exit(exit) => return Ok(exit),
+        };
+        timer.arm(Some(deadline))?;
+        let mut publish_at = Some(io.components.next_snapshot_at());
+        loop {
+            let input = async {
+                sleep_until(inputs_from).await;
+                io.components.input_ready().await;
+            };
+            // Raft and the channel share this thread, and a snapshot must not delay them.
+            let idle = async {
+                sleep_until(publish_at.unwrap_or(0)).await;
+                yield_now().await;
+            };
+            tokio::select! {
+                biased;
+                () = idle, if publish_at.is_some() => publish_at = None,
+                fired = timer.fired() => break fired?,
+                woken = timer::drain(&heartbeat_event) => break woken?,
+                () = input => break,
+            }
+            io.components.publish(|| Snapshot::capture(node, io.datapath.state()));
+        }
+        // A loop that is never idle publishes snapshots anyway.
+        if publish_at.is_some() && io.components.is_snapshot_overdue() {
+            io.components.publish(|| Snapshot::capture(node, io.datapath.state()));
+        }
+    }
+}
+
+async fn sleep_until(instant: u64) {
+    let left = instant.saturating_sub(clock::now());
+    if left > 0 {
+        sleep(Duration::from_nanos(left)).await;
+    }
+}
+
+/// Starts the heartbeat thread and, without BPF, the thread that acknowledges heartbeats.
+fn start_heartbeats(parts: &Parts, config: &Config) -> anyhow::Result<(HeartbeatSender, Option<Responder>)> {
+    let me = config.me().context("this machine has no [[voter]] section in the configuration")?;
+    let (timing, realtime, tables) = (config.shared.timing, config.this.realtime, parts.kernel.tables());
+    let addresses = |voter: &Voter| -> Vec<SocketAddr> {
+        voter.links.iter().map(|link| SocketAddr::new(link.address, config.shared.port)).collect()
+    };
+    let peers: Vec<_> = config.peers().map(|peer| (peer.id, addresses(peer))).collect();
+    let sockets = heartbeat::open_sockets(&addresses(me), &peers)?;
+    let start_responder =
+        || Responder::start(Arc::clone(&tables), &sockets, realtime.then_some(realtime::RESPONDER_PRIORITY));
+    let responder = (!parts.kernel.acknowledges_heartbeats()).then(start_responder).transpose()?;
+    let settings = HeartbeatConfig {
+        me: me.id,
+        incarnation: parts.incarnation,
+        is_node: me.role == Role::Node,
+        digest: config.digest as u32,
+        interval: timing.interval_ns,
+        hold: timing.hold_ns(),
+        sockets,
+        suspended_ns: clock::suspended_time(),
+        realtime,
+    };
+    Ok((HeartbeatSender::start(settings, tables, Arc::clone(&parts.heartbeats))?, responder))
+}
+
+fn hand_over_heartbeats(helper: Option<HelperProcess>, state: &HeartbeatState) {
+    let last = HandoverState {
+        sequence: state.sequence.load(Relaxed),
+        progress: state.progress.load(Relaxed),
+        term: state.term.load(Relaxed),
+        log_index: state.log_index.load(Relaxed),
+    };
+    if let Some(Err(error)) = helper.map(|helper| helper.hand_over(&last)) {
+        let error = anyhow::Error::new(error);
+        error!(%error, "cannot hand heartbeats to the restart helper; the lease will expire during the reload");
+    }
+}

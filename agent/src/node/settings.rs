@@ -1,0 +1,86 @@
+//! The configuration as the core has it.
+
+use std::collections::BTreeMap;
+
+use baton_cluster::{
+    command::GateRole,
+    core::{FAILURE_EXPIRES, GroupSettings, Mutations, Settings},
+    ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, Role, VoterId},
+    pair::PairSettings,
+};
+use baton_config::{Config, Fence, Group};
+use baton_node::RELEASE_TIMEOUT;
+
+/// A stop that takes all of its time ends its processes at last: it gets the time for that before its node is fenced.
+const STOP_GRACE: Nanos = 5_000 * MILLISECOND;
+
+/// The core's settings. `adopted` is the current state of the gates, `pair` the other node of a two-node cluster,
+/// and `has_gate` whether the kernel enforces the lease on this node.
+pub(super) fn of(
+    config: &Config,
+    incarnation: Incarnation,
+    adopted: BTreeMap<GroupId, (Epoch, GateRole)>,
+    pair: Option<PairSettings>,
+    has_gate: bool,
+) -> Settings {
+    let rooms = config.shared.voters.values().filter_map(|v| Some((v.id, v.capacity?.allocatable())));
+    Settings {
+        me: config.this.id,
+        role: config.me().map_or(Role::Arbiter, |me| me.role),
+        voters: config.shared.roles(),
+        groups: groups(config, has_gate),
+        capacities: rooms.collect(),
+        timing: config.shared.timing,
+        incarnation,
+        adopted,
+        pair,
+        pairs_with: pairs_with(config),
+        keys: config.key.fingerprints(&config.shared.name),
+        mutations: Mutations::default(),
+    }
+}
+
+/// Returns the core's settings for each group.
+pub fn groups(config: &Config, has_gate: bool) -> Vec<GroupSettings> {
+    let groups = config.shared.groups.values().map(|g| GroupSettings {
+        id: g.id.clone(),
+        nodes: g.nodes.clone(),
+        prefers: g.prefer.iter().map(|(v, score)| (*v, *score)).collect(),
+        stickiness: g.stickiness,
+        failback: g.failback,
+        failback_after: g.failback_delay_ns,
+        // Without a gate, a node serves its VIPs until they are removed, so it must not release a group before that.
+        exclusive_stop_timeout: g.stop_limit().or((!has_gate).then_some(0)),
+        migrates_live: g.resources.iter().any(|r| r.kind.migrates()),
+        storage: g.fence.iter().any(|fence| fence.is_awaited()),
+        disown_after: g
+            .stop_limit()
+            .filter(|_| g.fence.iter().any(|fence| fence.is_automatic()))
+            .map(|limit| limit.saturating_add(STOP_GRACE)),
+        constraints: g.constraints.clone(),
+        refused_for: if g.resources.is_empty() { FAILURE_EXPIRES } else { g.failure_timeout_ns },
+    });
+    groups.collect()
+}
+
+/// How long the agent may take to stop its groups, which stop concurrently. An agent that exits
+/// earlier would leave resources running that the next owner starts again.
+pub fn stop_timeout(config: &Config) -> Nanos {
+    let local = config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id));
+    local.filter_map(Group::stop_limit).max().unwrap_or(0).saturating_add(RELEASE_TIMEOUT)
+}
+
+/// The nodes with which `baton check` would let this machine be one of two.
+fn pairs_with(config: &Config) -> u16 {
+    let shared = &config.shared;
+    if shared.groups.values().any(|group| group.fence.contains(&Fence::Watchdog)) {
+        return 0;
+    }
+    let is_switched = |node: &VoterId| shared.fence_devices.iter().any(|device| device.nodes.contains_key(node));
+    shared
+        .voters
+        .keys()
+        .copied()
+        .filter(|node| *node != config.this.id && is_switched(node))
+        .fold(0, |mask, node| mask | node.bit())
+}

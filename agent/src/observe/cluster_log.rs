@@ -1,0 +1,46 @@
+//! Logs changes of the membership, and counts rejected log entries.
+
+use tracing::{debug, info, warn};
+
+use crate::components::{Component, Context, Event};
+use baton_cluster::{
+    command::ClusterEvent,
+    entry::{TieBreakerEntry, VotersEntry},
+};
+
+#[derive(Debug, Default)]
+pub struct ClusterLog {
+    rejected_entries: u64,
+}
+
+impl ClusterLog {
+    pub fn rejected_entries(&self) -> u64 {
+        self.rejected_entries
+    }
+}
+
+impl Component for ClusterLog {
+    fn on_event(&mut self, event: &Event, _context: &mut Context<'_>) {
+        let Event::Cluster(event) = event else { return };
+        match event {
+            ClusterEvent::EntryRejected(entry) => {
+                self.rejected_entries += 1;
+                debug!(entry, "Raft entry rejected by compare-and-set");
+            }
+            ClusterEvent::TieBreaker(TieBreakerEntry::Alone { node, other, left: false, .. }) => {
+                warn!(node = %node.name(), fenced = %other.name(), "continuing with one node after fencing");
+            }
+            ClusterEvent::TieBreaker(TieBreakerEntry::Alone { node, other, left: true, .. }) => {
+                info!(node = %node.name(), stopped = %other.name(), "continuing with one node after a clean shutdown");
+            }
+            ClusterEvent::TieBreaker(TieBreakerEntry::Pair) => info!("both nodes are in the cluster again"),
+            ClusterEvent::Voters(VotersEntry::Both) => {
+                info!("membership change in progress; old and new majority required")
+            }
+            ClusterEvent::Voters(VotersEntry::Settled) => {
+                info!("membership or lease change is in effect on all members")
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Collects the event histories of the other members, and serves this member's history to them.
+//!
+//! The work runs on the main thread. The real-time thread only relays small pages, one per peer at a time.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, timeout_at},
+};
+
+use baton_api::protocol::MissingMember;
+use baton_cluster::ids::VoterId;
+use baton_telemetry::{event::Event, history::History};
+
+/// The size of a page. Pages share the connection with Raft, so a large one would delay a failover.
+const PAGE_BYTES: usize = 32 << 10;
+/// Number of pages that are fetched from one member, newest first.
+const PAGES_MAX: usize = 32;
+/// The timeout of a whole collection.
+const COLLECT_TIME: Duration = Duration::from_secs(2);
+/// Number of messages that may wait for the main thread. More are dropped, and their requests time out.
+pub const INBOX_MAX: usize = 32;
+
+/// A message between the exchanges of two members.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EventMessage {
+    /// Requests the newest events whose sequence numbers are below `before`.
+    Request { number: u64, before: u64 },
+    /// The response to the request with this number.
+    Response { number: u64, page: Page },
+}
+
+/// Part of a member's history.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Page {
+    /// One event per line, as JSON. The real-time thread does not parse them.
+    lines: String,
+    /// The `before` of the next page, if there are older events.
+    next: Option<u64>,
+}
+
+impl Page {
+    fn of(history: &History, before: u64) -> Self {
+        let mut page = Self::default();
+        for event in history.since(0).iter().rev().filter(|event| event.seq() < before) {
+            let Some(line) = serde_json::to_string(&**event).ok().filter(|line| line.len() < PAGE_BYTES) else {
+                continue;
+            };
+            if page.lines.len() + line.len() >= PAGE_BYTES {
+                page.next = Some(event.seq() + 1);
+                break;
+            }
+            page.lines.extend([&*line, "\n"]);
+        }
+        page
+    }
+
+    /// Skips events of a kind that only a newer version knows.
+    fn events(&self) -> impl Iterator<Item = Event> {
+        self.lines.lines().filter_map(|line| serde_json::from_str(line).ok())
+    }
+}
+
+type Pending = BTreeMap<VoterId, (u64, oneshot::Sender<Page>)>;
+
+/// This member's end of the exchange.
+pub struct EventExchange {
+    history: History,
+    send: Box<dyn Fn(VoterId, EventMessage) + Send + Sync>,
+    last_number: AtomicU64,
+    pending: Mutex<Pending>,
+    /// Held during a collection, so that many clients cannot multiply the traffic.
+    collecting: tokio::sync::Mutex<()>,
+}
+
+impl EventExchange {
+    /// Creates the exchange. [`Self::serve`] must run for it to work.
+    pub fn new(history: History, send: impl Fn(VoterId, EventMessage) + Send + Sync + 'static) -> Self {
+        let (last_number, pending, collecting) = Default::default();
+        Self { history, send: Box::new(send), last_number, pending, collecting }
+    }
+
+    /// Handles the messages from the other members, until the core thread exits.
+    pub async fn serve(&self, mut inbox: mpsc::Receiver<(VoterId, EventMessage)>) {
+        while let Some((from, message)) = inbox.recv().await {
+            match message {
+                EventMessage::Request { number, before } => {
+                    (self.send)(from, EventMessage::Response { number, page: Page::of(&self.history, before) });
+                }
+                EventMessage::Response { number, page } => {
+                    let mut pending = self.pending();
+                    if pending.get(&from).is_some_and(|(expected, _)| *expected == number)
+                        && let Some((_, reply)) = pending.remove(&from)
+                    {
+                        // The collection may have timed out.
+                        drop(reply.send(page));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the events of `sources`, and the members whose events are missing or incomplete. Each source
+    /// comes with the reason why it cannot be asked, if there is one.
+    pub async fn collect(&self, sources: Vec<(VoterId, Option<&'static str>)>) -> (Vec<Event>, Vec<MissingMember>) {
+        let deadline = Instant::now() + COLLECT_TIME;
+        let missing =
+            |peer: VoterId, reason: &str| MissingMember { name: peer.name().to_string(), reason: reason.into() };
+        let Ok(_only) = timeout_at(deadline, self.collecting.lock()).await else {
+            return (
+                Vec::new(),
+                sources.iter().map(|(peer, _)| missing(*peer, "too many concurrent requests")).collect(),
+            );
+        };
+        let fetches = sources.into_iter().map(|(peer, obstacle)| async move {
+            let mut events = Vec::new();
+            let obstacle = match obstacle {
+                None => self.fetch(peer, deadline, &mut events).await.err(),
+                obstacle => obstacle,
+            };
+            (events, obstacle.map(|reason| missing(peer, reason)))
+        });
+        let (events, missing): (Vec<_>, Vec<_>) = futures::future::join_all(fetches).await.into_iter().unzip();
+        (events.into_iter().flatten().collect(), missing.into_iter().flatten().collect())
+    }
+
+    async fn fetch(&self, peer: VoterId, deadline: Instant, events: &mut Vec<Event>) -> Result<(), &'static str> {
+        let mut before = u64::MAX;
+        for _ in 0..PAGES_MAX {
+            let (number, (reply, response)) = (self.last_number.fetch_add(1, Relaxed), oneshot::channel());
+            self.pending().insert(peer, (number, reply));
+            (self.send)(peer, EventMessage::Request { number, before });
+            let Ok(Ok(page)) = timeout_at(deadline, response).await else { return Err("timed out") };
+            events.extend(page.events());
+            match page.next {
+                Some(next) => before = next,
+                None => return Ok(()),
+            }
+        }
+        Err("too many events; only the newest are shown")
+    }
+
+    fn pending(&self) -> MutexGuard<'_, Pending> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use baton_telemetry::notice::{Notice, NoticeKind};
+
+    #[tokio::test]
+    async fn a_history_is_fetched_in_pages_and_missing_members_are_named() {
+        let history = History::in_memory();
+        (0..200).for_each(|_| history.add(Notice::new(NoticeKind::QuorumLost, "x".repeat(1_000))));
+        let (relay, inbox) = mpsc::channel(INBOX_MAX);
+        let [responding, hung, older] = [1, 2, 3].map(VoterId);
+        // Messages to the responding member are looped back, so the exchange plays both parts.
+        let exchange = EventExchange::new(history, move |to, message| {
+            assert!(serde_json::to_vec(&message).unwrap().len() < 2 * PAGE_BYTES);
+            if to == responding {
+                relay.try_send((to, message)).unwrap();
+            }
+        });
+        let (events, missing) = tokio::select! {
+            collected = exchange.collect(vec![(responding, None), (hung, None), (older, Some("older"))]) => collected,
+            () = exchange.serve(inbox) => unreachable!(),
+        };
+        assert_eq!(events.iter().map(Event::seq).collect::<Vec<_>>(), (1..=200).rev().collect::<Vec<_>>());
+        assert_eq!(missing.iter().map(|member| &*member.reason).collect::<Vec<_>>(), ["timed out", "older"]);
+    }
+}

@@ -1,0 +1,156 @@
+//! Builds a group's part of the status report.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    components::{Components, Context},
+    lifecycle::withheld,
+    node::Snapshot,
+};
+use baton_api::status::{FenceStatus, GroupStatus, VipStatus};
+use baton_cluster::{
+    command::GateRole,
+    entry::{AdminFlag, Scope},
+    ids::{GroupId, VoterId},
+    message::Report,
+    placement::Ineligibility,
+    state::StayReason,
+};
+use baton_config::{Group, Vip};
+
+pub(super) fn report(components: &Components, context: &Context<'_>, group: &Group) -> GroupStatus {
+    let (snapshot, id) = (&**context.snapshot, &group.id);
+    let (cluster, name) = (snapshot.core.state(), |node: VoterId| snapshot.name(node));
+    let state = cluster.groups.get(id);
+    let owner = state.and_then(|state| state.owner);
+    let candidates = snapshot.core.explain(id).map(|explanation| explanation.candidates).unwrap_or_default();
+    let (eligible, ineligible): (Vec<_>, Vec<_>) = candidates.into_iter().partition(|node| node.ineligible.is_empty());
+    let node_checks = group.resources.iter().filter(|resource| group.decides_eligibility(resource));
+    let weighted_checks = group.tracks.iter().filter(|_| group.nodes.contains(&snapshot.me()));
+    let bans = cluster.directives.bans.get(id).into_iter().flatten();
+    let vip = |vip: &Vip| {
+        let device = vip.interface.get(&snapshot.me()).cloned().unwrap_or_default();
+        VipStatus {
+            address: format!("{}/{}", vip.address, vip.prefix),
+            present: snapshot.datapath.network.has(&device, vip.address),
+            claimed_by: components.conflicts.recent(snapshot.now(), vip.address),
+            waits_for: withheld::waits_for(snapshot, &vip.address),
+            device,
+        }
+    };
+    let mut status = GroupStatus {
+        name: id.to_string(),
+        owner: owner.map(name),
+        epoch: state.map_or(0, |state| state.epoch),
+        cause: state.filter(|state| state.since != 0).map(|state| state.cause),
+        reason: state.map(|state| state.reason).unwrap_or_default(),
+        moving_to: state.and_then(|state| state.movement).map(|movement| name(movement.to)),
+        draining_on: state.and_then(|state| state.drain).map(name),
+        last_move: components.moves.last(id).cloned(),
+        serving_here: matches!(snapshot.gate(id), GateRole::Owner { .. }) && snapshot.holds_lease(),
+        why: String::new(),
+        fence: fence(snapshot, id),
+        outdated: cluster
+            .storage
+            .get(id)
+            .into_iter()
+            .flat_map(|storage| storage.outdated.keys())
+            .copied()
+            .map(name)
+            .collect(),
+        stopped: cluster.stopped(id),
+        maintenance: cluster.admin_flags.contains(&AdminFlag::Maintenance(Scope::Group(id.clone()))),
+        bans: bans.map(|(node, until)| (name(*node), *until)).collect(),
+        returns_to: cluster
+            .directives
+            .temporary_moves
+            .get(id)
+            .map(|temporary| (name(temporary.origin), temporary.until)),
+        unmanaged: cluster.unmanaged(id).into_iter().collect(),
+        runs: Vec::from_iter(context.local_run(id)),
+        check_weights: reported(snapshot, id, |report| &report.checks),
+        node_checks: node_checks.map(|check| check.name.clone()).collect(),
+        weighted_checks: weighted_checks.map(|check| check.name.clone()).collect(),
+        checks: components.scores.failed_checks(group),
+        flapping: reported(snapshot, id, |report| &report.flapping),
+        probe: components.probes.status(snapshot, id),
+        vips: group.vips.iter().map(vip).collect(),
+        candidates: eligible.iter().filter(|node| Some(node.node) != owner).map(|node| name(node.node)).collect(),
+        obstacles: ineligible.into_iter().map(|node| (name(node.node), node.ineligible)).collect(),
+        unready: reported(snapshot, id, |report| &report.unready),
+    };
+    status.why = match (state, owner) {
+        (None, _) => "no leader has been elected since the group was configured".to_owned(),
+        (Some(_), None) => explain_no_owner(snapshot, id),
+        (Some(_), Some(owner)) => format!("{} is the owner{}", name(owner), explain_owner(snapshot, id, &status)),
+    };
+    status
+}
+
+/// Returns what each member's report lists for a group, by member name.
+fn reported<T: Clone>(
+    snapshot: &Snapshot,
+    group: &GroupId,
+    list: impl Fn(&Report) -> &Vec<(GroupId, T)>,
+) -> BTreeMap<String, T> {
+    let value = |member: &VoterId| {
+        let (_, value) = list(snapshot.core.report_of(*member)?).iter().find(|(id, _)| id == group)?;
+        Some((snapshot.name(*member), value.clone()))
+    };
+    snapshot.config().shared.voters.keys().filter_map(value).collect()
+}
+
+/// Returns the node that must be fenced before the group can start.
+fn fence(snapshot: &Snapshot, group: &GroupId) -> Option<FenceStatus> {
+    let writer = snapshot.core.state().unfenced(group)?;
+    let pending = snapshot.core.pending_fence(group).filter(|pending| pending.writer == writer);
+    Some(FenceStatus {
+        node: snapshot.name(writer.node),
+        epoch: writer.epoch,
+        waits_ns: pending.as_ref().map(|pending| snapshot.now().saturating_sub(pending.since)),
+        why: pending.and_then(|pending| pending.why),
+    })
+}
+
+/// Returns the words that follow "NODE is the owner".
+fn explain_owner(snapshot: &Snapshot, group: &GroupId, status: &GroupStatus) -> String {
+    let (core, is_mine) = (&snapshot.core, snapshot.owned_epoch(group).is_some());
+    if is_mine && status.serving_here {
+        let failed = status.probe.as_ref().filter(|probe| !probe.problems.is_empty());
+        let but = failed.map(|probe| format!(", but {} reports that {}", probe.by, probe.problems.join("; ")));
+        format!(" and holds a lease{}", but.unwrap_or_default())
+    } else if let Some(fence) = &status.fence {
+        let why = fence.why.as_ref().map_or_else(String::new, |why| format!(": {why}"));
+        format!(" and is waiting until {} is fenced{why}", fence.node)
+    } else if !is_mine {
+        String::new()
+    } else if core.settings().has_storage(group) && !core.state().storage.contains_key(group) {
+        " and is waiting until all members support fencing (check for members that are unreachable or run an older \
+         version)"
+            .to_owned()
+    } else if !snapshot.holds_lease() {
+        " but holds no lease, because no majority acknowledges its heartbeats".to_owned()
+    } else {
+        " but is releasing or stopping the group".to_owned()
+    }
+}
+
+fn explain_no_owner(snapshot: &Snapshot, group: &GroupId) -> String {
+    match snapshot.core.state().stay_reason(group) {
+        Some(StayReason::Owner(node)) => return format!("{} is in maintenance", snapshot.name(node)),
+        Some(reason) => return reason.to_string(),
+        None => {}
+    }
+    let mut nodes = snapshot.core.explain(group).map(|explanation| explanation.candidates).unwrap_or_default();
+    nodes.retain(|node| {
+        !node.ineligible.iter().any(|why| matches!(why, Ineligibility::Arbiter | Ineligibility::NotAllowed))
+    });
+    if nodes.is_empty() || nodes.iter().any(|node| node.ineligible.is_empty()) {
+        return "waiting for the leader to assign it".to_owned();
+    }
+    let reasons = nodes.iter().map(|node| {
+        let reasons: Vec<String> = node.ineligible.iter().map(ToString::to_string).collect();
+        format!("{}: {}", snapshot.name(node.node), reasons.join(", "))
+    });
+    format!("no node is eligible ({})", reasons.collect::<Vec<_>>().join("; "))
+}

@@ -1,0 +1,138 @@
+//! Logs when and why this node loses its lease, and when it regains it.
+
+use std::{fmt, io};
+
+use tracing::{info, warn};
+
+use crate::{
+    components::{Component, Context},
+    node::Snapshot,
+};
+use baton_cluster::{
+    ids::{Nanos, Role},
+    timing::majority,
+};
+use baton_config::duration;
+
+#[derive(Debug, Default)]
+pub struct LeaseLog {
+    held: bool,
+    lost_at: Option<Nanos>,
+    /// Whether a failure to send heartbeats has been logged.
+    cannot_send: bool,
+    disturbances: u64,
+}
+
+/// Why a lease ended.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Loss {
+    /// This machine stood still, and has just gone on.
+    Stall,
+    /// No majority is heard; these are silent.
+    CutOff(Vec<String>),
+    /// Most voters are heard, and do not acknowledge this node.
+    Unacknowledged,
+}
+
+impl Loss {
+    /// The next step for the operator.
+    const fn hint(&self) -> &'static str {
+        match self {
+            Self::Stall => "check the hypervisor, swap and load; `baton doctor` suggests a longer lease",
+            Self::CutOff(_) => "if they are running, check the backplane links, switch and firewalls",
+            Self::Unacknowledged => "check outgoing firewall rules; if this recurs, run `baton doctor`",
+        }
+    }
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Stall => f.write_str("this machine stalled for longer than the lease"),
+            Self::CutOff(silent) => write!(f, "cannot reach {}", silent.join(", ")),
+            Self::Unacknowledged => f.write_str("the other members do not acknowledge this node's heartbeats"),
+        }
+    }
+}
+
+/// Judges by when each other voter was last heard. A lease ends long after the last heartbeat of those who are gone.
+fn classify(now: Nanos, lease: Nanos, stalled_until: Option<Nanos>, heard: &[(String, Nanos)]) -> Loss {
+    if stalled_until.is_some_and(|until| now.saturating_sub(until) < lease / 4) {
+        return Loss::Stall;
+    }
+    let silent = heard.iter().filter(|(_, last)| now.saturating_sub(*last) > lease / 2);
+    let silent: Vec<String> = silent.map(|(name, _)| name.clone()).collect();
+    let all = heard.len() + 1;
+    if all - silent.len() < majority(all) { Loss::CutOff(silent) } else { Loss::Unacknowledged }
+}
+
+impl LeaseLog {
+    /// Returns how often the lease was lost although a majority was reachable.
+    pub fn disturbances(&self) -> u64 {
+        self.disturbances
+    }
+}
+
+impl Component for LeaseLog {
+    fn update(&mut self, context: &mut Context<'_>) {
+        let (snapshot, now) = (context.snapshot, context.snapshot.now());
+        let failure = send_failure(snapshot);
+        if !std::mem::replace(&mut self.cannot_send, failure.is_some())
+            && let Some(detail) = failure
+        {
+            warn!(detail, "cannot send heartbeats");
+        }
+        let held = snapshot.holds_lease();
+        if std::mem::replace(&mut self.held, held) == held || snapshot.core.settings().role != Role::Node {
+            return;
+        }
+        match self.lost_at.take() {
+            Some(lost) if held => info!(after = %duration::show_micros(now - lost), "lease regained"),
+            None if held => info!("lease acquired; this member is in contact with a majority"),
+            _ => {
+                let loss = cause(snapshot);
+                self.lost_at = Some(now);
+                self.disturbances += u64::from(!matches!(loss, Loss::CutOff(_)));
+                warn!(cause = loss.to_string(), hint = loss.hint(), "lease lost; this node has stopped serving");
+            }
+        }
+    }
+}
+
+/// Returns why the lease has ended, in the first snapshot without it.
+pub(super) fn cause(snapshot: &Snapshot) -> Loss {
+    let last_seen: Vec<_> = snapshot.peers().map(|peer| (snapshot.name(peer), snapshot.peer(peer).last_seen)).collect();
+    classify(snapshot.now(), snapshot.config().shared.timing.lease_ns, snapshot.datapath.stall_ended, &last_seen)
+}
+
+/// Returns why the kernel does not send this member's heartbeats, if it does not.
+pub(super) fn send_failure(snapshot: &Snapshot) -> Option<String> {
+    let errno = i32::try_from(snapshot.datapath.send_errno).ok().filter(|errno| *errno != 0)?;
+    let (error, port) = (io::Error::from_raw_os_error(errno), snapshot.config().shared.port);
+    let next = if error.kind() == io::ErrorKind::PermissionDenied {
+        format!("the local firewall drops outgoing UDP port {port}; allow UDP and TCP port {port} (`nft list ruleset`)")
+    } else {
+        "check the backplane with `ip -brief address` and `ip route`".to_owned()
+    };
+    Some(format!("this member cannot send heartbeats ({error}): {next}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEASE: Nanos = 100;
+
+    fn after(stall: Option<Nanos>, ages: [Nanos; 2]) -> Loss {
+        let heard = ["b", "arbiter"].into_iter().zip(ages).map(|(name, age)| (name.to_owned(), 1_000 - age));
+        classify(1_000, LEASE, stall, &heard.collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn each_loss_of_a_lease_has_its_cause() {
+        assert_eq!(after(None, [101, 102]), Loss::CutOff(vec!["b".to_owned(), "arbiter".to_owned()]));
+        assert_eq!(after(None, [900, 5]), Loss::Unacknowledged, "one that died long ago is not to blame");
+        assert_eq!(after(Some(990), [150, 150]), Loss::Stall);
+        assert_eq!(after(Some(900), [101, 102]), Loss::CutOff(vec!["b".to_owned(), "arbiter".to_owned()]));
+    }
+}

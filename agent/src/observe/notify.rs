@@ -1,0 +1,265 @@
+//! Calls the programs of `[[group.notify]]`, when a group's state on this node has changed.
+//!
+//! The state is derived from the agent's own status, and compared with the one that the programs were called for last, which outlives
+//! the agent in its run directory: a restart calls nobody again, and what changes while a program runs is made up for afterwards.
+
+use std::{collections::BTreeMap, fs, path::PathBuf, time::Duration};
+
+use tokio::{
+    sync::{oneshot, watch},
+    task::{JoinHandle, JoinSet},
+    time::{Instant, sleep, timeout},
+};
+use tracing::{info, warn};
+
+use crate::{lifecycle::active_config::ConfigStore, node::NodeHandle};
+use baton_api::status::{GroupStatus, StatusReport};
+use baton_cluster::{ids::Epoch, placement::Ineligibility};
+use baton_config::{Arguments, Config, Group, GroupState, Notify};
+use baton_host::process::ExitReason;
+use baton_resources::{ResourceInfo, command_runner::CommandRunner};
+use baton_telemetry::history::History;
+
+/// The status is asked for so often at most, and at least.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// So long must a fault last before anybody is notified: a lease may lapse for a moment.
+const FAULT_DELAY: Duration = Duration::from_secs(1);
+/// What keepalived says where a node has no score.
+const DEFAULT_PRIORITY: i32 = 100;
+
+/// What the programs of a group are called for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Change {
+    state: GroupState,
+    epoch: Epoch,
+}
+
+/// The task that looks after all groups that have somebody to notify.
+#[derive(Debug)]
+pub struct Notifications {
+    end: oneshot::Sender<()>,
+    task: JoinHandle<()>,
+}
+
+impl Notifications {
+    /// Begins to follow the groups' states.
+    pub fn start(store: ConfigStore, history: History, node: NodeHandle) -> Self {
+        let (end, ended) = oneshot::channel();
+        Self { end, task: tokio::spawn(run(store, history, node, ended)) }
+    }
+
+    /// Calls the programs for the end of the agent, after those that run.
+    pub async fn stop(self) {
+        // The task has ended where nobody is to be notified.
+        self.end.send(()).ok();
+        drop(self.task.await);
+    }
+}
+
+async fn run(store: ConfigStore, history: History, node: NodeHandle, mut ended: oneshot::Receiver<()>) {
+    let (mut configs, mut events) = (store.subscribe(), history.subscribe());
+    let (mut tasks, mut groups) = (JoinSet::new(), BTreeMap::<String, watch::Sender<Option<Change>>>::new());
+    // When each group's fault began, and whether there has been a quorum since the start.
+    let (mut faults, mut settled) = (BTreeMap::<String, Instant>::new(), false);
+    let mut config = None;
+    loop {
+        let current = store.config();
+        if config.replace(current.digest) != Some(current.digest) {
+            // Running programs finish first. The new tasks read the state that was notified last.
+            groups.clear();
+            while tasks.join_next().await.is_some() {}
+            for group in local_groups(&current) {
+                let (sender, changes) = watch::channel(None);
+                groups.insert(group.id.to_string(), sender);
+                tasks.spawn(run_on_changes(NotifyScripts::of(&current, group), changes));
+            }
+        }
+        if !groups.is_empty()
+            && let Ok(status) = timeout(MAX_POLL_INTERVAL, node.status()).await
+        {
+            settled |= status.quorum;
+            for group in status.groups.iter().filter(|_| settled) {
+                let Some((sender, state)) = groups.get(&group.name).zip(state(&status, group)) else { continue };
+                if state != GroupState::Fault {
+                    faults.remove(&group.name);
+                } else if faults.entry(group.name.clone()).or_insert_with(Instant::now).elapsed() < FAULT_DELAY {
+                    continue;
+                }
+                publish_change(sender, Change { state, epoch: group.epoch });
+            }
+        }
+        // An event only triggers the next read of the status.
+        let next = async {
+            sleep(MIN_POLL_INTERVAL).await;
+            drop(timeout(MAX_POLL_INTERVAL, events.recv()).await);
+        };
+        tokio::select! {
+            () = next, if !groups.is_empty() => {}
+            Ok(()) = configs.changed() => {}
+            _ = &mut ended => break,
+        }
+    }
+    let stop = Some(Change { state: GroupState::Stop, epoch: 0 });
+    for sender in groups.values() {
+        sender.send_replace(stop);
+    }
+    drop(groups);
+    while tasks.join_next().await.is_some() {}
+}
+
+/// A group that goes to another owner has another epoch, and is on standby here as before.
+fn publish_change(sender: &watch::Sender<Option<Change>>, change: Change) {
+    sender.send_if_modified(|known| {
+        let changed = known.map(|known| known.state) != Some(change.state);
+        *known = Some(change);
+        changed
+    });
+}
+
+/// How long [`Notifications::stop`] may take.
+pub fn stop_limit(config: &Config) -> Duration {
+    let at_stop = |group: &Group| -> u64 { group.notifies.iter().map(|n| n.timeout_ns).fold(0, u64::saturating_add) };
+    Duration::from_nanos(local_groups(config).map(at_stop).max().unwrap_or(0))
+}
+
+fn local_groups(config: &Config) -> impl Iterator<Item = &Group> {
+    let groups = config.shared.groups.values();
+    groups.filter(|group| !group.notifies.is_empty() && group.nodes.contains(&config.this.id))
+}
+
+/// What a group is on this node; `None` while it is neither one thing nor the other.
+fn state(status: &StatusReport, group: &GroupStatus) -> Option<GroupState> {
+    if group.owner.as_ref() == Some(&status.node) {
+        let lost = (!status.lease.held).then_some(GroupState::Fault);
+        return if group.serving_here { Some(GroupState::Owner) } else { lost };
+    }
+    // A node refuses a group while it stops it, too, which is no fault.
+    let broken =
+        group.runs.iter().filter(|on| on.node == status.node).any(|on| {
+            on.run.blocked.is_some() || on.run.resources.iter().any(|resource| resource.last_error.is_some())
+        });
+    let failed = |why: &Ineligibility| match why {
+        Ineligibility::Refuses => broken,
+        Ineligibility::InterfaceDown
+        | Ineligibility::Unready
+        | Ineligibility::CheckFailed
+        | Ineligibility::NoLease
+        | Ineligibility::Outdated => true,
+        _ => false,
+    };
+    let against = group.obstacles.get(&status.node).is_some_and(|reasons| reasons.iter().any(failed));
+    Some(if against || !status.quorum { GroupState::Fault } else { GroupState::Standby })
+}
+
+async fn run_on_changes(scripts: NotifyScripts, mut changes: watch::Receiver<Option<Change>>) {
+    // The last change is seen although the sender is gone.
+    while changes.changed().await.is_ok() {
+        let change = *changes.borrow_and_update();
+        if let Some(change) = change {
+            scripts.call(change).await;
+        }
+    }
+}
+
+/// The programs of one group.
+struct NotifyScripts {
+    group: String,
+    node: String,
+    priority: i32,
+    /// The state that they were called for last.
+    record: PathBuf,
+    scripts: Vec<(Notify, CommandRunner)>,
+}
+
+impl NotifyScripts {
+    fn of(config: &Config, group: &Group) -> Self {
+        let program = |notify: &Notify| {
+            let common = ResourceInfo::of_track(config, group, &notify.name);
+            let caller = CommandRunner::new(common.file("notify.log"), common.file("notify"));
+            (notify.clone(), caller.as_user(notify.user.clone()))
+        };
+        Self {
+            group: group.id.to_string(),
+            node: config.this.name.to_string(),
+            priority: group.prefer.get(&config.this.id).copied().unwrap_or(DEFAULT_PRIORITY),
+            record: config.this.run_dir.join(format!("{}.notified", group.id)),
+            scripts: group.notifies.iter().map(program).collect(),
+        }
+    }
+
+    /// Calls all that want to know of a state, one after the other, unless they were called for it last.
+    async fn call(&self, Change { state, epoch }: Change) {
+        if fs::read_to_string(&self.record).is_ok_and(|known| known == state.as_str()) {
+            return;
+        }
+        for (notify, caller) in self.scripts.iter().filter(|(notify, _)| notify.on.contains(&state)) {
+            let name = format!("{}/{}", self.group, notify.name);
+            let called = caller.call(self.command_line(notify, state), self.environment(notify, state, epoch));
+            match timeout(Duration::from_nanos(notify.timeout_ns), called).await {
+                Ok(Ok(answer)) if answer.ended == ExitReason::Code(0) => {
+                    info!(script = %name, state = %state.as_str(), "notify script completed")
+                }
+                Ok(Ok(answer)) => {
+                    warn!(script = %name, state = %state.as_str(), error = %answer.describe(), "notify script failed")
+                }
+                Ok(Err(error)) => warn!(script = %name, %error, "cannot run notify script"),
+                Err(_late) => {
+                    warn!(script = %name, state = %state.as_str(), "notify script timed out and was killed")
+                }
+            }
+        }
+        if let Err(error) = fs::write(&self.record, state.as_str()) {
+            warn!(
+                file = %self.record.display(),
+                %error,
+                "cannot record the notified state; notify scripts will run again after a restart"
+            );
+        }
+    }
+
+    fn command_line(&self, notify: &Notify, state: GroupState) -> Vec<String> {
+        let mut arguments = notify.command.clone();
+        if notify.arguments == Arguments::Keepalived {
+            let state = match state {
+                GroupState::Owner => "MASTER",
+                GroupState::Standby => "BACKUP",
+                GroupState::Fault => "FAULT",
+                GroupState::Stop => "STOP",
+            };
+            arguments.extend(["INSTANCE", &self.group, state, &self.priority.to_string()].map(str::to_owned));
+        }
+        arguments
+    }
+
+    /// Baton's variables, and those that agents of Pacemaker's alerts know.
+    fn environment(&self, notify: &Notify, state: GroupState, epoch: Epoch) -> Vec<(String, String)> {
+        let (task, code) = match state {
+            GroupState::Owner => ("start", "0"),
+            GroupState::Standby | GroupState::Stop => ("stop", "0"),
+            GroupState::Fault => ("monitor", "1"),
+        };
+        let epoch = epoch.to_string();
+        let given = notify.environment.iter().map(|(name, value)| (name.clone(), value.clone()));
+        [
+            ("BATON_GROUP", self.group.as_str()),
+            ("BATON_NODE", &self.node),
+            ("BATON_STATE", state.as_str()),
+            ("BATON_EPOCH", &epoch),
+            ("CRM_alert_kind", "resource"),
+            ("CRM_alert_version", "1.1.0"),
+            ("CRM_alert_node", &self.node),
+            ("CRM_alert_rsc", &self.group),
+            ("CRM_alert_task", task),
+            ("CRM_alert_interval", "0"),
+            ("CRM_alert_desc", if code == "0" { "ok" } else { "error" }),
+            ("CRM_alert_status", "0"),
+            ("CRM_alert_target_rc", "0"),
+            ("CRM_alert_rc", code),
+        ]
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into_iter()
+        .chain(given)
+        .collect()
+    }
+}

@@ -1,0 +1,104 @@
+//! The kernel side at the start: as a keeper has kept it, attached, or in memory where that is allowed.
+
+use anyhow::anyhow;
+use baton_ebpf::layout::SLOTS;
+use tracing::{info, warn};
+
+use crate::{lifecycle::vip_history, network::slots::GateSlots, stacks};
+use baton_cluster::ids::{GroupId, Incarnation, Role};
+use baton_config::{Config, Hook};
+use baton_keeper::HelperConnection;
+use baton_kernel::interfaces::Interfaces;
+use baton_kernel::{self as kernel, Chain, Kernel, KernelConfig, LinkConfig, LinkHook};
+
+/// The kernel side: BPF, or memory where that is allowed; as a keeper has kept it, if there is one. And which row of the gate is whose.
+pub(super) fn attach_or_adopt(
+    config: &Config,
+    incarnation: Incarnation,
+    interfaces: &Interfaces,
+    withheld: &vip_history::Withheld,
+    rows: &[GroupId],
+) -> anyhow::Result<(Kernel, Option<HelperConnection>, GateSlots)> {
+    let me = config.me().ok_or_else(|| anyhow!("this machine is not listed in a [[voter]] section"))?;
+    let links = interfaces.links.iter().zip(&me.links).map(|(device, link)| LinkConfig {
+        interface: device.clone(),
+        hook: match link.hook {
+            Hook::Auto => LinkHook::Auto,
+            Hook::Tc => LinkHook::Tc,
+            Hook::Xdp => LinkHook::Xdp,
+        },
+    });
+    let restart_helper = HelperConnection::connect(&config.this.run_dir);
+    let groups = || config.shared.groups.keys();
+    let before = restart_helper.as_ref().map_or(rows, |restart_helper| &restart_helper.hello().groups).to_vec();
+    let slots = GateSlots::preserving(&before, groups(), SLOTS as u32).unwrap_or_else(|| GateSlots::new(groups()));
+    // A row that had another group forgets it once its gate is closed.
+    let clear_reassigned_rows = |kernel: &Kernel| {
+        let others = slots.iter().filter(|(group, row)| before.get(*row as usize) != Some(group));
+        others.for_each(|(_, row)| kernel.tables().gates().clear(row));
+    };
+    let kernel_config = KernelConfig {
+        cluster: config.shared.name.clone(),
+        cluster_id: config.cluster_hash(),
+        node: config.this.name.to_string(),
+        bpffs: config.this.bpffs.clone(),
+        me: config.this.id,
+        voters: config.shared.voters.keys().copied().collect(),
+        key: config.key.heartbeat_key(&config.shared.name),
+        other_key: config.key.other().map(|key| key.heartbeat_key(&config.shared.name)),
+        port: config.shared.port,
+        incarnation,
+        links: links.collect(),
+        client_interfaces: interfaces.client_interfaces.clone(),
+        others: interfaces.others.clone(),
+        vips: stacks::vips(config, &slots, &interfaces.client_interfaces, withheld),
+        macs: if interfaces.client_interfaces.is_empty() { Vec::new() } else { stacks::macs(config, &slots) },
+        chain: Chain::Auto,
+        realtime: config.this.realtime,
+    };
+    interfaces.accept_macs(&kernel_config.macs);
+    if let Some(restart_helper) = restart_helper {
+        let hello = restart_helper.hello();
+        let is_kept = |row| hello.groups.get(row as usize).is_some_and(|group| slots.of(group) == Some(row));
+        match kernel::adopt(&kernel_config, hello.incarnation, is_kept) {
+            Ok(kernel) => {
+                info!(
+                    previous_incarnation = hello.incarnation,
+                    "resuming after reload; VIP traffic was not interrupted"
+                );
+                clear_reassigned_rows(&kernel);
+                return Ok((kernel, Some(restart_helper), slots));
+            }
+            Err(error) => {
+                warn!(
+                    error = %anyhow::Error::new(error),
+                    "cannot resume after reload; closing the gates and starting normally"
+                );
+            }
+        }
+        if let Err(error) = restart_helper.on_exit(|| ()) {
+            warn!(%error, "cannot monitor the restart helper");
+        }
+        restart_helper.stop();
+    }
+    match kernel::attach(&kernel_config) {
+        Ok(kernel) => {
+            clear_reassigned_rows(&kernel);
+            Ok((kernel, None, slots))
+        }
+        Err(error) if me.role == Role::Arbiter || config.this.unenforced_lease => {
+            warn!(
+                error = %anyhow::Error::new(error),
+                "BPF is unavailable; answering heartbeats in user space, without lease enforcement"
+            );
+            if !kernel_config.macs.is_empty() {
+                warn!("`virtual_mac` has no effect without BPF; groups use this machine's own MAC address");
+            }
+            Ok((kernel::in_memory(&kernel_config)?, None, slots))
+        }
+        Err(error) => Err(anyhow::Error::new(error).context(
+            "cannot enforce the lease without BPF (set `unenforced_lease = true` under [this] to run \
+                     without it, at the risk of two owners while an agent is paused)",
+        )),
+    }
+}

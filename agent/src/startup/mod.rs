@@ -1,0 +1,228 @@
+//! Starts the agent: prepares the process, attaches the BPF programs, and connects the components.
+
+mod instance_lock;
+mod kernel;
+mod panics;
+pub mod preflight;
+mod privileges;
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use anyhow::Context as _;
+use tokio::sync::{mpsc, oneshot};
+use tracing::{error, info, warn};
+
+use crate::{
+    admin::AdminService,
+    fencing::{device_tests, power_on::PowerOn},
+    health::{local, weighted_checks},
+    lifecycle::{
+        active_config::{ActiveConfig, ConfigStore},
+        early_reload,
+        executable::Executable,
+        reconfigure::{Reconfigurer, Targets},
+        reload::Reloader,
+        serve::{self, Next},
+        vip_history::VipHistory,
+    },
+    network::forwarded_flows::Sampler,
+    node::{self, NodeHandle},
+    observe::{
+        event_exchange::{self, EventExchange},
+        start_events,
+    },
+    peer_message::PeerMessage,
+    stacks::StackBuilder,
+};
+use baton_backplane::heartbeat::HeartbeatState;
+use baton_cluster::ids::Incarnation;
+use baton_config::Config;
+use baton_host::{
+    clock, rcu,
+    realtime::{self, PriorityBoost},
+};
+use baton_kernel::{Kernel, interfaces::Interfaces};
+use baton_quorum::{Formation, incarnation};
+use baton_resources::{
+    fencing::{
+        device::{Heartbeat, Heartbeats, PowerControl},
+        watchdog::Watchdog,
+    },
+    ocf::tools,
+};
+use baton_telemetry::{history::History, log, recorder::Recorder};
+
+/// Runs the agent until SIGTERM or SIGINT, or until it cannot continue. `config` was loaded from
+/// `file` for the member `name`, and a reload reads that file again.
+pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()> {
+    early_reload::block().context("cannot block SIGHUP")?;
+    let config = Arc::new(config);
+    let names = || config.shared.voters.values().map(|voter| (voter.id, Arc::clone(&voter.name)));
+    baton_cluster::names::register(names());
+    let executable = Executable::of_this_process()?;
+    if config.this.realtime {
+        realtime::lock_memory()?;
+    }
+    // Until the start is complete, at most a restart helper sends this member's heartbeats. The BPF
+    // verifier runs on this thread, which would get little CPU time on a busy machine.
+    let boost = config.this.realtime.then(PriorityBoost::begin).transpose()?;
+    panics::abort_on_panic();
+    let is_privileged = !privileges::drop_unneeded(&config);
+    log::start_writer_thread(config.this.realtime).context("cannot start the logging thread")?;
+    // A second agent would close the gates of the running one.
+    let _lock = instance_lock::acquire(&config.this.data_dir)?;
+    rcu::clean_up();
+    let interfaces = Interfaces::find(&config)?;
+    // A start without a network must not count. Otherwise an old copy of the data directory could
+    // reach the newest incarnation by failing repeatedly.
+    let incarnation = incarnation::advance(&config.this.data_dir)?;
+    info!(node = %config.this.name, id = %config.this.id, incarnation, "starting agent");
+    let health = Arc::new(local::LocalHealth::default());
+    health.check_network(&config);
+    let mut vip_history = VipHistory::read(&config.this.data_dir);
+    let withheld = vip_history.remove_stale(&config);
+    if let Err(error) = tools::install(&config.this.run_dir, executable.path()) {
+        warn!(%error, "cannot install the Pacemaker helper commands; OCF agents that call them will fail");
+    }
+    let (kernel, restart_helper, slots) =
+        kernel::attach_or_adopt(&config, incarnation, &interfaces, &withheld, vip_history.rows())?;
+    if config.this.realtime {
+        // The loader has read several megabytes of BTF.
+        realtime::trim_locked_memory()?;
+    }
+    vip_history.update(&config, slots.rows(), &withheld, false)();
+    early_reload::listen().context("cannot listen for SIGHUP")?;
+
+    let (kernel, vips_confirmed) = (Arc::new(kernel), vip_history.is_confirmed());
+    let store = ConfigStore::new(ActiveConfig { config: Arc::clone(&config), slots, withheld, vips_confirmed });
+    let history = History::open(&config.this.data_dir).context("cannot open the event history in `data_dir`")?;
+    history.track_groups(config.shared.groups.keys());
+    let recorder =
+        Recorder::start(config.this.id, names().collect(), history.clone()).context("cannot start the recorder")?;
+    let (node, inbox) = NodeHandle::new();
+    let heartbeat_state = Arc::new(HeartbeatState::default());
+    let heartbeats = heartbeats(&config, incarnation, &kernel);
+    let power = power_control(&config, &heartbeat_state, &heartbeats);
+    let watchdog = watchdog(&store, &kernel);
+    let stacks = StackBuilder {
+        gated: Arc::new({
+            let kernel = Arc::clone(&kernel);
+            move || kernel.gated_interfaces()
+        }),
+        notifier: node.notifier(),
+        exits: kernel.exit_monitor(),
+        power: power.clone(),
+        watchdog: watchdog.clone(),
+    };
+    let (event_inbox, event_messages) = mpsc::channel(event_exchange::INBOX_MAX);
+    let (formation, reloaded) = (Formation::default(), restart_helper.is_some());
+    let targets = Targets {
+        store: store.clone(),
+        node: node.clone(),
+        kernel: Arc::clone(&kernel),
+        client_interfaces: interfaces.client_interfaces.clone(),
+        stacks: stacks.clone(),
+        history: history.clone(),
+        recorder: recorder.clone(),
+    };
+    let parts = node::Parts {
+        store: store.clone(),
+        incarnation,
+        interfaces,
+        kernel,
+        restart_helper,
+        heartbeats: heartbeat_state,
+        power: power.clone(),
+        watchdog: watchdog.clone(),
+        stacks,
+        recorder: recorder.clone(),
+        formation: formation.clone(),
+        event_inbox,
+        node: node.clone(),
+    };
+    let (exit_sender, exit) = oneshot::channel();
+    let core_thread = node::spawn(parts, inbox, exit_sender).context("cannot start the core thread")?;
+    drop(boost);
+
+    let send_event = {
+        let node = node.clone();
+        move |to, message| node.send_message(to, &PeerMessage::Events(message))
+    };
+    let events = Arc::new(EventExchange::new(history.clone(), send_event));
+    let device_tests = Arc::new(device_tests::DeviceTests::new(&config));
+    let routers = Sampler::new(store.clone(), node.clone());
+    let reconfigurer = Arc::new(Reconfigurer::new(targets, vip_history));
+    let (reloads, reload_requests) = mpsc::unbounded_channel();
+    let service = Arc::new(AdminService {
+        store: store.clone(),
+        node: node.clone(),
+        history,
+        recorder: recorder.clone(),
+        events: Arc::clone(&events),
+        formation,
+        reloads,
+        device_tests: Arc::clone(&device_tests),
+        kept_off: power.kept_off.clone(),
+        routers: Arc::clone(&routers),
+        health: Arc::clone(&health),
+    });
+    let reloader = Reloader {
+        executable,
+        source: (file.to_owned(), name.map(str::to_owned)),
+        is_privileged,
+        node: node.clone(),
+        store: store.clone(),
+        reconfigurer: Arc::clone(&reconfigurer),
+        recorder: recorder.clone(),
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime
+        .spawn(PowerOn::new(Arc::clone(&config), power.clone(), heartbeats, Arc::clone(&health), node.clone()).run());
+    runtime.spawn(device_tests::run(Arc::clone(&config), power, device_tests, node.clone()));
+    runtime.spawn(local::monitor(health, store.clone()));
+    runtime.spawn(weighted_checks::run(store, node));
+    runtime.spawn(routers.run());
+    runtime.spawn(async move { events.serve(event_messages).await });
+    runtime.spawn(async move { reconfigurer.release_withheld_vips().await });
+    runtime.spawn_blocking(move || start_events::record(&config, reloaded, &recorder));
+    let next = runtime.block_on(serve::serve(service, &reloader, reload_requests, exit));
+    runtime.shutdown_background();
+    // A core thread that has not finished is stuck, and the process exits without it.
+    if core_thread.is_finished() && core_thread.join().is_err() {
+        error!("the core thread panicked");
+    }
+    match next? {
+        Next::Execute => Err(reloader.executable.execute()),
+        Next::Exit => {
+            watchdog.disarm_if_idle();
+            Ok(())
+        }
+    }
+}
+
+/// Gives the fence devices access to the heartbeat tables.
+fn heartbeats(config: &Config, incarnation: Incarnation, kernel: &Kernel) -> Heartbeats {
+    let (me, interval, tables) =
+        (config.this.id, Duration::from_nanos(config.shared.timing.interval_ns), kernel.tables());
+    Arc::new(move |node| {
+        if node == me {
+            return Some(Heartbeat { incarnation, age: Duration::ZERO, interval });
+        }
+        let peer = tables.peer_view(node);
+        let age = Duration::from_nanos(clock::now().saturating_sub(peer.last_seen));
+        (peer.last_seen != 0).then_some(Heartbeat { incarnation: peer.incarnation, age, interval })
+    })
+}
+
+fn power_control(config: &Config, state: &Arc<HeartbeatState>, heartbeats: &Heartbeats) -> PowerControl {
+    let state = Arc::clone(state);
+    let power = PowerControl::new(config, Arc::new(move |node| state.is_unreachable(node)), Arc::clone(heartbeats));
+    power.kept_off.refresh();
+    power
+}
+
+fn watchdog(store: &ConfigStore, kernel: &Kernel) -> Watchdog {
+    let (tables, peers, current) = (kernel.tables(), kernel.tables(), store.clone());
+    let same_configuration = move |node| peers.peer_view(node).digest == current.config().digest as u32;
+    Watchdog::new(&store.config(), move || tables.lease_end() > clock::now(), same_configuration)
+}

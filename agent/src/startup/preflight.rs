@@ -1,0 +1,129 @@
+//! Checks on this machine that an agent could start with a configuration, without changing anything.
+//!
+//! A reload runs these checks in the new binary before the old agent lets go.
+
+use std::{net::SocketAddr, path::PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use baton_backplane::heartbeat;
+
+use baton_cluster::ids::{Role, VoterId};
+use baton_config::{Config, Fence};
+use baton_host::{causes::causes, process::account, realtime::PriorityBoost};
+use baton_kernel::interfaces::Interfaces;
+
+/// The environment variable in which a running agent passes its [`Identity`] to the check.
+pub const RUNNING_AGENT: &str = "BATON_RUNNING_AGENT";
+
+/// The settings that a reload cannot change: the new agent would not find its state, or the other
+/// members would no longer recognize it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Identity {
+    cluster: String,
+    id: VoterId,
+    role: Option<Role>,
+    port: u16,
+    /// The public fingerprints of the cluster keys.
+    keys: Vec<u32>,
+    data_dir: PathBuf,
+    run_dir: PathBuf,
+    bpffs: PathBuf,
+    /// The digest of the shared configuration, which a reload may change.
+    #[serde(default)]
+    digest: Option<u64>,
+}
+
+impl Identity {
+    pub fn of(config: &Config) -> Self {
+        Self {
+            cluster: config.shared.name.clone(),
+            id: config.this.id,
+            role: config.me().map(|me| me.role),
+            port: config.shared.port,
+            keys: config.key.fingerprints(&config.shared.name),
+            data_dir: config.this.data_dir.clone(),
+            run_dir: config.this.run_dir.clone(),
+            bpffs: config.this.bpffs.clone(),
+            digest: Some(config.digest),
+        }
+    }
+
+    /// Describes each setting that differs in `new`.
+    fn changes(&self, new: &Self) -> Vec<String> {
+        let shares_key = self.keys.iter().any(|key| new.keys.contains(key));
+        let changes = [
+            ("the cluster name", self.cluster != new.cluster),
+            ("the id of this member", self.id != new.id),
+            ("the role of this member", self.role != new.role),
+            ("`port`", self.port != new.port),
+            ("the cluster key (use `baton key` to rotate it)", self.cluster == new.cluster && !shares_key),
+            ("`data_dir`", self.data_dir != new.data_dir),
+            ("`run_dir`", self.run_dir != new.run_dir),
+            ("`bpffs`", self.bpffs != new.bpffs),
+        ];
+        let changed = changes.into_iter().filter(|(_, changed)| *changed);
+        changed
+            .map(|(what, _)| format!("a reload cannot change {what}; revert the change, or stop and start the agent"))
+            .collect()
+    }
+}
+
+/// Returns what would prevent the start, as far as an unprivileged user can check.
+pub fn check_start(config: &Config) -> Vec<String> {
+    let mut errors = Vec::new();
+    if let Some(group) = &config.this.status_group {
+        match account::lookup_group(group) {
+            Ok(Some(_)) => {}
+            Ok(None) => {
+                errors.push(format!("`status_group` {group:?} does not exist; create the group or fix the name"))
+            }
+            Err(error) => errors.push(format!("cannot look up `status_group` {group:?}: {error}")),
+        }
+    }
+    let mut local = config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id));
+    if local.any(|group| group.fence.contains(&Fence::Watchdog)) && !config.this.watchdog.exists() {
+        let path = config.this.watchdog.display();
+        errors.push(format!("watchdog device {path} does not exist; load its driver or change `watchdog`"));
+    }
+    errors.extend(Interfaces::find(config).err().map(|error| format!("{error:#}")));
+    errors
+}
+
+/// Returns everything that would prevent a reload.
+pub fn check_reload(config: &Config) -> Vec<String> {
+    let mut errors = check_start(config);
+    errors.extend(Interfaces::find(config).iter().flat_map(|interfaces| check_kernel(config, interfaces)));
+    errors.extend(running_agent().iter().flat_map(|running| running.changes(&Identity::of(config))));
+    errors
+}
+
+/// Whether a reload leaves the shared configuration as it is. An upgrade from a version that does not say so is assumed to.
+pub fn is_unchanged(config: &Config) -> bool {
+    running_agent().and_then(|running| running.digest).is_none_or(|digest| digest == config.digest)
+}
+
+/// An agent of an earlier version passes no identity.
+fn running_agent() -> Option<Identity> {
+    serde_json::from_str(&std::env::var(RUNNING_AGENT).ok()?).ok()
+}
+
+/// The checks that need the agent's privileges.
+fn check_kernel(config: &Config, interfaces: &Interfaces) -> Vec<String> {
+    let mut errors = Vec::new();
+    if config.this.realtime {
+        errors.extend(PriorityBoost::begin().err().map(|error| causes(&error)));
+    }
+    let links = config.me().iter().flat_map(|me| &me.links).map(|link| link.address).collect::<Vec<_>>();
+    for ip in links {
+        errors.extend(heartbeat::bind(SocketAddr::new(ip, config.shared.port)).err().map(|error| causes(&error)));
+    }
+    let needs_bpf = config.me().is_some_and(|me| me.role == Role::Node) && !config.this.unenforced_lease;
+    if needs_bpf {
+        let virtual_macs = config.shared.groups.values().any(|group| group.virtual_mac.is_some());
+        let validated =
+            baton_kernel::validate(interfaces.links.iter().chain(&interfaces.client_interfaces), virtual_macs);
+        errors.extend(validated.err().map(|error| causes(&error)));
+    }
+    errors
+}
