@@ -1,4 +1,4 @@
-//! What the agents tell one another over the channel: the messages of their cores, and what a planned move hands over.
+//! The messages that agents exchange over the channel.
 
 use std::{
     collections::BTreeMap,
@@ -21,86 +21,78 @@ use baton_config::Sections;
 use baton_kernel::Flow;
 use baton_telemetry::{recorder::MoveRequest, run::GroupRun};
 
-/// Flows in one letter: some 100 bytes each. What else the receiver's core has to do gets its turn in between.
+/// The most flows in one message, at about 100 bytes each. The receiver's core thread can do other
+/// work between messages.
 pub const FLOWS_MAX: usize = 512;
-/// Things that wait on the board; older ones go.
+/// The most handovers in the inbox. The oldest are dropped first.
 const HANDOVERS_MAX: usize = 512;
 
-/// One letter.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[expect(clippy::large_enum_variant, reason = "most messages are the core's, and a box would allocate for each")]
 pub enum PeerMessage {
-    /// Of core to core.
     Core(Message),
-    /// Flows without connections (UDP) that the old owner of a group goes on serving, for the new one to steer back.
+    /// The connectionless (UDP) flows that the old owner keeps serving, which the new owner must
+    /// steer back to it.
     Flows {
-        /// The group.
         group: GroupId,
-        /// The epoch that the old owner gave up.
+        /// The old owner's epoch.
         epoch: Epoch,
-        /// Some of them.
         flows: Vec<Flow>,
-        /// Whether these are the last.
+        /// Whether this message completes the list.
         last: bool,
     },
-    /// What the resources of the owner know, for the target's.
+    /// The state that the owner's resources pass to those on the target of a planned move.
     #[serde(rename = "knowledge")]
     Handover {
-        /// The group.
         group: GroupId,
-        /// The planned move.
+        /// The log index of the planned move.
         movement: Index,
-        /// Each resource by its name; what it is, the resource itself says.
+        /// The state of each resource, by name, in a format that the resource defines.
         resources: BTreeMap<String, String>,
-        /// Why the group must not go now: something that a resource knows would be lost.
+        /// Why the group must not move now, if a resource would lose state.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         refused: Option<String>,
     },
-    /// What the sender's configuration has, key by key: for a voter that has another one.
+    /// The sender's configuration digests, for a member whose configuration differs.
     Configuration {
-        /// Its digest, as heartbeats carry it.
+        /// The overall digest, as in heartbeats.
         digest: u32,
         /// The digest of each key.
         sections: Sections,
     },
-    /// An operator on the sender's machine asks something of this node.
+    /// A request from an operator on the sender's machine.
     #[serde(rename = "mend")]
     ResourceRequest {
-        /// The sender's number of it.
+        /// The request ID, which the sender chooses.
         number: u64,
-        /// What.
         #[serde(rename = "mend")]
         request: ResourceRequest,
     },
-    /// How does a group run there? For nodes whose report says that they tell it.
+    /// Requests the state of a group's resources. Sent only to nodes that support it.
     #[serde(rename = "ask_run")]
     RunQuery {
-        /// The sender's number of the question.
+        /// The request ID, which the sender chooses.
         number: u64,
-        /// The group.
         group: GroupId,
     },
-    /// The answer to that.
+    /// The response to [`Self::RunQuery`].
     #[serde(rename = "run")]
     RunReply {
-        /// The number of the question.
         number: u64,
-        /// How it runs; none: nothing of it has run there.
+        /// `None` if the group has never run on the sender.
         run: Option<GroupRun>,
     },
-    /// The answer to [`Self::ResourceRequest`].
+    /// The response to [`Self::ResourceRequest`].
     #[serde(rename = "mended")]
     ResourceReply {
-        /// The number of the request.
         number: u64,
-        /// What is done, or why not.
+        /// What was done, or why it was not.
         answer: Result<String, String>,
     },
-    /// Who answers for these VIPs? Sent only to agents that say that they know it.
+    /// Sent only to agents that support it.
     #[serde(rename = "who_has")]
     ProbeRequest(ProbeRequest),
-    /// The answer to that.
     #[serde(rename = "heard")]
     ProbeReply(ProbeReply),
     /// Whether the sender's groups are served. Like the next two, it is sent only to agents that can read it.
@@ -111,39 +103,33 @@ pub enum PeerMessage {
     Events(EventMessage),
 }
 
-/// The owner of a group asks who answers for its VIPs on the receiver's front.
+/// An owner's request to probe its VIPs on the receiver's client network.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeRequest {
-    /// The group.
     pub group: GroupId,
-    /// The epoch in which it is served.
     pub epoch: Epoch,
-    /// The asker's number of it.
+    /// The request ID, which the sender chooses.
     pub number: u64,
     /// Whether to send echo requests as well.
     #[serde(default)]
     pub ping: bool,
-    /// Some of its VIPs.
     pub addresses: Vec<IpAddr>,
 }
 
-/// Who answered.
+/// The response to a [`ProbeRequest`], whose group, epoch and number it repeats.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeReply {
-    /// The group.
     pub group: GroupId,
-    /// The epoch that was asked about.
     pub epoch: Epoch,
-    /// The number of the question.
     pub number: u64,
-    /// The Ethernet addresses that claimed each VIP; those that the receiver's front does not have are missing.
+    /// The MAC addresses that answered for each VIP. VIPs that could not be probed are omitted.
     pub found: Vec<(IpAddr, Vec<[u8; 6]>)>,
     /// The VIPs that were pinged, and whether each answered.
     #[serde(default)]
     pub pinged: Vec<(IpAddr, bool)>,
 }
 
-/// What arrived and somebody waits for: the executor's thread, for the driver's.
+/// Passes received handovers from the core thread to the reconcilers that wait for them.
 #[derive(Debug, Default)]
 pub struct HandoverInbox {
     received: Mutex<Received>,
@@ -155,11 +141,11 @@ struct Received {
     handover: Vec<(GroupId, Index, Handover)>,
 }
 
-/// What the resources of a group's owner know, each by its name; or why the group must not go.
+/// The state of the owner's resources, by name, or why the group must not move.
 pub type Handover = Result<BTreeMap<String, String>, String>;
 
 impl HandoverInbox {
-    /// What the owner's resources know has come.
+    /// Stores a handover, which replaces any earlier one of the group.
     pub fn put(&self, group: GroupId, movement: Index, handover: Handover) {
         let mut received = self.lock();
         received.handover.retain(|(known, ..)| *known != group);
@@ -169,19 +155,19 @@ impl HandoverInbox {
         self.arrived.notify_waiters();
     }
 
-    /// Waits for it, and takes it.
-    pub async fn take(&self, group: &GroupId, movement: Index, within: Duration) -> Option<Handover> {
-        self.wait(within, |received| {
+    /// Waits for the handover of a move, and removes it. Returns `None` on timeout.
+    pub async fn take(&self, group: &GroupId, movement: Index, timeout: Duration) -> Option<Handover> {
+        self.wait(timeout, |received| {
             let found = received.handover.iter().position(|(known, of, _)| known == group && *of == movement)?;
             Some(received.handover.swap_remove(found).2)
         })
         .await
     }
 
-    async fn wait<T>(&self, within: Duration, mut take: impl FnMut(&mut Received) -> Option<T>) -> Option<T> {
+    async fn wait<T>(&self, timeout: Duration, mut take: impl FnMut(&mut Received) -> Option<T>) -> Option<T> {
         let arrival = async {
             loop {
-                // Registered before the look: what comes in between is not missed.
+                // Register before checking, so that an arrival in between is not missed.
                 let mut arrived = pin!(self.arrived.notified());
                 arrived.as_mut().enable();
                 if let Some(found) = take(&mut self.lock()) {
@@ -190,10 +176,10 @@ impl HandoverInbox {
                 arrived.await;
             }
         };
-        tokio::time::timeout(within, arrival).await.ok()
+        tokio::time::timeout(timeout, arrival).await.ok()
     }
 
-    /// Lists hold no invariant that a panic elsewhere could break.
+    /// Poisoning is ignored, because a panic cannot leave the list inconsistent.
     fn lock(&self) -> MutexGuard<'_, Received> {
         self.received.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -220,10 +206,10 @@ mod tests {
         });
         tokio::task::yield_now().await;
         handovers.put(web(), 2, Ok(BTreeMap::new()));
-        let knows = Ok(BTreeMap::from([("haproxy".to_owned(), "all".to_owned())]));
-        handovers.put(web(), 3, knows.clone());
-        assert_eq!(waiter.await.unwrap(), Some(knows));
-        assert_eq!(handovers.take(&web(), 3, Duration::ZERO).await, None, "it was taken");
+        let state = Ok(BTreeMap::from([("haproxy".to_owned(), "all".to_owned())]));
+        handovers.put(web(), 3, state.clone());
+        assert_eq!(waiter.await.unwrap(), Some(state));
+        assert_eq!(handovers.take(&web(), 3, Duration::ZERO).await, None, "a handover is returned only once");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Looks after the connections that this node's own programs have to a VIP.
+//! Handles the connections from processes on this node to a VIP.
 
 use std::{
     collections::BTreeSet,
@@ -16,14 +16,13 @@ use baton_netlink::{NetlinkError, conntrack, sock_diag::TcpSockets};
 /// The shortest interval between two listings of the sockets.
 const LIST_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The state of the local clients' connections.
 #[derive(Debug)]
 pub(super) struct LocalClients {
     settings: MoveSettings,
     all_vips: BTreeSet<IpAddr>,
-    /// The VIPs to which local programs were connected at the last listing, and when the next one is due.
+    /// The VIPs that had local clients at the last listing, and when the next listing is due.
     connected: (BTreeSet<IpAddr>, Instant),
-    /// The VIPs that this node has come to serve alone since the last check.
+    /// The VIPs that this node has begun to serve without steering since the last check.
     taken_over: BTreeSet<IpAddr>,
 }
 
@@ -39,7 +38,7 @@ impl LocalClients {
         self.settings.is_active() || !self.taken_over.is_empty()
     }
 
-    /// Follows a change of a group's gate.
+    /// Handles a change of a group's gate.
     pub(super) fn role_changed(&mut self, group: GroupId, vips: BTreeSet<IpAddr>, role: GateRole) {
         // A reload may have added VIPs.
         self.all_vips.extend(&vips);
@@ -58,7 +57,6 @@ impl LocalClients {
         self.update_settings();
     }
 
-    /// The periodic check.
     pub(super) fn check(&mut self) {
         self.update_settings();
         match reset_orphans(&std::mem::take(&mut self.taken_over)) {
@@ -79,11 +77,12 @@ impl LocalClients {
     }
 }
 
-/// Resets the connections to these VIPs whose other end was on another node. An idle client would never notice otherwise.
+/// Resets the connections to these VIPs whose server was on another node. An idle client would
+/// otherwise never notice the failover.
 fn reset_orphans(vips: &BTreeSet<IpAddr>) -> Result<usize, NetlinkError> {
     if vips.is_empty() {
         return Ok(0);
     }
-    // A connection that is translated to a container has no second socket here either.
+    // A connection that is translated to a container has no server socket here either.
     TcpSockets::open()?.reset_without_server(vips, || conntrack::count_translated(vips).is_ok_and(|count| count == 0))
 }

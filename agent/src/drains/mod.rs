@@ -38,27 +38,23 @@ use baton_kernel::Kernel;
 use baton_netlink::{NetlinkError, conntrack, sock_diag::TcpSockets};
 use baton_node::{GroupEvent, Input};
 
-/// How often the flows are looked at.
+/// The interval between checks of the draining flows.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Of the time, connections are counted for so small a part at most: one in so many.
+/// Counting connections takes at most one part in this many of the thread's time.
 const COUNT_SHARE: u64 = 20;
-/// How long the resets of connections may take to leave.
+/// The time allowed for TCP resets to be transmitted.
 const RESET_FLUSH_TIME: Duration = Duration::from_millis(20);
-/// The thread's stack: memory may be locked.
+/// The stack is small because the process may lock its memory.
 const STACK_BYTES: usize = 256 << 10;
 
-/// A drain to watch.
 #[derive(Clone, Debug)]
 pub struct Drain {
-    /// The group.
     pub group: GroupId,
     /// The epoch whose flows drain.
     pub epoch: Epoch,
-    /// The group's row in the gate.
+    /// The group's slot in the gate table.
     pub slot: u32,
-    /// The group's VIPs.
     pub vips: BTreeSet<IpAddr>,
-    /// How long it may take, ns.
     pub timeout: Nanos,
 }
 
@@ -70,15 +66,12 @@ enum Task {
     Role(GroupId, BTreeSet<IpAddr>, GateRole),
 }
 
-/// The handle of the thread, which ends with it.
+/// The handle of the thread, which exits when the last handle is dropped.
 #[derive(Clone, Debug)]
 pub struct Drains(mpsc::Sender<Task>);
 
 impl Drains {
-    /// Starts the thread. To be called from a thread of ordinary priority, in the agent's network namespace.
-    ///
-    /// # Errors
-    /// A thread that cannot be started.
+    /// Starts the thread. The caller must be in the agent's network namespace.
     pub fn start(config: &Config, kernel: Arc<Kernel>, node: NodeHandle) -> io::Result<Self> {
         let local_clients = LocalClients::new(config);
         let (sender, tasks) = mpsc::channel();
@@ -87,23 +80,22 @@ impl Drains {
         Ok(Self(sender))
     }
 
-    /// Watches a drain from now on; it takes the place of an earlier one of the group.
+    /// Starts watching a drain, which replaces any earlier drain of the group.
     pub fn begin(&self, drain: Drain) {
-        // The thread ends only with the last handle.
+        // The thread runs for as long as a handle exists.
         self.0.send(Task::Begin(drain)).ok();
     }
 
-    /// Resets the connections of a group that was lost, unless it is back by then.
+    /// Resets the connections of a lost group, unless the group has returned by then.
     pub fn lost(&self, lost: LostGroup) {
         self.0.send(Task::LostGroup(lost)).ok();
     }
 
-    /// The gate of a group has a new role.
     pub fn role_changed(&self, group: GroupId, vips: BTreeSet<IpAddr>, role: GateRole) {
         self.0.send(Task::Role(group, vips, role)).ok();
     }
 
-    /// The group drains here no more.
+    /// Stops watching a group's drain.
     pub fn end(&self, group: GroupId) {
         self.0.send(Task::End(group)).ok();
     }
@@ -172,7 +164,8 @@ impl DrainWorker {
 
     fn reset_stale_connections(&self, lost: &LostGroup, sockets: &mut Option<TcpSockets>) {
         let closed = || self.kernel.tables().gates().state(lost.slot).1 == GateRole::Closed;
-        // Closed before and after the list is made: then none of them is of the group's next time here.
+        // If the gate is closed both before and after the listing, no listed connection belongs to
+        // a later epoch on this node.
         let cleared = opened(sockets).and_then(|open| if closed() { open.reset_if(&lost.vips, closed) } else { Ok(0) });
         match cleared {
             Ok(0) => {}
@@ -217,7 +210,7 @@ fn counters(kernel: &Kernel, slot: u32) -> Counters {
     Counters { new_flows: row.new_steered, packets: row.drained, last_packet_at: row.drained_at }
 }
 
-/// The socket to the kernel, which is opened when it is first needed and again after an error.
+/// Returns the netlink socket, which is opened on first use and after an error.
 fn opened(sockets: &mut Option<TcpSockets>) -> Result<&mut TcpSockets, NetlinkError> {
     match sockets {
         Some(open) => Ok(open),
@@ -225,7 +218,7 @@ fn opened(sockets: &mut Option<TcpSockets>) -> Result<&mut TcpSockets, NetlinkEr
     }
 }
 
-/// Counts the connections, wherever they end.
+/// Counts both local and translated connections.
 fn count_connections(sockets: &mut Option<TcpSockets>, vips: &BTreeSet<IpAddr>) -> Result<usize, NetlinkError> {
     let count = opened(sockets)?.count_connections(vips);
     if count.is_err() {

@@ -1,7 +1,8 @@
-//! Kernel settings that the detour of a planned move needs on both nodes, for as long as the move lasts.
+//! The kernel settings that steering needs on both nodes during a planned move.
 //!
-//! A steered packet is injected at the VIP's front, where a strict `rp_filter` drops it if its client is behind another
-//! front. And a reply to one of this node's own programs comes from a VIP that this node has too, which takes `accept_local`.
+//! A steered packet is injected on the VIP's interface, where a strict `rp_filter` drops it if its
+//! client is behind another interface. A reply to a local client comes from a VIP that this node
+//! also has, which requires `accept_local`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,12 +37,13 @@ struct Participation {
     has_local_clients: bool,
 }
 
-/// What was changed. It is kept in a file, so that the next agent undoes it after a crash.
+/// The changed settings. They are stored in a file, so that the next agent reverts them after a
+/// crash.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Changes {
     /// The former value of each sysctl.
     sysctls: BTreeMap<String, i64>,
-    /// The VIPs to which local programs connect from one of the node's own addresses, and that address.
+    /// The source address with which local clients connect to each VIP.
     sources: BTreeMap<IpAddr, IpAddr>,
 }
 
@@ -55,7 +57,7 @@ pub(super) struct MoveSettings {
 }
 
 impl MoveSettings {
-    /// Undoes what an earlier agent has left.
+    /// Reverts the changes that a previous agent left behind.
     pub(super) fn new(config: &Config) -> Self {
         let file = config.this.run_dir.join("move-settings.json");
         let left = fs::read(&file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -78,7 +80,8 @@ impl MoveSettings {
         self.parts.remove(group);
     }
 
-    /// Sets what the moves need and restores the rest. Local programs have connections to the addresses in `connected`.
+    /// Applies the settings that the moves need, and restores the others. `connected` has the VIPs
+    /// with local clients.
     pub(super) fn apply(&mut self, connected: &BTreeSet<IpAddr>) {
         for part in self.parts.values_mut() {
             part.has_local_clients |= part.vips.iter().any(|vip| vip.is_ipv4() && connected.contains(vip));

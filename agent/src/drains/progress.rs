@@ -8,7 +8,8 @@ use baton_cluster::{
     ids::{MILLISECOND, Nanos},
 };
 
-/// How long no new flow must have arrived. The neighbors learn of the new owner meanwhile.
+/// A drain lasts until no new flow has arrived for this long. Neighbors learn the new owner's MAC
+/// address during this time.
 const QUIET_PERIOD: Nanos = 1_000 * MILLISECOND;
 
 /// The gate's counters for the draining group.

@@ -1,7 +1,7 @@
-//! Has the connections reset that a group leaves behind when another node takes it over.
+//! Resets the connections that remain on this node after a group has failed over.
 //!
-//! They can never continue. If the group returned, a leftover socket would also answer its client's
-//! next connection from the same port.
+//! Such connections can never continue. If the group returned, a leftover socket would also answer
+//! its client's next connection from the same port.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +22,7 @@ pub struct LostGroup {
     pub vips: BTreeSet<IpAddr>,
 }
 
-/// Requests one reset for each change of owner.
+/// Requests one reset for each new epoch.
 #[derive(Debug, Default)]
 pub struct StaleConnections {
     handled: BTreeMap<GroupId, Epoch>,

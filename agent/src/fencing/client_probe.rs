@@ -103,7 +103,7 @@ impl ProbePlan {
             &present.iter().map(|(link, _)| (link.name.clone(), link.index)).collect::<Vec<_>>(),
         );
         let outcomes = join_all(present.iter().map(|(link, plan)| self.probe(link, plan, &links))).await;
-        let failed = |error: &NetlinkError| debug!(%error, "cannot probe a front interface");
+        let failed = |error: &NetlinkError| debug!(%error, "cannot probe a client interface");
         let outcomes: Vec<Outcome> = outcomes.into_iter().filter_map(|done| done.inspect_err(failed).ok()).collect();
         let client_side = match outcomes.iter().filter_map(|outcome| outcome.target_answered).max() {
             Some(true) => ClientSide::Proven,
@@ -128,11 +128,12 @@ impl ProbePlan {
         let own = address::list(&mut socket, link.index)?.into_iter().filter(|own| !own.unusable);
         let own = own.filter_map(|own| if let IpAddr::V6(ip) = own.ip { Some(ip) } else { None });
         let source = own.max_by_key(Ipv6Addr::is_unicast_link_local);
-        // An address that cannot be asked for is left out, because silence would look like a missing owner.
+        // An address that cannot be probed is skipped, because the missing reply would look like a
+        // missing owner.
         let can_probe = |ip: &&IpAddr| ip.is_ipv4() || source.is_some();
         let vips: Vec<&IpAddr> = plan.vips.iter().filter(can_probe).collect();
-        let question = |ip: &IpAddr| Frame::probe(*ip, mac, source.unwrap_or(Ipv6Addr::UNSPECIFIED));
-        let frames: Vec<Frame> = vips.iter().copied().chain(targets.iter().filter(can_probe)).map(question).collect();
+        let request = |ip: &IpAddr| Frame::probe(*ip, mac, source.unwrap_or(Ipv6Addr::UNSPECIFIED));
+        let frames: Vec<Frame> = vips.iter().copied().chain(targets.iter().filter(can_probe)).map(request).collect();
         let sender = PacketSocket::open(link.index)?;
         let listeners = [Listener::open(link.index, Family::Arp)?, Listener::open(link.index, Family::Advertisements)?];
 

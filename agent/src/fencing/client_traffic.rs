@@ -1,4 +1,5 @@
-//! Whether anybody at all is heard on the fronts: where nobody answers for a VIP, it may be this machine that is cut off.
+//! Detects any traffic on the client interfaces. If no machine answers for a VIP, this node may be
+//! the one that is disconnected.
 
 use std::{
     fs, io,
@@ -8,31 +9,31 @@ use std::{
 use socket2::{Domain, Protocol, Socket, Type};
 use tracing::debug;
 
-/// Frames received so far, by this thread's network (proc_net(5)).
+/// The interface statistics of this thread's network namespace; see proc_net(5).
 const COUNTERS: &str = "/proc/thread-self/net/dev";
-/// All hosts on a link (RFC 4291, 2.7.1); nearly all answer there.
+/// The all-nodes multicast address (RFC 4291, 2.7.1). Nearly all hosts reply to it.
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-/// An echo request (RFC 4443, 4.1); the kernel puts the checksum in.
+/// An echo request (RFC 4443, 4.1). The kernel fills in the checksum.
 const ECHO: [u8; 8] = [128, 0, 0, 0, 0, 0, 0, 1];
 
-/// What the fronts had received when somebody began to listen.
+/// The number of packets that each interface had received at the start of a probe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TrafficCounters(Vec<(String, u64)>);
 
 impl TrafficCounters {
-    /// Asks everybody on these devices for a word, and begins to listen.
-    pub fn start(devices: &[(String, u32)]) -> Self {
-        let before = devices.iter().filter_map(|(name, _)| Some((name.clone(), received(name)?))).collect();
-        for (name, index) in devices {
+    /// Reads the counters, and pings all hosts on these interfaces to provoke traffic.
+    pub fn start(interfaces: &[(String, u32)]) -> Self {
+        let before = interfaces.iter().filter_map(|(name, _)| Some((name.clone(), received(name)?))).collect();
+        for (name, index) in interfaces {
             if let Err(error) = ping_all_nodes(name, *index) {
-                // Without IPv6 there is still what others say by themselves.
-                debug!(device = name, %error, "nobody can be asked on a front");
+                // Without IPv6, unsolicited traffic still counts.
+                debug!(interface = name, %error, "cannot ping all hosts on the interface");
             }
         }
         Self(before)
     }
 
-    /// Whether any of the interfaces has received a frame since.
+    /// Returns whether any interface has received a packet since the start.
     pub fn any_received(&self) -> bool {
         self.0.iter().any(|(name, before)| received(name).is_some_and(|now| now > *before))
     }
@@ -45,14 +46,13 @@ fn ping_all_nodes(name: &str, index: u32) -> io::Result<()> {
     socket.send_to(&ECHO, &SocketAddrV6::new(ALL_NODES, 0, 0, index).into()).map(drop)
 }
 
-/// Frames that a device has received.
 fn received(name: &str) -> Option<u64> {
-    received_by(&fs::read_to_string(COUNTERS).ok()?, name)
+    parse_received(&fs::read_to_string(COUNTERS).ok()?, name)
 }
 
-fn received_by(table: &str, name: &str) -> Option<u64> {
+fn parse_received(table: &str, name: &str) -> Option<u64> {
     let row = table.lines().find_map(|line| line.trim_start().strip_prefix(name)?.strip_prefix(':'))?;
-    // Bytes come first.
+    // The first column counts bytes.
     row.split_whitespace().nth(1)?.parse().ok()
 }
 
@@ -63,9 +63,9 @@ mod tests {
     #[test]
     fn the_packet_count_of_an_interface_is_parsed() {
         let table = "Inter-|   Receive\n face |bytes    packets errs\n    lo: 100 3 0 0\n eth0.5: 7 8 0\n  eth0:12345 678 0 0 0\n";
-        assert_eq!(received_by(table, "eth0"), Some(678));
-        assert_eq!(received_by(table, "eth0.5"), Some(8));
-        assert_eq!(received_by(table, "eth"), None);
+        assert_eq!(parse_received(table, "eth0"), Some(678));
+        assert_eq!(parse_received(table, "eth0.5"), Some(8));
+        assert_eq!(parse_received(table, "eth"), None);
         assert!(received("lo").is_some());
     }
 }

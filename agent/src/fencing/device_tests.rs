@@ -15,15 +15,16 @@ use baton_config::Config;
 use baton_host::clock;
 use baton_resources::fencing::device::{Power, PowerControl};
 
-/// How often a device is tried that was well, and one that was not.
+/// The interval between tests after a success, and after a failure.
 const TEST_INTERVAL: Duration = Duration::from_secs(300);
 const RETRY_INTERVAL: Duration = Duration::from_secs(20);
-/// So many failures in a row count: a controller may be busy, or take one session at a time.
+/// The number of consecutive failures before a device is reported. A controller may be busy, or
+/// accept only one session at a time.
 const FAILURES: u32 = 2;
-/// Nodes begin so much apart: they may all try one device.
+/// The offset between the nodes' first tests, because they may share a device.
 const STAGGER: Duration = Duration::from_secs(2);
 
-/// What came of the last trials, by device.
+/// The result of the last test of each device.
 #[derive(Debug)]
 pub struct DeviceTests(Mutex<BTreeMap<String, DeviceTest>>);
 
@@ -34,7 +35,6 @@ struct DeviceTest {
 }
 
 impl DeviceTests {
-    /// Those of a configuration; nothing was tried yet.
     pub fn new(config: &Config) -> Self {
         let test = |device: &baton_config::FenceDevice| {
             let status = FenceDeviceStatus::untested(device, &config.shared);
@@ -43,13 +43,14 @@ impl DeviceTests {
         Self(Mutex::new(config.shared.fence_devices.iter().map(test).collect()))
     }
 
-    /// How the devices are, by name.
+    /// Returns the status of the devices, sorted by name.
     pub fn report(&self) -> Vec<FenceDeviceStatus> {
         let tests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         tests.values().map(|test| test.status.clone()).collect()
     }
 
-    /// Notes what came of a trial. A failure that is not `certain` counts only when it repeats. Returns whether the trial passed.
+    /// Records the result of a test, and returns whether it passed. A failure that is not `certain`
+    /// is reported only if it repeats.
     fn record(&self, device: &str, outcome: Result<(), String>, certain: bool) -> bool {
         let mut tests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(test) = tests.get_mut(device) else { return true };
@@ -73,10 +74,10 @@ impl DeviceTests {
     }
 }
 
-/// Looks after them until the agent ends.
+/// Tests the devices periodically until the agent exits.
 pub async fn run(config: Arc<Config>, power: PowerControl, tests: Arc<DeviceTests>, node: NodeHandle) {
     let me = config.this.id;
-    // Only nodes fence, and nobody itself.
+    // Arbiters do not fence, and a node never fences itself.
     let fences = config.me().is_some_and(|me| !me.interfaces.is_empty());
     let mut tasks = JoinSet::new();
     for device in config.shared.fence_devices.iter().filter(|d| fences && d.nodes.keys().any(|node| *node != me)) {
@@ -104,7 +105,7 @@ impl Tester {
     async fn test(&self, name: &str, node: &NodeHandle) {
         let devices = &self.power.devices;
         let outcome = devices.test(name).await;
-        // Whether an "off" is true shows only once the node runs.
+        // A false "off" can be detected only while the node is known to be running.
         let reported_off = outcome.iter().flatten().filter(|(_, power)| *power == Power::Off);
         let off: Vec<_> = reported_off.filter_map(|(node, _)| Some(self.config.shared.voter_named(node)?.id)).collect();
         let outcome = outcome.map(drop).map_err(|failure| failure.to_string());
@@ -138,7 +139,7 @@ mod tests {
         let tests = DeviceTests(Mutex::new([("ipmi".to_owned(), DeviceTest { status, failures: 0 })].into()));
         let error = || tests.report()[0].error.clone();
         assert!(!tests.record("ipmi", Err("no answer".into()), false));
-        assert_eq!(error(), None, "it may have been busy");
+        assert_eq!(error(), None, "a single failure is tolerated");
         assert!(!tests.record("ipmi", Err("no answer".into()), false));
         assert_eq!(error().as_deref(), Some("no answer"));
         assert!(tests.record("ipmi", Ok(()), false));

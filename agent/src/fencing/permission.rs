@@ -1,7 +1,8 @@
-//! The permission of one of two machines to fence the other (docs/internals/safety.md, rule 12): a file that no boot outlives, nor a sleep.
+//! A node's permission to fence the other node of a pair (docs/internals/safety.md, rule 12).
 //!
-//! It says that this machine has been a part of the pair since it booted. One that was fenced, and comes back, has none: what it does not
-//! know of the log it must learn from the other.
+//! The permission is a file that a reboot or a suspend invalidates. It proves that this node has
+//! been part of the pair since it booted. A node that returns after being fenced has no permission,
+//! and must first get the missing log entries from the other node.
 
 use std::{
     fs, io,
@@ -11,63 +12,56 @@ use std::{
 use baton_cluster::ids::{Incarnation, MILLISECOND, Nanos};
 use baton_host::{clock, files::write_atomic, process};
 
-/// Two clocks are not read at one instant.
+/// The suspended time is the difference of two clocks, which cannot be read at the same instant.
 const TOLERANCE: Nanos = 10 * MILLISECOND;
 
-/// The file, and whether it holds.
 #[derive(Debug)]
 pub struct FencePermission {
     path: PathBuf,
     boot: String,
-    /// How long the machine had slept when this agent started.
-    slept: Nanos,
+    /// How long the machine had been suspended when this agent started.
+    suspended_ns: Nanos,
     incarnation: Incarnation,
     granted: bool,
 }
 
 impl FencePermission {
-    /// That of the agent's start, as an earlier agent of this boot has left it.
-    ///
-    /// # Errors
-    /// The boot has no name.
+    /// Reads the permission that a previous agent has stored since the last boot.
     pub fn open(run_dir: &Path, incarnation: Incarnation) -> io::Result<Self> {
         let path = run_dir.join("may-fence");
         let mut permission =
-            Self { path, boot: process::boot()?, slept: clock::suspended_time(), incarnation, granted: false };
+            Self { path, boot: process::boot()?, suspended_ns: clock::suspended_time(), incarnation, granted: false };
         permission.granted = fs::read_to_string(&permission.path).is_ok_and(|text| permission.is_valid(&text));
         Ok(permission)
     }
 
-    /// Whether this machine may fence the other.
     pub const fn is_granted(&self) -> bool {
         self.granted
     }
 
-    /// Gives it, or takes it back; where the file cannot be written there is none.
-    ///
-    /// # Errors
-    /// The file system's.
-    pub fn set(&mut self, on: bool) -> io::Result<()> {
+    /// Grants or revokes the permission. After an error, the permission is not granted.
+    pub fn set(&mut self, granted: bool) -> io::Result<()> {
         self.granted = false;
-        if on {
-            let text = format!("{} {} {}\n", self.boot, self.slept, self.incarnation);
+        if granted {
+            let text = format!("{} {} {}\n", self.boot, self.suspended_ns, self.incarnation);
             write_atomic(&self.path, text.as_bytes())?;
         } else if let Err(error) = fs::remove_file(&self.path)
             && error.kind() != io::ErrorKind::NotFound
         {
             return Err(error);
         }
-        self.granted = on;
+        self.granted = granted;
         Ok(())
     }
 
-    /// Whether a permission is of this boot, of before any sleep, and not from a later start: then the data folder is an old copy.
+    /// Returns whether a stored permission is from this boot, with no suspend since. A later
+    /// incarnation invalidates it too, because the data directory is then an old copy.
     fn is_valid(&self, text: &str) -> bool {
         let mut parts = text.split_whitespace();
         let boot = parts.next() == Some(&self.boot);
-        let slept = parts.next().and_then(|slept| slept.parse::<Nanos>().ok());
+        let suspended_ns = parts.next().and_then(|text| text.parse::<Nanos>().ok());
         let start = parts.next().and_then(|start| start.parse::<Incarnation>().ok());
-        boot && slept.is_some_and(|slept| slept.abs_diff(self.slept) < TOLERANCE)
+        boot && suspended_ns.is_some_and(|stored| stored.abs_diff(self.suspended_ns) < TOLERANCE)
             && start.is_some_and(|start| start <= self.incarnation)
     }
 }
@@ -78,22 +72,23 @@ mod tests {
 
     #[test]
     fn the_permission_survives_a_restart_but_not_a_reboot_a_suspend_or_an_old_data_dir() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let open = |incarnation| FencePermission::open(dir.path(), incarnation).expect("opened");
+        let dir = tempfile::tempdir().unwrap();
+        let open = |incarnation| FencePermission::open(dir.path(), incarnation).unwrap();
         assert!(!open(1).is_granted());
-        open(3).set(true).expect("given");
+        open(3).set(true).unwrap();
         assert!(open(4).is_granted() && !open(2).is_granted());
 
         let file = dir.path().join("may-fence");
-        let text = fs::read_to_string(&file).expect("read");
-        let slept = text.split_whitespace().nth(1).expect("how long it slept");
-        for other in [text.replacen('-', "_", 1), text.replace(&format!(" {slept} "), " 5000000000000 "), String::new()]
+        let text = fs::read_to_string(&file).unwrap();
+        let suspended_ns = text.split_whitespace().nth(1).unwrap();
+        for other in
+            [text.replacen('-', "_", 1), text.replace(&format!(" {suspended_ns} "), " 5000000000000 "), String::new()]
         {
-            fs::write(&file, other).expect("written");
+            fs::write(&file, other).unwrap();
             assert!(!open(4).is_granted());
         }
-        open(4).set(true).expect("given");
-        open(4).set(false).expect("taken back");
+        open(4).set(true).unwrap();
+        open(4).set(false).unwrap();
         assert!(!open(4).is_granted());
     }
 }

@@ -39,7 +39,6 @@ pub struct PowerOn {
 }
 
 impl PowerOn {
-    /// Creates the task.
     pub fn new(
         config: Arc<Config>,
         power: PowerControl,

@@ -1,9 +1,8 @@
-//! Takes guests and containers off the network where a gate would let nothing pass: they have addresses of their own, which no gate holds.
-//! Not where the next owner waits until this node has stopped the group.
+//! Disconnects guests and containers from the network whenever their group may not be served here.
 //!
-//! ```text
-//! driver ── which groups must be silent ──► thread ── netlink ──► the host's ends of their devices
-//! ```
+//! They have their own addresses, which the gate does not cover. The event loop reports which
+//! groups must be isolated, and this thread disables their host-side interfaces over netlink.
+//! Groups whose next owner waits until this node has stopped them need no isolation.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,44 +22,42 @@ use baton_host::repeats::Repeats;
 use baton_netlink::guest_ports::GuestPorts;
 use baton_resources::Isolate;
 
-/// After a round in which something was switched, or could not be, the next one comes so soon.
+/// The delay after a pass that changed an interface or failed to.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// While a group must be silent it is looked again at least as often: a start that was under way may have come to its end.
+/// The longest interval between passes while a group is isolated. A start that was in progress may
+/// have created an interface.
 const MAX_INTERVAL: Duration = Duration::from_secs(2);
-/// How long the end may take.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
-/// The thread's stack: memory may be locked.
+/// The stack is small because the process may lock its memory.
 const STACK_BYTES: usize = 256 << 10;
 
 enum IsolatorCommand {
-    /// A group must be silent here, or need not be any more.
+    /// Sets whether a group is isolated.
     Isolate(GroupId, bool),
-    /// All must be, for good. Answered once they are.
+    /// Isolates all groups permanently, and replies when that is done.
     IsolateAllAndExit(SyncSender<()>),
     /// A reload has added a group with these resources, or removed it.
     SetResources(GroupId, Vec<Arc<dyn Isolate>>),
 }
 
-/// The handle of the thread. There is none where nothing could be isolated.
+/// The handle of the thread. No thread is started if there is nothing to isolate.
 #[derive(Debug)]
 pub struct Isolator {
-    /// What was told last of each group that is isolated.
+    /// The last state that was sent to the thread for each group.
     last_sent: BTreeMap<GroupId, bool>,
     groups: BTreeSet<GroupId>,
     commands: Option<Sender<IsolatorCommand>>,
 }
 
 impl Isolator {
-    /// What runs of groups that are not adopted is off the network until they are stopped, which is their agent's first work.
-    ///
-    /// # Errors
-    /// The kernel's, when there can be no thread.
+    /// Starts the thread. Groups that are not `adopted` are isolated immediately, and their
+    /// reconcilers then stop them.
     pub fn start(stacks: &BTreeMap<GroupId, Stack>, adopted: &BTreeSet<GroupId>) -> io::Result<Self> {
         let groups = stacks.iter().map(|(id, stack)| (id.clone(), isolated_resources(stack)));
         Self::with_resources(groups.filter(|(_, resources)| !resources.is_empty()).collect(), adopted)
     }
 
-    /// Follows a reload that has added, changed or removed a group.
+    /// Applies a reload that has added, changed or removed a group.
     pub fn reconfigure(&mut self, group: &GroupId, stack: Option<&Stack>) -> io::Result<()> {
         let resources = stack.map(isolated_resources).unwrap_or_default();
         // A reload cannot change the isolated resources of an existing group.
@@ -100,25 +97,26 @@ impl Isolator {
         Ok(Self { last_sent: isolated, groups: names, commands: Some(commands) })
     }
 
-    /// Tells which groups must be silent, where that has changed. Never waits.
+    /// Sends the thread any change in which groups must be isolated. Never blocks.
     pub fn update(&mut self, isolated: impl Fn(&GroupId) -> bool) {
         let Some(commands) = &self.commands else { return };
         for id in &self.groups {
             let isolated = isolated(id);
             if self.last_sent.get(id) != Some(&isolated) {
                 self.last_sent.insert(id.clone(), isolated);
-                // A thread that has ended has panicked, which was printed.
+                // Sending fails only if the thread has panicked, which is already logged.
                 commands.send(IsolatorCommand::Isolate(id.clone(), isolated)).ok();
             }
         }
     }
 
-    /// Ends the thread, and leaves everything as it is: to the next agent, which is about to start.
+    /// Stops the thread and leaves the interfaces unchanged for the next agent.
     pub fn detach(&mut self) {
         self.commands = None;
     }
 
-    /// Takes all that still runs off the network, and waits for that, up to [`END`]: no agent follows the lease any more.
+    /// Isolates all groups, because no agent will watch the lease. Waits for at most
+    /// [`SHUTDOWN_TIMEOUT`].
     pub fn shutdown(&mut self) {
         let Some(commands) = self.commands.take() else { return };
         let (done, end) = sync_channel(1);
@@ -146,7 +144,8 @@ impl Drop for Isolator {
 struct Worker {
     groups: BTreeMap<GroupId, Vec<Arc<dyn Isolate>>>,
     isolated: BTreeMap<GroupId, bool>,
-    /// A device is off. It may be there before the guest that speaks through it, and has to be on for it.
+    /// Whether any interface is disabled. An interface may exist before its guest does, and must
+    /// then be enabled for it.
     any_disconnected: bool,
     /// Consecutive failures to list the interfaces.
     listing: Repeats,
@@ -171,14 +170,14 @@ impl Worker {
                 Err(RecvTimeoutError::Disconnected) => return,
             };
             pause = RETRY_INTERVAL;
-            for commands in std::iter::once(first).chain(commands.try_iter()) {
-                match commands {
+            for command in std::iter::once(first).chain(commands.try_iter()) {
+                match command {
                     IsolatorCommand::Isolate(id, isolated) => drop(self.isolated.insert(id, isolated)),
                     IsolatorCommand::SetResources(id, resources) => drop(self.groups.insert(id, resources)),
                     IsolatorCommand::IsolateAllAndExit(done) => {
                         self.isolated = self.groups.keys().map(|id| (id.clone(), true)).collect();
                         self.reconcile();
-                        // Whoever waits may have given up.
+                        // The caller may have timed out.
                         done.send(()).ok();
                         return;
                     }
@@ -187,10 +186,10 @@ impl Worker {
         }
     }
 
-    /// Switches what has to be switched. Returns whether something was, or could not be.
+    /// Enables and disables interfaces as needed. Returns whether any change was made or failed.
     fn reconcile(&mut self) -> bool {
-        let mut ends = match GuestPorts::list() {
-            Ok(ends) => ends,
+        let mut ports = match GuestPorts::list() {
+            Ok(ports) => ports,
             Err(error) => {
                 if self.listing.failed() {
                     error!(%error, "cannot list the interfaces of guests and containers; will retry");
@@ -201,14 +200,14 @@ impl Worker {
         if let Some(failures) = self.listing.recovered() {
             info!(failures, "listed the interfaces of guests and containers");
         }
-        self.any_disconnected = ends.any_disabled();
+        self.any_disconnected = ports.any_disabled();
         let mut unsettled = false;
         for (id, isolated) in self.isolated.iter().filter(|(_, isolated)| **isolated || self.any_disconnected) {
             for resource in self.groups.get(id).into_iter().flatten() {
                 let object = resource.object();
-                let devices = resource.interfaces(&mut ends);
-                let switched =
-                    devices.and_then(|devices| ends.set_enabled(&devices, !isolated).map_err(io::Error::other));
+                let interfaces = resource.interfaces(&mut ports);
+                let switched = interfaces
+                    .and_then(|interfaces| ports.set_enabled(&interfaces, !isolated).map_err(io::Error::other));
                 let repeats = self.switching.entry((object.to_string(), *isolated)).or_default();
                 let failures = if switched.is_ok() { repeats.recovered() } else { None };
                 match switched {
@@ -244,7 +243,7 @@ mod tests {
 
     use super::*;
 
-    /// Counts how often it is asked, and speaks through no device.
+    /// A guest without interfaces that counts how often they are requested.
     #[derive(Default)]
     struct Guest(AtomicU32);
 
@@ -266,23 +265,23 @@ mod tests {
         let resources = guests.iter().map(|guest| vec![Arc::clone(guest) as Arc<dyn Isolate>]);
         let groups = [web.clone(), db.clone()].into_iter().zip(resources).collect();
         let mut isolator = Isolator::with_resources(groups, &BTreeSet::from([web.clone()])).unwrap();
-        // What is adopted is left alone until something is known.
+        // An adopted group is not isolated before the first update.
         assert_eq!(isolator.last_sent, BTreeMap::from([(db.clone(), true)]));
-        let asked = Mutex::new(0);
+        let calls = Mutex::new(0);
         isolator.update(|id| {
-            *asked.lock().unwrap() += 1;
+            *calls.lock().unwrap() += 1;
             *id == db
         });
-        assert_eq!((*asked.lock().unwrap(), &isolator.last_sent), (2, &BTreeMap::from([(db, true), (web, false)])));
+        assert_eq!((*calls.lock().unwrap(), &isolator.last_sent), (2, &BTreeMap::from([(db, true), (web, false)])));
         let before = guests[0].0.load(SeqCst);
         drop(isolator);
-        // The thread may be slower than the end waits for.
+        // The thread may take longer than the shutdown timeout.
         for _ in 0..3_000 {
             if guests[0].0.load(SeqCst) > before {
                 return;
             }
             std::thread::sleep(Duration::from_millis(10));
         }
-        panic!("it is not looked for at the end");
+        panic!("the adopted group was not isolated at shutdown");
     }
 }

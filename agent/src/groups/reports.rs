@@ -220,7 +220,8 @@ impl ReportTranslator {
         job
     }
 
-    /// Marks a replica as outdated that has missed writes although the storage driver did not ask.
+    /// Marks a replica as outdated that has missed writes without a request from the storage
+    /// resource.
     fn outdate(&mut self, core: &Core, group: GroupId, replica: VoterId) {
         // The log does not list groups whose storage needs no fence.
         if core.state().storage.get(&group).is_some_and(|storage| !storage.outdated.contains_key(&replica)) {

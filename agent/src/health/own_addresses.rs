@@ -24,7 +24,7 @@ type Subnet = (String, String);
 /// The networks in which this node has had an address since the agent started.
 #[derive(Debug, Default)]
 pub struct OwnAddresses {
-    /// Whether an address has come or gone since the last evaluation.
+    /// Whether an address was added or removed since the last evaluation.
     changed: bool,
     had: BTreeSet<Subnet>,
     /// When the evaluation is repeated, to see whether a missing address has come back.

@@ -16,21 +16,18 @@ use baton_resources::{
     check::{CheckState, Prober, RiseFall},
 };
 
-/// For how long a failure of a check is remembered.
+/// The period over which failures are counted to detect flapping.
 pub const FLAP_WINDOW: Nanos = 600_000 * MILLISECOND;
-/// A check that has failed so often in this time comes and goes.
+/// A check is flapping if it has failed this many times within [`FLAP_WINDOW`].
 const FLAP_THRESHOLD: usize = 3;
 
-/// A check changed its verdict about this node, or comes and goes.
+/// A change in the result of a weighted check, or in its flapping state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckResult {
-    /// The group.
     pub group: GroupId,
-    /// The check.
     pub name: String,
-    /// Whether it holds here; else why not.
     pub outcome: Result<(), String>,
-    /// How often it has failed of late, if that is too often; else 0.
+    /// The number of recent failures if the check is flapping, and otherwise 0.
     pub flaps: usize,
 }
 
@@ -78,12 +75,13 @@ async fn run_check(group: GroupId, track: Track, prober: Prober, node: NodeHandl
     }
 }
 
-/// When a check has failed of late.
+/// The times of a check's recent failures.
 #[derive(Debug, Default)]
 struct Failures(VecDeque<Nanos>);
 
 impl Failures {
-    /// How often it has failed of late, if that is too often; else 0.
+    /// Records a result. Returns the number of recent failures if the check is flapping, and
+    /// otherwise 0.
     fn record(&mut self, now: Nanos, failed: bool) -> usize {
         self.0.retain(|at| now.saturating_sub(*at) < FLAP_WINDOW);
         if failed {

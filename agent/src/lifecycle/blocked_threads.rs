@@ -1,22 +1,25 @@
-//! Threads that wait in the kernel for a device that is silent. Nothing ends them, and execve(2) waits for them: the agent would be gone
-//! until the device answers, with all groups of the node.
+//! Finds threads in uninterruptible sleep on an unresponsive device.
+//!
+//! Such a thread cannot be killed, and execve(2) waits for it. A restart would therefore leave the
+//! node without an agent, and without its groups, until the device responds.
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
-/// A wait that is longer is no longer an ordinary one for a disk.
+/// Ordinary disk I/O completes within this time.
 const BLOCKED_AFTER: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// So often it is looked at by all means: the machine itself may have stood still.
+/// The minimum number of checks, in case the whole machine was paused.
 const CHECKS_MIN: u32 = 50;
-/// The end of the names of the kernel's waits that a signal interrupts after all, as those for a server of NFS.
+/// The suffix of kernel wait functions that a fatal signal interrupts, such as those of NFS.
 const KILLABLE: &str = "_killable";
 
-/// A thread's number, and how often it has gone to sleep so far.
+/// The number of voluntary context switches, by thread ID.
 type BlockedThreads = BTreeMap<String, String>;
 
-/// The name of a thread of this process that does not come back from the kernel; takes a second where there is one.
+/// Returns the name of a thread of this process that is stuck in the kernel. This takes a second if
+/// there is one.
 pub async fn find_blocked_thread() -> Option<String> {
     let end = Instant::now() + BLOCKED_AFTER;
     let mut stuck = blocked_now();
@@ -32,15 +35,16 @@ pub async fn find_blocked_thread() -> Option<String> {
     Some(name.trim_end().to_owned())
 }
 
-/// The threads that wait for a device just now (proc(5)); what cannot be read has ended.
+/// Returns the threads that are in uninterruptible sleep; see proc(5). A thread whose status cannot
+/// be read has exited.
 fn blocked_now() -> BlockedThreads {
     let threads = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
     let waits = |thread: fs::DirEntry| {
         let status = fs::read_to_string(thread.path().join("status")).ok()?;
         let value = |key: &str| status.lines().find_map(|line| line.strip_prefix(key)).map(str::trim);
-        let ends_by_signal = || fs::read_to_string(thread.path().join("wchan")).is_ok_and(|at| at.ends_with(KILLABLE));
+        let is_killable = || fs::read_to_string(thread.path().join("wchan")).is_ok_and(|at| at.ends_with(KILLABLE));
         let sleeps = value("voluntary_ctxt_switches:")?.to_owned();
-        let is_stuck = value("State:")?.starts_with('D') && !ends_by_signal();
+        let is_stuck = value("State:")?.starts_with('D') && !is_killable();
         Some((thread.file_name().into_string().ok()?, sleeps)).filter(|_| is_stuck)
     };
     threads.filter_map(waits).collect()

@@ -1,6 +1,8 @@
-//! SIGHUP while nobody listens for it: between two programs of a planned restart, and while an agent starts. What the kernel does
-//! by default would end the process, and with it an owner that was only to read its configuration again. A handler would not do
-//! until the BPF programs are there: the kernel gives up checking one (EAGAIN) when a signal comes, and the gates could not be kept.
+//! Handles SIGHUP during a restart and during startup, before the runtime listens for it.
+//!
+//! The default action would terminate the process, and so turn a reload into a failover. The signal
+//! is blocked, not handled, until the BPF programs are loaded: a signal makes the verifier fail
+//! with EAGAIN, and the gates could then not be adopted.
 
 use std::{
     io, ptr,
@@ -13,14 +15,14 @@ extern "C" fn record_signal(_signal: libc::c_int) {
     RECEIVED.store(true, Relaxed);
 }
 
-/// Lets SIGHUP wait until [`listen`], in this program or the next that this thread executes: the mask and what is pending outlive
-/// execve(2). To be called by a start before there are other threads.
+/// Blocks SIGHUP until [`listen`] is called. The signal mask and pending signals survive execve(2).
+/// At startup, call this before any other thread exists.
 pub fn block() -> io::Result<()> {
     mask(libc::SIG_BLOCK)
 }
 
-/// Notes SIGHUP from now on, one that was held back included, until the runtime listens. To be called before threads start that
-/// start programs, which would hold it back as well.
+/// Unblocks SIGHUP and records it until the runtime installs its handler. Call this before starting
+/// threads that spawn processes, which would inherit the mask.
 pub fn listen() -> io::Result<()> {
     // SAFETY: the handler only stores to an atomic, which is async-signal-safe.
     if unsafe { libc::signal(libc::SIGHUP, record_signal as *const () as libc::sighandler_t) } == libc::SIG_ERR {
@@ -29,7 +31,7 @@ pub fn listen() -> io::Result<()> {
     mask(libc::SIG_UNBLOCK)
 }
 
-/// Whether one came since it was asked last.
+/// Returns whether a SIGHUP has arrived since the last call.
 pub fn take_received() -> bool {
     RECEIVED.swap(false, Relaxed)
 }
@@ -52,11 +54,11 @@ mod tests {
     #[test]
     fn a_blocked_sighup_is_recorded_and_does_not_terminate_the_process() {
         block().unwrap();
-        // SAFETY: it comes to this thread alone, which holds it back.
+        // SAFETY: the signal is sent only to this thread, which has blocked it.
         assert_eq!(unsafe { libc::raise(libc::SIGHUP) }, 0);
         assert!(!take_received());
         listen().unwrap();
         assert!(take_received());
-        assert!(!take_received(), "it counts once");
+        assert!(!take_received(), "the signal is reported only once");
     }
 }

@@ -28,7 +28,7 @@ const CHECK_FLAG: &str = "--check";
 /// The number of characters of the validation's output that are passed on.
 const ERRORS_MAX: usize = 16 << 10;
 
-/// The program that this process is, and how it was called.
+/// The path and the arguments with which this process was started.
 #[derive(Clone, Debug)]
 pub struct Executable {
     path: PathBuf,
@@ -37,15 +37,15 @@ pub struct Executable {
 }
 
 impl Executable {
-    /// To be asked at the start, when the file at the path is still what runs.
+    /// Call this at startup, before an upgrade can replace the file.
     pub fn of_this_process() -> anyhow::Result<Self> {
-        let itself = env::current_exe().context("cannot find the path of the running binary")?;
+        let running_path = env::current_exe().context("cannot find the path of the running binary")?;
         let mut args = env::args_os();
         let name = args.next().unwrap_or_else(|| "baton".into());
-        // By the name that it was called by: an upgrade may put another file behind a symbolic link.
-        let called = env::current_dir().map(|here| here.join(&name)).ok();
-        let same = |path: &PathBuf| path.canonicalize().is_ok_and(|path| path == itself);
-        let path = called.filter(same).unwrap_or(itself);
+        // Prefer the path from the command line, because an upgrade may retarget a symbolic link.
+        let invoked = env::current_dir().map(|dir| dir.join(&name)).ok();
+        let same = |path: &PathBuf| path.canonicalize().is_ok_and(|path| path == running_path);
+        let path = invoked.filter(same).unwrap_or(running_path);
         Ok(Self { path, name, arguments: args.collect() })
     }
 
@@ -59,7 +59,7 @@ impl Executable {
         &self.path
     }
 
-    /// Whether there is something to execute at the path.
+    /// Checks that the path is an executable file.
     pub fn check(&self) -> Result<(), String> {
         let path = self.path.display();
         let found = self.path.metadata().map_err(|error| format!("{path}: {error}"))?;
@@ -92,7 +92,7 @@ impl Executable {
         ))
     }
 
-    /// Becomes what is at the path now. Returns only if that fails.
+    /// Replaces this process with the binary at the path. Returns only on failure.
     pub fn execute(&self) -> anyhow::Error {
         info!(binary = %self.path.display(), "executing the new agent");
         if let Err(error) = early_reload::block() {
@@ -102,7 +102,8 @@ impl Executable {
         let attempt = || Command::new(&self.path).arg0(&self.name).args(&self.arguments).exec();
         let mut error = attempt();
         for _ in 0..EXECUTE_RETRIES {
-            // Somebody may be replacing the file just now; the keeper beats meanwhile.
+            // An upgrade may be replacing the file. The restart helper sends the heartbeats
+            // meanwhile.
             std::thread::sleep(EXECUTE_RETRY_INTERVAL);
             error = attempt();
         }

@@ -262,7 +262,7 @@ mod tests {
     fn a_full_data_dir_refuses_the_restart() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(check_space(dir.path()), Ok(()));
-        // Every write to it ends as on a full disk.
+        // Every write to /dev/full fails with ENOSPC.
         std::os::unix::fs::symlink("/dev/full", dir.path().join("space.new")).unwrap();
         let refused = check_space(dir.path()).unwrap_err();
         assert!(refused.contains("No space left") && refused.contains("df -h"), "{refused}");

@@ -1,4 +1,4 @@
-//! What the agent tells the service manager that started it (sd_notify(3)).
+//! Notifications to the service manager; see sd_notify(3).
 
 use std::{
     env,
@@ -18,22 +18,22 @@ use tracing::warn;
 
 /// Reports that the start has succeeded.
 pub(super) fn ready() {
-    if let Some(Err(error)) = env::var_os("NOTIFY_SOCKET").map(|address| tell(&address, "READY=1")) {
+    if let Some(Err(error)) = env::var_os("NOTIFY_SOCKET").map(|address| notify(&address, "READY=1")) {
         warn!(%error, "cannot report the start to the service manager");
     }
 }
 
-/// Asks for the time that an orderly stop may take: systemd would kill an agent that waits for its resources after
-/// `TimeoutStopSec=`, and they would run on while another node starts them.
-pub(super) fn stopping(within: Duration) {
+/// Extends the stop timeout to cover an orderly stop. Otherwise systemd would kill the agent after
+/// `TimeoutStopSec=`, and its resources would keep running while another node starts them.
+pub(super) fn stopping(timeout: Duration) {
     let Some(address) = env::var_os("NOTIFY_SOCKET") else { return };
-    let text = format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={}", within.as_micros());
-    if let Err(error) = tell(&address, &text) {
+    let text = format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={}", timeout.as_micros());
+    if let Err(error) = notify(&address, &text) {
         warn!(%error, "cannot extend the stop timeout; the service manager may kill the agent early");
     }
 }
 
-fn tell(address: &OsStr, text: &str) -> io::Result<()> {
+fn notify(address: &OsStr, text: &str) -> io::Result<()> {
     let address = match address.as_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(address)?,
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_kinds_of_addresses_are_reached() {
+    fn path_and_abstract_socket_addresses_are_supported() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let name = format!("baton-manager-{}", std::process::id());
@@ -58,7 +58,7 @@ mod tests {
             ),
         ];
         for (socket, address) in sockets {
-            tell(&address, "STOPPING=1").unwrap();
+            notify(&address, "STOPPING=1").unwrap();
             let mut bytes = [0; 32];
             let length = socket.recv(&mut bytes).unwrap();
             assert_eq!(&bytes[..length], b"STOPPING=1");

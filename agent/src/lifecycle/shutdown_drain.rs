@@ -16,11 +16,11 @@ use baton_netlink::{conntrack, sock_diag::TcpSockets};
 use baton_node::Input;
 use baton_telemetry::recorder::MoveRequest;
 
-/// How long the core may take to answer, and an order to show in the log.
+/// How long the core may take to respond, and a requested move to appear in the log.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns when no connection drains on this node any more, or after `shutdown_drain_timeout`.
+/// Returns when all connections have drained from this node, or after `shutdown_drain_timeout`.
 pub(super) async fn run(service: &AdminService) {
     let limit = Duration::from_nanos(service.config().this.shutdown_drain_timeout_ns);
     if !limit.is_zero() && timeout(limit, drain(service)).await.is_err() {
@@ -60,7 +60,8 @@ async fn with_quorum(service: &AdminService) -> Option<StatusReport> {
     timeout(TIMEOUT, service.status()).await.ok().filter(|status| status.quorum)
 }
 
-/// The moves of the groups whose connections can go on, to the nodes that `baton standby` would choose.
+/// Returns a move for each group whose open connections can be preserved. The targets are those
+/// that `baton standby` would choose.
 fn moves(service: &AdminService, status: &StatusReport) -> Vec<(GroupId, AdminRequest)> {
     let config = service.config();
     let (shared, me) = (&config.shared, config.this.id);

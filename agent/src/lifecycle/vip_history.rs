@@ -1,8 +1,10 @@
-//! The VIPs and the rows of the gate as this machine last had them, in `DATA_DIR/vips.json`, for a start with another configuration.
+//! Records this node's VIPs and gate slots in `DATA_DIR/vips.json`, to handle configuration
+//! changes.
 //!
-//! A VIP that is not this machine's any more leaves its devices before the gate forgets it: it would answer there, and nothing would hold
-//! it. One that has gone from a group to another is held: a node with the old file serves it still, or may come to, while this machine owns
-//! the other group (docs/internals/safety.md).
+//! A VIP that is no longer configured here must be removed from its interfaces before it leaves the
+//! gate, or it would be served without a lease. A VIP that has moved to another group is withheld,
+//! because a node with the old configuration may serve it while this node owns the new group
+//! (docs/internals/safety.md).
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -24,41 +26,41 @@ use baton_resources::{
 };
 
 const FILE: &str = "vips.json";
-/// For taking addresses off.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The VIPs that nobody is served by here, whoever owns their group.
+/// The VIPs that this node must not serve, even if it owns their group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Withheld {
-    /// Those that were in another group since all nodes had the same configuration.
+    /// VIPs that have been in another group since all nodes last had the same configuration.
     pub moved: BTreeSet<IpAddr>,
-    /// Those that were in none then.
+    /// VIPs that were in no group at that time.
     pub new: BTreeSet<IpAddr>,
-    /// Those that could not be taken off a device.
+    /// VIPs that could not be removed from an interface.
     pub not_removed: BTreeSet<IpAddr>,
 }
 
 impl Withheld {
-    /// Whether a VIP is among them.
     pub fn has(&self, vip: &IpAddr) -> bool {
         [&self.moved, &self.new, &self.not_removed].iter().any(|withheld| withheld.contains(vip))
     }
 }
 
-/// Each VIP's device, and the prefix length of its network.
-type VipDevices = BTreeMap<IpAddr, (String, u8)>;
+/// The interface and the prefix length of each VIP.
+type VipInterfaces = BTreeMap<IpAddr, (String, u8)>;
 
-/// What is written down.
+/// The contents of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
-    /// Whose each row of the gate is; an empty name for nobody's.
+    /// The group in each gate slot. A free slot has an empty name.
     rows: Vec<GroupId>,
-    /// The device that each VIP may stand on here, and the prefix length of its network, which earlier versions read.
-    places: VipDevices,
-    /// The further devices of link-local ones, which may stand on several.
+    /// The interface to which each VIP may be assigned. Only earlier versions read the prefix
+    /// length.
+    places: VipInterfaces,
+    /// The additional interfaces of link-local VIPs, which may be assigned to several.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     further: BTreeSet<(IpAddr, String)>,
-    /// The groups that each was in since all nodes had the same configuration, beginning with that one; an empty name if it was in none.
+    /// The groups that each VIP has been in since all nodes last had the same configuration. An
+    /// empty name means that it was in none.
     groups: BTreeMap<IpAddr, BTreeSet<GroupId>>,
     /// Whether this node may serve a VIP that not all nodes have had in the same group: after its
     /// first start, or after it began to serve a new VIP while another node was down.
@@ -66,16 +68,15 @@ struct Record {
     unconfirmed: bool,
 }
 
-/// All of it.
 #[derive(Clone, Debug)]
 pub struct VipHistory {
     file: PathBuf,
-    /// None at the first start.
+    /// `None` at the first start.
     record: Option<Record>,
 }
 
 impl VipHistory {
-    /// That of the last start; nothing where there was no other, or its file is of no use.
+    /// Reads the history. It is empty if the file is missing or unreadable.
     pub fn read(data_dir: &Path) -> Self {
         let file = data_dir.join(FILE);
         let record = match fs::read(&file).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
@@ -95,7 +96,7 @@ impl VipHistory {
         self.record.as_ref().is_some_and(|record| !record.unconfirmed)
     }
 
-    /// Whose each row of the gate was.
+    /// Returns the group that was in each gate slot.
     pub fn rows(&self) -> &[GroupId] {
         self.record.as_ref().map_or(&[], |record| &record.rows)
     }
@@ -105,10 +106,10 @@ impl VipHistory {
         let (mut withheld, no_group) = (Withheld::default(), GroupId::new(""));
         let Some(Record { groups, .. }) = &self.record else { return withheld };
         for (vip, group) in groups_of(config) {
-            let was = groups.get(&vip);
-            if was.is_some_and(|was| was.iter().any(|was| *was != group && *was != no_group)) {
+            let previous = groups.get(&vip);
+            if previous.is_some_and(|ids| ids.iter().any(|id| *id != group && *id != no_group)) {
                 withheld.moved.insert(vip);
-            } else if was.is_none_or(|was| was.contains(&no_group)) {
+            } else if previous.is_none_or(|previous| previous.contains(&no_group)) {
                 withheld.new.insert(vip);
             }
         }
@@ -117,25 +118,25 @@ impl VipHistory {
 
     /// Removes the addresses that this configuration does not allow here, and returns what is withheld.
     pub fn remove_stale(&self, config: &Config) -> Withheld {
-        let (mut withheld, on) = (self.withheld(config), devices_of(config).collect::<BTreeSet<_>>());
+        let (mut withheld, on) = (self.withheld(config), interfaces_of(config).collect::<BTreeSet<_>>());
         let Some(Record { places, further, .. }) = &self.record else { return withheld };
-        let mut gone: BTreeMap<&str, Vec<VipSpec>> = BTreeMap::new();
-        let first = places.iter().map(|(vip, (device, _))| (vip, device));
-        for (vip, device) in first.chain(further.iter().map(|(vip, device)| (vip, device))) {
-            if withheld.has(vip) || !on.contains(&(*vip, device.as_str())) {
-                gone.entry(device).or_default().push(VipSpec::host(*vip, device));
+        let mut stale: BTreeMap<&str, Vec<VipSpec>> = BTreeMap::new();
+        let first = places.iter().map(|(vip, (interface, _))| (vip, interface));
+        for (vip, interface) in first.chain(further.iter().map(|(vip, interface)| (vip, interface))) {
+            if withheld.has(vip) || !on.contains(&(*vip, interface.as_str())) {
+                stale.entry(interface).or_default().push(VipSpec::host(*vip, interface));
             }
         }
-        for (device, specs) in gone {
+        for (interface, specs) in stale {
             let vips: Vec<IpAddr> = specs.iter().map(|spec| spec.ip).collect();
             info!(
-                interface = %device,
+                interface = %interface,
                 vips = %format_list(&vips),
                 "removing VIPs that this node no longer serves, or may not serve yet"
             );
             if let Err(error) = remove_addresses(specs) {
                 warn!(
-                    interface = %device,
+                    interface = %interface,
                     error = %format_args!("{error:#}"),
                     "cannot remove VIPs; they stay blocked until they are removed (check `ip address`)"
                 );
@@ -145,8 +146,9 @@ impl VipHistory {
         withheld
     }
 
-    /// Has it written down what the configuration says. Until all nodes have the same one, the groups that a VIP was in stay; what could not
-    /// be taken off is tried again at the next start. Returns how to write it, which may take as long as a disk does.
+    /// Records a configuration. A VIP's previous groups are kept until all nodes agree, and a VIP
+    /// that could not be removed is retried at the next start. Returns a function that writes the
+    /// file, and may block on the disk.
     pub fn update(
         &mut self,
         config: &Config,
@@ -164,8 +166,8 @@ impl VipHistory {
             places.extend(withheld.not_removed.iter().filter_map(|vip| Some((*vip, before.places.get(vip)?.clone()))));
             further.extend(before.further.iter().filter(|(vip, _)| withheld.not_removed.contains(vip)).cloned());
             if !all_agree {
-                for (vip, was) in &before.groups {
-                    groups.entry(*vip).or_default().extend(was.iter().cloned());
+                for (vip, previous) in &before.groups {
+                    groups.entry(*vip).or_default().extend(previous.iter().cloned());
                 }
                 for (vip, groups) in &mut groups {
                     if withheld.new.contains(vip) {
@@ -195,7 +197,7 @@ impl VipHistory {
 fn remove_addresses(specs: Vec<VipSpec>) -> anyhow::Result<()> {
     const NAME: &str = "former VIPs";
     let mut vip = Vip::new(NAME, specs)?;
-    // Many take turns.
+    // The VIP resource needs a runtime to process many addresses in batches.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
     let context = Context::new(GroupId::new(NAME), 0);
     Ok(runtime.block_on(async { vip.stop(&context).within(REMOVE_TIMEOUT, NAME, Operation::Stop).await })?)
@@ -206,27 +208,27 @@ fn groups_of(config: &Config) -> BTreeMap<IpAddr, GroupId> {
     groups.flat_map(|group| group.vips.iter().map(|vip| (vip.address, group.id.clone()))).collect()
 }
 
-/// Each VIP with a device that it may stand on here.
-fn devices_of(config: &Config) -> impl Iterator<Item = (IpAddr, &str)> {
+/// Returns each VIP with each interface to which it may be assigned on this node.
+fn interfaces_of(config: &Config) -> impl Iterator<Item = (IpAddr, &str)> {
     let vips = config.shared.groups.values().flat_map(|group| &group.vips);
     vips.filter_map(|vip| Some((vip.address, vip.interface.get(&config.this.id)?.as_str())))
 }
 
-/// What is written down of that: the first device of each, and the further ones.
-fn places_of(config: &Config) -> (VipDevices, BTreeSet<(IpAddr, String)>) {
-    let (mut first, mut further) = (VipDevices::new(), BTreeSet::new());
+/// Returns the first interface of each VIP and the additional ones, as they are stored.
+fn places_of(config: &Config) -> (VipInterfaces, BTreeSet<(IpAddr, String)>) {
+    let (mut first, mut further) = (VipInterfaces::new(), BTreeSet::new());
     for vip in config.shared.groups.values().flat_map(|group| &group.vips) {
-        let Some(device) = vip.interface.get(&config.this.id).cloned() else { continue };
+        let Some(interface) = vip.interface.get(&config.this.id).cloned() else { continue };
         if let Entry::Vacant(place) = first.entry(vip.address) {
-            place.insert((device, vip.prefix));
+            place.insert((interface, vip.prefix));
         } else {
-            further.insert((vip.address, device));
+            further.insert((vip.address, interface));
         }
     }
     (first, further)
 }
 
-/// Addresses for a line of the log: a thousand are counted, not listed.
+/// Formats addresses for the log, and truncates a long list.
 pub fn format_list(addresses: &[IpAddr]) -> String {
     const NAMED_MAX: usize = 8;
     let named: Vec<String> = addresses.iter().take(NAMED_MAX).map(ToString::to_string).collect();
@@ -258,39 +260,40 @@ mod tests {
 
         let nothing = Withheld::default;
         let update = |config, withheld: &Withheld, all_agree| {
-            let mut known = VipHistory::read(dir.path());
-            known.update(config, Vec::new(), withheld, all_agree)();
+            let mut history = VipHistory::read(dir.path());
+            history.update(config, Vec::new(), withheld, all_agree)();
             VipHistory::read(dir.path())
         };
         let vips = |last: &[u8]| last.iter().map(|last| IpAddr::from([192, 0, 2, *last])).collect::<BTreeSet<_>>();
-        assert_eq!(VipHistory::read(dir.path()).remove_stale(&first), nothing(), "nothing was known");
-        let known = update(&first, &nothing(), true);
-        assert_eq!(known.remove_stale(&first), nothing());
+        assert_eq!(VipHistory::read(dir.path()).remove_stale(&first), nothing(), "there is no history yet");
+        let history = update(&first, &nothing(), true);
+        assert_eq!(history.remove_stale(&first), nothing());
         let both = Withheld { moved: vips(&[10, 11]), ..nothing() };
-        assert_eq!(known.remove_stale(&swapped), both);
-        // Another start meanwhile, and one with the old file: others may have heard of the new one by now.
+        assert_eq!(history.remove_stale(&swapped), both);
+        // The VIPs stay withheld after a restart, and after a rollback, because other nodes may
+        // have loaded the new configuration by then.
         assert_eq!(update(&swapped, &both, false).remove_stale(&swapped), both);
         assert_eq!(VipHistory::read(dir.path()).remove_stale(&first), both);
         assert_eq!(update(&swapped, &nothing(), true).remove_stale(&swapped), nothing());
 
-        // One that is new stays so until all have it, and then to whichever group it comes.
+        // A new VIP is withheld until all nodes have it.
         let more = read(&text.replace(one, "192.0.2.12/24"));
         let new = Withheld { new: vips(&[12]), ..nothing() };
-        let known = update(&first, &nothing(), true);
-        assert_eq!(known.remove_stale(&more), new);
-        let known = update(&more, &new, false);
-        assert_eq!(known.remove_stale(&more), new);
-        // What is in no group for a while, and comes back, has not moved.
-        assert_eq!(known.remove_stale(&first), nothing());
+        let history = update(&first, &nothing(), true);
+        assert_eq!(history.remove_stale(&more), new);
+        let history = update(&more, &new, false);
+        assert_eq!(history.remove_stale(&more), new);
+        // A VIP that is removed and later returns to the same group has not moved.
+        assert_eq!(history.remove_stale(&first), nothing());
         let other = read(&text.replace(other, "192.0.2.12/24"));
-        assert_eq!(known.remove_stale(&other), Withheld { moved: vips(&[12]), ..nothing() });
+        assert_eq!(history.remove_stale(&other), Withheld { moved: vips(&[12]), ..nothing() });
 
-        // A router's link-local address stands on several devices, and leaves each of them.
-        let on = |devices: &[&str]| {
-            let vip = |device: &&str| format!("[[group.vip]]\naddress = \"fe80::1/64\"\ndevice = \"{device}\"\n");
-            let vips: String = devices.iter().map(vip).collect();
-            let fronts = text.replace("interfaces = [\"eth0\"]", "interfaces = [\"eth0\", \"eth8\", \"eth9\"]");
-            read(&fronts.replacen("[[group.vip]]", &format!("{vips}[[group.vip]]"), 1))
+        // A router's link-local address is recorded for each of its interfaces.
+        let on = |interfaces: &[&str]| {
+            let vip = |interface: &&str| format!("[[group.vip]]\naddress = \"fe80::1/64\"\ndevice = \"{interface}\"\n");
+            let vips: String = interfaces.iter().map(vip).collect();
+            let extended = text.replace("interfaces = [\"eth0\"]", "interfaces = [\"eth0\", \"eth8\", \"eth9\"]");
+            read(&extended.replacen("[[group.vip]]", &format!("{vips}[[group.vip]]"), 1))
         };
         let both = places_of(&on(&["eth8", "eth9"]));
         let place = (IpAddr::from([0xfe80, 0, 0, 0, 0, 0, 0, 1]), "eth9".to_owned());

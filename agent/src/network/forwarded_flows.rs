@@ -106,7 +106,7 @@ fn sample(config: &Config, seen: &mut BTreeMap<GroupId, Instant>) -> Vec<(GroupI
     seen.keys().map(|id| (id.clone(), routing(id))).collect()
 }
 
-/// Those of the groups that a tracked flow depends on.
+/// Returns the groups among `groups` on which a tracked flow depends.
 fn routers(config: &Config, groups: &[&Group]) -> Result<Vec<GroupId>, NetlinkError> {
     if groups.is_empty() {
         return Ok(Vec::new());
@@ -130,7 +130,7 @@ fn routers(config: &Config, groups: &[&Group]) -> Result<Vec<GroupId>, NetlinkEr
     conntrack::for_each(|flow| ingress.extend(unsteered(flow, &mut interface, |index| names.contains_key(&index))))?;
     let ingress: Vec<&String> = ingress.iter().filter_map(|index| names.get(index).copied()).collect();
     let enters = |group: &&&Group| {
-        group.vips.iter().filter_map(|vip| vip.interface.get(&config.this.id)).any(|front| ingress.contains(&front))
+        group.vips.iter().filter_map(|vip| vip.interface.get(&config.this.id)).any(|name| ingress.contains(&name))
     };
     Ok(groups.iter().filter(enters).map(|group| group.id.clone()).collect())
 }
@@ -155,7 +155,7 @@ fn unsteered(
 mod tests {
     use super::*;
 
-    /// The host of 10.0.0.N is behind interface N. Interfaces 2 and 3 are fronts.
+    /// The host 10.0.0.N is behind interface N. Interfaces 2 and 3 are client interfaces.
     fn ingress(original: [u8; 2], reply: [u8; 2]) -> Vec<u32> {
         let ends = |[from, to]: [u8; 2]| (IpAddr::from([10, 0, 0, from]), IpAddr::from([10, 0, 0, to]));
         let flow = Connection { original: ends(original), reply: ends(reply), is_tcp: true };

@@ -131,17 +131,17 @@ impl Worker {
             .map(|error| format!("the gate does not cover an interface, and Baton will retry: {}", causes(&error)))
             .collect();
         for (link, (address, known)) in self.backplane.iter_mut().enumerate() {
-            let Some(device) = interfaces::find_by_address(&present, *address, Some(known))? else { continue };
-            if device.ifindex != known.ifindex {
-                if let Err(error) = self.kernel.move_backplane(link, &device) {
+            let Some(interface) = interfaces::find_by_address(&present, *address, Some(known))? else { continue };
+            if interface.ifindex != known.ifindex {
+                if let Err(error) = self.kernel.move_backplane(link, &interface) {
                     errors.push(format!("backplane link {address} is down, and Baton will retry: {}", causes(&error)));
                     continue;
                 }
-                info!(interface = device.name, %address, "backplane link attached to a new interface");
+                info!(interface = interface.name, %address, "backplane link attached to a new interface");
             }
-            if device != *known {
-                known.clone_from(&device);
-                drop(self.moves.send((link, device)));
+            if interface != *known {
+                known.clone_from(&interface);
+                drop(self.moves.send((link, interface)));
             }
         }
         Ok(errors)

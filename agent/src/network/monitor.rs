@@ -1,4 +1,4 @@
-//! Follows changes of interfaces and addresses, as a task on the core thread. A client interface
+//! Tracks changes of interfaces and addresses, as a task on the core thread. A client interface
 //! that goes down starts a failover, so this work has real-time priority.
 
 use std::{cell::RefCell, rc::Rc, sync::Arc, time::Duration};

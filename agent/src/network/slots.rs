@@ -1,21 +1,22 @@
-//! Which row of the gate's table belongs to which group on this machine. Local: the log knows groups by name alone.
+//! Assigns each group a slot in the gate table. Slots are local to this machine; the log identifies
+//! groups by name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_cluster::ids::GroupId;
 
-/// The rows, by group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GateSlots(BTreeMap<GroupId, u32>);
 
 impl GateSlots {
-    /// One row for each group of the configuration, in the order of their names.
+    /// Assigns consecutive slots to the groups.
     pub fn new<'a>(groups: impl Iterator<Item = &'a GroupId>) -> Self {
         Self(groups.cloned().zip(0..).collect())
     }
 
-    /// The same where the gates go on: a group keeps the row that it has in `before` ([`Self::rows`]), and a new one gets a row that no
-    /// group has there. `None`: there are not enough.
+    /// Assigns slots while the gates stay in use. A group keeps its slot from `before` (see
+    /// [`Self::rows`]), and a new group gets one that is free there. Returns `None` if there are
+    /// not enough.
     pub fn preserving<'a>(before: &[GroupId], groups: impl Iterator<Item = &'a GroupId>, rows: u32) -> Option<Self> {
         let taken: BTreeMap<&GroupId, u32> = before.iter().zip(0..).filter(|(group, _)| !group.0.is_empty()).collect();
         let used: BTreeSet<u32> = taken.values().copied().collect();
@@ -31,7 +32,7 @@ impl GateSlots {
         Self::preserving(&self.rows(), self.0.keys().chain(groups).collect::<BTreeSet<_>>().into_iter(), rows)
     }
 
-    /// Whose each row is, up to the last one that has a group; an empty name where it is nobody's.
+    /// Returns the group in each slot, up to the last used one. A free slot has an empty name.
     pub fn rows(&self) -> Vec<GroupId> {
         let last = self.0.values().max().map_or(0, |row| row + 1);
         let mut rows = vec![GroupId::new(""); last as usize];
@@ -41,12 +42,10 @@ impl GateSlots {
         rows
     }
 
-    /// The groups and their rows.
     pub fn iter(&self) -> impl Iterator<Item = (&GroupId, u32)> {
         self.0.iter().map(|(group, row)| (group, *row))
     }
 
-    /// The row of a group; `None` for one that the configuration does not name.
     pub fn of(&self, group: &GroupId) -> Option<u32> {
         self.0.get(group).copied()
     }
@@ -63,7 +62,7 @@ mod tests {
         let second = GateSlots::preserving(&first.rows(), names(&["aa", "c"]).iter(), 4).unwrap();
         assert_eq!((second.of(&GroupId::new("c")), second.of(&GroupId::new("aa"))), (Some(2), Some(3)));
         assert_eq!(second.rows(), names(&["", "", "c", "aa"]));
-        // Whose group has gone before is free by now.
+        // The slots of groups that were removed in the previous step are now free.
         let third = GateSlots::preserving(&second.rows(), names(&["aa", "b", "c", "d"]).iter(), 4).unwrap();
         assert_eq!(third.rows(), names(&["b", "d", "c", "aa"]));
         assert_eq!(GateSlots::preserving(&third.rows(), names(&["a", "b"]).iter(), 4), None);

@@ -1,5 +1,5 @@
-//! What the driver knows of this machine's network: which front links are up, which VIPs stand on them, and whether a device that the
-//! kernel side works on was made again.
+//! The state of this machine's network: which client interfaces are up, which addresses are
+//! assigned, and whether an interface was re-created without the gate.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,30 +16,30 @@ use baton_netlink::{
 };
 use baton_resources::vip;
 
-/// The devices and the addresses on them.
 #[derive(Clone, Debug, Default)]
 pub struct NetworkState {
-    /// Whether each front device can carry packets, by its name in the configuration.
+    /// Whether each client interface is usable, by its name in the configuration.
     client_interfaces: BTreeMap<String, bool>,
-    /// The numbers of the devices that the gate was put on; empty where nothing is enforced.
+    /// The indexes of the interfaces that have the gate. Empty if the lease is not enforced.
     gated: BTreeSet<u32>,
     /// This machine's address on each backplane link.
     backplane: Vec<IpAddr>,
-    /// All devices, by number.
+    /// All interfaces, by index.
     links: BTreeMap<u32, Link>,
-    /// The addresses that stand somewhere, each with its prefix length.
+    /// The interface index, address and prefix length of each assigned address.
     present: BTreeSet<(u32, IpAddr, u8)>,
     /// The VIPs of all groups.
     vips: BTreeMap<IpAddr, GroupId>,
 }
 
 impl NetworkState {
-    /// The network as a watch finds it. `gated` are the devices that the gate is on; `None` where there are no programs.
+    /// Reads the initial state from `watch`. `gated` has the interfaces with the gate, and is
+    /// `None` without BPF.
     pub fn new(config: &Config, gated: Option<&[Interface]>, watch: &Watch) -> Self {
         let me = config.me();
         let mut network = Self {
-            client_interfaces: me.iter().flat_map(|me| &me.interfaces).map(|device| (device.clone(), false)).collect(),
-            gated: gated.iter().copied().flatten().map(|device| device.ifindex).collect(),
+            client_interfaces: me.iter().flat_map(|me| &me.interfaces).map(|name| (name.clone(), false)).collect(),
+            gated: gated.iter().copied().flatten().map(|interface| interface.ifindex).collect(),
             backplane: me.iter().flat_map(|me| &me.links).map(|link| link.address).collect(),
             links: watch.links().map(|link| (link.index, link.clone())).collect(),
             present: watch.addresses().map(|found| (found.index, found.ip, found.prefix)).collect(),
@@ -55,7 +55,7 @@ impl NetworkState {
         self.vips = groups.flat_map(|group| group.vips.iter().map(|vip| (vip.address, group.id.clone()))).collect();
     }
 
-    /// Takes note of a change; returns the front devices that went up or down by it.
+    /// Applies an event, and returns the client interfaces that went up or down.
     pub fn apply(&mut self, event: &Event) -> Vec<(String, bool)> {
         match event {
             Event::Link { now, .. } => {
@@ -75,26 +75,27 @@ impl NetworkState {
                 self.present.remove(&(address.index, address.ip, address.prefix));
                 Vec::new()
             }
-            // What changed meanwhile has come as events of its own.
+            // The changes that a resync finds arrive as separate events.
             Event::RouteOrRuleRemoved | Event::Resynced => Vec::new(),
         }
     }
 
-    /// Looks which fronts are up, and returns those of which that has changed.
+    /// Returns the client interfaces whose state has changed.
     fn update_interface_states(&mut self) -> Vec<(String, bool)> {
         let (links, gated) = (&self.links, &self.gated);
-        let is_up = |device: &str| find(links, device).is_some_and(|link| link.ready() && has_gate(gated, link.index));
-        let changed = self.client_interfaces.iter_mut().filter_map(|(device, known)| {
-            let up = is_up(device);
-            (std::mem::replace(known, up) != up).then(|| (device.clone(), up))
+        let is_up = |name: &str| find(links, name).is_some_and(|link| link.ready() && has_gate(gated, link.index));
+        let changed = self.client_interfaces.iter_mut().filter_map(|(name, known)| {
+            let up = is_up(name);
+            (std::mem::replace(known, up) != up).then(|| (name.clone(), up))
         });
         changed.collect()
     }
 
-    /// A front device that the gate is not on: it was made again, or another one took its name. What is served there knows no
-    /// lease, so nothing may be, and only a new start puts the gate on it.
+    /// Returns a client interface that has no gate, because it was re-created or another interface
+    /// took its name. No lease is enforced there, so nothing may be served until a restart attaches
+    /// the gate.
     pub fn ungated(&self) -> Option<&str> {
-        let is_ungated = |device: &&String| self.find(device).is_some_and(|link| !has_gate(&self.gated, link.index));
+        let is_ungated = |name: &&String| self.find(name).is_some_and(|link| !has_gate(&self.gated, link.index));
         self.client_interfaces.keys().find(is_ungated).map(String::as_str)
     }
 
@@ -115,47 +116,46 @@ impl NetworkState {
         Some((self.links.get(&index)?, *prefix))
     }
 
-    /// While a front is down: the groups that need none of those that are.
+    /// If a client interface is down, returns the groups that need only interfaces that are up.
     pub fn unaffected_groups(&self, config: &Config) -> Vec<GroupId> {
         if self.all_interfaces_up() {
             return Vec::new();
         }
-        let down = || self.client_interfaces.iter().filter(|(_, up)| !**up).map(|(device, _)| device);
+        let down = || self.client_interfaces.iter().filter(|(_, up)| !**up).map(|(name, _)| name);
         let groups = config.shared.groups.values();
-        let unaffected_groups =
-            groups.filter(|group| !down().any(|device| group.needs_interface(config.this.id, device)));
+        let unaffected_groups = groups.filter(|group| !down().any(|name| group.needs_interface(config.this.id, name)));
         unaffected_groups.map(|group| group.id.clone()).collect()
     }
 
-    /// Whether all front links are up. An arbiter has none: true.
+    /// Returns whether all client interfaces are up. This is true for an arbiter, which has none.
     pub fn all_interfaces_up(&self) -> bool {
         self.client_interfaces.values().all(|up| *up)
     }
 
-    /// Each front device, and whether it is up.
+    /// Returns each client interface, and whether it is up.
     pub fn client_interfaces(&self) -> impl Iterator<Item = (&str, bool)> {
-        self.client_interfaces.iter().map(|(device, up)| (device.as_str(), *up))
+        self.client_interfaces.iter().map(|(name, up)| (name.as_str(), *up))
     }
 
-    /// What to do about fronts whose packets other devices take.
+    /// Returns a warning for each client interface whose packets go to another interface, such as a
+    /// bridge.
     pub fn enslaved_warnings(&self) -> impl Iterator<Item = String> {
-        let interfaces = self.client_interfaces.keys().filter_map(|device| self.find(device));
+        let interfaces = self.client_interfaces.keys().filter_map(|name| self.find(name));
         interfaces.filter_map(|interface| vip::enslaved_interface_warning(interface, self.links.values()))
     }
 
-    /// The device of a name.
-    pub fn find(&self, device: &str) -> Option<&Link> {
-        find(&self.links, device)
+    pub fn find(&self, name: &str) -> Option<&Link> {
+        find(&self.links, name)
     }
 
-    /// Whether a device of this machine has an Ethernet address.
+    /// Returns whether a MAC address belongs to one of this machine's interfaces.
     pub fn is_own(&self, mac: Mac) -> bool {
         self.links.values().any(|link| link.mac == Some(mac))
     }
 
-    /// Whether an address stands on a device.
-    pub fn has(&self, device: &str, ip: IpAddr) -> bool {
-        self.find(device).is_some_and(|link| self.is_assigned(link.index, ip))
+    /// Returns whether an address is assigned to an interface.
+    pub fn has(&self, name: &str, ip: IpAddr) -> bool {
+        self.find(name).is_some_and(|link| self.is_assigned(link.index, ip))
     }
 
     fn is_assigned(&self, index: u32, ip: IpAddr) -> bool {
@@ -163,8 +163,8 @@ impl NetworkState {
     }
 
     /// Whether an interface has an address of the node's own in a VIP's network.
-    pub fn has_own_address(&self, device: &str, vip: IpAddr) -> bool {
-        let Some(link) = self.find(device) else { return false };
+    pub fn has_own_address(&self, name: &str, vip: IpAddr) -> bool {
+        let Some(link) = self.find(name) else { return false };
         let lowest = IpAddr::from([0; 4]);
         let on_link = self.present.range((link.index, lowest, 0)..(link.index + 1, lowest, 0));
         let mut own = on_link.filter(|(_, ip, prefix)| *prefix < host_prefix(*ip) && !self.vips.contains_key(ip));
@@ -176,17 +176,18 @@ impl NetworkState {
         matches!(event, Event::Address(address) | Event::AddressRemoved(address) if !self.vips.contains_key(&address.ip))
     }
 
-    /// Whether a change is news to the resources. Of addresses only those on a front are, and not a VIP that the agent itself has added or
-    /// removed, as its group is `served` here or not: a thousand of them would flood the resources.
+    /// Returns whether the resources need an event. Address changes matter only on client
+    /// interfaces. The agent's own changes, which add the VIPs of `served` groups and remove the
+    /// others, are excluded because thousands of them would flood the resources.
     pub fn concerns_resources(&self, event: &Event, served: impl Fn(&GroupId) -> bool) -> bool {
         let on_client_interface = |address: &AssignedAddress| {
             let link = self.links.get(&address.index);
-            link.is_some_and(|link| self.client_interfaces.keys().any(|device| link.has_name(device)))
+            link.is_some_and(|link| self.client_interfaces.keys().any(|name| link.has_name(name)))
         };
         match event {
             Event::Address(found) => {
-                let whole = !found.unusable && (found.deprecated || found.prefix == host_prefix(found.ip));
-                on_client_interface(found) && !(whole && self.vips.get(&found.ip).is_some_and(served))
+                let is_complete = !found.unusable && (found.deprecated || found.prefix == host_prefix(found.ip));
+                on_client_interface(found) && !(is_complete && self.vips.get(&found.ip).is_some_and(served))
             }
             Event::AddressRemoved(gone) => on_client_interface(gone) && self.vips.get(&gone.ip).is_none_or(served),
             Event::Link { .. } | Event::LinkRemoved(_) | Event::RouteOrRuleRemoved | Event::Resynced => true,
@@ -194,11 +195,11 @@ impl NetworkState {
     }
 }
 
-fn find<'l>(links: &'l BTreeMap<u32, Link>, device: &str) -> Option<&'l Link> {
-    links.values().find(|link| link.has_name(device))
+fn find<'l>(links: &'l BTreeMap<u32, Link>, name: &str) -> Option<&'l Link> {
+    links.values().find(|link| link.has_name(name))
 }
 
-/// Whether the gate, where it is enforced, is on this very device.
+/// Returns whether an interface has the gate, or the lease is not enforced at all.
 fn has_gate(gated: &BTreeSet<u32>, index: u32) -> bool {
     gated.is_empty() || gated.contains(&index)
 }
@@ -213,9 +214,9 @@ mod tests {
 
     fn network(gated: &[u32]) -> NetworkState {
         NetworkState {
-            client_interfaces: BTreeMap::from([("front".to_owned(), true)]),
+            client_interfaces: BTreeMap::from([("client".to_owned(), true)]),
             gated: gated.iter().copied().collect(),
-            links: BTreeMap::from([(7, link(7, "front")), (8, link(8, "other"))]),
+            links: BTreeMap::from([(7, link(7, "client")), (8, link(8, "other"))]),
             ..NetworkState::default()
         }
     }
@@ -224,37 +225,37 @@ mod tests {
     fn a_recreated_interface_has_no_gate_and_stays_down() {
         let mut network = network(&[7]);
         assert_eq!((network.all_interfaces_up(), network.ungated()), (true, None));
-        network.apply(&Event::LinkRemoved(link(7, "front")));
+        network.apply(&Event::LinkRemoved(link(7, "client")));
         assert_eq!((network.all_interfaces_up(), network.ungated()), (false, None));
-        assert!(network.apply(&Event::Link { now: link(9, "front"), before: None }).is_empty());
-        assert_eq!((network.all_interfaces_up(), network.ungated()), (false, Some("front")));
+        assert!(network.apply(&Event::Link { now: link(9, "client"), before: None }).is_empty());
+        assert_eq!((network.all_interfaces_up(), network.ungated()), (false, Some("client")));
     }
 
     #[test]
     fn another_interface_that_takes_the_name_has_no_gate() {
         let mut network = network(&[7]);
-        network.apply(&Event::Link { now: link(7, "former"), before: Some(link(7, "front")) });
+        network.apply(&Event::Link { now: link(7, "former"), before: Some(link(7, "client")) });
         assert!(!network.all_interfaces_up());
-        network.apply(&Event::Link { now: link(8, "front"), before: Some(link(8, "other")) });
-        assert_eq!((network.all_interfaces_up(), network.ungated()), (false, Some("front")));
+        network.apply(&Event::Link { now: link(8, "client"), before: Some(link(8, "other")) });
+        assert_eq!((network.all_interfaces_up(), network.ungated()), (false, Some("client")));
     }
 
     #[test]
     fn without_enforcement_a_recreated_interface_is_usable() {
         let mut network = network(&[]);
-        network.apply(&Event::LinkRemoved(link(7, "front")));
-        network.apply(&Event::Link { now: link(9, "front"), before: None });
+        network.apply(&Event::LinkRemoved(link(7, "client")));
+        network.apply(&Event::Link { now: link(9, "client"), before: None });
         assert_eq!((network.all_interfaces_up(), network.ungated()), (true, None));
     }
 
     #[test]
     fn an_interface_may_be_configured_by_an_alternative_name() {
         let mut network = network(&[7]);
-        let renamed = Link { altnames: vec!["front".to_owned()], ..link(7, "eth0") };
-        assert!(network.apply(&Event::Link { now: renamed.clone(), before: Some(link(7, "front")) }).is_empty());
+        let renamed = Link { altnames: vec!["client".to_owned()], ..link(7, "eth0") };
+        assert!(network.apply(&Event::Link { now: renamed.clone(), before: Some(link(7, "client")) }).is_empty());
         assert_eq!((network.all_interfaces_up(), network.ungated()), (true, None));
         let down = Link { running: false, ..renamed.clone() };
-        assert_eq!(network.apply(&Event::Link { now: down, before: Some(renamed) }), [("front".to_owned(), false)]);
+        assert_eq!(network.apply(&Event::Link { now: down, before: Some(renamed) }), [("client".to_owned(), false)]);
     }
 
     #[test]

@@ -1,7 +1,8 @@
-//! Which peers packets can be steered to, and by which backplane link: the paths that the programs read.
+//! Selects the backplane link over which the BPF programs steer packets to each peer.
 //!
-//! A path needs a link on which the peer's beats arrive (they tell its Ethernet address), on which the peer is a direct neighbour,
-//! and whose MTU takes whole packets of the front. Of several the first one counts that loses nothing and is not slow.
+//! A link qualifies if the peer's heartbeats arrive on it (they reveal its MAC address), the peer
+//! is directly connected, and its MTU fits the packets of the client interfaces. The first such
+//! link that is neither lossy nor slow is used.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -31,12 +32,11 @@ struct BackplaneLink {
     prefix: u8,
 }
 
-/// What keeps packets from being steered.
+/// Why packets cannot be steered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Obstacle {
-    /// In words.
     pub why: &'static str,
-    /// Whether it stays until somebody changes the machines or their configuration.
+    /// Whether the obstacle lasts until an operator changes the machines or their configuration.
     pub permanent: bool,
 }
 
@@ -44,7 +44,7 @@ pub struct Obstacle {
 #[derive(Debug)]
 pub struct Steering {
     links: Vec<BackplaneLink>,
-    /// The largest MTU of the fronts; none without one, and then nothing is steered.
+    /// The largest MTU of the client interfaces. Without such an interface, nothing is steered.
     client_mtu: Option<u32>,
     client_interfaces: Vec<u32>,
     /// The other nodes with their address on each link.
@@ -53,20 +53,17 @@ pub struct Steering {
 }
 
 impl Steering {
-    /// Looks at the links as they are now.
-    ///
-    /// # Errors
-    /// A device that is gone.
+    /// Reads the current state of the links. Fails if an interface is missing.
     pub fn find(config: &Config, interfaces: &Interfaces) -> Result<Self, NetlinkError> {
         let mut socket = RequestSocket::open()?;
         let mut links = Vec::new();
-        let mine = config.me().map(|me| me.links.clone()).unwrap_or_default();
-        for (device, own) in interfaces.links.iter().zip(&mine) {
-            let found = link::by_name(&mut socket, &device.name)?;
-            let present = address::list(&mut socket, device.ifindex)?;
+        let own_links = config.me().map(|me| me.links.clone()).unwrap_or_default();
+        for (interface, own) in interfaces.links.iter().zip(&own_links) {
+            let found = link::by_name(&mut socket, &interface.name)?;
+            let present = address::list(&mut socket, interface.ifindex)?;
             let prefix = present.iter().find(|p| p.ip == own.address).map_or(0, |p| p.prefix);
             links.push(BackplaneLink {
-                ifindex: device.ifindex,
+                ifindex: interface.ifindex,
                 mac: found.mac.map(|mac| mac.0),
                 mtu: found.mtu,
                 address: own.address,
@@ -100,7 +97,7 @@ impl Steering {
         }
     }
 
-    /// Takes note of a change of a device.
+    /// Applies a change of an interface's MTU or MAC address.
     pub fn apply(&mut self, event: &Event) {
         let Event::Link { now, .. } = event else { return };
         let Link { index, mtu, .. } = *now;
@@ -109,13 +106,13 @@ impl Steering {
             own_link.mac = now.mac.map(|mac| mac.0);
         }
         if self.client_interfaces.contains(&index) {
-            // With several fronts the largest of what was seen counts: it only makes this machine more careful.
+            // Keeping the largest MTU ever seen is conservative, and covers all client interfaces.
             self.client_mtu = self.client_mtu.max(Some(mtu));
         }
     }
 
-    /// Tells the programs the paths as they are now: the best link that there is. Returns the peers that have one, as bits
-    /// ([`VoterId::bit`]).
+    /// Writes the best path to each peer to the BPF map. Returns the peers that have a path, as
+    /// [`VoterId::bit`]s.
     pub fn update(&mut self, tables: &Tables, heartbeats: &HeartbeatState, quality: &LinkQuality) -> u16 {
         if !tables.in_kernel() {
             return 0;
@@ -123,9 +120,10 @@ impl Steering {
         let mut mask = 0;
         for (peer, addresses) in &self.peers {
             let path = |number: usize, own_link: &BackplaneLink| {
-                let is_adjacent =
-                    addresses.get(number).is_some_and(|there| share_network(own_link.address, *there, own_link.prefix));
-                let mtu_fits = self.client_mtu.is_some_and(|interface| own_link.mtu >= interface);
+                let is_adjacent = addresses
+                    .get(number)
+                    .is_some_and(|peer_address| share_network(own_link.address, *peer_address, own_link.prefix));
+                let mtu_fits = self.client_mtu.is_some_and(|mtu| own_link.mtu >= mtu);
                 let is_up = heartbeats.is_link_up(*peer, number);
                 let (own_mac, peer_mac) = (own_link.mac?, tables.steering().peer_mac(*peer, number)?);
                 (is_adjacent && mtu_fits && is_up).then_some(PeerPath { ifindex: own_link.ifindex, peer_mac, own_mac })
@@ -166,10 +164,10 @@ impl Steering {
         mask
     }
 
-    /// What keeps packets from being steered to a peer; `None` if nothing does.
-    pub fn obstacle(&self, peer: VoterId, answers: bool) -> Option<Obstacle> {
+    /// Returns why packets cannot be steered to a peer, if they cannot.
+    pub fn obstacle(&self, peer: VoterId, acknowledges_heartbeats: bool) -> Option<Obstacle> {
         let permanent = |why| Some(Obstacle { why, permanent: true });
-        if !answers {
+        if !acknowledges_heartbeats {
             return permanent(
                 "heartbeats are not handled in BPF on this machine, so open connections cannot be \
                          forwarded and will break during a move",
@@ -179,13 +177,12 @@ impl Steering {
             return None;
         }
         let addresses = self.peers.iter().find(|(known, _)| *known == peer).map(|(_, addresses)| addresses)?;
-        let mtu_too_small =
-            self.links.iter().all(|own_link| self.client_mtu.is_none_or(|interface| own_link.mtu < interface));
+        let mtu_too_small = self.links.iter().all(|own_link| self.client_mtu.is_none_or(|mtu| own_link.mtu < mtu));
         let is_routed = self
             .links
             .iter()
             .zip(addresses)
-            .all(|(own_link, there)| !share_network(own_link.address, *there, own_link.prefix));
+            .all(|(own_link, peer_address)| !share_network(own_link.address, *peer_address, own_link.prefix));
         if mtu_too_small {
             permanent(
                 "the backplane MTU is smaller than the VIP interface's; raise it, or open connections will \

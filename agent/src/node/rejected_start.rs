@@ -1,4 +1,4 @@
-//! A start that the other voters have refused.
+//! Handles a start that the other members have rejected.
 
 use anyhow::anyhow;
 use tracing::warn;
@@ -7,13 +7,16 @@ use baton_cluster::ids::Incarnation;
 use baton_config::Config;
 use baton_quorum::{QuorumError, incarnation, prepare_resync};
 
-/// Leaves behind what the next start needs, and says what is wrong.
+/// Prepares the data directory for the next start, and returns the error for the operator.
 pub fn prepare_next(config: &Config, own: Incarnation, error: QuorumError) -> anyhow::Error {
     let dir = &config.this.data_dir;
-    // Only one of two machines can be overruled, also where the configuration names a third one already.
-    let relearns = config.shared.two_nodes || matches!(error, QuorumError::Overruled { .. });
+    // Only a node of a pair can be overruled, even if the configuration already lists a third
+    // member.
+    let can_resync = config.shared.two_nodes || matches!(error, QuorumError::Overruled { .. });
     match error {
-        QuorumError::DataLost { peer, incarnation, .. } | QuorumError::Overruled { peer, incarnation } if relearns => {
+        QuorumError::DataLost { peer, incarnation, .. } | QuorumError::Overruled { peer, incarnation }
+            if can_resync =>
+        {
             let name = config.shared.name_of(peer);
             match prepare_resync(dir, incarnation) {
                 Ok(None) => anyhow!("this node's Raft log is missing; the next start copies it from {name}"),

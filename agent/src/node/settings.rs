@@ -1,4 +1,4 @@
-//! The configuration as the core has it.
+//! Derives the core's settings from the configuration.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use baton_cluster::{
 use baton_config::{Config, Fence, Group};
 use baton_node::RELEASE_TIMEOUT;
 
-/// A stop that takes all of its time ends its processes at last: it gets the time for that before its node is fenced.
+/// A stop that times out kills its processes. This is the time allowed for that before the node is
+/// fenced.
 const STOP_GRACE: Nanos = 5_000 * MILLISECOND;
 
 /// The core's settings. `adopted` is the current state of the gates, `pair` the other node of a two-node cluster,
@@ -23,13 +24,13 @@ pub(super) fn of(
     pair: Option<PairSettings>,
     has_gate: bool,
 ) -> Settings {
-    let rooms = config.shared.voters.values().filter_map(|v| Some((v.id, v.capacity?.allocatable())));
+    let capacities = config.shared.voters.values().filter_map(|v| Some((v.id, v.capacity?.allocatable())));
     Settings {
         me: config.this.id,
         role: config.me().map_or(Role::Arbiter, |me| me.role),
         voters: config.shared.roles(),
         groups: groups(config, has_gate),
-        capacities: rooms.collect(),
+        capacities: capacities.collect(),
         timing: config.shared.timing,
         incarnation,
         adopted,
@@ -70,17 +71,18 @@ pub fn stop_timeout(config: &Config) -> Nanos {
     local.filter_map(Group::stop_limit).max().unwrap_or(0).saturating_add(RELEASE_TIMEOUT)
 }
 
-/// The nodes with which `baton check` would let this machine be one of two.
+/// Returns the nodes with which `baton check` would allow this node to form a pair, as
+/// [`VoterId::bit`]s.
 fn pairs_with(config: &Config) -> u16 {
     let shared = &config.shared;
     if shared.groups.values().any(|group| group.fence.contains(&Fence::Watchdog)) {
         return 0;
     }
-    let is_switched = |node: &VoterId| shared.fence_devices.iter().any(|device| device.nodes.contains_key(node));
+    let has_fence_device = |node: &VoterId| shared.fence_devices.iter().any(|device| device.nodes.contains_key(node));
     shared
         .voters
         .keys()
         .copied()
-        .filter(|node| *node != config.this.id && is_switched(node))
+        .filter(|node| *node != config.this.id && has_fence_device(node))
         .fold(0, |mask, node| mask | node.bit())
 }

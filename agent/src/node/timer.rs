@@ -1,5 +1,5 @@
-//! A one-shot timer on CLOCK_BOOTTIME with nanosecond resolution: tokio's own wheel turns once a millisecond, which is a quarter of
-//! the shortest lease.
+//! A one-shot timer on `CLOCK_BOOTTIME` with nanosecond resolution. Tokio's timers have a
+//! resolution of one millisecond, which is a quarter of the shortest lease.
 
 use std::{io, os::fd::OwnedFd};
 
@@ -19,23 +19,22 @@ impl baton_node::io::Clock for BootClock {
     }
 }
 
-/// The timer. Armed at an instant; armed again, it forgets the former one.
 #[derive(Debug)]
 pub struct Timer {
     fd: AsyncFd<OwnedFd>,
 }
 
 impl Timer {
-    /// A disarmed timer; needs a tokio runtime.
+    /// Creates a disarmed timer. Requires a Tokio runtime.
     pub fn new() -> io::Result<Self> {
         let fd = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
         Ok(Self { fd: readable(fd)? })
     }
 
-    /// Fires at `due` (an instant of CLOCK_BOOTTIME; a past one fires at once), or never.
+    /// Replaces the deadline, or disarms the timer. A deadline in the past fires immediately.
     pub fn arm(&self, due: Option<Nanos>) -> io::Result<()> {
         let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
-        // An all-zero value disarms, so "at once" is the first nanosecond.
+        // Zero would disarm the timer, so the earliest deadline is one nanosecond.
         let value = due.map_or(zero, |due| {
             let due = due.max(1);
             Timespec { tv_sec: (due / 1_000_000_000) as i64, tv_nsec: (due % 1_000_000_000) as _ }
@@ -48,20 +47,20 @@ impl Timer {
         Ok(())
     }
 
-    /// Waits until it fires.
     pub async fn fired(&self) -> io::Result<()> {
         drain(&self.fd).await
     }
 }
 
-/// A descriptor that tokio watches for something to read.
+/// Registers a file descriptor with Tokio for read readiness.
 pub fn readable(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: an OwnedFd keeps its descriptor open, and the same one, until it is dropped, and the AsyncFd owns it.
+    // SAFETY: the AsyncFd owns the OwnedFd, which keeps the same descriptor open until it is
+    // dropped.
     let watched = unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) };
     Ok(watched?)
 }
 
-/// Waits until an eventfd or timerfd has counted something, and takes the count.
+/// Waits until the counter of an eventfd or a timerfd is nonzero, and resets it.
 pub async fn drain(fd: &AsyncFd<OwnedFd>) -> io::Result<()> {
     loop {
         let mut ready = fd.readable().await?;
@@ -79,7 +78,7 @@ mod tests {
     use baton_host::clock;
 
     #[tokio::test(flavor = "current_thread")]
-    async fn fires_after_its_instant_and_at_once_for_a_past_one() {
+    async fn fires_after_the_deadline_and_immediately_for_a_past_one() {
         let timer = Timer::new().unwrap();
         let due = clock::now() + 2_000_000;
         timer.arm(Some(due)).unwrap();

@@ -26,11 +26,11 @@ pub struct LeaseLog {
 /// Why a lease ended.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Loss {
-    /// This machine stood still, and has just gone on.
+    /// This machine has just resumed after a stall.
     Stall,
-    /// No majority is heard; these are silent.
+    /// No majority is reachable. These members are the unreachable ones.
     CutOff(Vec<String>),
-    /// Most voters are heard, and do not acknowledge this node.
+    /// A majority is reachable, but does not acknowledge this node's heartbeats.
     Unacknowledged,
 }
 
@@ -49,21 +49,22 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Stall => f.write_str("this machine stalled for longer than the lease"),
-            Self::CutOff(silent) => write!(f, "cannot reach {}", silent.join(", ")),
+            Self::CutOff(unreachable) => write!(f, "cannot reach {}", unreachable.join(", ")),
             Self::Unacknowledged => f.write_str("the other members do not acknowledge this node's heartbeats"),
         }
     }
 }
 
-/// Judges by when each other voter was last heard. A lease ends long after the last heartbeat of those who are gone.
-fn classify(now: Nanos, lease: Nanos, stalled_until: Option<Nanos>, heard: &[(String, Nanos)]) -> Loss {
+/// Derives the cause from each other voter's last heartbeat. By the time that the lease expires, an
+/// unreachable voter has sent none for most of the lease duration.
+fn classify(now: Nanos, lease: Nanos, stalled_until: Option<Nanos>, last_seen: &[(String, Nanos)]) -> Loss {
     if stalled_until.is_some_and(|until| now.saturating_sub(until) < lease / 4) {
         return Loss::Stall;
     }
-    let silent = heard.iter().filter(|(_, last)| now.saturating_sub(*last) > lease / 2);
-    let silent: Vec<String> = silent.map(|(name, _)| name.clone()).collect();
-    let all = heard.len() + 1;
-    if all - silent.len() < majority(all) { Loss::CutOff(silent) } else { Loss::Unacknowledged }
+    let unreachable = last_seen.iter().filter(|(_, last)| now.saturating_sub(*last) > lease / 2);
+    let unreachable: Vec<String> = unreachable.map(|(name, _)| name.clone()).collect();
+    let all = last_seen.len() + 1;
+    if all - unreachable.len() < majority(all) { Loss::CutOff(unreachable) } else { Loss::Unacknowledged }
 }
 
 impl LeaseLog {
@@ -123,16 +124,16 @@ mod tests {
 
     const LEASE: Nanos = 100;
 
-    fn after(stall: Option<Nanos>, ages: [Nanos; 2]) -> Loss {
-        let heard = ["b", "arbiter"].into_iter().zip(ages).map(|(name, age)| (name.to_owned(), 1_000 - age));
-        classify(1_000, LEASE, stall, &heard.collect::<Vec<_>>())
+    fn classify_ages(stall: Option<Nanos>, ages: [Nanos; 2]) -> Loss {
+        let last_seen = ["b", "arbiter"].into_iter().zip(ages).map(|(name, age)| (name.to_owned(), 1_000 - age));
+        classify(1_000, LEASE, stall, &last_seen.collect::<Vec<_>>())
     }
 
     #[test]
     fn each_loss_of_a_lease_has_its_cause() {
-        assert_eq!(after(None, [101, 102]), Loss::CutOff(vec!["b".to_owned(), "arbiter".to_owned()]));
-        assert_eq!(after(None, [900, 5]), Loss::Unacknowledged, "one that died long ago is not to blame");
-        assert_eq!(after(Some(990), [150, 150]), Loss::Stall);
-        assert_eq!(after(Some(900), [101, 102]), Loss::CutOff(vec!["b".to_owned(), "arbiter".to_owned()]));
+        assert_eq!(classify_ages(None, [101, 102]), Loss::CutOff(vec!["b".to_owned(), "arbiter".to_owned()]));
+        assert_eq!(classify_ages(None, [900, 5]), Loss::Unacknowledged, "one unreachable member leaves a majority");
+        assert_eq!(classify_ages(Some(990), [150, 150]), Loss::Stall);
+        assert_eq!(classify_ages(Some(900), [101, 102]), Loss::CutOff(vec!["b".to_owned(), "arbiter".to_owned()]));
     }
 }

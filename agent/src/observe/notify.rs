@@ -1,7 +1,8 @@
-//! Calls the programs of `[[group.notify]]`, when a group's state on this node has changed.
+//! Runs the `[[group.notify]]` scripts when a group's state on this node changes.
 //!
-//! The state is derived from the agent's own status, and compared with the one that the programs were called for last, which outlives
-//! the agent in its run directory: a restart calls nobody again, and what changes while a program runs is made up for afterwards.
+//! The state is derived from the agent's status and compared with the last notified state, which is
+//! stored in the run directory. A restart therefore repeats no notification, and a change that
+//! happens while a script is running is notified afterwards.
 
 use std::{collections::BTreeMap, fs, path::PathBuf, time::Duration};
 
@@ -20,22 +21,21 @@ use baton_host::process::ExitReason;
 use baton_resources::{ResourceInfo, command_runner::CommandRunner};
 use baton_telemetry::history::History;
 
-/// The status is asked for so often at most, and at least.
+/// The shortest and the longest interval between reads of the status.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// So long must a fault last before anybody is notified: a lease may lapse for a moment.
+/// How long a fault must last before it is notified. The lease may expire briefly.
 const FAULT_DELAY: Duration = Duration::from_secs(1);
-/// What keepalived says where a node has no score.
+/// The priority of a node without a score. This is keepalived's default.
 const DEFAULT_PRIORITY: i32 = 100;
 
-/// What the programs of a group are called for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Change {
     state: GroupState,
     epoch: Epoch,
 }
 
-/// The task that looks after all groups that have somebody to notify.
+/// The task that runs the notify scripts of all groups.
 #[derive(Debug)]
 pub struct Notifications {
     end: oneshot::Sender<()>,
@@ -43,15 +43,14 @@ pub struct Notifications {
 }
 
 impl Notifications {
-    /// Begins to follow the groups' states.
     pub fn start(store: ConfigStore, history: History, node: NodeHandle) -> Self {
         let (end, ended) = oneshot::channel();
         Self { end, task: tokio::spawn(run(store, history, node, ended)) }
     }
 
-    /// Calls the programs for the end of the agent, after those that run.
+    /// Waits for the running scripts, and then notifies the `stop` state.
     pub async fn stop(self) {
-        // The task has ended where nobody is to be notified.
+        // Sending fails only if the task has already exited.
         self.end.send(()).ok();
         drop(self.task.await);
     }
@@ -66,7 +65,7 @@ async fn run(store: ConfigStore, history: History, node: NodeHandle, mut ended: 
     loop {
         let current = store.config();
         if config.replace(current.digest) != Some(current.digest) {
-            // Running programs finish first. The new tasks read the state that was notified last.
+            // Running scripts finish first. The new tasks read the state that was notified last.
             groups.clear();
             while tasks.join_next().await.is_some() {}
             for group in local_groups(&current) {
@@ -108,7 +107,8 @@ async fn run(store: ConfigStore, history: History, node: NodeHandle, mut ended: 
     while tasks.join_next().await.is_some() {}
 }
 
-/// A group that goes to another owner has another epoch, and is on standby here as before.
+/// Wakes the group's task only if the state has changed. A failover between other nodes changes
+/// only the epoch.
 fn publish_change(sender: &watch::Sender<Option<Change>>, change: Change) {
     sender.send_if_modified(|known| {
         let changed = known.map(|known| known.state) != Some(change.state);
@@ -128,13 +128,13 @@ fn local_groups(config: &Config) -> impl Iterator<Item = &Group> {
     groups.filter(|group| !group.notifies.is_empty() && group.nodes.contains(&config.this.id))
 }
 
-/// What a group is on this node; `None` while it is neither one thing nor the other.
+/// Returns a group's state on this node, or `None` during a transition.
 fn state(status: &StatusReport, group: &GroupStatus) -> Option<GroupState> {
     if group.owner.as_ref() == Some(&status.node) {
         let lost = (!status.lease.held).then_some(GroupState::Fault);
         return if group.serving_here { Some(GroupState::Owner) } else { lost };
     }
-    // A node refuses a group while it stops it, too, which is no fault.
+    // A node also refuses a group while stopping it, which is not a fault.
     let broken =
         group.runs.iter().filter(|on| on.node == status.node).any(|on| {
             on.run.blocked.is_some() || on.run.resources.iter().any(|resource| resource.last_error.is_some())
@@ -148,12 +148,12 @@ fn state(status: &StatusReport, group: &GroupStatus) -> Option<GroupState> {
         | Ineligibility::Outdated => true,
         _ => false,
     };
-    let against = group.obstacles.get(&status.node).is_some_and(|reasons| reasons.iter().any(failed));
-    Some(if against || !status.quorum { GroupState::Fault } else { GroupState::Standby })
+    let is_faulty = group.obstacles.get(&status.node).is_some_and(|reasons| reasons.iter().any(failed));
+    Some(if is_faulty || !status.quorum { GroupState::Fault } else { GroupState::Standby })
 }
 
 async fn run_on_changes(scripts: NotifyScripts, mut changes: watch::Receiver<Option<Change>>) {
-    // The last change is seen although the sender is gone.
+    // The last change is received even after the sender is dropped.
     while changes.changed().await.is_ok() {
         let change = *changes.borrow_and_update();
         if let Some(change) = change {
@@ -162,40 +162,39 @@ async fn run_on_changes(scripts: NotifyScripts, mut changes: watch::Receiver<Opt
     }
 }
 
-/// The programs of one group.
 struct NotifyScripts {
     group: String,
     node: String,
     priority: i32,
-    /// The state that they were called for last.
+    /// The file that holds the last notified state.
     record: PathBuf,
     scripts: Vec<(Notify, CommandRunner)>,
 }
 
 impl NotifyScripts {
     fn of(config: &Config, group: &Group) -> Self {
-        let program = |notify: &Notify| {
+        let script = |notify: &Notify| {
             let common = ResourceInfo::of_track(config, group, &notify.name);
-            let caller = CommandRunner::new(common.file("notify.log"), common.file("notify"));
-            (notify.clone(), caller.as_user(notify.user.clone()))
+            let runner = CommandRunner::new(common.file("notify.log"), common.file("notify"));
+            (notify.clone(), runner.as_user(notify.user.clone()))
         };
         Self {
             group: group.id.to_string(),
             node: config.this.name.to_string(),
             priority: group.prefer.get(&config.this.id).copied().unwrap_or(DEFAULT_PRIORITY),
             record: config.this.run_dir.join(format!("{}.notified", group.id)),
-            scripts: group.notifies.iter().map(program).collect(),
+            scripts: group.notifies.iter().map(script).collect(),
         }
     }
 
-    /// Calls all that want to know of a state, one after the other, unless they were called for it last.
+    /// Runs the scripts for a state one after another, unless that state was the last one notified.
     async fn call(&self, Change { state, epoch }: Change) {
         if fs::read_to_string(&self.record).is_ok_and(|known| known == state.as_str()) {
             return;
         }
-        for (notify, caller) in self.scripts.iter().filter(|(notify, _)| notify.on.contains(&state)) {
+        for (notify, runner) in self.scripts.iter().filter(|(notify, _)| notify.on.contains(&state)) {
             let name = format!("{}/{}", self.group, notify.name);
-            let called = caller.call(self.command_line(notify, state), self.environment(notify, state, epoch));
+            let called = runner.call(self.command_line(notify, state), self.environment(notify, state, epoch));
             match timeout(Duration::from_nanos(notify.timeout_ns), called).await {
                 Ok(Ok(answer)) if answer.ended == ExitReason::Code(0) => {
                     info!(script = %name, state = %state.as_str(), "notify script completed")
@@ -232,7 +231,7 @@ impl NotifyScripts {
         arguments
     }
 
-    /// Baton's variables, and those that agents of Pacemaker's alerts know.
+    /// Returns Baton's variables, and those that Pacemaker's alert agents expect.
     fn environment(&self, notify: &Notify, state: GroupState, epoch: Epoch) -> Vec<(String, String)> {
         let (task, code) = match state {
             GroupState::Owner => ("start", "0"),

@@ -48,57 +48,52 @@ use baton_resources::check::ping::ping;
 /// The number of echo requests per address, and the timeout of each.
 const PINGS: u32 = 3;
 const PING_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(300);
-/// DEFEND_INTERVAL (RFC 5227, 1.1): a second claim within this is a conflict that lasts.
+/// DEFEND_INTERVAL (RFC 5227, 1.1). A second claim within this time makes a conflict persistent.
 const DEFEND_INTERVAL: Nanos = 10_000 * MILLISECOND;
-/// Two machines that both insist send no more than one announcement each in this time.
+/// The shortest interval between announcements, which limits the traffic if two machines both
+/// defend an address.
 const DEFEND_MIN_INTERVAL: Nanos = 250 * MILLISECOND;
-/// An address that is claimed again and again is told of so often.
+/// The shortest interval between reports of a conflict about the same address.
 const REPORT_INTERVAL: Nanos = 1_000 * MILLISECOND;
-/// How often a question is asked.
 const PROBE_ATTEMPTS: u32 = 3;
-/// How long each time is listened where nobody waits for the answer.
+/// How long each attempt waits for replies.
 const PROBE_INTERVAL: Nanos = 100 * MILLISECOND;
-/// Questions of other machines that are worked on at once; more are dropped, and asked again.
+/// The most concurrent probes. Further requests are dropped, and their senders retry.
 const PROBES_MAX: usize = 64;
-/// Frames read of one socket in a turn. After a full turn the thread rests: whoever floods the front gets no processor for it.
+/// The most frames that are read from a socket at once. The thread pauses after a full batch, so
+/// that a flood cannot monopolize a CPU.
 const FRAMES_PER_BATCH: usize = 64;
 const FLOOD_PAUSE: std::time::Duration = std::time::Duration::from_millis(1);
-/// The thread's stack: memory may be locked.
+/// The stack is small because the process may lock its memory.
 const STACK_BYTES: usize = 256 << 10;
 
-/// A VIP as it stands here.
+/// A VIP's configuration on this machine.
 #[derive(Clone, Debug)]
 struct VipLocation {
-    /// Its group.
     pub group: GroupId,
-    /// The group's row in the gate.
+    /// The group's slot in the gate table.
     pub slot: u32,
-    /// The device on whose network it is.
+    /// The interface on the VIP's network.
     pub device: String,
-    /// What is done when somebody else claims it.
     pub on_conflict: OnConflict,
-    /// The Ethernet address that goes with the group.
     pub virtual_mac: Option<Mac>,
 }
 
-/// Somebody else claims a VIP that is served here.
+/// Another machine claims a VIP that this node serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VipConflict {
-    /// The group.
     pub group: GroupId,
-    /// The epoch in which it is served here.
     pub epoch: Epoch,
-    /// The VIP.
     pub address: IpAddr,
-    /// Who claims it.
+    /// The MAC address of the other machine.
     pub mac: Mac,
-    /// How often that was heard since the last time that it was told.
+    /// The number of claims since the last report.
     pub times: u64,
-    /// Whether the group is to be given up.
+    /// Whether the group must be released.
     pub release: bool,
 }
 
-/// The handle of the thread, which ends with it.
+/// The handle of the thread, which exits when the handle is dropped.
 #[derive(Debug)]
 pub struct NeighborListener {
     requests: Option<mpsc::Sender<(VoterId, ProbeRequest)>>,
@@ -125,14 +120,14 @@ impl NeighborListener {
     /// Probes VIPs for their owner, and sends it the result.
     pub fn probe(&self, from: VoterId, request: ProbeRequest) {
         if let Some(requests) = &self.requests {
-            // The thread ends only with this handle.
+            // The thread runs for as long as this handle exists.
             requests.send((from, request)).ok();
         }
         self.wake();
     }
 
     fn wake(&self) {
-        // A counter that is full wakes as well.
+        // The write fails only if the counter is full, which also wakes the thread.
         rustix::io::write(&*self.wake, &1u64.to_ne_bytes()).ok();
     }
 }
@@ -144,11 +139,11 @@ impl Drop for NeighborListener {
     }
 }
 
-/// A device with VIPs on its network.
+/// An interface on a network with VIPs.
 struct ClientInterface {
-    /// As the configuration names it.
+    /// The name in the configuration, which may be an alternative name.
     device: String,
-    /// As the kernel does.
+    /// The name in the kernel.
     name: String,
     index: u32,
     mac: Mac,
@@ -156,27 +151,26 @@ struct ClientInterface {
     listeners: Vec<Listener>,
 }
 
-/// What is known of a VIP that others claim.
+/// The state of a VIP that another machine claims.
 #[derive(Debug, Default)]
 struct Conflict {
     epoch: Epoch,
-    /// The last claim.
+    /// The time of the last claim.
     last: Nanos,
-    /// When it was last defended.
+    /// The time of the last defense.
     defended: Option<Nanos>,
-    /// It was claimed since then: by which front it is to be defended, and when.
+    /// The interface and the time of the next defense, if the VIP was claimed since the last one.
     pending_defense: Option<(usize, Nanos)>,
     logged_at: Option<Nanos>,
-    /// Claims since then.
+    /// The number of claims since the last report.
     times: u64,
     released: Option<Nanos>,
 }
 
-/// A question that is being asked.
 struct ActiveProbe {
     from: VoterId,
     request: ProbeRequest,
-    /// What asks for each address, and the front that it is sent by.
+    /// The request for each address, with the position of its interface in [`Worker::interfaces`].
     frames: Vec<(usize, Frame)>,
     answers: BTreeMap<IpAddr, BTreeSet<Mac>>,
     times: u32,
@@ -191,11 +185,12 @@ struct Worker {
     interfaces: Vec<ClientInterface>,
     conflicts: HashMap<IpAddr, Conflict>,
     probes: Vec<ActiveProbe>,
-    /// The Ethernet addresses of this machine's devices, and when they were looked up.
+    /// When this machine's MAC addresses were last read, and those addresses.
     own: (Nanos, BTreeSet<Mac>),
 }
 
-/// Whether what is said of an address on a device is about the VIP. On another device a link-local address is another one.
+/// Returns whether an address on an interface is the VIP. A link-local address is a different
+/// address on each interface.
 fn refers_to_vip(address: IpAddr, device: &str, location: &VipLocation) -> bool {
     !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()) || location.device == device
 }
@@ -206,8 +201,9 @@ fn open_interfaces(locations: &HashMap<IpAddr, VipLocation>) -> Vec<ClientInterf
         let found = link::by_name(&mut RequestSocket::open()?, device)?;
         let why = "the interface has no MAC address";
         let mac = found.mac.ok_or_else(|| NetlinkError::NoEthernet { device: device.to_owned(), why })?;
-        let here = |v4: bool| locations.iter().any(|(ip, location)| location.device == device && ip.is_ipv4() == v4);
-        let families = [(here(true), Family::Arp), (here(false), Family::Advertisements)];
+        let has_family =
+            |v4: bool| locations.iter().any(|(ip, location)| location.device == device && ip.is_ipv4() == v4);
+        let families = [(has_family(true), Family::Arp), (has_family(false), Family::Advertisements)];
         let listeners = families.into_iter().filter(|(wanted, _)| *wanted);
         Ok(ClientInterface {
             device: device.to_owned(),
@@ -238,7 +234,8 @@ impl Worker {
             if !self.wait(wake) {
                 std::thread::sleep(FLOOD_PAUSE);
             }
-            // A turn reads what has come before it judges: the thread may have been late.
+            // Read pending replies before evaluating the probes, because the thread may have woken
+            // late.
             let received_until = clock::now();
             let full = self.receive();
             loop {
@@ -257,7 +254,7 @@ impl Worker {
         }
     }
 
-    /// Waits until something is heard, asked or due. False: it cannot wait.
+    /// Waits for a frame, a request or a deadline. Returns false if poll(2) fails.
     fn wait(&self, wake: &OwnedFd) -> bool {
         let listeners = self.interfaces.iter().flat_map(|interface| &interface.listeners).map(AsFd::as_fd);
         let mut fds: Vec<PollFd<'_>> = std::iter::once(wake.as_fd())
@@ -266,19 +263,19 @@ impl Worker {
             .collect();
         let pending_defense =
             self.conflicts.values().filter_map(|conflict| conflict.pending_defense).map(|(_, due)| due);
-        let due = self.probes.iter().map(|probes| probes.due).chain(pending_defense).min();
+        let due = self.probes.iter().map(|probe| probe.due).chain(pending_defense).min();
         let timeout = due.map(|due| {
             let left = due.saturating_sub(clock::now());
             Timespec { tv_sec: (left / 1_000_000_000) as i64, tv_nsec: (left % 1_000_000_000) as i64 }
         });
         let waited = poll(&mut fds, timeout.as_ref()).is_ok();
         let mut count = [0; 8];
-        // Nobody may have woken it.
+        // The read fails if the eventfd was not signaled.
         rustix::io::read(wake, &mut count).ok();
         waited
     }
 
-    /// Takes what has been heard. Returns whether there may be more.
+    /// Handles a batch of received frames. Returns whether there may be more.
     fn receive(&mut self) -> bool {
         let (mut claims, mut full) = (Vec::new(), false);
         for (at, interface) in self.interfaces.iter().enumerate() {
@@ -296,9 +293,9 @@ impl Worker {
         }
         let now = clock::now();
         for (at, claim) in claims {
-            // An announcement says nothing about whether questions reach its sender.
-            for probes in self.probes.iter_mut().filter(|_| claim.solicited) {
-                if let Some(macs) = probes.answers.get_mut(&claim.address) {
+            // An unsolicited announcement does not prove that requests reach its sender.
+            for probe in self.probes.iter_mut().filter(|_| claim.solicited) {
+                if let Some(macs) = probe.answers.get_mut(&claim.address) {
                     macs.insert(claim.mac);
                 }
             }
@@ -309,7 +306,8 @@ impl Worker {
         full
     }
 
-    /// Somebody with another Ethernet address claims a VIP. That matters while it is served here.
+    /// Handles a claim of a VIP by another MAC address. It is a conflict only while this node
+    /// serves the VIP.
     fn handle_claim(&mut self, now: Nanos, at: usize, claim: Claim) {
         let Some(slot) = self.locations.get(&claim.address).map(|location| location.slot) else { return };
         let (epoch, GateRole::Owner { .. }) = self.tables.gates().state(slot) else { return };
@@ -324,8 +322,9 @@ impl Worker {
         let again = conflict.last != 0 && now.saturating_sub(conflict.last) <= DEFEND_INTERVAL;
         // Maintenance may have kept the group here.
         let released = conflict.released.is_some_and(|at| now.saturating_sub(at) <= DEFEND_INTERVAL);
-        // By the group's own Ethernet address it may be this machine's, sent back by a network with a loop or by a second front. It is
-        // told of, since a machine that was left running with it could not be noticed otherwise.
+        // A claim with the group's virtual MAC address may be this node's own frame, returned by a
+        // network loop or a second interface. It is still reported, because that is the only way to
+        // notice another machine that uses the address.
         let ours = location.virtual_mac == Some(claim.mac);
         let release = location.on_conflict == OnConflict::Release && again && !released && !ours;
         conflict.last = now;
@@ -346,7 +345,7 @@ impl Worker {
         }
     }
 
-    /// Announces the VIPs that others have claimed, each once it is due and as long as it is served here.
+    /// Sends the announcements that are due, for contested VIPs that this node still serves.
     fn defend(&mut self) {
         let now = clock::now();
         for (address, conflict) in &mut self.conflicts {
@@ -367,7 +366,8 @@ impl Worker {
         }
     }
 
-    /// Whether a device of this machine has the Ethernet address: a bond's member, or a front on the same network.
+    /// Returns whether a MAC address is this machine's, such as that of a bond member or of another
+    /// interface on the same network.
     fn is_own(&mut self, now: Nanos, mac: Mac) -> bool {
         if now.saturating_sub(self.own.0) >= REPORT_INTERVAL {
             self.refresh_interfaces(now);
@@ -375,7 +375,6 @@ impl Worker {
         self.own.1.contains(&mac)
     }
 
-    /// Looks up the devices as they are now.
     fn refresh_interfaces(&mut self, now: Nanos) {
         let Ok(links) = RequestSocket::open().and_then(|mut requests| link::list(&mut requests)) else { return };
         for interface in &mut self.interfaces {
@@ -387,19 +386,20 @@ impl Worker {
 
     fn start_probe(&mut self, from: VoterId, request: ProbeRequest) {
         if self.probes.len() >= PROBES_MAX {
-            return debug!(%from, "too many questions at once: this one is dropped");
+            return debug!(%from, "too many concurrent probes; dropping the request");
         }
-        // A bond may have changed its own.
+        // A bond may have changed its MAC address.
         self.refresh_interfaces(clock::now());
-        // What this machine cannot ask for is left out: silence would mean that nobody answers.
+        // An address that cannot be probed is skipped, because the missing reply would look like a
+        // missing owner.
         let known = request.addresses.iter().filter_map(|ip| Some((*ip, self.frame(*ip)?)));
         let (addresses, frames): (Vec<_>, Vec<_>) = known.unzip();
         let answers = addresses.into_iter().map(|ip| (ip, BTreeSet::new())).collect();
         self.probes.push(ActiveProbe { from, request, frames, answers, times: 0, due: 0 });
     }
 
-    /// What asks for an address, and by which front. `None`: this machine is not on its network, or has no IPv6 address of its own
-    /// there to ask from.
+    /// Returns the request for an address, and its interface. Returns `None` if this machine is not
+    /// on that network, or has no IPv6 source address there.
     fn frame(&self, address: IpAddr) -> Option<(usize, Frame)> {
         let location = self.locations.get(&address)?;
         let at = self.interfaces.iter().position(|interface| interface.device == location.device)?;
@@ -408,31 +408,32 @@ impl Worker {
         Some((at, Frame::probe(address, interface.mac, from)))
     }
 
-    /// Asks what is due at an instant up to which all has been heard, and tells what has been answered.
+    /// Sends the probes that are due, and reports the finished ones. All replies up to `now` must
+    /// have been read.
     fn send_due_probes(&mut self, now: Nanos) {
         let mut probes = std::mem::take(&mut self.probes);
-        probes.retain_mut(|probes| {
-            if probes.due > now {
+        probes.retain_mut(|probe| {
+            if probe.due > now {
                 return true;
             }
-            let answered = probes.answers.values().all(|macs| !macs.is_empty());
-            if probes.times == PROBE_ATTEMPTS || probes.times > 0 && answered {
-                let ProbeRequest { group, epoch, number, ping, .. } = probes.request.clone();
+            let answered = probe.answers.values().all(|macs| !macs.is_empty());
+            if probe.times == PROBE_ATTEMPTS || probe.times > 0 && answered {
+                let ProbeRequest { group, epoch, number, ping, .. } = probe.request.clone();
                 let macs = |macs: &BTreeSet<Mac>| macs.iter().map(|mac| mac.0).collect();
-                let found = probes.answers.iter().map(|(ip, heard)| (*ip, macs(heard))).collect();
-                self.reply(probes.from, ProbeReply { group, epoch, number, found, pinged: Vec::new() }, ping);
+                let found = probe.answers.iter().map(|(ip, claimants)| (*ip, macs(claimants))).collect();
+                self.reply(probe.from, ProbeReply { group, epoch, number, found, pinged: Vec::new() }, ping);
                 return false;
             }
-            for (at, frame) in &probes.frames {
+            for (at, frame) in &probe.frames {
                 self.interfaces[*at].sender.send(&[*frame]);
             }
-            (probes.times, probes.due) = (probes.times + 1, clock::now() + PROBE_INTERVAL);
+            (probe.times, probe.due) = (probe.times + 1, clock::now() + PROBE_INTERVAL);
             true
         });
         self.probes = probes;
     }
 
-    /// An IPv6 address of this machine's own on a device: the link-local one, else another that is no VIP.
+    /// Returns an IPv6 address of an interface that is not a VIP, preferably the link-local one.
     fn ipv6_source(&self, interface: &ClientInterface) -> Option<Ipv6Addr> {
         let present =
             RequestSocket::open().and_then(|mut requests| address::list(&mut requests, interface.index)).ok()?;

@@ -1,5 +1,5 @@
-//! Has another member check from the client network that this node, and no other, answers for its
-//! VIPs. A problem is logged, and the VIPs are announced and probed again until it is gone.
+//! Asks another member to check from the client network that only this node answers for its VIPs. A
+//! problem is logged, and the VIPs are announced and probed again until it is gone.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,5 @@
-//! One agent a state directory: a second one would take the kernel side away from the first.
+//! Allows only one agent per data directory. A second agent would take over the first one's BPF
+//! programs.
 
 use std::{fs::File, path::Path};
 
@@ -9,10 +10,7 @@ use rustix::{
     io::Errno,
 };
 
-/// Takes the directory (made when missing) for this process, until the file is dropped.
-///
-/// # Errors
-/// Another agent has it, or the file cannot be made.
+/// Creates the directory if needed, and locks it until the returned file is dropped.
 pub fn acquire(dir: &Path) -> anyhow::Result<File> {
     let path = dir.join("agent.lock");
     let file = files::create_private_dir(dir).and_then(|()| File::create(&path));
@@ -42,7 +40,8 @@ mod tests {
         let refused = acquire(&data).unwrap_err();
         assert!(refused.to_string().contains("already running"), "{refused}");
         drop(first);
-        // What another test has just started holds all descriptors of this process until it is a program of its own.
+        // A child process of another test holds copies of this process's descriptors until it calls
+        // execve(2).
         let until = Instant::now() + Duration::from_secs(30);
         while let Err(error) = acquire(&data) {
             assert!(Instant::now() < until, "{error}");

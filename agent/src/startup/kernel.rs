@@ -1,4 +1,4 @@
-//! The kernel side at the start: as a keeper has kept it, attached, or in memory where that is allowed.
+//! Sets up the BPF programs and maps at startup.
 
 use anyhow::anyhow;
 use baton_ebpf::layout::SLOTS;
@@ -11,7 +11,8 @@ use baton_keeper::HelperConnection;
 use baton_kernel::interfaces::Interfaces;
 use baton_kernel::{self as kernel, Chain, Kernel, KernelConfig, LinkConfig, LinkHook};
 
-/// The kernel side: BPF, or memory where that is allowed; as a keeper has kept it, if there is one. And which row of the gate is whose.
+/// Adopts the programs and maps that a restart helper has kept, or attaches new ones. Falls back to
+/// in-memory tables if that is allowed. Also returns the helper and the gate slots.
 pub(super) fn attach_or_adopt(
     config: &Config,
     incarnation: Incarnation,
@@ -20,8 +21,8 @@ pub(super) fn attach_or_adopt(
     rows: &[GroupId],
 ) -> anyhow::Result<(Kernel, Option<HelperConnection>, GateSlots)> {
     let me = config.me().ok_or_else(|| anyhow!("this machine is not listed in a [[voter]] section"))?;
-    let links = interfaces.links.iter().zip(&me.links).map(|(device, link)| LinkConfig {
-        interface: device.clone(),
+    let links = interfaces.links.iter().zip(&me.links).map(|(interface, link)| LinkConfig {
+        interface: interface.clone(),
         hook: match link.hook {
             Hook::Auto => LinkHook::Auto,
             Hook::Tc => LinkHook::Tc,
@@ -32,7 +33,7 @@ pub(super) fn attach_or_adopt(
     let groups = || config.shared.groups.keys();
     let before = restart_helper.as_ref().map_or(rows, |restart_helper| &restart_helper.hello().groups).to_vec();
     let slots = GateSlots::preserving(&before, groups(), SLOTS as u32).unwrap_or_else(|| GateSlots::new(groups()));
-    // A row that had another group forgets it once its gate is closed.
+    // A slot that belonged to another group is cleared after its gate has been closed.
     let clear_reassigned_rows = |kernel: &Kernel| {
         let others = slots.iter().filter(|(group, row)| before.get(*row as usize) != Some(group));
         others.for_each(|(_, row)| kernel.tables().gates().clear(row));

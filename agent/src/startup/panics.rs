@@ -1,18 +1,22 @@
-//! A panic ends the process: an agent that has lost a part must not live on by the others. Without the core nothing closes a gate,
-//! without the pulse nothing renews the lease, and a task that is gone leaves its part deaf. The lease then runs out by itself.
+//! Aborts the process on a panic, so that the agent never runs with a part missing.
+//!
+//! Without the core thread nothing closes the gates, without the heartbeat thread nothing renews
+//! the lease, and a lost task no longer handles its input. After the abort, the lease expires.
 
 use std::{backtrace::Backtrace, env, panic, process, thread};
 
-/// Threads that may panic without an end of the process: the main thread ends it in order, or goes on without the one task of
-/// a client; what the others do fails with an error at whoever waits for it, or only records.
+/// The threads whose panics do not abort the process. The main thread either shuts down in order or
+/// loses only one client's task. The others return an error to the waiting caller, or only record
+/// events.
 const NON_FATAL_THREADS: [&str; 4] = ["main", "tokio-rt-worker", "baton-recorder", "baton-journal"];
 
-/// From now on a panic is printed with its backtrace, and then the process is aborted.
+/// Installs a panic hook that prints a backtrace and aborts the process.
 pub fn abort_on_panic() {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         print(info);
-        // A panic is rare, and seldom repeats for whoever sets the variable afterwards.
+        // Always print a backtrace, because a rare panic is hard to reproduce with the variable
+        // set.
         if env::var_os("RUST_BACKTRACE").is_none() {
             eprintln!("{}", Backtrace::force_capture());
         }
@@ -28,7 +32,7 @@ mod tests {
 
     use super::abort_on_panic;
 
-    /// Set in the process that is to panic: the name of the thread that does.
+    /// The environment variable that tells the child process which thread must panic.
     const THREAD: &str = "BATON_TEST_PANIC_THREAD";
 
     #[test]

@@ -1,6 +1,7 @@
-//! Checks on this machine that an agent could start with a configuration, without changing anything.
+//! Checks on this machine that an agent could start with a configuration, without changing
+//! anything.
 //!
-//! A reload runs these checks in the new binary before the old agent lets go.
+//! A reload runs these checks in the new binary before the old agent exits.
 
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -98,7 +99,8 @@ pub fn check_reload(config: &Config) -> Vec<String> {
     errors
 }
 
-/// Whether a reload leaves the shared configuration as it is. An upgrade from a version that does not say so is assumed to.
+/// Returns whether a reload leaves the shared configuration unchanged. This is assumed if the
+/// running agent is too old to pass its digest.
 pub fn is_unchanged(config: &Config) -> bool {
     running_agent().and_then(|running| running.digest).is_none_or(|digest| digest == config.digest)
 }

@@ -1,13 +1,14 @@
-//! The agent gives up the capabilities (capabilities(7)) that it does not need.
+//! Drops the capabilities that the agent does not need; see capabilities(7).
 //!
-//! The programs that it starts get them back, because a program that root executes has the whole bounding set.
+//! Child processes regain them, because a binary that root executes gets the whole bounding set.
 
 use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 use tracing::warn;
 
 use baton_config::Config;
 
-/// What addresses, the gate and HAProxy need. `SYS_PTRACE` is for reading a process's namespace and libraries in /proc.
+/// The capabilities for the VIPs, the gate and HAProxy. `SYS_PTRACE` is for reading a process's
+/// namespace and libraries in /proc.
 const NEEDED: CapabilitySet = CapabilitySet::BPF
     .union(CapabilitySet::PERFMON)
     .union(CapabilitySet::NET_ADMIN)
