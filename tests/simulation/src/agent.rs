@@ -259,7 +259,7 @@ fn respond(world: &mut World, position: usize, process: &mut Process, response: 
         Response::Request(Ok(())) => {}
         Response::Request(Err(refused)) => {
             world.trace_line(Some(position), || format!("  request refused: {refused}"));
-            // A preempted loop cannot help acting on an old view.
+            // A preempted loop inevitably acts on an old view.
             if !was_preempted {
                 check_refusal(world, position, &refused);
             }

@@ -1,8 +1,9 @@
-//! What must hold at every step (docs/internals/safety.md), asked in true time, which no machine knows.
+//! Checks the invariants of docs/internals/safety.md at every step. The checks use true time, which
+//! no machine knows.
 //!
-//! Two gates: whether a machine serves changes in its favour only when a gate opens or a lease grows, and both are events;
-//! leases end by the clock alone. So asking at exactly these events, with the exact end of every other lease, finds
-//! every overlap, however short, that begins between or at events.
+//! A machine can begin to serve only when a gate opens or a lease is extended, and both are events.
+//! Checking at exactly these events, against the exact expiry of every other lease, therefore finds
+//! every overlap of two owners, however short.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,62 +16,55 @@ use baton_cluster::{
 
 use super::{clock::Instant, machine::Machine};
 
-/// States kept for comparison; a machine further behind is compared by its entries alone.
+/// The number of states kept for comparison. For a machine that is further behind, only entries are
+/// compared.
 const STATES_MAX: usize = 256;
 
-/// What was violated, and when.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// True time.
     pub at: Instant,
-    /// What and who.
     pub description: String,
-    /// Whether it is about safety; otherwise the cluster did not recover.
+    /// True for a safety violation, and false for a liveness violation.
     pub safety: bool,
 }
 
-/// Numbers of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
-    /// Events that happened.
     pub events: u64,
-    /// Faults that were injected.
     pub faults: u64,
-    /// Entries that were committed.
+    /// Committed log entries.
     pub entries: u64,
-    /// Changes of an owner to another node.
+    /// Changes of a group's owner from one node to another.
     pub takeovers: u64,
-    /// Planned moves that were completed.
+    /// Completed planned moves.
     pub moves: u64,
-    /// Conclusions that were applied.
     pub conclusions: u64,
     /// Terms that had a leader.
     pub terms: u64,
-    /// Switches that were flipped.
+    /// Changes of the admin flags.
     pub admin_flags: u64,
-    /// Standing orders that were given or ended.
+    /// Directives that were added or removed.
     pub directives: u64,
-    /// Stopped groups that their owners gave up.
+    /// Stopped groups that their owners released.
     pub released_stopped: u64,
-    /// Nodes that were fenced from a storage, or have vouched for themselves.
+    /// Nodes that were fenced from storage, or confirmed that they had stopped writing.
     pub fenced: u64,
-    /// Replicas that were called outdated.
+    /// Replicas that were marked as outdated.
     pub outdated: u64,
-    /// Changes of voters or lease.
+    /// Changes of the voters or of the lease duration.
     pub membership_changes: u64,
     /// How often three voters became a pair.
     pub shrunk_to_pair: u64,
-    /// Starts of resources that failed.
     pub failed_starts: u64,
     /// Reloads that changed the groups of a running agent.
     pub reloads: u64,
-    /// From the end of the faults until every group was served for good, and everybody had caught up.
+    /// The time from the end of the faults until every group was stably served and every machine
+    /// had caught up.
     pub recovery_ns: u64,
-    /// From the end of the faults until the leader also stood where it belongs.
+    /// The time from the end of the faults until the leadership had also settled.
     pub settled_ns: u64,
 }
 
-/// The observer.
 #[derive(Default)]
 pub struct Checker {
     entries: BTreeMap<Index, Option<Entry>>,
@@ -78,17 +72,16 @@ pub struct Checker {
     leaders: BTreeMap<u64, VoterId>,
     /// The first violation.
     pub violation: Option<Violation>,
-    /// The numbers.
     pub statistics: Statistics,
 }
 
 impl Checker {
-    /// Takes note of a violation; the first one counts.
+    /// Records a safety violation, unless there is an earlier violation.
     pub fn record_violation(&mut self, at: Instant, description: String) {
         self.violation.get_or_insert(Violation { at, description, safety: true });
     }
 
-    /// The cluster did not recover, or its core does not come to rest.
+    /// Records a liveness violation: the cluster did not recover, or a core does not converge.
     pub fn record_stall(&mut self, at: Instant, description: String) {
         self.violation.get_or_insert(Violation { at, description, safety: false });
     }
@@ -103,7 +96,7 @@ impl Checker {
         self.states.back().map_or(0, |(index, _)| *index)
     }
 
-    /// At most one machine accepts new flows of a group.
+    /// Checks that at most one machine accepts new flows for each group.
     pub fn check_single_owner(&mut self, machines: &[Machine], groups: &[GroupId], now: Instant) {
         for (slot, group) in groups.iter().enumerate() {
             let mut first: Option<VoterId> = None;
@@ -123,7 +116,7 @@ impl Checker {
         }
     }
 
-    /// A machine leads a term.
+    /// Records the leader of a term, and checks that it is the only one.
     pub fn check_single_leader(&mut self, now: Instant, term: u64, leader: VoterId) {
         let known = *self.leaders.entry(term).or_insert(leader);
         self.statistics.terms = self.leaders.len() as u64;
@@ -132,7 +125,7 @@ impl Checker {
         }
     }
 
-    /// A machine has applied an entry and its core has this state now.
+    /// Compares an applied entry, and the resulting state, with those of the other machines.
     pub fn check_applied(&mut self, now: Instant, who: VoterId, index: Index, entry: Option<&Entry>, state: &State) {
         match self.entries.get(&index) {
             Some(known) if known.as_ref() != entry => {
@@ -181,14 +174,15 @@ impl Checker {
                 if group.owner.is_none() && old.owner.is_some() && before.stopped(id) {
                     self.statistics.released_stopped += 1;
                 }
-                // A planned move that had begun may end in maintenance, but not in a stopped group.
+                // A planned move that is in progress may complete in maintenance, but not for a
+                // stopped group.
                 let begun = old.movement.is_some_and(|m| Some(m.to) == group.owner) && !before.must_stop(id);
                 if changed
                     && !begun
                     && let Some(why) = before.stay_reason(id)
                 {
                     let (from, to) = (old.owner, group.owner);
-                    wrong = Some(format!("switches: {id} went from {from:?} to {to:?} at {index} though {why}"));
+                    wrong = Some(format!("admin flags: {id} went from {from:?} to {to:?} at {index} although {why}"));
                 }
                 let grown = group.epoch == old.epoch + 1;
                 if !grown && (changed || group.epoch != old.epoch) {
@@ -208,7 +202,7 @@ impl Checker {
                 };
                 self.statistics.conclusions += u64::from(old.concluded != voter.concluded);
                 if voter.incarnation < old.incarnation || voter.concluded < old.concluded {
-                    wrong = Some(format!("voter {id}: incarnation or conclusion went back at {index}"));
+                    wrong = Some(format!("voter {id}: incarnation or conclusion decreased at {index}"));
                 }
             }
             if let Some(description) = wrong {

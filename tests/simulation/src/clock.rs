@@ -1,4 +1,4 @@
-//! A machine's CLOCK_BOOTTIME as a line through true time: it starts at boot and runs at its own rate.
+//! A machine's `CLOCK_BOOTTIME`, as a linear function of true time with its own offset and rate.
 
 use baton_cluster::ids::Nanos;
 
@@ -7,11 +7,11 @@ pub type Instant = u64;
 
 const MILLION: u64 = 1_000_000;
 
-/// What adjtimex(2) and adjtime(3) allow either way: 10 % by the tick, 500 ppm by the frequency and as much by adjtime, 12.5 % by the
-/// phase.
+/// The largest drift that adjtimex(2) and adjtime(3) allow in either direction: 10% from the tick,
+/// 500 ppm each from the frequency and from adjtime, and 12.5% from the phase.
 pub const DRIFT_PPM_MAX: u64 = 226_000;
 
-/// A clock of one boot of one machine.
+/// A machine's clock during one boot.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     rate_ppm: u64,
@@ -20,24 +20,25 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock that shows `at_boot` at `booted` and runs `rate_ppm` millionths as fast as true time.
+    /// Creates a clock that reads `at_boot` at `booted`, and advances by `rate_ppm` per million
+    /// units of true time.
     pub const fn new(rate_ppm: u64, booted: Instant, at_boot: Nanos) -> Self {
         Self { rate_ppm, booted, at_boot }
     }
 
-    /// What the clock shows at a true instant.
+    /// Converts true time to local time.
     pub fn local(&self, at: Instant) -> Nanos {
-        // No simulation lasts the hours after which this would saturate.
+        // Saturation would take hours of simulated time.
         self.at_boot + at.saturating_sub(self.booted).saturating_mul(self.rate_ppm) / MILLION
     }
 
-    /// What the clock gained on true time since any instant of the last `window`, at most.
+    /// Returns the most that the clock has gained on true time within the last `window`.
     pub fn gained(&self, at: Instant, window: Nanos) -> Nanos {
         let from = at.saturating_sub(window).max(self.booted);
         (self.local(at) - self.local(from)).saturating_sub(at.saturating_sub(from))
     }
 
-    /// The first true instant at which the clock shows `local` or more.
+    /// Returns the first true instant at which the clock reads at least `local`.
     pub fn instant(&self, local: Nanos) -> Instant {
         let elapsed = local.saturating_sub(self.at_boot).saturating_mul(MILLION).div_ceil(self.rate_ppm);
         self.booted.saturating_add(elapsed)

@@ -1,4 +1,4 @@
-//! A machine's disk: writes become durable in order, after a while, or not before a hanging disk goes on.
+//! A machine's disk. Writes become durable in order after a delay, and never while the disk hangs.
 
 use std::collections::VecDeque;
 
@@ -10,13 +10,11 @@ use super::{
     random::Random,
 };
 
-/// The disk.
 pub struct Disk {
-    /// What is safe.
     pub durable: Durable,
-    /// How often the agent has started here; counted, and safe, before anything else happens.
+    /// The number of agent starts. It is durable before the agent does anything else.
     pub incarnation: Incarnation,
-    /// Shortest and longest latency of a write.
+    /// The shortest and the longest latency of a write.
     pub latency: (u64, u64),
     /// No write completes before this.
     pub hangs_until: Instant,
@@ -25,7 +23,6 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// An empty disk.
     pub fn new() -> Self {
         Self {
             durable: Durable::default(),
@@ -37,16 +34,17 @@ impl Disk {
         }
     }
 
-    /// Takes a write; it will complete at the instant returned, if the disk does not hang then.
+    /// Queues a write, and returns when it will complete unless the disk hangs.
     pub fn submit(&mut self, now: Instant, number: u64, write: Write, random: &mut Random) -> Instant {
         self.pending.push_back((number, write));
-        // Writes that wait for one another go down together, as in a group commit.
+        // Queued writes complete together, as in a group commit.
         let latency = random.range(self.latency.0, self.latency.1);
         self.busy_until = self.busy_until.max(now + latency);
         self.busy_until
     }
 
-    /// Completes the writes up to a number. Gives the last index on the disk, or when to try again.
+    /// Completes the writes up to `number`. Returns the last durable index, or when to retry if the
+    /// disk hangs.
     pub fn complete(&mut self, now: Instant, number: u64) -> Result<Index, Instant> {
         if now < self.hangs_until {
             return Err(self.hangs_until);
@@ -59,7 +57,8 @@ impl Disk {
         Ok(self.durable.log.last().0)
     }
 
-    /// The writer is gone: some of what it had under way is on the disk, the rest is not.
+    /// Simulates a crash of the writer: a random prefix of the pending writes becomes durable, and
+    /// the rest is lost.
     pub fn crash(&mut self, random: &mut Random) {
         let kept = random.index(self.pending.len() + 1);
         for (_, write) in self.pending.drain(..).take(kept) {

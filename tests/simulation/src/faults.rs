@@ -1,7 +1,8 @@
-//! The faults of a seed: what, to whom, when, for how long.
+//! Chooses the kind, target, time and duration of each fault.
 //!
-//! Most hit whoever matters at the moment (an owner, the leader, the target of a move), and some answer to what a core has
-//! just done ([`Moment`]), since the races that a missing rule loses are short. The unit of time is the hold.
+//! Most faults target an owner, the leader or the target of a move. Some react to what a core has
+//! just done ([`Trigger`]), because the races that a missing rule exposes are short. Durations are
+//! multiples of the hold.
 
 use baton_cluster::{
     ids::{Role, VoterId},
@@ -20,120 +21,112 @@ use super::{
 
 mod paths;
 
-/// One way of one pair on one link.
+/// One direction of a link: the sender, the receiver and the link number.
 pub type Path = (u8, u8, usize);
 
-/// The end of a fault.
+/// The scheduled end of a fault, or its next phase.
 #[derive(Clone, Debug)]
 pub enum FaultEnd {
-    /// The paths pass again.
     Cut(Vec<Path>),
-    /// A flapping path: it is cut again for a while, so many times more.
+    /// The paths are cut again, this many more times.
     Flap(Vec<Path>, u8),
-    /// The weather is as it was.
+    /// Restores these network conditions.
     Conditions(Conditions),
-    /// User space goes on.
+    /// User space resumes.
     Pause(usize),
-    /// The machine goes on.
+    /// The machine resumes.
     Stall(usize),
-    /// The async part goes on.
+    /// The core thread resumes.
     Hang(usize),
-    /// The disk is fast again.
+    /// The disk returns to its normal latency.
     Disk(usize),
-    /// The front link is up again.
     ClientLink(usize),
-    /// Resources start again.
+    /// Resources can start again.
     Starts(usize),
-    /// The driver is preempted as seldom as before.
+    /// Restores the event loop's preemption rate.
     Preempted(usize, u64),
-    /// An orderly stop took too long: the agent is killed.
+    /// Kills the agent if its orderly stop has not finished.
     Stop(usize, u64),
-    /// Something that a moment provoked.
+    /// Injects a fault that a [`Trigger`] has scheduled.
     TargetedFault(usize, TargetedFault),
-    /// Programs and pulses are preempted as seldom as before.
+    /// Restores the preemption rate of the BPF programs and heartbeat threads.
     Race(u64),
 }
 
-/// What a core has just done, and about whom.
+/// An action of a core that may provoke a targeted fault.
 #[derive(Clone, Copy, Debug)]
 pub enum Trigger {
-    /// It asked for a promise; the second is who was asked.
+    /// The core asked the second voter for a promise about the first.
     Asking(VoterId, VoterId),
-    /// It raised its floor.
     FloorRaised(VoterId),
-    /// It promised.
     Promised(VoterId),
-    /// It proposed a conclusion.
+    /// The core proposed a conclusion about this node.
     Concluding(VoterId),
-    /// It proposed to give a group up.
+    /// The core proposed to release a group.
     Releasing,
-    /// It proposed a move to a node.
+    /// The core proposed a move to this node.
     Preparing(VoterId),
-    /// It proposed that a replica counts as up to date.
+    /// The core proposed that a replica is up to date.
     CaughtUp,
-    /// It proposed a change of voters or lease, or that one is settled.
+    /// The core proposed a step of a membership or lease change.
     ChangingMembership,
-    /// One of two machines takes the third seat, or says who is alone.
+    /// A node of a pair takes the tie-breaker, or proposes a tie-breaker entry.
     TakingTieBreaker,
 }
 
-/// Faults that can follow a moment.
+/// A fault that can follow a [`Trigger`].
 #[derive(Clone, Copy, Debug)]
 pub enum TargetedFault {
-    /// The agent crashes and comes back soon.
+    /// The agent crashes and restarts quickly.
     Agent,
-    /// The machine crashes and comes back soon.
+    /// The machine crashes and reboots quickly.
     Machine,
-    /// User space stands still.
+    /// User space is paused.
     Pause,
-    /// The machine is cut off.
+    /// All traffic to and from the machine is dropped.
     Isolate,
-    /// It hears nobody.
     DropIncoming,
-    /// Its disk hangs.
+    /// The disk hangs.
     Disk,
-    /// It is heard again by everybody.
+    /// All paths to and from the machine are restored.
     Reconnect,
-    /// Its driver is preempted at nearly every point.
+    /// The event loop is preempted after most turns.
     Lag,
-    /// Programs and pulses everywhere are preempted in their middle.
+    /// BPF programs and heartbeat threads are preempted midway, on all machines.
     Race,
-    /// What it promises arrives late.
+    /// The machine's promises are delayed.
     Withhold,
-    /// Its async part stands still for longer than the bound.
+    /// The core thread hangs for longer than the hang timeout.
     Hang,
 }
 
-/// What a seed leans to.
+/// The kinds of faults that a seed favors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultProfile {
-    /// Everything alike.
     Everything,
-    /// Paths that come and go around the length of a hold.
+    /// Paths that are repeatedly cut for about one hold.
     Flapping,
     /// Crashes and quick restarts.
     Restarts,
-    /// Orders, releases.
+    /// Operator requests and releases.
     Requests,
-    /// Agents that live and do not act.
+    /// Agents that send heartbeats but make no progress.
     Hangs,
 }
 
-/// The plan.
 pub struct FaultPlan {
-    /// Chance for faults alone.
+    /// The random stream of the faults.
     pub random: Random,
-    /// What the seed leans to.
     pub focus: FaultProfile,
     /// When the faults stop.
     pub until: Instant,
-    /// In a thousand: how often a moment provokes a strike.
+    /// The probability, in permille, that a trigger provokes a fault.
     pub trigger_rate: u64,
-    /// The weather between storms.
+    /// The network conditions when no fault degrades them.
     pub conditions: Conditions,
-    /// How often the driver is preempted without a fault.
+    /// The baseline preemption rate of the event loop, in permille.
     pub preempted: u64,
-    /// How often programs and pulses are preempted without a fault.
+    /// The baseline preemption rate of the BPF programs and heartbeat threads, in permille.
     pub racy: u64,
     /// The longest pause between two faults, in eighths of a hold.
     pub pause_max: u64,
@@ -146,7 +139,7 @@ const REQUESTS: &[u8] = b"mmmmmssFFFFRRtAAMPDHipnX";
 const HANGS: &[u8] = b"WWWPPPSiodpAMDHczzyyy";
 
 impl World {
-    /// One fault begins, and the next is planned.
+    /// Injects a fault, and schedules the next.
     pub fn fault(&mut self) {
         if self.faults_ended {
             return;
@@ -231,7 +224,7 @@ impl World {
             }
             b'H' => self.hang_disk(target, duration),
             b'F' => {
-                self.trace_line(Some(target), || "! front link down".to_owned());
+                self.trace_line(Some(target), || "! client link down".to_owned());
                 if let Some(machine) = self.machines.get_mut(target) {
                     machine.client_link_up = false;
                 }
@@ -239,7 +232,7 @@ impl World {
                 agent::wake(self, target);
             }
             b'R' => {
-                self.trace_line(Some(target), || "! resources do not start".to_owned());
+                self.trace_line(Some(target), || "! resources fail to start".to_owned());
                 if let Some(machine) = self.machines.get_mut(target) {
                     machine.starts_fail = true;
                 }
@@ -252,15 +245,15 @@ impl World {
                 self.submit_request(AdminRequest::Standby { node, on });
             }
             b't' => {
-                self.trace_line(Some(target), || "! agent is told to stop".to_owned());
+                self.trace_line(Some(target), || "! agent stop requested".to_owned());
                 self.queue.push(self.now, Event::Deliver(target, Box::new(Stimulus::Input(Input::Stop(8 * hold)))));
-                let life = self.machines.get(target).map_or(0, |machine| machine.generation);
-                self.schedule_end(8 * hold + soon, FaultEnd::Stop(target, life));
+                let generation = self.machines.get(target).map_or(0, |machine| machine.generation);
+                self.schedule_end(8 * hold + soon, FaultEnd::Stop(target, generation));
             }
             b'n' => self.storm(duration),
             _ => {
                 let before = self.machines.get(target).map_or(0, |machine| machine.preempted);
-                self.trace_line(Some(target), || "! driver lags".to_owned());
+                self.trace_line(Some(target), || "! event loop lags".to_owned());
                 if let Some(machine) = self.machines.get_mut(target) {
                     machine.preempted = 400;
                 }
@@ -269,18 +262,18 @@ impl World {
         }
     }
 
-    /// A fault ends (or, for some, goes into its next round).
-    pub fn end_fault(&mut self, ends: FaultEnd) {
+    /// Ends a fault, or begins its next phase.
+    pub fn end_fault(&mut self, end: FaultEnd) {
         let hold = self.timing.hold_ns();
-        self.trace_line(None, || format!("~ {}", describe(&ends)));
-        match ends {
+        self.trace_line(None, || format!("~ {}", describe(&end)));
+        match end {
             FaultEnd::Cut(paths) => self.uncut(&paths),
             FaultEnd::Flap(paths, times) => {
                 if times > 0 && !self.faults_ended {
                     let cut = hold / 10 * self.plan.random.range(6, 16);
-                    let whole = self.plan.random.spread(self.timing.interval_ns / 4, 3 * self.timing.interval_ns);
+                    let up_time = self.plan.random.spread(self.timing.interval_ns / 4, 3 * self.timing.interval_ns);
                     self.cut(paths.clone(), cut);
-                    self.schedule_end(cut + whole, FaultEnd::Flap(paths, times - 1));
+                    self.schedule_end(cut + up_time, FaultEnd::Flap(paths, times - 1));
                 }
             }
             FaultEnd::Conditions(conditions) => self.network.conditions = conditions,
@@ -324,19 +317,19 @@ impl World {
                     machine.preempted = before;
                 }
             }
-            FaultEnd::Stop(at, life) => {
-                let same = self.machines.get(at).is_some_and(|machine| machine.generation == life);
+            FaultEnd::Stop(at, generation) => {
+                let same = self.machines.get(at).is_some_and(|machine| machine.generation == generation);
                 if same {
                     self.crash_agent(at);
                 }
                 self.queue.push(self.now + hold / 4, Event::Start(at));
             }
-            FaultEnd::TargetedFault(at, strike) => self.inject_targeted(at, strike),
+            FaultEnd::TargetedFault(at, fault) => self.inject_targeted(at, fault),
             FaultEnd::Race(usual) => self.racy = if self.faults_ended { 0 } else { usual },
         }
     }
 
-    /// Everything is mended, and every machine runs.
+    /// Ends all faults, and starts every machine and agent.
     pub fn end_all_faults(&mut self) {
         self.trace_line(None, || "~ the faults stop".to_owned());
         self.faults_ended = true;
@@ -366,23 +359,23 @@ impl World {
     }
 
     pub(super) fn hang(&mut self, at: usize, duration: u64) {
-        self.trace_line(Some(at), || "! async part wedged".to_owned());
+        self.trace_line(Some(at), || "! core thread hangs".to_owned());
         if let Some(machine) = self.machines.get_mut(at) {
             machine.hung = true;
         }
         self.schedule_end(duration, FaultEnd::Hang(at));
     }
 
-    pub(super) fn crash_and_restart_agent(&mut self, at: usize, back: u64) {
+    pub(super) fn crash_and_restart_agent(&mut self, at: usize, downtime: u64) {
         self.trace_line(Some(at), || "! agent crashes".to_owned());
         self.crash_agent(at);
-        self.queue.push(self.now + back, Event::Start(at));
+        self.queue.push(self.now + downtime, Event::Start(at));
     }
 
-    pub(super) fn crash_and_reboot(&mut self, at: usize, back: u64) {
+    pub(super) fn crash_and_reboot(&mut self, at: usize, downtime: u64) {
         self.trace_line(Some(at), || "! machine crashes".to_owned());
         self.crash_machine(at);
-        self.queue.push(self.now + back, Event::Boot(at));
+        self.queue.push(self.now + downtime, Event::Boot(at));
     }
 
     pub(super) fn pause(&mut self, at: usize, duration: u64) {
@@ -409,15 +402,15 @@ impl World {
         self.submit_request(AdminRequest::Move { group, to, force: false });
     }
 
-    /// An operator gives an order somewhere.
-    pub fn submit_request(&mut self, order: AdminRequest) {
+    /// Submits an operator's request on a random machine.
+    pub fn submit_request(&mut self, request: AdminRequest) {
         let at = self.plan.random.index(self.machines.len());
-        self.trace_line(Some(at), || format!("! operator: {order:?}"));
-        self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Request(order))));
+        self.trace_line(Some(at), || format!("! operator: {request:?}"));
+        self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Request(request))));
     }
 
-    pub(super) fn schedule_end(&mut self, after: u64, ends: FaultEnd) {
-        self.queue.push(self.now + after, Event::EndFault(ends));
+    pub(super) fn schedule_end(&mut self, after: u64, end: FaultEnd) {
+        self.queue.push(self.now + after, Event::EndFault(end));
     }
 
     fn other(&mut self, at: usize) -> usize {
@@ -425,7 +418,7 @@ impl World {
         (at + 1 + self.plan.random.index(count - 1)) % count
     }
 
-    /// Whom a fault hits: mostly somebody who matters.
+    /// Chooses the target of a fault, preferring owners, the leader and the targets of moves.
     pub(super) fn target(&mut self) -> usize {
         let any = self.plan.random.index(self.machines.len());
         let slot = self.plan.random.index(self.group_ids.len());
@@ -441,14 +434,14 @@ impl World {
     }
 }
 
-fn describe(ends: &FaultEnd) -> String {
-    match ends {
+fn describe(end: &FaultEnd) -> String {
+    match end {
         FaultEnd::Flap(_, left) => format!("a path flaps, {left} times left"),
-        FaultEnd::TargetedFault(at, strike) => format!("strike on {}: {strike:?}", at + 1),
-        FaultEnd::Pause(at) => format!("{} goes on (user space)", at + 1),
-        FaultEnd::Stall(at) => format!("{} goes on (machine)", at + 1),
-        FaultEnd::Hang(at) => format!("{} goes on (async part)", at + 1),
-        FaultEnd::ClientLink(at) => format!("{} has its front link back", at + 1),
+        FaultEnd::TargetedFault(at, fault) => format!("targeted fault on {}: {fault:?}", at + 1),
+        FaultEnd::Pause(at) => format!("{} resumes (user space)", at + 1),
+        FaultEnd::Stall(at) => format!("{} resumes (machine)", at + 1),
+        FaultEnd::Hang(at) => format!("{} resumes (core thread)", at + 1),
+        FaultEnd::ClientLink(at) => format!("{} has its client link back", at + 1),
         FaultEnd::Cut(_) => "a cut ends".to_owned(),
         other => format!("{other:?}"),
     }

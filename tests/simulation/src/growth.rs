@@ -1,5 +1,8 @@
-//! A third machine for two (docs/internals/safety.md, rule 12): at some moment it boots, the agents of the two start again with a configuration that
-//! names it, and an operator has it vote. In half of these worlds it then goes and comes in turns, as long as there are faults.
+//! Adds a third member to a pair (docs/internals/safety.md, rule 12).
+//!
+//! The third machine boots, the other two agents restart with a configuration that lists it, and an
+//! operator adds it as a voter. In half of these seeds it is then removed and added repeatedly
+//! until the faults end.
 
 use baton_cluster::{
     ids::{Role, VoterId},
@@ -16,38 +19,38 @@ use super::{
     world::{Event, World},
 };
 
-/// The third machine.
 pub struct ThirdMember {
     random: Random,
-    /// Whether it is there, and the configuration names it.
+    /// Whether the machine has been powered on and added to the configuration.
     begun: bool,
-    /// Whether it is removed again.
     is_removed_again: bool,
 }
 
 impl ThirdMember {
-    /// That of a seed, in one world of four, and in all where a rule about it is left out.
+    /// Returns the third member in one seed of four, and in every seed of a mutation that concerns
+    /// it.
     pub fn of(seed: u64, mutation: Option<Mutation>) -> Option<Self> {
         let grows = seed % 4 == 3 || mutation.is_some_and(Mutation::concerns_third_member);
         grows.then(|| Self { random: Random::new(seed, 13), begun: false, is_removed_again: seed % 8 == 7 })
     }
 
-    /// Whether it comes before the first fault, so that there is time for it to go.
+    /// Returns whether the member arrives before the first fault, which leaves time to remove it
+    /// again.
     pub const fn is_early(&self) -> bool {
         self.is_removed_again
     }
 }
 
 impl World {
-    /// The machines that the configuration names now.
+    /// Returns the members that are currently in the configuration.
     pub fn configured_voters(&self) -> Vec<(VoterId, Role)> {
         let all = self.third_member.as_ref().is_none_or(|third_member| third_member.begun);
         self.voters.iter().filter(|(voter, _)| all || *voter != THIRD).copied().collect()
     }
 
-    /// The next step on the way to three, or back.
+    /// Takes the next step in adding or removing the third member.
     pub fn advance_third_member(&mut self) {
-        let (calm, hold, third) = (self.faults_ended, self.timing.hold_ns(), Self::position(THIRD));
+        let (faults_ended, hold, third) = (self.faults_ended, self.timing.hold_ns(), Self::position(THIRD));
         let state = self.checker.newest().cloned().unwrap_or_default();
         let Some(third_member) = &mut self.third_member else { return };
         let next = self.now + third_member.random.spread(hold / 4, 8 * hold);
@@ -55,19 +58,19 @@ impl World {
             self.machines[third].off = false;
             self.queue.push(self.now, Event::Boot(third));
         } else if state.pair().is_none() {
-            if calm || !third_member.is_removed_again {
+            if faults_ended || !third_member.is_removed_again {
                 return;
             }
             self.submit_request(AdminRequest::Voter { voter: THIRD, on: false });
         } else {
-            let behind = |machine: &Machine| {
+            let has_old_config = |machine: &Machine| {
                 machine
                     .agent
                     .as_ref()
                     .is_some_and(|agent| agent.node.core().settings().voters.len() < self.voters.len())
             };
-            if let Some(at) = self.machines.iter().position(behind) {
-                if calm || third_member.random.per_mille(700) {
+            if let Some(at) = self.machines.iter().position(has_old_config) {
+                if faults_ended || third_member.random.per_mille(700) {
                     self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Input(Input::Restart))));
                 } else {
                     self.crash_agent(at);

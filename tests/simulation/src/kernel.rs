@@ -1,9 +1,10 @@
-//! The kernel side of a machine: the maps, the program that acknowledges beats, the program that takes acknowledgements,
-//! and the gate. It survives a crash of the agent and goes on while the agent is paused, never a crash of the machine.
+//! A model of the BPF maps, the heartbeat programs and the gate. They keep working when the agent
+//! crashes or is paused, and are lost when the machine crashes.
 //!
-//! The arithmetic is that of crate `baton_ebpf`. A program is not atomic: between its first look at the floor and the
-//! rest of it other processors run, so a beat is taken in two steps ([`Kernel::beat_first`], [`Kernel::beat_second`])
-//! with any length of time between them. An acknowledgement is taken in one step: all it does are maxima.
+//! The arithmetic comes from `baton_ebpf`. A BPF program is not atomic: other CPUs run after its
+//! first check of the floor. A heartbeat is therefore handled in two steps
+//! ([`Kernel::begin_heartbeat`], [`Kernel::finish_heartbeat`]), with any delay between them. An
+//! acknowledgment takes one step, because it only computes maxima.
 
 use std::collections::BTreeMap;
 
@@ -19,125 +20,112 @@ use baton_ebpf::{
 
 use super::{mutation::Mutation, network::LINKS_MAX};
 
-/// A heartbeat on the wire.
 #[derive(Clone, Copy, Debug)]
 pub struct Heartbeat {
-    /// The sender.
     pub from: VoterId,
-    /// Its incarnation.
     pub incarnation: Incarnation,
-    /// Grows with every beat of a link.
-    pub order: u64,
-    /// The departure stamp of this copy, on the sender's clock.
+    /// Increases with every heartbeat on a link.
+    pub sequence: u64,
+    /// The departure time of this copy, on the sender's clock.
     pub stamp: Nanos,
     /// The newest entry whose effect is in the sender's gate.
     pub gate_index: Index,
-    /// Whether the sender holds a lease.
     pub holds_lease: bool,
-    /// The sender's token of progress.
+    /// The sender's progress counter.
     pub token: u64,
-    /// The leader that the sender knows (0: none).
+    /// The leader that the sender knows, or 0.
     pub leader: u8,
-    /// The term that the sender knows.
     pub term: u64,
-    /// The last log index of the sender.
     pub log_index: Index,
-    /// Whom the sender finds silent.
-    pub silent: u16,
+    /// A bitmask of the voters that the sender cannot reach.
+    pub unreachable: u16,
 }
 
-/// An acknowledgement on the wire.
 #[derive(Clone, Copy, Debug)]
 pub struct Acknowledgement {
-    /// The voter that acknowledges.
     pub from: VoterId,
-    /// The incarnation of the beat.
+    /// The incarnation in the acknowledged heartbeat.
     pub incarnation: Incarnation,
-    /// The stamp of the very copy that arrived.
+    /// The departure time of the copy that arrived.
     pub stamp: Nanos,
 }
 
-/// What the pulse watches: the core is woken when any of it changes, never by a beat that says the same as the last.
+/// The state that the heartbeat thread monitors. The core is woken only when it changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerSummary {
-    /// Of each peer, whether it is heard, and what its newest beat said: incarnation, lease, leader, term and last log index.
+    /// For each peer: whether it is reachable, and the incarnation, lease, leader, term, last log
+    /// index and unreachable voters in its newest heartbeat.
     peers: [(bool, Incarnation, bool, u8, u64, Index, u16); VOTERS_MAX],
-    /// Whether this machine holds its lease.
     holds_lease: bool,
 }
 
-/// A beat between the two halves of the program.
+/// A heartbeat between the two steps of the program.
 #[derive(Clone, Copy, Debug)]
 pub struct InFlight {
     heartbeat: Heartbeat,
-    /// The clock, as the program read it at its start.
+    /// The time that the program read when it started.
     at: Nanos,
 }
 
 impl InFlight {
-    /// Whose beat it is.
     pub const fn from(&self) -> VoterId {
         self.heartbeat.from
     }
 }
 
-/// The row of one peer.
 #[derive(Clone, Copy, Debug)]
 struct Peer {
     floor: Index,
     acknowledged: Nanos,
     seen: Nanos,
-    /// Per link, the order of the newest beat.
-    orders: [u64; LINKS_MAX],
+    /// The sequence number of the newest heartbeat on each link.
+    sequences: [u64; LINKS_MAX],
     newest: Option<Heartbeat>,
     token_since: Nanos,
-    /// The newest stamp of this machine that the peer acknowledged.
+    /// The newest of this machine's departure times that the peer has acknowledged.
     stamp: Nanos,
 }
 
-/// What the agent tells the pulse, through the control map.
+/// The control map, which the agent shares with the heartbeat thread.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Control {
-    /// The agent's incarnation.
     pub incarnation: Incarnation,
-    /// The gate index.
     pub gate_index: Index,
-    /// The token of progress.
+    /// The progress counter.
     pub token: u64,
-    /// The raft leader known (0: none).
+    /// The known Raft leader, or 0.
     pub leader: u8,
-    /// The term known.
     pub term: u64,
-    /// The last log index.
     pub log_index: Index,
-    /// Whom this machine finds silent.
-    pub silent: u16,
-    /// The newest entry that the core has applied (no part of the protocol; a mutation beats this instead of the gate index).
+    /// A bitmask of the voters that this machine cannot reach.
+    pub unreachable: u16,
+    /// The core's applied index. It is not part of the protocol; a mutation sends it instead of the
+    /// gate index.
     pub applied: Index,
-    /// The stalls that the pulse has noticed.
+    /// The stalls that the heartbeat thread has detected.
     pub stalls: baton_cluster::stalls::Stalls,
-    /// The instant until which this machine holds its lease.
+    /// When the lease expires.
     pub lease_end: Nanos,
 }
 
-/// The maps and programs of one boot of one machine.
+/// A machine's maps and programs during one boot.
 pub struct Kernel {
     me: VoterId,
     electorate: Electorate,
     mutation: Option<Mutation>,
     peers: BTreeMap<VoterId, Peer>,
-    /// The control map.
     pub control: Control,
-    /// Group slot → epoch and role.
+    /// The epoch and role of each gate, by slot.
     pub gates: Vec<(Epoch, GateRole)>,
 }
 
 impl Kernel {
-    /// Freshly loaded programs: every floor is infinite, every gate closed, before the first packet can arrive.
+    /// Creates newly loaded programs. Every floor is infinite and every gate is closed before the
+    /// first packet arrives.
     pub fn new(me: VoterId, voters: &[VoterId], groups: usize, mutation: Option<Mutation>) -> Self {
         let floor = if mutation == Some(Mutation::Core("floor_zero_after_restart")) { 0 } else { Index::MAX };
         let row =
-            Peer { floor, acknowledged: 0, seen: 0, orders: [0; LINKS_MAX], newest: None, token_since: 0, stamp: 0 };
+            Peer { floor, acknowledged: 0, seen: 0, sequences: [0; LINKS_MAX], newest: None, token_since: 0, stamp: 0 };
         Self {
             me,
             electorate: Electorate::default(),
@@ -148,15 +136,15 @@ impl Kernel {
         }
     }
 
-    /// The first half of the program at a beat's arrival. `None`: nothing more to do with it.
+    /// The first step in handling a heartbeat. Returns `None` if it must not be acknowledged.
     pub fn begin_heartbeat(&mut self, link: usize, heartbeat: Heartbeat, now: Nanos) -> Option<InFlight> {
         let peer = self.peers.get_mut(&heartbeat.from)?;
-        if heartbeat.order <= peer.orders[link] {
+        if heartbeat.sequence <= peer.sequences[link] {
             return None;
         }
-        peer.orders[link] = heartbeat.order;
+        peer.sequences[link] = heartbeat.sequence;
         peer.seen = peer.seen.max(now);
-        if peer.newest.is_none_or(|known| known.order < heartbeat.order) {
+        if peer.newest.is_none_or(|known| known.sequence < heartbeat.sequence) {
             if peer
                 .newest
                 .is_none_or(|known| known.incarnation != heartbeat.incarnation || known.token != heartbeat.token)
@@ -168,9 +156,10 @@ impl Kernel {
         (heartbeat.gate_index >= peer.floor).then_some(InFlight { heartbeat, at: now })
     }
 
-    /// The second half: exchange R, look at the floor again, answer.
+    /// The second step: updates R, checks the floor again, and acknowledges.
     ///
-    /// R takes the larger of two programs that run at once on two links: a plain exchange could set it back.
+    /// R is updated to the maximum, because with programs running on two links a plain exchange
+    /// could decrease it.
     pub fn finish_heartbeat(&mut self, in_flight: InFlight) -> Option<Acknowledgement> {
         let InFlight { heartbeat, at } = in_flight;
         let peer = self.peers.get_mut(&heartbeat.from)?;
@@ -181,7 +170,7 @@ impl Kernel {
         Some(Acknowledgement { from: self.me, incarnation: heartbeat.incarnation, stamp: heartbeat.stamp })
     }
 
-    /// An acknowledgement arrived. Returns whether the lease grew.
+    /// Handles an acknowledgment, and returns whether it has extended the lease.
     pub fn acknowledged(&mut self, acknowledgement: Acknowledgement, now: Nanos) -> bool {
         if acknowledgement.incarnation != self.control.incarnation || acknowledgement.stamp > now {
             return false;
@@ -199,13 +188,14 @@ impl Kernel {
         grows
     }
 
-    /// Until when the acknowledgements of the electorate are good; 0 without a majority.
+    /// Returns the end of the lease that the electorate's acknowledgments grant, or 0 without a
+    /// majority.
     fn lease_from_acknowledgments(&self) -> Nanos {
         if self.electorate.voters == self.me.bit() {
-            // Nobody else has to acknowledge: the pulse renews.
+            // No acknowledgments are needed, and the heartbeat thread renews the lease.
             return 0;
         }
-        // This machine counts in the majority, so the others have to bring one less.
+        // This machine counts toward the majority.
         let Some(others) = self.electorate.others_needed() else {
             return 0;
         };
@@ -217,7 +207,8 @@ impl Kernel {
         if newest == 0 { 0 } else { newest + self.electorate.lease_ns }
     }
 
-    /// Of two machines each keeps its own lease, as long as its pulse runs. Returns whether it grew.
+    /// Renews the lease of a node that is its own electorate, as in a pair. Returns whether an
+    /// expired lease was regained.
     pub fn renew_alone(&mut self, now: Nanos) -> bool {
         let before = self.control.lease_end;
         if self.electorate.voters == self.me.bit() {
@@ -226,7 +217,7 @@ impl Kernel {
         before <= now && self.control.lease_end > now
     }
 
-    /// The lease counts by others from now on, or by nobody. Returns whether it grew.
+    /// Changes the voters whose acknowledgments count. Returns whether that has extended the lease.
     pub fn set_electorate(&mut self, electorate: Electorate) -> bool {
         self.electorate = electorate;
         let before = self.control.lease_end;
@@ -236,14 +227,14 @@ impl Kernel {
         self.control.lease_end > before
     }
 
-    /// The beat that leaves now.
+    /// Builds the next heartbeat.
     pub fn heartbeat(&self, number: u64, now: Nanos) -> Heartbeat {
         let control = &self.control;
         let late = self.mutation == Some(Mutation::HeartbeatClaimsApplied);
         Heartbeat {
             from: self.me,
             incarnation: control.incarnation,
-            order: sequence_number(control.incarnation, number),
+            sequence: sequence_number(control.incarnation, number),
             stamp: now,
             gate_index: if late { control.applied } else { control.gate_index },
             holds_lease: now < control.lease_end,
@@ -251,24 +242,25 @@ impl Kernel {
             leader: control.leader,
             term: control.term,
             log_index: control.log_index,
-            silent: control.silent,
+            unreachable: control.unreachable,
         }
     }
 
-    /// What the pulse finds now. Who has said nothing for a hold, but for the time that this machine stood still, is not heard.
+    /// A peer is unreachable if it has sent no heartbeat for a hold, not counting this machine's
+    /// last stall.
     pub fn summary(&self, now: Nanos, hold_ns: Nanos) -> PeerSummary {
         let mut summary = PeerSummary { holds_lease: now < self.control.lease_end, ..PeerSummary::default() };
         for (peer, row) in &self.peers {
             if let Some(heartbeat) = row.newest {
-                let heard = now.saturating_sub(row.seen.max(self.control.stalls.last_end)) <= hold_ns;
+                let reachable = now.saturating_sub(row.seen.max(self.control.stalls.last_end)) <= hold_ns;
                 summary.peers[usize::from(peer.0) - 1] = (
-                    heard,
+                    reachable,
                     heartbeat.incarnation,
                     heartbeat.holds_lease,
                     heartbeat.leader,
                     heartbeat.term,
                     heartbeat.log_index,
-                    heartbeat.silent,
+                    heartbeat.unreachable,
                 );
             }
         }
@@ -281,19 +273,17 @@ impl Kernel {
         holds.fold(self.control.lease_end, Nanos::min)
     }
 
-    /// Sets a floor.
     pub fn set_floor(&mut self, peer: VoterId, floor: Index) {
         if let Some(row) = self.peers.get_mut(&peer) {
             row.floor = floor;
         }
     }
 
-    /// The floor in force for a peer.
     pub fn floor(&self, peer: VoterId) -> Index {
         self.peers.get(&peer).map_or(Index::MAX, |row| row.floor)
     }
 
-    /// What the core sees of the peers.
+    /// Returns the core's view of the peers.
     pub fn view(&self) -> BTreeMap<VoterId, PeerView> {
         self.peers
             .iter()
@@ -305,7 +295,7 @@ impl Kernel {
                     log_index: heartbeat.log_index,
                     leader: (heartbeat.leader != 0).then_some(VoterId(heartbeat.leader)),
                     term: heartbeat.term,
-                    cannot_reach_me: heartbeat.silent & self.me.bit() != 0,
+                    cannot_reach_me: heartbeat.unreachable & self.me.bit() != 0,
                     ..PeerView::default()
                 });
                 let row_view = PeerView {

@@ -33,7 +33,7 @@ pub struct LastingFaults {
     tick: u64,
     /// The machines that do not count as healthy.
     failed: Vec<usize>,
-    /// The machine that stalls for one tick in every so many.
+    /// The machine that stalls periodically, and the period in ticks.
     stalls: Option<(usize, u64)>,
     /// For each group, when it was last served, and when all healthy voters last named its server.
     last_ok: Vec<(Nanos, Nanos)>,
@@ -131,7 +131,7 @@ impl World {
             let id = &self.group_ids[slot];
             let serves = |at: &usize| {
                 let started = matches!(self.running(*at, slot), Some(Running::Started(_)));
-                // The services of a node go on while its agent is replaced.
+                // A node's services keep running while its agent is replaced.
                 let runs = started || self.machines[*at].agent.is_none();
                 runs && matches!(self.machines[*at].role(slot, self.now), GateRole::Owner { .. })
             };

@@ -61,29 +61,29 @@ pub use trace::LEGEND;
 
 use world::World;
 
-/// Most events of one run; more means that the world itself is broken.
+/// The most events in one run. More indicate a bug in the simulation.
 const EVENTS_MAX: u64 = 20_000_000;
 
-/// What to simulate.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// How many voters: 3 or 5 (any number up to 8 runs); 2 are machines without an arbiter, which fence each other.
+    /// The number of voters, up to 8 and usually 3 or 5. With 2, the nodes have no arbiter and
+    /// fence each other.
     pub voters: u8,
-    /// How long the faults last, in nanoseconds of true time; `None`: 70 holds of the seed's profile.
+    /// How long the faults last, in nanoseconds of true time. The default is 70 holds.
     pub faults_ns: Option<u64>,
-    /// A rule to leave out.
+    /// A safety rule to disable.
     pub mutation: Option<Mutation>,
     /// Whether to run lasting faults at the default timing instead of short ones.
     pub lasting: bool,
 }
 
 impl Options {
-    /// The real code, for the seed's own time.
+    /// Returns the default options, without a mutation.
     pub const fn new(voters: u8) -> Self {
         Self { voters, faults_ns: None, mutation: None, lasting: false }
     }
 
-    /// The same with a rule left out.
+    /// Disables a safety rule.
     pub const fn without(self, mutation: Mutation) -> Self {
         Self { mutation: Some(mutation), ..self }
     }
@@ -92,25 +92,20 @@ impl Options {
 /// The outcome of a seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// The seed.
     pub seed: u64,
-    /// The number of voters.
     pub voters: u8,
-    /// What was violated, if anything was.
     pub violation: Option<Violation>,
-    /// The numbers of the run.
     pub statistics: Statistics,
-    /// The last lines before the violation; empty without one.
+    /// The last lines before the violation, if there is one.
     pub trace: Vec<String>,
 }
 
-/// Runs a seed. A run that fails is run again with a trace, which the report carries.
+/// Runs a seed. A failing seed is run again to add a trace to the report.
 pub fn run(seed: u64, options: &Options) -> Report {
     let report = run_once(seed, options, false);
     if report.violation.is_some() { run_once(seed, options, true) } else { report }
 }
 
-/// Runs a seed once, with a trace or without.
 pub fn run_once(seed: u64, options: &Options, trace: bool) -> Report {
     let mut world = World::new(seed, options, trace);
     while !world.done
@@ -121,7 +116,7 @@ pub fn run_once(seed: u64, options: &Options, trace: bool) -> Report {
         world.checker.statistics.events += 1;
         world.dispatch(event);
         if world.checker.statistics.events > EVENTS_MAX {
-            world.checker.record_stall(at, "the simulation does not come to an end".to_owned());
+            world.checker.record_stall(at, "the simulation does not terminate".to_owned());
         }
     }
     if let Some(violation) = world.checker.violation.clone() {

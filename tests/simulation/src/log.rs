@@ -1,4 +1,4 @@
-//! The replicated log of the raft model, in memory and on the disk, with its snapshot.
+//! The log and the snapshot of the Raft model, in memory and on disk.
 
 use std::rc::Rc;
 
@@ -9,36 +9,34 @@ use baton_cluster::{
     state::State,
 };
 
-/// Index and term of an entry.
+/// The index and the term of an entry.
 pub type Position = (Index, u64);
 
-/// One entry: the term in which a leader appended it, and what it says (`None`: the blank one that opens a term).
 #[derive(Clone, Debug)]
 pub struct LogEntry {
-    /// The term.
     pub term: u64,
-    /// The entry of the cluster.
+    /// `None` for Raft's own entries, such as the blank one that begins a term.
     pub entry: Option<Entry>,
-    /// Instead of one: who has the third vote of a pair from here on.
+    /// A membership change: who holds a pair's third vote from this entry on.
     pub third: Option<ThirdVote>,
 }
 
-/// What is put on the disk.
+/// A write to the disk.
 #[derive(Clone, Debug)]
 pub enum Write {
-    /// Term and vote.
+    /// The term and the vote in it.
     Vote(u64, Option<VoterId>),
-    /// Entries from an index on; whatever was there goes.
+    /// Replaces the entries from this index on.
     Append(Index, Rc<[LogEntry]>),
-    /// The commit index.
     Committed(Index),
-    /// The log up to the state's last applied entry is replaced by the state.
+    /// Replaces the log up to this index with a snapshot.
     Compact(Index, Rc<State>),
-    /// The whole log is replaced by a leader's snapshot, whose last entry had this index and term, and who had the third vote of a pair then.
+    /// Replaces the whole log with a leader's snapshot, given with its last index and term and the
+    /// third vote at that point.
     Replace((Index, u64), ThirdVote, Rc<State>),
 }
 
-/// A log: a snapshot, and the entries after it.
+/// A snapshot and the entries after it.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
     base: Index,
@@ -48,43 +46,42 @@ pub struct Log {
     entries: Vec<LogEntry>,
 }
 
-/// What [`Log::merge`] did.
+/// The result of [`Log::merge`].
 pub struct Merged {
-    /// Up to here the log is the leader's.
+    /// The log matches the leader's up to this index.
     pub last: Index,
-    /// What is new, and from which index on.
+    /// The index of the first new entry, and the new entries.
     pub appended: Option<(Index, Rc<[LogEntry]>)>,
 }
 
 impl Log {
-    /// Index and term of the last entry.
+    /// Returns the index and the term of the last entry.
     pub fn last(&self) -> (Index, u64) {
         let index = self.base + self.entries.len() as u64;
         (index, self.entries.last().map_or(self.base_term, |entry| entry.term))
     }
 
-    /// Index and term of the snapshot's last entry.
+    /// Returns the index and the term of the snapshot's last entry.
     pub const fn base(&self) -> (Index, u64) {
         (self.base, self.base_term)
     }
 
-    /// Who has the third vote of a pair, and whether that is said up to an index.
+    /// Returns who holds a pair's third vote, and whether that was decided at or before `upto`.
     pub fn third(&self, upto: Index) -> (ThirdVote, bool) {
-        let said = self.entries.iter().enumerate().rev().find_map(|(at, entry)| Some((at, entry.third?)));
-        said.map_or((self.base_third, true), |(at, third)| (third, self.base + 1 + at as u64 <= upto))
+        let latest = self.entries.iter().enumerate().rev().find_map(|(at, entry)| Some((at, entry.third?)));
+        latest.map_or((self.base_third, true), |(at, third)| (third, self.base + 1 + at as u64 <= upto))
     }
 
-    /// Who had it at the snapshot.
+    /// Returns who held the third vote at the snapshot.
     pub const fn base_third(&self) -> ThirdVote {
         self.base_third
     }
 
-    /// The snapshot.
     pub fn snapshot(&self) -> Option<Rc<State>> {
         self.snapshot.clone()
     }
 
-    /// How many entries are held.
+    /// Returns the number of entries after the snapshot.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
@@ -93,7 +90,6 @@ impl Log {
         usize::try_from(index.checked_sub(self.base + 1)?).ok()
     }
 
-    /// The term of an entry.
     pub fn term(&self, index: Index) -> Option<u64> {
         if index == self.base {
             return Some(self.base_term);
@@ -101,12 +97,12 @@ impl Log {
         self.entries.get(self.position(index)?).map(|entry| entry.term)
     }
 
-    /// What an entry says; `None` also for a blank one.
+    /// Returns `None` for a missing entry, and for Raft's own entries.
     pub fn entry(&self, index: Index) -> Option<Entry> {
         self.entries.get(self.position(index)?).and_then(|entry| entry.entry.clone())
     }
 
-    /// Puts entries at an index; whatever was there goes.
+    /// Replaces the entries from an index on.
     pub fn append(&mut self, from: Index, entries: &[LogEntry]) {
         if let Some(position) = self.position(from) {
             self.entries.truncate(position);
@@ -114,17 +110,18 @@ impl Log {
         }
     }
 
-    /// Everything from an index on, with index and term of the entry before. `None`: it is in the snapshot already.
+    /// Returns the position before `from`, and the entries from there on. Returns `None` if they
+    /// have been compacted.
     pub fn suffix(&self, from: Index) -> Option<(Position, Rc<[LogEntry]>)> {
         let previous = from.checked_sub(1)?;
         let term = self.term(previous)?;
         Some(((previous, term), self.entries.get(self.position(from)?..)?.into()))
     }
 
-    /// Takes a leader's entries. `None`: the entry before them is not the same here.
+    /// Merges a leader's entries. Returns `None` if the previous entry does not match.
     pub fn merge(&mut self, previous: (Index, u64), entries: &Rc<[LogEntry]>) -> Option<Merged> {
         let last = previous.0 + entries.len() as u64;
-        // What the snapshot holds is committed, so it is the leader's too.
+        // The entries in the snapshot are committed, so they match the leader's.
         let known = usize::try_from(self.base.saturating_sub(previous.0)).unwrap_or(usize::MAX);
         if known == 0 && self.term(previous.0) != Some(previous.1) {
             return None;
@@ -140,41 +137,37 @@ impl Log {
         Some(Merged { last: last.max(self.base), appended: None })
     }
 
-    /// Replaces the entries up to an index by a state. Returns whether there was something to replace.
+    /// Replaces the entries up to an index with a snapshot. Returns whether there were any.
     pub fn compact(&mut self, index: Index, state: &Rc<State>) -> bool {
         let (Some(term), Some(position)) = (self.term(index), self.position(index)) else {
             return false;
         };
-        let said = self.entries.drain(..=position).filter_map(|entry| entry.third).next_back();
-        self.base_third = said.unwrap_or(self.base_third);
+        let latest = self.entries.drain(..=position).filter_map(|entry| entry.third).next_back();
+        self.base_third = latest.unwrap_or(self.base_third);
         self.base = index;
         self.base_term = term;
         self.snapshot = Some(Rc::clone(state));
         true
     }
 
-    /// Replaces everything by a leader's snapshot.
+    /// Replaces the whole log with a leader's snapshot.
     pub fn replace(&mut self, last: (Index, u64), third: ThirdVote, state: &Rc<State>) {
         let snapshot = Some(Rc::clone(state));
         *self = Self { base: last.0, base_term: last.1, base_third: third, snapshot, entries: Vec::new() };
     }
 }
 
-/// What survives a crash of the machine.
+/// The state that survives a crash of the machine.
 #[derive(Clone, Debug, Default)]
 pub struct Durable {
-    /// The term.
     pub term: u64,
-    /// The vote in that term.
     pub voted: Option<VoterId>,
-    /// The log.
     pub log: Log,
     /// The commit index, which may lag.
     pub committed: Index,
 }
 
 impl Durable {
-    /// One write reaches the disk.
     pub fn apply(&mut self, write: &Write) {
         match write {
             Write::Vote(term, voted) => (self.term, self.voted) = (*term, *voted),
@@ -206,7 +199,7 @@ mod tests {
         assert!(log.merge((5, 1), &entries(&[1])).is_none());
         let merged = log.merge((1, 1), &entries(&[2])).map(|merged| merged.last);
         assert_eq!((merged, log.last()), (Some(2), (2, 2)));
-        // An old, shorter message takes nothing away.
+        // A delayed, shorter message does not truncate the log.
         assert!(log.merge((0, 0), &entries(&[1])).is_some());
         assert_eq!(log.last(), (2, 2));
     }

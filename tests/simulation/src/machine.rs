@@ -1,4 +1,4 @@
-//! A machine: clock, kernel side, disk, and the agent on it while one runs.
+//! A simulated machine with its clock, kernel, disk and agent.
 
 use std::collections::BTreeMap;
 
@@ -16,78 +16,70 @@ use super::{
     world::Event,
 };
 
-/// Most events that a stalled machine keeps for later (its rings and socket buffers); the rest is dropped.
+/// The most packets that a stalled machine buffers, as its rings and sockets would. The rest is
+/// dropped.
 const BACKLOG_MAX: usize = 256;
 
-/// One machine of the cluster.
 pub struct Machine {
-    /// Its voter number.
     pub id: VoterId,
-    /// Node or arbiter.
     pub role: Role,
-    /// How fast its clock runs, in millionths.
+    /// The rate of the clock. One million is the rate of true time.
     pub rate_ppm: u64,
-    /// The clock of this boot.
     pub clock: Clock,
-    /// Grows with every boot; events of an earlier boot are void.
+    /// The number of boots. Events from an earlier boot are ignored.
     pub boot: u64,
-    /// Whether the machine runs at all.
     pub powered: bool,
-    /// Everything stands still (but time).
+    /// The whole machine is stalled, except for its clock.
     pub stalled: bool,
-    /// User space stands still, the kernel side goes on.
+    /// User space is paused, but the BPF programs keep running.
     pub paused: bool,
-    /// The async part of the agent stands still, its pulse goes on.
+    /// The core thread hangs, but the heartbeat thread keeps running.
     pub hung: bool,
-    /// The peers to which its kernel can steer.
+    /// A bitmask of the peers to which packets can be steered.
     pub steers: u16,
-    /// The front link.
     pub client_link_up: bool,
-    /// Whether starts of resources fail here now.
     pub starts_fail: bool,
-    /// Chances in a thousand that the driver is preempted at a point where it can be.
+    /// The probability, in permille, that the event loop is preempted after a turn.
     pub preempted: u64,
     /// Promises sent before the first instant arrive after the second.
     pub promises_late: (Instant, Instant),
-    /// The maps and programs, while the machine runs.
+    /// `None` while the machine is off.
     pub kernel: Option<Kernel>,
-    /// The disk.
     pub disk: Disk,
-    /// The agent, while it runs.
     pub agent: Option<Box<Agent>>,
-    /// What beats for an agent that restarts.
     pub restart_helper: Option<RestartHelper>,
-    /// What runs of the groups of an agent that restarts.
+    /// The groups that keep running while the agent restarts.
     pub adoptable: BTreeMap<usize, Running>,
-    /// Whether its power is off until somebody switches it on.
+    /// Whether the machine stays off until it is explicitly powered on.
     pub off: bool,
-    /// Whether it may fence the other one of two.
+    /// Whether this node of a pair may fence the other.
     pub permitted: bool,
     /// The slot of the group that is missing from this machine's configuration.
     pub omitted_group: Option<usize>,
-    /// Grows with every start and end of the agent; events of an earlier one are void.
+    /// Increases at every start and exit of the agent. Events from an earlier generation are
+    /// ignored.
     pub generation: u64,
-    /// What raft is, for the trace.
+    /// The Raft role, as shown in the trace.
     pub raft_role: char,
     /// Whether no agent runs, for the trace.
     pub agent_gone: bool,
-    /// What waits for the machine to go on.
+    /// The events that wait until the machine resumes.
     pub backlog: Vec<Event>,
 }
 
 impl Machine {
-    /// What its clock shows.
+    /// Converts true time to this machine's time.
     pub fn local(&self, now: Instant) -> Nanos {
         self.clock.local(now)
     }
 
-    /// What its gate does with a group's packets at an instant: nothing without a lease.
+    /// Returns the effective role of a group's gate, which is closed without a lease.
     pub fn role(&self, group: usize, now: Instant) -> GateRole {
         let held = self.kernel.as_ref().filter(|kernel| self.local(now) < kernel.control.lease_end);
         held.and_then(|kernel| kernel.gates.get(group)).map_or(GateRole::Closed, |gate| gate.1)
     }
 
-    /// Keeps an event for later.
+    /// Queues an event until the machine resumes.
     pub fn defer(&mut self, event: Event) {
         if self.backlog.len() < BACKLOG_MAX || !event.is_packet() {
             self.backlog.push(event);
@@ -95,17 +87,14 @@ impl Machine {
     }
 }
 
-/// What the executor has running of a group.
+/// The state of a group in the executor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Running {
-    /// It is being started.
     Starting(Epoch),
-    /// It runs.
     Started(Epoch),
-    /// It can receive, or is about to, for this movement.
+    /// The group is ready, or getting ready, for the planned move with this index.
     Receiving(Index),
-    /// Its flows of this epoch go on.
+    /// The flows of this epoch are draining.
     Draining(Epoch),
-    /// It is being stopped.
     Stopping(Epoch),
 }

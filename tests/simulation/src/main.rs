@@ -1,4 +1,4 @@
-//! Runs the seeded simulation of the cluster core: `cargo xtask simulate` calls it.
+//! The command line of the simulation, which `cargo xtask simulate` runs.
 
 use std::process::ExitCode;
 
@@ -6,19 +6,19 @@ use anyhow::{Context as _, Result};
 use baton_simulation::{Mutation, Options};
 use clap::Parser;
 
-/// Runs the cluster core through random faults; a seed that fails is printed with its trace.
+/// Runs the cluster through random faults, and prints the trace of a failing seed.
 #[derive(Parser)]
 struct Arguments {
-    /// How many seeds.
+    /// The number of seeds.
     #[arg(long, default_value_t = 1_000)]
     seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// How many voters: 3 or 5, or 2 machines without an arbiter.
+    /// The number of voters; 2 is a pair without an arbiter.
     #[arg(long, default_value = "3", value_parser = ["2", "3", "5"])]
     voters: String,
-    /// Leave out one rule, by the mutation's name: the simulation must find what it was good for.
+    /// Disable the rule with this mutation name. The simulation should then find a violation.
     #[arg(long)]
     without: Option<String>,
     /// Run faults that last for a minute, at the default timing, and check liveness during them.
@@ -33,6 +33,6 @@ fn main() -> Result<ExitCode> {
         None => None,
     };
     let options = Options { mutation, lasting, ..Options::new(voters.parse()?) };
-    let good = baton_simulation::main_loop(seeds, from, &options)?;
-    Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let passed = baton_simulation::main_loop(seeds, from, &options)?;
+    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

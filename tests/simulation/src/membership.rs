@@ -1,8 +1,9 @@
-//! Changes of the voters and of the lease, at random.
+//! Random changes of the voters and of the lease duration.
 //!
-//! They come from a source of chance of their own, in one world of three (in all where a rule about them is left out), and go into the
-//! log as they are: whether the moment is a good one is not asked. The leaders' cores lead each from the old voters through both to the
-//! new, and make the lease again what the configuration says. Who was removed is admitted again by an order once the faults have stopped.
+//! They occur in one seed of three, and in every seed of a mutation that concerns them. They use a
+//! separate random stream, and are proposed directly, without the core's preconditions. The leader
+//! takes each change through the joint configuration, and restores the configured lease. An
+//! operator adds removed voters again after the faults end.
 
 use baton_cluster::{
     entry::{Entry, VotersEntry},
@@ -20,23 +21,23 @@ use super::{
 };
 
 impl World {
-    /// Whether a seed has changes of voters and lease, and their source of chance.
+    /// Returns the random stream of the changes, if this seed has them.
     pub fn membership_changes(seed: u64, mutation: Option<Mutation>) -> Option<Random> {
         (seed % 3 == 2 || mutation.is_some_and(Mutation::concerns_membership)).then(|| Random::new(seed, 7))
     }
 
-    /// Somebody proposes a change, and the next one is planned.
+    /// Proposes a change, and schedules the next.
     pub fn change_membership(&mut self) {
         let (hold, lease) = (self.timing.hold_ns(), self.timing.lease_ns);
         let state = self.checker.newest().cloned().unwrap_or_default();
         let Some(random) = self.membership_changes.as_mut().filter(|_| !self.faults_ended) else {
             return;
         };
-        // Operators take out what seems broken, and put it back.
+        // Operators tend to remove members that look broken, and to add removed ones again.
         let broken = |m: &&Machine| m.hung || m.paused || m.stalled || m.agent_gone;
         let broken: Vec<VoterId> = self.machines.iter().filter(broken).map(|m| m.id).collect();
-        let apart = |v: &&(VoterId, Role)| !state.voters.contains_key(&v.0) || broken.contains(&v.0);
-        let chosen: Vec<(VoterId, Role)> = self.voters.iter().filter(apart).copied().collect();
+        let is_candidate = |v: &&(VoterId, Role)| !state.voters.contains_key(&v.0) || broken.contains(&v.0);
+        let chosen: Vec<(VoterId, Role)> = self.voters.iter().filter(is_candidate).copied().collect();
         let from = if chosen.is_empty() || random.per_mille(400) { &self.voters } else { &chosen };
         let (voter, role) = from[random.index(from.len())];
         let what = if random.per_mille(300) {
@@ -55,7 +56,7 @@ impl World {
         }
     }
 
-    /// The first of those that an operator has to admit again.
+    /// Requests that the first removed voter is added again.
     pub(super) fn admit_again(&mut self, state: &State) {
         let removed = |voter: &VoterId| !state.voters.is_empty() && !state.voters.contains_key(voter);
         if let Some(voter) = self.voters.iter().map(|(voter, _)| *voter).find(removed) {
@@ -63,7 +64,7 @@ impl World {
         }
     }
 
-    /// What of voters and lease is not yet as the configuration has it.
+    /// Describes how the voters or the lease still differ from the configuration.
     pub(super) fn membership_problem(&self, state: &State) -> Option<String> {
         if state.voters.len() != self.voters.len() {
             return Some(format!("only {:?} vote", state.voters.keys()));

@@ -1,36 +1,33 @@
-//! The backplane of the simulation: several links, each way of each pair its own path, with delay, loss, duplication,
-//! reordering (by delay) and cuts.
+//! The simulated backplane. Each direction of each link between two machines can delay, lose,
+//! duplicate and reorder packets, or be cut.
 //!
-//! Heartbeats and acknowledgements are datagrams: each copy fares alone. The channel of the cores and of raft sends over all
-//! links and takes the first copy; what a cut link swallowed may still come out much later, as TCP does when the link heals.
+//! Heartbeats and acknowledgments are independent datagrams. The channel sends over all links and
+//! delivers the first copy. A message on a cut link may arrive much later, as with TCP when the
+//! link recovers.
 
 use super::{clock::Instant, random::Random};
 
-/// Most links that a cluster may have.
 pub const LINKS_MAX: usize = 4;
 const MACHINES_MAX: usize = 9;
 const MICROSECOND: u64 = 1_000;
 const MILLISECOND: u64 = 1_000_000;
 
-/// What an undisturbed and a disturbed network do to a packet.
+/// The delay, loss and duplication of packets.
 #[derive(Clone, Copy, Debug)]
 pub struct Conditions {
-    /// Shortest delay of a copy.
     pub delay_min: u64,
-    /// Longest ordinary delay.
+    /// The longest delay of a packet that is not a straggler.
     pub delay_max: u64,
-    /// Copies in a thousand that are lost.
+    /// The probability of loss, in permille.
     pub loss: u64,
-    /// Copies in a thousand that arrive twice.
+    /// The probability of duplication, in permille.
     pub duplicate: u64,
-    /// Copies in a thousand that take up to [`Weather::straggle_max`].
+    /// The probability, in permille, of a delay of up to [`Self::straggle_max`].
     pub straggle: u64,
-    /// The longest delay at all.
     pub straggle_max: u64,
 }
 
 impl Conditions {
-    /// A quiet network.
     pub const HEALTHY: Self = Self {
         delay_min: 20 * MICROSECOND,
         delay_max: 300 * MICROSECOND,
@@ -41,20 +38,18 @@ impl Conditions {
     };
 }
 
-/// The network's state.
 pub struct Network {
     links: usize,
-    /// How many faults cut this way of this pair on this link.
+    /// The number of faults that cut each path, by sender, receiver and link.
     cuts: [[[u8; LINKS_MAX]; MACHINES_MAX]; MACHINES_MAX],
-    /// What happens to packets now.
     pub conditions: Conditions,
-    /// Whether the channel needs both directions (a TCP connection whose acknowledgements are lost soon stands still).
+    /// Whether the channel needs both directions. A TCP connection soon stalls if its
+    /// acknowledgments are lost.
     pub channel_both_ways: bool,
     random: Random,
 }
 
 impl Network {
-    /// A calm network of so many links.
     pub const fn new(links: usize, random: Random) -> Self {
         Self {
             links,
@@ -65,18 +60,17 @@ impl Network {
         }
     }
 
-    /// How many links there are.
     pub const fn links(&self) -> usize {
         self.links
     }
 
-    /// Cuts (or, with `cut` false, takes one cut back from) one way of a pair on one link.
+    /// Adds or removes one cut of a path.
     pub fn set_cut(&mut self, from: u8, to: u8, link: usize, cut: bool) {
         let count = &mut self.cuts[usize::from(from)][usize::from(to)][link];
         *count = if cut { count.saturating_add(1) } else { count.saturating_sub(1) };
     }
 
-    /// Takes all cuts back.
+    /// Removes all cuts.
     pub fn heal(&mut self) {
         self.cuts = [[[0; LINKS_MAX]; MACHINES_MAX]; MACHINES_MAX];
     }
@@ -94,7 +88,7 @@ impl Network {
         }
     }
 
-    /// When the copies of a datagram arrive: none, one or two instants.
+    /// Returns the arrival times of up to two copies of a datagram.
     pub fn datagram(&mut self, now: Instant, from: u8, to: u8, link: usize) -> [Option<Instant>; 2] {
         if !self.passes(from, to, link) || self.random.per_mille(self.conditions.loss) {
             return [None, None];
@@ -104,7 +98,8 @@ impl Network {
         [Some(first), second]
     }
 
-    /// When a message of the channel arrives: none, one or (rarely, past the window of the de-duplication) two instants.
+    /// Returns the arrival times of a channel message. A rare second copy has missed the
+    /// deduplication window.
     pub fn message(&mut self, now: Instant, from: u8, to: u8) -> [Option<Instant>; 2] {
         let mut first: Option<Instant> = None;
         for link in 0..self.links {
@@ -123,7 +118,7 @@ impl Network {
                 let late = self.random.per_mille(self.conditions.duplicate / 4);
                 [first, late.then(|| at + self.random.spread(MILLISECOND, 300 * MILLISECOND))]
             }
-            // A connection that outlives the cut delivers what it had queued.
+            // A connection that survives the cut delivers its queued data.
             None if self.random.per_mille(150) => {
                 [Some(now + self.random.spread(20 * MILLISECOND, 600 * MILLISECOND)), None]
             }

@@ -1,7 +1,7 @@
-//! A cluster of two machines (docs/internals/safety.md, rule 12): the devices that switch their power, the question on the front, and the permission
-//! that no boot outlives.
+//! A two-node cluster (docs/internals/safety.md, rule 12): fence devices, client network probes and
+//! the permission to fence.
 //!
-//! A device may fail, answer late, or give no answer and act all the same, long after.
+//! A device may fail, respond late, or time out and still act much later.
 
 use baton_cluster::{
     command::GateRole,
@@ -17,20 +17,19 @@ use super::{
     world::{Event, World},
 };
 
-/// What the two machines have in common.
+/// The parameters of a two-node cluster.
 pub struct Pair {
     random: Random,
     /// The longest that a fence takes.
     fence_ns: Nanos,
     timeout_ns: Nanos,
-    /// Whether a device only switches off, or on again as well.
+    /// Whether a fence device powers the node on again.
     reboots: bool,
     /// Whether the client network has a gateway to probe.
     gateway: bool,
 }
 
 impl Pair {
-    /// That of a seed.
     pub fn of(seed: u64, hold_ns: Nanos) -> Self {
         let mut random = Random::new(seed, 12);
         let (fence_ns, reboots) = (random.range(4, 12) * hold_ns, random.per_mille(500));
@@ -42,7 +41,7 @@ impl Pair {
         2 * (self.timeout_ns + self.fence_ns)
     }
 
-    /// What a machine is told of it.
+    /// Returns the core's settings on one node.
     pub fn settings(&self, me: VoterId) -> PairSettings {
         // The turns must be further apart than the device's time, even if one of them is the early one.
         let fence_ns = self.fence_ns + self.timeout_ns;
@@ -50,7 +49,7 @@ impl Pair {
     }
 }
 
-/// The other one.
+/// Returns the other node of the pair.
 pub const fn other(me: VoterId) -> VoterId {
     VoterId(3 - me.0)
 }
@@ -65,19 +64,19 @@ pub enum PairResult {
 }
 
 impl World {
-    /// What the core asks of the shell.
     pub fn execute_pair_command(&mut self, position: usize, command: PairCommand) {
         let Some(machine) = self.machines.get_mut(position) else { return };
         let (id, generation) = (machine.id, machine.generation);
         match command {
             PairCommand::Permit(on) => machine.permitted = on,
             PairCommand::ProbeClientNetwork(number) => {
-                let takes = self.random.spread(self.timing.interval_ns, 2 * self.timing.hold_ns());
-                self.queue.push(self.now + takes, Event::Pair(position, generation, PairResult::ClientProbe(number)));
+                let duration = self.random.spread(self.timing.interval_ns, 2 * self.timing.hold_ns());
+                self.queue
+                    .push(self.now + duration, Event::Pair(position, generation, PairResult::ClientProbe(number)));
             }
             PairCommand::QueryPower(number) => {
-                let takes = self.random.spread(self.timing.interval_ns, 2 * self.timing.hold_ns());
-                self.queue.push(self.now + takes, Event::Pair(position, generation, PairResult::PowerState(number)));
+                let duration = self.random.spread(self.timing.interval_ns, 2 * self.timing.hold_ns());
+                self.queue.push(self.now + duration, Event::Pair(position, generation, PairResult::PowerState(number)));
             }
             PairCommand::Fence(number) => self.request_power_off(position, generation, number),
             // The event loop passes this command to the log.
@@ -106,17 +105,17 @@ impl World {
     /// Asks the fence device to power the other node off.
     fn request_power_off(&mut self, position: usize, generation: u64, number: u64) {
         let unverified = self.mutation == Some(Mutation::FenceUnverified);
-        let calm = self.faults_ended;
+        let faults_ended = self.faults_ended;
         let Some(pair) = self.pair.as_mut() else { return };
         let longest = pair.fence_ns;
         let acts = self.now + pair.random.spread(longest / 100, longest / 2);
         let answers = acts + pair.random.spread(longest / 100, longest / 2);
-        let (acts, answer) = match pair.random.below(if calm { 1 } else { 10 }) {
-            // It fails, and has done nothing.
+        let (acts, answer) = match pair.random.below(if faults_ended { 1 } else { 10 }) {
+            // The device fails without acting.
             7 => (None, (answers, unverified)),
-            // It gives up on what is still on its way.
+            // The request times out, but the device acts later.
             8 => (Some(acts + pair.random.spread(longest, 20 * longest)), (self.now + longest, unverified)),
-            // The answer is lost.
+            // The device acts, but its response is lost.
             9 => (Some(acts), (self.now + longest, unverified)),
             _ => (Some(acts), (answers, true)),
         };
@@ -127,21 +126,20 @@ impl World {
         self.queue.push(answer.0, Event::Pair(position, generation, PairResult::PowerOff(number, answer.1)));
     }
 
-    /// A device cuts a machine's power.
     pub fn cut_power(&mut self, position: usize) {
-        self.trace_line(Some(position), || "! its power is cut".to_owned());
+        self.trace_line(Some(position), || "! powered off".to_owned());
         self.crash_machine(position);
         let reboots = self.pair.as_ref().is_some_and(|pair| pair.reboots) || self.faults_ended;
-        let back = self.now + self.random.spread(self.timing.hold_ns(), 8 * self.timing.hold_ns());
+        let boot_at = self.now + self.random.spread(self.timing.hold_ns(), 8 * self.timing.hold_ns());
         if let Some(machine) = self.machines.get_mut(position) {
             machine.off = !reboots;
         }
         if reboots {
-            self.queue.push(back, Event::Boot(position));
+            self.queue.push(boot_at, Event::Boot(position));
         }
     }
 
-    /// Whether anybody answers on the front for what the other machine owns.
+    /// Probes whether the other node answers for a VIP on the client network.
     pub fn probe_client_network(&self, position: usize) -> ClientProbe {
         let answers = |machine: &Machine| {
             let serves = |slot| matches!(machine.role(slot, self.now), GateRole::Owner { .. });
@@ -149,14 +147,14 @@ impl World {
             let runs = machine.powered && (!machine.stalled || self.lasting.is_some());
             machine.client_link_up && runs && (0..self.group_ids.len()).any(serves)
         };
-        let asks = self.machines.get(position).is_some_and(|machine| machine.client_link_up);
+        let link_up = self.machines.get(position).is_some_and(|machine| machine.client_link_up);
         let answered = self.machines.iter().enumerate().any(|(at, machine)| at != position && answers(machine));
-        let client_side = match (asks, self.pair.as_ref().is_some_and(|pair| pair.gateway)) {
+        let client_side = match (link_up, self.pair.as_ref().is_some_and(|pair| pair.gateway)) {
             (true, true) => ClientSide::Proven,
             (true, false) => ClientSide::Traffic,
             (false, _) => ClientSide::Unreachable,
         };
-        ClientProbe { vip_answered: Some(asks && answered), client_side }
+        ClientProbe { vip_answered: Some(link_up && answered), client_side }
     }
 
     /// Whether the other machine of the pair has no power.

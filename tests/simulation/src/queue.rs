@@ -1,12 +1,12 @@
-//! The event queue: by true time, and by order of insertion within one instant.
+//! The event queue, ordered by true time and then by insertion.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
 use super::clock::Instant;
 
-/// A queue of future events.
 pub struct Queue<E> {
-    /// Instant, order of insertion, and place among the events, which are too large to be moved about in the heap.
+    /// The time, the insertion number and the position in `events`. Events are too large to move
+    /// within the heap.
     heap: BinaryHeap<Reverse<(Instant, u64, usize)>>,
     events: Vec<Option<E>>,
     free: Vec<usize>,
@@ -14,12 +14,10 @@ pub struct Queue<E> {
 }
 
 impl<E> Queue<E> {
-    /// An empty queue.
     pub const fn new() -> Self {
         Self { heap: BinaryHeap::new(), events: Vec::new(), free: Vec::new(), number: 0 }
     }
 
-    /// Puts an event at an instant.
     pub fn push(&mut self, at: Instant, event: E) {
         self.number += 1;
         let place = if let Some(place) = self.free.pop() {
@@ -32,7 +30,7 @@ impl<E> Queue<E> {
         self.heap.push(Reverse((at, self.number, place)));
     }
 
-    /// Takes the earliest event.
+    /// Removes and returns the earliest event.
     pub fn pop(&mut self) -> Option<(Instant, E)> {
         let Reverse((at, _, place)) = self.heap.pop()?;
         self.free.push(place);
@@ -45,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn by_time_then_by_insertion() {
+    fn events_are_ordered_by_time_then_by_insertion() {
         let mut queue = Queue::new();
         for (at, event) in [(5, 'c'), (1, 'a'), (5, 'd'), (1, 'b')] {
             queue.push(at, event);

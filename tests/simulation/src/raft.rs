@@ -1,18 +1,21 @@
-//! A raft model: durable term, vote and log behind a disk that takes its time; commit; snapshots; followers that learn of a
-//! commit later; deposed leaders; proposals of unknown fate.
+//! A model of Raft, with a slow disk, snapshots, followers that learn of commits late, deposed
+//! leaders and proposals with an unknown outcome.
 //!
-//! What it has in common with openraft 0.9, as the agent runs it: no elections of its own (the core calls them), a question
-//! to the others before a candidate spends a term, a leader lease that makes voters refuse a candidate while a leader was
-//! heard of, a candidate that is refused while its own lease for the leader is fresh, a leader that stays one until it sees a
-//! larger term, a blank entry at the start of a term.
+//! Like openraft 0.9 in the agent, the model starts no elections (the core does), and holds a
+//! pre-vote before it increases the term. While the leader lease is valid, a voter neither grants a
+//! vote nor becomes a candidate. A leader remains one until it sees a higher term, and each term
+//! begins with a blank entry.
 //!
-//! Where it differs:
-//! - one vote a term and so one leader a term; openraft orders votes by (term, node) and may have a larger node
-//!   take over a term in which nothing was committed;
-//! - membership is fixed, but for the third vote of a pair (`members.rs`): no learners, no joint configurations otherwise;
-//! - a follower applies as soon as it learns of the commit (the driver adds its own lag); openraft has a task for that;
-//! - replication is one outstanding request a follower with the whole rest of the log in it; openraft streams chunks;
-//! - a snapshot travels in one message.
+//! The model differs from openraft as follows:
+//! - Each term has one vote per voter, and so one leader. Openraft orders votes by (term, node), so
+//!   a higher node may take over a term in which nothing was committed.
+//! - Membership is fixed, except for the third vote of a pair (`members.rs`). There are no learners
+//!   and no other joint configurations.
+//! - A follower applies an entry as soon as it learns of the commit, and the event loop adds its
+//!   own lag. Openraft uses a separate task.
+//! - Each follower has one outstanding request with the whole rest of the log. Openraft streams
+//!   chunks.
+//! - A snapshot is sent in one message.
 
 use std::rc::Rc;
 
@@ -47,7 +50,7 @@ enum RaftRole {
     Leader { next: [Index; ROWS], matched: [Index; ROWS], first_write: u64, quiet: bool },
 }
 
-/// One machine's raft.
+/// One machine's Raft instance.
 pub struct Raft {
     me: VoterId,
     voters: Vec<VoterId>,
@@ -59,16 +62,16 @@ pub struct Raft {
     applied: Index,
     role: RaftRole,
     pre_vote: PreVote,
-    /// In a cluster of two machines, on these.
+    /// Set on the two nodes of a pair.
     tie_breaker: Option<TieBreaker>,
-    /// Whether the cluster is, or was, two machines.
+    /// Whether the cluster is, or was, a pair.
     of_pair: bool,
     leader: Option<VoterId>,
     leader_seen: Nanos,
-    /// The number of the last write asked for, and of the last one done.
+    /// The numbers of the last submitted write and of the last completed one.
     writes: u64,
     durable: u64,
-    /// Answers that wait until a write is durable.
+    /// Replies that wait until a write is durable.
     waiting: Vec<(u64, VoterId, RaftMessage)>,
     outputs: Vec<Output>,
 }
@@ -104,7 +107,7 @@ impl Raft {
         raft
     }
 
-    /// One of two machines, with the third seat, or the one that may come to them.
+    /// Makes this a node of a pair with a tie-breaker, or the third member that may join them.
     pub fn of_pair(mut self, mutation: Option<Mutation>) -> Self {
         self.of_pair = true;
         if self.me != members::THIRD {
@@ -114,17 +117,16 @@ impl Raft {
         self
     }
 
-    /// What is to be done now.
     pub fn take_outputs(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.outputs)
     }
 
-    /// The leader known here, the term, and the last index.
+    /// Returns the known leader, the term and the last index.
     pub fn status(&self) -> (Option<VoterId>, u64, Index) {
         (self.leader, self.term, self.log.last().0)
     }
 
-    /// Whether this machine leads, and whether it has stepped aside.
+    /// Returns whether the leader has stepped aside, or `None` if this machine is not the leader.
     pub const fn leading(&self) -> Option<bool> {
         match self.role {
             RaftRole::Leader { quiet, .. } => Some(quiet),
@@ -132,38 +134,37 @@ impl Raft {
         }
     }
 
-    /// Whether this machine waits for votes.
     pub const fn is_candidate(&self) -> bool {
         matches!(self.role, RaftRole::Candidate { .. })
     }
 
-    /// The entries in the log that no snapshot holds.
+    /// Returns the number of entries after the snapshot.
     pub fn entries(&self) -> usize {
         self.log.len()
     }
 
-    /// The log up to an applied index becomes a snapshot.
+    /// Replaces the log up to the state's applied index with a snapshot.
     pub fn compact(&mut self, state: &Rc<State>) {
         if self.log.compact(state.applied.min(self.applied), state) {
             self.write(Write::Compact(state.applied, Rc::clone(state)));
         }
     }
 
-    /// A leader stops its heartbeats.
+    /// Stops the leader's heartbeats.
     pub fn step_aside(&mut self) {
         if let RaftRole::Leader { quiet, .. } = &mut self.role {
             *quiet = true;
         }
     }
 
-    /// Nobody took over: the leader goes on.
+    /// Resumes the leader's heartbeats after no successor has taken over.
     pub fn resume(&mut self) {
         if let RaftRole::Leader { quiet, .. } = &mut self.role {
             *quiet = false;
         }
     }
 
-    /// Appends a proposal, when this machine leads.
+    /// Appends a proposal, or returns it if this machine may not append it.
     pub fn propose(&mut self, entry: Entry) -> Result<(), Entry> {
         let others = matches!(&entry, Entry::TieBreaker(what) if !what.may_be_appended_by(self.me));
         if others || !matches!(self.role, RaftRole::Leader { .. }) {
@@ -174,14 +175,14 @@ impl Raft {
         Ok(())
     }
 
-    /// The leader's heartbeat, when due.
+    /// Sends the leader's heartbeats.
     pub fn tick(&mut self) {
         if matches!(self.role, RaftRole::Leader { quiet: false, .. }) {
             self.replicate_all();
         }
     }
 
-    /// A write has become durable; `last` is the last index on the disk then.
+    /// Handles a completed write. `last` is the last durable index.
     pub fn written(&mut self, write: u64, last: Index) {
         self.durable = self.durable.max(write);
         let mut index = 0;
@@ -189,7 +190,7 @@ impl Raft {
             if self.waiting[index].0 <= write {
                 let (_, to, message) = self.waiting.remove(index);
                 match message {
-                    // The seat's own vote.
+                    // The tie-breaker's vote.
                     RaftMessage::Voted { term, granted } if to == self.me => {
                         self.on_voted(VoterId(0), term, granted && self.has_tie_breaker());
                     }
@@ -211,7 +212,6 @@ impl Raft {
         }
     }
 
-    /// A message arrived.
     pub fn message(&mut self, now: Nanos, from: VoterId, message: RaftMessage) {
         self.yield_to(from);
         if self.is_ignored(from) {
@@ -224,14 +224,14 @@ impl Raft {
                 }
             }
             RaftMessage::Appended { term, matched, index } => self.on_appended(from, term, matched, index),
-            RaftMessage::PreVote { number: question, last } => {
+            RaftMessage::PreVote { number: request, last } => {
                 let (index, term) = self.log.last();
                 let granted = last >= (term, index) && !(self.is_alone() && self.is_partner(from));
-                self.outputs.push(Output::Send(from, RaftMessage::PreVoteReply { number: question, granted }));
+                self.outputs.push(Output::Send(from, RaftMessage::PreVoteReply { number: request, granted }));
             }
-            RaftMessage::PreVoteReply { number: question, granted } => {
-                let yes = self.pre_vote.granted(question, from, now).filter(|_| granted);
-                if yes.is_some_and(|yes| self.is_majority(yes)) {
+            RaftMessage::PreVoteReply { number: request, granted } => {
+                let votes = self.pre_vote.granted(request, from, now).filter(|_| granted);
+                if votes.is_some_and(|votes| self.is_majority(votes)) {
                     self.pre_vote.end();
                     self.become_candidate(now);
                 }
@@ -270,7 +270,7 @@ impl Raft {
         self.write(Write::Append(from, vec![entry].into()));
     }
 
-    /// A message of a leader: adopt its term, or tell it that it is deposed.
+    /// Accepts the sender as the leader, or replies that its term is outdated.
     fn accept_leader(&mut self, now: Nanos, from: VoterId, term: u64) -> bool {
         if term < self.term {
             let reply = RaftMessage::Appended { term: self.term, matched: false, index: self.log.last().0 };
@@ -312,7 +312,7 @@ impl Raft {
         self.commit_to(commit.min(matched.last));
     }
 
-    /// An answer waits for all the writes before it.
+    /// Sends a reply once all earlier writes are durable.
     fn reply_when_durable(&mut self, to: VoterId, reply: RaftMessage) {
         if self.durable == self.writes {
             self.outputs.push(Output::Send(to, reply));
@@ -323,7 +323,7 @@ impl Raft {
 
     fn on_snapshot(&mut self, from: VoterId, last: (Index, u64), third: ThirdVote, state: &Rc<State>) {
         if self.log.term(last.0) == Some(last.1) {
-            // The entries after it may have been acknowledged already: they stay.
+            // Later entries are kept, because they may have been acknowledged.
             self.commit_to(last.0);
         } else if last.0 > self.commit {
             self.log.replace(last, third, state);
@@ -371,7 +371,7 @@ impl Raft {
         };
         let from = next[usize::from(to.0)];
         if self.has_tie_breaker_entry(matched[usize::from(self.me.0)]) {
-            // Nobody hears who is alone before this machine's own disk has it.
+            // A tie-breaker entry is not replicated before it is durable on this machine.
             return;
         }
         let message = match (self.log.suffix(from), self.log.snapshot()) {
@@ -387,7 +387,7 @@ impl Raft {
         self.outputs.push(Output::Send(to, message));
     }
 
-    /// The leader commits what a majority has, when it is of its own term.
+    /// Commits the last entry that a majority has, if it is from the current term.
     fn advance(&mut self) {
         let RaftRole::Leader { matched, .. } = &self.role else {
             return;

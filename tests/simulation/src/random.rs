@@ -1,14 +1,15 @@
-//! The simulation's only source of chance: SplitMix64, integers alone, so that a seed means the same on every machine.
+//! The only source of randomness: SplitMix64 with integer arithmetic, so that a seed gives the same
+//! run on every machine.
 
-/// A small deterministic generator. Not for anything but simulation.
+/// A deterministic generator, suitable only for simulation.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// A generator for a seed and a purpose; different purposes of one seed are independent streams.
+    /// Creates a generator. Each `purpose` selects an independent stream of the same seed.
     pub fn new(seed: u64, purpose: u64) -> Self {
         let mut random = Self(seed ^ purpose.wrapping_mul(0xA24B_AED4_963E_E407));
-        // Neighbouring seeds must not give neighbouring streams.
+        // Decorrelate the streams of adjacent seeds.
         let _warm = (random.draw(), random.draw());
         random
     }
@@ -22,22 +23,22 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number below `bound` (0 for a bound of 0). The bias of the modulus is of no matter here.
+    /// Returns a number below `bound`, or 0 if `bound` is 0. The modulo bias is negligible here.
     pub fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { self.draw() % bound }
     }
 
-    /// A number from `low` to `high`, both included.
+    /// Returns a number in `low..=high`.
     pub fn range(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
-    /// True once in a thousand times `per_mille`.
+    /// Returns true with a probability of `per_mille` / 1000.
     pub fn per_mille(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
 
-    /// Every order of magnitude between `low` and `high` is equally likely.
+    /// Returns a number between `low` and `high`, with every order of magnitude equally likely.
     pub fn spread(&mut self, low: u64, high: u64) -> u64 {
         let low = low.max(1);
         let octaves = u64::from((high / low).max(1).ilog2());
@@ -45,7 +46,7 @@ impl Random {
         (base + self.below(base)).min(high)
     }
 
-    /// An index into something of `len` elements.
+    /// Returns an index below `len`.
     pub fn index(&mut self, len: usize) -> usize {
         usize::try_from(self.below(len as u64)).unwrap_or(0)
     }
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_a_stream_and_bounds_hold() {
+    fn streams_are_deterministic_and_stay_within_bounds() {
         let (mut a, mut b, mut c) = (Random::new(7, 1), Random::new(7, 1), Random::new(7, 2));
         assert_eq!(a.draw(), b.draw());
         assert_ne!(a.draw(), c.draw());

@@ -1,4 +1,5 @@
-//! After the faults: every group must get an owner that really serves, everybody must catch up, and then nothing may change.
+//! Checks the recovery after the faults end: every group must be served, every machine must catch
+//! up, and the state must then stay unchanged.
 
 use baton_cluster::{
     command::GateRole,
@@ -13,36 +14,38 @@ use super::{
     world::{Event, World},
 };
 
-/// Every group must be served for good, and everybody have caught up, within this time after the faults stop (true time).
+/// Within this much true time, every group must be stably served and every machine must have caught
+/// up.
 pub const RECOVERY_MAX_NS: u64 = 4_000_000_000;
-/// The leader must be off the owners within this time: a transfer that failed is tried again after some seconds.
+/// Within this time, the leader must own no group. A failed leadership transfer is retried after a
+/// few seconds.
 pub const SETTLED_MAX_NS: u64 = 9_000_000_000;
-/// A node refuses a group that failed there for half a minute; that is waited for where a start has failed.
+/// The extra time allowed if a start has failed, because a node then refuses the group for 30
+/// seconds.
 pub const REFUSAL_MAX_NS: u64 = 36_000_000_000;
-/// All is well once nothing has changed for this time.
+/// The cluster is stable once nothing has changed for this long.
 const STEADY_NS: u64 = 400_000_000;
-/// Between two looks.
 const CHECK_INTERVAL_NS: u64 = 5_000_000;
 
 impl World {
-    /// Looks whether all is well, and again a little later.
+    /// Checks whether the cluster has recovered, and schedules the next check if it has not.
     pub fn check_recovery(&mut self) {
-        let since_calm = self.now - self.plan.until;
-        // Of two machines one may be fenced still, and has to come back first.
+        let since_faults_ended = self.now - self.plan.until;
+        // A node of a pair may still be fenced, and must return first.
         let fenced = if self.pair.is_some() { 300 * self.timing.hold_ns() } else { 0 };
         let refused = fenced + if self.checker.statistics.failed_starts > 0 { REFUSAL_MAX_NS } else { 0 };
         let unserved = self.recovery_problem();
-        // A group that goes back to a better node later is moved on purpose: what was steady once has recovered.
+        // A later failback is intentional, so groups that were once stable count as recovered.
         let steady = self.served_since.is_some_and(|since| self.now >= since + STEADY_NS);
         match (&unserved, self.served_since) {
             (None, None) => self.served_since = Some(self.now),
             (Some(_), _) if !steady => self.served_since = None,
             _ => {}
         }
-        let served = self.served_since.map_or(since_calm, |since| since - self.plan.until);
+        let served = self.served_since.map_or(since_faults_ended, |since| since - self.plan.until);
         if served > RECOVERY_MAX_NS + refused {
-            let what = unserved.unwrap_or_else(|| "it came too late".to_owned());
-            self.give_up(served, &what);
+            let what = unserved.unwrap_or_else(|| "the groups were served too late".to_owned());
+            self.record_timeout(served, &what);
             return;
         }
         let index = self.checker.newest_index();
@@ -60,20 +63,20 @@ impl World {
             self.done = !self.begin_lasting();
             return;
         }
-        if since_calm > SETTLED_MAX_NS + refused {
+        if since_faults_ended > SETTLED_MAX_NS + refused {
             let what = recovery_problem.unwrap_or_else(|| "entries are still being committed".to_owned());
-            self.give_up(since_calm, &what);
+            self.record_timeout(since_faults_ended, &what);
             return;
         }
         self.revert_admin_changes();
         self.queue.push(self.now + CHECK_INTERVAL_NS, Event::CheckRecovery);
     }
 
-    fn give_up(&mut self, waited: u64, what: &str) {
+    fn record_timeout(&mut self, waited: u64, what: &str) {
         self.checker.record_stall(self.now, format!("no recovery within {} ms: {what}", waited / 1_000_000));
     }
 
-    /// Operators end what they ordered.
+    /// Reverts the operators' changes.
     fn revert_admin_changes(&mut self) {
         let waiting = self
             .checker
@@ -95,17 +98,17 @@ impl World {
             for what in on {
                 self.submit_request(AdminRequest::SetFlag { what, on: false });
             }
-            let standing = self.checker.newest().map(|state| state.directives.clone()).unwrap_or_default();
-            for group in standing.bans.keys().chain(standing.temporary_moves.keys()) {
+            let directives = self.checker.newest().map(|state| state.directives.clone()).unwrap_or_default();
+            for group in directives.bans.keys().chain(directives.temporary_moves.keys()) {
                 self.submit_request(AdminRequest::Directive(Directive::Clear { group: group.clone() }));
             }
-            if standing.cluster_stopped {
+            if directives.cluster_stopped {
                 self.submit_request(AdminRequest::Directive(Directive::StopCluster(false)));
             }
         }
     }
 
-    /// What is not well yet.
+    /// Describes what has not recovered yet.
     fn recovery_problem(&self) -> Option<String> {
         let Some(state) = self.checker.newest() else {
             return Some("nothing was ever committed".to_owned());
@@ -141,16 +144,16 @@ impl World {
         }
         if let Some((id, storage)) = state.storage.iter().find(|(_, s)| s.unfenced.is_some() || !s.outdated.is_empty())
         {
-            return Some(format!("the storage of {id} is not whole: {storage:?}"));
+            return Some(format!("the storage of {id} is unfenced or has outdated replicas: {storage:?}"));
         }
         if let Some((voter, _)) = state.voters.iter().find(|(_, voter)| voter.standby) {
             return Some(format!("{voter} is still on standby"));
         }
-        if let Some(switch) = state.admin_flags.first() {
-            return Some(format!("{switch:?} is still on"));
+        if let Some(flag) = state.admin_flags.first() {
+            return Some(format!("{flag:?} is still set"));
         }
         if !state.directives.is_empty() {
-            return Some(format!("{:?} still stands", state.directives));
+            return Some(format!("{:?} is still in effect", state.directives));
         }
         self.membership_problem(state).or_else(|| self.machine_problem())
     }
@@ -198,7 +201,7 @@ impl World {
         let state = self.checker.newest()?;
         let owns = |voter: VoterId| state.groups.values().any(|group| group.owner == Some(voter));
         if owns(leader.id) && self.voters.iter().any(|(voter, _)| !owns(*voter)) {
-            return Some(format!("the leader {} owns a group although somebody else could lead", leader.id));
+            return Some(format!("the leader {} owns a group although another voter could lead", leader.id));
         }
         None
     }

@@ -1,7 +1,8 @@
-//! Planned restarts (docs/internals/safety.md, rule 10): the agent ends and leaves a keeper, which beats on with what the gates hold; the
-//! next agent adopts the gates, or finds that the keeper's time is over.
+//! Planned restarts (docs/internals/safety.md, rule 10).
 //!
-//! They come from a source of chance of their own, in one world of three.
+//! The agent exits, and a restart helper keeps sending heartbeats with the current gate index. The
+//! next agent adopts the gates unless the helper has timed out. Restarts occur in one seed of
+//! three, and use a separate random stream.
 
 use baton_node::Input;
 use std::collections::BTreeMap;
@@ -22,29 +23,29 @@ use super::{
     world::{Event, World},
 };
 
-/// What beats for an agent that is away.
+/// The process that sends heartbeats while the agent restarts.
 #[derive(Clone, Copy, Debug)]
 pub struct RestartHelper {
-    /// The incarnation of the agent that left it.
+    /// The incarnation of the agent that started the helper.
     incarnation: Incarnation,
-    /// The number of its last beat.
+    /// The number of the last heartbeat.
     number: u64,
     token: u64,
     term: u64,
     log_index: Index,
-    /// When it gives up (true time).
+    /// When the helper times out, in true time.
     until: Instant,
-    /// Which keeper of the machine it is.
+    /// Distinguishes this helper from the machine's earlier ones.
     generation: u64,
 }
 
 impl World {
-    /// Whether a seed has planned restarts, and their source of chance.
+    /// Returns the random stream of the restarts, if this seed has them.
     pub fn upgrades(seed: u64) -> Option<Random> {
         seed.is_multiple_of(3).then(|| Random::new(seed, 4))
     }
 
-    /// Somebody is told to restart, and the next one is planned.
+    /// Restarts one agent, and schedules the next restart.
     pub fn upgrade(&mut self) {
         let hold = self.timing.hold_ns();
         let Some(random) = self.upgrades.as_mut().filter(|_| !self.faults_ended) else {
@@ -55,17 +56,18 @@ impl World {
         let owner = self.checker.newest().and_then(|state| state.groups.get(&self.group_ids[slot])?.owner);
         let at = if random.per_mille(700) { owner.map_or(any, Self::position) } else { any };
         let next = self.now + random.spread(hold, 16 * hold);
-        self.trace_line(Some(at), || "! agent is told to restart".to_owned());
+        self.trace_line(Some(at), || "! agent restart requested".to_owned());
         self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Input(Input::Restart))));
         if next < self.plan.until {
             self.queue.push(next, Event::Upgrade);
         }
     }
 
-    /// The agent has handed over what it led: it ends, and leaves a keeper and what runs.
+    /// Replaces an agent that has handed over its leadership with a restart helper. Its groups keep
+    /// running.
     pub fn exit_for_restart(&mut self, position: usize) {
         let hold = self.timing.hold_ns();
-        let (until, back) =
+        let (until, restart_at) =
             (self.now + self.random.spread(hold, 20 * hold), self.now + self.random.spread(hold / 10, 10 * hold));
         let Some(machine) = self.machines.get_mut(position) else {
             return;
@@ -78,16 +80,17 @@ impl World {
         let (token, term, log_index) = (control.token, control.term, control.log_index);
         machine.adoptable = agent.process.running.clone();
         machine.restart_helper = Some(RestartHelper { incarnation, number, token, term, log_index, until, generation });
-        self.trace_line(Some(position), || "! agent ends for a restart, a keeper beats on".to_owned());
+        self.trace_line(Some(position), || "! agent exits; the restart helper takes over".to_owned());
         self.crash_agent(position);
         self.queue.push(
             self.now + self.random.below(self.timing.interval_ns),
             Event::RestartHelperTimer(position, generation),
         );
-        self.queue.push(back, Event::Start(position));
+        self.queue.push(restart_at, Event::Start(position));
     }
 
-    /// The keeper's timer. It looks whether it is still wanted only after it has sent: what it sends late must do no harm.
+    /// Sends the helper's heartbeats. The helper checks only afterwards whether it has been
+    /// replaced, because a late heartbeat must be harmless.
     pub fn restart_helper_tick(&mut self, position: usize, generation: u64) {
         let newest = self.checker.newest_index();
         let claims_newest = self.mutation == Some(Mutation::RestartHelperClaimsNewest);
@@ -107,7 +110,7 @@ impl World {
         let heartbeat = Heartbeat {
             from: machine.id,
             incarnation: restart_helper.incarnation,
-            order: sequence_number(restart_helper.incarnation, restart_helper.number),
+            sequence: sequence_number(restart_helper.incarnation, restart_helper.number),
             stamp: now,
             gate_index: if claims_newest { newest } else { kernel.control.gate_index },
             holds_lease: now < kernel.control.lease_end,
@@ -115,7 +118,7 @@ impl World {
             leader: 0,
             term: restart_helper.term,
             log_index: restart_helper.log_index,
-            silent: 0,
+            unreachable: 0,
         };
         let replaced = kernel.control.incarnation != restart_helper.incarnation;
         let over = replaced || self.now >= restart_helper.until;
@@ -130,7 +133,7 @@ impl World {
             }
         }
         if over {
-            self.trace_line(Some(position), || "~ the keeper ends".to_owned());
+            self.trace_line(Some(position), || "~ the restart helper exits".to_owned());
             if !replaced {
                 self.queue
                     .push(self.now, Event::Deliver(position, Box::new(Stimulus::Input(Input::RestartHelperExited))));
@@ -140,8 +143,8 @@ impl World {
         }
     }
 
-    /// What a starting agent adopts: what the gates do, and what runs behind them. `None`: it starts in the ordinary way, which
-    /// begins with nothing.
+    /// Returns the gates and the running groups that a starting agent adopts, or `None` for an
+    /// ordinary start.
     pub fn adopt(&mut self, position: usize) -> Option<(Gates, BTreeMap<usize, Running>)> {
         let machine = self.machines.get_mut(position)?;
         let kernel = machine.kernel.as_mut()?;
@@ -162,5 +165,5 @@ impl World {
     }
 }
 
-/// What gates do, by group.
+/// The epoch and role of each group's gate.
 pub type Gates = BTreeMap<GroupId, (Epoch, GateRole)>;

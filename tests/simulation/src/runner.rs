@@ -1,4 +1,4 @@
-//! Many seeds, on all processors, for `cargo xtask simulate` and the tests.
+//! Runs many seeds in parallel, for `cargo xtask simulate` and the tests.
 
 use std::{
     io::{self, Write},
@@ -12,21 +12,20 @@ use std::{
 
 use super::{LEGEND, Options, Report, Statistics, Violation, run, run_once};
 
-/// Lines of the trace that a failing run prints.
+/// The number of trace lines that are printed for a failing seed.
 const LINES_PRINTED: usize = 400;
-/// Between two lines of progress.
+/// The number of seeds between progress reports.
 const PROGRESS_SEEDS: u64 = 1_000;
 
-/// What many seeds came to.
+/// The result of many seeds.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
-    /// Seeds that were run.
+    /// The number of seeds that were run.
     pub seeds: u64,
-    /// The sums over all seeds; of the times the longest.
+    /// The sums of the counters, and the maxima of the times.
     pub statistics: Statistics,
     /// The failing seed with the smallest number, if one was found.
     pub failure: Option<Report>,
-    /// How long it took.
     pub took: Duration,
 }
 
@@ -53,10 +52,11 @@ pub fn first_failing(
                     let report = run_once(from + number, options, false);
                     let mut summary = summary.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
                     summary.add(&report);
-                    // With a rule left out the question is whether safety is lost; nothing is asked of its recovery.
+                    // With a mutation, only a safety violation counts as a failure.
                     let fails = |violation: &Violation| violation.safety || options.mutation.is_none();
                     if report.violation.as_ref().is_some_and(fails) {
-                        // Smaller seeds that are under way are finished, so that the answer does not depend on the threads.
+                        // Smaller seeds still complete, so that the result does not depend on
+                        // thread scheduling.
                         stop.fetch_min(number, Ordering::Relaxed);
                         if summary.failure.as_ref().is_none_or(|known| report.seed < known.seed) {
                             summary.failure = Some(report);
@@ -102,11 +102,8 @@ impl Summary {
     }
 }
 
-/// The body of `cargo xtask simulate`: runs the seeds, prints what they came to, and, for a seed that fails, its trace and
-/// how to run it again. Progress goes to standard error. Returns whether all seeds passed.
-///
-/// # Errors
-/// Standard output cannot be written.
+/// Runs the seeds and prints a summary. For a failing seed, also prints the trace and the command
+/// that reproduces it. Progress goes to standard error. Returns whether all seeds passed.
 pub fn main_loop(seeds: u64, from: u64, options: &Options) -> io::Result<bool> {
     let voters = options.voters;
     let threads = thread::available_parallelism().map_or(1, usize::from);
@@ -116,8 +113,8 @@ pub fn main_loop(seeds: u64, from: u64, options: &Options) -> io::Result<bool> {
     let per_second = summary.seeds * 1_000 / u64::try_from(summary.took.as_millis()).unwrap_or(u64::MAX).max(1);
     writeln!(
         out,
-        "{} seeds of {voters} voters in {:.1} s ({per_second} a second): {} events, {} faults, {} entries, {} conclusions, \
-         {} changes of owner, {} planned moves, {} terms; longest recovery {} ms",
+        "{} seeds of {voters} voters in {:.1} s ({per_second} per second): {} events, {} faults, {} entries, {} conclusions, \
+         {} owner changes, {} planned moves, {} terms; longest recovery {} ms",
         summary.seeds,
         summary.took.as_secs_f64(),
         sum.events,
@@ -154,5 +151,5 @@ fn write_report(out: &mut impl Write, report: &Report, options: &Options) -> io:
         )?;
     }
     let lasting = if options.lasting { " --lasting" } else { "" };
-    writeln!(out, "again: cargo xtask simulate --seeds 1 --from {seed} --voters {}{lasting}", report.voters)
+    writeln!(out, "to reproduce: cargo xtask simulate --seeds 1 --from {seed} --voters {}{lasting}", report.voters)
 }

@@ -1,4 +1,4 @@
-//! What a seed decides before anything happens: the cluster, its clocks, its network, and how rough it will be.
+//! Derives the initial world from a seed: the cluster, its clocks, its network and the fault plan.
 
 use std::collections::BTreeMap;
 
@@ -32,11 +32,11 @@ use super::{
 const MILLION: u64 = 1_000_000;
 /// The faults begin within this many holds.
 const QUIET_HOLDS: u64 = 12;
-/// How many holds the faults last when the options do not say.
+/// The default duration of the faults, in holds.
 const FAULT_HOLDS: u64 = 70;
 
 impl World {
-    /// The world of a seed, with every machine about to boot.
+    /// Creates the world of a seed, with every machine about to boot.
     pub fn new(seed: u64, options: &Options, trace: bool) -> Self {
         let mut random = Random::new(seed, 1);
         let timing = match random.below(10) {
@@ -46,10 +46,12 @@ impl World {
             _ => Timing::FAST,
         };
         let pair = (options.voters == 2).then(|| Pair::of(seed, timing.hold_ns()));
-        let reforms = Self::membership_changes(seed, options.mutation).filter(|_| pair.is_none() && !options.lasting);
+        let membership_changes =
+            Self::membership_changes(seed, options.mutation).filter(|_| pair.is_none() && !options.lasting);
         let growth = if pair.is_some() && !options.lasting { ThirdMember::of(seed, options.mutation) } else { None };
-        // Of three voters none can be removed: a fourth machine comes and goes.
-        let spare = u8::from(growth.is_some() || reforms.is_some() && usize::from(options.voters) <= VOTERS_MIN);
+        // A cluster of three cannot lose a voter, so a fourth machine is added and removed.
+        let spare =
+            u8::from(growth.is_some() || membership_changes.is_some() && usize::from(options.voters) <= VOTERS_MIN);
         let voters = roles(options.voters + spare, &mut random);
         let mut groups = groups(&voters, &mut random);
         if options.lasting {
@@ -61,8 +63,8 @@ impl World {
         let links = 1 + random.index(LINKS_MAX.min(3));
         let mut network = Network::new(links, Random::new(seed, 2));
         network.channel_both_ways = random.per_mille(500);
-        let weather = weather(&mut random);
-        network.conditions = weather;
+        let network_conditions = network_conditions(&mut random);
+        network.conditions = network_conditions;
         let mut plan_random = Random::new(seed, 3);
         let focus = match plan_random.below(10) {
             0..=2 => FaultProfile::Everything,
@@ -73,9 +75,9 @@ impl World {
         };
         let hold = timing.hold_ns();
         let begin = plan_random.range(hold, QUIET_HOLDS * hold);
-        // A fence takes its time, and so does the way back.
-        let lasts = if pair.is_some() { 3 * FAULT_HOLDS } else { FAULT_HOLDS };
-        let until = begin + options.faults_ns.unwrap_or(lasts * hold);
+        // A pair needs more time, for fencing and for rejoining.
+        let fault_holds = if pair.is_some() { 3 * FAULT_HOLDS } else { FAULT_HOLDS };
+        let until = begin + options.faults_ns.unwrap_or(fault_holds * hold);
         let preempted = [0, 3, 30][random.index(3)];
         let racy = [0, 0, 5, 40][random.index(4)];
         let plan = FaultPlan {
@@ -83,7 +85,7 @@ impl World {
             focus,
             until,
             trigger_rate: [0, 150, 500][plan_random.index(3)],
-            conditions: weather,
+            conditions: network_conditions,
             preempted,
             pause_max: [16, 32, 64][plan_random.index(3)],
             random: plan_random,
@@ -116,12 +118,12 @@ impl World {
             upgrades: Self::upgrades(seed),
             reloads: reconfiguration::for_seed(seed, options.mutation),
             admin_flags: Self::admin_flags(seed),
-            membership_changes: reforms,
+            membership_changes,
             storage,
             pair,
             third_member: growth,
         };
-        // In one world of four nothing can be steered.
+        // In one seed of four, nothing can be steered.
         if !seed.is_multiple_of(4) {
             let nodes = world.voters.iter().filter(|(_, role)| *role == Role::Node);
             let mask = nodes.fold(0, |mask, (voter, _)| mask | voter.bit());
@@ -181,21 +183,21 @@ fn groups(voters: &[(VoterId, Role)], random: &mut Random) -> Vec<GroupSettings>
             failback: random.per_mille(200),
             constraints: Constraints::default(),
             exclusive_stop_timeout: (number % 2 == 0).then_some(200 * MILLION),
-            // Where there are three, one waits for its turn.
+            // With three groups, one migration must wait for its turn.
             migrates_live: true,
             ..GroupSettings::anywhere("")
         })
         .collect()
 }
 
-fn weather(random: &mut Random) -> Conditions {
-    let rough = random.per_mille(500);
+fn network_conditions(random: &mut Random) -> Conditions {
+    let is_lossy = random.per_mille(500);
     Conditions {
         delay_min: 20_000,
         delay_max: random.spread(100_000, 1_000_000),
-        loss: if rough { random.below(30) } else { 0 },
-        duplicate: if rough { random.below(50) } else { 0 },
-        straggle: if rough { random.below(20) } else { 0 },
+        loss: if is_lossy { random.below(30) } else { 0 },
+        duplicate: if is_lossy { random.below(50) } else { 0 },
+        straggle: if is_lossy { random.below(20) } else { 0 },
         straggle_max: 100 * MILLION,
     }
 }

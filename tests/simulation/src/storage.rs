@@ -1,8 +1,8 @@
-//! Storage that two nodes can reach, and writers that outlive their lease (docs/internals/safety.md, rule 11).
+//! Shared storage, and writers that outlive their lease (docs/internals/safety.md, rule 11).
 //!
-//! In one world of four, group g0 has storage, of one of four kinds ([`Kind`]). What writes is not the agent: it goes on
-//! when the agent is dead, paused or does not know that it lost the group, and ends with its machine, or when the executor has
-//! stopped it. Fences take their time, and fail.
+//! In one seed of four, group g0 has storage of some [`Kind`]. The writer is separate from the
+//! agent: it continues when the agent is dead, paused or unaware that it has lost the group. It
+//! ends only when its machine crashes or the executor stops it. Fences take time and may fail.
 
 mod replicas;
 mod watchdogs;
@@ -25,79 +25,79 @@ use super::{
     world::{Event, Outcome, World},
 };
 
-/// The group that has it.
+/// The slot of the group with storage.
 const SLOT: usize = 0;
 
-/// What the storage is, and so how a node is kept from it.
+/// The kind of storage, which determines how a node is fenced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// One disk that everybody reaches: the fence is a switch that takes the node's power.
+    /// A shared disk. The fence powers the node off.
     Plain,
-    /// The same, but it knows its clients by their numbers: the fence shuts out those whose claims are in the log.
+    /// A shared disk that identifies its clients. The fence blocklists the clients whose claims are
+    /// in the log.
     Named,
-    /// One disk that everybody reaches, and no switch: each machine's own watchdog resets it ([`watchdogs`]).
+    /// A shared disk without a fence device. Each machine's watchdog resets it ([`watchdogs`]).
     Watched,
-    /// A replica on each node: the fence cuts the connection ([`replicas`]).
+    /// A replica on each node. The fence cuts the replication link ([`replicas`]).
     Replicated,
 }
 
-/// A stop that hangs takes so long at most, and after this time the group is given up without it.
+/// The longest that a stop hangs, and the time after which the group is disowned without stopping.
 const HANGS_FOR: u64 = 800_000_000;
 const YIELDS_AFTER: u64 = HANGS_FOR / 4;
 
-/// The storage of a world.
 pub struct Storage {
     random: Random,
     kind: Kind,
-    /// Who has it open, by the position of the machine.
+    /// The clients that have the storage open, by machine position.
     writers: BTreeMap<usize, Client>,
     /// The number of the last client.
     last: u64,
-    /// Clients that a fence has shut out, also those that write only later.
+    /// The clients that a fence has blocklisted, including those that have not begun to write.
     blocklisted: BTreeSet<u64>,
     replicas: replicas::Replicas,
     watchdogs: watchdogs::Watchdogs,
-    /// The epochs in which the group was given up without being stopped, with the machine.
+    /// The machines and epochs in which the group was disowned without being stopped.
     disowned: BTreeSet<(usize, Epoch)>,
 }
 
-/// What writes on a machine.
+/// The writer on one machine.
 #[derive(Debug, Default)]
 struct Client {
     number: u64,
-    /// How it gets on with the replicas of the others.
+    /// The connections to the other machines' replicas.
     peers: BTreeMap<usize, replicas::Peer>,
 }
 
-/// What happens to storage because an agent wants it.
+/// A step of a storage operation that an agent has started.
 #[derive(Clone, Debug)]
 pub enum StorageStep {
-    /// The executor comes to the group's storage: it asks the log, where that is the way.
+    /// The executor opens the storage, and first records a claim in the log if this kind needs one.
     Open(Epoch, Outcome),
-    /// What the executor has started begins to write.
+    /// The client with this number begins to write.
     Begin(Epoch, Outcome, u64),
-    /// A fence is through.
+    /// A fence completes, successfully or not.
     Fence(Writer, BTreeMap<String, String>, bool),
 }
 
-/// What an agent has asked the log.
+/// A storage request that waits for the log's decision.
 #[derive(Clone, Debug)]
 pub enum PendingQuery {
-    /// Whether a client that is about to begin may write.
+    /// Whether a new client may write.
     Claim(Epoch, Outcome, u64),
-    /// Whether the writer may go on without a node's replica; the connection to it is the one of this number.
+    /// Whether the writer may continue without a replica, given its position and connection number.
     Alone(usize, u64),
 }
 
 impl Storage {
-    /// That of a seed, if it has any: its group must not run twice.
+    /// Returns the storage of a seed, if it has one. Only an exclusive group can have storage.
     pub fn of(seed: u64, machines: usize, groups: &mut [GroupSettings]) -> Option<Self> {
         let group = groups.get_mut(SLOT).filter(|g| seed % 4 == 1 && g.exclusive_stop_timeout.is_some())?;
         group.storage = true;
         group.disown_after = Some(YIELDS_AFTER);
         let mut random = Random::new(seed, 6);
         let kind = match [Kind::Plain, Kind::Named, Kind::Replicated, Kind::Replicated][random.index(4)] {
-            // Two machines have no lease by which their watchdogs could be fed.
+            // A pair has no quorum lease to control its watchdogs.
             Kind::Plain | Kind::Named if seed % 8 == 1 && machines > 2 => Kind::Watched,
             kind => kind,
         };
@@ -119,29 +119,28 @@ impl Storage {
 }
 
 impl World {
-    /// Whether a group has storage.
     pub fn has_storage(&self, slot: usize) -> bool {
         slot == SLOT && self.storage.is_some()
     }
 
-    /// The executor starts the group: its storage comes first.
+    /// Begins to start the group by opening its storage.
     pub fn start_storage(&mut self, position: usize, epoch: Epoch, outcome: Outcome) {
         self.storage_step(position, StorageStep::Open(epoch, outcome), 4 * self.timing.hold_ns());
     }
 
-    /// The core wants a node fenced.
+    /// Begins to fence a node from the storage.
     pub fn fence(&mut self, position: usize, writer: Writer, claims: BTreeMap<String, String>) {
-        let calm = self.faults_ended;
+        let faults_ended = self.faults_ended;
         let Some(storage) = self.storage.as_mut() else { return };
         if storage.kind == Kind::Watched {
-            // Whoever never said that it is armed has to speak for itself.
+            // A node that has never claimed an armed watchdog must confirm that it has stopped.
             let (_, bound) = watchdogs::timeouts(self.timing.hold_ns());
             let step = StorageStep::Fence(writer, claims.clone(), !claims.is_empty());
             let generation = self.machines.get(position).map_or(0, |machine| machine.generation);
             self.queue.push(self.now + bound, Event::Storage(position, generation, step));
             return;
         }
-        let works = calm || storage.random.per_mille(700);
+        let works = faults_ended || storage.random.per_mille(700);
         self.storage_step(position, StorageStep::Fence(writer, claims, works), 8 * self.timing.hold_ns());
     }
 
@@ -152,18 +151,18 @@ impl World {
         self.queue.push(at, Event::Storage(position, machine.generation, step));
     }
 
-    /// The agent's part of it goes on.
     pub fn continue_storage_step(&mut self, position: usize, process: &mut Process, step: StorageStep) {
         let unclaimed = self.mutation == Some(Mutation::StartUnclaimed);
         let Some(storage) = self.storage.as_mut() else { return };
-        // The end of an earlier start in the same epoch may have been taken for that of this one.
+        // The completion of an earlier start in the same epoch may have been mistaken for this
+        // one's.
         let begun = match process.running.get(&SLOT) {
             Some(Running::Starting(epoch) | Running::Started(epoch)) => Some(*epoch),
             _ => None,
         };
         match step {
             StorageStep::Open(epoch, _) | StorageStep::Begin(epoch, ..) if begun != Some(epoch) => {}
-            // It runs already, and is adopted.
+            // The writer is already running, and is adopted.
             StorageStep::Open(epoch, outcome) if storage.writers.contains_key(&position) => {
                 self.finish_later(position, SLOT, epoch, outcome, 0);
             }
@@ -176,8 +175,8 @@ impl World {
                 if !matches!(storage.kind, Kind::Named | Kind::Watched) || unclaimed {
                     self.storage_step(position, StorageStep::Begin(epoch, outcome, client), 4 * self.timing.hold_ns());
                 } else {
-                    let ask = StorageRequest::Claim { resource: "disk".to_owned(), client: client.to_string() };
-                    process.request_storage(self, ask, PendingQuery::Claim(epoch, outcome, client));
+                    let request = StorageRequest::Claim { resource: "disk".to_owned(), client: client.to_string() };
+                    process.request_storage(self, request, PendingQuery::Claim(epoch, outcome, client));
                 }
             }
             StorageStep::Begin(epoch, outcome, number) => {
@@ -216,7 +215,7 @@ impl World {
         }
     }
 
-    /// The log has answered.
+    /// Handles the response to a storage request.
     pub fn storage_answered(
         &mut self,
         position: usize,
@@ -227,14 +226,14 @@ impl World {
             (PendingQuery::Claim(epoch, outcome, client), Ok(())) => {
                 self.storage_step(position, StorageStep::Begin(epoch, outcome, client), 4 * self.timing.hold_ns());
             }
-            // Without a majority the executor asks again.
+            // Without a majority, the executor retries.
             (
                 PendingQuery::Claim(epoch, outcome, _),
                 Err(StorageRequestRefused::TimedOut | StorageRequestRefused::Busy),
             ) => {
                 self.storage_step(position, StorageStep::Open(epoch, outcome), self.timing.hold_ns());
             }
-            // The group is lost, and the order to stop follows.
+            // The group is lost, and a stop command follows.
             (PendingQuery::Claim(..), Err(_)) => {}
             (PendingQuery::Alone(peer, connection), answer) => {
                 if let Some(storage) = self.storage.as_mut() {
@@ -244,27 +243,26 @@ impl World {
         }
     }
 
-    /// How much longer than usual a stop of the group takes: what uses the storage may hang.
+    /// Returns the extra time that a stop takes, because a user of the storage may hang.
     pub fn stop_hangs(&mut self, slot: usize) -> u64 {
-        let calm = self.faults_ended;
-        let Some(storage) = self.storage.as_mut().filter(|_| slot == SLOT && !calm) else { return 0 };
-        let often = if storage.kind == Kind::Watched { 400 } else { 100 };
-        if storage.random.per_mille(often) { storage.random.below(HANGS_FOR) } else { 0 }
+        let faults_ended = self.faults_ended;
+        let Some(storage) = self.storage.as_mut().filter(|_| slot == SLOT && !faults_ended) else { return 0 };
+        let per_mille_rate = if storage.kind == Kind::Watched { 400 } else { 100 };
+        if storage.random.per_mille(per_mille_rate) { storage.random.below(HANGS_FOR) } else { 0 }
     }
 
-    /// A machine gives the group up although it could not stop it.
+    /// Records that a machine has released the group without stopping it.
     pub fn disowned(&mut self, by: Tenure) {
         if let Some(storage) = self.storage.as_mut() {
             storage.disowned.insert((Self::position(by.node), by.epoch));
         }
     }
 
-    /// Whether a machine has given the group up so.
     pub fn has_disowned(&self, position: usize, slot: usize, epoch: Epoch) -> bool {
         slot == SLOT && self.storage.as_ref().is_some_and(|storage| storage.disowned.contains(&(position, epoch)))
     }
 
-    /// Nothing on the machine has the storage open any more.
+    /// Ends a machine's use of the storage.
     pub fn close_storage(&mut self, position: usize) {
         if let Some(storage) = self.storage.as_mut() {
             storage.writers.remove(&position);

@@ -1,4 +1,5 @@
-//! The trace of a failing seed: one line an event, the state of every machine in fixed columns before it.
+//! The trace of a failing seed. Each line shows the state of every machine in fixed columns, and
+//! one event.
 
 use std::collections::VecDeque;
 
@@ -6,37 +7,34 @@ use baton_cluster::command::GateRole;
 
 use super::{clock::Instant, machine::Machine};
 
-/// Lines kept; older ones go.
+/// The number of most recent lines that are kept.
 const LINES_MAX: usize = 4_000;
 
 /// How to read a trace.
 pub const LEGEND: &str = "\
-time in ms of true time, then a column a machine, then the machine that acts and what happens
-column: machine: process raft lease, then a field a group
-  process  U up  P user space paused  W async part wedged  S machine stalled  - no agent  x machine down
+true time in ms, one column per machine, the machine that acts, and the event
+column: machine: process raft lease, then one field per group
+  process  U up  P user space paused  W core thread hung  S machine stalled  - no agent  x machine down
   raft     L leader  q leader that stepped aside  C candidate  F follower
   lease    * holds its lease  . does not
   group    epoch in the gate, then O open and serving  o open without lease  d draining  r receiving  . closed
-marks: ! fault  ~ fault ends  > command  < input of the core  # entry applied  = fact";
+marks: ! fault  ~ fault ends  > command  < input of the core  # entry applied  = cluster event";
 
-/// Collects lines when switched on.
+/// Collects lines if it is enabled.
 pub struct Trace {
     on: bool,
     lines: VecDeque<String>,
 }
 
 impl Trace {
-    /// A trace that records, or one that costs nothing.
     pub const fn new(on: bool) -> Self {
         Self { on, lines: VecDeque::new() }
     }
 
-    /// Whether it records.
     pub const fn on(&self) -> bool {
         self.on
     }
 
-    /// Adds a line.
     pub fn line(&mut self, now: Instant, machines: &[Machine], who: Option<u8>, text: &str) {
         if !self.on {
             return;
@@ -54,7 +52,6 @@ impl Trace {
         ));
     }
 
-    /// The lines.
     pub fn into_lines(self) -> Vec<String> {
         self.lines.into()
     }

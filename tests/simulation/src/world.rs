@@ -1,4 +1,4 @@
-//! The discrete-event world: machines, network, events, and what an event does to the machine that it reaches.
+//! The discrete-event simulation: the machines, the network, and the dispatch of events to them.
 
 use baton_node::Input;
 use std::collections::BTreeMap;
@@ -31,71 +31,60 @@ use super::{
 
 mod heartbeats;
 
-/// What travels on the channel between two agents.
+/// A message on the channel between two agents.
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "a box would allocate for each simulated report")]
 pub enum Payload {
-    /// Between the cores.
     Core(Message),
-    /// Between the rafts.
     Raft(RaftMessage),
 }
 
-/// What the executor reports.
+/// The result of an executor operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Started.
     Started,
-    /// Stopped.
     Stopped,
-    /// Could not start.
     StartFailed,
-    /// Can receive.
     Received,
-    /// Cannot receive.
     ReceiveFailed,
-    /// The flows have ended.
     Drained,
 }
 
-/// An event. The first field of most is the position of the machine, `life` the boot or the run of the agent it belongs to.
+/// A scheduled event. The first field is usually the machine's position. A following `u64` is the
+/// boot or the agent generation to which the event belongs.
 #[derive(Debug)]
 pub enum Event {
-    /// The pulse's timer.
     HeartbeatTimer(usize, u64),
-    /// A beat that the pulse has written is stamped and leaves.
+    /// A heartbeat gets its departure time and leaves the machine.
     Egress(usize, u64, usize, VoterId, Heartbeat),
-    /// A beat arrives on a link.
+    /// A heartbeat arrives on a link.
     Heartbeat(usize, usize, Heartbeat),
-    /// The program goes on with a beat.
+    /// A preempted BPF program resumes handling a heartbeat.
     FinishHeartbeat(usize, u64, usize, InFlight),
-    /// An acknowledgement arrives.
+    /// An acknowledgment arrives.
     Acknowledged(usize, Acknowledgement),
     /// A message arrives on the channel.
     Channel(usize, VoterId, Box<Payload>),
-    /// A write of raft is done.
+    /// A Raft write completes.
     Written(usize, u64, u64),
-    /// Raft's heartbeat timer.
     RaftTick(usize, u64),
-    /// The driver goes on.
+    /// The event loop runs.
     Run(usize, u64, Instant),
-    /// The executor has done something.
+    /// An executor operation completes.
     Executed(usize, u64, usize, Epoch, Outcome),
-    /// An operator gives an order to this machine's agent, or the service manager stops it.
+    /// An operator, the service manager or another process sends something to the agent.
     Deliver(usize, Box<Stimulus>),
-    /// The machine boots.
     Boot(usize),
     /// The agent starts.
     Start(usize),
-    /// The keeper's timer.
     RestartHelperTimer(usize, u64),
-    /// What an agent wants of a storage goes on.
+    /// The next step of a storage operation.
     Storage(usize, u64, StorageStep),
-    /// Whoever has a storage open writes.
+    /// Every writer attempts a write to the storage.
     Write,
-    /// The machines' watchdogs.
+    /// The next check of the watchdogs.
     Watchdogs,
-    /// A device cuts a machine's power.
+    /// A fence device powers a machine off.
     PowerCut(usize),
     /// A two-node command completes.
     Pair(usize, u64, PairResult),
@@ -105,86 +94,68 @@ pub enum Event {
     Lasting,
     /// The next planned restart.
     Upgrade,
-    /// An operator flips a switch.
+    /// The next change of an admin flag or a directive.
     AdminFlag,
-    /// Voters or lease change.
+    /// The next change of the voters or of the lease duration.
     MembershipChange,
-    /// A third machine comes to two.
+    /// The next step in adding or removing a pair's third member.
     ThirdMember,
     /// The next fault.
     Fault,
-    /// A fault ends.
     EndFault(FaultEnd),
-    /// The faults stop.
     EndAllFaults,
-    /// After the faults: has everything recovered?
     CheckRecovery,
 }
 
 impl Event {
-    /// Whether a full queue may drop it.
+    /// Returns whether a full backlog may drop the event.
     pub const fn is_packet(&self) -> bool {
         matches!(self, Self::Heartbeat(..) | Self::Acknowledged(..) | Self::Channel(..))
     }
 }
 
-/// The whole of it.
 pub struct World {
     /// True time.
     pub now: Instant,
-    /// What comes.
     pub queue: super::queue::Queue<Event>,
     /// The machines, voter 1 first.
     pub machines: Vec<Machine>,
-    /// The backplane.
     pub network: Network,
-    /// The time constants that all share.
     pub timing: Timing,
     /// The groups, by slot.
     pub groups: Vec<GroupSettings>,
-    /// Their names, by slot.
+    /// The IDs of the groups, by slot.
     pub group_ids: Vec<GroupId>,
-    /// The voters and their roles.
     pub voters: Vec<(VoterId, Role)>,
-    /// Chance.
     pub random: Random,
-    /// The observer.
     pub checker: Checker,
-    /// The trace.
     pub trace: Trace,
-    /// The plan of the faults.
     pub plan: FaultPlan,
-    /// The rule left out.
     pub mutation: Option<Mutation>,
-    /// Whether the faults are over.
     pub faults_ended: bool,
     /// The state of the lasting faults, in a run that has them.
     pub lasting: Option<crate::lasting::LastingFaults>,
-    /// Raft's leader lease, and the time between its heartbeats.
+    /// Raft's leader lease.
     pub raft_lease_ns: Nanos,
-    /// Log entries that are kept before they become a snapshot.
+    /// The number of log entries after which a snapshot is taken.
     pub log_max: usize,
-    /// In a thousand: how often a program or the pulse is preempted in its middle.
+    /// The probability, in permille, that a BPF program or a heartbeat thread is preempted midway.
     pub racy: u64,
-    /// Whether all is over.
     pub done: bool,
     /// Since when every group has been served after the faults.
     pub served_since: Option<Instant>,
-    /// Since when all has been well after the faults, and the newest entry then.
+    /// Since when the cluster has been healthy after the faults, and the newest index at that time.
     pub healthy_since: Option<(Instant, Index)>,
-    /// Chance for planned restarts, where the world has them.
+    /// The random stream of planned restarts, if this seed has them.
     pub upgrades: Option<Random>,
     /// The random stream of reloads that add or remove a group, if this seed has them.
     pub reloads: Option<Random>,
-    /// The source of chance of the operators' switches, in worlds that have them.
+    /// The random stream of admin flag changes, if this seed has them.
     pub admin_flags: Option<Random>,
-    /// The source of chance of changes of voters and lease, in worlds that have them.
+    /// The random stream of membership and lease changes, if this seed has them.
     pub membership_changes: Option<Random>,
-    /// The storage of a group, in worlds that have one.
     pub storage: Option<Storage>,
-    /// In worlds of two machines.
     pub pair: Option<Pair>,
-    /// A third machine for two.
     pub third_member: Option<ThirdMember>,
 }
 
@@ -213,7 +184,6 @@ impl World {
         self.queue.push(at, Event::Executed(position, self.machines[position].generation, slot, epoch, outcome));
     }
 
-    /// Writes a line into the trace.
     pub fn trace_line(&mut self, machine: Option<usize>, text: impl FnOnce() -> String) {
         if self.trace.on() {
             let who = machine.and_then(|position| self.machines.get(position)).map(|machine| machine.id.0);
@@ -221,12 +191,12 @@ impl World {
         }
     }
 
-    /// Asks the checker whether two machines serve one group.
+    /// Checks that no two machines serve the same group.
     pub fn check_serving(&mut self) {
         self.checker.check_single_owner(&self.machines, &self.group_ids, self.now);
     }
 
-    /// A machine boots: a new clock, new maps.
+    /// Boots a machine with a new clock and new maps.
     pub fn boot(&mut self, position: usize) {
         let voters: Vec<VoterId> = self.voters.iter().map(|(voter, _)| *voter).collect();
         let at_boot = self.random.range(1_000_000_000, 100_000_000_000);
@@ -245,10 +215,10 @@ impl World {
         self.start_agent(position);
     }
 
-    /// The agent starts: it counts its incarnation, closes what gates an earlier run left open, and begins.
+    /// Starts an agent in a new incarnation. It closes any open gates unless it adopts them.
     pub fn start_agent(&mut self, position: usize) {
-        let (timing, mutation, named) = (self.timing, self.mutation, self.configured_voters());
-        let voters: Vec<VoterId> = named.iter().map(|(voter, _)| *voter).collect();
+        let (timing, mutation, configured) = (self.timing, self.mutation, self.configured_voters());
+        let voters: Vec<VoterId> = configured.iter().map(|(voter, _)| *voter).collect();
         let jitter = self.random.below(timing.interval_ns);
         let Some(machine) = self.machines.get_mut(position) else {
             return;
@@ -280,7 +250,7 @@ impl World {
             keys: Vec::new(),
             me: machine.id,
             role: machine.role,
-            voters: named.clone(),
+            voters: configured.clone(),
             groups: reconfiguration::groups_of(machine, &self.groups),
             capacities: BTreeMap::new(),
             timing,
@@ -306,7 +276,7 @@ impl World {
         agent::deliver(self, position, Event::Deliver(position, Box::new(Stimulus::Input(Input::Wake))));
     }
 
-    /// The agent is gone, from one instant to the next; the kernel side stays.
+    /// Kills the agent. The BPF programs and maps remain.
     pub fn crash_agent(&mut self, position: usize) {
         let Some(machine) = self.machines.get_mut(position) else {
             return;
@@ -319,7 +289,7 @@ impl World {
         machine.agent_gone = true;
     }
 
-    /// The machine is gone: maps, clock and all; the disk stays.
+    /// Crashes a machine. Only its disk survives.
     pub fn crash_machine(&mut self, position: usize) {
         self.crash_agent(position);
         let Some(machine) = self.machines.get_mut(position) else {
@@ -335,7 +305,7 @@ impl World {
         self.close_storage(position);
     }
 
-    /// What was kept while the machine or its agent stood still happens now, in any order.
+    /// Delivers, in random order, the events that were deferred during a stall or a pause.
     pub fn resume(&mut self, position: usize) {
         let Some(machine) = self.machines.get_mut(position) else {
             return;
@@ -345,7 +315,6 @@ impl World {
         }
     }
 
-    /// One event.
     pub fn dispatch(&mut self, event: Event) {
         match event {
             Event::Egress(to, ..)
@@ -405,8 +374,8 @@ impl World {
         if machine.agent.is_none() {
             return;
         }
-        let pulse = matches!(event, Event::HeartbeatTimer(..));
-        if machine.stalled || machine.paused || (machine.hung && !pulse) {
+        let is_heartbeat = matches!(event, Event::HeartbeatTimer(..));
+        if machine.stalled || machine.paused || (machine.hung && !is_heartbeat) {
             machine.defer(event);
             return;
         }
@@ -417,7 +386,7 @@ impl World {
         }
     }
 
-    /// What a machine's executor has running, for the checks.
+    /// Returns the state of a group in a machine's executor.
     pub fn running(&self, position: usize, slot: usize) -> Option<Running> {
         self.machines.get(position)?.agent.as_ref()?.process.running.get(&slot).copied()
     }

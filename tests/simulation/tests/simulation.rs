@@ -1,6 +1,6 @@
-//! The seeded simulation of the real core: seeds pass, a seed is a run, and a rule left out is found.
+//! Checks that seeds pass, that runs are reproducible, and that every mutation is detected.
 //!
-//! Each mutation has the number of seeds within which it must be found, with room above what it took when this was written.
+//! Each mutation has a number of seeds within which it must be detected, which includes a margin.
 
 use std::{env, thread};
 
@@ -20,7 +20,7 @@ fn all_pass(voters: u8, seeds: u64) {
     }
     let sum = summary.statistics;
     assert_eq!(summary.seeds, seeds);
-    // A world in which nothing happens would pass too.
+    // A run in which nothing happens would also pass.
     assert!(sum.faults > 10 * seeds && sum.takeovers > seeds && sum.conclusions > seeds, "{sum:?}");
     assert!(sum.directives > seeds / 2, "{sum:?}");
     assert!(sum.admin_flags > seeds && sum.released_stopped > seeds / 10, "{sum:?}");
@@ -30,19 +30,19 @@ fn all_pass(voters: u8, seeds: u64) {
     assert!(sum.moves > seeds / 10 && sum.terms > seeds, "{sum:?}");
 }
 
-/// How many seeds are to pass, at least so many: `BATON_SEEDS`, as `cargo xtask test` sets it.
+/// Returns the number of seeds to run. `cargo xtask test` sets `BATON_SEEDS`.
 fn seeds(least: u64) -> u64 {
     number("BATON_SEEDS").unwrap_or(0).max(least)
 }
 
-/// The first of them: `BATON_FIRST_SEED`.
+/// Returns the first seed.
 fn first() -> u64 {
     number("BATON_FIRST_SEED").unwrap_or(1)
 }
 
 fn number(variable: &str) -> Option<u64> {
     let text = env::var(variable).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable} is no number: {text}")))
+    Some(text.parse().unwrap_or_else(|_| panic!("{variable} is not a number: {text}")))
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn three_voters_never_have_two_owners_and_recover() {
 
 #[test]
 fn five_voters_never_have_two_owners_and_recover() {
-    // They take three times as long.
+    // These runs take three times as long.
     all_pass(5, (seeds(0) / 10).max(100));
 }
 
@@ -61,9 +61,9 @@ fn two_machines_never_both_serve_and_recover() {
     let summary = first_failing(first(), (seeds(0) / 10).max(100), &Options::new(2), threads(), |_| ());
     assert_eq!(summary.failure, None);
     let (seeds, sum) = (summary.seeds, summary.statistics);
-    // One fences the other in most seeds.
+    // One node fences the other in most seeds.
     assert!(sum.conclusions > seeds / 2 && sum.takeovers > seeds / 4, "{sum:?}");
-    // A third machine comes in one of four, and goes again in some.
+    // A third member joins in one seed of four, and leaves again in some.
     assert!(sum.membership_changes > seeds / 5 && sum.shrunk_to_pair > 0, "{sum:?}");
 }
 
@@ -77,13 +77,14 @@ fn under_lasting_faults_clusters_serve_and_recover() {
     }
 }
 
-/// The one that was switched off had booted, and led, before its device answered.
+/// In this seed, the fenced node reboots and becomes the leader before the fence device responds.
 #[test]
 fn the_node_with_the_tie_breaker_does_not_wait_for_another_leader() {
     assert_eq!(run(14_766, &Options::new(2)).violation, None);
 }
 
-/// One had taken the seat while the third machine came or went, whose log was longer, and shut the other out.
+/// In these seeds, a node takes the tie-breaker while a third member with a longer log joins or
+/// leaves. It must not keep ignoring its partner.
 #[test]
 fn a_node_that_cannot_win_with_the_tie_breaker_accepts_its_partner() {
     for seed in [10_343, 15_023, 15_151] {
@@ -91,19 +92,22 @@ fn a_node_that_cannot_win_with_the_tie_breaker_accepts_its_partner() {
     }
 }
 
-/// It was cut off, with a database that an agent before it had started, and fed the watchdog as if nothing ran.
+/// In this seed, an isolated node runs a database that a previous agent started. The new agent must
+/// not send watchdog keepalives as if it were idle.
 #[test]
 fn an_agent_that_has_just_started_does_not_keep_a_lost_node_alive() {
     assert_eq!(run(4_441_569, &Options::new(3)).violation, None);
 }
 
-/// Only the other had the last entries of the machine that had been alone, and waited for it to lead.
+/// In this seed, only the partner has the last entries of the node that ran alone, so it must not
+/// wait for that node to lead.
 #[test]
 fn the_node_with_the_complete_log_of_a_pair_becomes_leader() {
     assert_eq!(run(1_420, &Options::new(2)).violation, None);
 }
 
-/// Here it counted for the present start, and the storage was never opened.
+/// In this seed, the completion of an earlier start could be mistaken for the current one, which
+/// would leave the storage unopened.
 #[test]
 fn the_end_of_an_earlier_start_does_no_harm() {
     assert_eq!(run(32_489, &Options::new(3)).violation, None);
@@ -124,7 +128,7 @@ fn a_seed_reproduces_the_same_run() {
 
 #[test]
 fn a_failing_report_carries_its_seed_and_trace() {
-    let mutation = Mutation::named("skip_hold").expect("a name of a mutation");
+    let mutation = Mutation::named("skip_hold").expect("a known mutation");
     let options = Options::new(3).without(mutation);
     let summary = first_failing(1, 50, &options, threads(), |_| ());
     let report = summary.failure.expect("found within 50 seeds");
@@ -135,10 +139,10 @@ fn a_failing_report_carries_its_seed_and_trace() {
     assert!(last.contains("VIOLATION two owners"), "{last}");
 }
 
-/// The mutation must lose safety within so many seeds. The search for a rare case begins shortly before the seed that had it last: the
-/// first seeds would only cost time.
+/// Asserts that a mutation causes a safety violation within `seeds` seeds. To save time, the search
+/// for a rare violation begins shortly before the seed that last found it.
 fn assert_detected(name: &str, voters: u8, seeds: u64, from: u64) {
-    let mutation = Mutation::named(name).expect("a name of a mutation");
+    let mutation = Mutation::named(name).expect("a known mutation");
     let options = Options::new(voters).without(mutation);
     let summary = first_failing(from, seeds, &options, threads(), |_| ());
     let report = summary.failure.unwrap_or_else(|| panic!("{name} is not found within {seeds} seeds from {from}"));

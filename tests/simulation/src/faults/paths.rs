@@ -1,11 +1,11 @@
-//! Faults of the networks: paths that are cut, and storms.
+//! Network faults: cut paths, and periods of heavy loss and delay.
 
 use super::{FaultEnd, Path};
 use crate::{network::Conditions, world::World};
 
 impl World {
-    pub(super) fn storm(&mut self, lasts: u64) {
-        self.trace_line(None, || "! storm on the network".to_owned());
+    pub(super) fn storm(&mut self, duration: u64) {
+        self.trace_line(None, || "! network degraded".to_owned());
         let hold = self.timing.hold_ns();
         self.network.conditions = Conditions {
             delay_min: 20_000,
@@ -15,16 +15,16 @@ impl World {
             straggle: self.plan.random.range(0, 200),
             straggle_max: 3 * hold,
         };
-        let weather = self.plan.conditions;
-        self.schedule_end(lasts, FaultEnd::Conditions(weather));
+        let baseline = self.plan.conditions;
+        self.schedule_end(duration, FaultEnd::Conditions(baseline));
     }
 
-    pub(crate) fn cut(&mut self, paths: Vec<Path>, lasts: u64) {
+    pub(crate) fn cut(&mut self, paths: Vec<Path>, duration: u64) {
         self.trace_line(None, || format!("! cut {paths:?}"));
         for &(from, to, link) in &paths {
             self.network.set_cut(from, to, link, true);
         }
-        self.schedule_end(lasts, FaultEnd::Cut(paths));
+        self.schedule_end(duration, FaultEnd::Cut(paths));
     }
 
     pub(crate) fn uncut(&mut self, paths: &[Path]) {

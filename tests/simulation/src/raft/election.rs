@@ -1,4 +1,4 @@
-//! Who leads: a candidate asks, stands, and gathers votes.
+//! Leader election: the pre-vote and the vote.
 
 use baton_cluster::ids::{Index, Nanos, VoterId};
 
@@ -6,20 +6,20 @@ use super::{Output, ROWS, Raft, RaftMessage, RaftRole};
 use crate::log::Write;
 
 impl Raft {
-    /// The core calls an election: this machine stands once a majority says that it would vote for it.
+    /// Starts a pre-vote. This machine becomes a candidate once a majority would vote for it.
     pub fn elect(&mut self, now: Nanos) {
         if self.leader == Some(self.me) {
             return;
         }
         if self.is_majority(self.me.bit()) {
-            // With the seat.
+            // The tie-breaker completes the majority.
             self.become_candidate(now);
             return;
         }
-        let question = self.pre_vote.begin(self.me, now);
+        let request = self.pre_vote.begin(self.me, now);
         let (index, term) = self.log.last();
         for peer in self.peers() {
-            self.outputs.push(Output::Send(peer, RaftMessage::PreVote { number: question, last: (term, index) }));
+            self.outputs.push(Output::Send(peer, RaftMessage::PreVote { number: request, last: (term, index) }));
         }
     }
 
@@ -44,14 +44,14 @@ impl Raft {
 
     pub(super) fn on_vote(&mut self, now: Nanos, from: VoterId, term: u64, last: (u64, Index)) {
         let (index, last_term) = self.log.last();
-        let leader_lives = match self.role {
+        let has_live_leader = match self.role {
             RaftRole::Leader { quiet, .. } => !quiet,
             _ => self.leader.is_some_and(|leader| leader != from) && now < self.leader_seen + self.lease_ns,
         };
         let voted_other = term == self.term && self.voted.is_some_and(|voted| voted != from);
         if (self.is_alone() && self.is_partner(from))
             || term < self.term
-            || leader_lives
+            || has_live_leader
             || voted_other
             || last < (last_term, index)
         {
@@ -70,15 +70,15 @@ impl Raft {
             self.depose(term);
             return;
         }
-        let RaftRole::Candidate { granted: yes } = &mut self.role else {
+        let RaftRole::Candidate { granted: votes } = &mut self.role else {
             return;
         };
         if term != self.term || !granted {
             return;
         }
-        *yes |= from.bit();
-        let yes = *yes;
-        if !self.is_majority(yes) {
+        *votes |= from.bit();
+        let votes = *votes;
+        if !self.is_majority(votes) {
             return;
         }
         let next = [self.log.last().0 + 1; ROWS];

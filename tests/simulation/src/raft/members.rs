@@ -1,4 +1,5 @@
-//! Who votes in raft: all machines of a world, or two and the seat of a pair, until a third machine takes its place by way of both lists.
+//! Raft's membership: all machines, or two nodes and a tie-breaker. A third member replaces the
+//! tie-breaker through a joint configuration.
 
 use baton_cluster::{
     ids::{Index, VoterId},
@@ -9,36 +10,38 @@ use baton_cluster::{
 use super::{Raft, RaftRole, Write};
 use crate::log::LogEntry;
 
-/// The machine that may come to a pair.
+/// The member that may join a pair.
 pub const THIRD: VoterId = VoterId(3);
 
 impl Raft {
-    /// Whether these, as [`VoterId::bit`]s, decide by the newest list in the log here, committed or not.
+    /// Returns whether these [`VoterId::bit`]s are a majority of the newest membership in the log,
+    /// committed or not.
     pub(super) fn is_majority(&self, voters: u16) -> bool {
         let count = |mask: u16| usize::try_from(mask.count_ones()).unwrap_or(0);
         if !self.of_pair {
             return count(voters) >= majority(self.voters.len());
         }
-        // The seat says yes to what this machine's own disk has.
-        let seat = self.has_tie_breaker() && voters & self.me.bit() != 0;
+        // The tie-breaker acknowledges whatever is durable on this machine.
+        let own_tie_breaker = self.has_tie_breaker() && voters & self.me.bit() != 0;
         let voters = voters & !VoterId(0).bit();
-        let with_seat = count(voters & !THIRD.bit()) + usize::from(seat) >= 2;
+        let with_tie_breaker = count(voters & !THIRD.bit()) + usize::from(own_tie_breaker) >= 2;
         match self.third() {
-            ThirdVote::TieBreaker => with_seat,
-            ThirdVote::Joint => with_seat && count(voters) >= 2,
+            ThirdVote::TieBreaker => with_tie_breaker,
+            ThirdVote::Joint => with_tie_breaker && count(voters) >= 2,
             ThirdVote::Machine => count(voters) >= 2,
         }
     }
 
-    /// Who has the third vote of a pair, by the whole log here.
+    /// Returns who holds a pair's third vote, including uncommitted entries.
     pub fn third(&self) -> ThirdVote {
         self.log.third(Index::MAX).0
     }
 
-    /// The leader of a pair gives the third vote to a machine, or back to the seat, one step at a time.
-    pub fn reconcile_members(&mut self, seat: bool) {
+    /// On the leader, takes one step in passing the third vote to a machine or back to the
+    /// tie-breaker.
+    pub fn reconcile_members(&mut self, wants_tie_breaker: bool) {
         let (third, committed) = self.log.third(self.commit);
-        let next = match (third, seat) {
+        let next = match (third, wants_tie_breaker) {
             (ThirdVote::TieBreaker, false) | (ThirdVote::Machine, true) => ThirdVote::Joint,
             (ThirdVote::Joint, false) => ThirdVote::Machine,
             (ThirdVote::Joint, true) => ThirdVote::TieBreaker,

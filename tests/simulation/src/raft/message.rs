@@ -1,4 +1,4 @@
-//! What raft nodes tell one another, and what they want done.
+//! The messages and outputs of the Raft model.
 
 use std::rc::Rc;
 
@@ -11,83 +11,65 @@ use baton_cluster::{
 
 use crate::log::{LogEntry, Write};
 
-/// What raft nodes tell one another.
 #[derive(Clone, Debug)]
 pub enum RaftMessage {
-    /// Replicates, and tells that the leader lives.
+    /// Replicates entries, and serves as the leader's heartbeat.
     Append {
-        /// The leader's term.
         term: u64,
-        /// The entry before the first one: index and term.
+        /// The index and the term of the entry before `entries`.
         previous: (Index, u64),
-        /// The entries.
         entries: Rc<[LogEntry]>,
-        /// The leader's commit index.
         commit: Index,
     },
-    /// The answer: how far the follower's log is known to match, or where to try again.
+    /// The response to [`Self::Append`] and [`Self::Snapshot`].
     Appended {
-        /// The follower's term.
         term: u64,
         /// Whether `previous` matched.
         matched: bool,
-        /// The index that matches, or the follower's last.
+        /// The last matching index, or the index after which the leader should retry.
         index: Index,
     },
-    /// Before it stands: would the receiver vote for such a log? (As the agent does: `Quorum::elect`.)
+    /// Asks whether the receiver would vote for this log, as `Quorum::elect` does in the agent.
     PreVote {
-        /// Which question of the asker this is.
+        /// The request ID.
         number: u64,
-        /// Term and index of its last entry.
+        /// The term and the index of the sender's last entry.
         last: (u64, Index),
     },
-    /// The answer.
     PreVoteReply {
-        /// The question.
         number: u64,
-        /// Whether it is a yes.
         granted: bool,
     },
-    /// A candidate asks for a vote.
     Vote {
-        /// Its new term.
         term: u64,
-        /// Term and index of its last entry.
+        /// The term and the index of the candidate's last entry.
         last: (u64, Index),
     },
-    /// The answer.
     Voted {
-        /// The voter's term.
         term: u64,
-        /// Whether it is a yes.
         granted: bool,
     },
-    /// The state instead of the entries that led to it.
     Snapshot {
-        /// The leader's term.
         term: u64,
-        /// The newest entry in it, and its term.
+        /// The index and the term of the snapshot's last entry.
         last: (Index, u64),
-        /// Who had the third vote of a pair then.
+        /// Who held a pair's third vote at that entry.
         third: ThirdVote,
-        /// The state.
         state: Rc<State>,
     },
-    /// A proposal on its way to the leader.
+    /// A proposal that is forwarded to the leader.
     Forward(Entry),
-    /// The receiver of the proposal is no leader.
+    /// Rejects a forwarded proposal.
     NotLeader(Entry),
 }
 
-/// What raft wants done.
+/// An action that the model requests.
 #[derive(Debug)]
 pub enum Output {
-    /// Send to a voter.
     Send(VoterId, RaftMessage),
-    /// Put on the disk, in order; [`Raft::written`] tells when it is there.
+    /// A numbered write to the disk. [`Raft::written`](super::Raft::written) reports its
+    /// completion.
     Write(u64, Write),
-    /// The state machine takes this state.
     Restore(Rc<State>),
-    /// The state machine applies an entry.
     Apply(Index, Option<Entry>),
 }

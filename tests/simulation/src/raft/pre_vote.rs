@@ -1,11 +1,11 @@
-//! What a machine asks the others before it stands: would they vote for it? `Quorum::elect` does so in the agent.
+//! The pre-vote before an election, which `Quorum::elect` holds in the agent.
 
 use baton_cluster::ids::{MILLISECOND, Nanos, VoterId};
 
-/// An answer counts for so long after the question, as in the agent.
+/// How long replies are accepted, as in the agent.
 const DEADLINE: Nanos = 100 * MILLISECOND;
 
-/// The last question, and who has said yes.
+/// The current request, and the voters that have granted it.
 #[derive(Default)]
 pub(super) struct PreVote {
     number: u64,
@@ -14,22 +14,23 @@ pub(super) struct PreVote {
 }
 
 impl PreVote {
-    /// Asks anew, and returns the question's number; answers to those before count no more.
+    /// Begins a new pre-vote, and returns its number. Replies to earlier ones are ignored.
     pub(super) const fn begin(&mut self, me: VoterId, now: Nanos) -> u64 {
         *self = Self { number: self.number + 1, granted: me.bit(), until: now + DEADLINE };
         self.number
     }
 
-    /// Counts a yes, and returns who has said so by now; `None`: it comes too late.
-    pub(super) const fn granted(&mut self, question: u64, from: VoterId, now: Nanos) -> Option<u16> {
-        if question != self.number || now > self.until {
+    /// Counts a grant, and returns all voters that have granted so far. Returns `None` for a late
+    /// reply.
+    pub(super) const fn granted(&mut self, request: u64, from: VoterId, now: Nanos) -> Option<u16> {
+        if request != self.number || now > self.until {
             return None;
         }
         self.granted |= from.bit();
         Some(self.granted)
     }
 
-    /// There are enough of them.
+    /// Ignores all further replies.
     pub(super) const fn end(&mut self) {
         self.until = 0;
     }

@@ -1,4 +1,5 @@
-//! The third seat of a cluster of two machines: who is alone by its own log, or has fenced the other, answers for it.
+//! The tie-breaker vote of a pair. A node holds it if its own log records it as alone, or if it has
+//! just fenced the other node.
 
 use baton_cluster::{
     entry::Entry,
@@ -10,40 +11,40 @@ use baton_cluster::{
 use super::Raft;
 use crate::{mutation::Mutation, pair::other};
 
-/// What a machine of two knows of the seat.
 pub(super) struct TieBreaker {
-    /// By the whole log, committed or not.
+    /// The state according to the whole log, committed or not.
     pub record: TieBreakerState,
-    /// The other was fenced, and `alone` is not in the log yet: its last start by then.
+    /// The incarnation in which the other node was fenced, until the `Alone` entry is in the log.
     pub taking: Option<Incarnation>,
     pub mutation: Option<Mutation>,
 }
 
 impl Raft {
-    /// Reads the log again, after it has changed.
+    /// Recomputes the state after the log has changed.
     pub(super) fn reload_tie_breaker(&mut self) {
         if self.tie_breaker.is_none() {
             return;
         }
-        let behind = self.log.base().0 + 1..=self.log.last().0;
-        let entries: Vec<_> = behind.filter_map(|index| Some((index, self.log.entry(index)?))).collect();
+        let after = self.log.base().0 + 1..=self.log.last().0;
+        let entries: Vec<_> = after.filter_map(|index| Some((index, self.log.entry(index)?))).collect();
         let snapshot = self.log.snapshot().unwrap_or_default();
         let record = snapshot.tie_breaker_after(entries.iter().map(|(index, entry)| (*index, entry)));
         let other = other(self.me);
         if let Some(tie_breaker) = &mut self.tie_breaker {
-            let void = tie_breaker.mutation == Some(Mutation::TakeVoid);
-            let holds = |start: &Incarnation| record.alone().is_none() && (void || record.incarnation(other) == *start);
-            tie_breaker.taking = tie_breaker.taking.filter(holds);
+            let ignores_restart = tie_breaker.mutation == Some(Mutation::TakeVoid);
+            let is_valid = |start: &Incarnation| {
+                record.alone().is_none() && (ignores_restart || record.incarnation(other) == *start)
+            };
+            tie_breaker.taking = tie_breaker.taking.filter(is_valid);
             tie_breaker.record = record;
         }
     }
 
-    /// Who is alone, by the whole log here.
+    /// Returns the tie-breaker state, including uncommitted entries.
     pub fn record(&self) -> Option<&TieBreakerState> {
         self.tie_breaker.as_ref().map(|tie_breaker| &tie_breaker.record)
     }
 
-    /// Whether this machine answers for the seat.
     pub fn has_tie_breaker(&self) -> bool {
         let mine = |tie_breaker: &TieBreaker| {
             tie_breaker.record.alone() == Some(self.me)
@@ -53,35 +54,36 @@ impl Raft {
         self.tie_breaker.as_ref().is_some_and(mine)
     }
 
-    /// After a fence; refused where the other has started again since.
+    /// Takes the tie-breaker after a fence. Fails if the other node has restarted since.
     pub fn take_tie_breaker(&mut self, other: VoterId, incarnation: Incarnation) -> bool {
         let Some(tie_breaker) = &mut self.tie_breaker else { return false };
-        let void =
+        let is_stale =
             tie_breaker.record.incarnation(other) != incarnation && tie_breaker.mutation != Some(Mutation::TakeVoid);
-        if void || tie_breaker.record.alone().is_some() {
+        if is_stale || tie_breaker.record.alone().is_some() {
             return false;
         }
         tie_breaker.taking = Some(incarnation);
         true
     }
 
-    /// Whether the log says anything of the seat behind an index.
-    pub(super) fn has_tie_breaker_entry(&self, behind: Index) -> bool {
-        let mut entries = (behind + 1..=self.log.last().0).map(|index| self.log.entry(index));
+    /// Returns whether the log has a tie-breaker entry after an index.
+    pub(super) fn has_tie_breaker_entry(&self, after: Index) -> bool {
+        let mut entries = (after + 1..=self.log.last().0).map(|index| self.log.entry(index));
         self.tie_breaker.is_some() && entries.any(|entry| matches!(entry, Some(Entry::TieBreaker(_))))
     }
 
-    /// Whether a machine is the other one of the two.
     pub(super) fn is_partner(&self, machine: VoterId) -> bool {
         self.tie_breaker.is_some() && machine == other(self.me)
     }
 
-    /// Whether the seat may not be enough to elect this machine, since a third one votes too.
+    /// Returns whether the tie-breaker may not suffice to elect this node, because a third member
+    /// also votes.
     fn yields(&self) -> bool {
         self.leader != Some(self.me) && self.third() != ThirdVote::TieBreaker
     }
 
-    /// A word of the other ends the taking of such a seat.
+    /// Stops taking the tie-breaker when the other node sends a message, if it may not suffice
+    /// anyway.
     pub(super) fn yield_to(&mut self, from: VoterId) {
         if self.is_ignored(from)
             && self.yields()
@@ -91,12 +93,12 @@ impl Raft {
         }
     }
 
-    /// Whether nothing is taken from a machine before `alone` is in the log.
+    /// Returns whether a machine's messages are ignored until the `Alone` entry is in the log.
     pub(super) fn is_ignored(&self, from: VoterId) -> bool {
         self.is_partner(from) && self.tie_breaker.as_ref().is_some_and(|tie_breaker| tie_breaker.taking.is_some())
     }
 
-    /// Whether this machine is alone, so that the other elects nobody.
+    /// Returns whether this node runs alone, and so refuses to vote for the other.
     pub(super) fn is_alone(&self) -> bool {
         self.record().is_some_and(|record| record.alone() == Some(self.me)) && !self.yields()
     }

@@ -1,7 +1,7 @@
-//! A replica on each node, as DRBD has them: the writer waits for all that are connected, and goes on without one only when the log
-//! says that the node cannot have the group.
+//! A replica on each node, as with DRBD. The writer waits for all connected replicas, and continues
+//! without one only after the log has marked it as outdated.
 //!
-//! Asserted: whoever writes has every write that was ever acknowledged.
+//! The invariant is that the writer's replica has every acknowledged write.
 
 use baton_node::{GroupEvent, Input};
 use std::collections::BTreeSet;
@@ -17,30 +17,30 @@ use crate::{
     world::{Event, World},
 };
 
-/// In a thousand: how often a connection breaks between two writes while there are faults, and how often a broken one heals.
+/// The probabilities, in permille, that a connection breaks between two writes, and that a broken
+/// one recovers.
 const BREAKS: u64 = 30;
 const HEALS: u64 = 200;
 
-/// All replicas, by the position of their machine.
+/// All replicas, by machine position.
 pub(super) struct Replicas {
-    /// How many writes each has.
+    /// The number of writes that each replica has.
     written: Vec<u64>,
-    /// How many were acknowledged.
+    /// The number of acknowledged writes.
     acknowledged: u64,
-    /// Connections that are broken.
     broken: BTreeSet<(usize, usize)>,
-    /// Who takes nothing from whom, because it has fenced it.
+    /// The pairs in which the first machine has fenced the second, and refuses its writes.
     refuses: BTreeSet<(usize, usize)>,
 }
 
 /// A writer's connection to another replica.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    /// Grows each time that it is whole again.
+    /// Increases each time that the connection is restored.
     connection: u64,
-    /// The log said that the node cannot have the group: the writer goes on without it.
+    /// The log has marked the replica as outdated, so the writer continues without it.
     alone: bool,
-    /// The run of the agent that was asked, and has not answered.
+    /// The generation of the agent that has not yet answered the request to outdate the replica.
     asked: Option<u64>,
 }
 
@@ -65,24 +65,26 @@ impl Replicas {
 }
 
 impl Storage {
-    /// Whether the writer may go on without a replica. An answer about an earlier connection says nothing of this one.
-    pub(super) fn record_outdate_reply(&mut self, writer: usize, peer: usize, connection: u64, yes: bool) {
+    /// Records whether the writer may continue without a replica. A reply about an earlier
+    /// connection grants nothing.
+    pub(super) fn record_outdate_reply(&mut self, writer: usize, peer: usize, connection: u64, granted: bool) {
         let peer = self.writers.get_mut(&writer).and_then(|client| client.peers.get_mut(&peer));
         if let Some(peer) = peer {
             peer.asked = None;
-            peer.alone |= yes && peer.connection == connection;
+            peer.alone |= granted && peer.connection == connection;
         }
     }
 }
 
 impl World {
-    /// Whoever has the storage open tries to write, and connections break and heal.
+    /// Breaks and restores connections at random, and lets each writer attempt one write.
     pub fn write(&mut self) {
         let next = self.now + self.timing.hold_ns() / 4;
-        let calm = self.faults_ended;
+        let faults_ended = self.faults_ended;
         let Some(mut storage) = self.storage.take_if(|s| s.kind == Kind::Replicated) else { return };
         let writers: Vec<usize> = storage.writers.keys().copied().collect();
-        // A node takes the connection up again when it has lost the group itself, or writes and the other does not.
+        // A node reconnects to a fenced peer once it has lost the group, or if it writes and the
+        // peer does not.
         storage.replicas.refuses.retain(|(by, from)| {
             let writes = |at: &usize| writers.contains(at);
             self.may_own(*by) && (!writes(by) || writes(from))
@@ -91,7 +93,7 @@ impl World {
             self.voters.iter().filter(|(_, r)| *r == Role::Node).map(|(v, _)| Self::position(*v)).collect();
         for (i, &a) in nodes.iter().enumerate() {
             for &b in &nodes[i + 1..] {
-                if calm || storage.random.per_mille(HEALS) {
+                if faults_ended || storage.random.per_mille(HEALS) {
                     storage.replicas.broken.remove(&(a, b));
                 } else if storage.random.per_mille(BREAKS) {
                     storage.replicas.broken.insert((a, b));
@@ -109,10 +111,10 @@ impl World {
         self.queue.push(next, Event::Write);
     }
 
-    /// The log is about to hear that a replica has caught up: often the connection breaks just then.
+    /// Often breaks a replica's connection just before the log records that it has caught up.
     pub fn break_replica(&mut self, writer: usize, replica: VoterId) {
-        let calm = self.faults_ended;
-        if let Some(storage) = self.storage.as_mut().filter(|_| !calm)
+        let faults_ended = self.faults_ended;
+        if let Some(storage) = self.storage.as_mut().filter(|_| !faults_ended)
             && storage.random.per_mille(500)
         {
             let other = Self::position(replica);
@@ -120,7 +122,8 @@ impl World {
         }
     }
 
-    /// Whether an agent owns the group as far as it knows, or nobody can tell.
+    /// Returns whether a machine's agent believes that it owns the group. True if no agent is
+    /// running.
     fn may_own(&self, at: usize) -> bool {
         let agent = self.machines.get(at).and_then(|machine| machine.agent.as_ref());
         let group =
@@ -168,7 +171,7 @@ impl World {
         }
     }
 
-    /// The writer's connection broke: its driver has a helper ask the agent.
+    /// Asks the agent to outdate a disconnected replica, as DRBD's fence-peer handler does.
     fn request_outdate(&mut self, writer: usize, at: usize, peer: &mut Peer) {
         let Some(machine) = self.machines.get_mut(writer) else { return };
         let generation = machine.generation;
@@ -176,12 +179,12 @@ impl World {
             return;
         }
         peer.asked = Some(generation);
-        let ask = StorageRequest::Outdate { replica: Self::voter(at) };
-        let item = Stimulus::StorageRequest(ask, PendingQuery::Alone(at, peer.connection));
+        let request = StorageRequest::Outdate { replica: Self::voter(at) };
+        let item = Stimulus::StorageRequest(request, PendingQuery::Alone(at, peer.connection));
         self.queue.push(self.now, Event::Deliver(writer, Box::new(item)));
     }
 
-    /// The executor sees that a replica has all writes, which the log calls outdated; the core hears of it later.
+    /// Reports to the core, after a delay, that an outdated replica has all writes.
     fn report_caught_up(&mut self, storage: &mut Storage, writer: usize, at: usize) {
         let agent = self.machines.get(writer).and_then(|machine| machine.agent.as_ref());
         let known = agent.and_then(|agent| agent.node.core().state().storage.get(&self.group_ids[super::SLOT]));

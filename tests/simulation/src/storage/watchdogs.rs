@@ -1,4 +1,5 @@
-//! Watchdogs: timers of the machines themselves, which go on when an agent is dead, and reset whoever does not feed them.
+//! Hardware watchdogs, which keep running when the agent dies and reset a machine that sends no
+//! keepalives.
 
 use std::collections::BTreeMap;
 
@@ -12,28 +13,26 @@ use crate::{
     world::{Event, World},
 };
 
-/// A machine is fed so often within its time.
 const KEEPALIVES_PER_TIMEOUT: u64 = 10;
 
-/// When each machine that is armed was fed last, by its position.
+/// The time of each armed machine's last keepalive, by position.
 #[derive(Debug, Default)]
 pub struct Watchdogs(BTreeMap<usize, Instant>);
 
 impl Watchdogs {
-    /// The machine is armed from now on.
     pub fn arm(&mut self, position: usize, now: Instant) {
         self.0.entry(position).or_insert(now);
     }
 }
 
-/// After how long a machine is reset, and how long the others wait for that.
+/// Returns the watchdog timeout, and how long the other nodes wait for the reset.
 pub fn timeouts(hold_ns: Nanos) -> (Nanos, Nanos) {
     let time = 4 * hold_ns;
     (time, 2 * time + time / 4)
 }
 
 impl World {
-    /// All watchdogs, and whoever feeds them.
+    /// Sends the keepalives, and resets the machines whose watchdog has expired.
     pub fn check_watchdogs(&mut self) {
         if self.storage.as_ref().is_none_or(|storage| storage.kind != Kind::Watched) {
             return;
@@ -42,7 +41,7 @@ impl World {
         let fed_always = self.mutation == Some(Mutation::FedAlways);
         self.queue.push(self.now + time / KEEPALIVES_PER_TIMEOUT, Event::Watchdogs);
         let (now, group) = (self.now, self.group_ids.get(SLOT).cloned());
-        let may = |machine: &Machine| {
+        let sends_keepalive = |machine: &Machine| {
             let agent = machine.agent.as_ref().filter(|_| !machine.paused && !machine.stalled)?;
             let lease = machine.kernel.as_ref()?.control.lease_end;
             Some(match agent.node.core().storage_right(&group) {
@@ -51,8 +50,13 @@ impl World {
                 StorageRight::Lost => fed_always,
             })
         };
-        let fed: Vec<usize> =
-            self.machines.iter().enumerate().filter(|(_, m)| may(m) == Some(true)).map(|(at, _)| at).collect();
+        let fed: Vec<usize> = self
+            .machines
+            .iter()
+            .enumerate()
+            .filter(|(_, m)| sends_keepalive(m) == Some(true))
+            .map(|(at, _)| at)
+            .collect();
         let Some(storage) = self.storage.as_mut() else { return };
         let powered = |at: &usize| self.machines.get(*at).is_some_and(|machine| machine.powered);
         storage.watchdogs.0.retain(|at, _| powered(at));
@@ -62,7 +66,7 @@ impl World {
         let expired: Vec<usize> =
             storage.watchdogs.0.iter().filter(|(_, fed)| now > **fed + time).map(|(at, _)| *at).collect();
         for at in expired {
-            self.trace_line(Some(at), || "! its watchdog resets it".to_owned());
+            self.trace_line(Some(at), || "! watchdog reset".to_owned());
             self.crash_machine(at);
             self.queue.push(now + self.timing.hold_ns(), Event::Boot(at));
         }

@@ -1,4 +1,5 @@
-//! Heartbeats in the world: from the pulse through programs and networks, and their acknowledgements.
+//! Carries heartbeats and their acknowledgments between the heartbeat threads, the BPF programs and
+//! the network.
 
 use baton_cluster::{command::GateRole, ids::VoterId};
 
@@ -70,14 +71,15 @@ impl World {
         }
     }
 
-    /// A stamped beat leaves on a link.
+    /// Sends a timestamped heartbeat on a link.
     pub fn send_heartbeat(&mut self, link: usize, to: VoterId, heartbeat: Heartbeat) {
         for arrival in self.network.datagram(self.now, heartbeat.from.0, to.0, link).into_iter().flatten() {
             self.queue.push(arrival, Event::Heartbeat(Self::position(to), link, heartbeat));
         }
     }
 
-    /// The pulse thread: beats to everybody on every link, and a word to the driver when the others' beats say something new.
+    /// Runs the heartbeat thread once: sends heartbeats, and wakes the event loop if anything has
+    /// changed.
     pub(super) fn heartbeat_tick(&mut self, position: usize) {
         let interval = self.timing.interval_ns;
         let Some(machine) = self.machines.get_mut(position) else {
@@ -93,7 +95,7 @@ impl World {
             kernel.control.stalls.total += now - agent.process.heartbeat_due;
             kernel.control.stalls.last_end = now;
         }
-        // Missed beats are not made up for.
+        // Missed heartbeats are skipped.
         agent.process.heartbeat_due = (agent.process.heartbeat_due + interval).max(now + interval / 2);
         let next = machine.clock.instant(agent.process.heartbeat_due);
         let regained = kernel.renew_alone(now);
@@ -111,7 +113,7 @@ impl World {
         }
     }
 
-    /// Beats of a machine whose pulse can run, to everybody on every link.
+    /// Sends a heartbeat to every peer on every link, unless the heartbeat thread cannot run.
     pub fn send_heartbeats(&mut self, position: usize) {
         let Some(machine) = self.machines.get_mut(position).filter(|machine| !machine.stalled && !machine.paused)
         else {
