@@ -15,16 +15,15 @@ use crate::{
     network::slots::GateSlots,
 };
 use baton_cluster::ids::GroupId;
-use baton_config::{self as config, ADDRESSES, Config, FailurePolicy, Fence, Group, HAPROXY};
+use baton_config::{self as config, ADDRESSES, Config, FailurePolicy, Fence, Group};
 use baton_kernel::{ExitMonitor, GroupMac, Interface, VipRow};
 use baton_resources::{
-    Notifier, ResourceInfo, factory,
+    BuildContext, BuiltResource, Notifier, build_resources,
     fencing::{
         self,
         device::PowerControl,
         watchdog::{GUARD, Guard, Watchdog},
     },
-    haproxy::{Haproxy, Setup},
     vip,
 };
 
@@ -96,21 +95,17 @@ impl StackBuilder {
             let resource = Guard::new(&group.id, self.watchdog.clone(), self.notifier.clone());
             slots.push((Slot::plain(GUARD, "watchdog", Box::new(resource)), Vec::new()));
         }
-        for configured in &group.resources {
-            let resource = factory::configured(ResourceInfo::of(config, group, configured), configured, &self.notifier);
-            let slot = Slot {
-                policy: policy(configured),
-                holds: configured.holds(),
-                is_check: configured.is_health_check(),
+        let context = BuildContext { config, group, notifier: &self.notifier, exits: self.exits.as_ref() };
+        for BuiltResource { name, kind, resource, section } in build_resources(&context)? {
+            let (mut slot, mut requires) = (Slot::plain(name, kind, resource), Vec::new());
+            if let Some(section) = section {
+                (slot.policy, slot.holds, slot.is_check) =
+                    (policy(section), section.holds(), section.is_health_check());
                 // Adding a check can change what the next resource requires by default.
-                settings: format!("{:?}", config::Resource { requires: Vec::new(), ..configured.clone() }),
-                ..Slot::plain(&configured.name, configured.kind.word(), resource)
-            };
-            slots.push((slot, configured.requires.iter().cloned().chain(guard.clone()).collect()));
-        }
-        for setup in Setup::of(config, group) {
-            let resource = Haproxy::new(setup, self.notifier.clone(), self.exits.clone());
-            slots.push((Slot::plain(HAPROXY, HAPROXY, Box::new(resource)), Vec::new()));
+                slot.settings = format!("{:?}", config::Resource { requires: Vec::new(), ..section.clone() });
+                requires.extend(section.requires.iter().cloned().chain(guard.clone()));
+            }
+            slots.push((slot, requires));
         }
         let (gated, node, owned_group) = (Arc::clone(&self.gated), config.this.id, group.clone());
         let build_vips = move |is_withheld: &dyn Fn(&IpAddr) -> bool| {

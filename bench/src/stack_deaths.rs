@@ -4,17 +4,25 @@ use std::{fs, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use baton_cluster::ids::{GroupId, Nanos};
-use baton_config::kinds::{ContainerId, Kind, Lxc, Process as Program};
 use baton_host::clock;
 use baton_host::process::Process;
 use baton_host::realtime;
 use baton_lab::lab_dir::LabDir;
-use baton_resources::{Context, HealthEvent, Notifier, Operation, PeerNodes, ResourceInfo, Timeouts, factory::build};
+use baton_resources::{
+    Context, HealthEvent, Notifier, Operation, PeerNodes, Resource, ResourceInfo, Timeouts,
+    lxc::{
+        self,
+        config::{ContainerId, Lxc},
+    },
+    process::{self, config::Process as Program},
+};
 use rustix::process::Signal;
 use tokio::{
     sync::mpsc::unbounded_channel,
     time::{sleep, timeout},
 };
+
+type Build = Box<dyn FnOnce(&ResourceInfo, &Notifier) -> Box<dyn Resource> + Send>;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that the resource's monitor gets to start waiting.
@@ -38,7 +46,12 @@ pub fn processes(count: u32) -> Result<Vec<Nanos>> {
         memory: None,
         pids: None,
     };
-    run_on_realtime_thread(count, "main", &LabDir::new("bench-process")?, Kind::Process(spec))
+    run_on_realtime_thread(
+        count,
+        "main",
+        &LabDir::new("bench-process")?,
+        Box::new(|info, notifier| Box::new(process::Process::new(info, spec, notifier))),
+    )
 }
 
 /// Kills a container's init process `count` times, and returns the detection times.
@@ -49,12 +62,17 @@ pub fn containers(count: u32) -> Result<Vec<Nanos>> {
     ensure!(status.success(), "cannot create a container; run `cargo xtask setup` to install the dependencies");
     let place = ContainerId { path: lab_dir.path().to_owned(), container };
     let spec = Lxc { place, config: None, options: Default::default(), memory: None, kill_after_ns: Some(1_000_000) };
-    run_on_realtime_thread(count, "init", &lab_dir, Kind::Lxc(spec))
+    run_on_realtime_thread(
+        count,
+        "init",
+        &lab_dir,
+        Box::new(|info, notifier| Box::new(lxc::Lxc::new(info, spec, notifier))),
+    )
 }
 
 /// Runs the measurement on one thread with the executor's priority. `victim` is the key of the
 /// process to kill in the resource's state file.
-fn run_on_realtime_thread(count: u32, victim: &'static str, lab_dir: &LabDir, kind: Kind) -> Result<Vec<Nanos>> {
+fn run_on_realtime_thread(count: u32, victim: &'static str, lab_dir: &LabDir, build: Build) -> Result<Vec<Nanos>> {
     let common = ResourceInfo {
         group: GroupId::new("bench"),
         name: format!("{victim}-{}", std::process::id()),
@@ -70,12 +88,12 @@ fn run_on_realtime_thread(count: u32, victim: &'static str, lab_dir: &LabDir, ki
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let work = move || {
         realtime::become_fifo(realtime::WORKER_PRIORITY)?;
-        runtime.block_on(measure_detection(count, victim, &common, &kind))
+        runtime.block_on(measure_detection(count, victim, &common, build))
     };
     std::thread::spawn(work).join().map_err(|_| anyhow!("the monitoring thread panicked"))?
 }
 
-async fn measure_detection(count: u32, victim: &str, common: &ResourceInfo, kind: &Kind) -> Result<Vec<Nanos>> {
+async fn measure_detection(count: u32, victim: &str, common: &ResourceInfo, build: Build) -> Result<Vec<Nanos>> {
     let (sender, mut exits) = unbounded_channel();
     let notifier = Notifier::new(move |event| {
         if matches!(event.kind, HealthEvent::Died { .. }) {
@@ -83,7 +101,7 @@ async fn measure_detection(count: u32, victim: &str, common: &ResourceInfo, kind
             sender.send(clock::now()).ok();
         }
     });
-    let mut resource = build(common.clone(), kind, &notifier);
+    let mut resource = build(common, &notifier);
     let context = Context::new(common.group.clone(), 1);
     let mut delays = Vec::new();
     let mut all = async || -> Result<()> {

@@ -35,7 +35,7 @@ use baton_cluster::{
     storage_requests::StorageRequest,
 };
 use baton_host::process::account;
-use baton_resources::PeerNodes;
+use baton_resources::drbd;
 use baton_telemetry::{
     metrics::{self, Format},
     notice::Notice,
@@ -370,7 +370,7 @@ async fn execute<B: Backend>(backend: &B, request: Request) -> Result<String, Re
         Request::OutdateReplica { resource, peer } => {
             outdate_replica(
                 backend,
-                PeerNodes::find_drbd_peer(&backend.config().shared, backend.config().this.id, &resource, peer)?,
+                drbd::find_peer(&backend.config().shared, backend.config().this.id, &resource, peer)?,
             )
             .await
         }

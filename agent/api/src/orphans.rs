@@ -4,7 +4,7 @@
 //! file. It would keep using its storage while its group starts on another node.
 
 use super::status::StatusReport;
-use baton_config::{ADDRESSES, Config, HAPROXY};
+use baton_config::{Config, SECTION_KINDS};
 use baton_telemetry::run::{ResourceState, RunState};
 
 /// Returns a message for each resource that prevents a reload with `config`. `status` must come
@@ -34,7 +34,7 @@ pub fn find(status: &StatusReport, config: &Config) -> Vec<String> {
 /// A replica for another owner is harmless, and an unmanaged resource is the operator's
 /// responsibility. The next agent removes VIPs automatically, and HAProxy has no storage.
 fn runs(resource: &ResourceState) -> bool {
-    if [ADDRESSES, HAPROXY].contains(&resource.kind.as_str()) {
+    if SECTION_KINDS.contains(&resource.kind.as_str()) {
         return false;
     }
     match resource.state {
@@ -48,10 +48,10 @@ fn runs(resource: &ResourceState) -> bool {
 fn is_still_configured(config: &Config, group: &str, running: &ResourceState) -> bool {
     let mut groups = config.shared.groups.values().filter(|g| g.nodes.contains(&config.this.id));
     let Some(group) = groups.find(|g| &*g.id.0 == group) else { return false };
-    group.resources.iter().filter(|configured| configured.kind.word() == running.kind).any(|configured| match &running
+    group.resources.iter().filter(|configured| configured.kind.name() == running.kind).any(|configured| match &running
         .holds
     {
-        Some(held) => configured.kind.ends(held),
+        Some(held) => configured.kind.config().releases(held),
         None => configured.name == running.name,
     })
 }
@@ -101,14 +101,14 @@ command = ["/bin/sleep", "9"]
             assert!(text.contains(from), "{from}");
             let file = dir.path().join("baton.toml");
             fs::write(&file, text.replace(from, to)).unwrap();
-            load(&file, Some("lb1")).unwrap().config
+            load(&file, Some("lb1"), baton_resources::KINDS).unwrap().config
         };
         let run = |state| {
             let group = config("", "").shared.groups.remove(&baton_cluster::ids::GroupId::new("db")).unwrap();
             let resources = group.resources.iter().map(|resource| ResourceState {
                 name: resource.name.clone(),
-                kind: resource.kind.word().to_owned(),
-                holds: resource.kind.holds(),
+                kind: resource.kind.name().to_owned(),
+                holds: resource.kind.properties().holds.clone(),
                 state,
                 optional: false,
                 since: 0,

@@ -25,7 +25,7 @@ pub(super) struct Args {
 /// Validates the configuration and runs the agent until it is stopped.
 pub(super) fn run(args: &Args, file: Option<&Path>, agent: Agent) -> Result<Exit, CliError> {
     let file = file.unwrap_or(Path::new(config::CONFIG_FILE));
-    let config = config::load(file, args.name.as_deref())?.config;
+    let config = config::load(file, args.name.as_deref(), baton_resources::KINDS)?.config;
     if args.check {
         // Released agents recognize a refusal only by the exit code of `CliError::Usage`.
         let mut errors = leftovers::find(&config);

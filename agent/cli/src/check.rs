@@ -14,7 +14,7 @@ use super::{
 use baton_config::{self as config, Config};
 use baton_host::process::own_service;
 use baton_netlink::{RequestSocket, address};
-use baton_resources::{drbd, fencing::device::metadata, libvirt, ocf, requirements, vip};
+use baton_resources::{fencing::device::metadata, requirements};
 
 /// Arguments of `baton check`.
 #[derive(Debug, clap::Args)]
@@ -30,7 +30,7 @@ pub(super) struct Args {
 /// Validates a file. Warnings are printed but do not change the exit code.
 pub(super) fn run(args: &Args, default: &Path, agent: Agent) -> Result<Exit, CliError> {
     let file = args.file.as_deref().unwrap_or(default);
-    let loaded = config::load(file, args.name.as_deref())?;
+    let loaded = config::load(file, args.name.as_deref(), baton_resources::KINDS)?;
     if let Some(warnings) = loaded.warnings {
         eprint!("{}", warnings.render(stderr_has_color()));
     }
@@ -105,9 +105,8 @@ fn missing_requirements(config: &Config) -> impl Iterator<Item = String> {
 /// Prints the errors and warnings about the resources' settings. Returns whether there is no error.
 fn report_resources(file: &Path, config: &Config) -> bool {
     let (errors, mut warnings) = validate_resources(config);
-    warnings.extend(libvirt::validate_local(config));
+    warnings.extend(baton_resources::advise_all(config));
     warnings.extend(requirements::watchdog_warnings(config));
-    warnings.extend(vip::check_local_addresses(config));
     for text in warnings.iter().chain(&errors) {
         eprintln!("{}: {text}", file.display());
     }
@@ -116,10 +115,7 @@ fn report_resources(file: &Path, config: &Config) -> bool {
 
 /// Runs the checks that can find errors on this machine. Returns the errors and the warnings.
 pub(super) fn validate_resources(config: &Config) -> (Vec<String>, Vec<String>) {
-    let (mut errors, mut warnings) = ocf::validate_local(config);
-    let (more_errors, more_warnings) = drbd::validate_local(config);
-    errors.extend(more_errors);
-    warnings.extend(more_warnings);
+    let (mut errors, mut warnings) = baton_resources::validate_all(config);
     let (more_errors, more_warnings) = metadata::validate_local(config);
     errors.extend(more_errors);
     warnings.extend(more_warnings);

@@ -26,7 +26,7 @@ use std::{
 use super::client::{Client, ClientError};
 use baton_api::protocol::{ErrorKind, Request};
 use baton_config::{self as config, CONFIG_FILE, RUN_DIR};
-use baton_resources::{PeerNodes, drbd::DRBDADM};
+use baton_resources::drbd::{DRBDADM, find_peer};
 
 /// The name under which the kernel runs this binary instead of `drbdadm`.
 const HELPER_NAME: &str = "baton-drbd-helper";
@@ -145,9 +145,10 @@ fn request_by_drbd_names(resource: &str, peer: Option<IpAddr>) -> Request {
 
 /// Builds the request for older agents, with the group and node names from the configuration file.
 fn request_by_config_names(file: Option<&Path>, resource: &str, address: Option<IpAddr>) -> Result<Request, String> {
-    let loaded = config::load(file.unwrap_or(Path::new(CONFIG_FILE)), None).map_err(|e| e.render(false))?;
+    let loaded = config::load(file.unwrap_or(Path::new(CONFIG_FILE)), None, baton_resources::KINDS)
+        .map_err(|e| e.render(false))?;
     let config = loaded.config;
-    let (group, peer) = PeerNodes::find_drbd_peer(&config.shared, config.this.id, resource, address)?;
+    let (group, peer) = find_peer(&config.shared, config.this.id, resource, address)?;
     let node = config.shared.name_of(peer).to_string();
     Ok(Request::Outdate { group: group.to_string(), node })
 }

@@ -99,8 +99,11 @@ fn check_devices(status: &StatusReport, voter: &str, file: Option<&std::path::Pa
         return Ok(());
     }
     // Without the file, the agents still refuse to fence with such a device.
-    if let Ok(loaded) = baton_config::load(file.unwrap_or(baton_config::CONFIG_FILE.as_ref()), Some(&status.node))
-        && let Some(error) = baton_resources::fencing::device::metadata::fabric_devices(&loaded.config).pop()
+    if let Ok(loaded) = baton_config::load(
+        file.unwrap_or(baton_config::CONFIG_FILE.as_ref()),
+        Some(&status.node),
+        baton_resources::KINDS,
+    ) && let Some(error) = baton_resources::fencing::device::metadata::fabric_devices(&loaded.config).pop()
     {
         return Err(CliError::Usage(format!("removing {voter} would leave two nodes; {error}")));
     }

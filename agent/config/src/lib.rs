@@ -4,44 +4,15 @@
 //! [`load`] reads the file. An invalid file is rejected with all its errors at once, each with its
 //! line and a suggested fix.
 
-mod alert;
-mod aliases;
-pub mod bytes;
 mod cluster;
-mod constraints;
-mod diagnostic;
 mod digest;
-pub mod duration;
-mod encoding;
-mod exclusive;
-mod fence;
-mod fence_device;
-mod foreign_formats;
-mod group_templates;
-mod groups;
-mod haproxy;
+mod group;
 pub mod key;
-pub mod kinds;
-mod local_section;
+pub mod kind;
 mod model;
-mod notify;
-mod pair_fencing;
-mod parameters;
-mod placeholders;
-mod raw;
-mod reader;
-mod required_interfaces;
-mod resources;
-mod routes;
-mod scores;
-mod sections;
-mod standby_checks;
+mod parse;
 #[cfg(test)]
 mod tests;
-mod tracks;
-mod two_nodes;
-mod virtual_mac;
-mod voters;
 
 use std::{
     fs,
@@ -52,29 +23,40 @@ use std::{
 
 use toml::de::DeTable;
 
-pub use self::alert::{Alert, AlertKind, AlertReceiver};
-pub use self::diagnostic::did_you_mean;
 pub use self::{
-    constraints::Capacity,
-    diagnostic::{ConfigDiagnostic, ConfigError},
-    fence_device::{FenceDevice, Secret},
-    groups::{GROUPS_MAX, VIPS_MAX},
+    cluster::{
+        alert::{Alert, AlertKind, AlertReceiver},
+        fence_device::{FenceDevice, Secret},
+        local_section::with_local_section,
+        pair_fencing::PairFencing,
+    },
+    digest::sections::{Sections, differences, sections},
+    group::{
+        GROUPS_MAX, VIPS_MAX,
+        constraints::Capacity,
+        health_check::{Check, Http, Probe, Scope as CheckScope, Tls},
+        notify::{Arguments, GroupState, Notify},
+        required_interfaces::RequiredInterfaces,
+        resources::{ADDRESSES, HAPROXY, SECTION_KINDS},
+        routes::{AddressScope, Route, RouteKind, Rule},
+        tracks::Track,
+    },
     key::{ClusterKey, KeyError, OtherKeyRole},
-    kinds::{Drbd, Kind, Script},
-    local_section::with_local_section,
+    kind::{KindParser, ResourceKind},
     model::{
         ClusterConfig, Config, DrainMode, FailurePolicy, Fence, Group, Haproxy, HaproxyFailurePolicy, Hook, Link,
         LocalConfig, ManagedBy, OnConflict, Resource, Vip, Voter,
     },
-    notify::{Arguments, GroupState, Notify},
-    pair_fencing::PairFencing,
-    required_interfaces::RequiredInterfaces,
-    resources::{ADDRESSES, HAPROXY},
-    routes::{AddressScope, Route, RouteKind, Rule},
-    sections::{Sections, differences, sections},
-    tracks::Track,
+    parse::{
+        bytes,
+        diagnostic::{ConfigDiagnostic, ConfigError, did_you_mean},
+        duration,
+    },
 };
-use self::{diagnostic::Diagnostics, raw::RawConfig};
+use self::{
+    cluster::{fence_device, pair_fencing, two_nodes, voters},
+    parse::{diagnostic::Diagnostics, encoding, foreign_formats, placeholders, raw::RawConfig},
+};
 
 /// The default path of the configuration file.
 pub const CONFIG_FILE: &str = "/etc/baton/baton.toml";
@@ -92,9 +74,11 @@ pub struct LoadedConfig {
 
 /// Reads and validates a file. `name` selects the member that this machine is, and defaults to
 /// `[this] name` or the host name.
-pub fn load(file: &Path, name: Option<&str>) -> Result<LoadedConfig, Box<ConfigError>> {
+///
+/// `kinds` lists the resource kinds, and is normally `baton_resources::KINDS`.
+pub fn load(file: &Path, name: Option<&str>, kinds: &[KindParser]) -> Result<LoadedConfig, Box<ConfigError>> {
     let text = read(file)?;
-    check(file, &text, name)
+    validate(file, &text, name, None, kinds)
 }
 
 /// Validates a text that will later be written to `file`, using `key` in place of the key file.
@@ -103,15 +87,16 @@ pub fn check_text(
     text: &str,
     name: Option<&str>,
     key: &ClusterKey,
+    kinds: &[KindParser],
 ) -> Result<LoadedConfig, Box<ConfigError>> {
-    check_with(file, text, name, Some(key))
+    validate(file, text, name, Some(key), kinds)
 }
 
 /// Returns the path of the key file, or `None` if the text does not set one. Other errors are
 /// ignored.
 pub fn key_file_of(file: &Path, text: &str) -> Option<PathBuf> {
     let (document, _errors) = DeTable::parse_recoverable(text);
-    let raw = RawConfig::read(document.get_ref(), &mut Diagnostics::new(text));
+    let raw = RawConfig::read(document.get_ref(), &[], &mut Diagnostics::new(text));
     raw.cluster.key_file.map(|key| cluster::resolve_relative_to(file, &key.value))
 }
 
@@ -126,7 +111,7 @@ pub fn socket_of(file: Option<&Path>) -> Result<PathBuf, Box<ConfigError>> {
     };
     let (document, _errors) = DeTable::parse_recoverable(&text);
     let mut m = Diagnostics::new(&text);
-    let this = RawConfig::read(document.get_ref(), &mut m).this;
+    let this = RawConfig::read(document.get_ref(), &[], &mut m).this;
     let run_dir = this.run_dir.map_or_else(|| RUN_DIR.to_owned(), |d| d.value);
     Ok(socket_in(Path::new(&run_dir)))
 }
@@ -159,17 +144,14 @@ pub fn read(file: &Path) -> Result<String, Box<ConfigError>> {
     encoding::decode_utf8(file, bytes)
 }
 
-fn check(file: &Path, text: &str, name: Option<&str>) -> Result<LoadedConfig, Box<ConfigError>> {
-    check_with(file, text, name, None)
-}
-
 /// Validates a text. Syntax, schema and cross-key errors are reported together as far as they can
 /// be distinguished. If `key` is given, the key file is not read.
-fn check_with(
+fn validate(
     file: &Path,
     text: &str,
     name: Option<&str>,
     key: Option<&ClusterKey>,
+    kinds: &[KindParser],
 ) -> Result<LoadedConfig, Box<ConfigError>> {
     let mut m = Diagnostics::new(text);
     let (document, errors) = DeTable::parse_recoverable(text);
@@ -191,7 +173,7 @@ fn check_with(
         }
     }
     let (broken_lines, before) = (m.lines(), m.count());
-    let raw = RawConfig::read(document.get_ref(), &mut m);
+    let raw = RawConfig::read(document.get_ref(), kinds, &mut m);
     if !errors.is_empty() {
         // The parser recovers by guessing: the values that it invents have an empty span, and it
         // can lose keys that are present.
@@ -206,7 +188,7 @@ fn check_with(
     let this = cluster::check_this(&raw.this, &mut m);
     let voters = voters::check_voters(&raw.voters, raw.cluster.two_nodes.as_ref(), &mut m);
     let me = voters::identify_local_member(&raw.this, name, &voters, &mut m);
-    let groups = groups::check_groups(&cluster.name, &raw.groups, &voters, &mut m);
+    let groups = group::check_groups(&cluster.name, &raw.groups, &voters, &mut m);
     let fence_devices = fence_device::check(&raw.fence_devices, &voters, &mut m);
     let pair_fencing = pair_fencing::check(&raw.cluster, &groups, &mut m);
     two_nodes::check_devices(raw.cluster.two_nodes.as_ref(), &voters, &fence_devices, &mut m);
@@ -261,11 +243,3 @@ fn check_with(
     let warnings = (!diagnostics.is_empty()).then(|| ConfigError::new(file, text, diagnostics));
     Ok(LoadedConfig { config: Config { shared, this, key, digest, warnings: texts }, warnings })
 }
-
-#[cfg(any(test, fuzzing))]
-baton_parsers::parser!("configuration", |bytes| {
-    if let Err(diagnostics) = check(Path::new("baton.toml"), &baton_parsers::text(bytes), Some("lb1")) {
-        diagnostics.to_string();
-    }
-    with_local_section(&baton_parsers::text(bytes), "lb1", &[]);
-});

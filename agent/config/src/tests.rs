@@ -10,6 +10,13 @@ use baton_cluster::{
 
 const EXAMPLE: &str = include_str!("../../../config/lb-pair.toml");
 
+/// The tests of the other kinds are in baton-resources.
+pub(crate) const KINDS: &[KindParser] = &[KindParser::of::<Check>("check")];
+
+fn check(file: &Path, text: &str, name: Option<&str>) -> Result<LoadedConfig, Box<ConfigError>> {
+    validate(file, text, name, None, KINDS)
+}
+
 /// Returns the example configuration with its key file in `dir`.
 fn example(dir: &Path) -> String {
     let key = dir.join("cluster.key");
@@ -47,7 +54,7 @@ fn the_example_is_accepted_without_a_warning() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("baton.toml");
     fs::write(&file, example(dir.path())).unwrap();
-    let loaded = load(&file, None).unwrap();
+    let loaded = load(&file, None, KINDS).unwrap();
     let config = loaded.config;
     assert!(loaded.warnings.is_none() && config.warnings.is_empty(), "{:?}", config.warnings);
     assert_eq!(config.shared.timing, Timing::DEFAULT);
@@ -60,36 +67,7 @@ fn the_example_is_accepted_without_a_warning() {
     assert_eq!(web.vips[1].interface[&VoterId(2)], "ens3", "the only interface is the default");
     assert_eq!(config.socket(), Path::new("/run/baton/control.sock"));
     assert_eq!(socket_of(Some(&file)).unwrap(), config.socket());
-    assert_eq!(load(&file, Some("lb2")).unwrap().config.this.id, VoterId(2));
-}
-
-#[test]
-fn names_expands_one_section_to_many_groups() {
-    let dir = tempfile::tempdir().unwrap();
-    let key = example_key(dir.path());
-    let text = include_str!("../../../config/lxc-hosts.toml").replace("/etc/baton/cluster.key", key.to_str().unwrap());
-    let loaded = check(&dir.path().join("x.toml"), &text, None).unwrap();
-    assert!(loaded.warnings.is_none(), "{:?}", loaded.config.warnings);
-    let groups = &loaded.config.shared.groups;
-    assert_eq!(groups.len(), 70);
-    let db = &groups[&GroupId::new("db07")];
-    let Kind::Lxc(container) = &db.resources[0].kind else { panic!("{db:?}") };
-    assert_eq!((container.place.container.as_str(), container.memory), ("db07", Some(8 << 30)));
-    let needs: u64 = groups.values().map(|group| group.constraints.needs.memory).sum();
-    let room = loaded.config.me().unwrap().capacity.unwrap().allocatable();
-    assert!(room.memory >= Some(needs), "one host has room for all");
-    // A section with `names` has the same digest as one section per name.
-    let section = |names: &str, after: &str| {
-        format!(
-            "[[group]]\n{names}\nafter = [{after}]\nvip = []\nresource = [{{ name = \"r\", kind = \"lxc\", container = \"CT\" }}]\n"
-        )
-    };
-    let digest = |more: &str| check(&dir.path().join("x.toml"), &(text.clone() + more), None).unwrap().config.digest;
-    let one = |name: &str| {
-        section(&format!("name = \"{name}\""), &format!("\"db{name}\"")).replace("CT", &format!("x{name}y"))
-    };
-    let both = section("names = [\"01\", \"02\"]", "\"db{name}\"").replace("CT", "x{name}y");
-    assert_eq!(digest(&both), digest(&(one("02") + &one("01"))));
+    assert_eq!(load(&file, Some("lb2"), KINDS).unwrap().config.this.id, VoterId(2));
 }
 
 #[test]
@@ -233,53 +211,6 @@ fn the_key_that_differs_is_named() {
     assert_eq!(differences(&of(&port), &mine), ["port"]);
     let more = format!("{text}\n[[group]]\nname = \"db\"\nvip = [{{ address = \"192.0.2.99/24\" }}]\n");
     assert_eq!(differences(&mine, &of(&more)), ["group db"]);
-}
-
-#[test]
-fn unfenced_database_on_nfs_warns() {
-    let text = |fence: &str, options: &str| {
-        EXAMPLE.to_owned()
-            + &format!(
-                "\n[[group]]\nname = \"db\"\n{fence}\n\n[[group.resource]]\nname = \"data\"\nkind = \"filesystem\"\ndevice = \"nas:/db\"\n\
-                 mount = \"/srv/db\"\ntype = \"nfs\"\n{options}\n\n[[group.resource]]\nname = \"server\"\nkind = \"systemd\"\nunit = \
-                 \"postgresql.service\"\n"
-            )
-    };
-    let warnings = diagnostics(&text("", ""));
-    assert!(
-        matches!(&warnings[..], [one] if one.contains("nas:/db") && one.contains("a failed owner could keep writing")),
-        "{warnings:?}"
-    );
-    assert_eq!(diagnostics(&text("fence = [\"manual\"]", "")), [""; 0]);
-    assert_eq!(diagnostics(&text("", "options = \"ro\"")), [""; 0]);
-}
-
-#[test]
-fn unfenced_ocf_storage_agent_warns() {
-    let warnings = |agent: &str, parameters: &str| {
-        let resource =
-            format!("name = \"x\"\nkind = \"ocf\"\nagent = \"ocf:heartbeat:{agent}\"\nparameters = {{ {parameters} }}");
-        diagnostics(&format!("{EXAMPLE}\n[[group]]\nname = \"db\"\n\n[[group.resource]]\n{resource}\n"))
-    };
-    let filesystem = |more: &str| warnings("Filesystem", &format!("directory = \"/srv\", {more}"));
-    for (warnings, action) in [
-        (filesystem("device = \"/dev/sdb\", fstype = \"ext4\""), "mounts /dev/sdb"),
-        (warnings("ZFS", "pool = \"tank\""), "imports the pool tank"),
-        (warnings("LVM-activate", "vgname = \"vg\", vg_access_mode = \"system_id\""), "activates the volume group vg"),
-        (warnings("VirtualDomain", "config = \"/etc/web.xml\""), "defined in /etc/web.xml"),
-    ] {
-        assert!(
-            matches!(&warnings[..], [one] if one.contains(action) && one.contains("has no fencing")),
-            "{warnings:?}"
-        );
-    }
-    for free in [
-        filesystem("device = \"nas:/srv\", fstype = \"nfs\""),
-        filesystem("device = \"/data/srv\", fstype = \"none\", options = \"bind\""),
-        warnings("IPaddr2", "ip = \"192.0.2.30\""),
-    ] {
-        assert_eq!(free, [""; 0]);
-    }
 }
 
 #[test]

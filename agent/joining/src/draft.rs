@@ -236,7 +236,7 @@ mod tests {
     fn generated_configuration_is_valid() {
         let (draft, key) = (draft(), ClusterKey::from_bytes([1; 32]));
         let text = draft.text("lb2", &draft.invitees());
-        let loaded = config::check_text(Path::new("baton.toml"), &text, Some("lb2"), &key)
+        let loaded = config::check_text(Path::new("baton.toml"), &text, Some("lb2"), &key, &[])
             .unwrap_or_else(|e| panic!("{e:#}\n{text}"));
         assert!(loaded.warnings.is_none());
         assert!(text.contains("\ninterfaces = [\"eth0\"]\n") && text.contains("\nprobe_interface = \"eth2\"\n"));
@@ -255,8 +255,9 @@ mod tests {
         let fences = vec![fence("lb1", "10.9.0.1"), fence("lb2", "10.9.0.2")];
         let draft = Draft { arbiters: Vec::new(), fences, ..draft() };
         let text = draft.text("lb1", &draft.invitees());
-        let loaded = config::check_text(Path::new("baton.toml"), &text, Some("lb1"), &ClusterKey::from_bytes([1; 32]))
-            .unwrap_or_else(|e| panic!("{e:#}\n{text}"));
+        let loaded =
+            config::check_text(Path::new("baton.toml"), &text, Some("lb1"), &ClusterKey::from_bytes([1; 32]), &[])
+                .unwrap_or_else(|e| panic!("{e:#}\n{text}"));
         let shared = &loaded.config.shared;
         assert!(shared.two_nodes && loaded.warnings.is_none(), "{:?}", loaded.config.warnings);
         assert_eq!(shared.fence_devices[1].parameters["ip"], "10.9.0.2");
@@ -271,7 +272,8 @@ mod tests {
         let mut draft = draft();
         draft.nodes[1].interfaces = vec!["eth0\"]\n[[group]]\nname = \"x".into()];
         let text = draft.text("lb1", &draft.invitees());
-        let error = config::check_text(Path::new("baton.toml"), &text, Some("lb1"), &ClusterKey::from_bytes([1; 32]));
+        let error =
+            config::check_text(Path::new("baton.toml"), &text, Some("lb1"), &ClusterKey::from_bytes([1; 32]), &[]);
         let error = format!("{:#}", error.err().unwrap());
         assert!(error.contains("invalid interface name") && !error.contains("invalid TOML"), "{error}");
     }

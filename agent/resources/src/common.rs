@@ -48,30 +48,6 @@ impl PeerNodes {
         let only = || self.0.keys().next().filter(|_| self.0.len() == 1);
         addresses.find_map(of).or_else(only).copied()
     }
-
-    /// Returns the local group that uses a DRBD resource, and the node with the given peer address.
-    ///
-    /// # Errors
-    /// Returns a message if there is no such group or node.
-    pub fn find_drbd_peer(
-        shared: &ClusterConfig,
-        me: VoterId,
-        resource: &str,
-        peer: Option<IpAddr>,
-    ) -> Result<(GroupId, VoterId), String> {
-        let group = shared.groups.values().find(|group| group.nodes.contains(&me) && group.has_drbd(resource));
-        let group = group.ok_or_else(|| {
-            let name = resource.escape_debug();
-            format!(
-                "no group on {} uses the DRBD resource \"{name}\"; check the resources with `kind = \"drbd\"`",
-                shared.name_of(me)
-            )
-        })?;
-        let replica = Self::of(shared, me, group).by_address(peer);
-        let replica =
-            replica.ok_or_else(|| format!("no other node of group {} has the DRBD peer address {peer:?}", group.id))?;
-        Ok((group.id.clone(), replica))
-    }
 }
 
 /// The identity and settings of a resource, independent of its kind.

@@ -1,34 +1,23 @@
 //! The resources that a group runs, and the fences that protect their storage.
 //!
 //! Every resource implements [`Resource`], and one further trait for each of its [`Capabilities`].
+//! The kinds and their registry are in `kinds/`, and are re-exported here.
 
 mod block_device;
 mod blocking_calls;
 mod capabilities;
-pub mod check;
 pub mod command_runner;
 pub mod common;
-pub mod drbd;
 pub mod error;
 pub mod event;
 mod everywhere;
-pub mod factory;
 pub mod fencing;
-pub mod filesystem;
-pub mod haproxy;
+mod finding;
 pub mod isolation;
-pub mod libvirt;
-pub mod lvm;
-pub mod lxc;
-pub mod ocf;
+mod kinds;
 pub mod output;
-pub mod process;
-pub mod rbd;
 pub mod requirements;
 mod resource;
-pub mod script;
-pub mod systemd;
-pub mod vip;
 
 pub use capabilities::{
     Announced, Capabilities, Drainable, EXPORT_BYTES_MAX, Migratable, Milestones, NetworkAware, Promotable, ReloadStep,
@@ -37,8 +26,9 @@ pub use capabilities::{
 pub use common::{PeerNode, PeerNodes, ResourceInfo};
 pub use error::{Operation, ResourceError};
 pub use event::{HealthEvent, Notifier, ResourceEvent};
-pub use factory::Build;
+pub use finding::{Finding, Verdict};
 pub use isolation::Isolate;
+pub use kinds::*;
 pub use resource::{Context, Health, Readiness, Resource, Timeouts, Work};
 
 #[cfg(test)]

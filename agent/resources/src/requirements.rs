@@ -1,18 +1,16 @@
-//! Checks that this machine has the programs, users, files and interfaces that the configuration names.
+//! Checks that this machine has the executables, users, files and interfaces that the configuration
+//! names.
 
 use std::{
     fs::{self, File},
     io::Read as _,
     os::unix::fs::PermissionsExt as _,
-    path::Path,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
-use crate::{check::tls, drbd, fencing::device::metadata, haproxy, libvirt, lvm, lxc, rbd, systemd::SYSTEMCTL};
-use baton_config::{
-    AlertReceiver, Config, Fence, Group, Kind,
-    kinds::{Check, Probe, Ready, Tls},
-};
+use crate::{Kind, check::tls, fencing::device::metadata, kinds, systemd::SYSTEMCTL};
+use baton_config::{AlertReceiver, Config, Fence, Group};
 use baton_host::process::{self, Account};
 use baton_netlink::{RequestSocket, link};
 
@@ -22,19 +20,20 @@ const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Something that the configuration needs on a node.
 #[derive(Debug)]
-enum Requirement {
-    Executable(String),
+pub enum Requirement {
+    Executable(PathBuf),
     /// A user, and optionally a group.
     Account(String, Option<String>),
-    File(String),
-    Directory(String),
-    MountPoint(String),
-    Certificates(String),
+    File(PathBuf),
+    Directory(PathBuf),
+    MountPoint(PathBuf),
+    Certificates(PathBuf),
     Interface(String),
+    /// A systemd unit.
     Unit(String),
 }
 
-/// Describes everything that is missing on this machine, and would make a start or a failover fail here.
+/// Describes everything that is missing on this machine and would make a start or a failover fail.
 pub fn missing(config: &Config) -> Vec<String> {
     let mut found = metadata::missing_requirements(config);
     for alert in &config.this.alerts {
@@ -42,25 +41,27 @@ pub fn missing(config: &Config) -> Vec<String> {
             found.extend(tls::read_certificates(file).err().map(|problem| format!("alert `ca_file`: {problem}")));
         }
         if let AlertReceiver::Command { words: argv, user } = &alert.receiver {
-            let problems = of_command(argv, user.as_ref()).into_iter().filter_map(|need| need.problem());
+            let problems = Requirement::command(argv, user.as_ref()).into_iter().filter_map(|need| need.problem());
             found.extend(problems.map(|problem| format!("alert command: {problem}")));
         }
     }
     for group in local_groups(config) {
-        let resources = group.resources.iter().map(|resource| (&resource.name, of_kind(&resource.kind)));
-        let tracks = group.tracks.iter().map(|track| (&track.name, of_check(&track.check)));
-        let notifies = group.notifies.iter().map(|n| (&n.name, of_command(&n.command, n.user.as_ref())));
+        let resources = group.resources.iter().map(|resource| {
+            (&resource.name, kinds::lookup(&resource.kind).map(Kind::requirements).unwrap_or_default())
+        });
+        let tracks = group.tracks.iter().map(|track| (&track.name, track.check.requirements()));
+        let notifies = group.notifies.iter().map(|n| (&n.name, Requirement::command(&n.command, n.user.as_ref())));
         for (name, needs) in resources.chain(tracks).chain(notifies) {
             let problems =
                 needs.iter().filter(|need| !is_on_own_storage(config, need)).filter_map(Requirement::problem);
             found.extend(problems.map(|problem| format!("{}/{name}: {problem}", group.id)));
         }
-        found.extend(haproxy::problems(config, group));
+        found.extend(kinds::section_problems(config, group));
     }
     found
 }
 
-/// Warnings about this machine's watchdog, if a group relies on it.
+/// Returns warnings about this machine's watchdog, if a group relies on it.
 pub fn watchdog_warnings(config: &Config) -> Vec<String> {
     let groups = local_groups(config).filter(|group| group.fence.contains(&Fence::Watchdog));
     groups
@@ -72,21 +73,22 @@ fn local_groups(config: &Config) -> impl Iterator<Item = &Group> {
     config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id))
 }
 
-/// Whether a path exists only once a group has mounted its filesystem.
+/// Returns whether a path exists only once a group has mounted its filesystem.
 fn is_on_own_storage(config: &Config, need: &Requirement) -> bool {
     let path = match need {
         Requirement::Executable(path)
         | Requirement::File(path)
         | Requirement::Directory(path)
-        | Requirement::Certificates(path) => Path::new(path),
-        Requirement::MountPoint(path) => Path::new(path).parent().unwrap_or(Path::new("")),
+        | Requirement::Certificates(path) => path,
+        Requirement::MountPoint(path) => path.parent().unwrap_or(Path::new("")),
         Requirement::Account(..) | Requirement::Interface(_) | Requirement::Unit(_) => return false,
     };
     let mut resources = local_groups(config).flat_map(|group| &group.resources);
-    resources.any(|resource| matches!(&resource.kind, Kind::Filesystem(fs) if path.starts_with(&fs.mount)))
+    resources
+        .any(|resource| resource.kind.properties().mount_point.as_ref().is_some_and(|mount| path.starts_with(mount)))
 }
 
-/// What speaks against the watchdog of this machine as a fence.
+/// Returns the reasons why this machine's watchdog is unsuitable for fencing.
 fn watchdog_problems(device: &Path) -> impl Iterator<Item = String> {
     let shown = device.display();
     let file_contains = |path: &str, word: &str| fs::read_to_string(path).is_ok_and(|text| text.contains(word));
@@ -103,78 +105,26 @@ fn watchdog_problems(device: &Path) -> impl Iterator<Item = String> {
     [is_virtual, unstoppable].into_iter().flatten()
 }
 
-fn text(path: &Path) -> String {
-    path.display().to_string()
-}
-
-fn of_command(argv: &[String], user: Option<&String>) -> Vec<Requirement> {
-    let program = argv.first().cloned().map(Requirement::Executable);
-    program.into_iter().chain(user.map(|user| Requirement::Account(user.clone(), None))).collect()
-}
-
-fn of_check(check: &Check) -> Vec<Requirement> {
-    match &check.probe {
-        Probe::Command(argv) => of_command(argv, check.user.as_ref()),
-        Probe::Link(name) => vec![Requirement::Interface(name.clone())],
-        Probe::Http(http) => match &http.tls {
-            Some(Tls::CaFile(file)) => vec![Requirement::Certificates(text(file))],
-            _ => Vec::new(),
-        },
-        // The absence of these is a result of the check.
-        Probe::Ping(_) | Probe::Tcp(_) | Probe::Process(_) | Probe::File(_) => Vec::new(),
-    }
-}
-
-fn of_kind(kind: &Kind) -> Vec<Requirement> {
-    let tool = |path: &str| Requirement::Executable(path.to_owned());
-    let with_file = |path: &str, file: Option<&Path>| {
-        [tool(path)].into_iter().chain(file.map(text).map(Requirement::File)).collect()
-    };
-    match kind {
-        Kind::Script(script) => of_command(&script.command, None),
-        Kind::Check(check) => of_check(check),
-        Kind::Process(process) => {
-            let mut needs = of_command(&process.command, None);
-            if let Some(Ready::Command(argv)) = &process.ready {
-                needs.extend(of_command(argv, None));
-            }
-            if process.user.is_some() || process.group.is_some() {
-                needs.push(Requirement::Account(
-                    process.user.clone().unwrap_or_else(|| "root".to_owned()),
-                    process.group.clone(),
-                ));
-            }
-            let directories =
-                [process.directory.as_path()].into_iter().chain(process.log.as_deref().and_then(Path::parent));
-            // An earlier resource may create what is below /run.
-            needs.extend(directories.filter(|path| !path.starts_with("/run")).map(text).map(Requirement::Directory));
-            needs
-        }
-        Kind::Systemd(systemd) => vec![Requirement::Unit(systemd.unit.clone())],
-        Kind::Filesystem(fs) => (!fs.create).then(|| Requirement::MountPoint(text(&fs.mount))).into_iter().collect(),
-        Kind::Ocf(ocf) => vec![Requirement::Executable(text(&ocf.path()))],
-        Kind::Drbd(_) => vec![tool(drbd::DRBDADM)],
-        Kind::Lvm(_) => vec![tool(lvm::tools::LVM)],
-        Kind::Rbd(image) => with_file(rbd::tool::TOOL, Some(&image.keyring)),
-        Kind::Libvirt(guest) => with_file(libvirt::virsh::VIRSH, guest.definition.as_deref()),
-        Kind::Lxc(container) => with_file(&format!("{}/lxc-start", lxc::tools::BIN_DIR), container.config.as_deref()),
-    }
-}
-
 impl Requirement {
-    /// Why the need is not met, and what to do.
+    /// Returns the requirements of a command that runs as `user`.
+    pub fn command(argv: &[String], user: Option<&String>) -> Vec<Self> {
+        let executable = argv.first().map(|path| Self::Executable(path.into()));
+        executable.into_iter().chain(user.map(|user| Self::Account(user.clone(), None))).collect()
+    }
+
+    /// Describes why the requirement is not met, and how to fix that.
     fn problem(&self) -> Option<String> {
         match self {
             Self::Executable(path) => {
-                cannot_run(Path::new(path)).map(|why| format!("{path} {why}; install it, or correct the path"))
+                cannot_run(path).map(|why| format!("{} {why}; install it, or correct the path", path.display()))
             }
             Self::Account(user, group) => Account::find(user, group.as_deref())
                 .err()
                 .map(|error| format!("{error}; create it, or correct the name")),
-            Self::File(path) => File::open(path).err().map(|error| format!("cannot read {path}: {error}")),
-            Self::Directory(path) | Self::MountPoint(path) => (!Path::new(path).is_dir())
-                .then(|| format!("the directory {path} does not exist; create it, or correct the path")),
-            Self::Certificates(path) => tls::read_certificates(Path::new(path)).err(),
+            Self::File(path) => File::open(path).err().map(|error| format!("cannot read {}: {error}", path.display())),
+            Self::Directory(path) | Self::MountPoint(path) => (!path.is_dir())
+                .then(|| format!("the directory {} does not exist; create it, or correct the path", path.display())),
+            Self::Certificates(path) => tls::read_certificates(path).err(),
             Self::Interface(name) => {
                 let found = RequestSocket::open().and_then(|mut socket| link::by_name(&mut socket, name));
                 found.is_err().then(|| format!("the interface {name} does not exist; create it, or correct the name"))
@@ -196,7 +146,7 @@ impl Requirement {
     }
 }
 
-/// Why a program cannot be executed here.
+/// Describes why a file cannot be executed on this machine.
 fn cannot_run(program: &Path) -> Option<String> {
     not_executable(program).or_else(|| {
         let mut start = Vec::new();

@@ -117,7 +117,11 @@ impl Reloader {
     /// After any error the caller falls back to a restart, which reports what the operator must fix.
     async fn apply_in_process(&self) -> Result<String, RequestError> {
         let (old, (file, name)) = (self.store.config(), self.source.clone());
-        let load = move || baton_config::load(&file, name.as_deref()).ok().map(|loaded| Arc::new(loaded.config));
+        let load = move || {
+            baton_config::load(&file, name.as_deref(), baton_resources::KINDS)
+                .ok()
+                .map(|loaded| Arc::new(loaded.config))
+        };
         let loaded = spawn_blocking(load.clone()).await.ok().flatten();
         let new = loaded
             .filter(|new| self.executable.is_running() && reconfigure::is_possible(&old, new, self.is_privileged));

@@ -52,7 +52,7 @@ pub fn groups(config: &Config, has_gate: bool) -> Vec<GroupSettings> {
         failback_after: g.failback_delay_ns,
         // Without a gate, a node serves its VIPs until they are removed, so it must not release a group before that.
         exclusive_stop_timeout: g.stop_limit().or((!has_gate).then_some(0)),
-        migrates_live: g.resources.iter().any(|r| r.kind.migrates()),
+        migrates_live: g.resources.iter().any(|r| r.kind.properties().migrates),
         storage: g.fence.iter().any(|fence| fence.is_awaited()),
         disown_after: g
             .stop_limit()

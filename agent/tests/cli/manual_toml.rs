@@ -48,7 +48,7 @@ fn every_toml_block_is_valid() {
     for (path, page) in pages() {
         for block in blocks(&page) {
             checked += 1;
-            if let Err(errors) = baton_config::check_text(&path, &complete(block), None, &key) {
+            if let Err(errors) = baton_config::check_text(&path, &complete(block), None, &key, baton_resources::KINDS) {
                 failures.push(format!("{}:\n{block}{errors:?}", path.display()));
             }
         }

@@ -25,25 +25,32 @@ const SLOW: &[Suite] = &[
             "agent/cluster/src/storage_",
             "agent/cluster/src/transition/storage",
             "agent/netlink/src/drbd",
-            "agent/resources/src/drbd",
+            "agent/resources/src/kinds/drbd",
             "tests/src/vm/drbd",
         ],
     },
     Suite {
         tests: "storage::",
-        paths: &["agent/resources/src/lvm", "agent/resources/src/rbd", "agent/resources/src/fencing", "tests/src/vm"],
+        paths: &[
+            "agent/resources/src/kinds/lvm",
+            "agent/resources/src/kinds/rbd",
+            "agent/resources/src/fencing",
+            "tests/src/vm",
+        ],
     },
-    Suite {
-        tests: "ceph::",
-        paths: &["agent/resources/src/rbd", "agent/resources/src/fencing/rbd", "tests/src/ceph.rs"],
-    },
+    Suite { tests: "ceph::", paths: &["agent/resources/src/kinds/rbd", "tests/src/ceph.rs"] },
     Suite { tests: "guests::watchdog_resets_a_node", paths: &["agent/resources/src/fencing/watchdog"] },
-    Suite { tests: "guests::nfs_export", paths: &["agent/resources/src/filesystem"] },
+    Suite { tests: "guests::nfs_export", paths: &["agent/resources/src/kinds/filesystem"] },
     Suite { tests: "guests::", paths: &["agent-ebpf", "agent/kernel", "tests/src/vm"] },
-    Suite { tests: "services::patroni::", paths: &["agent/resources/src/check", "agent/cluster/src/transition"] },
+    Suite { tests: "services::patroni::", paths: &["agent/resources/src/kinds/check", "agent/cluster/src/transition"] },
     Suite {
         tests: "services::",
-        paths: &["agent/resources/src/process", "agent/resources/src/ocf", "agent/resources/src/filesystem", "config"],
+        paths: &[
+            "agent/resources/src/kinds/process",
+            "agent/resources/src/kinds/ocf",
+            "agent/resources/src/kinds/filesystem",
+            "config",
+        ],
     },
     Suite {
         tests: "chaos::",
@@ -63,15 +70,18 @@ const SLOW: &[Suite] = &[
     },
     Suite {
         tests: "moves::systemd::",
-        paths: &["agent/resources/src/haproxy", "agent/resources/src/systemd", "config"],
+        paths: &["agent/resources/src/kinds/haproxy", "agent/resources/src/kinds/systemd", "config"],
     },
     Suite { tests: "moves::nat::", paths: &["agent-ebpf", "agent/kernel", "agent/netlink", "agent/src/drains"] },
     Suite { tests: "cluster::dashboard::", paths: &["agent/telemetry", "agent/src/observe", "config"] },
     Suite { tests: "demo::", paths: &["tests/src/bin/baton-demo"] },
     Suite { tests: "keepalived::", paths: &["tests/src/keepalived.rs"] },
     Suite { tests: "pacemaker::", paths: &["tests/src/pacemaker"] },
-    Suite { tests: "cluster::libvirt::", paths: &["agent/resources/src/libvirt", "agent/src/groups/isolator.rs"] },
-    Suite { tests: "cluster::containers::", paths: &["agent/resources/src/lxc", "agent/src/groups/isolator.rs"] },
+    Suite {
+        tests: "cluster::libvirt::",
+        paths: &["agent/resources/src/kinds/libvirt", "agent/src/groups/isolator.rs"],
+    },
+    Suite { tests: "cluster::containers::", paths: &["agent/resources/src/kinds/lxc", "agent/src/groups/isolator.rs"] },
     Suite { tests: "cluster::stacks::", paths: &["agent/src/executor", "agent/resources/src"] },
 ];
 
@@ -261,7 +271,10 @@ mod tests {
         let omits_drbd = |selection: Selection| selection.omitted().contains("drbd::");
         let changed = |file: &str| Selection::Changed(vec![file.to_owned()]);
         assert!(omits_drbd(Selection::Fixed) && omits_drbd(changed("docs/reference/cli.md")));
-        assert!(!omits_drbd(changed("agent/resources/src/drbd/mod.rs")) && !omits_drbd(changed("tests/tests/drbd.rs")));
+        assert!(
+            !omits_drbd(changed("agent/resources/src/kinds/drbd/mod.rs"))
+                && !omits_drbd(changed("tests/tests/drbd.rs"))
+        );
         assert_eq!(Selection::All.omitted(), "nothing");
         assert_eq!(changed("docs/reference/cli.md").filter(), Selection::Fixed.filter());
     }

@@ -2,7 +2,6 @@
 
 use crate::{Backend, RequestError, resource_request::ResourceRequest, status::Liveness};
 use baton_cluster::ids::{GroupId, VoterId};
-use baton_config::HAPROXY;
 use baton_resources::ReloadStep;
 
 /// Stops at the first failure, so that a configuration which breaks a standby never reaches the owner.
@@ -14,7 +13,7 @@ pub(super) async fn on_all_nodes<B: Backend>(
     let (shared, status) = (&backend.config().shared, backend.status().await);
     let owner = status.group(&group.0).and_then(|group| shared.voter_named(group.owner.as_deref()?)).map(|v| v.id);
     let configured = shared.groups.get(group).ok_or_else(|| format!("unknown group {group}"))?;
-    let everywhere = resource == HAPROXY || configured.resources.iter().any(|r| r.name == resource && r.replicates());
+    let everywhere = configured.runs_on_standbys(resource);
     let standbys = configured.nodes.iter().copied().filter(|node| everywhere && Some(*node) != owner);
     let is_alive =
         |node: &VoterId| status.voters.iter().any(|voter| voter.id == *node && voter.liveness == Liveness::Alive);

@@ -169,7 +169,7 @@ fn invite_with_existing_config(args: &Args, file: &Path) -> Result<Invitation, C
     let text = config::read(file)?;
     // Validate first, so that no key is generated for an invalid file.
     let key = ClusterKey::random()?;
-    let candidate = config::check_text(file, &text, None, &key)?.config;
+    let candidate = config::check_text(file, &text, None, &key, baton_resources::KINDS)?.config;
     if args.describes_cluster() && !matches_existing_config(args, &candidate, &text) {
         return Err(CliError::Usage(format!(
             "{} already exists and was not changed. Run `baton cluster init` without the options that describe \
@@ -189,7 +189,7 @@ fn invite_with_existing_config(args: &Args, file: &Path) -> Result<Invitation, C
         drop(undisturbed);
         writeln!(io::stdout().lock(), "generated the cluster key {}", key_file.display())?;
     }
-    let config = config::load(file, None)?.config;
+    let config = config::load(file, None, baton_resources::KINDS)?.config;
     local_files::report_problems(file)?;
     let mut invitees = Invitees::from_config(&config.shared);
     invitees.exclude(&config.this.name);
@@ -247,7 +247,7 @@ fn invite_with_new_config(args: &Args, file: &Path) -> Result<Invitation, CliErr
     // options can be checked.
     let first = draft.nodes.first().map_or("", |node| &node.name);
     let candidate = with_local_section(&draft.text(first, invitees.all()), first, &args.own.settings);
-    let config = config::check_text(file, &candidate, None, &key)?.config;
+    let config = config::check_text(file, &candidate, None, &key, baton_resources::KINDS)?.config;
     let me = invitees.claim(&args.own.hello(file)?).map_err(|refusal| CliError::Usage(refusal.to_string()))?;
     invitees.exclude(&me);
     Ok(Invitation { me, port: config.shared.port, key, invitees, draft: Some(draft) })

@@ -70,7 +70,7 @@ pub(super) struct ClusterFiles {
 pub(super) fn validate(file: &Path, configuration: String, name: &str, key: &str) -> Result<ClusterFiles, CliError> {
     let parsed = ClusterKey::from_text(key)
         .map_err(|error| CliError::Failed(format!("the first member sent an invalid cluster key: {error}")))?;
-    let config = config::check_text(file, &configuration, Some(name), &parsed)?.config;
+    let config = config::check_text(file, &configuration, Some(name), &parsed, baton_resources::KINDS)?.config;
     let key_file = config::key_file_of(file, &configuration).unwrap_or_else(|| file.with_file_name("cluster.key"));
     // The key is serialized again, so that a peer cannot choose the contents of the file.
     Ok(ClusterFiles { key: parsed.to_text(), configuration, config, key_file })
@@ -128,7 +128,7 @@ pub(super) fn write(file: &Path, cluster_files: &ClusterFiles, force: bool) -> R
 /// Prints the problems that the fast checks of `baton check` and `baton doctor` find on this
 /// machine.
 pub(super) fn report_problems(file: &Path) -> Result<(), CliError> {
-    let loaded = config::load(file, None)?;
+    let loaded = config::load(file, None, baton_resources::KINDS)?;
     if let Some(warnings) = &loaded.warnings {
         eprint!("{}", warnings.render(stderr_has_color()));
     }

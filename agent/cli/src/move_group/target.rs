@@ -64,7 +64,7 @@ pub(super) fn choose(client: &mut Client, file: &Path, name: &str) -> Result<Str
 /// Simulates the owner's failure with the placement code, which also considers the groups that move with this one.
 /// Returns `None` if the configuration file is unreadable or describes another cluster.
 fn planned(status: &StatusReport, file: &Path, group: &str, owner: &str) -> Option<String> {
-    let loaded = config::load(file, Some(&status.node)).ok()?;
+    let loaded = config::load(file, Some(&status.node), baton_resources::KINDS).ok()?;
     let shared = &loaded.config.shared;
     if shared.name != status.cluster {
         return None;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use serde::Serialize;
 
-use crate::kinds::{Kind, Scope};
+use crate::{CheckScope, kind::ResourceKind};
 use baton_cluster::ids::{Nanos, VoterId};
 
 /// One `[[group.resource]]` section.
@@ -12,7 +12,7 @@ use baton_cluster::ids::{Nanos, VoterId};
 pub struct Resource {
     /// The name, which is unique within the group.
     pub name: String,
-    pub kind: Kind,
+    pub kind: ResourceKind,
     /// What must run before this resource: names of the group's resources, "haproxy", or
     /// [`crate::ADDRESSES`].
     pub requires: Vec<String>,
@@ -33,29 +33,29 @@ impl Resource {
     /// Returns what the resource holds on a machine while its group runs there. A resource that
     /// runs everywhere is never stopped, so it counts as holding nothing.
     pub fn holds(&self) -> Option<String> {
-        self.kind.holds().filter(|_| !self.everywhere)
+        self.kind.properties().holds.clone().filter(|_| !self.everywhere)
     }
 
     /// Returns whether the resource only observes, and runs nothing.
     pub fn is_health_check(&self) -> bool {
-        matches!(self.kind, Kind::Check(_))
+        self.kind.properties().check.is_some()
     }
 
     /// Returns whether the resource is a health check whose group follows the one node where it
     /// passes.
     pub fn follows_primary(&self) -> bool {
-        matches!(&self.kind, Kind::Check(check) if check.scope == Scope::Primary)
+        self.kind.properties().check.as_ref().is_some_and(|check| check.scope == CheckScope::Primary)
     }
 
     /// Returns whether the resource also runs on the standbys.
     pub fn replicates(&self) -> bool {
-        self.everywhere || self.kind.keys().replicates()
+        self.everywhere || self.kind.properties().replicates
     }
 
     /// Returns whether the resource must stop on one node before it starts on another. A check runs
     /// nothing, so it need not.
     pub(super) fn must_not_run_twice(&self) -> bool {
-        !self.everywhere && !matches!(self.kind, Kind::Check(_))
+        !self.everywhere && !self.is_health_check()
     }
 }
 

@@ -35,7 +35,9 @@ fn import(dir: &TempDir) -> (Value, String, Vec<String>) {
     let sources: Vec<Source> = [("lb1", "a.conf"), ("lb2", "b.conf")].into_iter().filter(there).map(source).collect();
     let imported = super::import(&sources, &options()).expect("a configuration");
     let key = baton_config::ClusterKey::from_bytes([1; 32]);
-    if let Err(diagnostics) = baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("lb1"), &key) {
+    if let Err(diagnostics) =
+        baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("lb1"), &key, baton_resources::KINDS)
+    {
         panic!("{diagnostics:#}\n{}", imported.toml);
     }
     let value: toml::Table = imported.toml.parse().expect("TOML");

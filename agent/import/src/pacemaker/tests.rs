@@ -47,7 +47,9 @@ fn import_with(text: &str, nodes: &[&str]) -> Result<(Value, Imported), String> 
 fn groups(text: &str) -> (Value, String) {
     let (config, imported) = import_with(text, &["a=10.99.0.1", "b=10.99.0.2"]).expect("a configuration");
     let key = baton_config::ClusterKey::from_bytes([1; 32]);
-    if let Err(diagnostics) = baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("a"), &key) {
+    if let Err(diagnostics) =
+        baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("a"), &key, baton_resources::KINDS)
+    {
         panic!("{diagnostics:#}\n{}", imported.toml);
     }
     (config["group"].clone(), imported.report.render())
@@ -155,7 +157,9 @@ fn two_nodes_with_fence_devices_need_no_arbiter() {
     let nodes = ["a=10.0.0.1", "b=10.0.0.2"].map(|m| m.parse().expect("a machine")).into();
     let imported = super::import(&path, &ImportOptions { nodes, ..ImportOptions::default() }).expect("a configuration");
     let key = baton_config::ClusterKey::from_bytes([1; 32]);
-    if let Err(diagnostics) = baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("a"), &key) {
+    if let Err(diagnostics) =
+        baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("a"), &key, baton_resources::KINDS)
+    {
         panic!("{diagnostics:#}\n{}", imported.toml);
     }
     let config: toml::Table = imported.toml.parse().expect("TOML");

@@ -4,7 +4,6 @@ use std::{fs, path::Path};
 
 use super::*;
 use crate::{common::tests::*, script::Script};
-use baton_config::kinds;
 
 const SERVICE: &str = r#"
 echo $1 >>calls
@@ -21,7 +20,10 @@ fn service(dir: &Path, required: bool) -> (Everywhere, Notifier) {
     let (common, mut reports) = (common(dir, "web"), None);
     let resource = Everywhere::new(&common, required, &Notifier::new(drop), |notifier| {
         reports = Some(notifier.clone());
-        Box::new(Script::new(&common, kinds::Script { command, environment: Default::default(), reload: false }))
+        Box::new(Script::new(
+            &common,
+            crate::script::config::Script { command, environment: Default::default(), reload: false },
+        ))
     });
     (resource, reports.unwrap())
 }

@@ -2,8 +2,8 @@
 
 use std::{fs, time::Duration};
 
-use baton_config::kinds::Busy;
 use baton_resources::Resource as _;
+use baton_resources::filesystem::config::Busy;
 
 use crate::lab::{context, isolated, run, text, until};
 

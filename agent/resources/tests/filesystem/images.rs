@@ -3,7 +3,7 @@
 
 use std::{fs, path::Path, thread};
 
-use baton_config::kinds::{self, Driver};
+use baton_resources::rbd::config::{self, Driver};
 use baton_resources::{Health, Notifier, Resource as _, rbd::Rbd};
 
 use crate::lab::{Lab, TIMEOUT, context, isolated, run, until};
@@ -31,7 +31,7 @@ fn mapped(lab: &Lab) -> Rbd {
     ] {
         fs::write(Path::new(DEVICE).join(file), format!("{text}\n")).unwrap();
     }
-    let spec = kinds::Rbd {
+    let spec = config::Rbd {
         driver: Driver::Kernel,
         monitors: vec!["192.0.2.1:3300".parse().unwrap()],
         user: "baton".to_owned(),

@@ -10,7 +10,7 @@ use std::{
 };
 
 use baton_cluster::ids::GroupId;
-use baton_config::kinds::{self, Busy, Fsck};
+use baton_resources::filesystem::config::{self, Busy, Fsck};
 use baton_resources::{Context, Health, PeerNodes, Resource, ResourceInfo, filesystem::Filesystem};
 
 use crate::resource_support::{self, Harness, timeouts};
@@ -64,8 +64,8 @@ impl Lab {
     }
 
     /// Returns a filesystem configuration that mounts on "srv" in the temporary directory.
-    pub fn spec(&self, device: &Path, fs_type: &str) -> kinds::Filesystem {
-        kinds::Filesystem {
+    pub fn spec(&self, device: &Path, fs_type: &str) -> config::Filesystem {
+        config::Filesystem {
             device: text(device).to_owned(),
             mount: self.path("srv"),
             fs_type: fs_type.to_owned(),
@@ -93,12 +93,12 @@ impl Lab {
         }
     }
 
-    pub fn resource_with_timeout(&self, spec: &kinds::Filesystem, limit: Duration) -> Filesystem {
+    pub fn resource_with_timeout(&self, spec: &config::Filesystem, limit: Duration) -> Filesystem {
         Filesystem::new(&self.common(limit), spec)
     }
 
     /// Creates the resource with a generous timeout.
-    pub fn resource(&self, spec: &kinds::Filesystem) -> Filesystem {
+    pub fn resource(&self, spec: &config::Filesystem) -> Filesystem {
         self.resource_with_timeout(spec, TIMEOUT)
     }
 

@@ -2,7 +2,7 @@
 
 use std::{fs, time::Duration};
 
-use baton_config::kinds::Fsck;
+use baton_resources::filesystem::config::Fsck;
 use baton_resources::{Health, Resource as _};
 
 use crate::lab::{TIMEOUT, context, isolated, output, run, text};

@@ -8,7 +8,7 @@ use rustix::mount::{UnmountFlags, unmount};
 use crate::lab::{Lab, context, isolated, run, text, until};
 
 /// Asserts that a start fails with a message that contains all of these strings.
-fn assert_start_fails(lab: &Lab, spec: &baton_config::kinds::Filesystem, expected: &[&str]) {
+fn assert_start_fails(lab: &Lab, spec: &baton_resources::filesystem::config::Filesystem, expected: &[&str]) {
     let error = lab.start_error(&mut lab.resource_with_timeout(spec, Duration::from_secs(5)));
     for expected in expected {
         assert!(error.contains(expected), "no \"{expected}\" in {error}");

@@ -3,7 +3,7 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use baton_config::kinds::{self, Mark};
+use baton_resources::lvm::config::{self, Mark};
 use baton_resources::{Health, Resource as _, lvm::Lvm};
 
 use crate::lab::{Lab, TIMEOUT, context, isolated, run};
@@ -39,8 +39,8 @@ fn device(number: u32, name: &str, holders: &[&str]) {
     }
 }
 
-fn spec(volumes: &[&str]) -> kinds::Lvm {
-    kinds::Lvm {
+fn spec(volumes: &[&str]) -> config::Lvm {
+    config::Lvm {
         vg: "store".to_owned(),
         volumes: volumes.iter().map(|volume| (*volume).to_owned()).collect(),
         mark: Mark::SystemId,
@@ -75,7 +75,7 @@ esac"#
             assert!(!Path::new("/sys/block/dm-0").exists());
         }
         // If the other volume belongs to the same group, its own stop removes the pool later.
-        let with_backup = kinds::Lvm { sibling_volumes: vec!["backup".to_owned()], ..spec(&["db"]) };
+        let with_backup = config::Lvm { sibling_volumes: vec!["backup".to_owned()], ..spec(&["db"]) };
         lab.complete(Lvm::new(&lab.common(TIMEOUT), &with_backup).stop(&context())).unwrap();
         for gone in ["/sys/block/dm-1", "/sys/block/dm-2"] {
             fs::remove_dir_all(gone).unwrap();

@@ -96,7 +96,7 @@ fn advised_times_apply_unless_configured() {
         let mut resource = lab.resource(&spec);
         lab.complete(resource.start_standby()).unwrap();
         assert_eq!(resource.timeouts().start, crate::lab::TIMEOUT, "a configured timeout takes precedence");
-        spec.given = baton_config::kinds::ExplicitTimes::default();
+        spec.given = baton_resources::ocf::config::ExplicitTimes::default();
         let mut resource = lab.resource(&spec);
         lab.complete(resource.start_standby()).unwrap();
         let times = resource.timeouts();

@@ -3,7 +3,7 @@
 use std::{fs, ops::Deref, os::unix::fs::PermissionsExt as _, path::PathBuf, time::Duration};
 
 use baton_cluster::ids::GroupId;
-use baton_config::kinds::{self, ExplicitTimes, OCF_ROOT, OcfRole};
+use baton_resources::ocf::config::{self, ExplicitTimes, OCF_ROOT, OcfRole};
 use baton_resources::{
     Capabilities as _, Context, Notifier, PeerNodes, Promotable as _, Resource as _, ResourceInfo, ocf::Ocf,
 };
@@ -40,8 +40,8 @@ impl Lab {
     }
 
     /// Returns the configuration for one of the installed agents.
-    pub fn spec(&self, agent: &str, parameters: &[(&str, &str)]) -> kinds::Ocf {
-        kinds::Ocf {
+    pub fn spec(&self, agent: &str, parameters: &[(&str, &str)]) -> config::Ocf {
+        config::Ocf {
             provider: "heartbeat".into(),
             agent: agent.into(),
             ocf_root: OCF_ROOT.into(),
@@ -54,7 +54,7 @@ impl Lab {
 
     /// Writes an agent that runs `body` before each action. `$1` is the action, and the file
     /// `$STATE` exists while the resource runs.
-    pub fn broken(&self, body: &str) -> kinds::Ocf {
+    pub fn broken(&self, body: &str) -> config::Ocf {
         let path = self.path("resource.d/test/Broken");
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         let script = format!(
@@ -68,7 +68,7 @@ impl Lab {
         );
         fs::write(&path, script).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
-        kinds::Ocf {
+        config::Ocf {
             provider: "test".into(),
             agent: "Broken".into(),
             ocf_root: self.bench.dir.path().to_owned(),
@@ -76,7 +76,7 @@ impl Lab {
         }
     }
 
-    pub fn resource_with_timeout(&self, spec: &kinds::Ocf, limit: Duration) -> Ocf {
+    pub fn resource_with_timeout(&self, spec: &config::Ocf, limit: Duration) -> Ocf {
         let common = ResourceInfo {
             group: GroupId::new("net"),
             name: "agent".into(),
@@ -92,7 +92,7 @@ impl Lab {
         Ocf::new(&common, spec, &Notifier::new(drop))
     }
 
-    pub fn resource(&self, spec: &kinds::Ocf) -> Ocf {
+    pub fn resource(&self, spec: &config::Ocf) -> Ocf {
         self.resource_with_timeout(spec, TIMEOUT)
     }
 

@@ -2,7 +2,7 @@
 
 use std::{fs, time::Duration};
 
-use baton_config::kinds::OcfRole;
+use baton_resources::ocf::config::OcfRole;
 use baton_resources::{Capabilities as _, Health, Promotable as _, Readiness, Resource as _, Standby as _};
 
 use crate::lab::{assert_contains, context, isolated, output, text, until};

@@ -189,9 +189,8 @@ fn tls_server(dir: &Path, address: &str) -> Server {
     assert!(output.status.success(), "{output:?}");
     let certificate = CertificateDer::from_pem_file(dir.join("am.pem")).unwrap();
     let key = PrivateKeyDer::from_pem_file(dir.join("am.key")).unwrap();
-    let provider = Arc::clone(
-        baton_resources::check::tls::client_config(&config::kinds::Tls::Unverified).unwrap().crypto_provider(),
-    );
+    let provider =
+        Arc::clone(baton_resources::check::tls::client_config(&config::Tls::Unverified).unwrap().crypto_provider());
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     let config = builder.with_no_client_auth().with_single_cert(vec![certificate], key).unwrap();
     Server::start(&[200], None, Some(Arc::new(config)))

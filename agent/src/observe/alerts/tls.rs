@@ -13,7 +13,7 @@ use ureq::{
     },
 };
 
-use baton_config::kinds::Tls;
+use baton_config::Tls;
 use baton_resources::check::tls::client_config;
 
 /// Performs the TLS handshake on connections to `https` URLs, and leaves other connections unchanged.

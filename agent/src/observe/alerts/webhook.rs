@@ -20,7 +20,7 @@ use ureq::{
 };
 
 use super::{Message, SEND_TIMEOUT, nanos, tls::TlsConnector, wall_now};
-use baton_config::kinds::Tls;
+use baton_config::Tls;
 
 /// A message whose timestamps were off by more than this is sent again with corrected ones.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);

@@ -25,10 +25,10 @@ use baton_cluster::{
     timing::Timing,
 };
 use baton_config::{
-    AddressScope, ClusterConfig, ClusterKey, Config, Drbd, FailurePolicy, Group, Hook, Kind, Link, OnConflict,
-    Resource, Script, Vip, Voter,
+    AddressScope, ClusterConfig, ClusterKey, Config, FailurePolicy, Group, Hook, Link, OnConflict, Resource,
+    ResourceKind, Vip, Voter,
 };
-use baton_resources::ocf::peers::Peers;
+use baton_resources::{drbd::config::Drbd, ocf::peers::Peers, script::config::Script};
 use baton_telemetry::{
     history::History,
     metrics::MetricsSnapshot,
@@ -241,7 +241,10 @@ impl Backend for FakeBackend {
 fn resource(name: &str) -> Resource {
     Resource {
         name: name.into(),
-        kind: Kind::Script(Script { command: vec!["/bin/true".into()], environment: BTreeMap::new(), reload: false }),
+        kind: ResourceKind::new(
+            "script",
+            Script { command: vec!["/bin/true".into()], environment: BTreeMap::new(), reload: false },
+        ),
         requires: Vec::new(),
         on_failure: FailurePolicy::Restart,
         start_timeout_ns: 1_000_000_000,
@@ -273,7 +276,8 @@ fn run() -> GroupRun {
 
 fn config() -> Config {
     let (example, key) = (include_str!("../../../../config/lb-pair.toml"), ClusterKey::from_bytes([7; 32]));
-    let loaded = baton_config::check_text("baton.toml".as_ref(), example, Some("lb1"), &key).unwrap();
+    let loaded =
+        baton_config::check_text("baton.toml".as_ref(), example, Some("lb1"), &key, baton_resources::KINDS).unwrap();
     Config { shared: shared(), ..loaded.config }
 }
 
@@ -320,7 +324,7 @@ fn shared() -> ClusterConfig {
         haproxies: Vec::new(),
         fence: Vec::new(),
         resources: vec![
-            Resource { kind: Kind::Drbd(Drbd { resource: "r0".into() }), ..resource("data") },
+            Resource { kind: ResourceKind::new("drbd", Drbd { resource: "r0".into() }), ..resource("data") },
             resource("daemon"),
         ],
         migration_threshold: 3,

@@ -13,8 +13,8 @@ use baton_cluster::{
     entry::Writer,
     ids::{GroupId, VoterId},
 };
-use baton_config::kinds;
 use baton_netlink::drbd::{Drbd as Kernel, state::Role};
+use baton_resources::drbd::config;
 use baton_resources::fencing::Target;
 use baton_resources::{
     Context, Notifier, Operation, PeerNodes, Promotable as _, Readiness, Replicated as _, Resource, ResourceInfo,
@@ -43,7 +43,7 @@ pub fn serve(resource: &str) -> Result<()> {
         data_dir: Path::new("/var/lib/baton").to_owned(),
         realtime: false,
     };
-    let spec = kinds::Drbd { resource: resource.to_owned() };
+    let spec = config::Drbd { resource: resource.to_owned() };
     let notifier = Notifier::new(|event| println!("event {:?}", event.kind));
     let mut drbd = Drbd::new(&common, spec, &notifier);
     remote_resource::serve(async |line: &str| execute(&mut drbd, resource, line).await)

@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 
 use anyhow::{Result, bail};
 use baton_cluster::ids::GroupId;
-use baton_config::kinds::{self, Busy, Fsck};
+use baton_resources::filesystem::config::{self, Busy, Fsck};
 use baton_resources::{Context, Operation, PeerNodes, Resource, ResourceInfo, Timeouts, Work, filesystem::Filesystem};
 
 use super::MOUNT;
@@ -29,7 +29,7 @@ pub fn serve(device: &str) -> Result<()> {
         data_dir: Path::new("/var/lib/baton").to_owned(),
         realtime: false,
     };
-    let spec = kinds::Filesystem {
+    let spec = config::Filesystem {
         device: device.to_owned(),
         mount: MOUNT.into(),
         fs_type: "nfs4".to_owned(),

@@ -1,0 +1,79 @@
+//! The keys of `[cluster]` that decide when one node of a pair fences the other.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use serde::Serialize;
+
+use crate::{
+    model::Group,
+    parse::{diagnostic::Diagnostics, raw::RawCluster, values::check_duration},
+};
+use baton_cluster::ids::{GroupId, MILLISECOND, Nanos};
+
+const SECOND: Nanos = 1_000 * MILLISECOND;
+const TARGETS_MAX: usize = 16;
+
+/// The fencing settings of a two-node cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct PairFencing {
+    /// `fence_delay`: the head start of the node that fences first.
+    pub delay_ns: Nanos,
+    /// `stall_tolerance`: the longest stall for which a node is not fenced.
+    pub stall_tolerance_ns: Nanos,
+    /// `probe_targets`: hosts on the clients' side. If the list is empty, the gateways are probed.
+    pub probe_targets: Vec<IpAddr>,
+}
+
+impl Default for PairFencing {
+    fn default() -> Self {
+        // The delay allows 10 s for the device and 2 s for its agent.
+        Self { delay_ns: 12 * SECOND, stall_tolerance_ns: SECOND, probe_targets: Vec::new() }
+    }
+}
+
+impl PairFencing {
+    pub(crate) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+pub(crate) fn check(raw: &RawCluster, groups: &BTreeMap<GroupId, Group>, m: &mut Diagnostics<'_>) -> PairFencing {
+    let mut fencing = PairFencing::default();
+    if let Some(delay) =
+        raw.fence_delay.as_ref().and_then(|t| check_duration(t, "fence_delay", (SECOND, 600 * SECOND), m))
+    {
+        fencing.delay_ns = delay;
+    }
+    if let Some(given) = &raw.stall_tolerance
+        && let Some(tolerance) = check_duration(given, "stall_tolerance", (10 * MILLISECOND, 60 * SECOND), m)
+    {
+        fencing.stall_tolerance_ns = tolerance;
+        if tolerance < SECOND {
+            let help = "use at least \"1s\" unless neither machine ever stalls that long";
+            m.warning(&given.span, format!("a stall longer than {} powers off a healthy node", given.value), help);
+        }
+    }
+    let Some(targets) = &raw.probe_targets else { return fencing };
+    if targets.value.len() > TARGETS_MAX {
+        m.error(
+            &targets.span,
+            format!("there are more than {TARGETS_MAX} probe targets"),
+            "keep the most reliable ones",
+        );
+        return fencing;
+    }
+    let is_vip = |ip: &IpAddr| groups.values().flat_map(|group| &group.vips).any(|vip| vip.address == *ip);
+    for target in &targets.value {
+        match target.value.parse::<IpAddr>() {
+            Ok(ip) if !(ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || is_vip(&ip)) => {
+                fencing.probe_targets.push(ip);
+            }
+            _ => m.error(
+                &target.span,
+                format!("invalid probe target {:?}", target.value),
+                "use the IP address of a router or host on the clients' side that is not part of this cluster",
+            ),
+        }
+    }
+    fencing
+}

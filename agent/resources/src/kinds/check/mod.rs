@@ -1,0 +1,245 @@
+//! `kind = "check"`: a health check. A background task probes, and reports each change of state as [`HealthEvent::Checked`].
+//!
+//! The operations of the resource read the latest state, so a failover waits for a probe only if the check is not known to pass.
+
+pub mod config;
+// Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
+#[cfg(rustfmt)]
+mod config;
+
+mod http;
+mod local;
+pub mod ping;
+mod prober;
+mod state;
+#[cfg(test)]
+mod tests;
+pub mod tls;
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep, timeout_at},
+};
+
+use self::config::Scope;
+pub use self::{
+    prober::Prober,
+    state::{CheckState, RiseFall},
+};
+use crate::{
+    Capabilities, Context, Health, HealthEvent, Notifier, Operation, Readiness, Resource, ResourceError, ResourceInfo,
+    Standby, Timeouts, Work,
+    process::{INNER_TIMEOUT_PERCENT, percent_of},
+};
+
+/// A health check as a resource.
+#[derive(Debug)]
+pub struct Check {
+    label: String,
+    shared: Arc<CheckMonitor>,
+    /// The task that probes in the background.
+    task: Option<JoinHandle<()>>,
+}
+
+/// The state that the resource shares with its background task.
+#[derive(Debug)]
+struct CheckMonitor {
+    prober: Prober,
+    notifier: Notifier,
+    status: Mutex<Status>,
+}
+
+#[derive(Debug)]
+struct Status {
+    state: CheckState,
+    /// Whether the group runs on this node.
+    started: bool,
+}
+
+impl CheckMonitor {
+    fn status(&self) -> MutexGuard<'_, Status> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn set_state(&self, state: CheckState) {
+        let before = std::mem::replace(&mut self.status().state, state.clone());
+        if std::mem::discriminant(&before) != std::mem::discriminant(&state) {
+            self.notifier.report(self.prober.common.event(HealthEvent::Checked(state)));
+        }
+    }
+
+    /// Returns whether probes are needed. A check with group scope continues after a failure, to
+    /// detect when the node has recovered.
+    fn is_needed(&self) -> bool {
+        let status = self.status();
+        self.prober.spec.scope != Scope::Group || status.started || matches!(status.state, CheckState::Failing(_))
+    }
+
+    /// Returns the delay before the next probe.
+    fn probe_interval(&self, healthy: bool) -> Duration {
+        let Prober { common, spec, .. } = &self.prober;
+        let relaxed = common.monitor_interval.filter(|_| healthy && spec.has_monitor_interval);
+        relaxed.unwrap_or(Duration::from_nanos(spec.interval_ns))
+    }
+
+    async fn probe_while_needed(self: Arc<Self>) {
+        let (spec, state) = (&self.prober.spec, self.status().state.clone());
+        if state != CheckState::Pending {
+            sleep(self.probe_interval(state == CheckState::Passing)).await;
+        }
+        let mut counter = RiseFall::new(spec.rise, spec.fall, state);
+        while self.is_needed() {
+            let result = self.prober.probe().await.map_err(|reason| self.prober.describe_failure(spec.fall, &reason));
+            let succeeded = result.is_ok();
+            counter.record(result);
+            self.set_state(counter.state().clone());
+            sleep(self.probe_interval(succeeded && *counter.state() == CheckState::Passing)).await;
+        }
+    }
+
+    /// Probes until one succeeds or the start timeout is nearly over: the checked service may still be starting.
+    async fn wait_for_success(&self) -> Result<(), String> {
+        let deadline = Instant::now() + percent_of(self.prober.common.timeouts.start, INNER_TIMEOUT_PERCENT);
+        let (mut failures, mut last) = (0, "no response within `start_timeout`".to_owned());
+        let probes = async {
+            while let Err(reason) = self.prober.probe().await {
+                (failures, last) = (failures + 1, reason);
+                sleep(self.probe_interval(false)).await;
+            }
+        };
+        let outcome = timeout_at(deadline, probes).await;
+        outcome.map_err(|_| self.prober.describe_failure(failures.max(1), &last))
+    }
+}
+
+impl Check {
+    /// Creates the check. It does not probe yet.
+    pub fn new(common: &ResourceInfo, spec: config::Check, notifier: &Notifier) -> Self {
+        let shared = CheckMonitor {
+            prober: Prober::for_resource(common.clone(), spec),
+            notifier: notifier.clone(),
+            status: Mutex::new(Status { state: CheckState::Pending, started: false }),
+        };
+        Self { label: common.name(), shared: Arc::new(shared), task: None }
+    }
+
+    fn scope(&self) -> Scope {
+        self.shared.prober.spec.scope
+    }
+
+    /// Starts the background task if it is needed and is not running.
+    fn resume_probing(&mut self) {
+        if self.shared.is_needed() && self.task.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.task = Some(tokio::spawn(Arc::clone(&self.shared).probe_while_needed()));
+        }
+    }
+
+    async fn suspend_probing(&mut self) {
+        if let Some(task) = self.task.take() {
+            task.abort();
+            drop(task.await);
+        }
+    }
+
+    async fn start_when_passing(&mut self) -> Result<(), ResourceError> {
+        self.suspend_probing().await;
+        let result = self.shared.wait_for_success().await;
+        // In maintenance, the group continues after a failed start.
+        self.shared.status().started = true;
+        self.shared.set_state(result.clone().map_or_else(CheckState::Failing, |()| CheckState::Passing));
+        self.resume_probing();
+        let remedy = "check the service, or raise `start_timeout` if it starts slowly";
+        result.map_err(|reason| self.shared.prober.common.failed(Operation::Start, "health check", reason, remedy))
+    }
+}
+
+impl Drop for Check {
+    fn drop(&mut self) {
+        if let Some(task) = &self.task {
+            task.abort();
+        }
+    }
+}
+
+impl Resource for Check {
+    fn name(&self) -> &str {
+        &self.label
+    }
+
+    fn timeouts(&self) -> Timeouts {
+        self.shared.prober.common.timeouts
+    }
+
+    /// Reports whether the check was started, because its probe may succeed on any node.
+    fn probe(&mut self) -> Work<'_, Health> {
+        Work::ok(if self.shared.status().started { Health::Running } else { Health::Stopped })
+    }
+
+    fn start(&mut self, _context: &Context) -> Work<'_, ()> {
+        let passing = self.shared.status().state == CheckState::Passing;
+        // The cluster releases the group on a replica, which is not a failed start.
+        if self.scope() == Scope::Primary || (self.scope() == Scope::Node && passing) {
+            self.shared.status().started = true;
+            return Work::ok(());
+        }
+        Work::pending(self.start_when_passing())
+    }
+
+    fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
+        self.shared.status().started = false;
+        if self.shared.is_needed() {
+            self.resume_probing();
+            return Work::ok(());
+        }
+        Work::pending(async {
+            self.suspend_probing().await;
+            let Prober { caller, common, .. } = &self.shared.prober;
+            let remedy = "find out what is blocking the command";
+            let cleared = caller.kill_leftover().await;
+            cleared
+                .map_err(|e| common.io_error(Operation::Stop, "check command", "cannot kill the command", &e, remedy))
+        })
+    }
+
+    fn monitor(&mut self) -> Work<'_, Health> {
+        let status = self.shared.status();
+        Work::ok(match &status.state {
+            _ if !status.started => Health::Stopped,
+            CheckState::Failing(reason) if self.scope() != Scope::Primary => Health::Failed(reason.clone()),
+            _ => Health::Running,
+        })
+    }
+
+    fn readiness(&mut self) -> Work<'_, Readiness> {
+        Work::ok(match &self.shared.status().state {
+            CheckState::Failing(reason) if self.scope() == Scope::Node => Readiness::NotReady(reason.clone()),
+            _ => Readiness::Ready,
+        })
+    }
+
+    /// Monitoring only reads the cached state, so it can run as often as the probes.
+    fn monitor_interval(&self) -> Option<Duration> {
+        Some(self.shared.probe_interval(true).max(Duration::from_secs(1)))
+    }
+}
+
+impl Capabilities for Check {
+    fn standby(&mut self) -> Option<&mut dyn Standby> {
+        Some(self)
+    }
+}
+
+impl Standby for Check {
+    fn start_standby(&mut self) -> Work<'_, ()> {
+        if self.scope() != Scope::Group && self.task.is_none() {
+            self.shared.notifier.report(self.shared.prober.common.event(HealthEvent::Checked(CheckState::Pending)));
+            self.resume_probing();
+        }
+        Work::ok(())
+    }
+}

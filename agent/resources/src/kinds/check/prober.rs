@@ -1,0 +1,81 @@
+//! Runs a single probe of a health check.
+
+use std::time::Duration;
+
+use tokio::{net::TcpStream, time::timeout};
+
+use super::config::{self, Probe};
+use super::{http, local, ping};
+use crate::{ResourceInfo, command_runner::CommandRunner};
+use baton_host::process::ExitReason;
+
+/// Runs the probes of one check, one at a time.
+#[derive(Debug)]
+pub struct Prober {
+    pub(super) common: ResourceInfo,
+    pub(super) spec: config::Check,
+    pub(super) caller: CommandRunner,
+}
+
+impl Prober {
+    /// Creates the prober of a `[[group.resource]]`.
+    pub(super) fn for_resource(common: ResourceInfo, spec: config::Check) -> Self {
+        let caller = CommandRunner::new(common.file("log"), common.file("action")).as_user(spec.user.clone());
+        Self { common, spec, caller }
+    }
+
+    /// Creates the prober of a `[[group.track]]`.
+    pub fn for_track(common: ResourceInfo, spec: config::Check) -> Self {
+        let caller = CommandRunner::new(common.file("track.log"), common.file("track")).as_user(spec.user.clone());
+        Self { common, spec, caller }
+    }
+
+    /// Probes once, within the check's timeout.
+    ///
+    /// # Errors
+    /// The reason for the failure.
+    pub async fn probe(&self) -> Result<(), String> {
+        let limit = Duration::from_nanos(self.spec.timeout_ns);
+        timeout(limit, self.run()).await.unwrap_or_else(|_| Err(format!("no response within {limit:?}")))
+    }
+
+    /// Describes consecutive failures. Command arguments and URL paths are omitted, because they may contain secrets.
+    pub fn describe_failure(&self, count: u32, reason: &str) -> String {
+        let probe = match &self.spec.probe {
+            Probe::Ping(address) => format!("ping of {address}"),
+            Probe::Tcp(address) => format!("connection to {address}"),
+            Probe::Http(request) if request.tls.is_some() => format!("HTTPS request to {}", request.address),
+            Probe::Http(request) => format!("HTTP request to {}", request.address),
+            Probe::Command(argv) => format!("command {}", argv.first().map_or("", |program| program)),
+            Probe::Link(interface) => format!("check of interface {interface}"),
+            Probe::Process(name) => format!("check for process {name}"),
+            Probe::File(path) => format!("check for {}", path.display()),
+        };
+        let times = if count == 1 { "once".to_owned() } else { format!("{count} times in a row") };
+        format!("{probe} failed {times}: {reason}")
+    }
+
+    async fn run(&self) -> Result<(), String> {
+        match &self.spec.probe {
+            Probe::Ping(address) => ping::ping(*address, None).await.map_err(|e| e.to_string()),
+            Probe::Tcp(address) => TcpStream::connect(address).await.map(drop).map_err(|e| e.to_string()),
+            Probe::Http(request) => http::get(request).await,
+            Probe::Link(interface) => local::link(interface).await,
+            Probe::Process(name) => local::process(name).await,
+            Probe::File(path) => local::file(path).await,
+            Probe::Command(argv) => {
+                let environment = [
+                    ("BATON_GROUP", self.common.group.to_string()),
+                    ("BATON_RESOURCE", self.common.name.clone()),
+                    ("BATON_NODE", self.common.node.clone()),
+                ];
+                let environment = environment.map(|(name, value)| (name.to_owned(), value)).to_vec();
+                match self.caller.call(argv.clone(), environment).await {
+                    Ok(outcome) if outcome.ended == ExitReason::Code(0) => Ok(()),
+                    Ok(outcome) => Err(outcome.describe()),
+                    Err(e) => Err(format!("cannot run the command ({e})")),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Validates DRBD's configuration, as `drbdadm dump-xml` prints it, for groups that use DRBD as
+//! their fence.
+
+use std::{path::Path, time::Duration};
+
+use roxmltree::{Document, Node};
+
+use super::DRBDADM;
+use baton_config::{Config, Fence};
+use baton_host::process;
+
+/// `drbdadm dump-xml` only reads a few files.
+const DUMP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The subcommand that the `fence-peer` handler must run.
+const HANDLER: &str = "drbd-fence-peer";
+
+/// Validates the DRBD resources that this machine may run, and returns errors and warnings. A
+/// configuration that cannot be read causes a warning. Blocks while `drbdadm` runs.
+pub fn validate_local(config: &Config) -> (Vec<String>, Vec<String>) {
+    let (mut errors, mut warnings) = (Vec::new(), Vec::new());
+    let mut dump: Option<Result<String, String>> = None;
+    let is_local = |g: &&baton_config::Group| g.nodes.contains(&config.this.id) && g.fence.contains(&Fence::Drbd);
+    for group in config.shared.groups.values().filter(is_local) {
+        for resource in &group.resources {
+            let Some(spec) = resource.kind.get::<super::config::Drbd>() else { continue };
+            let name = format!("{}/{}", group.id, resource.name);
+            match dump.get_or_insert_with(dump_config) {
+                Ok(text) => {
+                    errors.extend(config_errors(text, &spec.resource).into_iter().map(|m| format!("{name}: {m}")))
+                }
+                Err(reason) => warnings.push(format!("{name}: could not check the DRBD configuration ({reason})")),
+            }
+        }
+    }
+    (errors, warnings)
+}
+
+/// Returns the complete DRBD configuration as XML.
+fn dump_config() -> Result<String, String> {
+    let done = process::run(Path::new(DRBDADM), &["dump-xml"], DUMP_TIMEOUT).map_err(|e| format!("{DRBDADM}: {e}"))?;
+    if done.success { Ok(done.output) } else { Err(format!("`{DRBDADM} dump-xml` failed: {}", done.output.trim())) }
+}
+
+/// Returns the errors in the configuration of the named resource.
+fn config_errors(dump: &str, name: &str) -> Vec<String> {
+    // The output may also contain warnings.
+    let body = dump.find("<config").and_then(|at| dump.get(at..)).unwrap_or_default();
+    let end = "</config>";
+    let body = body.rfind(end).and_then(|at| body.get(..at + end.len())).unwrap_or_default();
+    let Ok(document) = Document::parse(body) else {
+        return vec!["cannot parse the output of `drbdadm dump-xml`; check the DRBD version".to_owned()];
+    };
+    let tagged = |tag: &'static str| document.root_element().children().filter(move |n| n.has_tag_name(tag));
+    let Some(resource) = tagged("resource").find(|n| n.attribute("name") == Some(name)) else {
+        return vec![format!("DRBD resource \"{name}\" is not configured on this node; see /etc/drbd.d")];
+    };
+    let common = tagged("common").next();
+    let option = |key: &str| option(resource, key).or_else(|| option(common?, key));
+    let mut errors = Vec::new();
+    if option("fencing") != Some("resource-and-stonith") {
+        let now = option("fencing").unwrap_or("dont-care");
+        errors.push(format!(
+            "the primary of \"{name}\" keeps writing after it loses its peer (`fencing {now};`); set `fencing \
+             resource-and-stonith;`"
+        ));
+    }
+    if !option("fence-peer").is_some_and(|handler| handler.contains(HANDLER)) {
+        errors.push(format!(
+            "\"{name}\" does not consult the cluster when it loses its peer; set `fence-peer \"/usr/bin/baton \
+             {HANDLER}\";`"
+        ));
+    }
+    if let Some(protocol) = option("protocol").filter(|p| *p != "C") {
+        errors.push(format!(
+            "\"{name}\" acknowledges writes before both nodes have stored them (`protocol {protocol};`); set \
+             `protocol C;`"
+        ));
+    }
+    for policy in ["after-sb-0pri", "after-sb-1pri", "after-sb-2pri"] {
+        if let Some(value) = option(policy).filter(|value| *value != "disconnect") {
+            errors.push(format!(
+                "\"{name}\" discards data automatically after a split brain (`{policy} {value};`); remove this setting"
+            ));
+        }
+    }
+    errors
+}
+
+/// Finds an option in any section below a node.
+fn option<'d>(section: Node<'d, 'd>, key: &str) -> Option<&'d str> {
+    section.descendants().find(|n| n.has_tag_name("option") && n.attribute("name") == Some(key))?.attribute("value")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Builds a dump in the format that drbdadm 9.22 prints for DRBD 8.4.
+    fn dump(common: &str, sections: &str) -> String {
+        format!(
+            "\n/etc/drbd.conf:3: a warning\n<config file=\"/etc/drbd.conf\">\n    <common>\n{common}    </common>\n    \
+             <resource name=\"r0\" conf-file-line=\"/etc/drbd.conf:3\">\n        <host name=\"a\">\n        </host>\n{sections}    \
+             </resource>\n</config>\n"
+        )
+    }
+
+    #[test]
+    fn fencing_options_are_accepted_in_the_resource_or_common_section() {
+        let handlers = "<section name=\"handlers\"><option name=\"fence-peer\" value=\"/usr/bin/baton drbd-fence-peer\"/></section>";
+        let disk = "<section name=\"disk\"><option name=\"fencing\" value=\"resource-and-stonith\"/></section>";
+        assert_eq!(config_errors(&dump(handlers, disk), "r0"), Vec::<String>::new());
+        assert_eq!(config_errors(&dump("", &format!("{handlers}{disk}")), "r0"), Vec::<String>::new());
+        assert!(config_errors(&dump(handlers, disk), "r1")[0].contains("resource \"r1\" is not configured"));
+    }
+
+    #[test]
+    fn each_error_includes_its_remedy() {
+        let net = "<section name=\"net\"><option name=\"protocol\" value=\"A\"/><option name=\"after-sb-0pri\" value=\"discard-zero-changes\"/></section>";
+        let found = config_errors(&dump("", net), "r0");
+        let expected = ["fencing resource-and-stonith", "baton drbd-fence-peer", "protocol C", "remove this setting"];
+        assert_eq!(found.len(), expected.len(), "{found:?}");
+        assert!(found.iter().zip(expected).all(|(error, part)| error.contains(part)), "{found:?}");
+    }
+
+    #[test]
+    fn invalid_xml_is_reported() {
+        for text in ["", "<config>", "</config><config", "<config><config></config>"] {
+            assert_eq!(config_errors(text, "r0").len(), 1, "{text}");
+        }
+    }
+}

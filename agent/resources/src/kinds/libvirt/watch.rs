@@ -1,0 +1,120 @@
+//! Watches a running guest. Its pidfd signals an exit, and libvirt events signal all other changes.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep, timeout},
+};
+use tracing::{error, warn};
+
+use super::config::Guest;
+use super::{
+    EXIT_DETECTION_TIMEOUT, EXIT_REASON_TIMEOUT, POLL_INTERVAL, QUERY_TIMEOUT, describe_state,
+    domain::Domain,
+    events, query_state,
+    virsh::{MIGRATED, State},
+};
+use crate::{HealthEvent, Notifier};
+
+/// The maximum delay between queries while libvirt does not respond.
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+
+impl Domain {
+    /// Reports pauses and resumes of the guest, until it fails or exits unexpectedly.
+    pub(super) async fn watch(self: Arc<Self>, notifier: Notifier) {
+        let Some(running) = self.known() else { return };
+        let died = |status: String| {
+            notifier.report(self.common.event(HealthEvent::Died { status: status.clone(), release: false }));
+            error!(resource = self.common.name(), status, "guest failed");
+        };
+        let notify = events::subscribe(&running.guest);
+        let (mut suspended, mut pause) = (false, None);
+        loop {
+            let query = async {
+                wait_for_event(&notify, pause).await;
+                query_state(&running.guest, QUERY_TIMEOUT).await
+            };
+            tokio::select! {
+                ended = running.qemu.exited() => match ended {
+                    Ok(()) => break,
+                    // The periodic monitor still detects an exit.
+                    Err(error) => return error!(resource = self.common.name(), %error, "cannot watch the guest"),
+                },
+                state = query => {
+                    pause = state.is_err().then(|| next_backoff(pause));
+                    match state {
+                        Ok(State::Failed(state)) => return died(describe_state(&state)),
+                        Ok(State::Paused(state)) if !suspended => {
+                            suspended = true;
+                            let cause = format!("{}; run `virsh resume {}`", describe_state(&state), running.guest.domain);
+                            notifier.report(self.common.event(HealthEvent::Degraded(cause)));
+                        }
+                        Ok(State::Running) if std::mem::take(&mut suspended) => {
+                            notifier.report(self.common.event(HealthEvent::Recovered));
+                        }
+                        _ => {}
+                    }
+                }
+            }
+        }
+        let status = match reason(&running.guest).await.as_deref() {
+            Some(MIGRATED) => {
+                if let Err(error) = self.record_migrated_away() {
+                    warn!(
+                        resource = self.common.name(),
+                        %error,
+                        "cannot record that the guest migrated away; it may be started here after an agent restart"
+                    );
+                }
+                "the guest was migrated outside Baton to another machine".to_owned()
+            }
+            Some("shutdown") => "the guest shut itself down".to_owned(),
+            Some(reason) => format!("the QEMU process exited (libvirt reason: {reason})"),
+            None => "the QEMU process exited".to_owned(),
+        };
+        died(status);
+    }
+}
+
+/// Waits for an event. After a failed query, waits no longer than the backoff.
+async fn wait_for_event(notify: &Notify, pause: Option<Duration>) {
+    match pause {
+        None => notify.notified().await,
+        Some(pause) => drop(timeout(pause, notify.notified()).await),
+    }
+}
+
+/// Returns the backoff after another failed query. It grows because many guests may be querying the
+/// same libvirt.
+fn next_backoff(pause: Option<Duration>) -> Duration {
+    pause.map_or(EXIT_DETECTION_TIMEOUT, |pause| BACKOFF_MAX.min(2 * pause))
+}
+
+/// Returns libvirt's reason for the guest's exit, if it reports one soon. Failed queries are
+/// retried, because the guest may have migrated away.
+async fn reason(guest: &Guest) -> Option<String> {
+    let deadline = Instant::now() + EXIT_REASON_TIMEOUT;
+    while Instant::now() < deadline {
+        match query_state(guest, deadline.saturating_duration_since(Instant::now())).await {
+            Ok(State::Off(reason)) => return Some(reason),
+            Ok(State::Unknown) => return None,
+            // libvirt has not detected the exit yet.
+            Ok(State::Running | State::Paused(_) | State::Failed(_) | State::Other(_)) | Err(_) => {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn queries_back_off_while_libvirt_is_unresponsive() {
+        let pauses = std::iter::successors(Some(next_backoff(None)), |pause| Some(next_backoff(Some(*pause))));
+        assert_eq!(pauses.take(6).map(|pause| pause.as_secs()).collect::<Vec<_>>(), [1, 2, 4, 8, 10, 10]);
+    }
+}

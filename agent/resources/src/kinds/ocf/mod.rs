@@ -1,0 +1,471 @@
+//! `kind = "ocf"`: a resource that an OCF resource agent manages.
+//!
+//! Each action runs the agent once, in a process group that is killed as a whole on a timeout.
+
+pub mod config;
+// Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
+#[cfg(rustfmt)]
+mod config;
+
+mod check;
+mod codes;
+mod environment;
+pub mod instances;
+pub mod metadata;
+pub mod parameters;
+pub mod peers;
+mod roles;
+pub mod tools;
+
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+
+use tokio::time::{Instant, timeout_at};
+use tracing::warn;
+
+use self::config::OcfRole;
+use self::{
+    codes::{Code, reason},
+    environment::{Invocation, RSCTMP_DIR, variables},
+    instances::Notification,
+    metadata::{MetaData, MetaDataError},
+    peers::{AttributeStore, Peers},
+};
+use crate::{
+    Capabilities, Context, Health, Notifier, Operation, Promotable, Readiness, ReloadStep, Reloadable, Resource,
+    ResourceError, ResourceInfo, Standby, StandbyMode, Timeouts, Work,
+    command_runner::{CommandResult, CommandRunner},
+};
+use baton_cluster::ids::Epoch;
+use baton_host::sanitize;
+
+/// An action is killed this long before the operation's timeout, so that the error can name the
+/// action.
+const MARGIN: Duration = Duration::from_millis(500);
+
+/// An OCF resource.
+#[derive(Debug)]
+pub struct Ocf {
+    common: ResourceInfo,
+    label: String,
+    spec: config::Ocf,
+    caller: Arc<CommandRunner>,
+    /// The agent's metadata, once it has been read.
+    meta: Option<Arc<MetaData>>,
+    /// Whether the resource was started or found running since Baton's agent started.
+    started: bool,
+    /// Whether the resource is degraded, which is logged once.
+    degraded: bool,
+    /// The reason why the local replica was not running at the last check.
+    replica_error: Option<String>,
+    /// Access to the attributes in the cluster state.
+    attributes: Option<AttributeStore>,
+    /// The last view of the cluster.
+    peers: Peers,
+    /// Whether the start of the local instance has been published.
+    joined: bool,
+    /// The running instances at the last notification, by node, and whether each was promoted.
+    notified_roles: BTreeMap<String, bool>,
+    /// The epoch of the last promotion on this node.
+    epoch: Epoch,
+}
+
+impl Ocf {
+    /// Creates the resource without running the agent.
+    pub fn new(common: &ResourceInfo, spec: &config::Ocf, notifier: &Notifier) -> Self {
+        Self {
+            common: common.clone(),
+            label: common.name(),
+            spec: spec.clone(),
+            caller: Arc::new(CommandRunner::new(common.file("log"), common.file("json"))),
+            meta: None,
+            started: false,
+            degraded: false,
+            replica_error: None,
+            attributes: notifier.memory(),
+            peers: Peers::default(),
+            joined: false,
+            notified_roles: BTreeMap::new(),
+            epoch: 0,
+        }
+    }
+
+    fn promoted(&self) -> bool {
+        self.spec.role == OcfRole::Promoted
+    }
+
+    /// Reads the agent's metadata once, and applies its advised times.
+    async fn load_metadata(&mut self) -> Result<Arc<MetaData>, MetaDataError> {
+        if let Some(meta) = &self.meta {
+            return Ok(Arc::clone(meta));
+        }
+        let spec = self.spec.clone();
+        let queried = tokio::task::spawn_blocking(move || MetaData::query(&spec)).await.map_err(io::Error::other)?;
+        let meta = Arc::new(queried?);
+        self.meta = Some(Arc::clone(&meta));
+        parameters::normalize_booleans(&mut self.spec, &meta);
+        self.apply_advised_times(&meta);
+        Ok(meta)
+    }
+
+    fn apply_advised_times(&mut self, meta: &MetaData) {
+        let (given, promoted) = (self.spec.given, self.promoted());
+        let advice = |name: &str| meta.action(name, promoted).and_then(|a| a.timeout).filter(|t| !t.is_zero());
+        let times = &mut self.common.timeouts;
+        for (given, name, time) in [
+            (given.start, "start", &mut times.start),
+            (given.start, "promote", &mut times.promote),
+            (given.stop, "demote", &mut times.demote),
+            (given.stop, "stop", &mut times.stop),
+        ] {
+            if let (false, Some(advised)) = (given, advice(name)) {
+                *time = advised;
+            }
+        }
+        if let (false, Some(monitor)) = (given.monitor, advice("monitor")) {
+            (times.monitor, times.probe) = (monitor, monitor);
+        }
+        let interval = meta.action("monitor", promoted).and_then(|a| a.interval).filter(|i| !i.is_zero());
+        if let (false, Some(interval)) = (given.interval, interval) {
+            self.common.monitor_interval = Some(interval);
+        }
+    }
+
+    fn failed(&self, operation: Operation, cause: String, remedy: impl Into<String>) -> ResourceError {
+        self.common.failed(operation, self.spec.full_name(), cause, remedy)
+    }
+
+    async fn run_action(
+        &self,
+        operation: Operation,
+        action: &'static str,
+        interval: Duration,
+        until: Instant,
+    ) -> Result<(Code, CommandResult), ResourceError> {
+        self.run_action_with(operation, action, interval, until, None).await
+    }
+
+    /// Runs an action, with the variables of a notification if one is given.
+    async fn run_action_with(
+        &self,
+        operation: Operation,
+        action: &'static str,
+        interval: Duration,
+        until: Instant,
+        notification: Option<Notification<'_>>,
+    ) -> Result<(Code, CommandResult), ResourceError> {
+        let timeout = self.common.timeouts.of(operation);
+        let path = self.spec.path().display().to_string();
+        let (notify, passive) = (self.notifies(), operation == Operation::StartStandby);
+        let mut environment =
+            variables(&self.common, &self.spec, Invocation { action, interval, timeout, notify, passive });
+        if notify {
+            environment.extend(self.notify_variables(action, notification));
+        }
+        let called = timeout_at(until, self.caller.call(vec![path, action.to_owned()], environment)).await;
+        match called {
+            Ok(Ok(outcome)) => Ok((Code::of(outcome.ended), outcome)),
+            Ok(Err(e)) => {
+                let remedy = "install the package that provides it (resource-agents), or correct `agent`";
+                Err(self.failed(operation, format!("cannot run `{action}` ({e})"), remedy))
+            }
+            Err(_) => {
+                let cause = format!(
+                    "`{action}` timed out after {timeout:?} and was killed with its child processes (output in {})",
+                    self.caller.output().display()
+                );
+                Err(self.failed(operation, cause, "find out what is blocking it, or increase the timeout"))
+            }
+        }
+    }
+
+    /// Builds the error for an action that returned an unexpected code.
+    fn action_error(&self, operation: Operation, action: &str, code: Code, outcome: &CommandResult) -> ResourceError {
+        let (meaning, remedy) = code.describe();
+        let output = outcome.output.as_deref().unwrap_or_default();
+        let cause = match reason(output) {
+            Some(reason) => format!("`{action}` returned {meaning}, reason {}", sanitize::quote_output(reason)),
+            None if output.is_empty() => format!("`{action}` returned {meaning}, no output"),
+            None => format!("`{action}` returned {meaning}, output {}", sanitize::quote_output(output)),
+        };
+        self.failed(operation, cause, format!("{remedy} ({})", self.caller.output().display()))
+    }
+
+    async fn require_success(
+        &self,
+        operation: Operation,
+        action: &'static str,
+        until: Instant,
+    ) -> Result<(), ResourceError> {
+        match self.run_action(operation, action, Duration::ZERO, until).await? {
+            (Code::Success, _) => Ok(()),
+            (code, outcome) => Err(self.action_error(operation, action, code, &outcome)),
+        }
+    }
+
+    async fn probe_code(&self, operation: Operation, until: Instant) -> Result<(Code, CommandResult), ResourceError> {
+        // A monitor without an interval is a probe. Agents treat that as the cluster's first check,
+        // and some reset their scores.
+        let interval = self.common.monitor_interval.filter(|_| self.joined).unwrap_or_default();
+        self.run_action(operation, "monitor", interval, until).await
+    }
+
+    async fn start_resource(&mut self) -> Result<(), ResourceError> {
+        let start = Operation::Start;
+        let meta = match self.load_metadata().await {
+            Ok(meta) => meta,
+            Err(e) => {
+                let remedy = "install the package that provides it (resource-agents), or correct `agent`";
+                return Err(self.failed(start, e.to_string(), remedy));
+            }
+        };
+        let errors = parameters::validate(&self.spec, &meta);
+        if !errors.is_empty() {
+            return Err(self.failed(start, errors.join("; "), "correct `parameters`, and verify with `baton check`"));
+        }
+        if self.promoted() && meta.action("promote", true).is_none() {
+            let cause = "the resource agent has no `promote` action".to_owned();
+            return Err(self.failed(start, cause, "set `role = \"started\"`, or choose a promotable resource agent"));
+        }
+        let until = action_deadline(self.common.timeouts.start);
+        // Agents expect this directory, and report an error themselves if it is missing.
+        drop(tokio::fs::create_dir_all(RSCTMP_DIR).await);
+        self.started = true;
+        if self.promoted() {
+            return self.run_in_any_role(start, until).await;
+        }
+        self.require_success(start, "start", until).await?;
+        // Verify that the resource is actually running.
+        let (code, outcome) = self.probe_code(start, until).await?;
+        match self.health(code, &outcome) {
+            Health::Running => Ok(()),
+            Health::Stopped => {
+                let cause = "not running after a successful start".to_owned();
+                Err(self.failed(start, cause, format!("see {}", self.caller.output().display())))
+            }
+            Health::Failed(cause) => Err(self.failed(start, cause, format!("see {}", self.caller.output().display()))),
+        }
+    }
+
+    /// Prepares for a stop or demotion by waiting for a killed action to exit. Returns `false` if
+    /// the resource cannot be running on this node.
+    async fn prepare_to_stop(&mut self, operation: Operation, until: Instant) -> Result<bool, ResourceError> {
+        let cleared = timeout_at(until, self.caller.kill_leftover()).await;
+        cleared.unwrap_or(Err(io::ErrorKind::TimedOut.into())).map_err(|e| {
+            let cause = format!("an earlier action did not exit after being killed ({e})");
+            self.failed(operation, cause, "find out what is blocking it, and check dmesg")
+        })?;
+        if !self.started
+            && tokio::fs::metadata(self.spec.path()).await.is_err_and(|e| e.kind() == io::ErrorKind::NotFound)
+        {
+            // The agent is not installed, so it has never run here.
+            return Ok(false);
+        }
+        // Without metadata, the default times apply.
+        if let Err(error) = self.load_metadata().await {
+            warn!(resource = self.label, %error, "cannot read OCF agent metadata");
+        }
+        Ok(true)
+    }
+
+    async fn stop_resource(&mut self) -> Result<(), ResourceError> {
+        let stop = Operation::Stop;
+        let until = action_deadline(self.common.timeouts.stop);
+        if self.spec.replicas || !self.prepare_to_stop(stop, until).await? {
+            return Ok(());
+        }
+        // Some agents fail to stop a resource that never ran here, because its configuration may be
+        // on a filesystem that only the owner mounts.
+        if !self.started && self.probe_code(stop, until).await?.0.is_absent() {
+            return Ok(());
+        }
+        self.require_success(stop, "stop", until).await?;
+        match self.probe_code(stop, until).await? {
+            (Code::NotRunning, _) => {
+                (self.started, self.degraded) = (false, false);
+                Ok(())
+            }
+            (code, outcome) => {
+                let (meaning, _) = code.describe();
+                let output = sanitize::quote_output(&outcome.output.unwrap_or_default());
+                let cause = format!("`stop` succeeded, but `monitor` then returned {meaning}, output {output}");
+                Err(self.failed(stop, cause, "stop it manually; the resource agent may be faulty"))
+            }
+        }
+    }
+
+    async fn check_health(&mut self, operation: Operation, interval: Duration) -> Result<Health, ResourceError> {
+        if operation == Operation::Probe
+            && tokio::fs::metadata(self.spec.path()).await.is_err_and(|e| e.kind() == io::ErrorKind::NotFound)
+        {
+            return Ok(Health::Stopped);
+        }
+        if let Err(error) = self.load_metadata().await {
+            warn!(resource = self.label, %error, "cannot read OCF agent metadata");
+        }
+        let until = action_deadline(self.common.timeouts.of(operation));
+        let (code, outcome) = self.run_action(operation, "monitor", interval, until).await?;
+        // A resource that is not installed counts as stopped.
+        if operation == Operation::Probe && code.is_absent() {
+            return Ok(Health::Stopped);
+        }
+        let health = self.health(code, &outcome);
+        self.started |= health != Health::Stopped;
+        if operation == Operation::Monitor && self.notifies() {
+            self.refresh_peers().await;
+            if health == Health::Running {
+                self.publish_role(Some(self.epoch)).await;
+            }
+            self.notify_changes(operation, until).await;
+        }
+        // An unpromoted replica does not mean that the group is running on this node.
+        let passive = operation == Operation::Probe && self.spec.replicas && !code.is_promoted();
+        Ok(if passive { Health::Stopped } else { health })
+    }
+
+    fn health(&mut self, code: Code, outcome: &CommandResult) -> Health {
+        let degraded = matches!(code, Code::Degraded | Code::DegradedPromoted);
+        if degraded && !std::mem::replace(&mut self.degraded, degraded) {
+            warn!(resource = self.label, status = code.describe().0, output = outcome.output, "resource is degraded");
+        }
+        self.degraded = degraded;
+        match (code, self.promoted()) {
+            (Code::NotRunning, _) => Health::Stopped,
+            (Code::Success | Code::Degraded, false) | (Code::Promoted | Code::DegradedPromoted, true) => {
+                Health::Running
+            }
+            (Code::Success | Code::Degraded, true) => Health::Failed(roles::PASSIVE.to_owned()),
+            (Code::Promoted | Code::DegradedPromoted, false) => {
+                Health::Failed("promoted, although the configuration does not specify that role".to_owned())
+            }
+            (Code::FailedPromoted | Code::Error(_), _) => {
+                let output = outcome.output.as_deref().unwrap_or_default();
+                let (meaning, remedy) = code.describe();
+                let detail = sanitize::quote_output(reason(output).unwrap_or(output));
+                Health::Failed(format!("`monitor` returned {meaning}, output {detail}; {remedy}"))
+            }
+        }
+    }
+}
+
+/// Returns the deadline of an operation's actions, which is [`MARGIN`] or a tenth before its
+/// timeout.
+fn action_deadline(timeout: Duration) -> Instant {
+    Instant::now() + timeout.saturating_sub(MARGIN.min(timeout / 10))
+}
+
+impl Resource for Ocf {
+    fn name(&self) -> &str {
+        &self.label
+    }
+
+    fn timeouts(&self) -> Timeouts {
+        self.common.timeouts
+    }
+
+    fn readiness(&mut self) -> Work<'_, Readiness> {
+        Work::pending(async move {
+            Ok(match self.load_metadata().await {
+                Ok(meta) => match parameters::validate(&self.spec, &meta).as_slice() {
+                    [] => {
+                        self.refresh_peers().await;
+                        self.replica_error
+                            .clone()
+                            .or_else(|| self.promotion_blocker())
+                            .map_or(Readiness::Ready, Readiness::NotReady)
+                    }
+                    found => Readiness::NotReady(found.join("; ")),
+                },
+                Err(e) => Readiness::NotReady(format!("{} is not usable on this node ({e})", self.spec.full_name())),
+            })
+        })
+    }
+
+    fn probe(&mut self) -> Work<'_, Health> {
+        Work::pending(self.check_health(Operation::Probe, Duration::ZERO))
+    }
+
+    fn start(&mut self, _context: &Context) -> Work<'_, ()> {
+        Work::pending(self.start_resource())
+    }
+
+    fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
+        Work::pending(self.stop_resource())
+    }
+
+    fn monitor(&mut self) -> Work<'_, Health> {
+        let interval = self.common.monitor_interval.unwrap_or(Duration::from_secs(10));
+        Work::pending(self.check_health(Operation::Monitor, interval))
+    }
+
+    fn monitor_interval(&self) -> Option<Duration> {
+        self.common.monitor_interval
+    }
+}
+
+impl Capabilities for Ocf {
+    fn standby(&mut self) -> Option<&mut dyn Standby> {
+        Some(self)
+    }
+
+    fn promotable(&mut self) -> Option<&mut dyn Promotable> {
+        if self.promoted() { Some(self) } else { None }
+    }
+
+    fn reloadable(&mut self) -> Option<&mut dyn Reloadable> {
+        Some(self)
+    }
+}
+
+impl Standby for Ocf {
+    fn standby_mode(&self) -> StandbyMode {
+        if self.spec.replicas { StandbyMode::PolledReplica } else { StandbyMode::Idle }
+    }
+
+    fn start_standby(&mut self) -> Work<'_, ()> {
+        Work::pending(async move {
+            let errors = match self.load_metadata().await {
+                Ok(meta) => parameters::validate(&self.spec, &meta),
+                Err(e) => vec![format!("{} is not usable on this node ({e})", self.spec.full_name())],
+            };
+            if !errors.is_empty() {
+                let remedy = "correct the configuration, or install the resource agent on this node";
+                return Err(self.failed(Operation::StartStandby, errors.join("; "), remedy));
+            }
+            if self.spec.replicas { self.ensure_replica_running().await } else { Ok(()) }
+        })
+    }
+
+    fn stop_standby(&mut self) -> Work<'_, ()> {
+        if !self.spec.replicas {
+            return Work::ok(());
+        }
+        Work::pending(self.require_success(Operation::Stop, "stop", action_deadline(self.common.timeouts.stop)))
+    }
+}
+
+impl Promotable for Ocf {
+    fn promote(&mut self, context: &Context) -> Work<'_, ()> {
+        self.epoch = context.epoch;
+        Work::pending(self.promote_instance())
+    }
+
+    fn demote(&mut self, _context: &Context) -> Work<'_, ()> {
+        Work::pending(self.demote_instance())
+    }
+}
+
+impl Reloadable for Ocf {
+    fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
+        Work::pending(async move {
+            if !self.load_metadata().await.is_ok_and(|meta| meta.action("reload", false).is_some()) {
+                return Err(ResourceError::no_reload(&self.label, "its resource agent has no `reload` action"));
+            }
+            match step {
+                ReloadStep::Validate => Ok(()),
+                ReloadStep::Apply => {
+                    self.require_success(Operation::Reload, "reload", action_deadline(self.common.timeouts.start)).await
+                }
+            }
+        })
+    }
+}
