@@ -20,7 +20,7 @@ use super::{
 
 /// Adds a VIP to the lab's group, which is the last one in the file, and a group whose name sorts
 /// before it.
-const ADDED_VIP_AND_GROUP: &str = r#"
+pub(super) const ADDED_VIP_AND_GROUP: &str = r#"
 [[group.vip]]
 address = "192.0.2.20/24"
 device = "front0"
@@ -35,7 +35,7 @@ device = "front0"
 
 /// Each node serves one of these groups. The test moves the last VIP of the first group to the
 /// second.
-const PAIR: &str = r#"
+pub(super) const PAIR: &str = r#"
 [[group]]
 name = "left"
 prefer = { lb1 = 200 }
@@ -54,7 +54,7 @@ failback = true
 address = "192.0.2.21/24"
 device = "front0"
 "#;
-const MOVING_VIP: &str = r#"
+pub(super) const MOVING_VIP: &str = r#"
 [[group.vip]]
 address = "192.0.2.22/24"
 device = "front0"

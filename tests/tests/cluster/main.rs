@@ -22,6 +22,7 @@ mod interfaces;
 mod join;
 mod keys;
 mod libvirt;
+mod live_reload;
 mod liveness;
 mod many_groups;
 mod membership;

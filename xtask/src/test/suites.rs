@@ -97,6 +97,7 @@ const GENERAL: &[&str] = &[
     "cluster::group_changes::",
     "cluster::join::",
     "cluster::keys::",
+    "cluster::live_reload::",
     "cluster::many_groups::",
     "cluster::membership::",
     "cluster::placement::",
