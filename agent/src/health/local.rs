@@ -56,6 +56,7 @@ impl LocalHealth {
 
 /// Checks the data directory and the network settings until the agent exits.
 pub async fn monitor(health: Arc<LocalHealth>, store: ConfigStore) {
+    let mut configs = store.subscribe();
     loop {
         let (health, config) = (Arc::clone(&health), store.config());
         let check = move || {
@@ -63,7 +64,8 @@ pub async fn monitor(health: Arc<LocalHealth>, store: ConfigStore) {
             health.check_network(&config);
         };
         drop(tokio::task::spawn_blocking(check).await);
-        tokio::time::sleep(INTERVAL).await;
+        // A reload may have added a VIP that needs other sysctls.
+        drop(tokio::time::timeout(INTERVAL, configs.changed()).await);
     }
 }
 

@@ -19,11 +19,13 @@ use super::{
     withheld::{self, Release},
 };
 use crate::{
+    executor::Stack,
     groups::GroupUpdate,
     node::{NodeHandle, settings},
     observe::start_events,
     stacks::{self, StackBuilder},
 };
+use baton_cluster::ids::GroupId;
 use baton_config::{ClusterConfig, Config, Group};
 use baton_kernel::{Interface, Kernel};
 use baton_node::Input;
@@ -94,6 +96,8 @@ impl Reconfigurer {
         });
         let withheld = vips.history.withheld(&config);
         let mut active = ActiveConfig { config: Arc::clone(&config), slots, withheld, ..(*old).clone() };
+        // Building a stack can fail, so it comes before the first change.
+        let stacks = self.changed_stacks(&old, &active)?;
         vips.all_agree = false;
 
         // The gate blocks a removed VIP until the address is gone.
@@ -103,7 +107,12 @@ impl Reconfigurer {
         self.set_gate_vips(&active, &Withheld { not_removed, ..active.withheld.clone() })?;
         store.replace(active.clone());
         self.targets.history.track_groups(config.shared.groups.keys());
-        self.update_reconcilers(&old, &active).await?;
+        let updates = stacks.into_iter().map(|(group, stack)| {
+            let (done, finished) = oneshot::channel();
+            node.update_group(group, GroupUpdate::Stack(stack.map(Box::new), done));
+            finished
+        });
+        futures::future::try_join_all(updates).await.context("a group's reconciler has exited")?;
 
         let (history, new) = (vips.history.clone(), Arc::clone(&config));
         active.withheld = spawn_blocking(move || history.remove_stale(&new)).await?;
@@ -120,8 +129,8 @@ impl Reconfigurer {
         Ok(())
     }
 
-    /// Gives each local group that differs its new stack, or removes it, and waits until all are done.
-    async fn update_reconcilers(&self, old: &ActiveConfig, new: &ActiveConfig) -> anyhow::Result<()> {
+    /// Returns the new stack of each local group that differs, or `None` for one that is removed.
+    fn changed_stacks(&self, old: &ActiveConfig, new: &ActiveConfig) -> anyhow::Result<Vec<(GroupId, Option<Stack>)>> {
         let local = |active: &ActiveConfig, id| {
             let group =
                 active.config.shared.groups.get(id).filter(|group| group.nodes.contains(&active.config.this.id))?;
@@ -129,16 +138,14 @@ impl Reconfigurer {
             Some((serde_json::to_vec(group).ok(), withheld))
         };
         let ids: BTreeSet<_> = old.config.shared.groups.keys().chain(new.config.shared.groups.keys()).collect();
-        let mut pending = Vec::new();
-        for id in ids.into_iter().filter(|id| local(old, *id) != local(new, *id)) {
+        let build = |id: &GroupId| {
             let group = new.config.shared.groups.get(id);
-            let stack = group.map(|group| self.targets.stacks.build(&new.config, group, &new.withheld)).transpose()?;
-            let (done, finished) = oneshot::channel();
-            self.targets.node.update_group(id.clone(), GroupUpdate::Stack(stack.map(Box::new), done));
-            pending.push(finished);
-        }
-        futures::future::try_join_all(pending).await.context("a group's reconciler has exited")?;
-        Ok(())
+            Ok((
+                id.clone(),
+                group.map(|group| self.targets.stacks.build(&new.config, group, &new.withheld)).transpose()?,
+            ))
+        };
+        ids.into_iter().filter(|id| local(old, *id) != local(new, *id)).map(build).collect()
     }
 
     /// Enables withheld VIPs as soon as no other node can serve them in another group. Runs until

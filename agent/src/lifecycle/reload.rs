@@ -146,7 +146,9 @@ impl Reloader {
     }
 
     async fn validate(&self) -> Result<(), String> {
-        self.executable.validate(&Identity::of(&self.store.config()), CHECK_TIMEOUT).await
+        let config = self.store.config();
+        self.executable.validate(&Identity::of(&config), CHECK_TIMEOUT).await?;
+        spawn_blocking(move || check_space(&config.this.data_dir)).await.map_err(|error| error.to_string())?
     }
 
     /// Checks that the next agent can start, and starts the restart helper unless one is running.
@@ -164,8 +166,7 @@ impl Reloader {
             // The file may have changed during the wait.
             self.validate().await?;
         }
-        let data_dir = self.store.config().this.data_dir.clone();
-        spawn_blocking(move || check_space(&data_dir)).await.map_err(|error| error.to_string())??;
+
         let snapshot = in_time(self.node.snapshot()).await?;
         if !snapshot.datapath.acknowledges_heartbeats {
             let message = "reload needs BPF, which this member does not use; run `systemctl restart baton` instead, \
