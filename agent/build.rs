@@ -1,4 +1,5 @@
-//! Passes the commit to the binary as `BATON_COMMIT`. A build from a source archive can set that variable itself.
+//! Passes the commit to the binary as `BATON_COMMIT`. A build from a source archive can set that
+//! variable itself.
 
 use std::{path::Path, process::Command};
 
@@ -7,10 +8,12 @@ fn git(arguments: &[&str]) -> Option<String> {
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }
 
-/// The checked-out commit, unless this source was only unpacked inside another project's repository.
+/// The checked-out commit, unless this source was only unpacked inside another project's
+/// repository.
 fn checked_out() -> Option<String> {
     git(&["ls-files", "--error-unmatch", "build.rs"])?;
-    // The reflog changes with every commit and checkout. Cargo would rebuild every time for a path that is missing.
+    // The reflog changes with every commit and checkout. Cargo would rebuild every time for a path
+    // that is missing.
     for file in ["HEAD", "logs/HEAD"] {
         if let Some(path) = git(&["rev-parse", "--git-path", file]).filter(|path| Path::new(path).exists()) {
             println!("cargo::rerun-if-changed={path}");

@@ -95,7 +95,8 @@ pub enum PeerMessage {
     ProbeRequest(ProbeRequest),
     #[serde(rename = "heard")]
     ProbeReply(ProbeReply),
-    /// Whether the sender's groups are served. Like the next two, it is sent only to agents that can read it.
+    /// Whether the sender's groups are served. Like the next two, it is sent only to agents that
+    /// can read it.
     Service(Vec<ServiceReport>),
     /// An operator on the sender is about to move groups.
     MoveRequest(MoveRequest),

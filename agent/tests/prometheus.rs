@@ -37,7 +37,8 @@ fn every_alert_has_a_unit_test_and_links_to_its_own_section() {
     assert_eq!(RUNBOOK.matches("\n## Baton").count(), alerts.len(), "a section describes an unknown alert");
 }
 
-/// Two clusters with a group `web`. `good` stays healthy. `bad` stops serving at 2 minutes and goes down at 4.
+/// Two clusters with a group `web`. `good` stays healthy. `bad` stops serving at 2 minutes and goes
+/// down at 4.
 fn two_clusters() -> Vec<Value> {
     let (healthy, until_down) = ("1x6", "1x3 stale");
     let mut series = Vec::new();

@@ -38,7 +38,8 @@ pub struct Arguments {
     json: bool,
 }
 
-/// Returns the time from the command until the other node has all VIPs, in nanoseconds, for each trial.
+/// Returns the time from the command until the other node has all VIPs, in nanoseconds, for each
+/// trial.
 fn measure(groups: usize, trials: usize) -> Result<Vec<u64>> {
     let vips = groups * VIPS_PER_GROUP;
     let baton = many_groups::configure(Baton::new(Profile::named("default")?, gates::INSPECT), groups, vips);

@@ -45,7 +45,8 @@ pub struct Arguments {
     /// Duration of each CPU measurement (with and without open pages), in seconds.
     #[arg(long, default_value_t = 30)]
     seconds: u64,
-    /// Also save screenshots in this directory: healthy, degraded and down, at three widths, light and dark.
+    /// Also save screenshots in this directory: healthy, degraded and down, at three widths, light
+    /// and dark.
     #[arg(long, value_name = "DIR")]
     pictures: Option<PathBuf>,
     /// Print one JSON object on standard output.

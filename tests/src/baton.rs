@@ -171,7 +171,8 @@ impl Baton {
         self
     }
 
-    /// Uses the lab's fence agent with these `[[fence_device]]` sections. `{lab}` is replaced by the lab's directory.
+    /// Uses the lab's fence agent with these `[[fence_device]]` sections. `{lab}` is replaced by
+    /// the lab's directory.
     #[must_use]
     pub fn with_fence_devices(mut self, devices: &str) -> Self {
         self.fence_devices = Some(devices.to_owned());

@@ -1,7 +1,7 @@
 //! The safety invariants, and how a test reports that one is broken.
 //!
-//! A violation makes the process exit with [`VIOLATION`], whatever the test returns. The test runner
-//! recognizes that exit code and never retries the test.
+//! A violation makes the process exit with [`VIOLATION`], whatever the test returns. The test
+//! runner recognizes that exit code and never retries the test.
 
 use std::{fmt::Display, sync::Once};
 
@@ -65,7 +65,8 @@ pub enum Claimants {
     Any,
 }
 
-/// Checks that each VIP has had one owner at a time since `from`, on the wire and by the gates' records.
+/// Checks that each VIP has had one owner at a time since `from`, on the wire and by the gates'
+/// records.
 pub(crate) fn ensure_one_owner(
     system: &mut dyn System,
     lab: &Lab,

@@ -149,7 +149,8 @@ impl Scene {
         Ok(found)
     }
 
-    /// Checks the safety invariants now. Only a run that discards old observations needs to call this.
+    /// Checks the safety invariants now. Only a run that discards old observations needs to call
+    /// this.
     pub fn check_safety(&mut self) -> Result<()> {
         safety::ensure_one_owner(self.system.as_mut(), &self.lab, &self.wire, self.claimants, self.began)
     }

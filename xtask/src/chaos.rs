@@ -1,4 +1,5 @@
-//! `chaos` and `soak`: real clusters under a seeded schedule of faults. All arguments are passed on.
+//! `chaos` and `soak`: real clusters under a seeded schedule of faults. All arguments are passed
+//! on.
 
 use std::process::Command;
 

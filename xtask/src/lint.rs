@@ -20,7 +20,8 @@ pub fn format() -> Result<()> {
     run(cargo().args(["fmt", "--all", "--check"]))
 }
 
-/// Runs clippy at low priority. With its own directory, it does not block the cargo that runs the tests.
+/// Runs clippy at low priority. With its own directory, it does not block the cargo that runs the
+/// tests.
 pub fn clippy() -> Result<()> {
     let mut clippy = cargo_low_priority();
     clippy.args(["clippy", "--workspace", "--all-targets", "--target-dir"]).arg(target_dir().join("clippy"));

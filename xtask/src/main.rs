@@ -65,7 +65,8 @@ enum Task {
     Package(package::Arguments),
 }
 
-/// Prints an error without a backtrace, which would push the reason for a failed test out of the end of a CI log.
+/// Prints an error without a backtrace, which would push the reason for a failed test out of the
+/// end of a CI log.
 fn main() -> ExitCode {
     run(Arguments::parse().task).map_or_else(
         |error| {

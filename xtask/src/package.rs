@@ -36,7 +36,8 @@ pub struct Arguments {
     /// Target CPU architecture
     #[arg(long, value_enum, default_value_t)]
     arch: Arch,
-    /// Also test installation, upgrade, removal and purge in a small cluster with systemd (takes several minutes)
+    /// Also test installation, upgrade, removal and purge in a small cluster with systemd (takes
+    /// several minutes)
     #[arg(long)]
     test: bool,
 }

@@ -106,7 +106,8 @@ pub struct Arguments {
     /// Which toolchain compiles the BPF programs.
     #[arg(long, value_enum, default_value_t)]
     toolchain: Toolchain,
-    /// Also install the test dependencies (`cargo xtask test`): services, storage, and QEMU guests (`cargo xtask vm`).
+    /// Also install the test dependencies (`cargo xtask test`): services, storage, and QEMU guests
+    /// (`cargo xtask vm`).
     #[arg(long)]
     vm: bool,
 }

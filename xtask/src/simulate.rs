@@ -22,7 +22,8 @@ pub struct Arguments {
     /// Number of members: 3, 5, or 2 for a pair without an arbiter.
     #[arg(long, default_value_t = 3)]
     voters: u8,
-    /// Disable one safety rule, given by the name of its mutation. The simulation is then expected to fail.
+    /// Disable one safety rule, given by the name of its mutation. The simulation is then expected
+    /// to fail.
     #[arg(long)]
     without: Option<String>,
     /// Run faults that last for a minute, and check that groups are served meanwhile.

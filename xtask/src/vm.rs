@@ -13,8 +13,9 @@ use crate::{
 /// Options of `vm`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Test to run, followed by its options: kernels, steer, failover, takeovers, drbd, postgresql, storage,
-    /// containers, guests or nfs. Add `--help` after the name for details, or see docs/internals/vm.md.
+    /// Test to run, followed by its options: kernels, steer, failover, takeovers, drbd, postgresql,
+    /// storage, containers, guests or nfs. Add `--help` after the name for details, or see
+    /// docs/internals/vm.md.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     words: Vec<String>,
 }

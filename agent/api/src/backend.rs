@@ -108,7 +108,8 @@ pub trait Backend: Send + Sync + 'static {
         forget: bool,
     ) -> impl Future<Output = Result<String, RequestError>> + Send;
 
-    /// Records that an operator has powered a node off, so that no member powers it on automatically.
+    /// Records that an operator has powered a node off, so that no member powers it on
+    /// automatically.
     fn keep_off(&self, node: VoterId) -> impl Future<Output = Result<String, RequestError>> + Send;
 
     /// Submits an operator's request to the cluster. Returns a message that describes what happens

@@ -1,7 +1,8 @@
-//! The health model: one verdict, one state per group and a list of problems, computed from a status report.
+//! The health model: one verdict, one state per group and a list of problems, computed from a
+//! status report.
 //!
-//! `baton status`, `baton explain`, `baton top`, the status page, the agent's alerts and the metrics all render a
-//! [`Health`], so they cannot disagree.
+//! `baton status`, `baton explain`, `baton top`, the status page, the agent's alerts and the
+//! metrics all render a [`Health`], so they cannot disagree.
 
 mod cluster;
 mod groups;
@@ -126,7 +127,8 @@ impl Health {
         })
     }
 
-    /// The groups of the evaluated report, worst first. Within a level, groups with remarks come first.
+    /// The groups of the evaluated report, worst first. Within a level, groups with remarks come
+    /// first.
     pub fn worst_first<'a>(&self, status: &'a StatusReport) -> Vec<(GroupHealth, &'a GroupStatus)> {
         let mut groups: Vec<_> = self.groups.iter().cloned().zip(&status.groups).collect();
         groups.sort_by_cached_key(|(health, group)| (std::cmp::Reverse(health.verdict), group.remarks().is_empty()));

@@ -74,7 +74,8 @@ impl HttpServer {
     }
 }
 
-/// Names the missing members while the cluster is being formed, instead of letting the request time out.
+/// Names the missing members while the cluster is being formed, instead of letting the request time
+/// out.
 async fn require_formed<B: Backend>(State(backend): State<Arc<B>>, request: Request, next: Next) -> Response {
     match backend.ensure_formed().await {
         Ok(()) => next.run(request).await,

@@ -167,8 +167,8 @@ pub enum Request {
         #[serde(default)]
         reboot: bool,
     },
-    /// Applies the configuration file in the running process. After an error, the client should send
-    /// [`Self::Restart`].
+    /// Applies the configuration file in the running process. After an error, the client should
+    /// send [`Self::Restart`].
     Reconfigure {},
     /// Restarts this agent without interrupting service. The response is sent when the restart
     /// begins.

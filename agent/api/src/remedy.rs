@@ -34,8 +34,8 @@ impl Remedy {
     }
 }
 
-/// The command that helps when `why` makes `node` ineligible for `group`; `None` if only time or a configuration change
-/// helps.
+/// The command that helps when `why` makes `node` ineligible for `group`; `None` if only time or a
+/// configuration change helps.
 pub fn for_obstacle(why: Ineligibility, node: &str, group: &str) -> Option<Remedy> {
     let remedy = match why {
         Ineligibility::Arbiter

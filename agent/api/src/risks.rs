@@ -89,7 +89,8 @@ pub fn risks(shared: &ClusterConfig, status: &StatusReport) -> Vec<Risk> {
     // In a two-node cluster, one node is enough once it has fenced the other.
     let required = if status.pair.is_some() { 1 } else { majority(status.voter_count()) };
     let (all, alive) = (status.voter_count(), status.online_count());
-    // A standby that is cut off from the others may know no leader, although the owner still serves.
+    // A standby that is cut off from the others may know no leader, although the owner still
+    // serves.
     if alive < required || owned.is_empty() {
         return Vec::new();
     }

@@ -32,8 +32,8 @@ const QUERIED_GROUPS_MAX: usize = 16;
 
 /// The cluster as one agent sees it now.
 ///
-/// Its JSON form has an additional key, `health`. That value is computed during serialization, so it always matches the
-/// other fields.
+/// Its JSON form has an additional key, `health`. That value is computed during serialization, so
+/// it always matches the other fields.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct StatusReport {
@@ -123,13 +123,15 @@ impl StatusReport {
         self.voters.iter().filter(|v| v.votes).count()
     }
 
-    /// The leader, unless it is unreachable. Raft remembers the last leader until another one is elected.
+    /// The leader, unless it is unreachable. Raft remembers the last leader until another one is
+    /// elected.
     pub fn live_leader(&self) -> Option<&str> {
         let gone = |name: &str| self.voters.iter().any(|v| v.name == name && v.is_unreachable());
         self.leader.as_deref().filter(|leader| !gone(leader))
     }
 
-    /// Whether this member reaches fewer members than a majority. A two-node cluster does not need one.
+    /// Whether this member reaches fewer members than a majority. A two-node cluster does not need
+    /// one.
     pub(crate) fn lacks_majority(&self) -> bool {
         self.pair.is_none() && self.online_count() < majority(self.voter_count())
     }
@@ -140,13 +142,15 @@ impl StatusReport {
         !self.quorum && self.online_count() >= majority(self.voter_count())
     }
 
-    /// Whether a problem of the whole cluster already names the missing members and explains every outage.
+    /// Whether a problem of the whole cluster already names the missing members and explains every
+    /// outage.
     pub(crate) fn is_stalled(&self) -> bool {
         self.lacks_majority() || self.pair.as_ref().is_some_and(|pair| pair.is_waiting(&self.node))
     }
 
-    /// Whether to query the other nodes for the resource states of every group. That takes one request per group, and
-    /// each request waits for a node that sends heartbeats but does not respond.
+    /// Whether to query the other nodes for the resource states of every group. That takes one
+    /// request per group, and each request waits for a node that sends heartbeats but does not
+    /// respond.
     pub fn can_query_runs(&self) -> bool {
         let stuck = |v: &VoterStatus| {
             v.liveness == Liveness::Hung || (v.liveness == Liveness::Alive && v.connect_error.is_some())
@@ -177,7 +181,8 @@ impl StatusReport {
 
     /// Adds warnings that give advice about the setup and do not affect the verdict.
     pub fn add_advisories(&mut self, advisories: impl IntoIterator<Item = String>) {
-        // The configuration counts `[[voter]]` sections, including removed members. The health model counts votes.
+        // The configuration counts `[[voter]]` sections, including removed members. The health
+        // model counts votes.
         for advisory in advisories.into_iter().filter(|text| !text.contains("even number of")) {
             self.warnings.push(advisory.clone());
             self.advisories.push(advisory);

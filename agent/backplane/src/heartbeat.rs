@@ -366,7 +366,8 @@ impl HeartbeatLoop {
             let heartbeat = self.tables.heartbeat(*peer, *link as u8, sequence, &fields);
             if let Err(error) = socket.send_to(&heartbeat, address) {
                 self.shared.unsent.fetch_add(1, Relaxed);
-                // A full buffer is normal while the peer is down, and is not a fault of this machine.
+                // A full buffer is normal while the peer is down, and is not a fault of this
+                // machine.
                 if error.kind() != io::ErrorKind::WouldBlock || self.shared.is_link_up(*peer, *link) {
                     errno = error.raw_os_error().unwrap_or(0);
                 }
@@ -391,7 +392,8 @@ impl HeartbeatLoop {
                 if at != arrival.at {
                     *arrival = Arrival { at, stalled: stalled - stall.min(now.saturating_sub(at)) };
                 }
-                // A link is down when nothing has arrived for a hold, not counting this machine's stalls.
+                // A link is down when nothing has arrived for a hold, not counting this machine's
+                // stalls.
                 let silence = now.saturating_sub(at).saturating_sub(stalled - arrival.stalled);
                 links |= u32::from(at != 0 && silence <= self.config.hold) << socket.link;
             }

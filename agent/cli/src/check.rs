@@ -79,14 +79,16 @@ fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Whether this process sees what the agent will see: it runs as root on the member for which it checks the file.
+/// Whether this process sees what the agent will see: it runs as root on the member for which it
+/// checks the file.
 fn is_authoritative(config: &Config) -> bool {
     let local_addresses =
         RequestSocket::open().and_then(|mut socket| address::list(&mut socket, 0)).unwrap_or_default();
     let has = |ip: IpAddr| local_addresses.iter().any(|found| found.ip == ip);
     let is_member = config.me().is_some_and(|me| me.links.iter().any(|link| has(link.address)))
         || rustix::system::uname().nodename().to_string_lossy().split('.').next() == Some(&*config.this.name);
-    // The unit of earlier versions runs this command before the agent, which must start even if a script is missing.
+    // The unit of earlier versions runs this command before the agent, which must start even if a
+    // script is missing.
     is_member && rustix::process::geteuid().is_root() && own_service().is_none_or(|unit| unit != "baton.service")
 }
 

@@ -31,19 +31,21 @@ pub(super) struct Args {
 enum Action {
     /// Create a cluster on its first member and print a join token
     ///
-    /// Writes the cluster key and the configuration if they do not exist, then waits until the other members have
-    /// joined. An existing configuration is distributed unchanged, and options that contradict it are refused.
-    /// Fence devices are tested. The agent does not have to be running.
+    /// Writes the cluster key and the configuration if they do not exist, then waits until the
+    /// other members have joined. An existing configuration is distributed unchanged, and options
+    /// that contradict it are refused. Fence devices are tested. The agent does not have to be
+    /// running.
     Init(Box<init::Args>),
     /// Join a new cluster using the token from `baton cluster init`
     ///
-    /// Fetches the cluster key and the configuration from the first member, validates them, and writes them to the
-    /// location given by `--config`. Existing files are only replaced with `--force`.
+    /// Fetches the cluster key and the configuration from the first member, validates them, and
+    /// writes them to the location given by `--config`. Existing files are only replaced with
+    /// `--force`.
     Join(join::Args),
     /// Stop all groups and keep them stopped
     ///
-    /// Dependent groups are stopped first. The agents keep running. The groups stay stopped across reboots and
-    /// power failures until you run `baton cluster start`.
+    /// Dependent groups are stopped first. The agents keep running. The groups stay stopped across
+    /// reboots and power failures until you run `baton cluster start`.
     Stop(ChangeArgs),
     /// Start all groups in dependency order after `baton cluster stop`
     Start(ChangeArgs),
@@ -94,7 +96,8 @@ fn set_stopped(stop: bool, ChangeArgs { no_wait }: &ChangeArgs, mut client: Clie
     Ok(Exit::Success)
 }
 
-/// Prints one line per group until all have stopped or started. Returns the number of groups without an owner.
+/// Prints one line per group until all have stopped or started. Returns the number of groups
+/// without an owner.
 fn wait_for_groups(client: &mut Client, stop: bool) -> Result<usize, CliError> {
     let mut reported: Vec<String> = Vec::new();
     let mut last_progress = Instant::now();
@@ -131,7 +134,8 @@ fn wait_for_groups(client: &mut Client, stop: bool) -> Result<usize, CliError> {
     }
 }
 
-/// Whether a group has an owner on which its resources are not running yet. Maintenance mode may keep them stopped.
+/// Whether a group has an owner on which its resources are not running yet. Maintenance mode may
+/// keep them stopped.
 fn is_starting(client: &mut Client, status: &StatusReport, name: &str) -> Result<bool, CliError> {
     let Some((group, owner)) = status.group(name).and_then(|g| Some((g, g.owner.as_ref()?))) else { return Ok(false) };
     if status.maintenance || group.maintenance || status.voters.iter().any(|v| v.name == *owner && v.maintenance) {

@@ -15,7 +15,8 @@ use super::{
 use baton_config::{self as config, Config, duration};
 use baton_doctor::{self as doctor, Finding, Measurement, Proposal, Source, Verdict};
 
-/// How the status warning about blocked heartbeats begins. The last form comes from agents older than 0.2.0.
+/// How the status warning about blocked heartbeats begins. The last form comes from agents older
+/// than 0.2.0.
 const UNSENT_HEARTBEATS: [&str; 2] = ["this member cannot send heartbeats", "heartbeats of this machine are not sent"];
 
 /// Arguments of `baton doctor`.

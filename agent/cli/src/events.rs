@@ -59,7 +59,8 @@ impl Args {
         Self { json, fences: true, ..Self::default() }
     }
 
-    /// Whether to collect from all members. Each member has its own sequence numbers, and scripts rely on them.
+    /// Whether to collect from all members. Each member has its own sequence numbers, and scripts
+    /// rely on them.
     fn is_cluster_wide(&self) -> bool {
         self.cluster || !(self.local || self.json || self.follow || self.since.is_some())
     }

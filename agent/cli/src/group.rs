@@ -34,7 +34,8 @@ enum Action {
     },
     /// Show a group and the state of each of its resources
     ///
-    /// The state is collected from the group's nodes. A node that does not respond within half a second is omitted.
+    /// The state is collected from the group's nodes. A node that does not respond within half a
+    /// second is omitted.
     Show {
         /// Name of the group
         group: String,
@@ -48,12 +49,13 @@ enum Action {
     Start(ChangeArgs),
     /// Stop a group and keep it stopped
     ///
-    /// Waits until the group has stopped. Exits with code 5 if the group is blocked. The group stays stopped until
-    /// you run `baton group start`.
+    /// Waits until the group has stopped. Exits with code 5 if the group is blocked. The group
+    /// stays stopped until you run `baton group start`.
     Stop(ChangeArgs),
     /// Clear a group's failures and retry failed stops
     ///
-    /// Applies to all nodes of the group. Nodes on which the group has failed become eligible again.
+    /// Applies to all nodes of the group. Nodes on which the group has failed become eligible
+    /// again.
     Cleanup {
         /// Name of the group
         group: String,
@@ -62,8 +64,8 @@ enum Action {
     },
     /// Allow a node with an outdated replica to run a group (loses data)
     ///
-    /// Use this only if the node with the newest data is permanently lost. The writes that are missing from the
-    /// outdated replica are lost.
+    /// Use this only if the node with the newest data is permanently lost. The writes that are
+    /// missing from the outdated replica are lost.
     AcceptLoss {
         /// Name of the group
         group: String,

@@ -26,15 +26,15 @@ pub(super) struct Args {
 enum Source {
     /// Convert keepalived.conf from one or both machines
     ///
-    /// Writes the configuration to standard output or `--output`, and reports on standard error how each line was
-    /// converted. Values that neither the original nor the options provide are written as "TODO", which `baton
-    /// check` rejects.
+    /// Writes the configuration to standard output or `--output`, and reports on standard error how
+    /// each line was converted. Values that neither the original nor the options provide are
+    /// written as "TODO", which `baton check` rejects.
     Keepalived(Keepalived),
     /// Convert a Pacemaker CIB, as printed by `cibadmin --query`
     ///
-    /// Writes the configuration to standard output or `--output`, and reports on standard error how each element
-    /// was converted. Values that neither the original nor the options provide are written as "TODO", which `baton
-    /// check` rejects.
+    /// Writes the configuration to standard output or `--output`, and reports on standard error how
+    /// each element was converted. Values that neither the original nor the options provide are
+    /// written as "TODO", which `baton check` rejects.
     Pacemaker(Pacemaker),
 }
 
@@ -66,8 +66,8 @@ struct Pacemaker {
 /// `baton cluster init`.
 #[derive(Debug, clap::Args)]
 struct CommonArgs {
-    /// A node and its backplane address (repeatable). Append further addresses and the client-facing interface with
-    /// commas: lb1=10.0.0.1,10.1.0.1,interface=eth0
+    /// A node and its backplane address (repeatable). Append further addresses and the
+    /// client-facing interface with commas: lb1=10.0.0.1,10.1.0.1,interface=eth0
     #[arg(long = "node", value_name = "NAME=ADDRESS")]
     nodes: Vec<Machine>,
     /// An arbiter (a member that only votes) and its backplane address (repeatable)

@@ -37,14 +37,15 @@ pub(super) struct Args {
 enum Action {
     /// Generate a new cluster key file
     ///
-    /// The file is created with mode 0600. To replace the key of a running cluster, use `baton key add` instead.
+    /// The file is created with mode 0600. To replace the key of a running cluster, use
+    /// `baton key add` instead.
     Generate(keygen::Args),
     /// Show the key fingerprints of each member and the next rotation step
     List,
     /// Add a new key to this member's key file (rotation step 1)
     ///
-    /// The agent accepts the new key in addition to the current one. Copy the key file to every member, then reload
-    /// the agents one at a time.
+    /// The agent accepts the new key in addition to the current one. Copy the key file to every
+    /// member, then reload the agents one at a time.
     Add,
     /// Sign with the new key and still accept the old one (rotation step 2)
     ///
@@ -52,7 +53,8 @@ enum Action {
     Switch(RotationArgs),
     /// Stop accepting the old key (rotation step 3)
     ///
-    /// Refused until all members sign with the new key. Run it on every member, followed by a reload.
+    /// Refused until all members sign with the new key. Run it on every member, followed by a
+    /// reload.
     Retire(RotationArgs),
 }
 

@@ -1,4 +1,5 @@
-//! The command line: one file per subcommand. docs/reference/cli.md is generated from these definitions.
+//! The command line: one file per subcommand. docs/reference/cli.md is generated from these
+//! definitions.
 
 mod agent;
 mod ban;
@@ -54,11 +55,13 @@ use baton_host::{process, version};
 /// The entry points of the agent, which this crate cannot depend on.
 #[derive(Clone, Copy, Debug)]
 pub struct Agent {
-    /// Runs the agent until it is stopped. It reloads the configuration from the same file and member name.
+    /// Runs the agent until it is stopped. It reloads the configuration from the same file and
+    /// member name.
     pub run: fn(Config, &Path, Option<&str>) -> anyhow::Result<()>,
     /// Returns everything that would prevent the agent from starting on this machine.
     pub preflight: fn(&Config, Preflight) -> Vec<String>,
-    /// Whether the agent that runs this check has the same shared configuration, so that a reload changes no group.
+    /// Whether the agent that runs this check has the same shared configuration, so that a reload
+    /// changes no group.
     pub is_unchanged: fn(&Config) -> bool,
 }
 
@@ -78,7 +81,8 @@ struct Cli {
     /// Configuration file [default: /etc/baton/baton.toml]
     #[arg(long, global = true, value_name = "FILE", help_heading = help::GLOBAL_OPTIONS)]
     config: Option<PathBuf>,
-    /// Control socket of the agent [default: control.sock in the configured run_dir, or /run/baton/control.sock]
+    /// Control socket of the agent [default: control.sock in the configured run_dir, or
+    /// /run/baton/control.sock]
     #[arg(long, global = true, value_name = "PATH", help_heading = help::GLOBAL_OPTIONS)]
     socket: Option<PathBuf>,
     #[command(subcommand)]
@@ -93,18 +97,19 @@ enum Command {
     Import(import::Args),
     /// Check this machine and recommend heartbeat and lease timing
     ///
-    /// Reports each check as OK, WARN or FAIL, then measures latency. Works with or without a running agent. Exits
-    /// with code 2 if a check fails or the configuration is invalid.
+    /// Reports each check as OK, WARN or FAIL, then measures latency. Works with or without a
+    /// running agent. Exits with code 2 if a check fails or the configuration is invalid.
     Doctor(doctor::Args),
     /// Run the agent in the foreground
     ///
-    /// The systemd unit runs this command. Set `BATON_LOG=debug` for more detailed logs. The variable uses the filter
-    /// syntax of the tracing library; `BATON_LOG=info` adds the messages of the Raft library.
+    /// The systemd unit runs this command. Set `BATON_LOG=debug` for more detailed logs. The
+    /// variable uses the filter syntax of the tracing library; `BATON_LOG=info` adds the messages
+    /// of the Raft library.
     Agent(agent::Args),
     /// Show the health of the cluster, its groups and its members
     ///
-    /// Shows the cluster as the local agent sees it, starting with a verdict: OK, DEGRADED or DOWN. Exits with code 4
-    /// if there is no quorum.
+    /// Shows the cluster as the local agent sees it, starting with a verdict: OK, DEGRADED or DOWN.
+    /// Exits with code 4 if there is no quorum.
     Status(status::Args),
     /// Watch the cluster in an interactive terminal view
     ///
@@ -112,8 +117,8 @@ enum Command {
     Top,
     /// Explain why a group runs where it does, or why it is not running
     ///
-    /// Shows each member's score and what makes it ineligible, and suggests what to run next. Without a group, it
-    /// covers all groups.
+    /// Shows each member's score and what makes it ineligible, and suggests what to run next.
+    /// Without a group, it covers all groups.
     Explain(explain::Args),
     /// List failovers, failures and operator actions
     Events(events::Args),
@@ -121,23 +126,25 @@ enum Command {
     Timeline(timeline::Args),
     /// Create a support bundle (secrets redacted)
     ///
-    /// The archive contains the status, events, metrics, configuration, `baton doctor` results, network settings and
-    /// the agent log. Works even if the agent is unreachable. Review the files before you share them.
+    /// The archive contains the status, events, metrics, configuration, `baton doctor` results,
+    /// network settings and the agent log. Works even if the agent is unreachable. Review the files
+    /// before you share them.
     Report(report::Args),
     /// Move a group to another node
     ///
-    /// Without a node, the group moves to the standby that would take over in a failover. Where packets can be
-    /// forwarded, open connections stay on the old owner until they close. The command waits until the group is
-    /// running and those connections have drained. Ctrl-C stops the waiting, not the move.
+    /// Without a node, the group moves to the standby that would take over in a failover. Where
+    /// packets can be forwarded, open connections stay on the old owner until they close. The
+    /// command waits until the group is running and those connections have drained. Ctrl-C stops
+    /// the waiting, not the move.
     ///
-    /// Exits with code 1 if the move was aborted or the group did not stay on the target, 3 if it was refused, and 5
-    /// if it timed out or the group is blocked.
+    /// Exits with code 1 if the move was aborted or the group did not stay on the target, 3 if it
+    /// was refused, and 5 if it timed out or the group is blocked.
     #[command(visible_alias = "switchover")]
     Move(move_group::Args),
     /// Prevent a group from running on a node
     ///
-    /// The group leaves the node as soon as another node is eligible. It does not return while the ban lasts, even if
-    /// all other nodes fail.
+    /// The group leaves the node as soon as another node is eligible. It does not return while the
+    /// ban lasts, even if all other nodes fail.
     Ban(ban::Args),
     /// Remove a group's bans and cancel a scheduled move back
     ///
@@ -150,8 +157,9 @@ enum Command {
     Resource(resource::Args),
     /// Move all groups off a node and keep them off
     ///
-    /// Waits up to 30 s until the node owns no groups, and then until its open connections have drained. Ctrl-C stops
-    /// the waiting, not the standby. The node stays in standby mode until you run `baton online`.
+    /// Waits up to 30 s until the node owns no groups, and then until its open connections have
+    /// drained. Ctrl-C stops the waiting, not the standby. The node stays in standby mode until you
+    /// run `baton online`.
     #[command(visible_alias = "drain")]
     Standby(standby::Args),
     /// Allow a node in standby mode to run groups again
@@ -161,8 +169,9 @@ enum Command {
     Online(online::Args),
     /// Suspend or resume automatic failover and recovery
     ///
-    /// In maintenance mode, Baton reports failures but does not move groups or restart resources. A node that loses
-    /// its lease still stops serving, and its groups have no owner until maintenance mode is turned off.
+    /// In maintenance mode, Baton reports failures but does not move groups or restart resources. A
+    /// node that loses its lease still stops serving, and its groups have no owner until
+    /// maintenance mode is turned off.
     Maintenance(maintenance::Args),
     /// List, add, remove and replace cluster members
     #[command(visible_alias = "voter")]
@@ -171,23 +180,24 @@ enum Command {
     Fence(fence::Args),
     /// Validate a configuration file
     ///
-    /// Reports all errors in one run. Also checks DRBD's configuration if a group uses it, and reports running resources
-    /// that an agent with this file could not stop. Exits with code 2 if there are errors; warnings do not change the
-    /// exit code.
+    /// Reports all errors in one run. Also checks DRBD's configuration if a group uses it, and
+    /// reports running resources that an agent with this file could not stop. Exits with code 2 if
+    /// there are errors; warnings do not change the exit code.
     Check(check::Args),
     /// Work with the configuration file
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Preview where groups would run, without changing anything
     ///
-    /// Shows the placement, the reasons and the steps for a configuration file. Starts from the state of the running
-    /// cluster if the local agent is reachable.
+    /// Shows the placement, the reasons and the steps for a configuration file. Starts from the
+    /// state of the running cluster if the local agent is reachable.
     Plan(plan::Args),
     /// Reload the configuration or binary without moving groups
     ///
-    /// Validates the configuration and applies it while the VIPs keep serving. Changes to VIPs, health checks and
-    /// groups take effect in the running agent. For a new binary or any other change, the agent restarts in place.
-    /// `systemctl reload baton` does the same. In contrast, `systemctl restart baton` moves the groups.
+    /// Validates the configuration and applies it while the VIPs keep serving. Changes to VIPs,
+    /// health checks and groups take effect in the running agent. For a new binary or any other
+    /// change, the agent restarts in place. `systemctl reload baton` does the same. In contrast,
+    /// `systemctl restart baton` moves the groups.
     Reload(reload::Args),
     /// Like `reload`, but always restart the agent in place
     Restart(reload::Args),
@@ -195,7 +205,8 @@ enum Command {
     Key(key::Args),
     /// Generate a new cluster key file (same as `key generate`)
     Keygen(keygen::Args),
-    /// Act as DRBD's `fence-peer` handler: exit with 4 if this node may write without its peer, otherwise with 1
+    /// Act as DRBD's `fence-peer` handler: exit with 4 if this node may write without its peer,
+    /// otherwise with 1
     #[command(hide = true)]
     DrbdFencePeer,
     /// Run the restart helper, which sends heartbeats while the agent reloads
@@ -221,7 +232,8 @@ fn full_version() -> &'static str {
     VERSION.get_or_init(version::full)
 }
 
-/// The command line with its examples, from which the man pages and shell completions are generated.
+/// The command line with its examples, from which the man pages and shell completions are
+/// generated.
 pub fn definition() -> clap::Command {
     help::with_examples(Cli::command())
 }

@@ -30,8 +30,8 @@ enum Action {
     List,
     /// Add a member to the quorum
     ///
-    /// The member must be in the configuration of all members, and its agent must be running. Waits up to 30 s for
-    /// the change to take effect.
+    /// The member must be in the configuration of all members, and its agent must be running. Waits
+    /// up to 30 s for the change to take effect.
     Add {
         /// Name of the member
         #[arg(value_name = "MEMBER")]
@@ -39,8 +39,8 @@ enum Action {
     },
     /// Remove a member from the quorum
     ///
-    /// The member may be offline, but must own no groups. If only two nodes remain, they need fence devices. Waits
-    /// up to 30 s for the change to take effect.
+    /// The member may be offline, but must own no groups. If only two nodes remain, they need fence
+    /// devices. Waits up to 30 s for the change to take effect.
     Remove {
         /// Name of the member
         #[arg(value_name = "MEMBER")]

@@ -1,4 +1,5 @@
-//! `baton reload` and `baton restart`: apply a new configuration or binary while the VIPs keep serving.
+//! `baton reload` and `baton restart`: apply a new configuration or binary while the VIPs keep
+//! serving.
 
 use std::{
     io::{self, Write as _},
@@ -17,8 +18,8 @@ use baton_config::duration;
 /// Arguments of `baton reload`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// How long the restart helper sends heartbeats for the agent; if the new agent is not up by then, its groups
-    /// fail over
+    /// How long the restart helper sends heartbeats for the agent; if the new agent is not up by
+    /// then, its groups fail over
     #[arg(long, visible_alias = "within", value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     timeout: Nanos,
     /// Exit instead of replacing the process, for a process manager that restarts the agent
@@ -45,7 +46,8 @@ pub(super) fn run(args: &Args, connect: impl Fn() -> Result<Client, CliError>) -
     if !args.exit {
         let mut client = connect()?;
         client.disable_read_timeout()?;
-        // An older agent rejects this request. If the configuration is invalid, the restart reports that.
+        // An older agent rejects this request. If the configuration is invalid, the restart reports
+        // that.
         if let Ok(message) = client.execute(&Request::Reconfigure {}) {
             writeln!(io::stdout().lock(), "reloaded: {message}")?;
             return Ok(Exit::Success);

@@ -23,16 +23,16 @@ enum Action {
     Restart(ResourceArgs),
     /// Reload a resource's configuration or certificates
     ///
-    /// Validates the configuration on every node that runs the resource, then reloads the standbys and finally the
-    /// owner. Works for HAProxy, a systemd unit with `ExecReload=`, a process with `reload_signal`, a script with
-    /// `reload = true`, and an OCF agent with a `reload` action.
+    /// Validates the configuration on every node that runs the resource, then reloads the standbys
+    /// and finally the owner. Works for HAProxy, a systemd unit with `ExecReload=`, a process with
+    /// `reload_signal`, a script with `reload = true`, and an OCF agent with a `reload` action.
     Reload(ResourceArgs),
     /// Let Baton start and stop an unmanaged resource again
     Manage(ResourceArgs),
     /// Stop managing a resource
     ///
-    /// Baton does not start, stop or restart an unmanaged resource on any node. While the resource is running, its
-    /// group cannot be stopped or moved.
+    /// Baton does not start, stop or restart an unmanaged resource on any node. While the resource
+    /// is running, its group cannot be stopped or moved.
     Unmanage(ResourceArgs),
 }
 

@@ -1,8 +1,10 @@
-//! `baton shutdown-order`: makes systemd stop Baton before everything else when the machine shuts down. `baton.service` runs it.
+//! `baton shutdown-order`: makes systemd stop Baton before everything else when the machine shuts
+//! down. `baton.service` runs it.
 //!
-//! systemd would otherwise stop a group's units, and the daemons that they need, at the same time as the agent. Baton
-//! cannot know all of these. Ordering `baton.service` itself after all services would delay its start and form cycles
-//! with units that the agent starts, so a helper unit that nothing starts at boot takes that place.
+//! systemd would otherwise stop a group's units, and the daemons that they need, at the same time
+//! as the agent. Baton cannot know all of these. Ordering `baton.service` itself after all services
+//! would delay its start and form cycles with units that the agent starts, so a helper unit that
+//! nothing starts at boot takes that place.
 
 use std::{collections::BTreeSet, fs, io, path::Path, thread, time::Duration};
 

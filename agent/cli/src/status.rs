@@ -45,7 +45,8 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     Ok(if status.quorum { Exit::Success } else { Exit::Unavailable })
 }
 
-/// Repeats the query while a leader is being elected. A routine change of leader is not worth a warning.
+/// Repeats the query while a leader is being elected. A routine change of leader is not worth a
+/// warning.
 pub(super) fn after_election(
     mut query: impl FnMut() -> Result<StatusReport, ClientError>,
 ) -> Result<StatusReport, ClientError> {

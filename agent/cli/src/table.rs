@@ -1,4 +1,5 @@
-//! The tables of `baton group`, `explain`, `member` and `key`. They are colored and wrapped only on a terminal.
+//! The tables of `baton group`, `explain`, `member` and `key`. They are colored and wrapped only on
+//! a terminal.
 
 use std::fmt::Write as _;
 
@@ -14,7 +15,8 @@ use baton_cluster::ids::{Nanos, Role};
 use baton_host::clock;
 use baton_telemetry::{record::describe_cause, run::RunState};
 
-/// The verbose status for a support bundle. Lines are not wrapped, so that secrets in them can still be redacted.
+/// The verbose status for a support bundle. Lines are not wrapped, so that secrets in them can
+/// still be redacted.
 pub(super) fn render(s: &StatusReport) -> String {
     super::status::render(s, true, Terminal { width: usize::MAX, color: false })
 }

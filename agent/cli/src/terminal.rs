@@ -42,7 +42,8 @@ impl Terminal {
         format!("{style}{text}{style:#}")
     }
 
-    /// Wraps a text and indents its continuation lines. A command in backticks stays on one line if it fits.
+    /// Wraps a text and indents its continuation lines. A command in backticks stays on one line if
+    /// it fits.
     pub fn wrap(self, text: &str, indent: usize) -> String {
         let (mut out, mut at) = (String::with_capacity(text.len()), 0);
         for word in words(text, self.width.saturating_sub(indent)) {

@@ -444,7 +444,8 @@ impl Core {
         self.transitions.set_veto(group, check, veto);
     }
 
-    /// Sets or removes the warning about a subject, which this node's reports carry to the other members.
+    /// Sets or removes the warning about a subject, which this node's reports carry to the other
+    /// members.
     pub fn on_warning(&mut self, now: Nanos, subject: &str, text: Option<String>) {
         self.wake = Some(now);
         self.warnings.remove(subject);

@@ -127,7 +127,8 @@ pub struct Report {
     /// In a pair: the sender waits for its regular turn to fence. Earlier versions may fence early.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub never_fences_early: bool,
-    /// The sender's configuration differs, and it would serve only VIPs that all nodes once agreed on.
+    /// The sender's configuration differs, and it would serve only VIPs that all nodes once agreed
+    /// on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub withholds_disputed_vips: bool,
 }

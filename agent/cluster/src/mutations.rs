@@ -49,7 +49,8 @@ mutations! {
     /// Rule 4: a promise counts for any round about the node, and a conclusion may follow any
     /// other.
     SkipPromiseIndexCheck = "skip_promise_index_check",
-    /// Rule 1: the floor after a conclusion is zero, so a node is acknowledged that has not seen the conclusion.
+    /// Rule 1: the floor after a conclusion is zero, so a node is acknowledged that has not seen
+    /// the conclusion.
     SkipConclusionFloor = "skip_conclusion_floor",
     /// Rule 7: `Diverted` changes the owner although its move has ended.
     SkipMoveCheck = "skip_move_check",

@@ -1,7 +1,7 @@
 //! Member names for log lines and error messages.
 //!
-//! The protocol identifies members by number. A process registers the names once, after it has loaded the
-//! configuration. They are only ever displayed: no decision depends on them.
+//! The protocol identifies members by number. A process registers the names once, after it has
+//! loaded the configuration. They are only ever displayed: no decision depends on them.
 
 use std::{
     collections::BTreeMap,

@@ -189,7 +189,8 @@ impl TwoNode {
             (self.failed, self.pause, self.retry_at) = (None, 0, 0);
         } else {
             if progressed {
-                // An entry needs both nodes, so the other one was there just now. Both restart their turns.
+                // An entry needs both nodes, so the other one was there just now. Both restart
+                // their turns.
                 self.contact_lost_at = None;
             }
             // It takes a hold to notice the loss.
@@ -409,7 +410,8 @@ impl TwoNode {
     }
 }
 
-/// Whether the cluster or one of the two nodes is in maintenance. No power is switched automatically then.
+/// Whether the cluster or one of the two nodes is in maintenance. No power is switched
+/// automatically then.
 fn in_maintenance(ctx: &Context<'_>, other: VoterId) -> bool {
     let scopes = [Scope::Cluster, Scope::Node(ctx.me()), Scope::Node(other)];
     scopes.into_iter().any(|scope| ctx.state.admin_flags.contains(&AdminFlag::Maintenance(scope)))

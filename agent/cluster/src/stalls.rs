@@ -1,4 +1,5 @@
-//! Timeouts that exclude the time in which this machine was stalled (docs/internals/safety.md, rule 2).
+//! Timeouts that exclude the time in which this machine was stalled (docs/internals/safety.md, rule
+//! 2).
 //!
 //! A stalled machine observes nothing, so a stall is no evidence that a peer has failed. Each stall
 //! extends a running timeout by its own length. It never restarts the timeout: a machine that
@@ -46,7 +47,8 @@ impl StallHistory {
             self.recent.push_back(Stall { end: stalls.last_end, length: stalls.total - before, before });
         }
         (self.latest, self.now) = (stalls, now);
-        // Every timeout that began before such a stall has expired, whether or not the stall is counted.
+        // Every timeout that began before such a stall has expired, whether or not the stall is
+        // counted.
         let observed_since = |stall: &Stall| {
             let stalled_since = stalls.total.saturating_sub(stall.before + stall.length);
             stalls.current_since.unwrap_or(now).saturating_sub(stall.end).saturating_sub(stalled_since)
@@ -62,7 +64,8 @@ impl StallHistory {
         let since = since.max(self.latest.observing_since);
         let deadline = since.saturating_add(span).saturating_add(self.stalled_after(since));
         match self.latest.current_since {
-            // The length of the current stall is not known yet. The thread wakes the core when it resumes.
+            // The length of the current stall is not known yet. The thread wakes the core when it
+            // resumes.
             Some(began) if deadline > began => deadline.max(self.now.saturating_add(span)),
             _ => deadline,
         }

@@ -267,8 +267,8 @@ impl Transitions {
         self.groups.iter().filter(|(_, l)| matches!(l.stage, Stage::Running(e) if l.serves(e))).map(|(id, _)| id)
     }
 
-    /// Prepares for a group that a reload has added while this node owns it in `epoch`. The node may
-    /// have proposed to release that epoch, so its gate must stay closed (rule 6).
+    /// Prepares for a group that a reload has added while this node owns it in `epoch`. The node
+    /// may have proposed to release that epoch, so its gate must stay closed (rule 6).
     pub(super) fn keep_released(&mut self, id: &GroupId, epoch: Epoch) {
         self.groups.entry(id.clone()).or_default().released = Some((epoch, Cause::Resource));
     }

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-/// Counts consecutive failures of one operation, so that the caller logs the first failure and the recovery only.
+/// Counts consecutive failures of one operation, so that the caller logs the first failure and the
+/// recovery only.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Repeats(u64);
 
 impl Repeats {
-    /// Records a failure. Returns whether it is the first since the last success, and should be logged.
+    /// Records a failure. Returns whether it is the first since the last success, and should be
+    /// logged.
     pub const fn failed(&mut self) -> bool {
         self.0 = self.0.saturating_add(1);
         self.0 == 1

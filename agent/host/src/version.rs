@@ -7,7 +7,8 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 static COMMIT: OnceLock<&'static str> = OnceLock::new();
 
-/// Records the commit. The binary supplies it at run time, so that a new commit does not recompile every crate.
+/// Records the commit. The binary supplies it at run time, so that a new commit does not recompile
+/// every crate.
 pub fn set_commit(commit: &'static str) {
     COMMIT.get_or_init(|| commit);
 }

@@ -1,9 +1,9 @@
 //! `baton import`: translates keepalived and Pacemaker configurations.
 //!
-//! Each importer builds a [`baton_joining::writer::Document`] and records the outcome of every input line in a
-//! [`report::Report`]. Information that the input lacks, such as the backplane or an arbiter, comes
-//! from [`ImportOptions`] or is written as [`TODO`], which `baton check` rejects with its line
-//! number.
+//! Each importer builds a [`baton_joining::writer::Document`] and records the outcome of every
+//! input line in a [`report::Report`]. Information that the input lacks, such as the backplane or
+//! an arbiter, comes from [`ImportOptions`] or is written as [`TODO`], which `baton check` rejects
+//! with its line number.
 
 pub mod keepalived;
 mod machines;

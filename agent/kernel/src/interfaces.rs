@@ -30,7 +30,8 @@ pub struct Interfaces {
     /// The interface of each backplane link, in order.
     pub links: Vec<Interface>,
     pub client_interfaces: Vec<Interface>,
-    /// Every other interface except loopback. A VIP's packets must not leave through it without a lease.
+    /// Every other interface except loopback. A VIP's packets must not leave through it without a
+    /// lease.
     pub others: Vec<Interface>,
 }
 

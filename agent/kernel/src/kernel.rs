@@ -15,7 +15,8 @@ use crate::{
     lock, maps::GateMaps, start::ethernet_address,
 };
 
-/// The datapath of a running agent. Dropping it leaves the pinned programs, maps and links in place.
+/// The datapath of a running agent. Dropping it leaves the pinned programs, maps and links in
+/// place.
 ///
 /// Without BPF, the methods for maps and attachments do nothing. The methods that query or change
 /// attachments must be called in the agent's network namespace.

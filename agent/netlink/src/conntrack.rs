@@ -1,7 +1,8 @@
-//! Connections that end behind this machine: in a container, a guest, or another machine, by address translation. No socket here
-//! knows them, but the kernel's table of connections does.
+//! Connections that end behind this machine: in a container, a guest, or another machine, by
+//! address translation. No socket here knows them, but the kernel's table of connections does.
 //!
-//! By ctnetlink: linux/netfilter/nfnetlink.h and nfnetlink_conntrack.h; of the calling thread's network namespace.
+//! By ctnetlink: linux/netfilter/nfnetlink.h and nfnetlink_conntrack.h; of the calling thread's
+//! network namespace.
 
 use std::{collections::BTreeSet, fs, net::IpAddr};
 
@@ -30,7 +31,8 @@ const CTA_PROTO_NUM: u16 = 1;
 const CTA_PROTOINFO_TCP: u16 = 1;
 const CTA_PROTOINFO_TCP_STATE: u16 = 1;
 const IPPROTO_TCP: u8 = 6;
-/// TCP_CONNTRACK_SYN_SENT to TCP_CONNTRACK_LAST_ACK (linux/netfilter/nf_conntrack_tcp.h): who is in one of these waits for data.
+/// TCP_CONNTRACK_SYN_SENT to TCP_CONNTRACK_LAST_ACK (linux/netfilter/nf_conntrack_tcp.h): who is in
+/// one of these waits for data.
 const ALIVE: std::ops::RangeInclusive<u8> = 1..=6;
 /// Without connections there is nothing to ask, and asking would have the kernel load its module.
 const COUNT: &str = "/proc/sys/net/netfilter/nf_conntrack_count";
@@ -75,7 +77,8 @@ pub fn count_translated(addresses: &BTreeSet<IpAddr>) -> Result<usize, NetlinkEr
     Ok(count)
 }
 
-/// Calls `see` with each tracked connection. There are none if the kernel lacks CONFIG_NF_CT_NETLINK.
+/// Calls `see` with each tracked connection. There are none if the kernel lacks
+/// CONFIG_NF_CT_NETLINK.
 ///
 /// # Errors
 /// The errors of [`RequestSocket::dump`].

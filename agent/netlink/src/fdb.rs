@@ -1,5 +1,6 @@
-//! Ethernet addresses that a device takes beside its own, as `bridge fdb add MAC dev DEVICE self permanent` has it. They stay when the
-//! agent ends: what it left in the kernel may be serving.
+//! Ethernet addresses that a device takes beside its own, as
+//! `bridge fdb add MAC dev DEVICE self permanent` has it. They stay when the agent ends: what it
+//! left in the kernel may be serving.
 
 use netlink_packet_core::NLM_F_CREATE;
 use netlink_packet_route::{

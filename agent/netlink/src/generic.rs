@@ -1,4 +1,5 @@
-//! Generic netlink (linux/genetlink.h): a family's number by its name, and messages that are made of attributes.
+//! Generic netlink (linux/genetlink.h): a family's number by its name, and messages that are made
+//! of attributes.
 
 use netlink_packet_core::Emitable;
 
@@ -86,10 +87,12 @@ impl Message {
     }
 }
 
-/// Marks an attribute that holds a list of others (NLA_F_NESTED of linux/netlink.h): newer families insist on it.
+/// Marks an attribute that holds a list of others (NLA_F_NESTED of linux/netlink.h): newer families
+/// insist on it.
 pub const NESTED: u16 = 1 << 15;
 
-/// Appends an attribute. A value that is longer than an attribute can be is left out: the kernel says what it misses.
+/// Appends an attribute. A value that is longer than an attribute can be is left out: the kernel
+/// says what it misses.
 pub fn put(bytes: &mut Vec<u8>, kind: u16, value: &[u8]) {
     let Ok(length) = u16::try_from(4 + value.len()) else { return };
     bytes.resize(align(bytes.len()), 0);

@@ -1,8 +1,9 @@
-//! The kernel's network configuration: addresses, links, routes and rules by raw netlink, announcements by packet sockets; and DRBD,
-//! which speaks generic netlink.
+//! The kernel's network configuration: addresses, links, routes and rules by raw netlink,
+//! announcements by packet sockets; and DRBD, which speaks generic netlink.
 //!
-//! What a takeover needs is prepared in advance (requests encoded, frames built, sockets open), so that the critical path is
-//! a few system calls without allocation, fork or task switch. Everything but [`watch`] is synchronous and bounded in time.
+//! What a takeover needs is prepared in advance (requests encoded, frames built, sockets open), so
+//! that the critical path is a few system calls without allocation, fork or task switch. Everything
+//! but [`watch`] is synchronous and bounded in time.
 
 pub mod address;
 pub mod announce;

@@ -159,7 +159,8 @@ pub fn by_name(socket: &mut RequestSocket, name: &str) -> Result<Link, NetlinkEr
     one(socket, &message, format!("interface {name}"))
 }
 
-/// The queueing discipline that packets wait in before they leave by a device: "pfifo_fast", "mq" for one a hardware queue.
+/// The queueing discipline that packets wait in before they leave by a device: "pfifo_fast", "mq"
+/// for one a hardware queue.
 ///
 /// # Errors
 /// [`NetlinkError::Refused`] with ENODEV when there is no such device.

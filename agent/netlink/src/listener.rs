@@ -43,7 +43,8 @@ impl Listener {
     /// Listens on the interface `index`. Requires CAP_NET_RAW.
     pub fn open(index: u32, family: Family) -> Result<Self, NetlinkError> {
         let setup = |what| move |errno| NetlinkError::Setup { what, errno };
-        // SAFETY: socket(2) takes no pointers. Protocol 0: nothing is received before the filter and the device are set.
+        // SAFETY: socket(2) takes no pointers. Protocol 0: nothing is received before the filter
+        // and the device are set.
         let fd = unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK, 0) };
         if fd < 0 {
             return Err(NetlinkError::Setup { what: "the listening packet socket", errno: last_errno() });

@@ -236,7 +236,8 @@ pub struct NextHop {
     pub gateway: Option<IpAddr>,
 }
 
-/// Looks up a destination, optionally through one interface. Returns `None` if it has no route. No packet is sent.
+/// Looks up a destination, optionally through one interface. Returns `None` if it has no route. No
+/// packet is sent.
 pub fn next_hop(socket: &mut RequestSocket, destination: IpAddr, index: Option<u32>) -> Option<NextHop> {
     let mut request = RouteMessage::default();
     request.header.address_family = if destination.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };

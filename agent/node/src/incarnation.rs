@@ -13,7 +13,8 @@ use baton_cluster::{
 pub(crate) struct IncarnationGuard {
     me: VoterId,
     own: Incarnation,
-    /// Until this agent has proposed its barrier, a barrier with its incarnation is another agent's.
+    /// Until this agent has proposed its barrier, a barrier with its incarnation is another
+    /// agent's.
     barrier_proposed: bool,
     duplicate_found: bool,
 }

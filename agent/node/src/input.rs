@@ -12,7 +12,8 @@ use baton_cluster::{
     storage_requests::{StorageRequest, StorageRequestRefused},
 };
 
-/// The callback that receives the response to an input. It runs in the event loop and must not block.
+/// The callback that receives the response to an input. It runs in the event loop and must not
+/// block.
 pub struct Reply<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> Reply<T> {

@@ -1,4 +1,5 @@
-//! The lifecycle of an agent: adopting the previous agent's gates, running, restarting and stopping.
+//! The lifecycle of an agent: adopting the previous agent's gates, running, restarting and
+//! stopping.
 
 use baton_cluster::ids::{MILLISECOND, Nanos};
 use tracing::warn;

@@ -76,7 +76,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Creates the node of a starting agent. `adopting` is true if a restart helper holds the gates.
+    /// Creates the node of a starting agent. `adopting` is true if a restart helper holds the
+    /// gates.
     pub fn new(settings: Settings, adopting: bool, now: Nanos) -> Self {
         Self {
             incarnation: IncarnationGuard::new(settings.me, settings.incarnation),

@@ -1,8 +1,10 @@
-//! Limits the CPU share of the event loop when inputs arrive faster than it can handle them one by one.
+//! Limits the CPU share of the event loop when inputs arrive faster than it can handle them one by
+//! one.
 //!
-//! A step of the core visits every group, and a bulk move produces several inputs for each group. One step per
-//! input would take quadratic time on a real-time thread. So once the event loop has been busy for a while, it lets
-//! inputs accumulate and handles them together. Timers and heartbeat changes are never delayed.
+//! A step of the core visits every group, and a bulk move produces several inputs for each group.
+//! One step per input would take quadratic time on a real-time thread. So once the event loop has
+//! been busy for a while, it lets inputs accumulate and handles them together. Timers and heartbeat
+//! changes are never delayed.
 
 use baton_cluster::ids::{MILLISECOND, Nanos};
 
@@ -16,7 +18,8 @@ const BURST: Nanos = 20 * MILLISECOND;
 pub(crate) struct Pace {
     /// When the bucket is full again.
     full_at: Nanos,
-    /// When the next inputs may be taken. Set once per batch, so that timers cannot starve the inputs.
+    /// When the next inputs may be taken. Set once per batch, so that timers cannot starve the
+    /// inputs.
     next_batch: Option<Nanos>,
 }
 

@@ -114,7 +114,8 @@ impl Quorum {
         Self::start_observed(config, channel, Formation::default()).await
     }
 
-    /// Like [`Self::start`], and publishes in `formation` which members a first start is waiting for.
+    /// Like [`Self::start`], and publishes in `formation` which members a first start is waiting
+    /// for.
     pub async fn start_observed(
         config: QuorumConfig,
         channel: Arc<Channel>,
@@ -218,7 +219,8 @@ impl Quorum {
         self.service.proposal_hook.set(hook).ok();
     }
 
-    /// Appends an entry through the leader and waits until it is applied there. A refusal is in [`Applied::outcome`].
+    /// Appends an entry through the leader and waits until it is applied there. A refusal is in
+    /// [`Applied::outcome`].
     pub async fn propose(&self, entry: Entry) -> Result<Applied, ProposeError> {
         let body = wire::encode(&entry).map_err(|_| ProposeError::TooLarge(0))?;
         if body.len() > ENTRY_BYTES_MAX {

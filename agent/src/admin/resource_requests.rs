@@ -79,7 +79,8 @@ impl ResourceRequests {
         Ok(result)
     }
 
-    /// Executes a request on this node. The reconciler answers a restart or a reload when it is done.
+    /// Executes a request on this node. The reconciler answers a restart or a reload when it is
+    /// done.
     fn execute(&mut self, request: &ResourceRequest, ticket: Ticket, context: &mut Context<'_>) {
         let (group, resource, action) = match request.clone() {
             ResourceRequest::Restart { group, resource } => (group, resource, executor::Action::Restart),

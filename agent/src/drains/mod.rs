@@ -108,7 +108,8 @@ struct CheckSchedule {
 }
 
 impl CheckSchedule {
-    /// Returns the next task, or a timeout when a check is due. No checks are due unless `draining`.
+    /// Returns the next task, or a timeout when a check is due. No checks are due unless
+    /// `draining`.
     fn next<T>(&mut self, tasks: &Receiver<T>, draining: bool) -> Result<T, RecvTimeoutError> {
         if !draining {
             self.due = None;

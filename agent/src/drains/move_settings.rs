@@ -122,7 +122,8 @@ impl MoveSettings {
         wanted
     }
 
-    /// By default the kernel connects to a local address from that same address, to which the new owner could not reply.
+    /// By default the kernel connects to a local address from that same address, to which the new
+    /// owner could not reply.
     fn wanted_sources(&self) -> BTreeMap<IpAddr, IpAddr> {
         let parts = self.parts.values().filter(|part| part.is_old_owner && part.has_local_clients);
         let vips: BTreeSet<IpAddr> = parts.flat_map(|part| &part.vips).copied().filter(IpAddr::is_ipv4).collect();

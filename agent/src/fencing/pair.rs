@@ -68,7 +68,8 @@ impl PairFencer {
         self.partner = None;
         let (Some(other), config) = (other, self.store.config()) else { return Ok(None) };
         if !self.power.devices.has_device_for(other) {
-            // `baton check` requires devices only if the file lists two members, and this one lists three.
+            // `baton check` requires devices only if the file lists two members, and this one lists
+            // three.
             warn!(
                 node = %other.name(),
                 hint = "restore its [[fence_device]], or add a third member (`baton member list`)",
@@ -103,7 +104,8 @@ impl PairFencer {
                 let is_served_here =
                     |id| active.slots.of(id).is_some_and(|slot| self.tables.gates().state(slot).1 != GateRole::Closed);
                 let is_owned_there = |id| core.state().groups.get(id).is_some_and(|group| group.owner == Some(other));
-                // Until its own start is committed, this node does not know what the other one owns.
+                // Until its own start is committed, this node does not know what the other one
+                // owns.
                 let is_probed = |id| if core.is_started() { is_owned_there(id) } else { !is_served_here(id) };
                 let groups: BTreeSet<GroupId> =
                     active.config.shared.groups.keys().filter(|id| is_probed(*id)).cloned().collect();

@@ -34,7 +34,8 @@ pub struct PowerOn {
     node: NodeHandle,
     /// When this task first saw each kept-off node with its power-off complete.
     off_since: BTreeMap<VoterId, Instant>,
-    /// The next attempt for each node that could not be powered on, the pause before it, and the error.
+    /// The next attempt for each node that could not be powered on, the pause before it, and the
+    /// error.
     retries: BTreeMap<VoterId, (Instant, Duration, String)>,
 }
 

@@ -71,7 +71,8 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Starts a reconciler for each local group. What runs of groups that are not `adopted` is stopped.
+    /// Starts a reconciler for each local group. What runs of groups that are not `adopted` is
+    /// stopped.
     pub fn start(
         parts: &Parts,
         adopted: BTreeSet<GroupId>,

@@ -1,7 +1,7 @@
 //! Lowers the score of a node that has lost its own address in a VIP's network.
 //!
-//! The VIP resource restores the route to that network, but routes through a gateway may be gone too. A node that
-//! never had such an address, as with a single public address, is not affected.
+//! The VIP resource restores the route to that network, but routes through a gateway may be gone
+//! too. A node that never had such an address, as with a single public address, is not affected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +53,8 @@ impl OwnAddresses {
         self.due
     }
 
-    /// Compares the node's addresses with those that it had, and returns the groups whose score changes.
+    /// Compares the node's addresses with those that it had, and returns the groups whose score
+    /// changes.
     pub(super) fn update(&mut self, now: Nanos, config: &Config, state: &NetworkState) -> Vec<GroupId> {
         let grace_is_over = self.due.take_if(|due| now >= *due).is_some();
         if !std::mem::take(&mut self.changed) && !grace_is_over {

@@ -37,7 +37,8 @@ pub fn take_received() -> bool {
 }
 
 fn mask(how: libc::c_int) -> io::Result<()> {
-    // SAFETY: the set is plain data for which zero is valid, filled in by sigemptyset(3), and outlives the calls.
+    // SAFETY: the set is plain data for which zero is valid, filled in by sigemptyset(3), and
+    // outlives the calls.
     let error = unsafe {
         let mut set: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&raw mut set);

@@ -1,4 +1,5 @@
-//! The main thread's part of the agent's lifecycle: signals, reloads, restarts and the orderly stop.
+//! The main thread's part of the agent's lifecycle: signals, reloads, restarts and the orderly
+//! stop.
 
 pub mod active_config;
 mod blocked_threads;

@@ -1,5 +1,6 @@
 //! Handles a reload: applies the configuration in this process if that is possible, and otherwise
-//! prepares a restart during which a helper sends the heartbeats (docs/internals/safety.md, rule 10).
+//! prepares a restart during which a helper sends the heartbeats (docs/internals/safety.md, rule
+//! 10).
 
 use std::{
     net::SocketAddr,
@@ -48,7 +49,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 /// may be the fix.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(20);
 const FENCE_INTERVAL: Duration = Duration::from_millis(100);
-/// What an agent writes before it serves: its incarnation, a log segment's header and the VIP history.
+/// What an agent writes before it serves: its incarnation, a log segment's header and the VIP
+/// history.
 const START_BYTES: usize = 1 << 20;
 /// The time for the response to reach the client before the process exits.
 const REPLY_FLUSH_TIME: Duration = Duration::from_millis(30);
@@ -98,7 +100,8 @@ impl Reloader {
         };
         let prepared = self.prepare_restart(timeout).await;
         if let Err(refused) = &prepared {
-            // Validation errors quote the configuration file, and the status page shows events to anyone.
+            // Validation errors quote the configuration file, and the status page shows events to
+            // anyone.
             let text = match refused.message.split_once('\n') {
                 Some((summary, errors)) => format!("{summary} {}", sanitize::quote_output(errors)),
                 None => refused.message.clone(),
@@ -114,7 +117,8 @@ impl Reloader {
         prepared.map(|helper| self.node.restart(helper)).is_ok()
     }
 
-    /// After any error the caller falls back to a restart, which reports what the operator must fix.
+    /// After any error the caller falls back to a restart, which reports what the operator must
+    /// fix.
     async fn apply_in_process(&self) -> Result<String, RequestError> {
         let (old, (file, name)) = (self.store.config(), self.source.clone());
         let load = move || {
@@ -182,8 +186,8 @@ impl Reloader {
         Ok(Some(spawned.map_err(|error| format!("{:#}", anyhow!(error)))?))
     }
 
-    /// Waits until a pair's pending failover is over, and returns whether there was one. A new agent
-    /// would start the wait before the fence from the beginning, and so prolong the outage.
+    /// Waits until a pair's pending failover is over, and returns whether there was one. A new
+    /// agent would start the wait before the fence from the beginning, and so prolong the outage.
     async fn wait_for_fence(&self) -> bool {
         let is_pending = async || in_time(self.node.snapshot()).await.is_ok_and(|snapshot| is_fence_pending(&snapshot));
         if !is_pending().await {

@@ -30,7 +30,8 @@ use baton_node::{Exit, RELEASE_TIMEOUT};
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the agent waits for the first snapshot before it reports that it has started.
 const READY_TIMEOUT: Duration = Duration::from_millis(500);
-/// The number of attempts at a reload that was requested during the start, and the delay before each.
+/// The number of attempts at a reload that was requested during the start, and the delay before
+/// each.
 const EARLY_ATTEMPTS: u32 = 10;
 const EARLY_DELAY: Duration = Duration::from_secs(1);
 /// The interval between attempts to open the metrics listener.
@@ -64,7 +65,8 @@ pub async fn serve(
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let mut hangup = signal(SignalKind::hangup())?;
     tokio::spawn(async move {
-        // A core that fails immediately ends the process first. One that waits for the other members is ready.
+        // A core that fails immediately ends the process first. One that waits for the other
+        // members is ready.
         drop(timeout(READY_TIMEOUT, node.snapshot()).await);
         sd_notify::ready();
     });
@@ -127,7 +129,8 @@ pub async fn serve(
     next_step(result.context("the core thread did not stop in time; the lease will expire")?, Next::Exit)
 }
 
-/// Serves the metrics and the status page. The listener is optional, so a failure is reported and retried.
+/// Serves the metrics and the status page. The listener is optional, so a failure is reported and
+/// retried.
 async fn serve_http(address: SocketAddr, service: Arc<AdminService>) {
     const SUBJECT: &str = "metrics listener";
     loop {

@@ -1,4 +1,5 @@
-//! The first phase of an orderly stop: groups with open connections leave by planned moves, and the agent waits for the drain.
+//! The first phase of an orderly stop: groups with open connections leave by planned moves, and the
+//! agent waits for the drain.
 
 use std::{collections::BTreeSet, time::Duration};
 

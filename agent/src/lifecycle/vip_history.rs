@@ -116,7 +116,8 @@ impl VipHistory {
         withheld
     }
 
-    /// Removes the addresses that this configuration does not allow here, and returns what is withheld.
+    /// Removes the addresses that this configuration does not allow here, and returns what is
+    /// withheld.
     pub fn remove_stale(&self, config: &Config) -> Withheld {
         let (mut withheld, on) = (self.withheld(config), interfaces_of(config).collect::<BTreeSet<_>>());
         let Some(Record { places, further, .. }) = &self.record else { return withheld };

@@ -1,7 +1,9 @@
-//! Finds the groups whose owner is a router with connection state: address translation, or a stateful firewall.
+//! Finds the groups whose owner is a router with connection state: address translation, or a
+//! stateful firewall.
 //!
-//! Only packets to a VIP can be steered, so during a drain each node would see one direction of such a flow, and
-//! neither could forward it. These groups move in one step, as at a failover, which conntrackd can carry flows through.
+//! Only packets to a VIP can be steered, so during a drain each node would see one direction of
+//! such a flow, and neither could forward it. These groups move in one step, as at a failover,
+//! which conntrackd can carry flows through.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -28,7 +30,8 @@ use baton_netlink::{
 
 /// The shortest interval between samples of the connection tracking table.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// What each entry of the table adds to the interval, so that sampling takes a small share of the time.
+/// What each entry of the table adds to the interval, so that sampling takes a small share of the
+/// time.
 const INTERVAL_PER_ENTRY: Duration = Duration::from_micros(100);
 /// How long a group still counts as a router after its last forwarded flow was seen.
 const ROUTER_TIMEOUT: Duration = Duration::from_secs(60);

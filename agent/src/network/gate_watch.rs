@@ -85,7 +85,8 @@ struct Worker {
     uncovered: Vec<String>,
     /// When the gate was last moved in front of another program.
     contested: Option<Instant>,
-    /// How often in a row another program has taken the first position. Only the first time is logged.
+    /// How often in a row another program has taken the first position. Only the first time is
+    /// logged.
     contests: Repeats,
 }
 

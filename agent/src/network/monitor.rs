@@ -107,7 +107,8 @@ impl NetworkMonitor {
         for (interface, up) in Arc::make_mut(network).apply(&event) {
             info!(%interface, up, "interface state changed");
         }
-        // A failover adds thousands of host addresses, which concern neither the core nor the probes.
+        // A failover adds thousands of host addresses, which concern neither the core nor the
+        // probes.
         let adds_host = matches!(&event, watch::Event::Address(address) if address.prefix == host_prefix(address.ip));
         if !adds_host || network.changes_own_addresses(&event) {
             self.node.emit(Event::NetworkChanged);

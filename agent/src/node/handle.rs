@@ -32,7 +32,8 @@ const CALLS_MAX: usize = 1_024;
 /// An item in the core thread's queue.
 ///
 /// The queue has no fixed size, because most items report a change and must not be lost. It is
-/// bounded by its producers: the channel limits the messages in flight, and [`CALLS_MAX`] the calls.
+/// bounded by its producers: the channel limits the messages in flight, and [`CALLS_MAX`] the
+/// calls.
 pub(super) enum Envelope {
     Input(Input),
     Report(Report),
@@ -187,7 +188,8 @@ impl NodeHandle {
         self.call(|_, context| Arc::clone(context.snapshot)).await
     }
 
-    /// Returns the status, without the parts that [`AdminService`](crate::admin::AdminService) adds.
+    /// Returns the status, without the parts that [`AdminService`](crate::admin::AdminService)
+    /// adds.
     pub async fn status(&self) -> StatusReport {
         self.call(|components, context| crate::observe::status::report(components, context)).await
     }

@@ -196,7 +196,8 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
         warn!(%error, "cannot mark `data_dir` as an outdated copy");
     }
     if let Ok(Exit::Stopped) = exit {
-        // The heartbeats end last, so that this member stays reachable until its groups have stopped.
+        // The heartbeats end last, so that this member stays reachable until its groups have
+        // stopped.
         let snapshot = Snapshot::capture(&node, io.datapath.state());
         io.components.finish(snapshot).await;
         drop(io);

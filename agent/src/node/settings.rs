@@ -15,8 +15,8 @@ use baton_node::RELEASE_TIMEOUT;
 /// fenced.
 const STOP_GRACE: Nanos = 5_000 * MILLISECOND;
 
-/// The core's settings. `adopted` is the current state of the gates, `pair` the other node of a two-node cluster,
-/// and `has_gate` whether the kernel enforces the lease on this node.
+/// The core's settings. `adopted` is the current state of the gates, `pair` the other node of a
+/// two-node cluster, and `has_gate` whether the kernel enforces the lease on this node.
 pub(super) fn of(
     config: &Config,
     incarnation: Incarnation,
@@ -50,7 +50,8 @@ pub fn groups(config: &Config, has_gate: bool) -> Vec<GroupSettings> {
         stickiness: g.stickiness,
         failback: g.failback,
         failback_after: g.failback_delay_ns,
-        // Without a gate, a node serves its VIPs until they are removed, so it must not release a group before that.
+        // Without a gate, a node serves its VIPs until they are removed, so it must not release a
+        // group before that.
         exclusive_stop_timeout: g.stop_limit().or((!has_gate).then_some(0)),
         migrates_live: g.resources.iter().any(|r| r.kind.properties().migrates),
         storage: g.fence.iter().any(|fence| fence.is_awaited()),

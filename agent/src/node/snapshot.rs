@@ -109,7 +109,8 @@ impl Snapshot {
         self.core.unreachable_mask() & member.bit() != 0
     }
 
-    /// Whether a member's heartbeats arrive. This tolerates a few more lost ones than the core does.
+    /// Whether a member's heartbeats arrive. This tolerates a few more lost ones than the core
+    /// does.
     pub fn receives_heartbeats(&self, member: VoterId) -> bool {
         let timeout = self.core.hold_ns().max(5 * self.config().shared.timing.interval_ns);
         self.now().saturating_sub(self.peer(member).last_seen.max(self.datapath.started)) <= timeout

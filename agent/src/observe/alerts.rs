@@ -1,7 +1,8 @@
 //! Sends the agent's own alerts to the receivers in `[[this.alert]]`.
 //!
-//! The status is evaluated every few seconds on the main thread, so a failover never waits for an alert. Delivered
-//! alerts are recorded in the run directory, so that a reload does not send them again.
+//! The status is evaluated every few seconds on the main thread, so a failover never waits for an
+//! alert. Delivered alerts are recorded in the run directory, so that a reload does not send them
+//! again.
 
 #[cfg(test)]
 mod tests;
@@ -34,7 +35,8 @@ use baton_config::{self as config, AlertKind, AlertReceiver};
 use baton_host::process::ExitReason;
 use baton_resources::command_runner::CommandRunner;
 
-/// The delay before the first evaluation. An agent that has just started knows little about the other members.
+/// The delay before the first evaluation. An agent that has just started knows little about the
+/// other members.
 const INITIAL_DELAY: Duration = Duration::from_secs(5);
 /// How often the status is evaluated, and how long collecting it may take.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -56,7 +58,8 @@ struct Fired {
     since_ns: u64,
 }
 
-/// Evaluates the status for as long as the agent runs. Returns immediately if no receiver is configured.
+/// Evaluates the status for as long as the agent runs. Returns immediately if no receiver is
+/// configured.
 pub async fn run(service: Arc<AdminService>) {
     let config = service.config();
     let this = &config.this;
@@ -64,7 +67,8 @@ pub async fn run(service: Arc<AdminService>) {
         return;
     }
     let (sender, _) = watch::channel(Arc::new(Vec::<(AlertKind, Fired)>::new()));
-    // When each alert was first found, by the monotonic clock (`None` if it predates a reload) and the wall clock.
+    // When each alert was first found, by the monotonic clock (`None` if it predates a reload) and
+    // the wall clock.
     let mut known: BTreeMap<BTreeMap<String, String>, (Option<Instant>, u64)> = BTreeMap::new();
     for (number, alert) in this.alerts.iter().enumerate() {
         let file = |ending: &str| this.run_dir.join(format!("alert-{}.{ending}", number + 1));
@@ -106,7 +110,8 @@ pub async fn run(service: Arc<AdminService>) {
 struct Message<'a> {
     firing: &'a Firing,
     resolved: &'a [Fired],
-    /// How long the receiver keeps a firing alert that is not repeated, for example because this agent has died.
+    /// How long the receiver keeps a firing alert that is not repeated, for example because this
+    /// agent has died.
     lifetime: Duration,
 }
 
@@ -148,7 +153,8 @@ enum Receiver {
 
 /// Delivers alerts to one receiver.
 struct AlertSender {
-    /// The position of the `[[this.alert]]` section, from 1. Logs use it because the URL may contain secrets.
+    /// The position of the `[[this.alert]]` section, from 1. Logs use it because the URL may
+    /// contain secrets.
     number: usize,
     config: config::Alert,
     receiver: Receiver,

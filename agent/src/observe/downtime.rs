@@ -1,7 +1,7 @@
 //! Observes whether each group is served and whether there is a quorum, for the event history.
 //!
-//! Only the owner knows when a group stops and starts serving, so it reports each change to the other members.
-//! Nothing here influences a decision, and a lost report is repeated later.
+//! Only the owner knows when a group stops and starts serving, so it reports each change to the
+//! other members. Nothing here influences a decision, and a lost report is repeated later.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,8 @@ pub struct ServiceReport {
     group: GroupId,
     epoch: Epoch,
     service: ServiceState,
-    /// For how long the group has been served, or not served. The members' clocks are not comparable.
+    /// For how long the group has been served, or not served. The members' clocks are not
+    /// comparable.
     for_ns: Nanos,
 }
 
@@ -69,14 +70,16 @@ struct Known {
     since: Nanos,
     /// The last epoch whose start finished on this node.
     started: Epoch,
-    /// The last epoch that began with a lossless move. Clients are served while such a start is in progress.
+    /// The last epoch that began with a lossless move. Clients are served while such a start is in
+    /// progress.
     lossless: Epoch,
 }
 
 impl Known {
     /// Takes an observation, and returns whether it is new.
     fn update(&mut self, at: Nanos, epoch: Epoch, service: &ServiceState) -> bool {
-        // A first start, a start after `baton group stop` and the adoption after a reload are not outages.
+        // A first start, a start after `baton group stop` and the adoption after a reload are not
+        // outages.
         let expected = self.service == ServiceState::Off && *service == ServiceState::Starting;
         if expected || epoch < self.epoch || (epoch == self.epoch && *service == self.service) {
             return false;
@@ -91,7 +94,8 @@ impl Known {
         ServiceReport { group: group.clone(), epoch: self.epoch, service: self.service.clone(), for_ns }
     }
 
-    /// An outage with this cause, unless the epoch already has one. The first cause is the interesting one.
+    /// An outage with this cause, unless the epoch already has one. The first cause is the
+    /// interesting one.
     fn down(&self, epoch: Epoch, at: Nanos, cause: impl FnOnce() -> ServiceState) -> Option<(Nanos, ServiceState)> {
         (self.epoch != epoch || !self.service.is_outage()).then(|| (at, cause()))
     }
@@ -225,7 +229,8 @@ impl ServiceWatch {
         }
     }
 
-    /// Records the loss and the return of the majority. A leader election alone is not a loss of quorum.
+    /// Records the loss and the return of the majority. A leader election alone is not a loss of
+    /// quorum.
     fn observe_quorum(&mut self, context: &mut Context<'_>) {
         let (snapshot, now) = (context.snapshot, context.snapshot.now());
         let members = || snapshot.core.state().members();
@@ -245,7 +250,8 @@ impl ServiceWatch {
     }
 }
 
-/// Returns the state of a group that this node owns and when it began, or `None` if it is unchanged.
+/// Returns the state of a group that this node owns and when it began, or `None` if it is
+/// unchanged.
 fn own_service(
     context: &Context<'_>,
     id: &GroupId,
@@ -315,7 +321,8 @@ fn served_until(snapshot: &Snapshot, node: VoterId) -> Nanos {
     if row.last_seen == 0 { now } else { row.host_seen.clamp(row.last_seen, lease_end).min(now) }
 }
 
-/// Limits the length of an error. Quoted program output that is cut off stays hidden on the status page.
+/// Limits the length of an error. Quoted program output that is cut off stays hidden on the status
+/// page.
 fn shorten(error: &str) -> String {
     error.chars().take(ERROR_MAX).collect()
 }

@@ -1,6 +1,7 @@
 //! Collects the event histories of the other members, and serves this member's history to them.
 //!
-//! The work runs on the main thread. The real-time thread only relays small pages, one per peer at a time.
+//! The work runs on the main thread. The real-time thread only relays small pages, one per peer at
+//! a time.
 
 use std::{
     collections::BTreeMap,
@@ -27,7 +28,8 @@ const PAGE_BYTES: usize = 32 << 10;
 const PAGES_MAX: usize = 32;
 /// The timeout of a whole collection.
 const COLLECT_TIME: Duration = Duration::from_secs(2);
-/// Number of messages that may wait for the main thread. More are dropped, and their requests time out.
+/// Number of messages that may wait for the main thread. More are dropped, and their requests time
+/// out.
 pub const INBOX_MAX: usize = 32;
 
 /// A message between the exchanges of two members.
@@ -110,8 +112,8 @@ impl EventExchange {
         }
     }
 
-    /// Returns the events of `sources`, and the members whose events are missing or incomplete. Each source
-    /// comes with the reason why it cannot be asked, if there is one.
+    /// Returns the events of `sources`, and the members whose events are missing or incomplete.
+    /// Each source comes with the reason why it cannot be asked, if there is one.
     pub async fn collect(&self, sources: Vec<(VoterId, Option<&'static str>)>) -> (Vec<Event>, Vec<MissingMember>) {
         let deadline = Instant::now() + COLLECT_TIME;
         let missing =

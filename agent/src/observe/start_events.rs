@@ -1,4 +1,5 @@
-//! Records the start or reload of the agent, and what has changed in the configuration since the previous one.
+//! Records the start or reload of the agent, and what has changed in the configuration since the
+//! previous one.
 
 use std::{fs, io, path::Path};
 
@@ -14,7 +15,8 @@ const FILE: &str = "config-digests.json";
 /// Number of changed keys that an event names.
 const KEYS_MAX: usize = 12;
 
-/// Records the events. This reads and writes a file, so it must not run on a thread that serves clients.
+/// Records the events. This reads and writes a file, so it must not run on a thread that serves
+/// clients.
 pub fn record(config: &Config, reloaded: bool, recorder: &Recorder) {
     let what = if reloaded { NoticeKind::AgentReloaded } else { NoticeKind::AgentStarted };
     recorder.notice(Notice::new(what, format!("version {}", version::full())));
@@ -36,7 +38,8 @@ pub fn record_config_change(config: &Config, recorder: &Recorder) {
     }
 }
 
-/// Stores the digests, and returns the keys that differ from the stored ones. Without a readable file, none do.
+/// Stores the digests, and returns the keys that differ from the stored ones. Without a readable
+/// file, none do.
 fn changed_keys(path: &Path, current: &Sections) -> io::Result<Vec<String>> {
     let previous: Option<Sections> = fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
     if previous.as_ref() != Some(current) {

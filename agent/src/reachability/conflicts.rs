@@ -1,4 +1,5 @@
-//! Reports other machines that claim this node's VIPs, and releases the group if it is configured to.
+//! Reports other machines that claim this node's VIPs, and releases the group if it is configured
+//! to.
 
 use std::{collections::BTreeMap, net::IpAddr};
 

@@ -101,8 +101,9 @@ pub struct NeighborListener {
 }
 
 impl NeighborListener {
-    /// Starts the thread for the VIPs whose network this machine is on. An interface that is missing or
-    /// has no MAC address is skipped with a warning. Echo requests run in the caller's runtime.
+    /// Starts the thread for the VIPs whose network this machine is on. An interface that is
+    /// missing or has no MAC address is skipped with a warning. Echo requests run in the caller's
+    /// runtime.
     pub fn start(active: &ActiveConfig, tables: Arc<Tables>, node: NodeHandle) -> io::Result<Self> {
         let (locations, runtime) = (locate_vips(active), runtime::Handle::current());
         let wake = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
@@ -443,7 +444,8 @@ impl Worker {
     }
 
     fn reply(&self, owner: VoterId, mut reply: ProbeReply, with_ping: bool) {
-        // During a planned move the VIPs are on this machine's loopback interface, and would answer.
+        // During a planned move the VIPs are on this machine's loopback interface, and would
+        // answer.
         let is_remote = |address: &IpAddr| {
             self.locations
                 .get(address)

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{event::Event, notice::NoticeKind};
 
-/// Copies of one notice are at most this far apart, in nanoseconds. This allows for some clock skew.
+/// Copies of one notice are at most this far apart, in nanoseconds. This allows for some clock
+/// skew.
 const DUPLICATE_WINDOW_NS: u64 = 5_000_000_000;
 
 /// Returns the events in order of time, without the copies that other members recorded.

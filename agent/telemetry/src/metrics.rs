@@ -22,7 +22,8 @@ use super::{
 use baton_cluster::entry::Cause;
 use baton_host::version;
 
-/// Each cause is exported from the start, because `increase()` misses a counter that first appears at 1.
+/// Each cause is exported from the start, because `increase()` misses a counter that first appears
+/// at 1.
 const CAUSES: [Cause; 10] = [
     Cause::Initial,
     Cause::Silent,

@@ -190,7 +190,8 @@ impl OutageTracker {
         self.groups.get(id)?.failures.iter().rfind(|(of, _)| *of == epoch)?.1.cause()
     }
 
-    /// Takes the outages that no failover record will report. Those that ended together are returned together.
+    /// Takes the outages that no failover record will report. Those that ended together are
+    /// returned together.
     pub fn take_unclaimed(&mut self, now: Nanos, has_record: impl Fn(&GroupId, Epoch) -> bool) -> Vec<Ended> {
         let is_due = |ended: &Ended, wait| now >= ended.noticed + wait && !has_record(&ended.group, ended.epoch);
         if !self.ended.iter().any(|ended| is_due(ended, CLAIM_TIMEOUT)) {

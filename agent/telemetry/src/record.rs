@@ -64,8 +64,8 @@ impl FailoverRecord {
         self.phases.iter().find(|p| p.phase == name).map(|p| p.at_ns)
     }
 
-    /// The identity of the change, which is the same on all members: `web@8` for the start of epoch 8, and
-    /// `web@8-down` if the group was left without an owner.
+    /// The identity of the change, which is the same on all members: `web@8` for the start of epoch
+    /// 8, and `web@8-down` if the group was left without an owner.
     pub fn id(&self) -> Option<String> {
         let suffix = if self.to.is_some() { "" } else { "-down" };
         self.group.as_ref().map(|group| format!("{group}@{}{suffix}", self.epoch))

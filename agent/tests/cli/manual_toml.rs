@@ -1,4 +1,5 @@
-//! Every TOML block of the manual is accepted by the configuration parser, once the rest of a cluster is added to it.
+//! Every TOML block of the manual is accepted by the configuration parser, once the rest of a
+//! cluster is added to it.
 
 use baton_config::ClusterKey;
 use toml::{Table, Value};

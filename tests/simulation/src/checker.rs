@@ -216,7 +216,8 @@ impl Checker {
     }
 }
 
-/// Whether a machine accepts new flows: as the owner, or as the target of a planned move to which the owner forwards them.
+/// Whether a machine accepts new flows: as the owner, or as the target of a planned move to which
+/// the owner forwards them.
 fn accepts(machines: &[Machine], machine: &Machine, slot: usize, now: Instant) -> bool {
     match machine.role(slot, now) {
         GateRole::Owner { .. } => true,

@@ -4,9 +4,9 @@
 //! duplicates, reorders and partitions, slow and hanging disks, paused processes, stalled machines,
 //! crashes, restarts, reloads and operator requests. The same seed always produces the same run.
 //!
-//! The cluster core ([`baton_cluster`]) and the event loop ([`baton_node`]) are the production code.
-//! The BPF programs ([`kernel`], with the arithmetic of `baton_ebpf`), Raft ([`raft`], which lists
-//! its differences from openraft) and the group reconcilers are models.
+//! The cluster core ([`baton_cluster`]) and the event loop ([`baton_node`]) are the production
+//! code. The BPF programs ([`kernel`], with the arithmetic of `baton_ebpf`), Raft ([`raft`], which
+//! lists its differences from openraft) and the group reconcilers are models.
 //!
 //! The checker asserts at every step, in true time, that:
 //!
@@ -19,9 +19,9 @@
 //! Within [`RECOVERY_MAX_NS`] after the faults end, every group must be served, no floor may be
 //! infinite, and nothing may change any more. The leader must own no group if that is possible.
 //!
-//! The clock of a stalled machine keeps running, as `CLOCK_BOOTTIME` does during a suspend. A paused
-//! virtual machine whose clock stops may keep its lease after it resumes. That case is described in
-//! docs/internals/safety.md and is not simulated.
+//! The clock of a stalled machine keeps running, as `CLOCK_BOOTTIME` does during a suspend. A
+//! paused virtual machine whose clock stops may keep its lease after it resumes. That case is
+//! described in docs/internals/safety.md and is not simulated.
 
 mod admin_flags;
 mod agent;

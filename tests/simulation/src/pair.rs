@@ -43,7 +43,8 @@ impl Pair {
 
     /// Returns the core's settings on one node.
     pub fn settings(&self, me: VoterId) -> PairSettings {
-        // The turns must be further apart than the device's time, even if one of them is the early one.
+        // The turns must be further apart than the device's time, even if one of them is the early
+        // one.
         let fence_ns = self.fence_ns + self.timeout_ns;
         PairSettings { other: other(me), early_ns: self.timeout_ns * 5 / 8, first_turn_ns: self.timeout_ns, fence_ns }
     }

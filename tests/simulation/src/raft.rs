@@ -77,7 +77,8 @@ pub struct Raft {
 }
 
 impl Raft {
-    /// Starts from what the disk holds. The outputs restore the snapshot and apply up to the persisted commit index.
+    /// Starts from what the disk holds. The outputs restore the snapshot and apply up to the
+    /// persisted commit index.
     pub fn new(me: VoterId, voters: &[VoterId], lease_ns: Nanos, disk: &super::log::Durable) -> Self {
         let mut raft = Self {
             me,

@@ -55,7 +55,8 @@ impl World {
         let voters = roles(options.voters + spare, &mut random);
         let mut groups = groups(&voters, &mut random);
         if options.lasting {
-            // Every node is eligible for every group, so the oracle needs no placement logic of its own.
+            // Every node is eligible for every group, so the oracle needs no placement logic of its
+            // own.
             groups = groups.iter().map(|group| GroupSettings::anywhere(&group.id.0)).collect();
         }
         let storage =

@@ -1,4 +1,5 @@
-//! A TCP client that connects to the VIP continuously, and a server on each node that names its node.
+//! A TCP client that connects to the VIP continuously, and a server on each node that names its
+//! node.
 
 use std::{
     io::{Read as _, Write as _},
@@ -17,7 +18,8 @@ use crate::topology::{Lab, VIP4};
 const PORT: u16 = 7011;
 /// The pause between two connections.
 const PAUSE: Duration = Duration::from_millis(20);
-/// The timeout of one attempt. It is shorter than TCP's retransmission of a SYN, which would hide short outages.
+/// The timeout of one attempt. It is shorter than TCP's retransmission of a SYN, which would hide
+/// short outages.
 const TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The client and its servers. Each sample is the position of the node that served a connection.

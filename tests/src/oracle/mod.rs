@@ -1,7 +1,9 @@
 //! Two oracles that a real TCP client judges:
 //!
-//! - **Liveness:** while a majority is healthy and a node is eligible, clients are served within a bound.
-//! - **Honesty:** within two seconds, a node's status and metrics report "serving" if and only if it serves the client.
+//! - **Liveness:** while a majority is healthy and a node is eligible, clients are served within a
+//!   bound.
+//! - **Honesty:** within two seconds, a node's status and metrics report "serving" if and only if
+//!   it serves the client.
 
 mod client;
 

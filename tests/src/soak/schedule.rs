@@ -83,7 +83,8 @@ pub enum Operation {
     Upgrade,
 }
 
-/// One episode. A machine is named by its offset from the owner among the voters, so 0 is the owner.
+/// One episode. A machine is named by its offset from the owner among the voters, so 0 is the
+/// owner.
 #[derive(Clone, Debug)]
 pub struct Episode {
     /// The position in the schedule, from 1.

@@ -52,7 +52,8 @@ pub fn profile() -> Profile {
     Profile::custom(Duration::from_millis(100), Duration::from_millis(1_500))
 }
 
-/// Waits until the content of a file in a guest equals `expected`, ignoring differences in whitespace.
+/// Waits until the content of a file in a guest equals `expected`, ignoring differences in
+/// whitespace.
 pub fn wait_for_file_content(
     scene: &mut Scene,
     node: usize,

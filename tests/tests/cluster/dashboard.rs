@@ -1,4 +1,5 @@
-//! Runs every query of the shipped Grafana dashboard against a Prometheus that scrapes a real agent.
+//! Runs every query of the shipped Grafana dashboard against a Prometheus that scrapes a real
+//! agent.
 
 use std::{fs, process::Command};
 
@@ -14,7 +15,8 @@ const SCRAPE: &str = "global: { scrape_interval: 1s, evaluation_interval: 1s }
 rule_files: [alerts.yml]
 scrape_configs: [{ job_name: baton, static_configs: [{ targets: ['127.0.0.1:9420'] }] }]
 ";
-/// Values for Grafana's variables. The placeholder for missing data is removed, because it would satisfy the test.
+/// Values for Grafana's variables. The placeholder for missing data is removed, because it would
+/// satisfy the test.
 const VARIABLES: [(&str, &str); 6] = [
     ("$__rate_interval", "10s"),
     ("$__range", "1m"),

@@ -1,4 +1,5 @@
-//! The downtime that `baton events` reports matches what a client sees, and all members agree on it.
+//! The downtime that `baton events` reports matches what a client sees, and all members agree on
+//! it.
 
 use std::{thread, time::Duration};
 
@@ -37,7 +38,8 @@ fn events(scene: &Scene, machine: &Machine, scope: &str) -> Result<Vec<Event>> {
     text.lines().map(|line| serde_json::from_str(line).with_context(|| format!("invalid event: {line}"))).collect()
 }
 
-/// Waits for a member's record of a change that gave the group to a node and ended an outage, or had none.
+/// Waits for a member's record of a change that gave the group to a node and ended an outage, or
+/// had none.
 fn record(scene: &Scene, machine: &Machine, owner: usize) -> Result<FailoverRecord> {
     wait::until_some(TIMEOUT, &format!("a record with a downtime on {}", machine.name), || {
         let events = events(scene, machine, "--local")?;

@@ -116,14 +116,16 @@ fn a_former_owner_accepts_no_connection_through_a_tunnel() -> Result<()> {
     };
     wait::until(TIMEOUT, "the owner to serve its tunnels", || Ok(accepted()? == [true; 4]))?;
 
-    // The probe's flow keeps the drain open, and the VIP stays on the old owner's loopback interface.
+    // The probe's flow keeps the drain open, and the VIP stays on the old owner's loopback
+    // interface.
     Baton::move_group(&scene.lab, &node, &["--no-drain", GROUP, &scene.lab.nodes[1].name])?;
     let seen = accepted()?;
     ensure_safe!(seen == [false; 4], "a draining node accepted new connections: {seen:?}");
     Baton::move_group(&scene.lab, &node, &["--no-drain", GROUP, &node.name])?;
     wait::until(TIMEOUT, "the owner to serve its tunnels again", || Ok(accepted()? == [true; 4]))?;
 
-    // The probe's flow still drains on the other node, so its answers do not show that the failover has happened.
+    // The probe's flow still drains on the other node, so its answers do not show that the failover
+    // has happened.
     scene.system.kill(0)?;
     let other = &scene.lab.nodes[1];
     wait::until(TIMEOUT, "the other node to own the group", || {

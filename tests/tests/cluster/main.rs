@@ -108,7 +108,8 @@ fn wait_until_serving(scene: &Scene, node: usize) -> Result<()> {
     })
 }
 
-/// Checks that a node, and no other, answers nearly all probes that are sent during the next `span`.
+/// Checks that a node, and no other, answers nearly all probes that are sent during the next
+/// `span`.
 fn assert_keeps_serving(scene: &Scene, node: usize, span: Duration) -> Result<()> {
     let from = clock::now();
     thread::sleep(span);

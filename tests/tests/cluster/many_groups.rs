@@ -1,4 +1,5 @@
-//! The documented number of groups can be evacuated. `cargo xtask bench evacuate` measures the time.
+//! The documented number of groups can be evacuated. `cargo xtask bench evacuate` measures the
+//! time.
 
 use anyhow::Result;
 use baton_lab::{baton::Baton, lock::Exclusive, many_groups};

@@ -164,7 +164,8 @@ fn without_a_gateway_only_an_owner_that_is_cut_off_loses_power() -> Result<()> {
 #[test]
 fn standby_without_the_gateway_does_not_fence_despite_neighbor_traffic() -> Result<()> {
     let fault = |pair: &Pair| {
-        // The client's broadcasts still reach the standby, as those of a machine in the same rack would.
+        // The client's broadcasts still reach the standby, as those of a machine in the same rack
+        // would.
         let (lab, standby) = (&pair.scene.lab, &pair.standby.1.name);
         lab.network_faults().cut_between(standby, &lab.observer.name, &["front"])?;
         lab.network_faults().cut_between(standby, &pair.owner.1.name, &lab.networks())

@@ -1,4 +1,5 @@
-//! VIPs in networks where a node has no address of its own, and routes that compete with the node's.
+//! VIPs in networks where a node has no address of its own, and routes that compete with the
+//! node's.
 
 use anyhow::{Context, Result, ensure};
 use baton_lab::{

@@ -1,4 +1,5 @@
-//! Runs the commands of the quick start and the HAProxy tutorial as they are printed, on machines with systemd.
+//! Runs the commands of the quick start and the HAProxy tutorial as they are printed, on machines
+//! with systemd.
 
 use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
@@ -64,7 +65,8 @@ impl<'a> Site<'a> {
         Ok(Self { remaining: blocks(page)?.into_iter(), members, processes, token: String::new(), lab })
     }
 
-    /// Runs the page's blocks up to the next one that contains `command`, and returns the output of that one.
+    /// Runs the page's blocks up to the next one that contains `command`, and returns the output of
+    /// that one.
     fn run_until(&mut self, command: &str) -> Result<String> {
         loop {
             let block = self.remaining.next().with_context(|| format!("the page has no further `{command}`"))?;
@@ -79,7 +81,8 @@ impl<'a> Site<'a> {
     }
 
     fn run(&mut self, machine: &str, script: &str) -> Result<String> {
-        // The machines already have Baton and HAProxy. `cargo xtask package --test` covers the installation.
+        // The machines already have Baton and HAProxy. `cargo xtask package --test` covers the
+        // installation.
         if script.starts_with("apt install") {
             return Ok(String::new());
         }
@@ -94,7 +97,8 @@ impl<'a> Site<'a> {
         }
         let member = self.members.get(machine).with_context(|| format!("unknown machine {machine}"))?;
         if script.contains("systemctl enable") {
-            // A busy test machine stalls for longer than the default lease, which would cause failovers.
+            // A busy test machine stalls for longer than the default lease, which would cause
+            // failovers.
             member.run(&[
                 "sed",
                 "-i",

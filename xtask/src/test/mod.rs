@@ -1,4 +1,5 @@
-//! `test`: setup, format check and a fixed set of tests, plus the lints and the slow suites on request.
+//! `test`: setup, format check and a fixed set of tests, plus the lints and the slow suites on
+//! request.
 
 mod deadline;
 mod nextest;
@@ -29,7 +30,8 @@ pub struct Arguments {
     /// Also run the lints, and the slow suites affected by changes since this revision.
     #[arg(long, value_name = "REVISION")]
     since: Option<String>,
-    /// Skip and list the long tests (guests, storage, chaos, demo) that have not started after this many minutes.
+    /// Skip and list the long tests (guests, storage, chaos, demo) that have not started after this
+    /// many minutes.
     #[arg(long, value_name = "MINUTES")]
     deadline: Option<u16>,
     /// Run four suites against an agent without the gate, and succeed only if each of them fails.

@@ -7,8 +7,8 @@ use anyhow::{Context, Result, ensure};
 use super::nextest::{self, TestRun, Verdict};
 use crate::run::target_dir;
 
-/// The only tests that are retried. Each asserts that clients notice nothing, or that nothing moves,
-/// which a stall of the whole test machine can make false.
+/// The only tests that are retried. Each asserts that clients notice nothing, or that nothing
+/// moves, which a stall of the whole test machine can make false.
 const TIMING_SENSITIVE: &[&str] = &[
     "failover::cpu_saturated",
     "cluster::pair::graceful_stop_of_either_node_causes_no_fence",

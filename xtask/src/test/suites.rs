@@ -15,7 +15,8 @@ struct Suite {
     paths: &'static [&'static str],
 }
 
-/// Slow suites with the paths that they test. Tests that no list in this file names are in the fixed set.
+/// Slow suites with the paths that they test. Tests that no list in this file names are in the
+/// fixed set.
 const SLOW: &[Suite] = &[
     Suite {
         tests: "drbd::",
@@ -196,7 +197,8 @@ impl Selection {
         self.touches(UPGRADES)
     }
 
-    /// Whether to run the models, the mutation searches and thousands of additional simulation seeds.
+    /// Whether to run the models, the mutation searches and thousands of additional simulation
+    /// seeds.
     pub fn includes_models(&self) -> bool {
         self.touches(MODELS)
     }

@@ -12,7 +12,8 @@ use baton_telemetry::{
     recorder::MoveRequest,
 };
 
-/// The timeout for looking up a user name. A directory service may be down together with the cluster.
+/// The timeout for looking up a user name. A directory service may be down together with the
+/// cluster.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Returns the name of the connected user, for example "root", or "alice (as root)" after `sudo`.
@@ -36,7 +37,8 @@ fn user_name(uid: u32) -> String {
     Account::find(&uid.to_string(), None).map_or_else(|_| format!("uid {uid}"), |account| account.name)
 }
 
-/// Describes a command as the operator would type it; `None` for queries and for the requests of helper programs.
+/// Describes a command as the operator would type it; `None` for queries and for the requests of
+/// helper programs.
 pub(super) fn describe(request: &Request) -> Option<Notice> {
     let either = |on: &bool, yes: &'static str, no: &'static str| if *on { yes } else { no };
     let forced = |force| either(force, " --force", "");

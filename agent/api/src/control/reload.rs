@@ -1,10 +1,12 @@
-//! `baton resource reload`: validates on every node where the resource runs, then reloads the standbys, then the owner.
+//! `baton resource reload`: validates on every node where the resource runs, then reloads the
+//! standbys, then the owner.
 
 use crate::{Backend, RequestError, resource_request::ResourceRequest, status::Liveness};
 use baton_cluster::ids::{GroupId, VoterId};
 use baton_resources::ReloadStep;
 
-/// Stops at the first failure, so that a configuration which breaks a standby never reaches the owner.
+/// Stops at the first failure, so that a configuration which breaks a standby never reaches the
+/// owner.
 pub(super) async fn on_all_nodes<B: Backend>(
     backend: &B,
     group: &GroupId,

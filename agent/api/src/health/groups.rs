@@ -32,7 +32,8 @@ pub enum GroupState {
     Unreachable,
     /// The group has no owner, or its owner is offline, holds no lease or has closed the gate.
     Down,
-    /// This member cannot determine what the owner does. States of newer agents are also read as this one.
+    /// This member cannot determine what the owner does. States of newer agents are also read as
+    /// this one.
     #[serde(other)]
     Unknown,
 }
@@ -169,8 +170,8 @@ fn service(status: &StatusReport, group: &GroupStatus, state: GroupState) -> Opt
     )
 }
 
-/// Failures that can cause an outage. They are critical if the group is down and they concern its owner, or any node
-/// if it has no owner.
+/// Failures that can cause an outage. They are critical if the group is down and they concern its
+/// owner, or any node if it has no owner.
 fn failures(group: &GroupStatus, outage: bool) -> Vec<Problem> {
     let name = &group.name;
     let critical = |node: &str| outage && group.owner.as_deref().is_none_or(|owner| owner == node);

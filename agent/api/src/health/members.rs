@@ -83,7 +83,8 @@ fn liveness(member: &VoterStatus, stalled: bool, no_quorum: bool) -> Vec<Problem
 }
 
 fn mismatch(member: &VoterStatus) -> Option<Problem> {
-    // The last digest of an unreachable member differs after every change of the file, and proves nothing.
+    // The last digest of an unreachable member differs after every change of the file, and proves
+    // nothing.
     if member.same_configuration != Some(false) || member.is_unreachable() {
         return None;
     }

@@ -44,7 +44,8 @@ pub struct ResourceTable {
 }
 
 impl ResourceTable {
-    /// The resources of all groups. If there are more than `limit`, only those with a problem are included.
+    /// The resources of all groups. If there are more than `limit`, only those with a problem are
+    /// included.
     pub fn for_cluster(status: &StatusReport, limit: usize) -> Self {
         let mut rows: Vec<_> = status.groups.iter().flat_map(|group| rows(status, group)).collect();
         let all = rows.len();
@@ -94,7 +95,8 @@ fn rows(status: &StatusReport, group: &GroupStatus) -> Vec<ResourceHealth> {
     rows
 }
 
-/// The combined result of the checks that decide whether a node is eligible, unless one is known to fail.
+/// The combined result of the checks that decide whether a node is eligible, unless one is known to
+/// fail.
 fn node_check_state(group: &GroupStatus, node: &str) -> &'static str {
     if group.has_obstacle(node, Ineligibility::NotPrimary) {
         "not primary"
@@ -112,7 +114,8 @@ fn node_check_state(group: &GroupStatus, node: &str) -> &'static str {
 pub fn resource_state(group: &GroupStatus, node: &str, resource: &ResourceState) -> (Level, &'static str) {
     let owns = group.owner.as_deref() == Some(node);
     let failure = if !resource.optional && (owns || group.owner.is_none()) { Level::Down } else { Level::Degraded };
-    // A check that decides eligibility keeps running while it fails. The node names it in its report.
+    // A check that decides eligibility keeps running while it fails. The node names it in its
+    // report.
     let mut tokens = group.unready.get(node).into_iter().flat_map(|why| why.split([' ', ':', ';', '/']));
     let named = tokens.any(|word| word == resource.name);
     match (&*resource.kind, resource.state) {
@@ -125,7 +128,8 @@ pub fn resource_state(group: &GroupStatus, node: &str, resource: &ResourceState)
             (Level::Ok, node_check_state(group, node))
         }
         (CHECK, RunState::Running | RunState::Replica) => (Level::Ok, "passing"),
-        // HAProxy runs on every node. "Stopped" only means that the group is not started on this one.
+        // HAProxy runs on every node. "Stopped" only means that the group is not started on this
+        // one.
         (HAPROXY, RunState::Stopped) if !owns && group.has_obstacle(node, Ineligibility::Unready) => {
             (Level::Degraded, "not ready")
         }

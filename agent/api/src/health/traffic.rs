@@ -7,7 +7,8 @@ use crate::status::{StatusReport, VoterStatus};
 const COUNT_MIN: u64 = 10;
 
 pub(super) fn problems(status: &StatusReport) -> Vec<Problem> {
-    // A switch forgets the port of a machine that is off, and floods the heartbeats for it to all other members.
+    // A switch forgets the port of a machine that is off, and floods the heartbeats for it to all
+    // other members.
     let flooded = status.voters.iter().any(VoterStatus::is_unreachable);
     let frequent = status.refused.iter().filter(|(_, count)| **count >= COUNT_MIN);
     let unexpected = frequent.filter(|(reason, _)| !(flooded && *reason == "stray"));

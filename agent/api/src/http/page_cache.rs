@@ -115,7 +115,8 @@ impl<B: Backend> PageCache<B> {
         Some(rendered)
     }
 
-    /// Adds the resource states of the other nodes. If they arrive late, the page shows only those of this node.
+    /// Adds the resource states of the other nodes. If they arrive late, the page shows only those
+    /// of this node.
     async fn add_remote_runs(&self, report: &mut StatusReport) {
         if !report.can_query_runs() {
             return;

@@ -26,7 +26,8 @@ pub struct PairStatus {
     /// Whether this node may fence, which requires that it has been part of the pair since it
     /// booted.
     pub may_fence: bool,
-    /// Whether this node, as the standby, has a working probe target and so fences a dead owner early.
+    /// Whether this node, as the standby, has a working probe target and so fences a dead owner
+    /// early.
     #[serde(default)]
     pub may_fence_early: bool,
     /// The time until the next attempt to fence, if one is planned.

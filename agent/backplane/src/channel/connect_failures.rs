@@ -20,7 +20,8 @@ const REPORT_AFTER: Duration = Duration::from_secs(5);
 struct LinkFailure {
     cause: String,
     since: Instant,
-    /// The causes that have been logged during this outage. Attempts often alternate between two causes.
+    /// The causes that have been logged during this outage. Attempts often alternate between two
+    /// causes.
     logged: BTreeSet<String>,
     /// Number of failed attempts during this outage.
     failures: u64,

@@ -32,19 +32,20 @@ use baton_joining::{
 /// Arguments of `baton cluster init`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// A node and its backplane address (repeatable). Append further addresses and the client-facing interface with
-    /// commas: lb1=10.0.0.1,10.1.0.1,interface=eth0
+    /// A node and its backplane address (repeatable). Append further addresses and the
+    /// client-facing interface with commas: lb1=10.0.0.1,10.1.0.1,interface=eth0
     #[arg(long = "node", value_name = "NAME=ADDRESS")]
     nodes: Vec<Machine>,
-    /// An arbiter (a member that only votes) and its backplane address (repeatable). Append ,interface=eth0 to let
-    /// it probe the VIPs
+    /// An arbiter (a member that only votes) and its backplane address (repeatable). Append
+    /// ,interface=eth0 to let it probe the VIPs
     #[arg(long = "arbiter", value_name = "NAME=ADDRESS")]
     arbiters: Vec<Machine>,
     /// A VIP and its group, such as web=192.0.2.10/24 (repeatable)
     #[arg(long = "vip", value_name = "GROUP=ADDRESS/PREFIX")]
     vips: Vec<Vip>,
-    /// Fence agent of a node, required in a two-node cluster without an arbiter (repeatable). Append its parameters
-    /// as ,NAME=VALUE. For a password, give the path of a file that contains it
+    /// Fence agent of a node, required in a two-node cluster without an arbiter (repeatable).
+    /// Append its parameters as ,NAME=VALUE. For a password, give the path of a file that contains
+    /// it
     #[arg(long = "fence", value_name = "NODE=AGENT")]
     fences: Vec<Fence>,
     /// Cluster name [default: baton]

@@ -18,7 +18,8 @@ pub(super) struct Args {
     /// Confirm only for this group, instead of all waiting groups
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
-    /// In a two-node cluster, discard what the lost node may have written while it ran without its peer
+    /// In a two-node cluster, discard what the lost node may have written while it ran without its
+    /// peer
     #[arg(long, conflicts_with = "group")]
     forget: bool,
 }

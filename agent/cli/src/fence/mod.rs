@@ -32,19 +32,21 @@ enum Action {
     Status(devices::StatusArgs),
     /// Test fence devices without changing any power state
     ///
-    /// Runs the same test that the agent runs periodically. Exits with code 1 if a device is unusable.
+    /// Runs the same test that the agent runs periodically. Exits with code 1 if a device is
+    /// unusable.
     Test(devices::TestArgs),
     /// Power a node off and verify the result
     ///
-    /// The node stays off until you power it on. Without `--force`, the command is refused (exit code 3) if the
-    /// node owns groups, if it is this machine, or if the local agent is unreachable.
+    /// The node stays off until you power it on. Without `--force`, the command is refused (exit
+    /// code 3) if the node owns groups, if it is this machine, or if the local agent is
+    /// unreachable.
     Off(power::PowerArgs),
     /// Power a node on
     On(power::PowerArgs),
     /// Power a node off and on again
     ///
-    /// Without `--force`, the command is refused (exit code 3) if the node owns groups, if it is this machine, or
-    /// if the local agent is unreachable.
+    /// Without `--force`, the command is refused (exit code 3) if the node owns groups, if it is
+    /// this machine, or if the local agent is unreachable.
     Reboot(power::PowerArgs),
     /// Show fencing operations and the failovers that waited for one
     History {
@@ -54,10 +56,11 @@ enum Action {
     },
     /// Confirm manually that a node is powered off
     ///
-    /// Groups that are waiting for the node to be fenced then start on another node. In a two-node cluster, the
-    /// remaining node continues without its peer.
+    /// Groups that are waiting for the node to be fenced then start on another node. In a two-node
+    /// cluster, the remaining node continues without its peer.
     ///
-    /// Warning: if the node is in fact still running, two nodes write to the same storage and corrupt it.
+    /// Warning: if the node is in fact still running, two nodes write to the same storage and
+    /// corrupt it.
     Confirm(confirm::Args),
 }
 

@@ -75,7 +75,8 @@ pub(super) fn run(
     let unrecorded = |error: io::Error| {
         CliError::Failed(format!("cannot record the request in {}: {error}", config.this.data_dir.display()))
     };
-    // The marker comes first, because another node may fence this one as soon as its heartbeats stop.
+    // The marker comes first, because another node may fence this one as soon as its heartbeats
+    // stop.
     let _in_progress = (action == PowerAction::Off).then(|| kept_off.add(target.id)).transpose().map_err(unrecorded)?;
     if let Some(client) = agent.as_mut().filter(|_| action == PowerAction::Off) {
         if let Err(error) = client.execute(&Request::KeepOff { node: args.node.clone() }) {

@@ -3,7 +3,8 @@
 /// One paragraph per command: its path in brackets, then commented shell commands.
 pub(super) const EXAMPLES: &str = include_str!("examples.txt");
 
-/// The example lines of a command such as `baton group show`, with an empty line between two examples.
+/// The example lines of a command such as `baton group show`, with an empty line between two
+/// examples.
 pub(super) fn lines(path: &str) -> Vec<&'static str> {
     let header = format!("[{path}]\n");
     let text = EXAMPLES.split("\n\n").find_map(|paragraph| paragraph.strip_prefix(&header)).unwrap_or_default();

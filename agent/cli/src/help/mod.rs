@@ -16,7 +16,8 @@ pub(super) const GLOBAL_OPTIONS: &str = "Global options";
 /// The maximum length of a line.
 const WIDTH: usize = 100;
 
-/// The headings of `baton --help`, with their commands. A command that is missing here is listed under [`OTHER`].
+/// The headings of `baton --help`, with their commands. A command that is missing here is listed
+/// under [`OTHER`].
 const SECTIONS: [(&str, &[&str]); 5] = [
     ("Setup", &["cluster", "import", "doctor", "agent"]),
     ("Monitoring", &["status", "top", "explain", "events", "timeline", "report"]),
@@ -65,7 +66,8 @@ pub(super) fn for_terminal(root: Command) -> Command {
 
 /// Wraps the description and the arguments of a command and of its subcommands.
 fn wrapped(command: Command) -> Command {
-    // clap aligns descriptions after the longest "  -x, --name <VALUE>  ". The global options are as long as this one.
+    // clap aligns descriptions after the longest " -x, --name <VALUE> ". The global options are as
+    // long as this one.
     let longest = command.get_arguments().map(|arg| synopsis(arg).len()).fold("--config <FILE>".len(), usize::max);
     let width = WIDTH - longest - "  -x,   ".len();
     let paragraphs: Vec<String> = description(&command).iter().map(|text| wrap(text, WIDTH).join("\n")).collect();

@@ -61,8 +61,9 @@ pub(super) fn choose(client: &mut Client, file: &Path, name: &str) -> Result<Str
     Err(refuse(ErrorKind::Refused, &cause))
 }
 
-/// Simulates the owner's failure with the placement code, which also considers the groups that move with this one.
-/// Returns `None` if the configuration file is unreadable or describes another cluster.
+/// Simulates the owner's failure with the placement code, which also considers the groups that move
+/// with this one. Returns `None` if the configuration file is unreadable or describes another
+/// cluster.
 fn planned(status: &StatusReport, file: &Path, group: &str, owner: &str) -> Option<String> {
     let loaded = config::load(file, Some(&status.node), baton_resources::KINDS).ok()?;
     let shared = &loaded.config.shared;
@@ -75,7 +76,8 @@ fn planned(status: &StatusReport, file: &Path, group: &str, owner: &str) -> Opti
     Some(shared.name_of(node).to_string())
 }
 
-/// Ranks standbys as placement does for a single group: by score, then by load, then in the order of their IDs.
+/// Ranks standbys as placement does for a single group: by score, then by load, then in the order
+/// of their IDs.
 fn best<'a>(standbys: impl Iterator<Item = Standby<'a>>) -> Option<&'a str> {
     standbys.min_by_key(|standby| (Reverse(standby.score), standby.load)).map(|standby| standby.name)
 }

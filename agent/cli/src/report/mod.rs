@@ -25,7 +25,8 @@ use baton_telemetry::timestamp;
 /// Arguments of `baton report`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Archive to create; an existing file is never overwritten [default: ./baton-report-DATE.tar.gz]
+    /// Archive to create; an existing file is never overwritten [default:
+    /// ./baton-report-DATE.tar.gz]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
     /// Include the end of this log file, if the agent does not log to the journal

@@ -1,6 +1,7 @@
 //! A table that fits a given width without breaking names or addresses.
 //!
-//! The first column that does not fit is wrapped. The columns after it continue on labeled lines below the row.
+//! The first column that does not fit is wrapped. The columns after it continue on labeled lines
+//! below the row.
 
 use clap::builder::styling::AnsiColor;
 

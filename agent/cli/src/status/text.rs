@@ -83,7 +83,8 @@ impl View<'_> {
         self.highlight(&lines.join("\n"), health.level().as_str(), health.level())
     }
 
-    /// Colors the first occurrence of a word. This comes last, because escape sequences have no width.
+    /// Colors the first occurrence of a word. This comes last, because escape sequences have no
+    /// width.
     fn highlight(&self, text: &str, word: &str, level: Level) -> String {
         text.replacen(word, &paint(self.terminal, word, Some(level)), 1)
     }

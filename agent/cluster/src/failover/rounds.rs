@@ -220,7 +220,8 @@ fn failure_cause(ctx: &Context<'_>, node: VoterId, out: &mut StepOutput<'_>) -> 
     None
 }
 
-/// Whether `node` was given a group but cannot apply that entry because its disk hangs, while another node could serve the group.
+/// Whether `node` was given a group but cannot apply that entry because its disk hangs, while
+/// another node could serve the group.
 ///
 /// A disk shows that it hangs only at the next write, which may be this very entry.
 fn is_takeover_blocked_by_disk(ctx: &Context<'_>, node: VoterId) -> bool {

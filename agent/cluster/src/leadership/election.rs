@@ -44,7 +44,8 @@ pub(crate) struct Election {
     term_was_behind: bool,
     /// The newest term that any reachable voter knows, and when it was first seen.
     term: (u64, Nanos),
-    /// The sum of the incarnations in the voters' reports. It changes when a restarted voter is connected again.
+    /// The sum of the incarnations in the voters' reports. It changes when a restarted voter is
+    /// connected again.
     incarnation_sum: Incarnation,
 }
 

@@ -15,7 +15,8 @@ pub enum LoneStart {
     Probing,
     /// No probe target responds, so a silent VIP proves nothing.
     CutOff,
-    /// Another machine has answered for a VIP. It may be running groups even after it stops answering.
+    /// Another machine has answered for a VIP. It may be running groups even after it stops
+    /// answering.
     Contested,
 }
 

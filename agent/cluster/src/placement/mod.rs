@@ -218,7 +218,8 @@ pub(super) fn ineligibility(ctx: &Context<'_>, group: &GroupSettings, node: Vote
             note(report.disk_hangs, Ineligibility::DiskHangs);
             note(report.has_interface_down(&group.id), Ineligibility::InterfaceDown);
             let refuses = report.refuses(&group.id);
-            // Unless it withholds the disputed VIPs, it might serve one that another node serves in a different group.
+            // Unless it withholds the disputed VIPs, it might serve one that another node serves in
+            // a different group.
             let harmless = report.withholds_disputed_vips && !refuses;
             note(!report.same_configuration && !harmless, Ineligibility::OtherConfiguration);
             note(ctx.disconnected(node), Ineligibility::NoReport);

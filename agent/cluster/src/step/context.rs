@@ -190,7 +190,8 @@ impl<'a> Context<'a> {
     }
 
     /// Whether the heartbeats of `id` arrive although its reports do not. A firewall causes this,
-    /// because heartbeats are processed before netfilter. Such a voter cannot take part in a failover.
+    /// because heartbeats are processed before netfilter. Such a voter cannot take part in a
+    /// failover.
     pub(crate) fn disconnected(&self, id: VoterId) -> bool {
         let reported_at = self.detector.history(id).reported_at.max(self.detector.start);
         id != self.me() && self.is_reachable(id) && self.now >= self.deadline(reported_at, crate::reporting::OVERDUE)

@@ -164,7 +164,8 @@ impl LocalGroup {
         {
             self.released = Some((g.epoch, reason));
             if self.veto(ctx, id).is_some_and(|(veto, _)| *veto == Veto::Failed) {
-                // A leader of an earlier version knows no vetoes, and would assign the group to this node again.
+                // A leader of an earlier version knows no vetoes, and would assign the group to
+                // this node again.
                 let refused_for = ctx.settings.group(id).map_or(0, |group| group.refused_for);
                 self.refused_until = ctx.now.saturating_add(refused_for);
             }

@@ -1,8 +1,9 @@
 //! A model of what follows `fence confirm --forget` while the backplane stays broken.
 //!
-//! Node 0 ran alone and lost power. Node 1 has booted without permission. After the operator's confirmation both
-//! logs say "alone", so the log no longer keeps them apart. Two rules do: the lost node is not powered on
-//! automatically, and a node that starts alone first probes the client network.
+//! Node 0 ran alone and lost power. Node 1 has booted without permission. After the operator's
+//! confirmation both logs say "alone", so the log no longer keeps them apart. Two rules do: the
+//! lost node is not powered on automatically, and a node that starts alone first probes the client
+//! network.
 
 use stateright::{Checker, Model, Property};
 
@@ -66,7 +67,8 @@ impl Model for LostNode {
         if s.stages[LOST] == Stage::Off {
             actions.extend((!s.alone[SURVIVOR]).then_some(Action::Confirm));
             actions.extend((!s.kept_off).then_some(Action::AutomaticPowerOn));
-            // The probe cannot see a node that does not serve yet. docs/internals/safety.md states this limit.
+            // The probe cannot see a node that does not serve yet. docs/internals/safety.md states
+            // this limit.
             actions.extend((s.stages[SURVIVOR] == Stage::Serving).then_some(Action::ManualPowerOn));
         } else {
             actions.push(Action::PowerOffLost);

@@ -30,7 +30,8 @@ const COMM_MAX: usize = 15;
 /// The maximum length of `contains`, in bytes.
 const CONTAINS_BYTES_MAX: usize = 1 << 10;
 
-/// The keys of a check. Keys that released versions lack are serialized only when set, which keeps the digest unchanged.
+/// The keys of a check. Keys that released versions lack are serialized only when set, which keeps
+/// the digest unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Check {
     pub probe: Probe,

@@ -58,7 +58,8 @@ pub struct ClusterConfig {
     /// Whether the cluster consists of two nodes without an arbiter.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub two_nodes: bool,
-    /// How the two nodes decide when to fence. The defaults are not in the digest, which earlier versions must match.
+    /// How the two nodes decide when to fence. The defaults are not in the digest, which earlier
+    /// versions must match.
     #[serde(skip_serializing_if = "crate::PairFencing::is_default")]
     pub pair_fencing: crate::PairFencing,
     /// The fence devices in file order. An empty list is left out of the digest, because earlier

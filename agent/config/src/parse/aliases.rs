@@ -1,7 +1,7 @@
 //! Keys that have two names.
 //!
-//! Both names produce the same model, and therefore the same digests. The model's serialized fields keep
-//! the old names, so agents that only know those names still agree with newer agents.
+//! Both names produce the same model, and therefore the same digests. The model's serialized fields
+//! keep the old names, so agents that only know those names still agree with newer agents.
 
 /// The two names of a key.
 #[derive(Clone, Copy, Debug)]

@@ -127,8 +127,8 @@ impl Diagnostic for ConfigError {
     }
 }
 
-/// Masks a line from its first password, token or URL path onward, because diagnostics end up in the journal.
-/// The length in bytes stays the same, so that the spans remain valid.
+/// Masks a line from its first password, token or URL path onward, because diagnostics end up in
+/// the journal. The length in bytes stays the same, so that the spans remain valid.
 fn hide_secrets(line: &str) -> String {
     // A file with such a line is not quoted at all.
     if line.len() > TEXT_BYTES_MAX {

@@ -72,7 +72,8 @@ impl<'t, 'i> Table<'t, 'i> {
         Some(Located { value: value.get_ref(), span: value.span() })
     }
 
-    /// Returns the name under which this table sets a key that has two names, and reports an error if it sets both.
+    /// Returns the name under which this table sets a key that has two names, and reports an error
+    /// if it sets both.
     pub(crate) fn key_name(&mut self, m: &mut Diagnostics<'_>, alias: Alias) -> &'static str {
         let Alias { name, old_name } = alias;
         match (self.any(name), self.any(old_name)) {

@@ -232,7 +232,8 @@ impl Process {
         self.exit_status().map(|ended| ended.to_string())
     }
 
-    /// How the process exited. Returns `None` if it is still running, or if it is not a child of this process.
+    /// How the process exited. Returns `None` if it is still running, or if it is not a child of
+    /// this process.
     pub fn exit_status(&self) -> Option<ExitReason> {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
         let Ok(Some(status)) = waitid(WaitId::PidFd(self.fd.as_fd()), options) else {

@@ -22,7 +22,8 @@ const CONFIG_DIR: &str = "/etc/keepalived/";
 const DEPTH_MAX: usize = 16;
 const FILES_MAX: usize = 2_000;
 const LINES_MAX: usize = 500_000;
-/// The limits for macros and sequences: how deeply they nest, and how much text they produce in all.
+/// The limits for macros and sequences: how deeply they nest, and how much text they produce in
+/// all.
 const NESTING_MAX: usize = 32;
 const EXPANDED_BYTES_MAX: usize = 2 << 20;
 

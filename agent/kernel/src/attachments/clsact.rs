@@ -1,4 +1,5 @@
-//! The clsact filters of a device, as the kernel lists them: which are whose, and in which order they run.
+//! The clsact filters of a device, as the kernel lists them: which are whose, and in which order
+//! they run.
 
 use aya::programs::{
     ProgramError, TcAttachType,
@@ -23,8 +24,8 @@ const TCA_BPF_ID: u16 = 11;
 const INGRESS: u32 = 0xffff_fff2;
 const EGRESS: u32 = 0xffff_fff3;
 
-/// The upper half of the handles of Baton's filters. Others count from 1 or let the kernel choose, and a request for a handle that is
-/// taken may replace the program behind it, whoever's it is.
+/// The upper half of the handles of Baton's filters. Others count from 1 or let the kernel choose,
+/// and a request for a handle that is taken may replace the program behind it, whoever's it is.
 const HANDLE_MAJOR: u16 = 0x0ba7;
 
 /// Whose programs they are: the cluster's number and the voter's.
@@ -57,7 +58,8 @@ impl Emitable for Request {
     }
 }
 
-/// The filters of a device in the order in which they run. To be called in the agent's network namespace.
+/// The filters of a device in the order in which they run. To be called in the agent's network
+/// namespace.
 ///
 /// # Errors
 /// As [`RequestSocket::dump`].
@@ -94,7 +96,8 @@ pub(crate) fn free_handle(filters: &[Filter], priority: u16) -> TcHandle {
 }
 
 impl Filter {
-    /// Whether this voter, in whatever incarnation, has put it there. Maps of another layout cannot be read: then the program's name speaks.
+    /// Whether this voter, in whatever incarnation, has put it there. Maps of another layout cannot
+    /// be read: then the program's name speaks.
     pub(crate) fn belongs_to(&self, voter: FilterOwner) -> bool {
         object::is_ours(&self.name)
             && self.program.and_then(object::control_of).is_none_or(|control| {

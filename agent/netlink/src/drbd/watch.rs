@@ -1,4 +1,5 @@
-//! Watching DRBD: that something changed, and which handler the kernel calls. What it is now is asked for afterwards.
+//! Watching DRBD: that something changed, and which handler the kernel calls. What it is now is
+//! asked for afterwards.
 
 use std::collections::VecDeque;
 

@@ -4,12 +4,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use baton_cluster::ids::VoterId;
 
-/// A shared view of the members that [`Quorum::start_observed`](crate::Quorum::start_observed) is waiting for.
+/// A shared view of the members that [`Quorum::start_observed`](crate::Quorum::start_observed) is
+/// waiting for.
 #[derive(Clone, Debug, Default)]
 pub struct Formation(Arc<Mutex<Option<Vec<VoterId>>>>);
 
 impl Formation {
-    /// Returns the members that have not responded yet, or `None` unless a first start is in progress.
+    /// Returns the members that have not responded yet, or `None` unless a first start is in
+    /// progress.
     ///
     /// The list is empty if all members have responded but this member cannot join yet.
     pub fn waiting_for(&self) -> Option<Vec<VoterId>> {

@@ -177,7 +177,8 @@ async fn credentials_are_decoded_and_stay_out_of_errors() {
     assert!(head.contains("authorization: Basic dTpwQHNz\r\n"), "{head}");
 }
 
-/// Creates two certificate authorities, `ca.pem` and `other.pem`, and a server certificate signed by the first.
+/// Creates two certificate authorities, `ca.pem` and `other.pem`, and a server certificate signed
+/// by the first.
 fn tls_server(dir: &Path, address: &str) -> Server {
     let script = format!(
         "new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'

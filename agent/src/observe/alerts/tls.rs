@@ -16,7 +16,8 @@ use ureq::{
 use baton_config::Tls;
 use baton_resources::check::tls::client_config;
 
-/// Performs the TLS handshake on connections to `https` URLs, and leaves other connections unchanged.
+/// Performs the TLS handshake on connections to `https` URLs, and leaves other connections
+/// unchanged.
 #[derive(Debug)]
 pub(super) struct TlsConnector(pub(super) Tls);
 

@@ -1,7 +1,8 @@
 //! Posts alerts to an HTTP or HTTPS URL in Alertmanager's format.
 //!
-//! Alertmanager compares `startsAt` and `endsAt` with its own clock: it silently treats an alert as resolved if
-//! `endsAt` has passed. We therefore write both in the receiver's time, which we learn from its `Date` header.
+//! Alertmanager compares `startsAt` and `endsAt` with its own clock: it silently treats an alert as
+//! resolved if `endsAt` has passed. We therefore write both in the receiver's time, which we learn
+//! from its `Date` header.
 
 use std::{
     path::PathBuf,
@@ -31,14 +32,17 @@ pub(super) struct Webhook {
     /// The URL without the user name and password.
     url: String,
     authorization: Option<String>,
-    /// The receiver's wall clock at its last response, in nanoseconds, and when that response arrived.
+    /// The receiver's wall clock at its last response, in nanoseconds, and when that response
+    /// arrived.
     receiver_clock: Option<(u64, Instant)>,
 }
 
 impl Webhook {
-    /// Creates a client. Without a `ca_file`, certificates are verified against the system's trust store.
+    /// Creates a client. Without a `ca_file`, certificates are verified against the system's trust
+    /// store.
     pub(super) fn new(url: &str, ca_file: Option<PathBuf>, proxy: Option<Proxy>) -> Self {
-        // A redirect would turn the POST into a GET without the alerts, and the response would look like a success.
+        // A redirect would turn the POST into a GET without the alerts, and the response would look
+        // like a success.
         let config = Agent::config_builder()
             .timeout_global(Some(SEND_TIMEOUT))
             .max_redirects(0)
@@ -52,7 +56,8 @@ impl Webhook {
         Self { agent, url, authorization, receiver_clock: None }
     }
 
-    /// Sends a message. It counts as delivered only if the status is 2xx. Errors never contain the URL.
+    /// Sends a message. It counts as delivered only if the status is 2xx. Errors never contain the
+    /// URL.
     pub(super) async fn send(&mut self, message: &Message<'_>) -> Result<(), String> {
         let (mut status, clock_error) = self.post(message).await?;
         if clock_error > CLOCK_TOLERANCE {
@@ -67,7 +72,8 @@ impl Webhook {
         }
     }
 
-    /// Sends one request. Returns the status, and by how much we had misjudged the receiver's clock.
+    /// Sends one request. Returns the status, and by how much we had misjudged the receiver's
+    /// clock.
     async fn post(&mut self, message: &Message<'_>) -> Result<(StatusCode, Duration), String> {
         let body = message.body(self.receiver_now());
         let mut request = self.agent.post(&self.url).content_type("application/json");
@@ -86,13 +92,15 @@ impl Webhook {
         Ok((response.status, clock_error))
     }
 
-    /// Estimates the receiver's wall clock. `Date` is rounded down, so the end of an alert is not in the future.
+    /// Estimates the receiver's wall clock. `Date` is rounded down, so the end of an alert is not
+    /// in the future.
     fn receiver_now(&self) -> u64 {
         self.receiver_clock.map_or_else(wall_now, |(date, received)| date.saturating_add(nanos(received.elapsed())))
     }
 }
 
-/// Removes `user:password@` from a URL, and returns it as an `Authorization` header with the escapes decoded.
+/// Removes `user:password@` from a URL, and returns it as an `Authorization` header with the
+/// escapes decoded.
 fn split_credentials(url: &str) -> (String, Option<String>) {
     let split = url.split_once("://").and_then(|(scheme, rest)| {
         let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));

@@ -11,7 +11,8 @@ use baton_host::sanitize;
 
 /// The default `key=value` format without terminal control sequences.
 ///
-/// `tracing_subscriber` escapes only the message, but fields also carry the output of other programs.
+/// `tracing_subscriber` escapes only the message, but fields also carry the output of other
+/// programs.
 pub(super) struct PlainFields;
 
 impl<'writer> FormatFields<'writer> for PlainFields {

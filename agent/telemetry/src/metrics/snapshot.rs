@@ -48,7 +48,8 @@ pub enum HealthLevel {
     Ok,
     /// `baton status` reports DEGRADED.
     Degraded,
-    /// `baton status` reports DOWN. This is the default, so that a missing verdict never looks healthy.
+    /// `baton status` reports DOWN. This is the default, so that a missing verdict never looks
+    /// healthy.
     #[default]
     Down,
 }

@@ -89,8 +89,9 @@ pub fn finish(world: &mut World, position: usize, process: &mut Process, slot: u
     process.inbox.push_back(Input::Group(world.group_ids[slot].clone(), event));
 }
 
-/// Checks that the previous owner has stopped an exclusive group that it released or moved. An owner
-/// that failed could not be asked, and one that cannot stop the group is fenced from its storage.
+/// Checks that the previous owner has stopped an exclusive group that it released or moved. An
+/// owner that failed could not be asked, and one that cannot stop the group is fenced from its
+/// storage.
 fn check_exclusive(world: &mut World, position: usize, slot: usize, epoch: Epoch, cause: Cause) {
     let voluntary = match cause {
         Cause::Order | Cause::Standby | Cause::Shutdown | Cause::Resource | Cause::FrontDown => true,

@@ -255,7 +255,8 @@ impl Transport for Simulated<'_, '_> {
         }
     }
 
-    /// The simulated channel also delivers messages of earlier incarnations, which is the harder case.
+    /// The simulated channel also delivers messages of earlier incarnations, which is the harder
+    /// case.
     fn record_incarnation(&mut self, _: VoterId, _: Incarnation) {}
 }
 

@@ -1,6 +1,7 @@
 //! Example pages for a healthy, a degraded and a down cluster.
 //!
-//! To view them in a browser, run `BATON_PAGE_DIR=DIRECTORY cargo test -p baton-api --lib page::examples`.
+//! To view them in a browser, run `BATON_PAGE_DIR=DIRECTORY cargo test -p baton-api --lib
+//! page::examples`.
 
 use std::{env, fs, path::Path};
 

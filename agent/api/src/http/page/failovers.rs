@@ -40,7 +40,8 @@ pub(super) fn render(events: &[Arc<Event>]) -> Html {
     out
 }
 
-/// The length of a record's summary bar: the downtime, or the duration if an older agent wrote the record.
+/// The length of a record's summary bar: the downtime, or the duration if an older agent wrote the
+/// record.
 fn length(record: &FailoverRecord) -> Nanos {
     record.downtime_ns.unwrap_or(if record.from.is_some() && record.to.is_some() { record.total_ns } else { 0 })
 }
@@ -51,7 +52,8 @@ fn summary_bar(out: &mut Html, record: &FailoverRecord, scale: Nanos) {
     if !record.is_failure() && (stages.is_empty() || length == 0) {
         return;
     }
-    // Clients were not served during the last `length` of the phases, and perhaps before the first one.
+    // Clients were not served during the last `length` of the phases, and perhaps before the first
+    // one.
     let (mut rest, mut segments) = (length, Vec::new());
     for (stage, spent) in stages.into_iter().rev().filter(|_| !record.is_failure()) {
         let part = spent.min(rest);

@@ -1,4 +1,5 @@
-//! The groups, worst first, and their resources. In a large cluster, healthy groups are only listed by owner.
+//! The groups, worst first, and their resources. In a large cluster, healthy groups are only listed
+//! by owner.
 
 use super::verdict::class;
 use crate::{

@@ -1,4 +1,5 @@
-//! The top of the page: a banner with the verdict and the cause of an outage, followed by the other problems.
+//! The top of the page: a banner with the verdict and the cause of an outage, followed by the other
+//! problems.
 
 use crate::{
     health::{Health, Level, Problem, Severity},

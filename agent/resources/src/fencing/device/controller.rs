@@ -26,7 +26,8 @@ pub(super) struct Device {
     preempt: Notify,
     /// The profile and the configuration adjusted to it, once the metadata has been read.
     adjusted: OnceCell<Adjusted>,
-    /// A running node that the device has reported as off. The device is not trusted while this is set.
+    /// A running node that the device has reported as off. The device is not trusted while this is
+    /// set.
     false_off_report: std::sync::Mutex<Option<String>>,
 }
 

@@ -35,7 +35,8 @@ impl KeptOff {
         self.mask.load(Relaxed)
     }
 
-    /// Reads the markers and returns their mask. A marker that cannot be examined counts as present.
+    /// Reads the markers and returns their mask. A marker that cannot be examined counts as
+    /// present.
     pub fn refresh(&self) -> u16 {
         let marked = (1..=VoterId::MAX).map(VoterId).filter(|node| self.path(*node).try_exists().unwrap_or(true));
         let mask = marked.fold(0, |mask, node| mask | node.bit());

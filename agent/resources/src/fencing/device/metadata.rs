@@ -29,7 +29,8 @@ pub(super) fn read(device: &FenceDevice) -> Option<MetaData> {
     Agent::query(&program, METADATA_TIMEOUT.min(device.timeout())).ok().map(|agent| agent.meta)
 }
 
-/// Returns an error for each device that a two-node cluster cannot use, because it does not cut the power.
+/// Returns an error for each device that a two-node cluster cannot use, because it does not cut the
+/// power.
 pub fn fabric_devices(config: &Config) -> Vec<String> {
     let devices = config.shared.fence_devices.iter();
     devices.filter_map(|device| refuse_fabric(device, read(device).as_ref())).collect()

@@ -114,7 +114,8 @@ impl Devices {
         Self { devices: devices.collect(), nodes: Arc::new(nodes.collect()), heartbeats, needs_power }
     }
 
-    /// Returns the same devices, whose claims that a node is off are checked against its heartbeats.
+    /// Returns the same devices, whose claims that a node is off are checked against its
+    /// heartbeats.
     #[must_use]
     pub fn checked_against(self, heartbeats: Heartbeats) -> Self {
         Self { heartbeats, ..self }
@@ -230,8 +231,8 @@ impl Devices {
         self.switch_on(node, self.levels(node)).await
     }
 
-    /// Powers a node on after a fence. Fabric devices stay off: the node behind them was never reset,
-    /// and only an operator may reconnect it. Returns whether the node has such a device.
+    /// Powers a node on after a fence. Fabric devices stay off: the node behind them was never
+    /// reset, and only an operator may reconnect it. Returns whether the node has such a device.
     ///
     /// # Errors
     /// As [`Self::on`].

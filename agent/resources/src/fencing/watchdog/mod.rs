@@ -112,8 +112,9 @@ impl Watchdog {
         self.0.right.store(right as u8, Relaxed);
     }
 
-    /// Arms the watchdog if one of these running groups needs it. A reload may have added the fence,
-    /// and the other nodes rely on it as soon as this node's heartbeats name the new configuration.
+    /// Arms the watchdog if one of these running groups needs it. A reload may have added the
+    /// fence, and the other nodes rely on it as soon as this node's heartbeats name the new
+    /// configuration.
     ///
     /// # Errors
     /// The device cannot be armed.
@@ -182,10 +183,12 @@ impl Watchdog {
         right == StorageRight::Idle as u8 || (right == StorageRight::Owned as u8 && (self.0.holds_lease)())
     }
 
-    /// Feeds the timer if this node may. Returns the pause until the next call, or `None` once the timer is stopped.
+    /// Feeds the timer if this node may. Returns the pause until the next call, or `None` once the
+    /// timer is stopped.
     ///
-    /// The kernel also feeds the timer when the device is opened or closed. So the device is open only
-    /// while this node may feed it, and an agent that is killed or restarted without a lease feeds nothing.
+    /// The kernel also feeds the timer when the device is opened or closed. So the device is open
+    /// only while this node may feed it, and an agent that is killed or restarted without a lease
+    /// feeds nothing.
     fn feed(&self) -> Option<(Duration, io::Result<()>)> {
         let mut state = self.state();
         let fed = match &mut *state {
@@ -194,7 +197,8 @@ impl Watchdog {
             State::Expiring if self.may_feed() => self.open(&mut state).map(drop),
             State::Open(_) | State::Expiring => Ok(()),
         };
-        // This check also covers a thread that was stalled between the first check and the keepalive.
+        // This check also covers a thread that was stalled between the first check and the
+        // keepalive.
         match &*state {
             State::Open(timer) if self.may_feed() => return Some((timer.timeout / KEEPALIVES_PER_TIMEOUT, fed)),
             State::Open(_) => {
@@ -261,8 +265,9 @@ impl Fence for WatchdogFence {
     fn fence<'f>(&'f mut self, target: &'f Target) -> BoxFuture<'f, Result<(), FenceError>> {
         Box::pin(async move {
             let claimed = target.claims.get(GUARD).and_then(|claim| claim.parse().ok()).map(Duration::from_millis);
-            // With this configuration a node starts nothing before its claim is committed, and the log refuses a late
-            // claim. If a reload has just added the fence to a running group, the watchdog was armed before the claim.
+            // With this configuration a node starts nothing before its claim is committed, and the
+            // log refuses a late claim. If a reload has just added the fence to a running group,
+            // the watchdog was armed before the claim.
             let unclaimed = || (self.own.0.same_configuration)(target.writer.node).then_some(self.own.0.timeout);
             let timeout = claimed.or_else(unclaimed).ok_or_else(|| FenceError::Failed {
                 object: target.name.to_string(),

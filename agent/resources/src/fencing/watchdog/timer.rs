@@ -1,4 +1,5 @@
-//! The machine's watchdog (Documentation/watchdog/watchdog-api.rst): a timer that resets the machine unless it is fed.
+//! The machine's watchdog (Documentation/watchdog/watchdog-api.rst): a timer that resets the
+//! machine unless it is fed.
 
 use std::{
     fs::{File, OpenOptions},
@@ -37,7 +38,8 @@ fn check_support(options: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// An open watchdog. Dropping it does not disarm it: that would save a machine whose agent was killed.
+/// An open watchdog. Dropping it does not disarm it: that would save a machine whose agent was
+/// killed.
 #[derive(Debug)]
 pub(super) struct Timer {
     device: File,

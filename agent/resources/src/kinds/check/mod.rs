@@ -1,6 +1,8 @@
-//! `kind = "check"`: a health check. A background task probes, and reports each change of state as [`HealthEvent::Checked`].
+//! `kind = "check"`: a health check. A background task probes, and reports each change of state as
+//! [`HealthEvent::Checked`].
 //!
-//! The operations of the resource read the latest state, so a failover waits for a probe only if the check is not known to pass.
+//! The operations of the resource read the latest state, so a failover waits for a probe only if
+//! the check is not known to pass.
 
 pub mod config;
 // Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
@@ -102,7 +104,8 @@ impl CheckMonitor {
         }
     }
 
-    /// Probes until one succeeds or the start timeout is nearly over: the checked service may still be starting.
+    /// Probes until one succeeds or the start timeout is nearly over: the checked service may still
+    /// be starting.
     async fn wait_for_success(&self) -> Result<(), String> {
         let deadline = Instant::now() + percent_of(self.prober.common.timeouts.start, INNER_TIMEOUT_PERCENT);
         let (mut failures, mut last) = (0, "no response within `start_timeout`".to_owned());

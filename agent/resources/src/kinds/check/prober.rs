@@ -39,7 +39,8 @@ impl Prober {
         timeout(limit, self.run()).await.unwrap_or_else(|_| Err(format!("no response within {limit:?}")))
     }
 
-    /// Describes consecutive failures. Command arguments and URL paths are omitted, because they may contain secrets.
+    /// Describes consecutive failures. Command arguments and URL paths are omitted, because they
+    /// may contain secrets.
     pub fn describe_failure(&self, count: u32, reason: &str) -> String {
         let probe = match &self.spec.probe {
             Probe::Ping(address) => format!("ping of {address}"),

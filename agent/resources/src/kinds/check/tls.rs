@@ -1,4 +1,5 @@
-//! The TLS connection of an `https` check. The agent's alerts use the same certificate verification.
+//! The TLS connection of an `https` check. The agent's alerts use the same certificate
+//! verification.
 
 use std::{
     path::Path,
@@ -39,7 +40,8 @@ pub(super) async fn connect(stream: TcpStream, host: &str, tls: &Tls) -> Result<
     })
 }
 
-/// Builds the settings of one connection. A `ca_file` is read each time, so a renewed certificate applies at once.
+/// Builds the settings of one connection. A `ca_file` is read each time, so a renewed certificate
+/// applies at once.
 pub fn client_config(tls: &Tls) -> Result<ClientConfig, String> {
     #[expect(deprecated, reason = "a health check needs no post-quantum key exchange, and ring is small")]
     let provider = Arc::new(crypto::ring::default_provider());
@@ -79,7 +81,8 @@ fn root_store(certificates: Vec<CertificateDer<'static>>) -> Arc<RootCertStore> 
     Arc::new(roots)
 }
 
-/// Accepts a pinned certificate, or one with a valid chain. Self-signed certificates rarely pass chain validation.
+/// Accepts a pinned certificate, or one with a valid chain. Self-signed certificates rarely pass
+/// chain validation.
 #[derive(Debug)]
 struct Verifier {
     pinned: Vec<CertificateDer<'static>>,

@@ -67,7 +67,8 @@ impl SupervisorState {
         self.changed.notify_all();
     }
 
-    /// Records the processes that serve after a reload, unless the master of `before` is no longer the current one.
+    /// Records the processes that serve after a reload, unless the master of `before` is no longer
+    /// the current one.
     pub fn replace(&self, before: &Running, now: Running) {
         let mut phase = self.lock();
         if matches!(&*phase, Phase::Up(current) if Arc::ptr_eq(&current.master, &before.master)) {

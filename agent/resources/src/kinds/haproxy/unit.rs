@@ -44,7 +44,8 @@ pub fn restart(unit: &str) {
     }
 }
 
-/// Restarts a unit that has failed. At boot, HAProxy cannot bind a VIP until Baton has set `ip_nonlocal_bind`.
+/// Restarts a unit that has failed. At boot, HAProxy cannot bind a VIP until Baton has set
+/// `ip_nonlocal_bind`.
 pub fn start_if_failed(unit: &str) {
     if main_process(unit).is_err() && matches!(systemctl("is-active", unit).trim(), "failed" | "activating") {
         restart(unit);

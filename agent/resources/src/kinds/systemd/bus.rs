@@ -194,7 +194,8 @@ impl Bus {
     /// # Errors
     /// As [`Self::start`].
     pub async fn stop(&self, unit: &str, deadline: Instant) -> Result<(), BusError> {
-        // At shutdown every unit has a stop job that waits for Baton, so waiting for that job would deadlock.
+        // At shutdown every unit has a stop job that waits for Baton, so waiting for that job would
+        // deadlock.
         let at_shutdown = self.state("shutdown.target").await?.job_pending;
         self.job(unit, if at_shutdown { JobType::StopNow } else { JobType::Stop }, deadline).await
     }

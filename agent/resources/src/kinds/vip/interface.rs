@@ -131,8 +131,8 @@ impl VipInterface {
         self.backlog.is_some()
     }
 
-    /// Makes the node accept packets for all VIPs. Addresses that are slow to add go to the backlog.
-    /// `accepted` means that the VIPs are already on the loopback interface.
+    /// Makes the node accept packets for all VIPs. Addresses that are slow to add go to the
+    /// backlog. `accepted` means that the VIPs are already on the loopback interface.
     pub(super) fn bring_up(&mut self, accepted: bool, requests: &mut RequestSocket, errors: &mut ErrorList) {
         if self.prepared.is_none()
             && let Err(error) = self.prepare(requests)

@@ -4,8 +4,8 @@
 //! Everything is prepared in advance: requests are encoded, frames built, sockets opened and
 //! multicast groups joined. `start` then takes a few system calls and completes synchronously. The
 //! exception is an interface with more than [`INLINE_IPV4_MAX`] or [`INLINE_IPV6_MAX`] addresses,
-//! which the kernel adds slowly (see [`baton_netlink::address`]). A future adds those in short time slices, after
-//! packets are accepted and all addresses are announced.
+//! which the kernel adds slowly (see [`baton_netlink::address`]). A future adds those in short time
+//! slices, after packets are accepted and all addresses are announced.
 //!
 //! Each VIP is added as /32 or /128, regardless of its configured prefix length. With a shorter
 //! prefix, the VIP could become the primary address of its subnet. The kernel would then make the

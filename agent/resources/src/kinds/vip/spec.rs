@@ -42,8 +42,8 @@ impl VipSpec {
     }
 }
 
-/// Prepares a group's VIPs, routes and rules on `node`. `gated` has the indexes of the interfaces to
-/// which the gate is attached, if there is a gate.
+/// Prepares a group's VIPs, routes and rules on `node`. `gated` has the indexes of the interfaces
+/// to which the gate is attached, if there is a gate.
 ///
 /// Withheld VIPs are left out, because local programs would treat them as the node's own addresses.
 pub fn build(

@@ -1,9 +1,10 @@
-//! Makes the networks of a group's VIPs usable on a node that has no address or no route of its own in them.
+//! Makes the networks of a group's VIPs usable on a node that has no address or no route of its own
+//! in them.
 //!
-//! A VIP is added as /32 or /128, which gives it no connected route. Where the node lacks that route, the group adds
-//! one with a metric that every other route beats. Where it lacks an IPv4 address in the network, the owner also adds
-//! a *twin*: the VIP again, with the network's prefix length. The kernel then chooses the VIP for `masquerade` and as
-//! the sender of ARP requests.
+//! A VIP is added as /32 or /128, which gives it no connected route. Where the node lacks that
+//! route, the group adds one with a metric that every other route beats. Where it lacks an IPv4
+//! address in the network, the owner also adds a *twin*: the VIP again, with the network's prefix
+//! length. The kernel then chooses the VIP for `masquerade` and as the sender of ARP requests.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -15,7 +16,8 @@ use baton_netlink::{
     watch::Event,
 };
 
-/// The metrics of the connected routes begin here. Each group has its own, so that it removes no other group's route.
+/// The metrics of the connected routes begin here. Each group has its own, so that it removes no
+/// other group's route.
 const METRIC_BASE: u32 = 0xff00_0000;
 
 /// How the node currently uses the group's VIPs.
@@ -65,7 +67,8 @@ impl Subnet {
         AddressSet::new(vec![Address { preferred: false, ..Address::vip(*ip, *prefix, device, index) }])
     }
 
-    /// Whether the kernel would deliver directly to the VIP's neighbors. Several are tried, because one may be a local address.
+    /// Whether the kernel would deliver directly to the VIP's neighbors. Several are tried, because
+    /// one may be a local address.
     fn is_on_link(&self, requests: &mut RequestSocket) -> bool {
         let flips: [fn(u128, u128) -> u128; 2] = [|host, _| host ^ 1, |host, mask| host ^ (mask ^ mask >> 1)];
         let mut neighbors = flips.into_iter().map(|flip| map_host_bits(self.vip.ip, self.vip.prefix, flip));
@@ -123,7 +126,8 @@ impl Subnets {
         self.subnets.iter().any(|subnet| is_it(subnet) && subnet.wants_twin(self.usage.unwrap_or(VipUsage::Owner)))
     }
 
-    /// Adds or removes the twins and routes. Where the node has its own address and route, this makes no system call.
+    /// Adds or removes the twins and routes. Where the node has its own address and route, this
+    /// makes no system call.
     pub(super) fn apply(&mut self, usage: VipUsage, requests: &mut RequestSocket, errors: &mut ErrorList) {
         let inherited = self.usage.replace(usage).is_none() && usage == VipUsage::Stopped;
         let Some(index) = self.index else { return };
