@@ -79,13 +79,13 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         OVERHEAD_TARGET_MS,
     );
     row(
-        "death of a process until it is told",
+        "death of a process until the agent is notified",
         "detection of a killed process",
         &stack_deaths::processes(arguments.deaths)?,
         DETECTION_TARGET_MS,
     );
     row(
-        "death of a container until it is told",
+        "death of a container until the agent is notified",
         "detection of a killed container",
         &stack_deaths::containers(arguments.deaths)?,
         DETECTION_TARGET_MS,

@@ -124,7 +124,7 @@ mod tests {
             recorded_by: by.into(),
             group: Some("web".into()),
             epoch,
-            cause: Cause::Silent,
+            cause: Cause::Unreachable,
             from: Some("lb1".into()),
             to: Some("lb2".into()),
             wall_ns: 0,

@@ -136,7 +136,7 @@ pub fn evaluate(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Ve
 fn is_failure(record: &FailoverRecord) -> bool {
     let failed = matches!(
         record.cause,
-        Cause::Silent | Cause::NoLease | Cause::Wedged | Cause::FrontDown | Cause::Resource | Cause::Restart
+        Cause::Unreachable | Cause::NoLease | Cause::Hung | Cause::InterfaceDown | Cause::Resource | Cause::Restart
     );
     failed && record.group.is_some() && record.from.is_some()
 }

@@ -205,7 +205,7 @@ fn next(
         let missing = status.voters.iter().filter(|v| v.votes && v.liveness != Liveness::Alive);
         next.extend(missing.filter_map(|v| {
             remedy::for_obstacle(
-                if v.liveness == Liveness::Hung { Ineligibility::Wedged } else { Ineligibility::Unreachable },
+                if v.liveness == Liveness::Hung { Ineligibility::Hung } else { Ineligibility::Unreachable },
                 &v.name,
                 name,
             )

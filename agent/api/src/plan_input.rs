@@ -106,7 +106,7 @@ fn against(
         add_if(seen.standby, Ineligibility::Standby);
         add_if(seen.maintenance, Ineligibility::Maintenance);
         add_if(matches!(seen.liveness, Liveness::Unreachable | Liveness::NeverSeen), Ineligibility::Unreachable);
-        add_if(seen.liveness == Liveness::Hung, Ineligibility::Wedged);
+        add_if(seen.liveness == Liveness::Hung, Ineligibility::Hung);
         add_if(seen.interfaces_up == Some(false) && group.required_interfaces.is_all(), Ineligibility::InterfaceDown);
     }
     // The planner recomputes the obstacles that follow from constraints.

@@ -54,7 +54,7 @@ pub fn for_obstacle(why: Ineligibility, node: &str, group: &str) -> Option<Remed
         }
         Ineligibility::Unreachable => Remedy::on(node, "systemctl status baton", "shows whether the agent is running"),
         // A hung agent cannot process a reload.
-        Ineligibility::Wedged => {
+        Ineligibility::Hung => {
             Remedy::on(node, "systemctl restart baton", "restarts the hung agent; save its log first")
         }
         Ineligibility::DiskHangs => Remedy::on(node, "dmesg", "shows why the disk does not respond"),

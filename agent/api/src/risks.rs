@@ -183,7 +183,7 @@ fn recovery_steps(status: &StatusReport) -> String {
             if v.liveness == Liveness::Alive {
                 return format!("Fix the disk of {0} (`baton status` on {0} shows details)", v.name);
             }
-            let why = if v.liveness == Liveness::Hung { Ineligibility::Wedged } else { Ineligibility::Unreachable };
+            let why = if v.liveness == Liveness::Hung { Ineligibility::Hung } else { Ineligibility::Unreachable };
             remedy::for_obstacle(why, &v.name, "")
                 .map_or_else(String::new, |r| format!("Bring {} back online ({})", v.name, r.text()))
         })

@@ -179,7 +179,7 @@ pub struct HeartbeatConfig {
     pub hold: Nanos,
     /// The sockets, grouped by peer (see [`open_sockets`]).
     pub sockets: Vec<PeerSocket>,
-    /// The total suspend time of the machine when the agent started ([`clock::slept`]).
+    /// The total suspend time of the machine when the agent started ([`clock::suspended_time`]).
     pub suspended_ns: Nanos,
     /// Whether to run with real-time priority.
     pub realtime: bool,
@@ -229,7 +229,7 @@ impl HeartbeatSender {
         shared.smallest_lead.store(clock_gain::lead(now, raw), Relaxed);
         let (result_sender, priority) = std::sync::mpsc::channel();
         let thread = std::thread::Builder::new()
-            .name("pulse".into())
+            .name("heartbeat".into())
             .spawn({
                 let (shared, wake) = (Arc::clone(&shared), Arc::clone(&wake));
                 move || {

@@ -210,8 +210,8 @@ enum Command {
     #[command(hide = true)]
     DrbdFencePeer,
     /// Run the restart helper, which sends heartbeats while the agent reloads
-    #[command(hide = true)]
-    Keeper,
+    #[command(hide = true, name = "keeper")]
+    RestartHelper,
     /// Run a command and terminate it when the calling process exits
     #[command(hide = true)]
     Supervise(supervise::Args),
@@ -292,7 +292,7 @@ fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, CliError> {
         Command::Restart(args) => reload::restart(args, client),
         // Unreachable: `main` handles this command, because it has its own exit codes.
         Command::DrbdFencePeer => Ok(Exit::Error),
-        Command::Keeper => restart_helper::run(),
+        Command::RestartHelper => restart_helper::run(),
         Command::Supervise(args) => supervise::run(args),
         Command::ShutdownOrder(args) => shutdown_order::run(args),
         Command::Plan(args) => plan::run(args, file, cli.socket.as_deref()),

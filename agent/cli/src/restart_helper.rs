@@ -5,6 +5,6 @@ use super::exit::{CliError, Exit};
 
 /// Sends heartbeats on behalf of the agent.
 pub(super) fn run() -> Result<Exit, CliError> {
-    baton_keeper::run().map_err(CliError::Agent)?;
+    baton_restart_helper::run().map_err(CliError::Agent)?;
     Ok(Exit::Success)
 }

@@ -134,7 +134,7 @@ impl Core {
         self.now = now;
         self.view.clone_from(view);
         let hold_ns = self.context(now).hold_ns();
-        let longest_timeout = hold_ns.max(self.settings.timing.wedge_ns).max(reporting::OVERDUE);
+        let longest_timeout = hold_ns.max(self.settings.timing.hang_timeout_ns).max(reporting::OVERDUE);
         self.detector.stalls.observe(now, view.stalls, longest_timeout);
         self.detector.observe(now, view, &self.state, &self.reports, hold_ns);
         let mut commands = std::mem::take(&mut self.outbox);

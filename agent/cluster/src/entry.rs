@@ -275,15 +275,19 @@ pub enum Cause {
     /// The group is new, or no node could own it before.
     Initial,
     /// The owner was unreachable for longer than the hold.
-    Silent,
+    #[serde(rename = "silent")]
+    Unreachable,
     /// The owner reported that it holds no lease.
     NoLease,
     /// The owner's agent made no progress.
-    Wedged,
+    #[serde(rename = "wedged")]
+    Hung,
     /// A client-facing interface of the owner went down.
-    FrontDown,
+    #[serde(rename = "front_down")]
+    InterfaceDown,
     /// An operator moved the group.
-    Order,
+    #[serde(rename = "order")]
+    Request,
     /// An operator put the owner into standby mode.
     Standby,
     /// The owner's agent shut down cleanly.

@@ -16,7 +16,8 @@ pub struct Timing {
     /// How long a lease lasts after the newest acknowledged heartbeat was sent.
     pub lease_ns: Nanos,
     /// An agent counts as hung if its progress counter is unchanged for this long.
-    pub wedge_ns: Nanos,
+    #[serde(rename = "wedge_ns")]
+    pub hang_timeout_ns: Nanos,
 }
 
 impl Timing {
@@ -31,7 +32,7 @@ impl Timing {
     pub const fn of(interval_ns: Nanos, lease_ns: Nanos) -> Self {
         let by_lease = 8 * lease_ns;
         let floor = 200 * MILLISECOND;
-        Self { interval_ns, lease_ns, wedge_ns: if by_lease > floor { by_lease } else { floor } }
+        Self { interval_ns, lease_ns, hang_timeout_ns: if by_lease > floor { by_lease } else { floor } }
     }
 
     /// Returns the longest heartbeat interval while the cluster's lease duration is still

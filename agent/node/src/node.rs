@@ -370,7 +370,7 @@ impl Node {
         let core =
             if woken_before_expiry { self.core.next_deadline_except_expiries() } else { self.core.next_deadline() };
         // The progress counter must increase well before the other members consider the agent hung.
-        let progress = now + self.core.settings().timing.wedge_ns / 4;
+        let progress = now + self.core.settings().timing.hang_timeout_ns / 4;
         let deadline = [core, self.lifecycle.deadline()].into_iter().flatten().fold(progress, Nanos::min);
         Wait { deadline, inputs_from: self.inputs_from }
     }

@@ -35,7 +35,7 @@ use baton_cluster::{
 };
 use baton_config::Voter;
 use baton_host::{files, sanitize};
-use baton_keeper::{HelperIdentity, HelperProcess, HelperSettings};
+use baton_restart_helper::{HelperIdentity, HelperProcess, HelperSettings};
 use baton_telemetry::{
     notice::{Notice, NoticeKind},
     recorder::Recorder,
@@ -259,7 +259,7 @@ fn helper_settings(snapshot: &Snapshot, timeout: Nanos) -> HelperSettings {
         peers: config.peers().map(|peer| (peer.id, addresses(peer))).collect(),
         realtime: config.this.realtime,
         within: timeout,
-        socket: baton_keeper::socket_path(&config.this.run_dir),
+        socket: baton_restart_helper::socket_path(&config.this.run_dir),
     }
 }
 

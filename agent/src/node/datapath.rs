@@ -26,9 +26,9 @@ use baton_cluster::{
 };
 use baton_config::duration;
 use baton_host::clock;
-use baton_keeper::HelperConnection;
 use baton_kernel::{Kernel, Tables};
 use baton_node::io::Datapath;
+use baton_restart_helper::HelperConnection;
 
 pub struct KernelDatapath {
     store: ConfigStore,
@@ -244,7 +244,7 @@ fn peer_view(row: &baton_kernel::PeerView, me: VoterId) -> PeerView {
         holds_lease: row.holds_lease,
         gate_index: row.gate_index,
         log_index: row.log_index,
-        progress_changed_at: row.token_since,
+        progress_changed_at: row.progress_changed_at,
         leader: row.leader,
         term: row.term,
         // In a heartbeat, a voter's bit is its ID minus one.

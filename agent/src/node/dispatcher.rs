@@ -27,11 +27,11 @@ use baton_cluster::{
     view::View,
 };
 use baton_host::clock;
-use baton_keeper::HelperProcess;
 use baton_kernel::Tables;
 use baton_node::{Input, io::Components};
 use baton_quorum::Quorum;
 use baton_resources::fencing::{device::PowerControl, watchdog::Watchdog};
+use baton_restart_helper::HelperProcess;
 use baton_telemetry::{mark::Mark, recorder::Recorder};
 
 /// Snapshots take at most one part in this many of the core thread's time.

@@ -22,9 +22,9 @@ use baton_cluster::{
     storage_requests::{StorageRequest, StorageRequestRefused},
 };
 use baton_host::{causes::causes, clock, repeats::LogThrottle};
-use baton_keeper::HelperProcess;
 use baton_node::{Input, Reply};
 use baton_resources::{Notifier, ResourceEvent, ocf::peers::AttributeStore};
+use baton_restart_helper::HelperProcess;
 
 /// The most calls that wait for a snapshot. Further callers wait for a free place, and time out.
 const CALLS_MAX: usize = 1_024;

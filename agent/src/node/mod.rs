@@ -64,7 +64,6 @@ use baton_cluster::{
 };
 use baton_config::{Config, Voter};
 use baton_host::{clock, realtime};
-use baton_keeper::{HandoverState, HelperConnection, HelperProcess};
 use baton_kernel::{Kernel, interfaces::Interfaces};
 use baton_node::{
     Exit, Input, Node, Turn, Wait,
@@ -72,6 +71,7 @@ use baton_node::{
 };
 use baton_quorum::{Formation, incarnation};
 use baton_resources::fencing::{device::PowerControl, watchdog::Watchdog};
+use baton_restart_helper::{HandoverState, HelperConnection, HelperProcess};
 use baton_telemetry::recorder::Recorder;
 
 /// The event loop's environment in the agent.

@@ -128,7 +128,7 @@ impl Component for ServiceWatch {
                 group,
                 epoch,
                 from: Some(owner),
-                cause: Cause::Silent,
+                cause: Cause::Unreachable,
                 ..
             }) if *owner != snapshot.me() => {
                 let service = ServiceState::Down(format!("{} was unreachable", owner.name()));
@@ -298,7 +298,7 @@ fn remote_service(
     let now = snapshot.now();
     let Some(owner) = group.owner else {
         return known.down(group.epoch, now, || match group.cause {
-            Cause::Initial | Cause::Order => ServiceState::Starting,
+            Cause::Initial | Cause::Request => ServiceState::Starting,
             _ => ServiceState::Down("no node was eligible".to_owned()),
         });
     };

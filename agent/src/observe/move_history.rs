@@ -47,7 +47,7 @@ impl Component for MoveHistory {
             ClusterEvent::OwnerChanged { group, epoch, from, to, cause } => {
                 let Some(last) = self.0.get_mut(group) else { return };
                 let is_target = to.is_some_and(|to| snapshot.name(to) == last.to);
-                let is_planned = matches!(cause, Cause::Order | Cause::Standby) && last.epoch == *epoch && is_target;
+                let is_planned = matches!(cause, Cause::Request | Cause::Standby) && last.epoch == *epoch && is_target;
                 last.stage = match last.stage {
                     MoveStage::Ready if is_planned => {
                         last.from = from.map(|from| snapshot.name(from));

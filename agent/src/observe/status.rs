@@ -133,7 +133,7 @@ fn member(components: &Components, snapshot: &Snapshot, voter: &Voter) -> VoterS
             () if me => Liveness::Alive,
             () if !seen => Liveness::NeverSeen,
             () if age(row.last_seen) > heartbeat_timeout(snapshot) => Liveness::Unreachable,
-            () if age(row.token_since) > snapshot.config().shared.timing.wedge_ns => Liveness::Hung,
+            () if age(row.progress_changed_at) > snapshot.config().shared.timing.hang_timeout_ns => Liveness::Hung,
             () => Liveness::Alive,
         },
         last_seen_ns: seen.then(|| age(row.last_seen)),

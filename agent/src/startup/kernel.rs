@@ -7,9 +7,9 @@ use tracing::{info, warn};
 use crate::{lifecycle::vip_history, network::slots::GateSlots, stacks};
 use baton_cluster::ids::{GroupId, Incarnation, Role};
 use baton_config::{Config, Hook};
-use baton_keeper::HelperConnection;
 use baton_kernel::interfaces::Interfaces;
 use baton_kernel::{self as kernel, Chain, Kernel, KernelConfig, LinkConfig, LinkHook};
+use baton_restart_helper::HelperConnection;
 
 /// Adopts the programs and maps that a restart helper has kept, or attaches new ones. Falls back to
 /// in-memory tables if that is allowed. Also returns the helper and the gate slots.

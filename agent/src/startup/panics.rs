@@ -45,7 +45,7 @@ mod tests {
         }
         let module = module_path!().split_once("::").unwrap().1;
         let test = format!("{module}::a_panic_aborts_the_process_except_on_threads_that_serve_clients");
-        for (name, aborts) in [("core", true), ("pulse", true), ("executor", true), ("main", false)] {
+        for (name, aborts) in [("core", true), ("heartbeat", true), ("executor", true), ("main", false)] {
             let child = Command::new(std::env::current_exe().unwrap())
                 .args(["--exact", &test, "--nocapture"])
                 .env_remove("RUST_BACKTRACE")

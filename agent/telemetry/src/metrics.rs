@@ -26,11 +26,11 @@ use baton_host::version;
 /// at 1.
 const CAUSES: [Cause; 10] = [
     Cause::Initial,
-    Cause::Silent,
+    Cause::Unreachable,
     Cause::NoLease,
-    Cause::Wedged,
-    Cause::FrontDown,
-    Cause::Order,
+    Cause::Hung,
+    Cause::InterfaceDown,
+    Cause::Request,
     Cause::Standby,
     Cause::Shutdown,
     Cause::Resource,

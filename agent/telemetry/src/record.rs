@@ -80,8 +80,8 @@ impl FailoverRecord {
     pub const fn kind(&self) -> &'static str {
         match (self.cause, &self.from, &self.to) {
             (_, None, _) => "start",
-            (Cause::Order | Cause::Standby | Cause::Shutdown, _, None) => "stop",
-            (Cause::Order | Cause::Standby | Cause::Shutdown, ..) => "switchover",
+            (Cause::Request | Cause::Standby | Cause::Shutdown, _, None) => "stop",
+            (Cause::Request | Cause::Standby | Cause::Shutdown, ..) => "switchover",
             _ => "failover",
         }
     }
@@ -223,11 +223,11 @@ const fn round_us(nanos: Nanos) -> Nanos {
 pub fn describe_cause(cause: Cause, reason: MoveReason) -> &'static str {
     match cause {
         Cause::Initial => "the group had no owner",
-        Cause::Silent => "the owner was unreachable",
+        Cause::Unreachable => "the owner was unreachable",
         Cause::NoLease => "the owner lost its lease",
-        Cause::Wedged => "the owner's agent hung",
-        Cause::FrontDown => "the owner's client interface went down",
-        Cause::Order => match reason {
+        Cause::Hung => "the owner's agent hung",
+        Cause::InterfaceDown => "the owner's client interface went down",
+        Cause::Request => match reason {
             MoveReason::Requested => "an operator requested it",
             MoveReason::Failback => "it failed back to its preferred node",
             MoveReason::Checks => "weighted checks failed on the owner",
@@ -246,11 +246,11 @@ pub fn describe_cause(cause: Cause, reason: MoveReason) -> &'static str {
 pub fn cause_label(cause: Cause) -> &'static str {
     match cause {
         Cause::Initial => "initial",
-        Cause::Silent => "silent",
+        Cause::Unreachable => "silent",
         Cause::NoLease => "no_lease",
-        Cause::Wedged => "wedged",
-        Cause::FrontDown => "front_down",
-        Cause::Order => "order",
+        Cause::Hung => "wedged",
+        Cause::InterfaceDown => "front_down",
+        Cause::Request => "order",
         Cause::Standby => "standby",
         Cause::Shutdown => "shutdown",
         Cause::Resource => "resource",

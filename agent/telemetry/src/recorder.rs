@@ -255,7 +255,7 @@ impl RecorderThread {
     fn operator(&self, draft: &Draft, began: Nanos) -> Option<String> {
         let caused = |request: &MoveRequest| match (draft.cause, request.standby) {
             (Cause::Standby, Some(node)) => draft.from == Some(node),
-            (Cause::Order, None) => {
+            (Cause::Request, None) => {
                 draft.reason == MoveReason::Requested && (request.group.is_none() || request.group == draft.group)
             }
             _ => false,

@@ -138,7 +138,7 @@ mod tests {
             recorded_by: "lb2".into(),
             group: Some(group.into()),
             epoch: 1,
-            cause: Cause::Silent,
+            cause: Cause::Unreachable,
             reason: MoveReason::Unspecified,
             from: Some("lb1".into()),
             to: Some("lb2".into()),

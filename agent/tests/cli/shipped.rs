@@ -66,7 +66,7 @@ fn metric_names() -> BTreeSet<String> {
         ..MetricsSnapshot::default()
     };
     let mut stats = Stats { total: h, ..Stats::default() };
-    stats.failovers.insert(baton_cluster::entry::Cause::Silent, 1);
+    stats.failovers.insert(baton_cluster::entry::Cause::Unreachable, 1);
     stats.phases.insert(PhaseName::FailureDetected, h);
     stats.notices.insert((NoticeKind::ResourceFailed, "web".into(), "data".into()), 1);
     let text = render(&snapshot, &stats, Format::Classic).unwrap();

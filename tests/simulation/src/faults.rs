@@ -210,7 +210,7 @@ impl World {
                 self.schedule_end(duration, FaultEnd::Stall(target));
             }
             b'W' => {
-                let duration = self.plan.random.spread(hold, 2 * self.timing.wedge_ns + 6 * hold);
+                let duration = self.plan.random.spread(hold, 2 * self.timing.hang_timeout_ns + 6 * hold);
                 self.hang(target, duration);
             }
             b'A' => self.crash_and_restart_agent(target, soon),

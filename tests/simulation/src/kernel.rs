@@ -81,7 +81,7 @@ struct Peer {
     /// The sequence number of the newest heartbeat on each link.
     sequences: [u64; LINKS_MAX],
     newest: Option<Heartbeat>,
-    token_since: Nanos,
+    progress_changed_at: Nanos,
     /// The newest of this machine's departure times that the peer has acknowledged.
     stamp: Nanos,
 }
@@ -124,8 +124,15 @@ impl Kernel {
     /// first packet arrives.
     pub fn new(me: VoterId, voters: &[VoterId], groups: usize, mutation: Option<Mutation>) -> Self {
         let floor = if mutation == Some(Mutation::Core("floor_zero_after_restart")) { 0 } else { Index::MAX };
-        let row =
-            Peer { floor, acknowledged: 0, seen: 0, sequences: [0; LINKS_MAX], newest: None, token_since: 0, stamp: 0 };
+        let row = Peer {
+            floor,
+            acknowledged: 0,
+            seen: 0,
+            sequences: [0; LINKS_MAX],
+            newest: None,
+            progress_changed_at: 0,
+            stamp: 0,
+        };
         Self {
             me,
             electorate: Electorate::default(),
@@ -149,7 +156,7 @@ impl Kernel {
                 .newest
                 .is_none_or(|known| known.incarnation != heartbeat.incarnation || known.token != heartbeat.token)
             {
-                peer.token_since = now;
+                peer.progress_changed_at = now;
             }
             peer.newest = Some(heartbeat);
         }
@@ -302,7 +309,7 @@ impl Kernel {
                     last_acknowledged: row.acknowledged,
                     floor: row.floor,
                     last_seen: row.seen,
-                    progress_changed_at: row.token_since,
+                    progress_changed_at: row.progress_changed_at,
                     ..view
                 };
                 (voter, row_view)

@@ -43,8 +43,8 @@ impl Mutation {
     pub const KERNEL: [(&'static str, Self); 13] = [
         ("skip_second_floor_check", Self::SkipSecondFloorCheck),
         ("plain_exchange", Self::PlainExchange),
-        ("beat_claims_applied", Self::HeartbeatClaimsApplied),
-        ("keeper_claims_newest", Self::RestartHelperClaimsNewest),
+        ("heartbeat_claims_applied", Self::HeartbeatClaimsApplied),
+        ("helper_claims_newest", Self::RestartHelperClaimsNewest),
         ("keep_lease", Self::KeepLease),
         ("orphan_keeps_gates", Self::OrphanKeepsGates),
         ("start_unclaimed", Self::StartUnclaimed),

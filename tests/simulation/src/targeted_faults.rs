@@ -130,7 +130,7 @@ impl World {
                 let usual = self.plan.preempted;
                 self.schedule_end(duration, FaultEnd::Preempted(at, usual));
             }
-            TargetedFault::Hang => self.hang(at, self.timing.wedge_ns / 8 * 9 + 5 * hold),
+            TargetedFault::Hang => self.hang(at, self.timing.hang_timeout_ns / 8 * 9 + 5 * hold),
             TargetedFault::Withhold => {
                 self.trace_line(Some(at), || "! promises are delayed".to_owned());
                 let until = self.now + self.plan.random.range(4 * hold, 9 * hold);
@@ -157,7 +157,7 @@ impl World {
     /// Causes two rounds about one node, and delays the promises of the first until the second.
     pub(super) fn hang_twice(&mut self, at: usize) {
         let hold = self.timing.hold_ns();
-        let noticed = self.timing.wedge_ns / 8 * 9;
+        let noticed = self.timing.hang_timeout_ns / 8 * 9;
         let again = noticed + 7 * hold;
         let late = (self.now + again, self.now + again + noticed / 9 * 8);
         for machine in self.machines.iter_mut().filter(|machine| World::position(machine.id) != at) {

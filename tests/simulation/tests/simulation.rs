@@ -187,8 +187,8 @@ mutations! {
     release_running: 3 voters, 600 seeds from 1;
     skip_second_floor_check: 3 voters, 8000 seeds from 700;
     plain_exchange: 3 voters, 3000 seeds from 400;
-    beat_claims_applied: 3 voters, 2000 seeds from 1400;
-    keeper_claims_newest: 3 voters, 300 seeds from 1;
+    heartbeat_claims_applied: 3 voters, 2000 seeds from 1400;
+    helper_claims_newest: 3 voters, 300 seeds from 1;
     orphan_keeps_gates: 3 voters, 300 seeds from 1;
     skip_settled: 3 voters, 2500 seeds from 1;
     skip_change_conclusion: 3 voters, 6000 seeds from 4500;

@@ -9,7 +9,7 @@ use super::{Baton, GROUP, configuration_file, control::group, is_converged, newe
 use crate::{freeze::FrozenThreads, overlap::Tenure, power, process::Proc, system::System, topology::Lab};
 
 /// Threads whose name contains this string keep running when the rest of an agent is frozen.
-const HEARTBEAT_THREAD: &str = "pulse";
+const HEARTBEAT_THREAD: &str = "heartbeat";
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl System for Baton {

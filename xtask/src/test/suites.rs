@@ -133,7 +133,7 @@ const UPGRADES: &[&str] = &[
     "agent/cluster/src/protocol",
     "agent/cluster/src/state",
     "agent/config",
-    "agent/keeper",
+    "agent/restart-helper",
     "agent/quorum",
     "agent/src/peer_message",
     "tests/tests/cluster/versions",

@@ -27,7 +27,7 @@ use lab::{Lab, g, v};
 /// arbiter.
 fn serving() -> Lab {
     let mut lab = Lab::new();
-    lab.until(3_000, "somebody serves", |l| l.server().is_some());
+    lab.until(3_000, "a node serves", |l| l.server().is_some());
     lab.run_ms(2_500);
     assert_eq!((lab.server(), lab.leader()), (Some(v(1)), Some(v(2))));
     lab
@@ -80,12 +80,12 @@ fn an_unreachable_owner_is_replaced_within_the_hold_and_one_heartbeat() {
     // time.
     assert!(lab.now - start <= hold + lab::TICK, "{} us", (lab.now - start) / 1000);
     let group = lab.state().groups[&g()].clone();
-    assert_eq!((group.owner, group.epoch, group.cause), (Some(v(2)), 2, Cause::Silent));
+    assert_eq!((group.owner, group.epoch, group.cause), (Some(v(2)), 2, Cause::Unreachable));
     // One step must set the gate, publish the gate index and start the group, in this order.
     let commands = commands_since(&lab, 2, lab.now);
     let gate = position(&commands, |c| is_gate(c, true));
     assert!(matches!(commands[gate + 1], Command::SetGateIndex(_)), "{commands:?}");
-    assert!(matches!(commands[gate + 2], Command::Start { epoch: 2, cause: Cause::Silent, .. }), "{commands:?}");
+    assert!(matches!(commands[gate + 2], Command::Start { epoch: 2, cause: Cause::Unreachable, .. }), "{commands:?}");
     // The conclusion names the new owner, so no assignment is needed.
     assert!(!lab.log.iter().any(|(_, e)| matches!(e, Some(Entry::Assign { epoch: 1.., .. }))));
     lab.run_ms(3_000);
@@ -184,7 +184,7 @@ fn an_owner_that_cannot_send_is_replaced() {
     lab.cut(1, 2, true);
     lab.cut(1, 3, true);
     lab.until(100, "node 2 serves", |l| l.server() == Some(v(2)));
-    assert_eq!(lab.state().groups[&g()].cause, Cause::Silent);
+    assert_eq!(lab.state().groups[&g()].cause, Cause::Unreachable);
     lab.assert_safe();
 }
 
@@ -193,7 +193,7 @@ fn a_hung_owner_is_replaced_and_stops_when_it_wakes() {
     let mut lab = serving();
     lab.host(v(1)).hung = true;
     lab.until(1_000, "node 2 serves", |l| l.server() == Some(v(2)));
-    assert_eq!(lab.state().groups[&g()].cause, Cause::Wedged);
+    assert_eq!(lab.state().groups[&g()].cause, Cause::Hung);
     assert!(lab.hosts[&v(1)].gates.contains_key(&g()), "its gate stays open: only the lease stops it");
     lab.run_ms(500);
     lab.host(v(1)).hung = false;

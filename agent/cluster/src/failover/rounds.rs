@@ -190,7 +190,7 @@ fn failure_cause(ctx: &Context<'_>, node: VoterId, out: &mut StepOutput<'_>) -> 
         return None;
     }
     if ctx.hold_has_expired(node) && ctx.unreachable_votes(node) >= ctx.state.majority() {
-        return Some(Cause::Silent);
+        return Some(Cause::Unreachable);
     }
     if !ctx.is_reachable(node) {
         return None;
@@ -202,10 +202,10 @@ fn failure_cause(ctx: &Context<'_>, node: VoterId, out: &mut StepOutput<'_>) -> 
     if let Some(at) = ctx.hung_at(node)
         && due(at, out)
     {
-        return Some(Cause::Wedged);
+        return Some(Cause::Hung);
     }
     if is_takeover_blocked_by_disk(ctx, node) {
-        return Some(Cause::Wedged);
+        return Some(Cause::Hung);
     }
     if let Some(at) = no_lease_at(ctx, node)
         && due(at, out)
@@ -213,7 +213,7 @@ fn failure_cause(ctx: &Context<'_>, node: VoterId, out: &mut StepOutput<'_>) -> 
         return Some(Cause::NoLease);
     }
     if let Some(since) = history.unknown_incarnation_since
-        && due(since + ctx.settings.timing.wedge_ns, out)
+        && due(since + ctx.settings.timing.hang_timeout_ns, out)
     {
         return Some(Cause::Restart);
     }

@@ -123,7 +123,7 @@ impl Observations {
         self.power_query.repeat(pair.fence_ns / 4, PairCommand::QueryPower, out);
     }
 
-    /// Records the result of a [`PairCommand::ProbeFront`].
+    /// Records the result of a [`PairCommand::ProbeClientNetwork`].
     pub fn on_client_probe(&mut self, now: Nanos, number: u64, probe: ClientProbe) {
         if !self.probe_query.finish(now, number) {
             return;

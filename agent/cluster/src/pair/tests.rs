@@ -328,5 +328,5 @@ fn a_fenced_node_that_still_appears_reachable_is_not_eligible() {
         forced: false,
     }));
     let web = GroupId::new("web");
-    assert_eq!(proposals(&bench.settle()), [Entry::Assign { group: web, epoch: 2, to: B, cause: Cause::Silent }]);
+    assert_eq!(proposals(&bench.settle()), [Entry::Assign { group: web, epoch: 2, to: B, cause: Cause::Unreachable }]);
 }

@@ -47,7 +47,8 @@ pub enum Ineligibility {
     #[serde(rename = "silent")]
     Unreachable,
     /// The node's heartbeats arrive, but its agent makes no progress.
-    Wedged,
+    #[serde(rename = "wedged")]
+    Hung,
     /// The node's Raft log is blocked on its disk, so it would not learn that it owns the group.
     DiskHangs,
     /// The node has restarted, and has not caught up with the log yet.
@@ -90,7 +91,7 @@ impl fmt::Display for Ineligibility {
             Self::Banned => "the group is banned from the node",
             Self::Maintenance => "the node is in maintenance",
             Self::Unreachable => "the node is unreachable",
-            Self::Wedged => "the agent is hung",
+            Self::Hung => "the agent is hung",
             Self::DiskHangs => "the disk that holds the Raft log is not responding",
             Self::Restarting => "the agent restarted and has not caught up yet",
             Self::NoReport => "the agent is not sending status reports",
@@ -201,7 +202,7 @@ pub(super) fn ineligibility(ctx: &Context<'_>, group: &GroupSettings, node: Vote
     let reachable = ctx.is_reachable(node);
     note(!reachable, Ineligibility::Unreachable);
     if reachable {
-        note(ctx.is_hung(node), Ineligibility::Wedged);
+        note(ctx.is_hung(node), Ineligibility::Hung);
         let restarting = ctx.peer(node).is_some_and(|p| node != ctx.me() && p.incarnation != voter.incarnation);
         // A node that was just fenced may still appear reachable.
         note(restarting || ctx.state.peer_running_alone(node).is_some(), Ineligibility::Restarting);

@@ -42,7 +42,7 @@ fn each_reason_is_named() {
         b.hung.insert(A);
         b.pass_ms(300);
     };
-    assert_eq!(against_a(hung), [Ineligibility::Wedged]);
+    assert_eq!(against_a(hung), [Ineligibility::Hung]);
     assert_eq!(reasons(&Bench::new(B), 3), [Ineligibility::Arbiter]);
     for reason in [Ineligibility::NotAllowed, Ineligibility::Unreachable, Ineligibility::Restarting] {
         assert!(!reason.to_string().is_empty());

@@ -132,7 +132,7 @@ pub(super) fn diverted(
     }
     // The cause is derived from the state, so that every replica records the same one.
     let standby = state.voters.get(&m.from).is_some_and(|v| v.standby);
-    let cause = if standby { Cause::Standby } else { Cause::Order };
+    let cause = if standby { Cause::Standby } else { Cause::Request };
     let g = state.group_mut(id, epoch)?;
     g.movement = None;
     let effect = g.hand_over(id, index, Some(m.to), cause);
@@ -164,7 +164,7 @@ fn diverted_unchecked(state: &mut State, index: Index, id: &GroupId) -> Result<V
     let g = state.groups.get_mut(id).ok_or_else(|| Refusal::UnknownGroup(id.clone()))?;
     let to = g.movement.map(|m| m.to).or_else(|| nodes.into_iter().find(|n| g.owner != Some(*n)));
     g.movement = None;
-    Ok(vec![g.hand_over(id, index, to, Cause::Order)])
+    Ok(vec![g.hand_over(id, index, to, Cause::Request)])
 }
 
 pub(super) fn abandon(

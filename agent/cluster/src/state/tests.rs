@@ -57,7 +57,7 @@ fn assign(epoch: Epoch, to: VoterId) -> Entry {
 }
 
 fn release(epoch: Epoch, node: VoterId, incarnation: Incarnation) -> Entry {
-    Entry::Release { group: web(), epoch, node, incarnation, reason: Cause::FrontDown }
+    Entry::Release { group: web(), epoch, node, incarnation, reason: Cause::InterfaceDown }
 }
 
 fn prepare(epoch: Epoch, to: VoterId, to_incarnation: Incarnation) -> Entry {
@@ -78,7 +78,7 @@ fn abandon(epoch: Epoch, movement: Index) -> Entry {
 
 fn lost(node: VoterId, last: Index, promised: &[(VoterId, u64)], moves: &[(u64, Option<VoterId>)]) -> Entry {
     let moves = moves.iter().map(|(epoch, to)| (web(), *epoch, *to)).collect();
-    let verdict = Verdict::Lost { moves, cause: Cause::Silent };
+    let verdict = Verdict::Lost { moves, cause: Cause::Unreachable };
     Entry::Conclude { node, last, promised: promised.to_vec(), verdict }
 }
 
@@ -100,14 +100,16 @@ fn a_release_that_names_the_next_owner_is_refused_like_any_release() {
         epoch,
         node,
         incarnation,
-        reason: Cause::FrontDown,
+        reason: Cause::InterfaceDown,
         to,
     };
     let state = owned();
     let both = applied(&state, &[named(1, A, 1, B)]);
     // Except for the index, the result is the same as with two entries.
-    let two =
-        applied(&state, &[release(1, A, 1), Entry::Assign { group: web(), epoch: 1, to: B, cause: Cause::FrontDown }]);
+    let two = applied(
+        &state,
+        &[release(1, A, 1), Entry::Assign { group: web(), epoch: 1, to: B, cause: Cause::InterfaceDown }],
+    );
     let of = |state: &State| GroupState { since: 0, ..state.groups[&web()].clone() };
     assert_eq!((of(&both), both.groups[&web()].since), (of(&two), 6));
     assert_eq!(refused(&both, &named(1, A, 1, B)), Refusal::OtherEpoch(web()));
@@ -165,7 +167,7 @@ fn a_barrier_needs_a_new_incarnation() {
 fn a_conclusion_moves_the_groups_and_is_the_new_floor() {
     let state = applied(&owned(), &[lost(A, 0, &[(B, 1), (ARBITER, 1)], &[(1, Some(B))])]);
     let group = &state.groups[&web()];
-    assert_eq!((group.owner, group.epoch, group.cause, group.since), (Some(B), 2, Cause::Silent, 6));
+    assert_eq!((group.owner, group.epoch, group.cause, group.since), (Some(B), 2, Cause::Unreachable, 6));
     assert_eq!(state.concluded(A), Some(6));
     let nobody = applied(&owned(), &[lost(A, 0, &[(B, 1), (ARBITER, 1)], &[(1, None)])]);
     assert_eq!((nobody.groups[&web()].owner, nobody.groups[&web()].epoch), (None, 2));
@@ -227,7 +229,7 @@ fn a_conclusion_ends_moves_from_and_to_the_node() {
 fn a_release_must_be_the_owners_own() {
     let state = applied(&owned(), &[release(1, A, 1)]);
     let group = &state.groups[&web()];
-    assert_eq!((group.owner, group.epoch, group.cause), (None, 1, Cause::FrontDown));
+    assert_eq!((group.owner, group.epoch, group.cause), (None, 1, Cause::InterfaceDown));
     assert_eq!(refused(&state, &release(1, A, 1)), Refusal::OtherOwner(web()));
     assert_eq!(refused(&owned(), &release(1, B, 1)), Refusal::OtherOwner(web()));
     assert_eq!(refused(&owned(), &release(0, A, 1)), Refusal::OtherEpoch(web()));
@@ -255,7 +257,7 @@ fn an_assignment_needs_a_group_without_owner() {
 fn a_planned_move_goes_step_by_step() {
     let state = applied(&moving(), &[diverted(1, 6, 1)]);
     let group = &state.groups[&web()];
-    assert_eq!((group.owner, group.epoch, group.cause, group.movement), (Some(B), 2, Cause::Order, None));
+    assert_eq!((group.owner, group.epoch, group.cause, group.movement), (Some(B), 2, Cause::Request, None));
     let on_standby = [Entry::Standby { node: A, on: true }, diverted(1, 6, 1)];
     assert_eq!(applied(&moving(), &on_standby).groups[&web()].cause, Cause::Standby);
 }

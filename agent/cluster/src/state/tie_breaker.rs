@@ -113,7 +113,7 @@ fn revoke_all(state: &mut State, index: Index, node: VoterId, other: VoterId, le
         let Some(g) = state.groups.get_mut(&id) else { continue };
         g.movement = None;
         effects.push(if g.owner == Some(other) {
-            g.hand_over(&id, index, None, if left { Cause::Shutdown } else { Cause::Silent })
+            g.hand_over(&id, index, None, if left { Cause::Shutdown } else { Cause::Unreachable })
         } else {
             Effect::Abandoned(id, other, AbortReason::Unreachable)
         });

@@ -289,13 +289,13 @@ impl LocalGroup {
         if shutting_down {
             Some(Cause::Shutdown)
         } else if ctx.state.stopped(id) || (ctx.state.directives.cluster_stopped && !has_owned_dependents(ctx, id)) {
-            Some(Cause::Order)
+            Some(Cause::Request)
         } else if !ctx.view.interfaces_up
             && !ctx.view.unaffected_groups.contains(id)
             && ctx.state.maintenance(id).is_none()
         {
             // In maintenance, an operator may be working on that link, so the group stays.
-            Some(Cause::FrontDown)
+            Some(Cause::InterfaceDown)
         } else if !ctx.settings.may_run(id)
             || self.unplaceable_since.is_some_and(|s| ctx.now >= s + UNPLACEABLE_TIMEOUT)
             || (self.veto(ctx, id).is_some_and(|(veto, _)| *veto != Veto::Pending)

@@ -41,7 +41,7 @@ fn group_commands(commands: Vec<Command>) -> Vec<Command> {
 }
 
 fn lost(node: VoterId, last: Index, by: &[VoterId], epoch: Epoch, to: VoterId) -> Entry {
-    let verdict = Verdict::Lost { moves: vec![(web(), epoch, Some(to))], cause: Cause::Silent };
+    let verdict = Verdict::Lost { moves: vec![(web(), epoch, Some(to))], cause: Cause::Unreachable };
     Entry::Conclude { node, last, promised: by.iter().map(|v| (*v, 1)).collect(), verdict }
 }
 
@@ -73,7 +73,10 @@ fn nothing_opens_before_the_own_barrier() {
 fn the_new_owner_opens_in_the_step_after_the_entry() {
     let mut bench = Bench::new(B);
     let index = bench.apply(&lost(A, 0, &[B, ARBITER], 1, B));
-    assert_eq!(group_commands(bench.step()), [gate(2, true), Command::SetGateIndex(index), start(2, Cause::Silent)]);
+    assert_eq!(
+        group_commands(bench.step()),
+        [gate(2, true), Command::SetGateIndex(index), start(2, Cause::Unreachable)]
+    );
 }
 
 #[test]
@@ -87,7 +90,7 @@ fn a_regained_group_is_stopped_before_it_starts() {
     bench.core.on_started(bench.now, &web(), 1);
     assert_eq!(group_commands(bench.settle()), [], "reports about something else");
     bench.stopped(1);
-    assert_eq!(group_commands(bench.settle()), [gate(3, true), start(3, Cause::Silent)]);
+    assert_eq!(group_commands(bench.settle()), [gate(3, true), start(3, Cause::Unreachable)]);
 }
 
 #[test]
@@ -103,7 +106,7 @@ fn a_released_epoch_stays_closed_while_the_release_is_in_flight() {
     assert_eq!(group_commands(later.clone()), []);
     assert!((2..=10).contains(&releases(&later)), "again, but paced: {}", releases(&later));
     bench.apply(&proposals(&commands)[0]);
-    bench.apply(&Entry::Assign { group: web(), epoch: 1, to: A, cause: Cause::FrontDown });
+    bench.apply(&Entry::Assign { group: web(), epoch: 1, to: A, cause: Cause::InterfaceDown });
     assert!(group_commands(bench.settle()).contains(&gate(2, true)));
 
     let mut bench = Bench::with(A, Mutations::for_simulation("reopen_released").unwrap());
@@ -283,7 +286,7 @@ fn the_target_prepares_before_ready_and_steers_during_the_drain() {
     bench.apply(&diverted(true));
     let acts_then = group_commands(bench.settle());
     assert!(acts_then.contains(&role(2, GateRole::Owner { steer: Some(A) })), "{acts_then:?}");
-    assert!(acts_then.contains(&start(2, Cause::Order)) && !acts_then.contains(&stop(1)));
+    assert!(acts_then.contains(&start(2, Cause::Request)) && !acts_then.contains(&stop(1)));
     bench.core.on_started(bench.now, &web(), 2);
     bench.apply(&Entry::Drained { group: web(), epoch: 2, node: A, summary: None });
     assert_eq!(group_commands(bench.settle())[0], gate(2, true), "nothing is steered any more");
@@ -349,7 +352,7 @@ fn a_draining_group_that_returns_is_not_stopped() {
     let mut bench = draining();
     bench.apply(&lost(B, 0, &[A, ARBITER], 2, A));
     let acts_now = group_commands(bench.settle());
-    assert!(acts_now.contains(&gate(3, true)) && acts_now.contains(&start(3, Cause::Silent)), "{acts_now:?}");
+    assert!(acts_now.contains(&gate(3, true)) && acts_now.contains(&start(3, Cause::Unreachable)), "{acts_now:?}");
     assert!(!acts_now.contains(&stop(1)));
     // The group is moved back.
     let mut bench = draining();

@@ -230,7 +230,7 @@ impl FileGroup {
 fn unfit(name: &str) -> Ineligibility {
     match name {
         "silent" => Ineligibility::Unreachable,
-        "wedged" => Ineligibility::Wedged,
+        "wedged" => Ineligibility::Hung,
         "restarting" => Ineligibility::Restarting,
         "no report" => Ineligibility::NoReport,
         "not ready" => Ineligibility::NotReady,

@@ -31,7 +31,7 @@ pub struct PeerView {
     /// The peer's progress counter.
     pub token: u32,
     /// When the progress counter last changed.
-    pub token_since: Nanos,
+    pub progress_changed_at: Nanos,
     /// The Raft leader that the peer knows.
     pub leader: Option<VoterId>,
     pub term: u64,
@@ -56,7 +56,7 @@ impl PeerView {
             gate_index: peer.gate_index.load(),
             log_index: peer.log_index.load(),
             token: peer.progress.load() as u32,
-            token_since: peer.progress_changed_at.load(),
+            progress_changed_at: peer.progress_changed_at.load(),
             leader: (leader != 0).then_some(VoterId(leader)),
             term: peer.term.load(),
             digest: peer.digest.load() as u32,

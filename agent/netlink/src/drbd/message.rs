@@ -298,7 +298,7 @@ mod tests {
         list
     }
 
-    fn told(command: u8, minor: u32, code: i32) -> Message {
+    fn reply_to(command: u8, minor: u32, code: i32) -> Message {
         let header = [minor.to_ne_bytes(), code.to_ne_bytes()].concat();
         Message::new(command, 1, &header)
     }
@@ -311,10 +311,12 @@ mod tests {
             context
         };
         let messages = [
-            told(RESOURCE_STATE, NO_MINOR, 101).with(CONTEXT, &of(0)).with(RESOURCE_INFO, &list(&[(1, 1), (4, 1)])),
-            told(DEVICE_STATE, 7, 101).with(CONTEXT, &of(0)).with(DEVICE_INFO, &list(&[(1, 8)])),
-            told(CONNECTION_STATE, NO_MINOR, 101).with(CONTEXT, &of(0)).with(CONNECTION_INFO, &list(&[(1, 8), (2, 0)])),
-            told(PEER_DEVICE_STATE, NO_MINOR, 101)
+            reply_to(RESOURCE_STATE, NO_MINOR, 101).with(CONTEXT, &of(0)).with(RESOURCE_INFO, &list(&[(1, 1), (4, 1)])),
+            reply_to(DEVICE_STATE, 7, 101).with(CONTEXT, &of(0)).with(DEVICE_INFO, &list(&[(1, 8)])),
+            reply_to(CONNECTION_STATE, NO_MINOR, 101)
+                .with(CONTEXT, &of(0))
+                .with(CONNECTION_INFO, &list(&[(1, 8), (2, 0)])),
+            reply_to(PEER_DEVICE_STATE, NO_MINOR, 101)
                 .with(CONTEXT, &of(0))
                 .with(PEER_DEVICE_INFO, &list(&[(1, 9), (2, 6)])),
         ];
@@ -347,12 +349,12 @@ mod tests {
         for (kind, last) in [(1, 1), (2, 2), (1, 11), (2, 12)] {
             put(&mut paths, kind | 0x4000, &address(last));
         }
-        let connection = told(CONNECTION_STATE, NO_MINOR, 101);
+        let connection = reply_to(CONNECTION_STATE, NO_MINOR, 101);
         let nine = connection.with(CONTEXT, &list(&[(PEER_NODE, 3)])).with(PATHS, &paths);
         let mut context = Vec::new();
         put(&mut context, OWN_ADDRESS, &address(1));
         put(&mut context, PEER_ADDRESS, &address(2));
-        let eight = told(CONNECTION_STATE, NO_MINOR, 101).with(CONTEXT, &context);
+        let eight = reply_to(CONNECTION_STATE, NO_MINOR, 101).with(CONTEXT, &context);
         for (message, version, node, expected) in
             [(nine, 2, 3, &["10.0.0.2", "10.0.0.12"][..]), (eight, 1, 0, &["10.0.0.2"])]
         {
@@ -368,10 +370,10 @@ mod tests {
     fn refusal_includes_the_kernel_message() {
         let mut reply = Vec::new();
         put(&mut reply, 1 | 0x4000, b"unknown minor\0");
-        let refused = bytes(&told(14, 9, 127).with(REPLY, &reply));
+        let refused = bytes(&reply_to(14, 9, 127).with(REPLY, &reply));
         assert_eq!(Notification::read(&refused).unwrap().refusal().unwrap(), "no such device (unknown minor)");
         for (code, good) in [(101, true), (1, true), (2, true), (0, false), (-2, false), (-999, false), (162, false)] {
-            assert_eq!(Notification::read(&bytes(&told(14, 9, code))).unwrap().refusal().is_none(), good, "{code}");
+            assert_eq!(Notification::read(&bytes(&reply_to(14, 9, code))).unwrap().refusal().is_none(), good, "{code}");
         }
     }
 
@@ -403,7 +405,7 @@ mod tests {
             command in 30u8..42,
             version in 0u8..4,
         ) {
-            let mut message = told(command, 0, 101);
+            let mut message = reply_to(command, 0, 101);
             for (kind, values) in &lists {
                 let mut list = Vec::new();
                 for (kind, value) in values {

@@ -73,7 +73,7 @@ fn full_snapshot() -> (MetricsSnapshot, Stats) {
         ..MetricsSnapshot::default()
     };
     let mut stats = Stats { total: h, ..Stats::default() };
-    stats.failovers.insert(Cause::Silent, 2);
+    stats.failovers.insert(Cause::Unreachable, 2);
     stats.downtime.insert("web".into(), 1_500_000_000);
     stats.phases.insert(PhaseName::FailureDetected, h);
     stats.phases.insert(PhaseName::Announced, h);

@@ -33,11 +33,11 @@ fn protocol_phases_appear_only_in_verbose_output() {
 fn labels_are_the_names_in_json() {
     for cause in [
         Cause::Initial,
-        Cause::Silent,
+        Cause::Unreachable,
         Cause::NoLease,
-        Cause::Wedged,
-        Cause::FrontDown,
-        Cause::Order,
+        Cause::Hung,
+        Cause::InterfaceDown,
+        Cause::Request,
         Cause::Standby,
         Cause::Shutdown,
         Cause::Resource,

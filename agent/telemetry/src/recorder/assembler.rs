@@ -277,7 +277,7 @@ impl RecordAssembler {
             }
             (None, None, _) => return,
             _ => {
-                let planned = self.planned.remove(group).filter(|_| matches!(cause, Cause::Order | Cause::Standby));
+                let planned = self.planned.remove(group).filter(|_| matches!(cause, Cause::Request | Cause::Standby));
                 let mut steps = from.map_or_else(Vec::new, |node| self.round_steps(node, at, cause));
                 // A stop or start without a move was requested by an operator.
                 let default_reason =
@@ -338,7 +338,7 @@ impl RecordAssembler {
                 round
                     .steps
                     .iter()
-                    .filter(|step| cause == Cause::Silent || is_recent || !is_detection(step))
+                    .filter(|step| cause == Cause::Unreachable || is_recent || !is_detection(step))
                     .cloned()
                     .collect()
             }
@@ -364,7 +364,7 @@ impl RecordAssembler {
 
 /// Returns whether a change with this cause happens without the owner's cooperation.
 const fn is_involuntary(cause: Cause) -> bool {
-    matches!(cause, Cause::Silent | Cause::NoLease | Cause::Wedged)
+    matches!(cause, Cause::Unreachable | Cause::NoLease | Cause::Hung)
 }
 
 /// Returns whether a mark belongs to a draft. Marks about stopping carry the epoch that ended.
@@ -400,7 +400,7 @@ fn draft_without_move(node: VoterId, round: Round) -> Option<Draft> {
     if round.moved || round.concluded.is_none() || !began {
         return None;
     }
-    let cause = round.cause.unwrap_or(Cause::Silent);
+    let cause = round.cause.unwrap_or(Cause::Unreachable);
     let (from, steps, reason) = (Some(node), round.steps, MoveReason::Unspecified);
     Some(Draft {
         group: None,

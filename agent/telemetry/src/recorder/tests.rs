@@ -25,7 +25,13 @@ fn wait_for<T>(mut condition: impl FnMut() -> Option<T>) -> T {
 }
 
 fn owner_changed(epoch: u64) -> ClusterEvent {
-    ClusterEvent::OwnerChanged { group: GroupId::new("web"), epoch, from: Some(A), to: Some(B), cause: Cause::Silent }
+    ClusterEvent::OwnerChanged {
+        group: GroupId::new("web"),
+        epoch,
+        from: Some(A),
+        to: Some(B),
+        cause: Cause::Unreachable,
+    }
 }
 
 #[test]
@@ -57,7 +63,7 @@ fn failover_reaches_memory_subscribers_and_the_file() {
     assert_eq!(history.since(0), std::slice::from_ref(&event));
     assert!(history.since(1).is_empty());
     let stats = history.stats();
-    assert_eq!((stats.failovers[&Cause::Silent], stats.phases[&PhaseName::FailureDetected].count()), (1, 1));
+    assert_eq!((stats.failovers[&Cause::Unreachable], stats.phases[&PhaseName::FailureDetected].count()), (1, 1));
 
     // A crash in the middle of a line must lose only that line, and the sequence numbers must
     // continue.
@@ -105,7 +111,7 @@ fn memory_stays_within_its_bound() {
     }
     assert_eq!(history.since(0).len(), 256);
     assert_eq!(history.since(0).last().unwrap().seq(), 1_001);
-    assert_eq!(history.stats().failovers[&Cause::Silent], 1_001, "evicted events stay counted");
+    assert_eq!(history.stats().failovers[&Cause::Unreachable], 1_001, "evicted events stay counted");
 }
 
 /// A recorder on the arbiter, and an instant at which `web` was served in epoch 1.
@@ -143,7 +149,7 @@ fn a_lossless_move_has_no_downtime_and_names_the_operator() {
     let reason = MoveReason::Requested;
     let moving = ClusterEvent::Moving { group: group.clone(), epoch: 1, to: B, ready: false, steers: true, reason };
     recorder.fact(clock::now(), moving);
-    recorder.fact(clock::now(), moved(Cause::Order));
+    recorder.fact(clock::now(), moved(Cause::Request));
     recorder.service(clock::now(), group, 2, ServiceState::Up);
     let head = first_record(&history).headline();
     assert!(head.ends_with("switchover web@2: lb1 -> lb2, no downtime, because root on lb1 requested it"), "{head}");
@@ -152,7 +158,7 @@ fn a_lossless_move_has_no_downtime_and_names_the_operator() {
 #[test]
 fn a_failed_start_is_a_failure_on_every_member() {
     let (history, recorder, start) = observer();
-    recorder.fact(clock::now(), moved(Cause::Silent));
+    recorder.fact(clock::now(), moved(Cause::Unreachable));
     recorder.service(start + 100, GroupId::new("web"), 2, ServiceState::StartFailed("no disk".into()));
     let record = first_record(&history);
     assert!(record.is_failure() && record.ongoing && record.outcome() == "start failed", "{record:?}");

@@ -94,8 +94,8 @@ pub fn finish(world: &mut World, position: usize, process: &mut Process, slot: u
 /// storage.
 fn check_exclusive(world: &mut World, position: usize, slot: usize, epoch: Epoch, cause: Cause) {
     let voluntary = match cause {
-        Cause::Order | Cause::Standby | Cause::Shutdown | Cause::Resource | Cause::FrontDown => true,
-        Cause::Initial | Cause::Silent | Cause::NoLease | Cause::Wedged | Cause::Restart => false,
+        Cause::Request | Cause::Standby | Cause::Shutdown | Cause::Resource | Cause::InterfaceDown => true,
+        Cause::Initial | Cause::Unreachable | Cause::NoLease | Cause::Hung | Cause::Restart => false,
     };
     if !voluntary || world.groups[slot].exclusive_stop_timeout.is_none() {
         return;

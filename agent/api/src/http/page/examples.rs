@@ -27,7 +27,7 @@ fn healthy() -> StatusReport {
     }
     report.voters[0].links.clear();
     let web = &mut report.groups[0];
-    (web.owner, web.candidates, web.cause) = (Some("lb1".into()), vec!["lb2".into()], Some(Cause::Silent));
+    (web.owner, web.candidates, web.cause) = (Some("lb1".into()), vec!["lb2".into()], Some(Cause::Unreachable));
     web.node_checks = vec!["alive".into()];
     let states = |vip, check| [("haproxy", "haproxy", vip), ("alive", "check", check), ("vip", "vip", vip)];
     web.runs = vec![

@@ -21,13 +21,13 @@ fn a_stopped_group_is_released_and_not_reassigned_until_it_is_started() {
     let mut lab = serving();
     let from = lab.now;
     set_flag(&mut lab, AdminFlag::Stopped(g()), true);
-    lab.until(50, "nobody owns it", |l| l.state().groups[&g()].owner.is_none());
+    lab.until(50, "the group has no owner", |l| l.state().groups[&g()].owner.is_none());
     lab.run_ms(1);
     let commands = commands_since(&lab, 1, from);
     let gate = position(&commands, |c| is_gate(c, false));
     let release = position(&commands, |c| matches!(c, Command::Propose(Entry::Release { .. })));
     assert!(gate < release && commands.iter().any(|c| matches!(c, Command::Stop { epoch: 1, .. })), "{commands:?}");
-    assert_eq!(lab.state().groups[&g()].cause, Cause::Order);
+    assert_eq!(lab.state().groups[&g()].cause, Cause::Request);
     // The group stays stopped over time, across a leader change, and across a restart.
     lab.run_ms(3_000);
     lab.power_off(v(2));
@@ -36,7 +36,7 @@ fn a_stopped_group_is_released_and_not_reassigned_until_it_is_started() {
     lab.run_ms(3_000);
     assert_eq!((lab.server(), lab.state().groups[&g()].owner), (None, None));
     set_flag(&mut lab, AdminFlag::Stopped(g()), false);
-    lab.until(100, "somebody serves", |l| l.server().is_some());
+    lab.until(100, "a node serves", |l| l.server().is_some());
     assert_eq!(lab.state().groups[&g()].epoch, 2);
     lab.assert_safe();
 }
@@ -45,12 +45,12 @@ fn a_stopped_group_is_released_and_not_reassigned_until_it_is_started() {
 fn exclusive_resources_stop_before_a_stopped_group_is_released() {
     let db = GroupSettings { exclusive_stop_timeout: Some(1_000 * MILLISECOND), ..GroupSettings::anywhere("web") };
     let mut lab = Lab::with(&[Role::Node, Role::Node, Role::Arbiter], vec![db], 0);
-    lab.until(3_000, "somebody serves", |l| l.server().is_some());
+    lab.until(3_000, "a node serves", |l| l.server().is_some());
     lab.run_ms(2_500);
     let owner = lab.server().unwrap();
     let from = lab.now;
     set_flag(&mut lab, AdminFlag::Stopped(g()), true);
-    lab.until(500, "nobody owns it", |l| l.state().groups[&g()].owner.is_none());
+    lab.until(500, "the group has no owner", |l| l.state().groups[&g()].owner.is_none());
     let commands = commands_since(&lab, owner.0, from);
     let stop = position(&commands, |c| matches!(c, Command::Stop { .. }));
     assert!(stop < position(&commands, |c| matches!(c, Command::Propose(Entry::Release { .. }))), "{commands:?}");
@@ -90,7 +90,7 @@ fn maintenance_prevents_moves_and_reassignment() {
         lab.run_ms(3_000);
         assert_eq!(lab.server(), None, "{scope:?}");
         set_flag(&mut lab, maintenance(scope), false);
-        lab.until(100, "somebody serves", |l| l.server().is_some());
+        lab.until(100, "a node serves", |l| l.server().is_some());
         lab.assert_safe();
     }
 }

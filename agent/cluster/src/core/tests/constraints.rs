@@ -97,7 +97,7 @@ fn a_conclusion_assigns_no_group_whose_dependency_is_not_running() {
     let to: Vec<Option<VoterId>> = moves.iter().map(|(_, _, to)| *to).collect();
     assert_eq!(to, [None, Some(v(2))], "app waits until db runs");
     assert!(entries.iter().any(|e| matches!(e, Entry::Assign { group, .. } if *group == id("app"))), "{entries:?}");
-    assert_eq!(lab.state().groups[&id("app")].cause, Cause::Silent, "the cause is kept");
+    assert_eq!(lab.state().groups[&id("app")].cause, Cause::Unreachable, "the cause is kept");
     lab.assert_safe();
 }
 

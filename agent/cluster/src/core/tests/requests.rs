@@ -29,7 +29,7 @@ fn a_client_interface_failure_releases_the_group_immediately() {
     let stop = position(&commands, |c| matches!(c, Command::Stop { epoch: 1, .. }));
     assert!(gate < release && release < stop, "{commands:?}");
     let group = lab.state().groups[&g()].clone();
-    assert_eq!((group.epoch, group.cause), (2, Cause::FrontDown));
+    assert_eq!((group.epoch, group.cause), (2, Cause::InterfaceDown));
     lab.host(v(1)).interfaces_up = true;
     lab.run_ms(3_000);
     assert_eq!(lab.server(), Some(v(2)));
@@ -91,7 +91,7 @@ fn a_requested_move_never_has_both_gates_open() {
     let from = lab.now;
     lab.until(50, "node 2 serves", |l| l.server() == Some(v(2)));
     let group = lab.state().groups[&g()].clone();
-    assert_eq!((group.epoch, group.cause, group.movement), (2, Cause::Order, None));
+    assert_eq!((group.epoch, group.cause, group.movement), (2, Cause::Request, None));
     let commands = commands_since(&lab, 1, from);
     let gate = position(&commands, |c| is_gate(c, false));
     let diverted = position(&commands, |c| matches!(c, Command::Propose(Entry::Diverted { .. })));

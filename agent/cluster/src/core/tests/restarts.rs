@@ -77,12 +77,12 @@ fn a_promise_without_a_round_is_voided() {
 fn a_new_leader_ends_the_round_of_the_old_one() {
     let roles = [Role::Node, Role::Node, Role::Node, Role::Node, Role::Arbiter];
     let mut lab = Lab::with(&roles, vec![GroupSettings::anywhere("web")], 0);
-    lab.until(3_000, "somebody serves", |l| l.server().is_some());
+    lab.until(3_000, "a node serves", |l| l.server().is_some());
     lab.run_ms(2_500);
     let leader = lab.leader().unwrap();
     assert_eq!(lab.server(), Some(v(1)));
     lab.host(v(1)).hung = true;
-    lab.until(1_000, "the round began", |l| l.recorded(leader.0, &ClusterEvent::RoundBegan(v(1), Cause::Wedged)));
+    lab.until(1_000, "the round began", |l| l.recorded(leader.0, &ClusterEvent::RoundBegan(v(1), Cause::Hung)));
     // The hold delays the promises for a moment, during which the leader fails.
     lab.run_ms(2);
     lab.power_off(leader);

@@ -7,7 +7,7 @@ use crate::{command::Electorate, entry::VotersEntry, ids::MILLISECOND, timing::T
 fn four() -> Lab {
     let roles = [Role::Node, Role::Node, Role::Node, Role::Arbiter];
     let mut lab = Lab::with(&roles, vec![GroupSettings::anywhere("web")], 0);
-    lab.until(3_000, "somebody serves", |l| l.server().is_some());
+    lab.until(3_000, "a node serves", |l| l.server().is_some());
     lab.run_ms(2_500);
     lab
 }
@@ -24,7 +24,7 @@ fn voters(lab: &Lab) -> Vec<u8> {
 #[test]
 fn a_voter_is_removed_and_readmitted_on_request() {
     let mut lab = four();
-    let owner = lab.server().expect("somebody serves");
+    let owner = lab.server().expect("a node serves");
     let refused = request_membership(&mut lab, owner.0, false).unwrap_err().to_string();
     assert!(refused.contains("owns or is moving"), "{refused}");
     assert_eq!(request_membership(&mut lab, 4, true), Err(RequestRefused::AlreadyAVoter(v(4))));

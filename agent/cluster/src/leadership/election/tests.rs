@@ -99,7 +99,7 @@ fn a_leader_without_a_lease_or_without_progress_is_replaced() {
     assert!(!campaign_times(&mut bench, 100).is_empty());
 
     let mut bench = Bench::new(ARBITER);
-    let hang_ms = bench.core.settings().timing.wedge_ns / MILLISECOND;
+    let hang_ms = bench.core.settings().timing.hang_timeout_ns / MILLISECOND;
     bench.hung.insert(B);
     let at = campaign_times(&mut bench, hang_ms + 25);
     assert!(at.first().is_some_and(|at| *at >= hang_ms), "{at:?}");

@@ -123,9 +123,9 @@ fn an_owner_on_another_machine_is_the_last_choice() {
         epoch: 1,
         node: A,
         incarnation: 1,
-        reason: Cause::Order,
+        reason: Cause::Request,
     });
-    bench.apply(&Entry::Assign { group: crate::test_bench::web(), epoch: 1, to: B, cause: Cause::Order });
+    bench.apply(&Entry::Assign { group: crate::test_bench::web(), epoch: 1, to: B, cause: Cause::Request });
     bench.settle();
     bench.stopped(1);
     assert!(!bench.pass_ms(2_000).iter().any(|c| matches!(c, Command::StepAside { .. })), "A is idle now");

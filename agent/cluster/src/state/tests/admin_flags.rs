@@ -30,7 +30,7 @@ fn blocking_flags() -> [AdminFlag; 5] {
 
 fn lost(last: Index, to: Option<VoterId>) -> Entry {
     let moves = vec![(web(), 1, to)];
-    let verdict = Verdict::Lost { moves, cause: Cause::Silent };
+    let verdict = Verdict::Lost { moves, cause: Cause::Unreachable };
     Entry::Conclude { node: A, last, promised: vec![(B, 1), (ARBITER, 1)], verdict }
 }
 

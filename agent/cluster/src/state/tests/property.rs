@@ -29,7 +29,7 @@ fn any_entry() -> impl Strategy<Value = Entry> {
     ];
     let verdict = prop_oneof![
         1 => Just(Verdict::Alive),
-        3 => moves.prop_map(|moves| Verdict::Lost { moves, cause: Cause::Silent }),
+        3 => moves.prop_map(|moves| Verdict::Lost { moves, cause: Cause::Unreachable }),
     ];
     prop_oneof![
         names().prop_map(|groups| Entry::Configure { voters: voters(), groups, lease_ns: 50 }),

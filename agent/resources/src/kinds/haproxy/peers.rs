@@ -208,15 +208,15 @@ mod tests {
     fn expired_entries_are_not_waited_for() {
         // Observed with HAProxy 2.6.12: all updates count as pushed, but none is acknowledged.
         let peers = Peers::parse(&ANSWER.replace("origin=0 update=4", "origin=0 update=0"));
-        let told = |tables| {
+        let compare = |tables| {
             let mut marks = peers.watermarks();
             forget_empty(&mut marks, tables);
             peers.check_acknowledged(None, &marks)
         };
         assert!(
-            told("# table: t, type: ip, size:1024, used:1\n# table: other, type: ip, size:1024, used:0\n").is_err()
+            compare("# table: t, type: ip, size:1024, used:1\n# table: other, type: ip, size:1024, used:0\n").is_err()
         );
-        assert_eq!(told("# table: t, type: ip, size:1024, used:0\n"), Ok(()));
+        assert_eq!(compare("# table: t, type: ip, size:1024, used:0\n"), Ok(()));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use super::config::Rbd;
 
-/// The `rbd` command, which the next owner's fence runs (`fencing/rbd.rs`).
+/// The `rbd` command, which the next owner's fence runs (`fence.rs`).
 pub const TOOL: &str = "/usr/bin/rbd";
 
 /// How long `rbd` waits for the monitors.

@@ -27,14 +27,14 @@ fn failover_is_one_record_from_last_heartbeat_to_first_packet() {
     let mut s = RecordAssembler::new(B);
     s.add_mark(100, &Mark::LastHeartbeat { node: A });
     add_fact(&mut s, 200, ClusterEvent::Unreachable(A));
-    add_fact(&mut s, 210, ClusterEvent::RoundBegan(A, Cause::Silent));
+    add_fact(&mut s, 210, ClusterEvent::RoundBegan(A, Cause::Unreachable));
     add_fact(&mut s, 220, ClusterEvent::FloorRaised(A));
     add_fact(&mut s, 230, ClusterEvent::Promised(A, B));
     add_fact(&mut s, 240, ClusterEvent::Promised(A, C));
     add_fact(&mut s, 250, ClusterEvent::ConclusionProposed(A));
     // The mark for the gate may arrive before the fact about the change of owner.
     s.add_mark(301, &Mark::GateOpen { group: web(), epoch: 8 });
-    add_fact(&mut s, 300, owner_changed(8, Some(A), Some(B), Cause::Silent));
+    add_fact(&mut s, 300, owner_changed(8, Some(A), Some(B), Cause::Unreachable));
     add_fact(&mut s, 300, ClusterEvent::Concluded(A));
     s.add_mark(310, &Mark::AddressesAdded { group: web(), epoch: 8, count: 2 });
     s.add_mark(320, &Mark::Announced { group: web(), epoch: 8 });
@@ -44,7 +44,7 @@ fn failover_is_one_record_from_last_heartbeat_to_first_packet() {
     let finished = s.take_finished(500);
     assert_eq!(finished.len(), 1);
     let record = &finished[0];
-    assert_eq!((record.epoch, record.from, record.to, record.cause), (8, Some(A), Some(B), Cause::Silent));
+    assert_eq!((record.epoch, record.from, record.to, record.cause), (8, Some(A), Some(B), Cause::Unreachable));
     use PhaseName as P;
     let expected = [
         (P::LastBeat, 100),
@@ -72,7 +72,7 @@ fn slow_start_is_recorded_completely() {
         s.add_mark(at, &Mark::ResourceStarted { group: web(), epoch: 5, resource: name.into() });
     };
     let mut s = RecordAssembler::new(B);
-    add_fact(&mut s, 100, owner_changed(5, Some(A), Some(B), Cause::Order));
+    add_fact(&mut s, 100, owner_changed(5, Some(A), Some(B), Cause::Request));
     s.add_mark(110, &Mark::GateOpen { group: web(), epoch: 5 });
     started(&mut s, 120, "data");
     let late = 10 * SETTLE_NS;
@@ -92,7 +92,7 @@ fn slow_start_is_recorded_completely() {
     assert_eq!(finished.iter().map(phases).collect::<Vec<_>>(), [expected]);
 
     // A start that is abandoned ends with its epoch.
-    add_fact(&mut s, late, owner_changed(7, Some(A), Some(B), Cause::Order));
+    add_fact(&mut s, late, owner_changed(7, Some(A), Some(B), Cause::Request));
     s.add_mark(late, &Mark::GateOpen { group: web(), epoch: 7 });
     s.add_mark(late + 1, &Mark::GateClosed { group: web(), epoch: 7 });
     assert_eq!(s.take_finished(late + SETTLE_NS).len(), 1);
@@ -103,8 +103,8 @@ fn slow_start_is_recorded_completely() {
 fn a_release_and_its_assignment_are_one_record() {
     let mut s = RecordAssembler::new(A);
     s.add_mark(90, &Mark::GateClosed { group: web(), epoch: 4 });
-    add_fact(&mut s, 100, owner_changed(4, Some(A), None, Cause::FrontDown));
-    add_fact(&mut s, 150, owner_changed(5, None, Some(B), Cause::FrontDown));
+    add_fact(&mut s, 100, owner_changed(4, Some(A), None, Cause::InterfaceDown));
+    add_fact(&mut s, 150, owner_changed(5, None, Some(B), Cause::InterfaceDown));
     assert!(s.take_finished(160).is_empty(), "its own stop is still awaited");
     s.add_mark(170, &Mark::Stopped { group: web(), epoch: 4 });
     let finished = s.take_finished(180);
@@ -123,9 +123,9 @@ fn startup_cleanup_is_not_part_of_the_first_failover() {
     s.add_mark(50, &Mark::GateClosed { group: web(), epoch: 0 });
     assert!(!s.has_pending());
     s.add_mark(240, &Mark::GateClosed { group: web(), epoch: 1 });
-    add_fact(&mut s, 250, owner_changed(1, Some(A), None, Cause::FrontDown));
+    add_fact(&mut s, 250, owner_changed(1, Some(A), None, Cause::InterfaceDown));
     s.add_mark(255, &Mark::Stopped { group: web(), epoch: 1 });
-    add_fact(&mut s, 260, owner_changed(2, None, Some(B), Cause::FrontDown));
+    add_fact(&mut s, 260, owner_changed(2, None, Some(B), Cause::InterfaceDown));
     let finished = s.take_finished(270);
     assert_eq!(finished.len(), 1);
     use PhaseName as P;
@@ -167,8 +167,8 @@ fn old_owner_records_its_stop_while_the_group_is_unowned() {
 #[test]
 fn group_left_without_an_owner_is_recorded() {
     let mut s = RecordAssembler::new(B);
-    add_fact(&mut s, 100, ClusterEvent::RoundBegan(A, Cause::Wedged));
-    add_fact(&mut s, 200, owner_changed(4, Some(A), None, Cause::Wedged));
+    add_fact(&mut s, 100, ClusterEvent::RoundBegan(A, Cause::Hung));
+    add_fact(&mut s, 200, owner_changed(4, Some(A), None, Cause::Hung));
     assert!(s.take_finished(300).is_empty());
     let finished = s.take_finished(200 + SETTLE_NS);
     assert_eq!((finished.len(), finished[0].to), (1, None));
@@ -179,7 +179,7 @@ fn round_without_a_move_is_recorded_but_a_brief_timeout_is_not() {
     let mut s = RecordAssembler::new(B);
     add_fact(&mut s, 100, ClusterEvent::Unreachable(A));
     add_fact(&mut s, 900, ClusterEvent::Unreachable(A));
-    add_fact(&mut s, 910, ClusterEvent::RoundBegan(A, Cause::Silent));
+    add_fact(&mut s, 910, ClusterEvent::RoundBegan(A, Cause::Unreachable));
     add_fact(&mut s, 950, ClusterEvent::Concluded(A));
     let finished = s.take_finished(950 + ROUND_NS);
     assert_eq!(finished.len(), 1);
@@ -195,12 +195,12 @@ fn round_without_a_move_is_recorded_but_a_brief_timeout_is_not() {
 fn the_second_failover_does_not_inherit_the_first_ones_round() {
     let mut s = RecordAssembler::new(C);
     add_fact(&mut s, 100, ClusterEvent::Unreachable(A));
-    add_fact(&mut s, 110, ClusterEvent::RoundBegan(A, Cause::Silent));
-    add_fact(&mut s, 120, owner_changed(2, Some(A), Some(B), Cause::Silent));
+    add_fact(&mut s, 110, ClusterEvent::RoundBegan(A, Cause::Unreachable));
+    add_fact(&mut s, 120, owner_changed(2, Some(A), Some(B), Cause::Unreachable));
     add_fact(&mut s, 120, ClusterEvent::Concluded(A));
     assert_eq!(s.take_finished(130).len(), 1, "an observer waits for nothing");
     add_fact(&mut s, 200, ClusterEvent::Unreachable(B));
-    add_fact(&mut s, 220, owner_changed(3, Some(B), Some(A), Cause::Silent));
+    add_fact(&mut s, 220, owner_changed(3, Some(B), Some(A), Cause::Unreachable));
     let finished = s.take_finished(230);
     assert_eq!(phases(&finished[0]), [(PhaseName::FailureDetected, 200), (PhaseName::Committed, 220)]);
 }
@@ -210,7 +210,7 @@ fn a_flood_of_marks_and_changes_stays_within_bounds() {
     let mut s = RecordAssembler::new(B);
     for epoch in 0..5_000 {
         s.add_mark(epoch, &Mark::GateOpen { group: web(), epoch: epoch + 100_000 });
-        add_fact(&mut s, epoch, owner_changed(epoch + 1, Some(A), Some(B), Cause::Order));
+        add_fact(&mut s, epoch, owner_changed(epoch + 1, Some(A), Some(B), Cause::Request));
         s.add_mark(epoch, &Mark::ResourceStarted { group: web(), epoch: 5_000, resource: format!("r{epoch}") });
     }
     assert!(s.open.len() <= OPEN_MAX && s.early.len() <= EARLY_MAX);
@@ -229,7 +229,7 @@ fn planned_move_records_its_reason() {
             let (group, epoch) = (web(), 4);
             add_fact(&mut s, 90, ClusterEvent::Moving { group, epoch, to: B, ready: false, steers: false, reason });
         }
-        add_fact(&mut s, 100, owner_changed(5, from, Some(B), Cause::Order));
+        add_fact(&mut s, 100, owner_changed(5, from, Some(B), Cause::Request));
         let records = s.take_finished(u64::MAX / 2);
         assert_eq!(records.iter().map(|r| r.reason).collect::<Vec<_>>(), [finished]);
     }
@@ -240,7 +240,7 @@ fn old_timeout_is_not_part_of_a_later_failover() {
     let (mut s, later) = (RecordAssembler::new(C), 28_000 * MILLISECOND);
     s.add_mark(100, &Mark::LastHeartbeat { node: A });
     add_fact(&mut s, 200, ClusterEvent::Unreachable(A));
-    add_fact(&mut s, later, ClusterEvent::RoundBegan(A, Cause::Wedged));
-    add_fact(&mut s, later + 1, owner_changed(5, Some(A), Some(B), Cause::Wedged));
+    add_fact(&mut s, later, ClusterEvent::RoundBegan(A, Cause::Hung));
+    add_fact(&mut s, later + 1, owner_changed(5, Some(A), Some(B), Cause::Hung));
     assert_eq!(phases(&s.take_finished(later + 2)[0]), [(PhaseName::Round, later), (PhaseName::Committed, later + 1)]);
 }

@@ -56,7 +56,7 @@ impl HelperConnection {
         let mut stream = self.stream.try_clone()?;
         stream.set_read_timeout(None)?;
         let pid = self.hello.pid;
-        std::thread::Builder::new().name("keeper".into()).spawn(move || {
+        std::thread::Builder::new().name("helper-watch".into()).spawn(move || {
             // The helper sends nothing more, so the read returns only when it exits.
             drop(stream.read_exact(&mut [0; 1]));
             callback();
