@@ -19,9 +19,9 @@ pub enum KernelError {
         /// The offset as shown in /proc/self/timens_offsets.
         offset: String,
     },
-    #[error("cannot query interface {device}; check that it exists in this network namespace")]
-    Device {
-        device: String,
+    #[error("cannot query interface {interface}; check that it exists in this network namespace")]
+    Interface {
+        interface: String,
         #[source]
         source: io::Error,
     },
@@ -53,10 +53,10 @@ pub enum KernelError {
         #[source]
         source: Box<ProgramError>,
     },
-    #[error("cannot attach BPF program {program} to {device}")]
+    #[error("cannot attach BPF program {program} to {interface}")]
     Attach {
         program: &'static str,
-        device: String,
+        interface: String,
         #[source]
         source: Box<ProgramError>,
     },

@@ -1,7 +1,7 @@
 //! Resolves the configured backplane addresses and client-facing interfaces to the interfaces of
 //! this machine.
 
-use std::net::IpAddr;
+use std::{io, net::IpAddr};
 
 use anyhow::{Context as _, anyhow};
 use tracing::{info, warn};
@@ -9,7 +9,7 @@ use tracing::{info, warn};
 use crate::{GroupMac, Interface};
 use baton_config::Config;
 use baton_netlink::{
-    RequestSocket, address, fdb,
+    NetlinkError, RequestSocket, address, fdb,
     link::{self, Link, Mac},
     sysctl,
 };
@@ -21,7 +21,7 @@ pub const LOOPBACK: u32 = 1;
 pub(crate) fn loopback() -> Interface {
     let links = RequestSocket::open().and_then(|mut socket| link::list(&mut socket)).unwrap_or_default();
     let found = links.iter().find(|link| link.index == LOOPBACK);
-    found.map_or_else(|| Interface { ifindex: LOOPBACK, name: "lo".to_owned() }, device)
+    found.map_or_else(|| Interface { ifindex: LOOPBACK, name: "lo".to_owned() }, to_interface)
 }
 
 /// This machine's interfaces, by role.
@@ -41,7 +41,7 @@ impl Interfaces {
     pub fn find(config: &Config) -> anyhow::Result<Self> {
         let me = config.me().ok_or_else(|| anyhow!("this machine is not listed in a [[voter]] section"))?;
         let mut socket = RequestSocket::open()?;
-        let all: Vec<Interface> = link::list(&mut socket)?.iter().map(device).collect();
+        let all: Vec<Interface> = link::list(&mut socket)?.iter().map(to_interface).collect();
         let mut links = Vec::new();
         for (number, wanted) in me.links.iter().enumerate() {
             links.push(find_by_address(&all, wanted.address, None)?.ok_or_else(|| {
@@ -60,7 +60,7 @@ impl Interfaces {
             .map(|name| {
                 let link = link::by_name(&mut socket, name)
                     .with_context(|| format!("cannot use VIP interface {name} of {}", me.name))?;
-                Ok(device(&link))
+                Ok(to_interface(&link))
             })
             .collect::<anyhow::Result<Vec<_>>>()?;
         let taken = |other: &Interface| links.iter().chain(&client_interfaces).any(|d| d.ifindex == other.ifindex);
@@ -125,7 +125,11 @@ pub fn enforce_sysctls(config: &Config) -> Vec<String> {
 
 /// Lists all interfaces except loopback.
 pub fn all_except_loopback() -> anyhow::Result<Vec<Interface>> {
-    Ok(link::list(&mut RequestSocket::open()?)?.iter().filter(|link| link.index != LOOPBACK).map(device).collect())
+    Ok(link::list(&mut RequestSocket::open()?)?
+        .iter()
+        .filter(|link| link.index != LOOPBACK)
+        .map(to_interface)
+        .collect())
 }
 
 /// Finds the interface that has an address. If several have it, `preferred` wins.
@@ -136,10 +140,24 @@ pub fn find_by_address(
 ) -> anyhow::Result<Option<Interface>> {
     let addresses = address::list(&mut RequestSocket::open()?, 0)?;
     let holders = addresses.iter().filter(|found| found.ip == ip);
-    let holders = holders.filter_map(|found| all.iter().find(|device| device.ifindex == found.index));
-    Ok(holders.min_by_key(|device| preferred.is_none_or(|known| known.ifindex != device.ifindex)).cloned())
+    let holders = holders.filter_map(|found| all.iter().find(|interface| interface.ifindex == found.index));
+    Ok(holders.min_by_key(|interface| preferred.is_none_or(|known| known.ifindex != interface.ifindex)).cloned())
 }
 
-fn device(link: &Link) -> Interface {
+fn to_interface(link: &Link) -> Interface {
     Interface { ifindex: link.index, name: link.name.clone() }
+}
+
+/// Looks up an interface in the calling thread's network namespace.
+pub(crate) fn query(ifindex: u32) -> io::Result<Link> {
+    RequestSocket::open().and_then(|mut socket| link::by_index(&mut socket, ifindex)).map_err(io_error)
+}
+
+/// Returns the ID of the XDP program on an interface. XDP runs before the gate and can bypass it.
+pub(crate) fn xdp_program(ifindex: u32) -> io::Result<Option<u32>> {
+    RequestSocket::open().and_then(|mut socket| link::xdp_program(&mut socket, ifindex)).map_err(io_error)
+}
+
+fn io_error(error: NetlinkError) -> io::Error {
+    error.errno().map_or_else(|| io::Error::other(error), io::Error::from)
 }

@@ -12,7 +12,6 @@ mod adopt;
 mod attachments;
 mod bpf;
 mod config;
-mod device;
 mod error;
 mod exits;
 mod host;

@@ -9,7 +9,7 @@ use crate::{
     ExitMonitor, Interface, Kernel, KernelConfig, KernelError, Tables,
     attachments::{self, Attachments},
     bpf::{bpffs, object},
-    device, host,
+    host, interfaces,
     maps::GateMaps,
 };
 
@@ -87,9 +87,9 @@ pub fn in_memory(config: &KernelConfig) -> Result<Kernel, KernelError> {
 
 /// Returns the MAC address of an interface. Fails unless it is an Ethernet interface.
 pub(crate) fn ethernet_address(interface: &Interface) -> Result<[u8; 6], KernelError> {
-    let info = device::query(interface.ifindex)
-        .map_err(|source| KernelError::Device { device: interface.name.clone(), source })?;
-    info.mac.ok_or_else(|| {
+    let info = interfaces::query(interface.ifindex)
+        .map_err(|source| KernelError::Interface { interface: interface.name.clone(), source })?;
+    info.mac.map(|mac| mac.0).ok_or_else(|| {
         KernelError::Config(format!(
             "{} is not an Ethernet interface; the backplane and VIPs require Ethernet interfaces",
             interface.name

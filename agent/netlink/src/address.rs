@@ -30,18 +30,10 @@ use netlink_packet_route::{
 };
 use rustix::io::Errno;
 
-use super::{error::NetlinkError, route::Route, socket::RequestSocket, wire};
+use crate::{NetlinkError, RequestSocket, route::Route};
 
 pub use set::{AddressSet, Outcome};
 
-pub(super) const RTM_NEWADDR: u16 = 20;
-pub(super) const RTM_DELADDR: u16 = 21;
-const RTM_GETADDR: u16 = 22;
-/// struct ifaddrmsg (linux/if_addr.h) is this long.
-const HEADER_LEN: usize = 8;
-const IFA_ADDRESS: u16 = 1;
-const IFA_LOCAL: u16 = 2;
-const IFA_FLAGS: u16 = 8;
 /// The infinite lifetime in `struct ifa_cacheinfo`.
 const INFINITE_LIFETIME: u32 = u32::MAX;
 /// IFNAMSIZ - 1. Labels have the same limit as interface names.
@@ -189,62 +181,52 @@ pub struct AssignedAddress {
     pub deprecated: bool,
 }
 
-/// Read an RTM_NEWADDR or RTM_DELADDR payload.
-pub fn parse(payload: &[u8]) -> Option<AssignedAddress> {
-    let prefix = *payload.get(1)?;
-    let mut flags = u32::from(*payload.get(2)?);
-    let index = wire::u32_at(payload, 4)?;
-    let (mut local, mut remote) = (None, None);
-    for (kind, value) in wire::attributes(payload, HEADER_LEN) {
-        match kind {
-            IFA_LOCAL => local = wire::ip(value),
-            IFA_ADDRESS => remote = wire::ip(value),
-            IFA_FLAGS => flags = wire::u32_at(value, 0).unwrap_or(flags),
-            _ => {}
+impl AssignedAddress {
+    /// Returns `None` for an address that is neither IPv4 nor IPv6.
+    pub(crate) fn from_message(message: &AddressMessage) -> Option<Self> {
+        let mut flags = AddressFlags::from_bits_retain(message.header.flags.bits().into());
+        let (mut local, mut peer) = (None, None);
+        for attribute in &message.attributes {
+            match attribute {
+                AddressAttribute::Local(ip) => local = Some(*ip),
+                AddressAttribute::Address(ip) => peer = Some(*ip),
+                AddressAttribute::Flags(all) => flags = *all,
+                _ => {}
+            }
         }
+        let tentative = flags.contains(AddressFlags::Tentative) && !flags.contains(AddressFlags::Optimistic);
+        Some(Self {
+            index: message.header.index,
+            // On a point-to-point link, IFA_ADDRESS is the peer's address and IFA_LOCAL is ours.
+            ip: local.or(peer)?,
+            prefix: message.header.prefix_len,
+            unusable: tentative || flags.contains(AddressFlags::Dadfailed),
+            deprecated: flags.contains(AddressFlags::Deprecated),
+        })
     }
-    let flags = AddressFlags::from_bits_retain(flags);
-    let tentative = flags.contains(AddressFlags::Tentative) && !flags.contains(AddressFlags::Optimistic);
-    let unusable = tentative || flags.contains(AddressFlags::Dadfailed);
-    // On point-to-point links IFA_ADDRESS is the peer's: the node's own is IFA_LOCAL where that is given.
-    let deprecated = flags.contains(AddressFlags::Deprecated);
-    Some(AssignedAddress { index, ip: local.or(remote)?, prefix, unusable, deprecated })
 }
 
-/// The addresses on one device (`index`), or on all (0).
-///
-/// # Errors
-/// As [`RequestSocket::dump`].
+/// Returns the addresses of the interface `index`, or of all interfaces if it is 0.
 pub fn list(socket: &mut RequestSocket, index: u32) -> Result<BTreeSet<AssignedAddress>, NetlinkError> {
     Ok(list_in_order(socket, index)?.into_iter().collect())
 }
 
-/// The same in the kernel's order: the node speaks by a device's first IPv4 address where no route says otherwise.
-///
-/// # Errors
-/// As [`RequestSocket::dump`].
+/// Like [`list`], but in the kernel's order. An interface's first IPv4 address is the source
+/// address unless a route specifies another.
 pub fn list_in_order(socket: &mut RequestSocket, index: u32) -> Result<Vec<AssignedAddress>, NetlinkError> {
-    let mut message = AddressMessage::default();
-    message.header.index = index;
-    let kept = match socket.dump(RTM_GETADDR, &message) {
+    let dump = socket.dump("addresses", |handle| {
+        let mut request = handle.address().get();
+        request.message_mut().header.index = index;
+        request.execute()
+    });
+    let messages = match dump {
         // An interface that has been removed has no addresses.
         Err(error) if error.errno() == Some(Errno::NODEV) => Vec::new(),
-        other => other?,
+        result => result?,
     };
-    Ok(kept
-        .iter()
-        .filter(|(kind, _)| *kind == RTM_NEWADDR)
-        .filter_map(|(_, payload)| parse(payload))
-        .filter(|present| index == 0 || present.index == index)
-        .collect())
+    let addresses = messages.iter().filter_map(AssignedAddress::from_message);
+    Ok(addresses.filter(|address| index == 0 || address.index == index).collect())
 }
-
-#[cfg(any(test, fuzzing))]
-baton_parsers::parser!("netlink", |bytes| {
-    parse(bytes);
-    super::link::parse(bytes);
-    super::generic::Family::parse(bytes);
-});
 
 #[cfg(test)]
 mod tests {

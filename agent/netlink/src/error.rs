@@ -1,5 +1,7 @@
 //! Errors of the kernel's network stack.
 
+use std::io;
+
 use rustix::io::Errno;
 
 /// A netlink or packet socket error. Each message names the object, the cause and the remedy.
@@ -68,6 +70,18 @@ impl NetlinkError {
     }
 }
 
+/// The error for a response that the netlink libraries could not decode.
+pub(crate) const UNDECODABLE: NetlinkError = NetlinkError::Transport { action: "decoding", errno: Errno::BADMSG };
+
+pub(crate) fn errno_of(error: &io::Error) -> Errno {
+    Errno::from_io_error(error).unwrap_or(Errno::IO)
+}
+
+/// Converts the error of a setup step to [`NetlinkError::Setup`].
+pub(crate) fn setup_error<E: Into<io::Error>>(what: &'static str) -> impl FnOnce(E) -> NetlinkError {
+    move |error| NetlinkError::Setup { what, errno: errno_of(&error.into()) }
+}
+
 fn detail_text(detail: &str) -> String {
     if detail.is_empty() { String::new() } else { format!(" (kernel message: {detail})") }
 }
@@ -92,6 +106,7 @@ pub fn remedy(errno: Errno) -> &'static str {
             "a kernel queue is full, or the gate is closed on this node (`baton status` shows the \
                      owner); will retry"
         }
+        Errno::BADMSG => "please report this bug, with the kernel version",
         Errno::AGAIN => "the queue is full or the kernel is slow; will retry",
         Errno::OPNOTSUPP | Errno::AFNOSUPPORT => {
             "the kernel does not support this; check that IPv6 is not disabled \

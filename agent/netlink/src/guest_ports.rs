@@ -8,26 +8,21 @@
 
 use std::{collections::BTreeSet, fs, io, path::Path};
 
+use futures_util::StreamExt as _;
+use netlink_packet_core::{NLM_F_REQUEST, NetlinkMessage};
 use netlink_packet_route::{
-    link::{LinkAttribute, LinkFlags, LinkMessage},
+    RouteNetlinkMessage,
+    link::LinkAttribute,
     nsid::{NsidAttribute, NsidMessage},
 };
-
+use rtnetlink::{LinkUnspec, try_rtnl};
 use rustix::io::Errno;
 
-use super::{
-    batch::Batch,
-    error::NetlinkError,
+use crate::{
+    NetlinkError, RequestSocket,
+    error::UNDECODABLE,
     link::{self, Link},
-    socket::RequestSocket,
-    wire,
 };
-
-const RTM_SETLINK: u16 = 19;
-const RTM_GETNSID: u16 = 90;
-/// struct rtgenmsg (linux/rtnetlink.h), with its padding.
-const GENERIC_LEN: usize = 4;
-const NETNSA_NSID: u16 = 1;
 
 /// The prefix that is added to the alias of a disabled interface. It shows operators the reason in
 /// `ip link`, and lets the next agent find the interfaces to bring up again.
@@ -85,10 +80,14 @@ impl GuestPorts {
     pub fn of_container(&mut self, pid: u32) -> Result<Vec<u32>, NetlinkError> {
         let mut message = NsidMessage::default();
         message.attributes.push(NsidAttribute::Pid(pid));
-        let (_, payload) = self.socket.get(RTM_GETNSID, &message, &format!("network namespace of process {pid}"))?;
-        let number = wire::attributes(&payload, GENERIC_LEN)
-            .find(|(kind, _)| *kind == NETNSA_NSID)
-            .and_then(|(_, value)| wire::u32_at(value, 0));
+        // `rtnetlink` has a builder only for namespaces that have a name.
+        let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetNsId(message));
+        request.header.flags = NLM_F_REQUEST;
+        let responses = self.socket.handle().request(request).map_err(|_| UNDECODABLE)?;
+        let responses = responses.map(|response| Ok(try_rtnl!(response, RouteNetlinkMessage::NewNsId)));
+        let response = self.socket.get(&format!("network namespace of process {pid}"), responses)?;
+        let id = |attribute| if let NsidAttribute::Id(id) = attribute { Some(id.cast_unsigned()) } else { None };
+        let number = response.attributes.into_iter().find_map(id);
         let peer_in_namespace = |link: &&Link| link.peer_netns_id.is_some() && link.peer_netns_id == number;
         Ok(self.bridged().filter(peer_in_namespace).map(|link| link.index).collect())
     }
@@ -112,33 +111,22 @@ impl GuestPorts {
             indexes.contains(&link.index) && if enabled { original_alias(&link.alias).is_some() } else { link.up }
         };
         let links: Vec<&Link> = self.links.iter().filter(needs_change).collect();
-        if links.is_empty() {
-            return Ok(0);
-        }
-        let mut batch = Batch::new();
-        for (tag, link) in links.iter().enumerate() {
-            let mut message = LinkMessage::default();
-            message.header.index = link.index;
-            message.header.change_mask = LinkFlags::Up;
-            message.header.flags = if enabled { LinkFlags::Up } else { LinkFlags::empty() };
-            let alias = if enabled {
-                original_alias(&link.alias).unwrap_or_default().to_owned()
+        let mut result = Ok(links.len());
+        for link in links {
+            let change = LinkUnspec::new_with_index(link.index);
+            let (action, change, alias) = if enabled {
+                ("bring up", change.up(), original_alias(&link.alias).unwrap_or_default().to_owned())
             } else {
-                marked_alias(&link.alias)
+                ("bring down", change.down(), marked_alias(&link.alias))
             };
-            message.attributes.push(LinkAttribute::IfAlias(alias));
-            batch.push(RTM_SETLINK, 0, &message, tag);
-        }
-        let mut failure = None;
-        self.socket.transact(&mut batch, 0..links.len(), |tag, errno, detail| {
+            let request =
+                self.socket.handle().link().set(change.append_extra_attribute(LinkAttribute::IfAlias(alias)).build());
             // An interface that has been removed carries no traffic.
-            if failure.is_none() && errno != Errno::NODEV {
-                let object = links.get(tag).map_or_else(String::new, |link| format!("interface {}", link.name));
-                let action = if enabled { "bring up" } else { "bring down" };
-                failure = Some(NetlinkError::Refused { action, object, errno, detail: detail.to_owned() });
-            }
-        })?;
-        failure.map_or(Ok(links.len()), Err)
+            let changed =
+                self.socket.execute(action, &format!("interface {}", link.name), &[Errno::NODEV], request.execute());
+            result = result.and_then(|count| changed.map(|()| count));
+        }
+        result
     }
 }
 

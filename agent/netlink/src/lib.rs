@@ -1,20 +1,19 @@
-//! The kernel's network configuration: addresses, links, routes and rules by raw netlink,
-//! announcements by packet sockets; and DRBD, which speaks generic netlink.
+//! The kernel's network stack: links, addresses, routes and rules through `rtnetlink`, ARP and
+//! neighbor discovery through packet sockets, connections through sock_diag and conntrack, and DRBD
+//! through generic netlink.
 //!
-//! What a takeover needs is prepared in advance (requests encoded, frames built, sockets open), so
-//! that the critical path is a few system calls without allocation, fork or task switch. Everything
-//! but [`watch`] is synchronous and bounded in time.
+//! Everything that a takeover needs is prepared in advance (requests encoded, frames built, sockets
+//! open), so the critical path is a few system calls without allocation, fork or task switch. All
+//! calls are synchronous and bounded in time, except those of the watches.
 
 pub mod address;
 pub mod announce;
-pub mod batch;
 pub mod claim;
 pub mod conntrack;
 pub mod drbd;
 pub mod error;
 pub mod fdb;
 pub mod frame;
-pub mod generic;
 pub mod guest_ports;
 pub mod link;
 pub mod listener;
@@ -24,13 +23,13 @@ pub mod packet;
 pub mod route;
 pub mod rule;
 pub mod sock_diag;
-pub mod socket;
 pub mod sysctl;
+pub mod tc;
+mod transport;
 pub mod watch;
-pub mod wire;
 
 pub use error::NetlinkError;
-pub use socket::RequestSocket;
+pub use transport::{batch, connection::RequestSocket};
 
 #[cfg(test)]
 mod tests {

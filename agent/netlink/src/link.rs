@@ -2,32 +2,12 @@
 
 use std::fmt;
 
-use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
+use netlink_packet_route::{
+    AddressFamily,
+    link::{InfoKind, InfoPortKind, LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage, LinkXdp, Prop},
+};
 
-use super::{error::NetlinkError, socket::RequestSocket, wire};
-
-pub(super) const RTM_NEWLINK: u16 = 16;
-pub(super) const RTM_DELLINK: u16 = 17;
-const RTM_GETLINK: u16 = 18;
-/// struct ifinfomsg (linux/rtnetlink.h) is this long.
-const HEADER_LEN: usize = 16;
-const IFLA_ADDRESS: u16 = 1;
-const IFLA_IFNAME: u16 = 3;
-const IFLA_MTU: u16 = 4;
-const IFLA_QDISC: u16 = 6;
-const IFLA_MASTER: u16 = 10;
-const IFLA_LINKINFO: u16 = 18;
-const IFLA_IFALIAS: u16 = 20;
-const IFLA_LINK_NETNSID: u16 = 37;
-const IFLA_PROP_LIST: u16 = 52;
-const IFLA_ALT_IFNAME: u16 = 53;
-/// IFLA_INFO_KIND and IFLA_INFO_SLAVE_KIND, in the one above (linux/if_link.h).
-const INFO_KIND: u16 = 1;
-const INFO_PORT_KIND: u16 = 4;
-/// ARPHRD_ETHER (linux/if_arp.h).
-const ETHERNET: u16 = 1;
-/// AF_BRIDGE: such messages are about a bridge's port, not about the link.
-const AF_BRIDGE: u8 = 7;
+use crate::{NetlinkError, RequestSocket, error::UNDECODABLE};
 
 /// A MAC address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -97,101 +77,83 @@ impl Link {
             None
         }
     }
-}
 
-/// Read an RTM_NEWLINK or RTM_DELLINK payload.
-pub fn parse(payload: &[u8]) -> Option<Link> {
-    if *payload.first()? == AF_BRIDGE {
-        return None;
-    }
-    let ethernet = wire::u16_at(payload, 2)? == ETHERNET;
-    let flags = LinkFlags::from_bits_retain(wire::u32_at(payload, 8)?);
-    let mut link = Link {
-        index: wire::u32_at(payload, 4)?,
-        up: flags.contains(LinkFlags::Up),
-        carrier: flags.contains(LinkFlags::LowerUp),
-        running: flags.contains(LinkFlags::Running),
-        ..Link::default()
-    };
-    for (kind, value) in wire::attributes(payload, HEADER_LEN) {
-        match kind {
-            IFLA_IFNAME => link.name = wire::text(value),
-            IFLA_PROP_LIST => {
-                let names = wire::attributes(value, 0).filter(|(kind, _)| *kind == IFLA_ALT_IFNAME);
-                link.altnames = names.map(|(_, value)| wire::text(value)).collect();
-            }
-            IFLA_ADDRESS if ethernet => link.mac = <[u8; 6]>::try_from(value).ok().map(Mac),
-            IFLA_MTU => link.mtu = wire::u32_at(value, 0).unwrap_or(0),
-            IFLA_MASTER => link.controller = wire::u32_at(value, 0),
-            IFLA_IFALIAS => link.alias = wire::text(value),
-            IFLA_LINK_NETNSID => link.peer_netns_id = wire::u32_at(value, 0),
-            IFLA_LINKINFO => {
-                for (kind, value) in wire::attributes(value, 0) {
-                    match kind {
-                        INFO_KIND => link.bridge = wire::text(value) == "bridge",
-                        INFO_PORT_KIND => link.port = wire::text(value) != "vrf",
-                        _ => {}
-                    }
+    /// Returns `None` for a message without a name, and for one that describes a bridge port rather
+    /// than the link itself.
+    pub(crate) fn from_message(LinkMessage { header, attributes, .. }: LinkMessage) -> Option<Self> {
+        let mut link = Self {
+            index: header.index,
+            up: header.flags.contains(LinkFlags::Up),
+            carrier: header.flags.contains(LinkFlags::LowerUp),
+            running: header.flags.contains(LinkFlags::Running),
+            ..Self::default()
+        };
+        for attribute in attributes {
+            match attribute {
+                LinkAttribute::IfName(name) => link.name = name,
+                LinkAttribute::PropList(properties) => {
+                    let name = |property| if let Prop::AltIfName(name) = property { Some(name) } else { None };
+                    link.altnames = properties.into_iter().filter_map(name).collect();
                 }
+                LinkAttribute::Address(bytes) if header.link_layer_type == LinkLayerType::Ether => {
+                    link.mac = bytes.try_into().ok().map(Mac);
+                }
+                LinkAttribute::Mtu(mtu) => link.mtu = mtu,
+                LinkAttribute::Controller(index) => link.controller = Some(index),
+                LinkAttribute::IfAlias(alias) => link.alias = alias,
+                LinkAttribute::LinkNetNsId(id) => link.peer_netns_id = Some(id.cast_unsigned()),
+                LinkAttribute::LinkInfo(info) => {
+                    link.bridge = info.contains(&LinkInfo::Kind(InfoKind::Bridge));
+                    link.port =
+                        info.iter().any(|info| matches!(info, LinkInfo::PortKind(kind) if *kind != InfoPortKind::Vrf));
+                }
+                _ => {}
             }
-            _ => {}
         }
+        (header.interface_family != AddressFamily::Bridge && !link.name.is_empty()).then_some(link)
     }
-    (!link.name.is_empty()).then_some(link)
 }
 
-/// All devices.
-///
-/// # Errors
-/// As [`RequestSocket::dump`].
+/// Returns all interfaces.
 pub fn list(socket: &mut RequestSocket) -> Result<Vec<Link>, NetlinkError> {
-    let kept = socket.dump(RTM_GETLINK, &LinkMessage::default())?;
-    Ok(kept.iter().filter(|(kind, _)| *kind == RTM_NEWLINK).filter_map(|(_, payload)| parse(payload)).collect())
+    let messages = socket.dump("interfaces", |handle| handle.link().get().execute())?;
+    Ok(messages.into_iter().filter_map(Link::from_message).collect())
 }
 
-/// The device of a name.
-///
-/// # Errors
-/// [`NetlinkError::Refused`] with ENODEV when there is none.
+/// Looks up an interface by its name or an alternative name. Fails with ENODEV if there is none.
 pub fn by_name(socket: &mut RequestSocket, name: &str) -> Result<Link, NetlinkError> {
-    let mut message = LinkMessage::default();
-    message.attributes.push(LinkAttribute::IfName(name.to_owned()));
-    one(socket, &message, format!("interface {name}"))
+    Link::from_message(message_by_name(socket, name)?).ok_or(UNDECODABLE)
 }
 
-/// The queueing discipline that packets wait in before they leave by a device: "pfifo_fast", "mq"
-/// for one a hardware queue.
-///
-/// # Errors
-/// [`NetlinkError::Refused`] with ENODEV when there is no such device.
-pub fn qdisc(socket: &mut RequestSocket, name: &str) -> Result<Option<String>, NetlinkError> {
-    let mut message = LinkMessage::default();
-    message.attributes.push(LinkAttribute::IfName(name.to_owned()));
-    let (_, payload) = socket.get(RTM_GETLINK, &message, &format!("interface {name}"))?;
-    let found = wire::attributes(&payload, HEADER_LEN).find(|(kind, _)| *kind == IFLA_QDISC);
-    Ok(found.map(|(_, value)| wire::text(value)))
-}
-
-/// The device of an ifindex.
-///
-/// # Errors
-/// [`NetlinkError::Refused`] with ENODEV when there is none.
+/// Looks up an interface by its ifindex. Fails with ENODEV if there is none.
 pub fn by_index(socket: &mut RequestSocket, index: u32) -> Result<Link, NetlinkError> {
-    let mut message = LinkMessage::default();
-    message.header.index = index;
-    one(socket, &message, format!("interface with index {index}"))
+    Link::from_message(message_by_index(socket, index)?).ok_or(UNDECODABLE)
 }
 
-/// The devices of an Ethernet address: several may share one (a bond and its members, VLANs).
-///
-/// # Errors
-/// As [`RequestSocket::dump`].
+/// Returns the interfaces with a MAC address. A bond, its ports and its VLANs may share one.
 pub fn by_mac(socket: &mut RequestSocket, mac: Mac) -> Result<Vec<Link>, NetlinkError> {
     Ok(list(socket)?.into_iter().filter(|link| link.mac == Some(mac)).collect())
 }
 
-fn one(socket: &mut RequestSocket, message: &LinkMessage, object: String) -> Result<Link, NetlinkError> {
-    let (_, payload) = socket.get(RTM_GETLINK, message, &object)?;
-    parse(&payload)
-        .ok_or(NetlinkError::Invalid { object, why: "the kernel's response contains no name; please report this bug" })
+/// Returns the root qdisc of an interface, such as "pfifo_fast", or "mq" for a multi-queue NIC.
+pub fn qdisc(socket: &mut RequestSocket, name: &str) -> Result<Option<String>, NetlinkError> {
+    let qdisc = |attribute| if let LinkAttribute::Qdisc(qdisc) = attribute { Some(qdisc) } else { None };
+    Ok(message_by_name(socket, name)?.attributes.into_iter().find_map(qdisc))
+}
+
+/// Returns the ID of the XDP program on an interface, in any mode.
+pub fn xdp_program(socket: &mut RequestSocket, index: u32) -> Result<Option<u32>, NetlinkError> {
+    let xdp = |attribute| if let LinkAttribute::Xdp(xdp) = attribute { xdp } else { Vec::new() };
+    Ok(message_by_index(socket, index)?.attributes.into_iter().flat_map(xdp).find_map(|attribute| match attribute {
+        LinkXdp::ProgId(id) | LinkXdp::DrvProgId(id) | LinkXdp::SkbProgId(id) | LinkXdp::HwProgId(id) => Some(id),
+        _ => None,
+    }))
+}
+
+fn message_by_name(socket: &mut RequestSocket, name: &str) -> Result<LinkMessage, NetlinkError> {
+    socket.get(&format!("interface {name}"), socket.handle().link().get().match_name(name.to_owned()).execute())
+}
+
+fn message_by_index(socket: &mut RequestSocket, index: u32) -> Result<LinkMessage, NetlinkError> {
+    socket.get(&format!("interface with index {index}"), socket.handle().link().get().match_index(index).execute())
 }

@@ -5,7 +5,7 @@
 use std::{
     ffi::c_int,
     mem,
-    os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
+    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
 };
 
 use rustix::{
@@ -15,8 +15,8 @@ use rustix::{
 
 use super::{
     claim::Claim,
-    error::NetlinkError,
-    packet::{bind, last_errno},
+    error::{NetlinkError, setup_error},
+    packet::{bind, last_errno, open_raw},
 };
 
 const ETH_P_ARP: u16 = 0x0806;
@@ -42,26 +42,18 @@ pub struct Listener {
 impl Listener {
     /// Listens on the interface `index`. Requires CAP_NET_RAW.
     pub fn open(index: u32, family: Family) -> Result<Self, NetlinkError> {
-        let setup = |what| move |errno| NetlinkError::Setup { what, errno };
-        // SAFETY: socket(2) takes no pointers. Protocol 0: nothing is received before the filter
-        // and the device are set.
-        let fd = unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK, 0) };
-        if fd < 0 {
-            return Err(NetlinkError::Setup { what: "the listening packet socket", errno: last_errno() });
-        }
-        // SAFETY: the kernel has just given this descriptor to us alone.
-        let socket = unsafe { OwnedFd::from_raw_fd(fd) };
+        let socket = open_raw().map_err(setup_error("the listening packet socket"))?;
         let protocol = match family {
             Family::Arp => ETH_P_ARP,
             Family::Advertisements => {
                 // Drop all other IPv6 packets in the kernel, because a busy interface receives
                 // many.
                 attach_filter(&socket, &advertisement_filter())
-                    .map_err(setup("the listening packet socket's filter"))?;
+                    .map_err(setup_error("the listening packet socket's filter"))?;
                 ETH_P_IPV6
             }
         };
-        bind(&socket, index, protocol).map_err(setup("the listening packet socket's interface"))?;
+        bind(&socket, index, protocol).map_err(setup_error("the listening packet socket's interface"))?;
         Ok(Self { socket })
     }
 
@@ -93,16 +85,16 @@ impl AsFd for Listener {
 }
 
 /// BPF_LD | BPF_B | BPF_ABS.
-pub(super) const LOAD_BYTE: u16 = 0x30;
+pub(crate) const LOAD_BYTE: u16 = 0x30;
 /// BPF_LD | BPF_H | BPF_ABS, which loads a big-endian value.
-pub(super) const LOAD_TWO_BYTES: u16 = 0x28;
+pub(crate) const LOAD_TWO_BYTES: u16 = 0x28;
 /// BPF_JMP | BPF_JEQ | BPF_K.
-pub(super) const IF_EQUAL: u16 = 0x15;
+pub(crate) const IF_EQUAL: u16 = 0x15;
 /// BPF_RET | BPF_K.
-pub(super) const RETURN: u16 = 0x06;
+pub(crate) const RETURN: u16 = 0x06;
 
 /// Builds a classic BPF instruction.
-pub(super) fn instruction(code: u16, jt: u8, jf: u8, k: u32) -> libc::sock_filter {
+pub(crate) fn instruction(code: u16, jt: u8, jf: u8, k: u32) -> libc::sock_filter {
     libc::sock_filter { code, jt, jf, k }
 }
 
@@ -121,7 +113,7 @@ fn advertisement_filter() -> [libc::sock_filter; 6] {
 }
 
 /// Attaches a classic BPF filter to a socket.
-pub(super) fn attach_filter(socket: &impl AsRawFd, program: &[libc::sock_filter]) -> Result<(), Errno> {
+pub(crate) fn attach_filter(socket: &impl AsRawFd, program: &[libc::sock_filter]) -> Result<(), Errno> {
     let len = u16::try_from(program.len()).map_err(|_| Errno::INVAL)?;
     let program = libc::sock_fprog { len, filter: program.as_ptr().cast_mut() };
     let size = libc::socklen_t::try_from(mem::size_of_val(&program)).map_err(|_| Errno::INVAL)?;

@@ -3,12 +3,18 @@
 use std::{
     ffi::c_int,
     mem,
-    os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
+    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
 };
 
-use rustix::{io::Errno, net::sockopt};
+use rustix::{
+    io::Errno,
+    net::{AddressFamily, SocketFlags, SocketType, socket_with, sockopt},
+};
 
-use super::{error::NetlinkError, frame::Frame};
+use super::{
+    error::{NetlinkError, errno_of, setup_error},
+    frame::Frame,
+};
 
 /// The number of frames per sendmmsg(2) call. Their headers are on the stack and take about 80
 /// bytes each.
@@ -29,19 +35,12 @@ pub struct PacketSocket {
 impl PacketSocket {
     /// Opens a socket on the interface `index`. Requires CAP_NET_RAW.
     pub fn open(index: u32) -> Result<Self, NetlinkError> {
-        let setup = |what| move |errno| NetlinkError::Setup { what, errno };
-        // SAFETY: socket(2) takes no pointers.
-        let fd = unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK, 0) };
-        if fd < 0 {
-            return Err(NetlinkError::Setup { what: "the packet socket", errno: last_errno() });
-        }
-        // SAFETY: The descriptor is new and has no other owner.
-        let socket = unsafe { OwnedFd::from_raw_fd(fd) };
+        let socket = open_raw().map_err(setup_error("the packet socket"))?;
         if sockopt::set_socket_send_buffer_size_force(&socket, SEND_QUEUE_BYTES).is_err() {
             sockopt::set_socket_send_buffer_size(&socket, SEND_QUEUE_BYTES)
-                .map_err(setup("the packet socket's send queue"))?;
+                .map_err(setup_error("the packet socket's send queue"))?;
         }
-        bind(&socket, index, 0).map_err(setup("the packet socket's interface"))?;
+        bind(&socket, index, 0).map_err(setup_error("the packet socket's interface"))?;
         Ok(Self { socket })
     }
 
@@ -73,7 +72,12 @@ impl AsFd for PacketSocket {
 }
 
 pub(super) fn last_errno() -> Errno {
-    Errno::from_io_error(&std::io::Error::last_os_error()).unwrap_or(Errno::IO)
+    errno_of(&std::io::Error::last_os_error())
+}
+
+/// Opens a non-blocking packet socket that receives nothing until it is bound to a protocol.
+pub(super) fn open_raw() -> Result<OwnedFd, Errno> {
+    socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)
 }
 
 /// Binds a packet socket to an interface and a protocol (ETH_P_*). With protocol 0, it receives

@@ -2,22 +2,18 @@
 
 use std::net::IpAddr;
 
+use libc::{RTM_DELROUTE, RTM_NEWROUTE};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::{
     AddressFamily,
-    route::{RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType},
+    route::{
+        RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
+    },
 };
 use rustix::io::Errno;
 
-use super::{batch::Batch, error::NetlinkError, socket::RequestSocket, wire};
+use crate::{NetlinkError, RequestSocket, address::host_prefix, batch::Batch};
 
-pub(super) const RTM_NEWROUTE: u16 = 24;
-pub(super) const RTM_DELROUTE: u16 = 25;
-const RTM_GETROUTE: u16 = 26;
-/// The length of `struct rtmsg`, and `RTA_GATEWAY` (linux/rtnetlink.h).
-const HEADER_LEN: usize = 12;
-const RTA_OIF: u16 = 4;
-const RTA_GATEWAY: u16 = 5;
 /// RT_TABLE_MAIN.
 pub const TABLE_MAIN: u32 = 254;
 /// RT_TABLE_LOCAL.
@@ -32,9 +28,12 @@ const METRIC_IPV6_GROUP: u32 = 1;
 
 /// The `rtm_protocol` of group routes. The value is unassigned in linux/rtnetlink.h, so a delete
 /// never matches a foreign route. Routing daemons ignore routes with an unknown protocol.
-pub(super) const GROUP_PROTOCOL: u8 = 211;
+pub(crate) const GROUP_PROTOCOL: u8 = 211;
 /// In a delete request, RT_SCOPE_NOWHERE matches any scope.
 const ANY_SCOPE: RouteScope = RouteScope::NoWhere;
+
+/// The errors with which deleting a route fails if it does not exist.
+const NOT_FOUND: &[Errno] = &[Errno::SRCH, Errno::NOENT, Errno::NODEV];
 
 /// The route type (RTN_*).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -103,7 +102,7 @@ impl Route {
         format!("route to {}/{}{via}{interface} in table {}", self.destination, self.prefix, self.table)
     }
 
-    pub(super) fn message(&self) -> RouteMessage {
+    pub(crate) fn message(&self) -> RouteMessage {
         let mut message = RouteMessage::default();
         message.header = RouteHeader {
             address_family: if self.destination.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 },
@@ -171,60 +170,46 @@ impl Route {
 
     /// Adds or deletes the route as a group's route. It is not an error if the route is already in
     /// that state.
+    ///
+    /// This runs during a takeover, so it uses a batch.
     pub fn set_for_group(&self, socket: &mut RequestSocket, present: bool) -> Result<(), NetlinkError> {
         let mut batch = Batch::new();
-        if present {
+        let (action, harmless) = if present {
             self.push_add(&mut batch, 0);
-            single(socket, &mut batch, "add", &[Errno::EXIST], || self.describe())
+            ("add", &[Errno::EXIST][..])
         } else {
             self.push_remove(&mut batch, 0);
-            single(socket, &mut batch, "delete", &[Errno::SRCH, Errno::NOENT, Errno::NODEV], || self.describe())
-        }
+            ("delete", NOT_FOUND)
+        };
+        let (requests, mut result) = (0..batch.len(), Ok(()));
+        socket.transact(&mut batch, requests, |_, errno, detail| {
+            if !harmless.contains(&errno) {
+                result =
+                    Err(NetlinkError::Refused { action, object: self.describe(), errno, detail: detail.to_owned() });
+            }
+        })?;
+        result
     }
 
     /// Adds the route. It is not an error if the route exists.
     pub fn add(&self, socket: &mut RequestSocket) -> Result<(), NetlinkError> {
-        self.run(socket, RTM_NEWROUTE, NLM_F_CREATE | NLM_F_EXCL, "add", &[Errno::EXIST])
+        let request = socket.handle().route().add(self.validated_message()?);
+        socket.execute("add", &self.describe(), &[Errno::EXIST], request.execute())
     }
 
     /// Deletes the route. It is not an error if the route does not exist.
     pub fn delete(&self, socket: &mut RequestSocket) -> Result<(), NetlinkError> {
-        self.run(socket, RTM_DELROUTE, 0, "delete", &[Errno::SRCH, Errno::NOENT, Errno::NODEV])
+        let request = socket.handle().route().del(self.validated_message()?);
+        socket.execute("delete", &self.describe(), NOT_FOUND, request.execute())
     }
 
-    fn run(
-        &self,
-        socket: &mut RequestSocket,
-        kind: u16,
-        flags: u16,
-        action: &'static str,
-        harmless: &[Errno],
-    ) -> Result<(), NetlinkError> {
-        if self.prefix > if self.destination.is_ipv4() { 32 } else { 128 } {
+    fn validated_message(&self) -> Result<RouteMessage, NetlinkError> {
+        if self.prefix > host_prefix(self.destination) {
             let why = "the prefix length must be at most 32 for IPv4 and 128 for IPv6";
             return Err(NetlinkError::Invalid { object: self.describe(), why });
         }
-        let mut batch = Batch::new();
-        batch.push(kind, flags, &self.message(), 0);
-        single(socket, &mut batch, action, harmless, || self.describe())
+        Ok(self.message())
     }
-}
-
-/// Run a batch of one request.
-pub(super) fn single(
-    socket: &mut RequestSocket,
-    batch: &mut Batch,
-    action: &'static str,
-    harmless: &[Errno],
-    describe: impl Fn() -> String,
-) -> Result<(), NetlinkError> {
-    let mut failure = None;
-    socket.transact(batch, 0..batch.len(), |_, errno, detail| {
-        if !harmless.contains(&errno) {
-            failure = Some(NetlinkError::Refused { action, object: describe(), errno, detail: detail.to_owned() });
-        }
-    })?;
-    failure.map_or(Ok(()), Err)
 }
 
 /// How the kernel would reach a destination.
@@ -241,12 +226,20 @@ pub struct NextHop {
 pub fn next_hop(socket: &mut RequestSocket, destination: IpAddr, index: Option<u32>) -> Option<NextHop> {
     let mut request = RouteMessage::default();
     request.header.address_family = if destination.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
-    request.header.destination_prefix_length = super::address::host_prefix(destination);
+    request.header.destination_prefix_length = host_prefix(destination);
     request.attributes.push(RouteAttribute::Destination(destination.into()));
     request.attributes.extend(index.map(RouteAttribute::Oif));
-    let (_, reply) = socket.get(RTM_GETROUTE, &request, "a route").ok()?;
-    let attribute = |wanted| wire::attributes(&reply, HEADER_LEN).find(|(kind, _)| *kind == wanted).map(|(_, v)| v);
-    Some(NextHop { index: wire::u32_at(attribute(RTA_OIF)?, 0)?, gateway: attribute(RTA_GATEWAY).and_then(wire::ip) })
+    let route = socket.get("a route", socket.handle().route().get(request).execute()).ok()?;
+    let (mut index, mut gateway) = (None, None);
+    for attribute in route.attributes {
+        match attribute {
+            RouteAttribute::Oif(oif) => index = Some(oif),
+            RouteAttribute::Gateway(RouteAddress::Inet(ip)) => gateway = Some(ip.into()),
+            RouteAttribute::Gateway(RouteAddress::Inet6(ip)) => gateway = Some(ip.into()),
+            _ => {}
+        }
+    }
+    Some(NextHop { index: index?, gateway })
 }
 
 /// The router that the kernel would use to reach `destination` through an interface. Returns `None`

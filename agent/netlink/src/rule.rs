@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use libc::{RTM_DELRULE, RTM_NEWRULE};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::{
     AddressFamily,
@@ -10,10 +11,7 @@ use netlink_packet_route::{
 };
 use rustix::io::Errno;
 
-use super::{batch::Batch, error::NetlinkError, route::single, socket::RequestSocket};
-
-const RTM_NEWRULE: u16 = 32;
-pub(super) const RTM_DELRULE: u16 = 33;
+use crate::{NetlinkError, RequestSocket, batch::Batch};
 
 /// A rule that routes matching packets through a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,15 +76,14 @@ impl Rule {
 
     /// Adds the rule. It is not an error if the rule exists.
     pub fn add(&self, socket: &mut RequestSocket) -> Result<(), NetlinkError> {
-        let mut batch = Batch::new();
-        self.push_add(&mut batch, 0)?;
-        single(socket, &mut batch, "add", &[Errno::EXIST], || self.describe())
+        let mut request = socket.handle().rule().add();
+        *request.message_mut() = self.message()?;
+        socket.execute("add", &self.describe(), &[Errno::EXIST], request.execute())
     }
 
     /// Deletes the rule. It is not an error if the rule does not exist.
     pub fn delete(&self, socket: &mut RequestSocket) -> Result<(), NetlinkError> {
-        let mut batch = Batch::new();
-        self.push_remove(&mut batch, 0)?;
-        single(socket, &mut batch, "delete", &[Errno::NOENT, Errno::SRCH], || self.describe())
+        let request = socket.handle().rule().del(self.message()?);
+        socket.execute("delete", &self.describe(), &[Errno::NOENT, Errno::SRCH], request.execute())
     }
 }

@@ -5,70 +5,41 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-use netlink_packet_core::{Emitable, NLM_F_ACK};
+use netlink_packet_core::{NLM_F_ACK, Parseable as _};
+use netlink_packet_sock_diag::{
+    constants::{AF_INET, AF_INET6, IPPROTO_TCP, SOCK_DESTROY, SOCK_DIAG_BY_FAMILY, TCP_ESTABLISHED},
+    inet::{ExtensionFlags, InetRequest, InetResponseHeader, SocketId, StateFlags},
+};
+use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 use rustix::io::Errno;
 
-use super::{batch::Batch, error::NetlinkError, socket::RequestSocket};
+use crate::{NetlinkError, batch::Batch, transport::NetlinkSocket};
 
-const SOCK_DIAG_BY_FAMILY: u16 = 20;
-const SOCK_DESTROY: u16 = 21;
-const AF_INET: u8 = 2;
-const AF_INET6: u8 = 10;
-const IPPROTO_TCP: u8 = 6;
-/// struct inet_diag_sockid: ports, addresses, interface, cookie.
-const ID_LEN: usize = 48;
-/// struct inet_diag_req_v2.
-const REQUEST_LEN: usize = 8 + ID_LEN;
-/// Bits are `1 << state` (net/tcp_states.h): all but TIME_WAIT (6), CLOSE (7) and LISTEN (10), in which nobody waits for data.
-const ALIVE: u32 = 0x1fff & !(1 << 6 | 1 << 7 | 1 << 10 | 1);
-/// TCP_ESTABLISHED.
-const ESTABLISHED: u8 = 1;
-/// How many sockets are reset at a time.
+/// The states in which an end of the connection may still be waiting for data.
+const LIVE: StateFlags =
+    StateFlags::all().difference(StateFlags::TIME_WAIT.union(StateFlags::CLOSE).union(StateFlags::LISTEN));
+/// The number of sockets that are reset per batch.
 const RESET_MAX: usize = 512;
 
 /// The TCP sockets of one network namespace.
 #[derive(Debug)]
-pub struct TcpSockets(RequestSocket);
+pub struct TcpSockets(NetlinkSocket);
 
-/// A socket as listed by the kernel. IPv4-mapped addresses are converted to IPv4.
-#[derive(Clone, Copy, Debug)]
+/// A socket as listed by the kernel. IPv4-mapped addresses are converted to IPv4, except in `id`.
+#[derive(Clone, Debug)]
 struct SocketEntry {
     family: u8,
     state: u8,
-    id: [u8; ID_LEN],
+    id: SocketId,
     local: SocketAddr,
     remote: SocketAddr,
-}
-
-/// A request of sock_diag(7).
-struct Request([u8; REQUEST_LEN]);
-
-impl Request {
-    fn new(family: u8, states: u32, id: &[u8]) -> Self {
-        let mut bytes = [0; REQUEST_LEN];
-        bytes[0] = family;
-        bytes[1] = IPPROTO_TCP;
-        bytes[4..8].copy_from_slice(&states.to_ne_bytes());
-        bytes[8..8 + id.len()].copy_from_slice(id);
-        Self(bytes)
-    }
-}
-
-impl Emitable for Request {
-    fn buffer_len(&self) -> usize {
-        REQUEST_LEN
-    }
-
-    fn emit(&self, buffer: &mut [u8]) {
-        buffer[..REQUEST_LEN].copy_from_slice(&self.0);
-    }
 }
 
 impl TcpSockets {
     /// Opens a sock_diag socket in the calling thread's network namespace. A kernel without
     /// INET_DIAG refuses the first request.
     pub fn open() -> Result<Self, NetlinkError> {
-        RequestSocket::open_diagnostics().map(Self)
+        NetlinkSocket::open(NETLINK_SOCK_DIAG).map(Self)
     }
 
     /// Counts the TCP connections with one of these local addresses, including those that are
@@ -103,7 +74,7 @@ impl TcpSockets {
         let mut clients = Vec::new();
         self.for_each(|socket| {
             let is_client = addresses.contains(&socket.remote.ip()) && !addresses.contains(&socket.local.ip());
-            clients.extend((is_client && socket.state == ESTABLISHED).then_some(socket));
+            clients.extend((is_client && socket.state == TCP_ESTABLISHED).then_some(socket));
         })?;
         if clients.is_empty() {
             return Ok(0);
@@ -141,7 +112,7 @@ impl TcpSockets {
         for some in found.chunks(RESET_MAX) {
             let mut batch = Batch::new();
             for SocketEntry { family, id, .. } in some {
-                batch.push(SOCK_DESTROY, NLM_F_ACK, &Request::new(*family, 0, id), 0);
+                batch.push(SOCK_DESTROY, NLM_F_ACK, &request(*family, StateFlags::empty(), id.clone()), 0);
             }
             reset += some.len();
             let mut refused = None;
@@ -167,28 +138,30 @@ impl TcpSockets {
     fn for_each(&mut self, mut visit: impl FnMut(SocketEntry)) -> Result<(), NetlinkError> {
         for family in [AF_INET, AF_INET6] {
             // An interrupted dump is acceptable, because callers poll again.
-            self.0.dump_each(SOCK_DIAG_BY_FAMILY, &Request::new(family, ALIVE, &[]), |_, payload| {
-                parse(payload).into_iter().for_each(&mut visit);
-            })?;
+            self.0.dump(
+                SOCK_DIAG_BY_FAMILY,
+                &request(family, LIVE, SocketId::new_v4()),
+                "TCP sockets",
+                |_, payload| {
+                    parse(payload).into_iter().for_each(&mut visit);
+                },
+            )?;
         }
         Ok(())
     }
 }
 
-/// Parses an inet_diag_msg.
+fn request(family: u8, states: StateFlags, socket_id: SocketId) -> InetRequest {
+    InetRequest { family, protocol: IPPROTO_TCP, extensions: ExtensionFlags::empty(), states, socket_id }
+}
+
+/// Decodes only the header, which allocates nothing. A dump may list hundreds of thousands of
+/// sockets.
 fn parse(payload: &[u8]) -> Option<SocketEntry> {
-    let (family, state) = (*payload.first()?, *payload.get(1)?);
-    let id: [u8; ID_LEN] = payload.get(4..4 + ID_LEN)?.try_into().ok()?;
-    let end = |port: usize, at: usize| {
-        let bytes: [u8; 16] = id.get(at..at + 16)?.try_into().ok()?;
-        let address = match family {
-            AF_INET => IpAddr::from([bytes[0], bytes[1], bytes[2], bytes[3]]),
-            AF_INET6 => IpAddr::from(bytes).to_canonical(),
-            _ => return None,
-        };
-        Some(SocketAddr::new(address, u16::from_be_bytes([id[port], id[port + 1]])))
-    };
-    Some(SocketEntry { family, state, id, local: end(0, 4)?, remote: end(2, 20)? })
+    let InetResponseHeader { family, state, socket_id: id, .. } = InetResponseHeader::parse(payload).ok()?;
+    let local = SocketAddr::new(id.source_address.to_canonical(), id.source_port);
+    let remote = SocketAddr::new(id.destination_address.to_canonical(), id.destination_port);
+    Some(SocketEntry { family, state, id, local, remote })
 }
 
 #[cfg(test)]
@@ -222,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn short_answers_are_no_sockets() {
+    fn truncated_messages_are_rejected() {
         assert!((0..52).all(|length| parse(&vec![2; length]).is_none()));
     }
 }

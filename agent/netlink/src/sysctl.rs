@@ -6,7 +6,7 @@ use std::{fmt, fs, io, path::PathBuf};
 
 use rustix::io::Errno;
 
-use super::error::NetlinkError;
+use super::error::{NetlinkError, errno_of};
 
 /// How an interface's value combines with that of `conf/all` (see the kernel's ip-sysctl.rst).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -182,14 +182,14 @@ pub fn read(path: &str) -> Result<i64, NetlinkError> {
 
 /// Writes a sysctl by its path below /proc/sys/net.
 pub fn write(path: &str, value: i64) -> Result<(), NetlinkError> {
-    fs::write(file(path, "")?, value.to_string()).map_err(|e| refused("set", path, errno(&e)))
+    fs::write(file(path, "")?, value.to_string()).map_err(|e| refused("set", path, errno_of(&e)))
 }
 
 fn read_optional(path: &str) -> Result<Option<i64>, NetlinkError> {
     match fs::read_to_string(file(path, "")?) {
         Ok(text) => text.trim().parse().map(Some).map_err(|_| refused("read", path, Errno::INVAL)),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(e) => Err(refused("read", path, errno(&e))),
+        Err(e) => Err(refused("read", path, errno_of(&e))),
     }
 }
 
@@ -201,10 +201,6 @@ fn file(path: &str, rest: &str) -> Result<PathBuf, NetlinkError> {
         return Err(NetlinkError::Invalid { object: format!("sysctl {path}/{rest}"), why: reason });
     }
     Ok(parts().fold(PathBuf::from("/proc/sys/net"), |all, part| all.join(part)))
-}
-
-fn errno(error: &io::Error) -> Errno {
-    Errno::from_io_error(error).unwrap_or(Errno::IO)
 }
 
 fn refused(action: &'static str, path: &str, errno: Errno) -> NetlinkError {

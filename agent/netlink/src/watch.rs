@@ -1,179 +1,113 @@
-//! Watching the kernel's network configuration: links that come and go, addresses, routes and rules that somebody removes.
+//! Reports changes of links and addresses, and the removal of routes and rules.
 //!
-//! The watch keeps the state that it has reported, and reports differences to it. When the kernel's queue overflows
-//! (ENOBUFS) it reads the whole state afresh and reports what changed meanwhile, so a reader that was late ends right.
+//! The watch remembers the state that it has reported. If notifications are lost, it lists the
+//! whole state again and reports the differences, so a slow reader still ends up with the truth.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    io,
+    fmt,
     net::IpAddr,
 };
 
-use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
-use rustix::{
-    io::Errno,
-    net::{RecvFlags, recv},
-};
-use tokio::io::{Interest, unix::AsyncFd};
+use libc::{RTM_DELROUTE, RTM_NEWROUTE};
+use netlink_packet_route::RouteNetlinkMessage;
+use rtnetlink::MulticastGroup::{self, Ipv4Ifaddr, Ipv4Route, Ipv4Rule, Ipv6Ifaddr, Ipv6Route, Ipv6Rule};
 
-use super::{
+use crate::{
+    NetlinkError, RequestSocket,
     address::{self, AssignedAddress},
-    error::NetlinkError,
     link::{self, Link},
-    listener::{IF_EQUAL, LOAD_BYTE, LOAD_TWO_BYTES, RETURN, attach_filter, instruction},
-    route::{GROUP_PROTOCOL, RTM_DELROUTE, RTM_NEWROUTE},
-    rule::RTM_DELRULE,
-    socket::{RequestSocket, errno_of, force_receive_queue},
-    wire,
+    listener::{IF_EQUAL, LOAD_BYTE, LOAD_TWO_BYTES, RETURN, instruction},
+    route::GROUP_PROTOCOL,
+    transport::{connection::Notifications, subscription::Delivery},
 };
 
-/// Groups of linux/rtnetlink.h (RTNLGRP_*).
-const GROUPS: [u32; 3] = [1, 5, 9];
-/// Those of routes and rules, IPv4 and IPv6.
-const ROUTING_GROUPS: [u32; 4] = [7, 8, 11, 19];
-/// A thousand addresses that change at once, both ways, while the reader is held up: about 1 KiB each.
-const RECEIVE_QUEUE_BYTES: usize = 8 << 20;
-const BUFFER_BYTES: usize = 64 << 10;
-/// Datagrams read at most in one turn, so that a storm of changes does not starve the other tasks of the thread.
-const READS_PER_TURN: usize = 64;
-/// Datagrams thrown away at most before a resync: what the queue can hold.
-const DRAIN_MAX: usize = 1 << 16;
+const GROUPS: [MulticastGroup; 7] =
+    [MulticastGroup::Link, Ipv4Ifaddr, Ipv6Ifaddr, Ipv4Route, Ipv6Route, Ipv4Rule, Ipv6Rule];
 
-/// A change.
+/// A change of the network configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A device is new, or its state, name or Ethernet address changed. A device that is made again has a new index.
+    /// An interface was created or changed. An interface that is re-created has a new index.
     Link {
-        /// As it is now.
         now: Link,
-        /// As it was.
         before: Option<Link>,
     },
-    /// A device is gone, and its addresses with it.
+    /// An interface was removed, along with its addresses.
     LinkRemoved(Link),
-    /// An address was added.
+    /// An address was added or its flags changed.
     Address(AssignedAddress),
-    /// An address was removed.
     AddressRemoved(AssignedAddress),
-    /// A rule was removed, or a route that may be a group's or lead to a connected network.
+    /// A rule, a group's route or a connected route was removed.
     RouteOrRuleRemoved,
-    /// The queue overflowed, the differences were reported before this. What came and went unseen was not: whoever depends
-    /// on something checks it now.
+    /// Notifications were lost, and the preceding events reported the differences. Changes that
+    /// were undone in the meantime were not reported, so receivers should check their state.
     Resynced,
 }
 
-/// By device, address and prefix length: an IPv4 address may stand on a device with several.
-type Addresses = BTreeMap<(u32, IpAddr, u8), AssignedAddress>;
-
-/// The watch.
-#[derive(Debug)]
+/// A subscription to the network configuration of one namespace.
 pub struct Watch {
-    socket: AsyncFd<Watched>,
+    notifications: Notifications,
     requests: RequestSocket,
-    links: BTreeMap<u32, Link>,
-    addresses: Addresses,
-    queue: VecDeque<Event>,
+    state: State,
     resyncs: u64,
     /// Set when events may have been lost, and cleared only by a successful resync.
     out_of_sync: bool,
-    buffer: Vec<u8>,
 }
 
-/// A subscribed socket, with a Debug form.
-pub(super) struct Watched(pub(super) Socket);
-
-impl std::fmt::Debug for Watched {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Watched")
+impl fmt::Debug for Watch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Watch").field("state", &self.state).finish_non_exhaustive()
     }
-}
-
-impl std::os::fd::AsRawFd for Watched {
-    fn as_raw_fd(&self) -> std::os::fd::RawFd {
-        self.0.as_raw_fd()
-    }
-}
-
-/// Subscribe to multicast groups of a netlink protocol. Must be called within a tokio runtime.
-///
-/// # Errors
-/// [`NetlinkError::Setup`].
-pub(super) fn subscribe(protocol: isize, groups: &[u32]) -> Result<AsyncFd<Watched>, NetlinkError> {
-    let setup = |what| move |e: io::Error| NetlinkError::Setup { what, errno: errno_of(&e) };
-    let mut socket = Socket::new(protocol).map_err(setup("the netlink monitor socket"))?;
-    socket.bind(&SocketAddr::new(0, 0)).map_err(setup("the netlink monitor socket's address"))?;
-    socket.set_non_blocking(true).map_err(setup("the netlink monitor socket"))?;
-    force_receive_queue(&socket, RECEIVE_QUEUE_BYTES)?;
-    for group in groups {
-        socket.add_membership(*group).map_err(setup("the netlink subscription"))?;
-    }
-    // SAFETY: `Watched` owns the socket, never swaps or closes it, and gives the same descriptor each time until dropped.
-    unsafe { AsyncFd::register_with_interest(Watched(socket), Interest::READABLE) }
-        .map_err(|e| setup("polling of the netlink monitor socket")(e.into()))
 }
 
 impl Watch {
-    /// Begin to watch in the calling thread's network namespace. The state of now is known at once ([`Self::links`]) and
-    /// gives no events.
-    ///
-    /// # Errors
-    /// [`NetlinkError::Setup`] for the sockets, or an error of the first dump. Must be called within a tokio runtime.
+    /// Starts watching the calling thread's network namespace. The current state is available
+    /// immediately and produces no events. Requires a tokio runtime.
     pub fn open() -> Result<Self, NetlinkError> {
-        // Subscribe first and read the state after: a change in between is seen twice rather than never.
-        let mut socket = subscribe(NETLINK_ROUTE, &GROUPS)?;
-        let setup = |errno| NetlinkError::Setup { what: "monitoring of routes and rules", errno };
-        // Before the subscription: a router may change a million routes.
-        attach_filter(socket.get_ref(), &route_filter()).map_err(setup)?;
-        for group in ROUTING_GROUPS {
-            socket.get_mut().0.add_membership(group).map_err(|error| setup(errno_of(&error)))?;
-        }
+        // Subscribe before listing, so that a change in between is seen twice rather than never.
+        let notifications = Notifications::open(&GROUPS, &route_filter())?;
         let mut watch = Self {
-            socket,
+            notifications,
             requests: RequestSocket::open()?,
-            links: BTreeMap::new(),
-            addresses: BTreeMap::new(),
-            queue: VecDeque::new(),
+            state: State::default(),
             resyncs: 0,
             out_of_sync: false,
-            buffer: vec![0; BUFFER_BYTES],
         };
         watch.resync()?;
-        watch.queue.clear();
+        watch.state.events.clear();
         Ok(watch)
     }
 
-    /// The devices as last reported, by ifindex.
+    /// Returns the last known interfaces, ordered by ifindex.
     pub fn links(&self) -> impl Iterator<Item = &Link> {
-        self.links.values()
+        self.state.links.values()
     }
 
-    /// A device as last reported.
     pub fn link(&self, name: &str) -> Option<&Link> {
-        self.links.values().find(|link| link.has_name(name))
+        self.links().find(|link| link.has_name(name))
     }
 
-    /// Whether an address stands on a device, as last reported.
     pub fn has_address(&self, index: u32, ip: IpAddr) -> bool {
-        self.addresses.range((index, ip, 0)..=(index, ip, u8::MAX)).next().is_some()
+        self.state.addresses.range((index, ip, 0)..=(index, ip, u8::MAX)).next().is_some()
     }
 
-    /// All addresses, as last reported.
     pub fn addresses(&self) -> impl Iterator<Item = &AssignedAddress> {
-        self.addresses.values()
+        self.state.addresses.values()
     }
 
-    /// How often the queue overflowed and the whole state was read afresh.
+    /// Returns how often notifications were lost and the state was listed again.
     pub fn resyncs(&self) -> u64 {
         self.resyncs
     }
 
-    /// The next change. Cancel-safe: a change that was read is kept for the next call.
+    /// Waits for the next change. This method is cancel-safe.
     ///
     /// # Errors
-    /// A transport error. No change is lost: the next call reads the whole state again.
+    /// An error loses no change, because the next call lists the whole state again.
     pub async fn next(&mut self) -> Result<Event, NetlinkError> {
         loop {
-            if let Some(event) = self.queue.pop_front() {
+            if let Some(event) = self.state.events.pop_front() {
                 return Ok(event);
             }
             if self.out_of_sync {
@@ -184,135 +118,84 @@ impl Watch {
                 }
                 self.out_of_sync = false;
                 self.resyncs += 1;
-                self.queue.push_back(Event::Resynced);
+                self.state.events.push_back(Event::Resynced);
                 continue;
             }
-            let ready = self.socket.readable().await;
-            let mut guard = ready.map_err(|e| NetlinkError::Transport { action: "wait", errno: errno_of(&e) })?;
-            for _ in 0..READS_PER_TURN {
-                match recv(&guard.get_inner().0, &mut self.buffer[..], RecvFlags::empty()) {
-                    Ok((length, _)) => {
-                        let datagram = self.buffer.get(..length).unwrap_or(&[]);
-                        let state = State { links: &mut self.links, addresses: &mut self.addresses };
-                        state.apply(datagram, &mut self.queue);
-                    }
-                    Err(Errno::INTR) => {}
-                    Err(Errno::AGAIN) => {
-                        guard.clear_ready();
-                        break;
-                    }
-                    Err(Errno::NOBUFS) => {
-                        self.out_of_sync = true;
-                        break;
-                    }
-                    Err(errno) => {
-                        self.out_of_sync = true;
-                        return Err(NetlinkError::Transport { action: "receive", errno });
-                    }
-                }
-            }
+            let delivery = self.notifications.receive(|message| self.state.apply(message)).await;
+            self.out_of_sync = delivery != Ok(Delivery::Complete);
+            delivery?;
         }
     }
 
-    /// Read the whole state and queue the differences.
     fn resync(&mut self) -> Result<(), NetlinkError> {
-        // What is still queued is older than the dump.
-        for _ in 0..DRAIN_MAX {
-            match recv(&self.socket.get_ref().0, &mut self.buffer[..], RecvFlags::empty()) {
-                Ok(_) | Err(Errno::INTR | Errno::NOBUFS) => {}
-                Err(Errno::AGAIN) => break,
-                Err(errno) => {
-                    return Err(NetlinkError::Transport { action: "receive", errno });
-                }
-            }
-        }
+        // Queued notifications are older than the dump.
+        self.notifications.discard()?;
         let links = link::list(&mut self.requests)?;
-        let addresses = address::list(&mut self.requests, 0)?;
-        let mut state = State { links: &mut self.links, addresses: &mut self.addresses };
-        let known: BTreeSet<u32> = links.iter().map(|l| l.index).collect();
-        let gone: Vec<u32> = state.links.keys().copied().filter(|index| !known.contains(index)).collect();
-        for index in gone {
-            state.remove_link(index, &mut self.queue);
-        }
-        for link in links {
-            state.link(link, &mut self.queue);
-        }
-        let present: BTreeSet<_> = addresses.iter().map(key).collect();
-        let lost: Vec<AssignedAddress> =
-            state.addresses.iter().filter(|(key, _)| !present.contains(key)).map(|(_, value)| *value).collect();
-        for address in lost {
-            state.remove_address(address, &mut self.queue);
-        }
-        for address in addresses {
-            state.address(address, &mut self.queue);
-        }
+        self.state.replace(links, address::list(&mut self.requests, 0)?);
         Ok(())
     }
 }
 
-/// What the watch has reported so far.
-struct State<'a> {
-    links: &'a mut BTreeMap<u32, Link>,
-    addresses: &'a mut Addresses,
+/// The last known configuration, and the events that have not been returned yet.
+#[derive(Debug, Default)]
+struct State {
+    links: BTreeMap<u32, Link>,
+    /// The key includes the prefix length, because an interface can have an IPv4 address with several.
+    addresses: BTreeMap<(u32, IpAddr, u8), AssignedAddress>,
+    events: VecDeque<Event>,
 }
 
-impl State<'_> {
-    fn apply(mut self, datagram: &[u8], queue: &mut VecDeque<Event>) {
-        for message in wire::messages(datagram) {
-            match message.kind {
-                link::RTM_NEWLINK => {
-                    if let Some(link) = link::parse(message.payload) {
-                        self.link(link, queue);
-                    }
-                }
-                link::RTM_DELLINK => {
-                    if let Some(link) = link::parse(message.payload) {
-                        self.remove_link(link.index, queue);
-                    }
-                }
-                address::RTM_NEWADDR => {
-                    if let Some(address) = address::parse(message.payload) {
-                        self.address(address, queue);
-                    }
-                }
-                address::RTM_DELADDR => {
-                    if let Some(address) = address::parse(message.payload) {
-                        self.remove_address(address, queue);
-                    }
-                }
-                RTM_DELROUTE | RTM_DELRULE if queue.back() != Some(&Event::RouteOrRuleRemoved) => {
-                    queue.push_back(Event::RouteOrRuleRemoved);
-                }
-                _ => {}
+impl State {
+    fn apply(&mut self, message: RouteNetlinkMessage) {
+        use RouteNetlinkMessage::{DelAddress, DelLink, DelRoute, DelRule, NewAddress, NewLink};
+        match message {
+            NewLink(link) => Link::from_message(link).into_iter().for_each(|link| self.update_link(link)),
+            DelLink(link) => Link::from_message(link).into_iter().for_each(|link| self.remove_link(link.index)),
+            NewAddress(new) => AssignedAddress::from_message(&new).into_iter().for_each(|new| self.update_address(new)),
+            DelAddress(old) => AssignedAddress::from_message(&old).into_iter().for_each(|old| self.remove_address(old)),
+            DelRoute(_) | DelRule(_) if self.events.back() != Some(&Event::RouteOrRuleRemoved) => {
+                self.events.push_back(Event::RouteOrRuleRemoved);
             }
+            _ => {}
         }
     }
 
-    fn link(&mut self, now: Link, queue: &mut VecDeque<Event>) {
+    /// Replaces the whole state, and queues the differences.
+    fn replace(&mut self, links: Vec<Link>, addresses: BTreeSet<AssignedAddress>) {
+        let indexes: BTreeSet<u32> = links.iter().map(|link| link.index).collect();
+        let removed: Vec<u32> = self.links.keys().copied().filter(|index| !indexes.contains(index)).collect();
+        removed.into_iter().for_each(|index| self.remove_link(index));
+        links.into_iter().for_each(|link| self.update_link(link));
+
+        let keys: BTreeSet<_> = addresses.iter().map(key).collect();
+        let removed: Vec<_> = self.addresses.values().copied().filter(|known| !keys.contains(&key(known))).collect();
+        removed.into_iter().for_each(|address| self.remove_address(address));
+        addresses.into_iter().for_each(|address| self.update_address(address));
+    }
+
+    fn update_link(&mut self, now: Link) {
         let before = self.links.insert(now.index, now.clone());
         if before.as_ref() != Some(&now) {
-            queue.push_back(Event::Link { now, before });
+            self.events.push_back(Event::Link { now, before });
         }
     }
 
-    fn remove_link(&mut self, index: u32, queue: &mut VecDeque<Event>) {
+    fn remove_link(&mut self, index: u32) {
         self.addresses.retain(|(of, ..), _| *of != index);
-        if let Some(link) = self.links.remove(&index) {
-            queue.push_back(Event::LinkRemoved(link));
-        }
+        self.events.extend(self.links.remove(&index).map(Event::LinkRemoved));
     }
 
-    fn address(&mut self, address: AssignedAddress, queue: &mut VecDeque<Event>) {
+    fn update_address(&mut self, address: AssignedAddress) {
         if self.addresses.insert(key(&address), address) != Some(address) {
-            queue.push_back(Event::Address(address));
+            self.events.push_back(Event::Address(address));
         }
     }
 
-    fn remove_address(&mut self, address: AssignedAddress, queue: &mut VecDeque<Event>) {
-        // Reported even when it was never seen: the kernel announces a new IPv6 address from a workqueue, and an address
-        // that is removed before that gives this message alone.
+    fn remove_address(&mut self, address: AssignedAddress) {
+        // Report the removal even if the address is unknown. The kernel announces a new IPv6 address
+        // from a workqueue, so one that is removed quickly produces only this message.
         let known = self.addresses.remove(&key(&address));
-        queue.push_back(Event::AddressRemoved(known.unwrap_or(address)));
+        self.events.push_back(Event::AddressRemoved(known.unwrap_or(address)));
     }
 }
 
@@ -320,9 +203,10 @@ fn key(address: &AssignedAddress) -> (u32, IpAddr, u8) {
     (address.index, address.ip, address.prefix)
 }
 
-/// Of the changes of routes, passes only the removal of a group's route, or of a unicast route that the kernel made for a connected network.
+/// Returns a socket filter that drops all route notifications except the removal of a group's route
+/// or of a connected route. A router may change a million routes.
 fn route_filter() -> [libc::sock_filter; 10] {
-    /// The offsets of nlmsg_type (linux/netlink.h), rtm_protocol and rtm_type (linux/rtnetlink.h).
+    // The offsets of nlmsg_type (linux/netlink.h), rtm_protocol and rtm_type (linux/rtnetlink.h).
     const KIND: u32 = 4;
     const PROTOCOL: u32 = 16 + 5;
     const TYPE: u32 = 16 + 7;
@@ -343,17 +227,20 @@ fn route_filter() -> [libc::sock_filter; 10] {
 
 #[cfg(test)]
 mod tests {
+    use netlink_sys::protocols::NETLINK_SOCK_DIAG;
+
     use super::*;
+    use crate::transport::NetlinkSocket;
 
     #[test]
     fn a_failed_resync_is_repeated_and_reports_the_lost_changes() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let mut watch = Watch::open().unwrap();
-            // An overflow has lost the message about loopback, and this socket cannot list links.
-            watch.links.remove(&1).unwrap();
+            // Simulate an overrun that lost loopback, with a socket that cannot list links.
+            watch.state.links.remove(&1).unwrap();
             watch.out_of_sync = true;
-            watch.requests = RequestSocket::open_diagnostics().unwrap();
+            watch.requests = RequestSocket::new(NetlinkSocket::open(NETLINK_SOCK_DIAG).unwrap());
             assert!(watch.next().await.is_err());
             let mut events = Vec::new();
             while events.last() != Some(&Event::Resynced) {

@@ -11,7 +11,7 @@ use super::hooks::LINK_PREFIX;
 use crate::{
     Interface, KernelConfig, KernelError,
     bpf::{bpffs, object},
-    device,
+    interfaces,
 };
 
 /// Removes this voter's programs that are pinned under other names, and returns whether there were
@@ -61,7 +61,7 @@ fn attached_program_ids(config: &KernelConfig) -> BTreeSet<u32> {
         let chain =
             |direction| SchedClassifier::query_tcx(&interface.name, direction).map_or(Vec::new(), |(_, all)| all);
         let chains = [TcAttachType::Ingress, TcAttachType::Egress].into_iter().flat_map(chain);
-        let xdp = device::query(interface.ifindex).ok().and_then(|info| info.xdp);
+        let xdp = interfaces::xdp_program(interface.ifindex).ok().flatten();
         chains.map(|program| program.id()).chain(xdp).collect::<Vec<_>>()
     };
     config.client_interfaces.iter().chain(&config.others).chain(links).flat_map(on).collect()

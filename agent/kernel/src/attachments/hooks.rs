@@ -27,7 +27,7 @@ use crate::{
         bpffs,
         object::{self, HEARTBEAT_EGRESS, HEARTBEAT_INGRESS, HEARTBEAT_XDP, STEER_INGRESS},
     },
-    device,
+    interfaces,
 };
 
 /// How tc programs are attached to an interface.
@@ -128,7 +128,7 @@ impl Attacher<'_> {
             if let Some(old) = open_pinned_link(&pin) {
                 if let Ok(link) = old.try_into()
                     && let Ok(id) = program.attach_to_link(link)
-                    && device::query(interface.ifindex)?.xdp == Some(program.info()?.id())
+                    && interfaces::xdp_program(interface.ifindex)? == Some(program.info()?.id())
                 {
                     return pin_link(into_fd_link(program.take_link(id)?)?, &pin);
                 }
@@ -178,7 +178,7 @@ fn link_name(program: &str, interface: &Interface) -> String {
 
 fn attach_error(program: &'static str, interface: &Interface) -> impl FnOnce(ProgramError) -> KernelError + use<> {
     let interface = interface.name.clone();
-    move |source| KernelError::Attach { program, device: interface, source: Box::new(source) }
+    move |source| KernelError::Attach { program, interface, source: Box::new(source) }
 }
 
 fn tcx(
@@ -259,7 +259,7 @@ fn clsact(
 ) -> Result<(), ProgramError> {
     // Either the qdisc already exists, or the attachment below reports the problem.
     if let Err(error) = tc::qdisc_add_clsact(&interface.name) {
-        tracing::debug!(device = interface.name, %error, "clsact not added");
+        tracing::debug!(interface = interface.name, %error, "clsact not added");
     }
     let priority = priority(name);
     let before = clsact::list(interface, direction).map_err(|error| ProgramError::IOError(io::Error::other(error)))?;
@@ -267,8 +267,8 @@ fn clsact(
     let id = program.attach_with_options(&interface.name, direction, TcAttachOptions::Netlink(options))?;
     // The filter must outlive this process, and dropping the handle would remove it.
     std::mem::forget(program.take_link(id)?);
-    for old in before.iter().filter(|filter| filter.name == name && filter.belongs_to(voter)) {
-        old.remove(interface, direction)?;
+    for old in before.iter().filter(|filter| filter.name == name && clsact::belongs_to(filter, voter)) {
+        clsact::detach(old, interface, direction)?;
     }
     Ok(())
 }

@@ -25,7 +25,7 @@ use crate::{
         bpffs,
         object::{self, GATE_EGRESS, GATE_INGRESS, GATE_OTHER, TUNNEL_EGRESS},
     },
-    device, host,
+    host,
     interfaces::{self, LOOPBACK},
     lock,
 };
@@ -101,7 +101,7 @@ impl Attachments {
         config.others.retain(|other| other.ifindex != interface.ifindex);
         let in_use =
             config.client_interfaces.contains(&former) || config.links.iter().any(|link| link.interface == former);
-        if !in_use && device::query(former.ifindex).is_ok() {
+        if !in_use && interfaces::query(former.ifindex).is_ok() {
             config.others.push(former);
         }
     }
@@ -115,7 +115,7 @@ impl Attachments {
             let before = hook.programs_before().ok()?;
             let removed = before.is_none();
             // A removed interface has empty chains.
-            if before == Some(0) || device::query(hook.interface.ifindex).is_err() {
+            if before == Some(0) || interfaces::query(hook.interface.ifindex).is_err() {
                 return None;
             }
             Some(DisplacedProgram { program: hook.program, interface: hook.interface.name.clone(), removed })
@@ -126,7 +126,7 @@ impl Attachments {
     /// Attaches all programs again at the head of their chains, as at startup, and keeps the maps.
     /// This takes about 10 ms.
     pub(crate) fn reattach(&self) -> Result<(), KernelError> {
-        let exists = |interface: &Interface| device::query(interface.ifindex).is_ok();
+        let exists = |interface: &Interface| interfaces::query(interface.ifindex).is_ok();
         let mut config = lock(&self.config).clone();
         config.client_interfaces.retain(exists);
         config.others.retain(exists);
@@ -142,10 +142,10 @@ impl Attachments {
     pub(crate) fn xdp_bypasses(&self) -> io::Result<Vec<(Interface, u32)>> {
         let mut found = Vec::new();
         for hook in self.hooks().iter().filter(|hook| hook.program == GATE_INGRESS) {
-            let xdp = match device::query(hook.interface.ifindex) {
+            let xdp = match interfaces::xdp_program(hook.interface.ifindex) {
                 // A removed interface receives nothing.
                 Err(error) if error.raw_os_error() == Some(libc::ENODEV) => None,
-                result => result?.xdp,
+                result => result?,
             };
             if let Some(program) = xdp
                 && !self.hooks().iter().any(|own| own.program_id == program)

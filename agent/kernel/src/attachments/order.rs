@@ -18,7 +18,7 @@ use crate::{
             ORIGIN_INGRESS, STEER_INGRESS, STEER_LOCAL, TUNNEL_EGRESS, TUNNEL_INGRESS,
         },
     },
-    device, host, interfaces,
+    host, interfaces,
 };
 
 /// Attaches the programs to all interfaces, and removes an earlier agent's attachments that are no
@@ -45,8 +45,8 @@ pub(crate) fn attach_programs(
 /// removed needs no gate.
 pub(crate) fn attach_other(attacher: &mut Attacher<'_>, other: &Interface) -> Result<(), KernelError> {
     let before = attacher.hooks.len();
-    let info =
-        device::query(other.ifindex).map_err(|source| KernelError::Device { device: other.name.clone(), source });
+    let info = interfaces::query(other.ifindex)
+        .map_err(|source| KernelError::Interface { interface: other.name.clone(), source });
     let attached = info.and_then(|info| {
         let (egress, ingress) =
             if info.mac.is_some() { (GATE_OTHER, ORIGIN_INGRESS) } else { (TUNNEL_EGRESS, TUNNEL_INGRESS) };
@@ -55,7 +55,7 @@ pub(crate) fn attach_other(attacher: &mut Attacher<'_>, other: &Interface) -> Re
     });
     attached.or_else(|error| {
         attacher.hooks.truncate(before);
-        let removed = device::query(other.ifindex).is_err_and(|error| error.raw_os_error() == Some(libc::ENODEV));
+        let removed = interfaces::query(other.ifindex).is_err_and(|error| error.raw_os_error() == Some(libc::ENODEV));
         if removed { Ok(()) } else { Err(error) }
     })
 }

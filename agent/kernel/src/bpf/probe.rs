@@ -8,7 +8,7 @@ use aya::{
 };
 
 use super::{bpffs, object};
-use crate::{KernelError, device, host};
+use crate::{KernelError, host, interfaces};
 
 /// A simple reason why Baton's programs cannot be loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,5 +57,5 @@ pub fn is_bpffs(path: &Path) -> io::Result<bool> {
 
 /// Returns the ID of the XDP program on an interface, in any mode.
 pub fn xdp_program(ifindex: u32) -> io::Result<Option<u32>> {
-    device::query(ifindex).map(|seen| seen.xdp)
+    interfaces::xdp_program(ifindex)
 }

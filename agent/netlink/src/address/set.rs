@@ -3,16 +3,12 @@
 
 use std::ops::Range;
 
+use libc::{RTM_DELADDR, RTM_DELROUTE, RTM_NEWADDR, RTM_NEWROUTE};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use rustix::io::Errno;
 
-use super::{Address, RTM_DELADDR, RTM_NEWADDR, blocks::blocks};
-use crate::{
-    batch::Batch,
-    error::NetlinkError,
-    route::{self, Route},
-    socket::RequestSocket,
-};
+use super::{Address, blocks::blocks};
+use crate::{NetlinkError, RequestSocket, batch::Batch, route::Route};
 
 /// The result of a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -74,15 +70,15 @@ impl AddressSet {
                 let message = route.message();
                 // NLM_F_EXCL would refuse the route while another interface has the address, as
                 // when the old owner moves its VIPs to loopback during a switchover.
-                set.add_ipv6_routes.push(route::RTM_NEWROUTE, NLM_F_CREATE, &message, tag);
-                set.delete_ipv6_routes.push(route::RTM_DELROUTE, 0, &message, tag);
+                set.add_ipv6_routes.push(RTM_NEWROUTE, NLM_F_CREATE, &message, tag);
+                set.delete_ipv6_routes.push(RTM_DELROUTE, 0, &message, tag);
             }
         }
         set.route_starts.push(set.add_ipv6_routes.len());
         for block in blocks(&set.addresses) {
             let message = Route { prefix: block.prefix, ..Route::local(block.first.into(), block.index) }.message();
-            set.add_ipv4_routes.push(route::RTM_NEWROUTE, NLM_F_CREATE, &message, block.position);
-            set.delete_ipv4_routes.push(route::RTM_DELROUTE, 0, &message, block.position);
+            set.add_ipv4_routes.push(RTM_NEWROUTE, NLM_F_CREATE, &message, block.position);
+            set.delete_ipv4_routes.push(RTM_DELROUTE, 0, &message, block.position);
         }
         for (tag, address) in set.addresses.iter().enumerate().rev() {
             set.delete.push(RTM_DELADDR, 0, &address.message(), tag);

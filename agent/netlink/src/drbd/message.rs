@@ -1,15 +1,16 @@
 //! Encodes DRBD's commands and decodes its replies and notifications (linux/drbd_genl.h,
 //! drbd_genl_api.h).
 
+use netlink_packet_core::NLA_F_NESTED;
+use netlink_packet_generic::constants::GENL_HDRLEN;
+
 use super::{
     error::describe_code,
+    generic::Message,
     state::{Connection, Device, Disk, Path, Peer, Replication, Resource, Role, Suspended},
     watch::Event,
 };
-use crate::{
-    generic::{self, Message, NESTED, put},
-    wire::{attributes, text, u32_at},
-};
+use crate::transport::wire::{attribute, attributes, put, text, u32_at};
 
 /// The administrative commands (`DRBD_ADM_*`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +62,7 @@ const PEER_NODE: u16 = 6;
 /// code in a reply.
 const FAMILY_HEADER_LEN: usize = 8;
 const NO_MINOR: u32 = u32::MAX;
-const HEADERS_LEN: usize = generic::HEADER_LEN + FAMILY_HEADER_LEN;
+const HEADERS_LEN: usize = GENL_HDRLEN + FAMILY_HEADER_LEN;
 
 /// The notification type for an object that was destroyed.
 const DESTROYED: u32 = 3;
@@ -100,7 +101,7 @@ impl Context {
             put(&mut context, PEER_NODE, &node.to_ne_bytes());
         }
         let message = Message::new(command as u8, version, &header);
-        if context.is_empty() { message } else { message.with(CONTEXT | NESTED, &context) }
+        if context.is_empty() { message } else { message.with(CONTEXT | NLA_F_NESTED, &context) }
     }
 
     fn read(list: &[u8]) -> Self {
@@ -128,7 +129,7 @@ pub(super) fn with_force_flag(message: Message, command: Command) -> Message {
     };
     let mut list = Vec::new();
     put(&mut list, 1, &[1]);
-    message.with(parms | NESTED, &list)
+    message.with(parms | NLA_F_NESTED, &list)
 }
 
 /// A reply or notification from the kernel.
@@ -144,8 +145,8 @@ pub(super) struct Notification<'a> {
 impl<'a> Notification<'a> {
     /// Parses the payload of a DRBD message.
     pub fn read(payload: &'a [u8]) -> Option<Self> {
-        let minor = u32_at(payload, generic::HEADER_LEN)?;
-        let code = u32_at(payload, generic::HEADER_LEN + 4)?.cast_signed();
+        let minor = u32_at(payload, GENL_HDRLEN)?;
+        let code = u32_at(payload, GENL_HDRLEN + 4)?.cast_signed();
         let mut notification = Self { command: *payload.first()?, context: Context::default(), code, payload };
         notification.context = notification.list(CONTEXT).map(Context::read).unwrap_or_default();
         notification.context.minor = (minor != NO_MINOR).then_some(minor);
@@ -153,7 +154,7 @@ impl<'a> Notification<'a> {
     }
 
     fn list(&self, wanted: u16) -> Option<&'a [u8]> {
-        attributes(self.payload, HEADERS_LEN).find(|(kind, _)| *kind == wanted).map(|(_, value)| value)
+        attribute(self.payload, HEADERS_LEN, wanted)
     }
 
     /// Returns the numeric value of the `fencing` policy.
@@ -182,8 +183,8 @@ impl<'a> Notification<'a> {
             DEVICE_STATE => Some(Event::Disk(resource)),
             RESOURCE_STATE..=PEER_DEVICE_STATE => Some(Event::Changed(resource)),
             HANDLER if self.notification() == Some(CALLED) => {
-                let handler = attributes(self.list(HANDLER_INFO)?, 0).find(|(kind, _)| *kind == 1);
-                Some(Event::Handler { resource, handler: text(handler?.1) })
+                let handler = attribute(self.list(HANDLER_INFO)?, 0, 1)?;
+                Some(Event::Handler { resource, handler: text(handler) })
             }
             _ => None,
         }
@@ -258,7 +259,7 @@ impl<'a> Notification<'a> {
 
 /// Returns a `u32` attribute from a nested list.
 fn number(list: &[u8], key: u16) -> Option<u32> {
-    attributes(list, 0).find(|(kind, _)| *kind == key).and_then(|(_, value)| u32_at(value, 0))
+    u32_at(attribute(list, 0, key)?, 0)
 }
 
 /// Returns a one-byte flag from a nested list.
@@ -298,7 +299,7 @@ mod tests {
         list
     }
 
-    fn reply_to(command: u8, minor: u32, code: i32) -> Message {
+    fn reply(command: u8, minor: u32, code: i32) -> Message {
         let header = [minor.to_ne_bytes(), code.to_ne_bytes()].concat();
         Message::new(command, 1, &header)
     }
@@ -311,12 +312,12 @@ mod tests {
             context
         };
         let messages = [
-            reply_to(RESOURCE_STATE, NO_MINOR, 101).with(CONTEXT, &of(0)).with(RESOURCE_INFO, &list(&[(1, 1), (4, 1)])),
-            reply_to(DEVICE_STATE, 7, 101).with(CONTEXT, &of(0)).with(DEVICE_INFO, &list(&[(1, 8)])),
-            reply_to(CONNECTION_STATE, NO_MINOR, 101)
+            reply(RESOURCE_STATE, NO_MINOR, 101).with(CONTEXT, &of(0)).with(RESOURCE_INFO, &list(&[(1, 1), (4, 1)])),
+            reply(DEVICE_STATE, 7, 101).with(CONTEXT, &of(0)).with(DEVICE_INFO, &list(&[(1, 8)])),
+            reply(CONNECTION_STATE, NO_MINOR, 101)
                 .with(CONTEXT, &of(0))
                 .with(CONNECTION_INFO, &list(&[(1, 8), (2, 0)])),
-            reply_to(PEER_DEVICE_STATE, NO_MINOR, 101)
+            reply(PEER_DEVICE_STATE, NO_MINOR, 101)
                 .with(CONTEXT, &of(0))
                 .with(PEER_DEVICE_INFO, &list(&[(1, 9), (2, 6)])),
         ];
@@ -349,12 +350,12 @@ mod tests {
         for (kind, last) in [(1, 1), (2, 2), (1, 11), (2, 12)] {
             put(&mut paths, kind | 0x4000, &address(last));
         }
-        let connection = reply_to(CONNECTION_STATE, NO_MINOR, 101);
+        let connection = reply(CONNECTION_STATE, NO_MINOR, 101);
         let nine = connection.with(CONTEXT, &list(&[(PEER_NODE, 3)])).with(PATHS, &paths);
         let mut context = Vec::new();
         put(&mut context, OWN_ADDRESS, &address(1));
         put(&mut context, PEER_ADDRESS, &address(2));
-        let eight = reply_to(CONNECTION_STATE, NO_MINOR, 101).with(CONTEXT, &context);
+        let eight = reply(CONNECTION_STATE, NO_MINOR, 101).with(CONTEXT, &context);
         for (message, version, node, expected) in
             [(nine, 2, 3, &["10.0.0.2", "10.0.0.12"][..]), (eight, 1, 0, &["10.0.0.2"])]
         {
@@ -368,12 +369,12 @@ mod tests {
 
     #[test]
     fn refusal_includes_the_kernel_message() {
-        let mut reply = Vec::new();
-        put(&mut reply, 1 | 0x4000, b"unknown minor\0");
-        let refused = bytes(&reply_to(14, 9, 127).with(REPLY, &reply));
+        let mut details = Vec::new();
+        put(&mut details, 1 | 0x4000, b"unknown minor\0");
+        let refused = bytes(&reply(14, 9, 127).with(REPLY, &details));
         assert_eq!(Notification::read(&refused).unwrap().refusal().unwrap(), "no such device (unknown minor)");
         for (code, good) in [(101, true), (1, true), (2, true), (0, false), (-2, false), (-999, false), (162, false)] {
-            assert_eq!(Notification::read(&bytes(&reply_to(14, 9, code))).unwrap().refusal().is_none(), good, "{code}");
+            assert_eq!(Notification::read(&bytes(&reply(14, 9, code))).unwrap().refusal().is_none(), good, "{code}");
         }
     }
 
@@ -405,7 +406,7 @@ mod tests {
             command in 30u8..42,
             version in 0u8..4,
         ) {
-            let mut message = reply_to(command, 0, 101);
+            let mut message = reply(command, 0, 101);
             for (kind, values) in &lists {
                 let mut list = Vec::new();
                 for (kind, value) in values {

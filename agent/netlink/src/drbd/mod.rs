@@ -7,20 +7,26 @@
 //! callers must use a thread that may block.
 
 pub mod error;
+pub(crate) mod generic;
 mod message;
 pub mod state;
 pub mod watch;
 
 use std::collections::BTreeMap;
 
+use netlink_sys::protocols::NETLINK_GENERIC;
 use rustix::io::Errno;
 
 pub use self::{error::DrbdError, watch::Watch};
 use self::{
+    generic::Family,
     message::{Command, Context, Notification, with_force_flag},
     state::{Connection, Disk, Peer, Resource, Role},
 };
-use super::{NetlinkError, RequestSocket, generic::Family};
+use crate::{
+    NetlinkError,
+    transport::{NetlinkSocket, retry_interrupted},
+};
 
 /// The generic netlink family name in all versions.
 const FAMILY: &str = "drbd";
@@ -40,7 +46,7 @@ pub enum Fencing {
 /// as much as a query.
 #[derive(Debug)]
 pub struct Drbd {
-    socket: RequestSocket,
+    socket: NetlinkSocket,
     family: Family,
 }
 
@@ -50,7 +56,7 @@ impl Drbd {
     /// # Errors
     /// Returns [`DrbdError::Missing`] if the module is not loaded.
     pub fn open() -> Result<Self, DrbdError> {
-        let mut socket = RequestSocket::open_generic()?;
+        let mut socket = NetlinkSocket::open(NETLINK_GENERIC)?;
         let family = find_family(&mut socket)?;
         Ok(Self { socket, family })
     }
@@ -176,7 +182,7 @@ impl Drbd {
 
     fn send_command(&mut self, command: Command, context: &Context, action: &'static str) -> Result<(), DrbdError> {
         let object = if context.resource.is_empty() { "the peer" } else { &context.resource };
-        let (_, response) = self.with_family(|socket, family| {
+        let response = self.with_family(|socket, family| {
             socket.get(family.id, &with_force_flag(context.command(command, family.version), command), object)
         })?;
         let notification = Notification::read(&response);
@@ -189,13 +195,17 @@ impl Drbd {
 
     fn list(&mut self, command: Command, name: &str, mut each: impl FnMut(&Notification<'_>)) -> Result<(), DrbdError> {
         let context = Context { resource: name.to_owned(), ..Context::default() };
-        let listed =
-            self.with_family(|socket, family| socket.dump(family.id, &context.command(command, family.version)))?;
-        for (kind, payload) in listed {
-            if let Some(notification) = Notification::read(&payload).filter(|_| kind == self.family.id) {
-                each(&notification);
-            }
-        }
+        let payloads = self.with_family(|socket, family| {
+            retry_interrupted(|| {
+                let mut payloads = Vec::new();
+                let request = context.command(command, family.version);
+                let interrupted = socket.dump(family.id, &request, "DRBD resources", |kind, payload| {
+                    payloads.extend((kind == family.id).then(|| payload.to_vec()));
+                })?;
+                Ok((payloads, interrupted))
+            })
+        })?;
+        payloads.iter().filter_map(|payload| Notification::read(payload)).for_each(|notification| each(&notification));
         Ok(())
     }
 
@@ -203,7 +213,7 @@ impl Drbd {
     /// reloaded. A request to an unknown ID has no effect.
     fn with_family<T>(
         &mut self,
-        request: impl Fn(&mut RequestSocket, &Family) -> Result<T, NetlinkError>,
+        request: impl Fn(&mut NetlinkSocket, &Family) -> Result<T, NetlinkError>,
     ) -> Result<T, DrbdError> {
         match request(&mut self.socket, &self.family) {
             Err(error) if error.errno() == Some(Errno::NOENT) => {
@@ -215,7 +225,7 @@ impl Drbd {
     }
 }
 
-fn find_family(socket: &mut RequestSocket) -> Result<Family, DrbdError> {
+fn find_family(socket: &mut NetlinkSocket) -> Result<Family, DrbdError> {
     Family::find(socket, FAMILY).map_err(|error| match error.errno() {
         Some(Errno::NOENT) => DrbdError::Missing,
         _ => error.into(),

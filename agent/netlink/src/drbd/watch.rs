@@ -1,89 +1,68 @@
-//! Watching DRBD: that something changed, and which handler the kernel calls. What it is now is
-//! asked for afterwards.
+//! DRBD notifications. An event only names what changed, and the receiver queries the new state.
 
 use std::collections::VecDeque;
 
-use netlink_sys::protocols::NETLINK_GENERIC;
-use rustix::{
-    io::Errno,
-    net::{RecvFlags, recv},
-};
-use tokio::io::unix::AsyncFd;
+use netlink_sys::{Socket, protocols::NETLINK_GENERIC};
 
 use super::{Drbd, DrbdError, message::Notification};
 use crate::{
-    NetlinkError,
-    socket::errno_of,
-    watch::{Watched, subscribe},
-    wire,
+    error::{NetlinkError, setup_error},
+    transport::subscription::{Delivery, Subscription},
 };
 
 /// The family's only multicast group.
 const GROUP: &str = "events";
-/// More than a notification holds.
-const BUFFER_BYTES: usize = 16 << 10;
 
-/// Something happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The state of a resource is not what it was.
+    /// The state of this resource changed.
     Changed(String),
-    /// The same, of its disk here.
+    /// The state of this resource's local disk changed.
     Disk(String),
-    /// The kernel calls one of a resource's handlers, such as `split-brain`.
-    Handler {
-        /// The resource.
-        resource: String,
-        /// The handler's name.
-        handler: String,
-    },
-    /// More happened than the queue holds: everything may have changed.
+    /// The kernel is calling one of a resource's handlers, such as `split-brain`.
+    Handler { resource: String, handler: String },
+    /// Notifications were lost, so anything may have changed.
     Overrun,
 }
 
-/// The watch over all resources.
+/// A subscription to the events of all resources.
 #[derive(Debug)]
 pub struct Watch {
-    socket: AsyncFd<Watched>,
+    subscription: Subscription,
     family: u16,
     queue: VecDeque<Event>,
-    buffer: Vec<u8>,
 }
 
 impl Watch {
-    /// Begins to watch. Must be called within a tokio runtime.
+    /// Subscribes to DRBD's events. Requires a tokio runtime.
     ///
     /// # Errors
-    /// [`DrbdError::Missing`] when no such module is loaded.
+    /// Returns [`DrbdError::Missing`] if the module is not loaded.
     pub fn open() -> Result<Self, DrbdError> {
         let family = Drbd::open()?.family;
         let group = family.group(GROUP).ok_or(DrbdError::Missing)?;
-        let socket = subscribe(NETLINK_GENERIC, &[group])?;
-        Ok(Self { socket, family: family.id, queue: VecDeque::new(), buffer: vec![0; BUFFER_BYTES] })
+        let mut socket = Socket::new(NETLINK_GENERIC).map_err(setup_error("the netlink monitor socket"))?;
+        let subscription = Subscription::new(&socket)?;
+        socket
+            .bind_auto()
+            .and_then(|_| socket.add_membership(group))
+            .map_err(setup_error("the netlink subscription"))?;
+        Ok(Self { subscription, family: family.id, queue: VecDeque::new() })
     }
 
-    /// The next event. Cancel-safe.
-    ///
-    /// # Errors
-    /// A transport error; the caller opens a new watch.
+    /// Waits for the next event. This method is cancel-safe. After an error, open a new watch.
     pub async fn next(&mut self) -> Result<Event, NetlinkError> {
         loop {
             if let Some(event) = self.queue.pop_front() {
                 return Ok(event);
             }
-            let ready = self.socket.readable().await;
-            let mut guard = ready.map_err(|e| NetlinkError::Transport { action: "wait", errno: errno_of(&e) })?;
-            match recv(&guard.get_inner().0, &mut self.buffer[..], RecvFlags::empty()) {
-                Ok((length, _)) => {
-                    let messages = wire::messages(self.buffer.get(..length).unwrap_or_default());
-                    let notification =
-                        messages.filter(|m| m.kind == self.family).filter_map(|m| Notification::read(m.payload));
-                    self.queue.extend(notification.filter_map(|notification| notification.event()));
-                }
-                Err(Errno::INTR) => {}
-                Err(Errno::AGAIN) => guard.clear_ready(),
-                Err(Errno::NOBUFS) => return Ok(Event::Overrun),
-                Err(errno) => return Err(NetlinkError::Transport { action: "receive", errno }),
+            let received = self.subscription.receive(|message| {
+                let notification =
+                    Notification::read(message.payload()).filter(|_| message.message_type() == self.family);
+                self.queue.extend(notification.and_then(|notification| notification.event()));
+            });
+            if received.await? == Delivery::Lost {
+                self.queue.push_back(Event::Overrun);
             }
         }
     }

@@ -5,7 +5,9 @@
 
 mod address;
 mod announce;
+mod conntrack;
 mod guest_ports;
 mod lab;
+mod link;
 mod sysctls;
 mod watch;

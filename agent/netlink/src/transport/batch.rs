@@ -88,7 +88,7 @@ mod tests {
     use netlink_packet_route::address::AddressMessage;
 
     use super::*;
-    use crate::wire;
+    use crate::transport::wire;
 
     #[test]
     fn only_the_last_request_of_a_range_asks_for_an_acknowledgement() {
@@ -97,9 +97,9 @@ mod tests {
             batch.push(20, 0, &AddressMessage::default(), tag);
         }
         let stamped: Vec<_> =
-            wire::messages(batch.stamp(1, 4, u32::MAX)).map(|m| (m.sequence, m.flags & NLM_F_ACK)).collect();
+            wire::messages(batch.stamp(1, 4, u32::MAX)).map(|m| (m.sequence_number(), m.flags() & NLM_F_ACK)).collect();
         assert_eq!(stamped, [(u32::MAX, 0), (0, 0), (1, NLM_F_ACK)]);
-        let again: Vec<_> = wire::messages(batch.stamp(0, 5, 9)).map(|m| m.flags & NLM_F_ACK).collect();
+        let again: Vec<_> = wire::messages(batch.stamp(0, 5, 9)).map(|m| m.flags() & NLM_F_ACK).collect();
         assert_eq!(again, [0, 0, 0, 0, NLM_F_ACK]);
     }
 }
