@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The file that is edited. Most other crates depend on its crate.
-const EDITED_FILE: &str = "agent/netlink/src/route.rs";
+const EDITED_FILE: &str = "agent/netlink/src/rtnl/route.rs";
 
 /// Appends a line to a file, and restores the file when dropped.
 struct TemporaryEdit {

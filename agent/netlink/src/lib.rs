@@ -6,29 +6,19 @@
 //! open), so the critical path is a few system calls without allocation, fork or task switch. All
 //! calls are synchronous and bounded in time, except those of the watches.
 
-pub mod address;
-pub mod announce;
-pub mod claim;
-pub mod conntrack;
+mod connections;
 pub mod drbd;
 pub mod error;
-pub mod fdb;
-pub mod frame;
-pub mod guest_ports;
-pub mod link;
-pub mod listener;
-pub mod membership;
+mod neighbor;
 pub mod offload;
-pub mod packet;
-pub mod route;
-pub mod rule;
-pub mod sock_diag;
+mod rtnl;
 pub mod sysctl;
-pub mod tc;
 mod transport;
-pub mod watch;
 
+pub use connections::{conntrack, sock_diag};
 pub use error::NetlinkError;
+pub use neighbor::{announce, claim, frame, listener, membership, packet};
+pub use rtnl::{address, fdb, guest_ports, link, route, rule, tc, watch};
 pub use transport::{batch, connection::RequestSocket};
 
 #[cfg(test)]

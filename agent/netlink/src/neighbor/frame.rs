@@ -6,7 +6,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::{link::Mac, membership::solicited_node};
+use crate::{link::Mac, membership::solicited_node};
 
 /// The length of an Ethernet header and an ARP packet.
 pub const ARP_LEN: usize = 14 + 28;

@@ -11,7 +11,7 @@ use rustix::{
     net::{AddressFamily, SocketFlags, SocketType, socket_with, sockopt},
 };
 
-use super::error::NetlinkError;
+use crate::error::NetlinkError;
 
 /// The kernel charges each membership to the socket's option memory (net.core.optmem_max, 20 KiB on
 /// old kernels).

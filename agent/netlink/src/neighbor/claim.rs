@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::{
+use crate::{
     frame::{ETHERTYPE_ARP, ETHERTYPE_IPV6, HOP_LIMIT, NEXT_HEADER_ICMPV6, TYPE_ADVERTISEMENT},
     link::Mac,
 };

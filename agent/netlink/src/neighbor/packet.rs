@@ -11,7 +11,7 @@ use rustix::{
     net::{AddressFamily, SocketFlags, SocketType, socket_with, sockopt},
 };
 
-use super::{
+use crate::{
     error::{NetlinkError, errno_of, setup_error},
     frame::Frame,
 };

@@ -5,7 +5,7 @@ use std::{net::IpAddr, ops::Range};
 
 use rustix::io::Errno;
 
-use super::{
+use crate::{
     error::NetlinkError,
     frame::Frame,
     link::{Link, Mac},

@@ -13,7 +13,7 @@ use rustix::{
     net::{RecvFlags, recv},
 };
 
-use super::{
+use crate::{
     claim::Claim,
     error::{NetlinkError, setup_error},
     packet::{bind, last_errno, open_raw},

@@ -1,0 +1,4 @@
+//! The kernel's lists of TCP sockets and tracked connections.
+
+pub mod conntrack;
+pub mod sock_diag;

@@ -1,0 +1,8 @@
+//! ARP and neighbor discovery through packet sockets.
+
+pub mod announce;
+pub mod claim;
+pub mod frame;
+pub mod listener;
+pub mod membership;
+pub mod packet;

@@ -1,0 +1,10 @@
+//! The routing subsystem (rtnetlink(7)): links, addresses, routes, rules and tc filters.
+
+pub mod address;
+pub mod fdb;
+pub mod guest_ports;
+pub mod link;
+pub mod route;
+pub mod rule;
+pub mod tc;
+pub mod watch;
