@@ -4,7 +4,7 @@
 //! file. It would keep using its storage while its group starts on another node.
 
 use super::status::StatusReport;
-use baton_config::{Config, SECTION_KINDS};
+use baton_config::{Config, HEALTH_CHECK, SECTION_KINDS};
 use baton_telemetry::run::{ResourceState, RunState};
 
 /// Returns a message for each resource that prevents a reload with `config`. `status` must come
@@ -32,9 +32,10 @@ pub fn find(status: &StatusReport, config: &Config) -> Vec<String> {
 /// Returns whether the resource is active and has to be stopped with its group.
 ///
 /// A replica for another owner is harmless, and an unmanaged resource is the operator's
-/// responsibility. The next agent removes VIPs automatically, and HAProxy has no storage.
+/// responsibility. The next agent removes VIPs automatically, HAProxy has no storage, and a
+/// health check ends with the agent.
 fn runs(resource: &ResourceState) -> bool {
-    if SECTION_KINDS.contains(&resource.kind.as_str()) {
+    if SECTION_KINDS.contains(&resource.kind.as_str()) || resource.kind == HEALTH_CHECK {
         return false;
     }
     match resource.state {

@@ -97,6 +97,9 @@ fn check_is_added_and_removed(name: &str, section: &str, settings: &str) -> Resu
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let (node, check) = (scene.lab.nodes[owner].clone(), format!("\n[[group.{section}]]{PROBE}{settings}\n"));
     apply(&mut scene, owner, |text| text.to_owned() + &check)?;
+    thread::sleep(QUIET_PERIOD);
+    let logs = scene.system.logs();
+    ensure!(!logs.contains("service restored"), "adding a check was recorded as an outage:\n{logs}");
     node.ns.ip("link add name sick type bridge\n")?;
     wait_until_serving(&scene, 1 - owner)?;
 
