@@ -98,7 +98,7 @@ pub fn build(
     for fence in &group.fence {
         match fence {
             config::Fence::Manual => fences.push(Box::new(manual::Manual)),
-            config::Fence::Rbd => fences.push(Box::new(crate::rbd::fence::Rbd::new(group))),
+            config::Fence::Rbd => fences.push(Box::new(crate::rbd::fence::RbdFence::new(group))),
             config::Fence::Device => fences.push(Box::new(DeviceFence::new(group, power.clone()))),
             config::Fence::Watchdog => fences.push(Box::new(WatchdogFence::new(watchdog))),
             // The DRBD fence comes from the resource. Local storage needs no fence, and `unsafe`

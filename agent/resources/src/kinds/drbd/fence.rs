@@ -50,7 +50,7 @@ impl DisconnectFence {
         if missing && !lock(&shared.cached).unmanaged {
             // The supervisor does not bring up a fenced resource, so do it here. `adjust` starts to
             // connect, and the disconnect interrupts that.
-            shared.adjust().await;
+            super::supervisor::adjust(shared).await;
             done = self.disconnect_peers().await;
         }
         let failed = |cause: String, remedy: &str| {

@@ -95,10 +95,10 @@ impl Drbd {
             let mut cached = lock(&shared.cached);
             (cached.fenced, cached.unmanaged) = (fenced, unmanaged);
         }
-        let mut queried = shared.refresh().await;
+        let mut queried = supervisor::refresh(shared).await;
         if matches!(queried, Ok(None)) && !unmanaged {
-            shared.adjust().await;
-            queried = shared.refresh().await;
+            supervisor::adjust(shared).await;
+            queried = supervisor::refresh(shared).await;
         }
         if self.supervisor.as_ref().is_none_or(JoinHandle::is_finished) {
             self.supervisor = Some(tokio::spawn(supervisor::run(Arc::clone(shared), self.notifier.clone())));
@@ -121,8 +121,8 @@ impl Drbd {
         let shared = &self.shared;
         lock(&shared.cached).stopping = false;
         // The cached state may predate a `drbdadm down`.
-        if matches!(shared.refresh().await, Ok(None)) {
-            shared.adjust().await;
+        if matches!(supervisor::refresh(shared).await, Ok(None)) {
+            supervisor::adjust(shared).await;
         }
         Ok(())
     }
@@ -183,7 +183,7 @@ impl Drbd {
         }
         self.shared.set_fenced(false);
         // A failure is logged there, and the stop reports whatever is still blocked.
-        self.shared.abort_io_if_suspended().await;
+        supervisor::abort_io_if_suspended(&self.shared).await;
         Ok(())
     }
 
@@ -206,7 +206,7 @@ impl Drbd {
     }
 
     async fn probe_role(&mut self) -> Result<Health, ResourceError> {
-        let queried = self.shared.refresh().await;
+        let queried = supervisor::refresh(&self.shared).await;
         let resource = queried.map_err(|error| self.shared.query_error(Operation::Probe, &error))?;
         Ok(self.health(resource))
     }
@@ -214,7 +214,7 @@ impl Drbd {
     /// If the query fails, the cached state is used for up to [`UNRESPONSIVE_MAX`], because DRBD
     /// keeps serving data.
     async fn monitor_role(&mut self) -> Result<Health, ResourceError> {
-        let queried = self.shared.refresh().await;
+        let queried = supervisor::refresh(&self.shared).await;
         let resource = match queried {
             Ok(resource) => resource,
             Err(error) => {
@@ -230,7 +230,7 @@ impl Drbd {
 
     async fn replica_state(&mut self, node: VoterId) -> Replica {
         // The cached state may predate a lost connection.
-        let Ok(Some(resource)) = self.shared.refresh().await else { return Replica::Unknown };
+        let Ok(Some(resource)) = supervisor::refresh(&self.shared).await else { return Replica::Unknown };
         let mut peers = resource.peers.values();
         let others = &self.shared.common.peers;
         let is_target = |peer: &&state::Peer| others.by_any_address(peer.ips()) == Some(node);

@@ -45,19 +45,19 @@ pub(super) async fn run(shared: Arc<DrbdHandle>, notifier: Notifier) {
         if watch.is_none() {
             watch = Watch::open().ok();
         }
-        let responded = shared.refresh().await.is_ok();
+        let responded = refresh(&shared).await.is_ok();
         if responded {
-            shared.report_changes(&notifier);
+            report_changes(&shared, &notifier);
         }
-        let (adjust_needed, abort_needed) = shared.pending_repairs();
+        let (adjust_needed, abort_needed) = pending_repairs(&shared);
         let adjust_needed = adjust_needed && responded;
         adjust_needed_since = if adjust_needed { adjust_needed_since.or(Some(Instant::now())) } else { None };
         if abort_needed {
-            shared.abort_io_if_suspended().await;
+            abort_io_if_suspended(&shared).await;
         } else if adjust_needed_since.is_some_and(|since| since.elapsed() >= ADJUST_DELAY)
             && last_adjust.elapsed() >= POLL_INTERVAL
         {
-            shared.adjust().await;
+            adjust(&shared).await;
             last_adjust = Instant::now();
         }
         let Some(events) = &mut watch else {
@@ -68,7 +68,7 @@ pub(super) async fn run(shared: Arc<DrbdHandle>, notifier: Notifier) {
         while let Ok(event) = timeout(limit, events.next()).await {
             match event {
                 Ok(Event::Handler { resource, handler }) if resource == shared.side.name && handler == SPLIT_BRAIN => {
-                    shared.record_split_brain();
+                    record_split_brain(&shared);
                 }
                 Ok(Event::Handler { resource, .. } | Event::Changed(resource) | Event::Disk(resource))
                     if resource != shared.side.name =>
@@ -89,116 +89,113 @@ pub(super) async fn run(shared: Arc<DrbdHandle>, notifier: Notifier) {
     }
 }
 
-impl DrbdHandle {
-    /// Queries the kernel and updates the cached state. On failure, the cached state is kept and is
-    /// marked as stale.
-    pub(super) async fn refresh(&self) -> Result<Option<Resource>, CallError<DrbdError>> {
-        let side = Arc::clone(&self.side);
-        let until = blocking_calls::deadline(CALL_TIMEOUT.min(self.common.timeouts.monitor));
-        let queried = match self.call("the state query", until, move |drbd| side.query(drbd)).await {
-            Err(error) if error.is_missing() => {
-                self.side.update_stale_marker(None);
-                Ok(None)
-            }
-            queried => queried,
-        };
-        let mut cached = lock(&self.cached);
-        match &queried {
-            Ok(resource) => (cached.resource, cached.unresponsive_since) = (resource.clone(), None),
-            Err(_) => cached.unresponsive_since = cached.unresponsive_since.or(Some(Instant::now())),
+/// Queries the kernel and updates the cached state. On failure, the cached state is kept and is
+/// marked as stale.
+pub(super) async fn refresh(handle: &DrbdHandle) -> Result<Option<Resource>, CallError<DrbdError>> {
+    let side = Arc::clone(&handle.side);
+    let until = blocking_calls::deadline(CALL_TIMEOUT.min(handle.common.timeouts.monitor));
+    let queried = match handle.call("the state query", until, move |drbd| side.query(drbd)).await {
+        Err(error) if error.is_missing() => {
+            handle.side.update_stale_marker(None);
+            Ok(None)
         }
-        if cached.resource.as_ref().is_some_and(Resource::connected) {
-            // A connection means that an operator has resolved the split brain.
-            cached.split = None;
-        }
-        let frozen = cached.resource.as_ref().is_some_and(|r| r.role == Role::Primary && r.suspended.any());
-        cached.frozen_since = if frozen { cached.frozen_since.or(Some(Instant::now())) } else { None };
-        queried
+        queried => queried,
+    };
+    let mut cached = lock(&handle.cached);
+    match &queried {
+        Ok(resource) => (cached.resource, cached.unresponsive_since) = (resource.clone(), None),
+        Err(_) => cached.unresponsive_since = cached.unresponsive_since.or(Some(Instant::now())),
     }
-
-    /// Returns whether the resource needs `drbdadm adjust`, and whether suspended I/O is blocking a
-    /// stop.
-    pub(super) fn pending_repairs(&self) -> (bool, bool) {
-        let cached = lock(&self.cached);
-        let adjust_needed = !cached.fenced
-            && !cached.unmanaged
-            && needs_adjust(cached.resource.as_ref(), cached.split, cached.stopping);
-        (adjust_needed, cached.stopping && cached.frozen_since.is_some())
+    if cached.resource.as_ref().is_some_and(Resource::connected) {
+        // A connection means that an operator has resolved the split brain.
+        cached.split = None;
     }
+    let frozen = cached.resource.as_ref().is_some_and(|r| r.role == Role::Primary && r.suspended.any());
+    cached.frozen_since = if frozen { cached.frozen_since.or(Some(Instant::now())) } else { None };
+    queried
+}
 
-    /// Runs `drbdadm adjust` and returns whether it succeeded. A failure is logged.
-    pub(super) async fn adjust(&self) -> bool {
-        let _one_at_a_time = self.adjust_lock.lock().await;
-        let argv = [DRBDADM, "adjust", &self.side.name].map(str::to_owned).to_vec();
-        let reason = match timeout(ADJUST_TIMEOUT, self.drbdadm.call(argv, Vec::new())).await {
-            Ok(Ok(outcome)) if outcome.ended == ExitReason::Code(0) => {
-                info!(resource = self.label, drbd_resource = self.side.name, "drbdadm adjust succeeded");
-                lock(&self.cached).adjust_error = None;
-                return true;
-            }
-            Ok(Ok(outcome)) => outcome.describe(),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no response within {ADJUST_TIMEOUT:?}"),
-        };
-        let last_error = &mut lock(&self.cached).adjust_error;
-        if last_error.as_ref() != Some(&reason) {
-            error!(
-                resource = self.label,
-                drbd_resource = self.side.name,
-                error = reason,
-                "drbdadm adjust failed; retrying"
-            );
-            *last_error = Some(reason);
-        }
-        false
-    }
+/// Returns whether the resource needs `drbdadm adjust`, and whether suspended I/O is blocking a
+/// stop.
+pub(super) fn pending_repairs(handle: &DrbdHandle) -> (bool, bool) {
+    let cached = lock(&handle.cached);
+    let adjust_needed =
+        !cached.fenced && !cached.unmanaged && needs_adjust(cached.resource.as_ref(), cached.split, cached.stopping);
+    (adjust_needed, cached.stopping && cached.frozen_since.is_some())
+}
 
-    /// Fails the pending requests if I/O stays suspended for [`FROZEN_AT_STOP_MAX`].
-    pub(super) async fn abort_io_if_suspended(&self) {
-        loop {
-            // If the query fails, assume that I/O is still suspended.
-            drop(self.refresh().await);
-            match lock(&self.cached).frozen_since {
-                None => return,
-                Some(since) if since.elapsed() >= FROZEN_AT_STOP_MAX => break,
-                Some(_) => {}
-            }
-            sleep(FROZEN_POLL_INTERVAL).await;
+/// Runs `drbdadm adjust` and returns whether it succeeded. A failure is logged.
+pub(super) async fn adjust(handle: &DrbdHandle) -> bool {
+    let _one_at_a_time = handle.adjust_lock.lock().await;
+    let argv = [DRBDADM, "adjust", &handle.side.name].map(str::to_owned).to_vec();
+    let reason = match timeout(ADJUST_TIMEOUT, handle.drbdadm.call(argv, Vec::new())).await {
+        Ok(Ok(outcome)) if outcome.ended == ExitReason::Code(0) => {
+            info!(resource = handle.label, drbd_resource = handle.side.name, "drbdadm adjust succeeded");
+            lock(&handle.cached).adjust_error = None;
+            return true;
         }
-        let (side, until) = (Arc::clone(&self.side), std::time::Instant::now() + CALL_TIMEOUT);
-        let abort = move |drbd: &mut baton_netlink::drbd::Drbd| role::abort_suspended_io(drbd, &side, until);
-        if let Err(error) = self.call("the disk detach", Instant::now() + CALL_TIMEOUT, abort).await {
-            error!(
-                resource = self.label,
-                %error,
-                "cannot abort suspended DRBD writes; processes waiting for them will hang"
-            );
-        }
-    }
-
-    fn record_split_brain(&self) {
-        let mut cached = lock(&self.cached);
-        let served = cached.resource.as_ref().is_some_and(|r| r.role == Role::Primary);
-        cached.split = Some(SplitBrain { was_primary: served });
+        Ok(Ok(outcome)) => outcome.describe(),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("no response within {ADJUST_TIMEOUT:?}"),
+    };
+    let last_error = &mut lock(&handle.cached).adjust_error;
+    if last_error.as_ref() != Some(&reason) {
         error!(
-            resource = self.label,
-            primary = served,
-            "DRBD split brain detected; the replicas stay disconnected and no data is discarded"
+            resource = handle.label,
+            drbd_resource = handle.side.name,
+            error = reason,
+            "drbdadm adjust failed; retrying"
+        );
+        *last_error = Some(reason);
+    }
+    false
+}
+
+/// Fails the pending requests if I/O stays suspended for [`FROZEN_AT_STOP_MAX`].
+pub(super) async fn abort_io_if_suspended(handle: &DrbdHandle) {
+    loop {
+        // If the query fails, assume that I/O is still suspended.
+        drop(refresh(handle).await);
+        match lock(&handle.cached).frozen_since {
+            None => return,
+            Some(since) if since.elapsed() >= FROZEN_AT_STOP_MAX => break,
+            Some(_) => {}
+        }
+        sleep(FROZEN_POLL_INTERVAL).await;
+    }
+    let (side, until) = (Arc::clone(&handle.side), std::time::Instant::now() + CALL_TIMEOUT);
+    let abort = move |drbd: &mut baton_netlink::drbd::Drbd| role::abort_suspended_io(drbd, &side, until);
+    if let Err(error) = handle.call("the disk detach", Instant::now() + CALL_TIMEOUT, abort).await {
+        error!(
+            resource = handle.label,
+            %error,
+            "cannot abort suspended DRBD writes; processes waiting for them will hang"
         );
     }
+}
 
-    /// Reports an unexpected demotion, or a change in eligibility for promotion.
-    fn report_changes(&self, notifier: &Notifier) {
-        let mut cached = lock(&self.cached);
-        if cached.expect_primary && cached.resource.as_ref().is_none_or(|r| r.role != Role::Primary) {
-            cached.expect_primary = false;
-            let status = "demoted to secondary outside Baton".to_owned();
-            notifier.report(self.common.event(HealthEvent::Died { status, release: false }));
-        }
-        let cause = promotion_blocker(&self.side, cached.resource.as_ref(), cached.split).map(|unfit| unfit.cause);
-        if cached.reported_blocker != cause {
-            notifier.report(self.common.event(cause.clone().map_or(HealthEvent::Recovered, HealthEvent::Degraded)));
-            cached.reported_blocker = cause;
-        }
+fn record_split_brain(handle: &DrbdHandle) {
+    let mut cached = lock(&handle.cached);
+    let served = cached.resource.as_ref().is_some_and(|r| r.role == Role::Primary);
+    cached.split = Some(SplitBrain { was_primary: served });
+    error!(
+        resource = handle.label,
+        primary = served,
+        "DRBD split brain detected; the replicas stay disconnected and no data is discarded"
+    );
+}
+
+/// Reports an unexpected demotion, or a change in eligibility for promotion.
+fn report_changes(handle: &DrbdHandle, notifier: &Notifier) {
+    let mut cached = lock(&handle.cached);
+    if cached.expect_primary && cached.resource.as_ref().is_none_or(|r| r.role != Role::Primary) {
+        cached.expect_primary = false;
+        let status = "demoted to secondary outside Baton".to_owned();
+        notifier.report(handle.common.event(HealthEvent::Died { status, release: false }));
+    }
+    let cause = promotion_blocker(&handle.side, cached.resource.as_ref(), cached.split).map(|unfit| unfit.cause);
+    if cached.reported_blocker != cause {
+        notifier.report(handle.common.event(cause.clone().map_or(HealthEvent::Recovered, HealthEvent::Degraded)));
+        cached.reported_blocker = cause;
     }
 }

@@ -297,7 +297,7 @@ impl Resource for Filesystem {
     }
 
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.unmount())
+        Work::pending(stop::run(self))
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {

@@ -27,140 +27,138 @@ const BUSY_GRACE: Duration = Duration::from_secs(2);
 /// The interval between forced unmounts of a network filesystem.
 const FORCE_INTERVAL: Duration = Duration::from_millis(500);
 
-impl Filesystem {
-    pub(super) async fn unmount(&mut self) -> Result<(), ResourceError> {
-        let stop = Operation::Stop;
-        let timeout = self.common.timeouts.stop;
-        let (begin, until) = (Instant::now(), deadline(timeout));
-        let busy_grace = BUSY_GRACE.min(timeout / 4);
-        let mut signaled = BTreeSet::new();
-        let mut busy_error = None;
-        // A cancelled start may have left a killed fsck or mount helper, which must exit first.
-        let cleared =
-            timeout_at(until, self.tools.kill_leftover()).await.unwrap_or(Err(std::io::ErrorKind::TimedOut.into()));
-        cleared.map_err(|e| {
-            let failure =
-                Failure::kernel(&self.spec.device, "an earlier fsck or mount helper did not exit", &e, "check dmesg");
-            self.failed(stop, failure)
-        })?;
-        // The helper may have mounted the filesystem before it was killed.
-        self.record_source(stop, until).await?;
-        loop {
-            let waited = begin.elapsed();
-            let (spec, known, was_mounted) = (self.spec.clone(), self.known_target(), self.was_mounted);
-            // A dead server blocks umount(2) and earlier accesses to the mount point. Force the
-            // unmount after half of the timeout, which gives processes time to exit.
-            let half = begin + timeout / 2;
-            let force = spec.is_network() && Instant::now() >= half;
-            let attempt_deadline = if spec.is_network() && !force { half.min(until) } else { until };
-            let trial = self
-                .calls
-                .run("umount(2)", attempt_deadline, move || try_unmount(&spec, known.as_ref(), was_mounted, force));
-            let tried = tokio::select! {
-                tried = trial => tried,
-                never = self.force_unmount_repeatedly(), if force => match never {},
-            };
-            let tried = match tried {
-                Ok(tried) => tried,
-                Err(_) if attempt_deadline < until => continue,
-                // The last attempt had little time left, so the previous error is more informative
-                // than its timeout.
-                Err(hung) => return Err(busy_error.unwrap_or_else(|| self.hung_error(stop, &hung))),
-            };
-            let report = match tried {
-                Ok(UnmountOutcome::Unmounted) => {
-                    // A forced unmount may have removed the mount and still be flushing data.
-                    self.forced_calls
-                        .run("umount(2)", until, || ())
-                        .await
-                        .map_err(|hung| self.hung_error(stop, &hung))?;
-                    if self.was_mounted {
-                        info!(resource = self.label, mount = %self.spec.mount.display(), "filesystem unmounted");
-                    }
-                    self.forget();
-                    return Ok(());
+pub(super) async fn run(filesystem: &mut Filesystem) -> Result<(), ResourceError> {
+    let stop = Operation::Stop;
+    let timeout = filesystem.common.timeouts.stop;
+    let (begin, until) = (Instant::now(), deadline(timeout));
+    let busy_grace = BUSY_GRACE.min(timeout / 4);
+    let mut signaled = BTreeSet::new();
+    let mut busy_error = None;
+    // A cancelled start may have left a killed fsck or mount helper, which must exit first.
+    let cleared =
+        timeout_at(until, filesystem.tools.kill_leftover()).await.unwrap_or(Err(std::io::ErrorKind::TimedOut.into()));
+    cleared.map_err(|e| {
+        let failure =
+            Failure::kernel(&filesystem.spec.device, "an earlier fsck or mount helper did not exit", &e, "check dmesg");
+        filesystem.failed(stop, failure)
+    })?;
+    // The helper may have mounted the filesystem before it was killed.
+    filesystem.record_source(stop, until).await?;
+    loop {
+        let waited = begin.elapsed();
+        let (spec, known, was_mounted) = (filesystem.spec.clone(), filesystem.known_target(), filesystem.was_mounted);
+        // A dead server blocks umount(2) and earlier accesses to the mount point. Force the
+        // unmount after half of the timeout, which gives processes time to exit.
+        let half = begin + timeout / 2;
+        let force = spec.is_network() && Instant::now() >= half;
+        let attempt_deadline = if spec.is_network() && !force { half.min(until) } else { until };
+        let trial = filesystem
+            .calls
+            .run("umount(2)", attempt_deadline, move || try_unmount(&spec, known.as_ref(), was_mounted, force));
+        let tried = tokio::select! {
+            tried = trial => tried,
+            never = force_unmount_repeatedly(filesystem), if force => match never {},
+        };
+        let tried = match tried {
+            Ok(tried) => tried,
+            Err(_) if attempt_deadline < until => continue,
+            // The last attempt had little time left, so the previous error is more informative
+            // than its timeout.
+            Err(hung) => return Err(busy_error.unwrap_or_else(|| filesystem.hung_error(stop, &hung))),
+        };
+        let report = match tried {
+            Ok(UnmountOutcome::Unmounted) => {
+                // A forced unmount may have removed the mount and still be flushing data.
+                filesystem
+                    .forced_calls
+                    .run("umount(2)", until, || ())
+                    .await
+                    .map_err(|hung| filesystem.hung_error(stop, &hung))?;
+                if filesystem.was_mounted {
+                    info!(resource = filesystem.label, mount = %filesystem.spec.mount.display(), "filesystem unmounted");
                 }
-                Ok(UnmountOutcome::InUse(report)) => report,
-                Ok(UnmountOutcome::Foreign(cause)) => {
-                    let remedy = "Baton did not mount it, so unmount it manually";
-                    return Err(self.failed(stop, Failure::new(&self.spec.device, cause, remedy)));
-                }
-                Ok(UnmountOutcome::OtherDevice(cause)) => {
-                    let remedy =
-                        "this may be the group's mount from before `device` was changed, so unmount it manually";
-                    return Err(self.failed(stop, Failure::new(&self.spec.device, cause, remedy)));
-                }
-                Ok(UnmountOutcome::Refused { what, errno }) => {
-                    let failure = Failure::new(&self.spec.device, what, "check dmesg");
-                    return Err(self.failed(stop, Failure { errno: Some(errno), ..failure }));
-                }
-                Err(e) => {
-                    let failure = Failure::kernel(&self.spec.device, "cannot unmount", &e, "check dmesg");
-                    return Err(self.failed(stop, failure));
-                }
-            };
-            let refusal = self.failed(stop, in_use(&self.spec.mount.display().to_string(), &report));
-            let out_of_time = Instant::now() + RETRY_INTERVAL >= until;
-            if out_of_time || (self.spec.busy == Busy::Fail && waited >= busy_grace) {
-                return Err(refusal);
+                filesystem.forget();
+                return Ok(());
             }
-            busy_error = Some(refusal);
-            if self.spec.busy == Busy::Kill && waited >= BUSY_GRACE.min(timeout / 20) {
-                let signal = if waited >= timeout / 2 { Signal::KILL } else { Signal::TERM };
-                self.signal_holders(report, signal, &mut signaled).await?;
+            Ok(UnmountOutcome::InUse(report)) => report,
+            Ok(UnmountOutcome::Foreign(cause)) => {
+                let remedy = "Baton did not mount it, so unmount it manually";
+                return Err(filesystem.failed(stop, Failure::new(&filesystem.spec.device, cause, remedy)));
             }
-            sleep(RETRY_INTERVAL).await;
-        }
-    }
-
-    /// Repeatedly aborts the requests that are waiting for the server (`MNT_FORCE`), so that
-    /// blocked processes and the agent's own calls fail.
-    async fn force_unmount_repeatedly(&self) -> Infallible {
-        loop {
-            let dir = self.spec.mount.clone();
-            let force = move || unmount(&dir, UnmountFlags::FORCE | UnmountFlags::NOFOLLOW);
-            // The next attempt detects whether this unmounted the filesystem.
-            drop(self.forced_calls.run("the forced unmount", Instant::now() + FORCE_INTERVAL, force).await);
-            sleep(FORCE_INTERVAL).await;
-        }
-    }
-
-    /// Sends a signal to each holder that has not received it yet.
-    async fn signal_holders(
-        &self,
-        report: BusyReport,
-        signal: Signal,
-        signaled: &mut BTreeSet<(u32, i32)>,
-    ) -> Result<(), ResourceError> {
-        let number = signal.as_raw();
-        let fresh: Vec<Holder> =
-            report.holders.into_iter().filter(|h| may_signal(h.pid) && !signaled.contains(&(h.pid, number))).collect();
-        if fresh.is_empty() {
-            return Ok(());
-        }
-        signaled.extend(fresh.iter().map(|h| (h.pid, number)));
-        warn!(
-            resource = self.label,
-            mount = %self.spec.mount.display(),
-            processes = describe_holders(&fresh, &[]),
-            signal = if signal == Signal::KILL { "SIGKILL" } else { "SIGTERM" },
-            "filesystem busy; terminating the processes that use it"
-        );
-        let scope = report.scope;
-        let send = move || {
-            for holder in fresh {
-                // Check again after opening the pidfd, in case the PID was reused. A process that
-                // has exited needs no signal.
-                if let Ok(process) = Process::open(holder.pid)
-                    && !uses_of(holder.pid, &scope).is_empty()
-                {
-                    drop(process.signal(signal));
-                }
+            Ok(UnmountOutcome::OtherDevice(cause)) => {
+                let remedy = "this may be the group's mount from before `device` was changed, so unmount it manually";
+                return Err(filesystem.failed(stop, Failure::new(&filesystem.spec.device, cause, remedy)));
+            }
+            Ok(UnmountOutcome::Refused { what, errno }) => {
+                let failure = Failure::new(&filesystem.spec.device, what, "check dmesg");
+                return Err(filesystem.failed(stop, Failure { errno: Some(errno), ..failure }));
+            }
+            Err(e) => {
+                let failure = Failure::kernel(&filesystem.spec.device, "cannot unmount", &e, "check dmesg");
+                return Err(filesystem.failed(stop, failure));
             }
         };
-        let until = deadline(self.common.timeouts.stop);
-        self.call(Operation::Stop, "the search for processes using the filesystem", until, send).await
+        let refusal = filesystem.failed(stop, in_use(&filesystem.spec.mount.display().to_string(), &report));
+        let out_of_time = Instant::now() + RETRY_INTERVAL >= until;
+        if out_of_time || (filesystem.spec.busy == Busy::Fail && waited >= busy_grace) {
+            return Err(refusal);
+        }
+        busy_error = Some(refusal);
+        if filesystem.spec.busy == Busy::Kill && waited >= BUSY_GRACE.min(timeout / 20) {
+            let signal = if waited >= timeout / 2 { Signal::KILL } else { Signal::TERM };
+            signal_holders(filesystem, report, signal, &mut signaled).await?;
+        }
+        sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// Repeatedly aborts the requests that are waiting for the server (`MNT_FORCE`), so that
+/// blocked processes and the agent's own calls fail.
+async fn force_unmount_repeatedly(filesystem: &Filesystem) -> Infallible {
+    loop {
+        let dir = filesystem.spec.mount.clone();
+        let force = move || unmount(&dir, UnmountFlags::FORCE | UnmountFlags::NOFOLLOW);
+        // The next attempt detects whether this unmounted the filesystem.
+        drop(filesystem.forced_calls.run("the forced unmount", Instant::now() + FORCE_INTERVAL, force).await);
+        sleep(FORCE_INTERVAL).await;
+    }
+}
+
+/// Sends a signal to each holder that has not received it yet.
+async fn signal_holders(
+    filesystem: &Filesystem,
+    report: BusyReport,
+    signal: Signal,
+    signaled: &mut BTreeSet<(u32, i32)>,
+) -> Result<(), ResourceError> {
+    let number = signal.as_raw();
+    let fresh: Vec<Holder> =
+        report.holders.into_iter().filter(|h| may_signal(h.pid) && !signaled.contains(&(h.pid, number))).collect();
+    if fresh.is_empty() {
+        return Ok(());
+    }
+    signaled.extend(fresh.iter().map(|h| (h.pid, number)));
+    warn!(
+        resource = filesystem.label,
+        mount = %filesystem.spec.mount.display(),
+        processes = describe_holders(&fresh, &[]),
+        signal = if signal == Signal::KILL { "SIGKILL" } else { "SIGTERM" },
+        "filesystem busy; terminating the processes that use it"
+    );
+    let scope = report.scope;
+    let send = move || {
+        for holder in fresh {
+            // Check again after opening the pidfd, in case the PID was reused. A process that
+            // has exited needs no signal.
+            if let Ok(process) = Process::open(holder.pid)
+                && !uses_of(holder.pid, &scope).is_empty()
+            {
+                drop(process.signal(signal));
+            }
+        }
+    };
+    let until = deadline(filesystem.common.timeouts.stop);
+    filesystem.call(Operation::Stop, "the search for processes using the filesystem", until, send).await
 }
 
 /// Excludes process 1 and the agent itself.

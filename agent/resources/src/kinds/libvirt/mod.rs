@@ -161,7 +161,7 @@ impl Libvirt {
     /// because the process may have changed.
     fn watch(&mut self, restart: bool) {
         if restart || self.watch.as_ref().is_none_or(JoinHandle::is_finished) {
-            let watch = tokio::spawn(Arc::clone(&self.domain).watch(self.notifier.clone()));
+            let watch = tokio::spawn(watch::watch(Arc::clone(&self.domain), self.notifier.clone()));
             if let Some(before) = self.watch.replace(watch) {
                 before.abort();
             }
@@ -181,7 +181,7 @@ impl Libvirt {
             // Resume a guest that an aborted migration left paused. libvirt refuses this while a
             // migration is still in progress.
             Ok(State::Paused(state)) if (self.may_be_paused || state.contains("migrating")) && !running.untracked => {
-                self.run_virsh(&running.guest, "resume", QUERY_TIMEOUT).await;
+                shutdown::run_virsh(self, &running.guest, "resume", QUERY_TIMEOUT).await;
                 Some("the guest was left paused by an aborted migration".to_owned())
             }
             Ok(State::Running) => {
@@ -209,10 +209,10 @@ impl Libvirt {
         let name = domain.spec.guest.domain.clone();
         (self.migrated, self.may_be_paused) = (false, false);
         let migrated_away = domain.migrated_away_in(epoch).map_err(|e| self.state_file_error(operation, &e))?;
-        let aborted_migration = self.abort_migration_job(operation).await?;
+        let aborted_migration = migration::abort_migration_job(self, operation).await?;
         match self.find(operation).await? {
             GuestPresence::RunningGuest(running) => {
-                if self.can_adopt(&running, arrived, aborted_migration).await {
+                if migration::can_adopt(self, &running, arrived, aborted_migration).await {
                     let adopted = domain.adopt(&running).and_then(|()| domain.record_returned(&running));
                     adopted.map_err(|e| self.state_file_error(operation, &e))?;
                     info!(resource = self.label, pid = running.qemu.pid(), migrated = arrived, "adopted running guest");
@@ -223,7 +223,7 @@ impl Libvirt {
                     resource = self.label,
                     "destroying a paused incoming guest because it may have resumed on the source node"
                 );
-                self.stop_guest(operation).await?;
+                shutdown::stop_guest(self, operation).await?;
             }
             // The guest's memory is lost, as in a power failure.
             GuestPresence::Absent if arrived => {
@@ -231,11 +231,11 @@ impl Libvirt {
             }
             GuestPresence::Previous(running) => {
                 warn!(resource = self.label, reason = describe_previous(&running), "stopping the previous guest first");
-                self.stop_guest(operation).await?;
+                shutdown::stop_guest(self, operation).await?;
             }
             GuestPresence::Starting(_) => {
                 warn!(resource = self.label, "cleaning up an aborted start before starting the guest");
-                self.stop_guest(operation).await?;
+                shutdown::stop_guest(self, operation).await?;
             }
             GuestPresence::Absent => {}
         }
@@ -265,7 +265,7 @@ impl Libvirt {
         self.standby.disable_autostart();
         // A guest that has just exited blocks the start until libvirt has cleaned up.
         let deadline = Instant::now() + percent_of(domain.common.timeouts.start, INNER_TIMEOUT_PERCENT);
-        while let Ok(Some(state)) = self.lingering_state(deadline, false).await {
+        while let Ok(Some(state)) = shutdown::lingering_state(self, deadline, false).await {
             if Instant::now() > deadline {
                 let remedy = "check the libvirtd log, and run `virsh destroy`";
                 return Err(domain.failed(
@@ -330,7 +330,7 @@ impl Resource for Libvirt {
     }
 
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.stop_guest(Operation::Stop))
+        Work::pending(shutdown::stop_guest(self, Operation::Stop))
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
@@ -374,10 +374,10 @@ impl Standby for Libvirt {
 
 impl Migratable for Libvirt {
     fn migrate(&mut self, to: VoterId) -> Work<'_, ()> {
-        Work::pending(self.migrate_to(to))
+        Work::pending(migration::migrate_to(self, to))
     }
 
     fn abort_migration(&mut self) -> Work<'_, Health> {
-        Work::pending(self.resume_after_abort())
+        Work::pending(migration::resume_after_abort(self))
     }
 }

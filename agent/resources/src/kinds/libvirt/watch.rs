@@ -20,61 +20,59 @@ use crate::{HealthEvent, Notifier};
 /// The maximum delay between queries while libvirt does not respond.
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
-impl Domain {
-    /// Reports pauses and resumes of the guest, until it fails or exits unexpectedly.
-    pub(super) async fn watch(self: Arc<Self>, notifier: Notifier) {
-        let Some(running) = self.known() else { return };
-        let died = |status: String| {
-            notifier.report(self.common.event(HealthEvent::Died { status: status.clone(), release: false }));
-            error!(resource = self.common.name(), status, "guest failed");
+/// Reports pauses and resumes of the guest, until it fails or exits unexpectedly.
+pub(super) async fn watch(watched: Arc<Domain>, notifier: Notifier) {
+    let Some(running) = watched.known() else { return };
+    let died = |status: String| {
+        notifier.report(watched.common.event(HealthEvent::Died { status: status.clone(), release: false }));
+        error!(resource = watched.common.name(), status, "guest failed");
+    };
+    let notify = events::subscribe(&running.guest);
+    let (mut suspended, mut pause) = (false, None);
+    loop {
+        let query = async {
+            wait_for_event(&notify, pause).await;
+            query_state(&running.guest, QUERY_TIMEOUT).await
         };
-        let notify = events::subscribe(&running.guest);
-        let (mut suspended, mut pause) = (false, None);
-        loop {
-            let query = async {
-                wait_for_event(&notify, pause).await;
-                query_state(&running.guest, QUERY_TIMEOUT).await
-            };
-            tokio::select! {
-                ended = running.qemu.exited() => match ended {
-                    Ok(()) => break,
-                    // The periodic monitor still detects an exit.
-                    Err(error) => return error!(resource = self.common.name(), %error, "cannot watch the guest"),
-                },
-                state = query => {
-                    pause = state.is_err().then(|| next_backoff(pause));
-                    match state {
-                        Ok(State::Failed(state)) => return died(describe_state(&state)),
-                        Ok(State::Paused(state)) if !suspended => {
-                            suspended = true;
-                            let cause = format!("{}; run `virsh resume {}`", describe_state(&state), running.guest.domain);
-                            notifier.report(self.common.event(HealthEvent::Degraded(cause)));
-                        }
-                        Ok(State::Running) if std::mem::take(&mut suspended) => {
-                            notifier.report(self.common.event(HealthEvent::Recovered));
-                        }
-                        _ => {}
+        tokio::select! {
+            ended = running.qemu.exited() => match ended {
+                Ok(()) => break,
+                // The periodic monitor still detects an exit.
+                Err(error) => return error!(resource = watched.common.name(), %error, "cannot watch the guest"),
+            },
+            state = query => {
+                pause = state.is_err().then(|| next_backoff(pause));
+                match state {
+                    Ok(State::Failed(state)) => return died(describe_state(&state)),
+                    Ok(State::Paused(state)) if !suspended => {
+                        suspended = true;
+                        let cause = format!("{}; run `virsh resume {}`", describe_state(&state), running.guest.domain);
+                        notifier.report(watched.common.event(HealthEvent::Degraded(cause)));
                     }
+                    Ok(State::Running) if std::mem::take(&mut suspended) => {
+                        notifier.report(watched.common.event(HealthEvent::Recovered));
+                    }
+                    _ => {}
                 }
             }
         }
-        let status = match reason(&running.guest).await.as_deref() {
-            Some(MIGRATED) => {
-                if let Err(error) = self.record_migrated_away() {
-                    warn!(
-                        resource = self.common.name(),
-                        %error,
-                        "cannot record that the guest migrated away; it may be started here after an agent restart"
-                    );
-                }
-                "the guest was migrated outside Baton to another machine".to_owned()
-            }
-            Some("shutdown") => "the guest shut itself down".to_owned(),
-            Some(reason) => format!("the QEMU process exited (libvirt reason: {reason})"),
-            None => "the QEMU process exited".to_owned(),
-        };
-        died(status);
     }
+    let status = match reason(&running.guest).await.as_deref() {
+        Some(MIGRATED) => {
+            if let Err(error) = watched.record_migrated_away() {
+                warn!(
+                    resource = watched.common.name(),
+                    %error,
+                    "cannot record that the guest migrated away; it may be started here after an agent restart"
+                );
+            }
+            "the guest was migrated outside Baton to another machine".to_owned()
+        }
+        Some("shutdown") => "the guest shut itself down".to_owned(),
+        Some(reason) => format!("the QEMU process exited (libvirt reason: {reason})"),
+        None => "the QEMU process exited".to_owned(),
+    };
+    died(status);
 }
 
 /// Waits for an event. After a failed query, waits no longer than the backoff.

@@ -84,7 +84,7 @@ impl Lxc {
     /// Starts reporting an exit of the container as a failure.
     fn watch(&mut self) {
         if self.watch.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.watch = Some(tokio::spawn(Arc::clone(&self.container).watch(self.notifier.clone())));
+            self.watch = Some(tokio::spawn(watch(Arc::clone(&self.container), self.notifier.clone())));
         }
     }
 
@@ -253,50 +253,48 @@ impl Lxc {
     }
 }
 
-impl Container {
-    /// Reports an unexpected exit of the container. A reboot is not reported.
-    async fn watch(self: Arc<Self>, notifier: Notifier) {
-        while let Some(running) = self.known() {
-            if let Err(error) = running.init.exited().await {
-                // The periodic monitor still detects an exit.
-                error!(resource = self.common.name(), %error, "cannot watch the container");
-                return;
-            }
-            let status = match running.init.zombie_status() {
-                // The kernel terminates init with SIGHUP when a container requests a reboot
-                // (reboot(2)).
-                Some(ended) if ended != ExitReason::Signal(libc::SIGHUP) => format!("init process {ended}"),
-                _ => match Arc::clone(&self).wait_for_reboot(&running).await {
-                    Some(next) => {
-                        info!(resource = self.common.name(), pid = next.init.pid(), "container rebooted");
-                        continue;
-                    }
-                    None => "the container shut down".to_owned(),
-                },
-            };
-            notifier.report(self.common.event(HealthEvent::Died { status: status.clone(), release: false }));
-            error!(resource = self.common.name(), status, "container exited unexpectedly");
+/// Reports an unexpected exit of the container. A reboot is not reported.
+async fn watch(watched: Arc<Container>, notifier: Notifier) {
+    while let Some(running) = watched.known() {
+        if let Err(error) = running.init.exited().await {
+            // The periodic monitor still detects an exit.
+            error!(resource = watched.common.name(), %error, "cannot watch the container");
             return;
         }
+        let status = match running.init.zombie_status() {
+            // The kernel terminates init with SIGHUP when a container requests a reboot
+            // (reboot(2)).
+            Some(ended) if ended != ExitReason::Signal(libc::SIGHUP) => format!("init process {ended}"),
+            _ => match wait_for_reboot(Arc::clone(&watched), &running).await {
+                Some(next) => {
+                    info!(resource = watched.common.name(), pid = next.init.pid(), "container rebooted");
+                    continue;
+                }
+                None => "the container shut down".to_owned(),
+            },
+        };
+        notifier.report(watched.common.event(HealthEvent::Died { status: status.clone(), release: false }));
+        error!(resource = watched.common.name(), status, "container exited unexpectedly");
+        return;
     }
+}
 
-    /// Waits until the LXC monitor has started a new init process, or has exited too.
-    async fn wait_for_reboot(self: Arc<Self>, running: &RunningContainer) -> Option<Arc<RunningContainer>> {
-        let deadline = Instant::now() + self.common.timeouts.start;
-        let monitor = running.monitor.as_ref()?;
-        while Instant::now() < deadline {
-            let ended = monitor.has_exited();
-            let this = Arc::clone(&self);
-            if let Ok(Ok(ContainerPresence::RunningContainer(next))) = blocking(move || this.find()).await {
-                return Some(next);
-            }
-            if ended {
-                return None;
-            }
-            drop(timeout(POLL_INTERVAL, monitor.exited()).await);
+/// Waits until the LXC monitor has started a new init process, or has exited too.
+async fn wait_for_reboot(watched: Arc<Container>, running: &RunningContainer) -> Option<Arc<RunningContainer>> {
+    let deadline = Instant::now() + watched.common.timeouts.start;
+    let monitor = running.monitor.as_ref()?;
+    while Instant::now() < deadline {
+        let ended = monitor.has_exited();
+        let this = Arc::clone(&watched);
+        if let Ok(Ok(ContainerPresence::RunningContainer(next))) = blocking(move || this.find()).await {
+            return Some(next);
         }
-        None
+        if ended {
+            return None;
+        }
+        drop(timeout(POLL_INTERVAL, monitor.exited()).await);
     }
+    None
 }
 
 async fn is_installed() -> bool {

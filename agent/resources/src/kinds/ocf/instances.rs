@@ -44,194 +44,188 @@ pub fn promoted_in(value: &str, epoch: Epoch) -> bool {
     epoch != 0 && value.parse() == Ok(epoch)
 }
 
-impl Ocf {
-    /// Returns whether the instances are notified of each other.
-    pub(super) fn notifies(&self) -> bool {
-        self.spec.replicas
-            && self.attributes.is_some()
-            && self.meta.as_ref().is_some_and(|meta| meta.action("notify", true).is_some())
-    }
+/// Returns whether the instances are notified of each other.
+pub(super) fn notifies(ocf: &Ocf) -> bool {
+    ocf.spec.replicas
+        && ocf.attributes.is_some()
+        && ocf.meta.as_ref().is_some_and(|meta| meta.action("notify", true).is_some())
+}
 
-    /// Refreshes the view of the nodes and their instances.
-    pub(super) async fn refresh_peers(&mut self) {
-        if self.notifies()
-            && let Some(memory) = &self.attributes
-            && let Ok(Some(peers)) = timeout(VIEW_TIMEOUT, memory.view()).await
-        {
-            self.peers = peers;
-        }
+/// Refreshes the view of the nodes and their instances.
+pub(super) async fn refresh_peers(ocf: &mut Ocf) {
+    if notifies(ocf)
+        && let Some(memory) = &ocf.attributes
+        && let Ok(Some(peers)) = timeout(VIEW_TIMEOUT, memory.view()).await
+    {
+        ocf.peers = peers;
     }
+}
 
-    /// Publishes this node's boot ID before the instance starts, which clears the transient
-    /// attributes of earlier boots.
-    pub(super) async fn join(&mut self, operation: Operation) -> Result<(), ResourceError> {
-        self.refresh_peers().await;
-        let Some(memory) = self.attributes.as_ref().filter(|_| self.notifies() && !self.joined) else { return Ok(()) };
-        let boot = process::boot().unwrap_or_default();
-        let stored = match self.peers.nodes.get(&self.peers.here) {
-            Some(me) => memory.write(Attribute::Booted { node: me.id, boot }).await,
-            None => Err("the other members are not known yet".to_owned()),
-        };
-        if let Err(reason) = stored {
-            let cause = format!("cannot record the start in the cluster state ({reason})");
-            return Err(self.failed(operation, cause, "check `baton status`; Baton will retry"));
-        }
-        self.joined = true;
-        self.refresh_peers().await;
-        Ok(())
+/// Publishes this node's boot ID before the instance starts, which clears the transient
+/// attributes of earlier boots.
+pub(super) async fn join(ocf: &mut Ocf, operation: Operation) -> Result<(), ResourceError> {
+    refresh_peers(ocf).await;
+    let Some(memory) = ocf.attributes.as_ref().filter(|_| notifies(ocf) && !ocf.joined) else { return Ok(()) };
+    let boot = process::boot().unwrap_or_default();
+    let stored = match ocf.peers.nodes.get(&ocf.peers.here) {
+        Some(me) => memory.write(Attribute::Booted { node: me.id, boot }).await,
+        None => Err("the other members are not known yet".to_owned()),
+    };
+    if let Err(reason) = stored {
+        let cause = format!("cannot record the start in the cluster state ({reason})");
+        return Err(ocf.failed(operation, cause, "check `baton status`; Baton will retry"));
     }
+    ocf.joined = true;
+    refresh_peers(ocf).await;
+    Ok(())
+}
 
-    /// Publishes the role of this node's instance: the epoch in which it was promoted, 0 if it is
-    /// unpromoted, or `None` if it is stopped.
-    pub(super) async fn publish_role(&mut self, role: Option<Epoch>) {
-        let name = format!("{ROLE}{}", self.common.file_stem());
-        let value = role.map(|epoch| epoch.to_string());
-        let me = self.peers.nodes.get(&self.peers.here).filter(|_| self.notifies());
-        let (Some(me), Some(memory)) = (me, &self.attributes) else { return };
-        if me.transient.get(&name) == value.as_ref() {
-            return;
+/// Publishes the role of this node's instance: the epoch in which it was promoted, 0 if it is
+/// unpromoted, or `None` if it is stopped.
+pub(super) async fn publish_role(ocf: &mut Ocf, role: Option<Epoch>) {
+    let name = format!("{ROLE}{}", ocf.common.file_stem());
+    let value = role.map(|epoch| epoch.to_string());
+    let me = ocf.peers.nodes.get(&ocf.peers.here).filter(|_| notifies(ocf));
+    let (Some(me), Some(memory)) = (me, &ocf.attributes) else { return };
+    if me.transient.get(&name) == value.as_ref() {
+        return;
+    }
+    let what = Attribute::Set { node: Some(me.id), name, value, reboot: true };
+    match timeout(DELAY_MAX, memory.write(what)).await {
+        Ok(Ok(())) => refresh_peers(ocf).await,
+        Ok(Err(reason)) => {
+            warn!(resource = ocf.label, reason, "role change not yet published to the other nodes")
         }
-        let what = Attribute::Set { node: Some(me.id), name, value, reboot: true };
-        match timeout(DELAY_MAX, memory.write(what)).await {
-            Ok(Ok(())) => self.refresh_peers().await,
-            Ok(Err(reason)) => {
-                warn!(resource = self.label, reason, "role change not yet published to the other nodes")
-            }
-            Err(_late) => warn!(
-                resource = self.label,
-                reason = "Raft log is slow",
-                "role change not yet published to the other nodes"
-            ),
+        Err(_late) => {
+            warn!(resource = ocf.label, reason = "Raft log is slow", "role change not yet published to the other nodes")
         }
     }
+}
 
-    /// Notifies the local instance of all role changes since the last notification, including its
-    /// own.
-    pub(super) async fn notify_changes(&mut self, operation: Operation, until: Instant) {
-        if !self.notifies() {
-            return;
-        }
-        let now = self.peers.running(&self.common.file_stem());
-        for (action, node) in changes(&self.notified_roles, &now) {
-            // The instance got the "pre" notification for its own change before that change.
-            let phases: &[&'static str] = if node == self.common.node { &["post"] } else { &["pre", "post"] };
-            for when in phases {
-                self.notify(operation, Notification { when, action, node: &node }, until).await;
-            }
-        }
-        self.notified_roles = now;
+/// Notifies the local instance of all role changes since the last notification, including its
+/// own.
+pub(super) async fn notify_changes(ocf: &mut Ocf, operation: Operation, until: Instant) {
+    if !notifies(ocf) {
+        return;
     }
+    let now = ocf.peers.running(&ocf.common.file_stem());
+    for (action, node) in changes(&ocf.notified_roles, &now) {
+        // The instance got the "pre" notification for its own change before that change.
+        let phases: &[&'static str] = if node == ocf.common.node { &["post"] } else { &["pre", "post"] };
+        for when in phases {
+            notify(ocf, operation, Notification { when, action, node: &node }, until).await;
+        }
+    }
+    ocf.notified_roles = now;
+}
 
-    /// Notifies the local instance that its own role is about to change.
-    pub(super) async fn notify_before(&self, operation: Operation, action: &'static str) {
-        if self.notifies() {
-            let notification = Notification { when: "pre", action, node: &self.common.node };
-            self.notify(operation, notification, Instant::now() + DELAY_MAX).await;
-        }
+/// Notifies the local instance that its own role is about to change.
+pub(super) async fn notify_before(ocf: &Ocf, operation: Operation, action: &'static str) {
+    if notifies(ocf) {
+        let notification = Notification { when: "pre", action, node: &ocf.common.node };
+        notify(ocf, operation, notification, Instant::now() + DELAY_MAX).await;
     }
+}
 
-    /// Runs the `notify` action. As in Pacemaker, a failure is only logged.
-    async fn notify(&self, operation: Operation, notification: Notification<'_>, until: Instant) {
-        let error = match self.run_action_with(operation, "notify", Duration::ZERO, until, Some(notification)).await {
-            Ok((Code::Success, _)) => return,
-            Ok((code, outcome)) => self.action_error(operation, "notify", code, &outcome),
-            Err(error) => error,
-        };
-        warn!(
-            resource = self.label,
-            when = %notification.when,
-            action = %notification.action,
-            node = %notification.node,
-            %error,
-            "OCF notify action failed"
-        );
-    }
+/// Runs the `notify` action. As in Pacemaker, a failure is only logged.
+async fn notify(ocf: &Ocf, operation: Operation, notification: Notification<'_>, until: Instant) {
+    let error = match ocf.run_action_with(operation, "notify", Duration::ZERO, until, Some(notification)).await {
+        Ok((Code::Success, _)) => return,
+        Ok((code, outcome)) => ocf.action_error(operation, "notify", code, &outcome),
+        Err(error) => error,
+    };
+    warn!(
+        resource = ocf.label,
+        when = %notification.when,
+        action = %notification.action,
+        node = %notification.node,
+        %error,
+        "OCF notify action failed"
+    );
+}
 
-    /// Waits until the agent gives this node a positive promotion score, which most agents set
-    /// during `monitor`. Fails if only another node has one.
-    pub(super) async fn wait_for_promotion_score(&mut self, until: Instant) -> Result<(), ResourceError> {
-        let instance = self.common.file_stem();
-        loop {
-            self.refresh_peers().await;
-            if !self.notifies() || self.has_positive_score(&self.common.node) {
-                return Ok(());
-            }
-            let other = self.peers.nodes.iter().find(|(name, peer)| peer.online && self.has_positive_score(name));
-            if other.is_some() || Instant::now() + SCORE_POLL_INTERVAL >= until {
-                let cause = match other {
-                    Some((name, _)) => format!("the resource agent prefers {name} for promotion"),
-                    None => "the resource agent knows of no node with complete data to promote".to_owned(),
-                };
-                let tool = tools::tools_dir(&self.common.run_dir).join("crm_master");
-                let remedy = format!("check its log; to override, run `{} -r {instance} -v 1`", tool.display());
-                return Err(self.failed(Operation::Promote, cause, remedy));
-            }
-            let interval = self.common.monitor_interval.unwrap_or(SCORE_POLL_INTERVAL);
-            self.run_action(Operation::Promote, "monitor", interval, until).await?;
-            sleep(SCORE_POLL_INTERVAL).await;
+/// Waits until the agent gives this node a positive promotion score, which most agents set
+/// during `monitor`. Fails if only another node has one.
+pub(super) async fn wait_for_promotion_score(ocf: &mut Ocf, until: Instant) -> Result<(), ResourceError> {
+    let instance = ocf.common.file_stem();
+    loop {
+        refresh_peers(ocf).await;
+        if !notifies(ocf) || has_positive_score(ocf, &ocf.common.node) {
+            return Ok(());
         }
+        let other = ocf.peers.nodes.iter().find(|(name, peer)| peer.online && has_positive_score(ocf, name));
+        if other.is_some() || Instant::now() + SCORE_POLL_INTERVAL >= until {
+            let cause = match other {
+                Some((name, _)) => format!("the resource agent prefers {name} for promotion"),
+                None => "the resource agent knows of no node with complete data to promote".to_owned(),
+            };
+            let tool = tools::tools_dir(&ocf.common.run_dir).join("crm_master");
+            let remedy = format!("check its log; to override, run `{} -r {instance} -v 1`", tool.display());
+            return Err(ocf.failed(Operation::Promote, cause, remedy));
+        }
+        let interval = ocf.common.monitor_interval.unwrap_or(SCORE_POLL_INTERVAL);
+        ocf.run_action(Operation::Promote, "monitor", interval, until).await?;
+        sleep(SCORE_POLL_INTERVAL).await;
     }
+}
 
-    /// Returns whether the agent's promotion score for a node is above 0.
-    pub(super) fn has_positive_score(&self, node: &str) -> bool {
-        self.peers.score(&self.common.file_stem(), node).is_some_and(|score| score > 0)
-    }
+/// Returns whether the agent's promotion score for a node is above 0.
+pub(super) fn has_positive_score(ocf: &Ocf, node: &str) -> bool {
+    ocf.peers.score(&ocf.common.file_stem(), node).is_some_and(|score| score > 0)
+}
 
-    /// Returns the reason if the agent does not allow promotion on this node.
-    pub(super) fn promotion_blocker(&self) -> Option<String> {
-        let node = &self.common.node;
-        (self.notifies() && !self.has_positive_score(node)).then(|| {
-            match self.peers.score(&self.common.file_stem(), node) {
-                Some(score) => {
-                    format!("the resource agent does not allow promotion on this node (promotion score {score})")
-                }
-                None => "the resource agent has not set a promotion score yet".to_owned(),
-            }
-        })
-    }
+/// Returns the reason if the agent does not allow promotion on this node.
+pub(super) fn promotion_blocker(ocf: &Ocf) -> Option<String> {
+    let node = &ocf.common.node;
+    (notifies(ocf) && !has_positive_score(ocf, node)).then(|| match ocf.peers.score(&ocf.common.file_stem(), node) {
+        Some(score) => {
+            format!("the resource agent does not allow promotion on this node (promotion score {score})")
+        }
+        None => "the resource agent has not set a promotion score yet".to_owned(),
+    })
+}
 
-    /// Returns the `notify` variables of an action, under Pacemaker's old and new names. An empty
-    /// list is a single space.
-    pub(super) fn notify_variables(
-        &self,
-        action: &str,
-        notification: Option<Notification<'_>>,
-    ) -> Vec<(String, String)> {
-        let instance = self.common.file_stem();
-        // A notification describes a change relative to the previously notified state.
-        let running = if notification.is_some() { self.notified_roles.clone() } else { self.peers.running(&instance) };
-        let of = |promoted: bool| {
-            let here =
-                running.iter().filter(move |(_, is_promoted)| **is_promoted == promoted).map(|(node, _)| node.as_str());
-            here.collect::<Vec<_>>()
-        };
-        let (promoted, passive) = (of(true), of(false));
-        let (subject, node) = notification.map_or((action, self.common.node.as_str()), |n| (n.action, n.node));
-        let online = self.peers.nodes.iter().filter(|(_, peer)| peer.online).map(|(name, _)| name.as_str());
-        let mut lists = vec![
-            ("active", running.keys().map(String::as_str).collect()),
-            ("promoted", promoted.clone()),
-            ("master", promoted),
-            ("unpromoted", passive.clone()),
-            ("slave", passive),
-            ("available", online.collect()),
-        ];
-        for name in ["start", "stop", "promote", "demote"] {
-            lists.push((name, if name == subject { vec![node] } else { Vec::new() }));
-        }
-        let join_list = |items: &[&str]| if items.is_empty() { " ".to_owned() } else { items.join(" ") };
-        let mut all = Vec::new();
-        for (name, nodes) in lists {
-            let key = |what: &str| format!("OCF_RESKEY_CRM_meta_notify_{name}_{what}");
-            all.push((key("uname"), join_list(&nodes)));
-            all.push((key("resource"), join_list(&vec![instance.as_str(); nodes.len()])));
-        }
-        if let Some(notification) = notification {
-            all.push(("OCF_RESKEY_CRM_meta_notify_type".to_owned(), notification.when.to_owned()));
-            all.push(("OCF_RESKEY_CRM_meta_notify_operation".to_owned(), notification.action.to_owned()));
-        }
-        all
+/// Returns the `notify` variables of an action, under Pacemaker's old and new names. An empty
+/// list is a single space.
+pub(super) fn notify_variables(
+    ocf: &Ocf,
+    action: &str,
+    notification: Option<Notification<'_>>,
+) -> Vec<(String, String)> {
+    let instance = ocf.common.file_stem();
+    // A notification describes a change relative to the previously notified state.
+    let running = if notification.is_some() { ocf.notified_roles.clone() } else { ocf.peers.running(&instance) };
+    let of = |promoted: bool| {
+        let here =
+            running.iter().filter(move |(_, is_promoted)| **is_promoted == promoted).map(|(node, _)| node.as_str());
+        here.collect::<Vec<_>>()
+    };
+    let (promoted, passive) = (of(true), of(false));
+    let (subject, node) = notification.map_or((action, ocf.common.node.as_str()), |n| (n.action, n.node));
+    let online = ocf.peers.nodes.iter().filter(|(_, peer)| peer.online).map(|(name, _)| name.as_str());
+    let mut lists = vec![
+        ("active", running.keys().map(String::as_str).collect()),
+        ("promoted", promoted.clone()),
+        ("master", promoted),
+        ("unpromoted", passive.clone()),
+        ("slave", passive),
+        ("available", online.collect()),
+    ];
+    for name in ["start", "stop", "promote", "demote"] {
+        lists.push((name, if name == subject { vec![node] } else { Vec::new() }));
     }
+    let join_list = |items: &[&str]| if items.is_empty() { " ".to_owned() } else { items.join(" ") };
+    let mut all = Vec::new();
+    for (name, nodes) in lists {
+        let key = |what: &str| format!("OCF_RESKEY_CRM_meta_notify_{name}_{what}");
+        all.push((key("uname"), join_list(&nodes)));
+        all.push((key("resource"), join_list(&vec![instance.as_str(); nodes.len()])));
+    }
+    if let Some(notification) = notification {
+        all.push(("OCF_RESKEY_CRM_meta_notify_type".to_owned(), notification.when.to_owned()));
+        all.push(("OCF_RESKEY_CRM_meta_notify_operation".to_owned(), notification.action.to_owned()));
+    }
+    all
 }
 
 /// Returns the actions that lead from one set of instance roles to another, in the order in which

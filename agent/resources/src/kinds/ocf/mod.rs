@@ -155,11 +155,11 @@ impl Ocf {
     ) -> Result<(Code, CommandResult), ResourceError> {
         let timeout = self.common.timeouts.of(operation);
         let path = self.spec.path().display().to_string();
-        let (notify, passive) = (self.notifies(), operation == Operation::StartStandby);
+        let (notify, passive) = (instances::notifies(self), operation == Operation::StartStandby);
         let mut environment =
             variables(&self.common, &self.spec, Invocation { action, interval, timeout, notify, passive });
         if notify {
-            environment.extend(self.notify_variables(action, notification));
+            environment.extend(instances::notify_variables(self, action, notification));
         }
         let called = timeout_at(until, self.caller.call(vec![path, action.to_owned()], environment)).await;
         match called {
@@ -231,7 +231,7 @@ impl Ocf {
         drop(tokio::fs::create_dir_all(RSCTMP_DIR).await);
         self.started = true;
         if self.promoted() {
-            return self.run_in_any_role(start, until).await;
+            return roles::run_in_any_role(self, start, until).await;
         }
         self.require_success(start, "start", until).await?;
         // Verify that the resource is actually running.
@@ -310,12 +310,12 @@ impl Ocf {
         }
         let health = self.health(code, &outcome);
         self.started |= health != Health::Stopped;
-        if operation == Operation::Monitor && self.notifies() {
-            self.refresh_peers().await;
+        if operation == Operation::Monitor && instances::notifies(self) {
+            instances::refresh_peers(self).await;
             if health == Health::Running {
-                self.publish_role(Some(self.epoch)).await;
+                instances::publish_role(self, Some(self.epoch)).await;
             }
-            self.notify_changes(operation, until).await;
+            instances::notify_changes(self, operation, until).await;
         }
         // An unpromoted replica does not mean that the group is running on this node.
         let passive = operation == Operation::Probe && self.spec.replicas && !code.is_promoted();
@@ -367,10 +367,10 @@ impl Resource for Ocf {
             Ok(match self.load_metadata().await {
                 Ok(meta) => match parameters::validate(&self.spec, &meta).as_slice() {
                     [] => {
-                        self.refresh_peers().await;
+                        instances::refresh_peers(self).await;
                         self.replica_error
                             .clone()
-                            .or_else(|| self.promotion_blocker())
+                            .or_else(|| instances::promotion_blocker(self))
                             .map_or(Readiness::Ready, Readiness::NotReady)
                     }
                     found => Readiness::NotReady(found.join("; ")),
@@ -431,7 +431,7 @@ impl Standby for Ocf {
                 let remedy = "correct the configuration, or install the resource agent on this node";
                 return Err(self.failed(Operation::StartStandby, errors.join("; "), remedy));
             }
-            if self.spec.replicas { self.ensure_replica_running().await } else { Ok(()) }
+            if self.spec.replicas { roles::ensure_replica_running(self).await } else { Ok(()) }
         })
     }
 
@@ -446,11 +446,11 @@ impl Standby for Ocf {
 impl Promotable for Ocf {
     fn promote(&mut self, context: &Context) -> Work<'_, ()> {
         self.epoch = context.epoch;
-        Work::pending(self.promote_instance())
+        Work::pending(roles::promote_instance(self))
     }
 
     fn demote(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.demote_instance())
+        Work::pending(roles::demote_instance(self))
     }
 }
 

@@ -26,11 +26,11 @@ const BLOCKLIST_SECONDS: u64 = 365 * 24 * 3_600;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The fence for the RBD images of a group.
-pub(crate) struct Rbd {
+pub(crate) struct RbdFence {
     images: Vec<(String, Arc<config::Rbd>)>,
 }
 
-impl Rbd {
+impl RbdFence {
     pub(crate) fn new(group: &Group) -> Self {
         let images = group.resources.iter().filter_map(|resource| {
             Some((resource.name.clone(), Arc::new(resource.kind.get::<config::Rbd>()?.clone())))
@@ -54,7 +54,7 @@ impl Rbd {
     }
 }
 
-impl Fence for Rbd {
+impl Fence for RbdFence {
     fn name(&self) -> &'static str {
         "rbd"
     }
