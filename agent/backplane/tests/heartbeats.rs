@@ -1,8 +1,5 @@
 //! Tests the BPF programs on a veth pair between two namespaces. Requires root and BPF.
 
-#[path = "../../kernel/tests/programs/support/mod.rs"]
-mod support;
-
 use std::{
     net::{Ipv4Addr, SocketAddr, UdpSocket},
     os::fd::AsRawFd,
@@ -21,8 +18,8 @@ use baton_kernel::{
     self as kernel, Chain, HeartbeatFields, Hook, Interface, Kernel, KernelConfig, KernelError, LinkConfig, LinkHook,
     Mechanism, Tables, inspect::Inspector,
 };
-use support::{
-    OWNER, PORT, config, echo,
+use baton_testbed::bpf::{
+    self as support, OWNER, PORT, config, echo,
     namespace::{BpfMount, Namespace, wait_until},
 };
 

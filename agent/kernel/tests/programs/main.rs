@@ -14,4 +14,5 @@ mod speed;
 mod steer;
 mod steer_sockets;
 mod steer_veth;
-mod support;
+
+use baton_testbed::bpf as support;

@@ -7,7 +7,8 @@ mod address;
 mod announce;
 mod conntrack;
 mod guest_ports;
-mod lab;
 mod link;
 mod sysctls;
 mod watch;
+
+use baton_testbed::veth as lab;

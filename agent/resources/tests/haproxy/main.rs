@@ -5,5 +5,5 @@ mod drain;
 mod handover;
 mod lab;
 mod lifecycle;
-#[path = "../../../kernel/tests/programs/support/namespace.rs"]
-mod namespace;
+
+use baton_testbed::namespace;

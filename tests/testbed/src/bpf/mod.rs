@@ -1,14 +1,12 @@
 //! Shared test fixtures: a configuration, heartbeats, and frames that carry them.
 
-#![allow(dead_code, reason = "each test uses only some helpers")]
-
 pub mod echo;
-pub mod namespace;
 pub mod packets;
 pub mod steered;
 
 use std::net::IpAddr;
 
+pub use crate::namespace;
 use baton_cluster::{
     command::{Electorate, GateRole},
     ids::VoterId,
