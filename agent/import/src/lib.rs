@@ -10,12 +10,15 @@ mod machines;
 mod names;
 pub mod pacemaker;
 pub mod report;
+mod shell;
 pub mod source;
 
 pub use baton_joining::draft::Machine;
 pub use machines::TODO;
+pub use shell::wrapped_program;
 
 use self::report::Report;
+use baton_joining::writer::Section;
 
 /// The command-line options, which supplement the input files.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +33,15 @@ pub struct ImportOptions {
     pub priorities: Vec<(String, u8)>,
     /// Placeholders in the input, such as `{{ vip }}`, and their values.
     pub replacements: Vec<(String, String)>,
+}
+
+/// A translated health check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Check {
+    /// A `[[group.resource]]`: the group cannot run on a node where the check fails.
+    Required(Section),
+    /// A `[[group.track]]`: a failure lowers the node's score.
+    Weighted(Section),
 }
 
 /// The result of an import.

@@ -1,6 +1,13 @@
 //! The import report, which records the outcome of every input line.
 
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+    ops::RangeBounds,
+};
+
+/// The number of notes that are kept for one line.
+const NOTES_MAX: usize = 256;
 
 /// A line in one of the input files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,7 +63,9 @@ impl Report {
     /// entry.
     pub fn note(&mut self, origin: SourceLine, outcome: Outcome, text: impl Into<String>) {
         let (text, notes) = (text.into(), self.notes.entry(origin).or_default());
-        if !notes.iter().any(|(_, known)| *known == text) {
+        // One line can hold a whole file, so only notes that raise its outcome are unlimited.
+        let has_room = notes.len() < NOTES_MAX || notes.iter().all(|(known, _)| *known < outcome);
+        if has_room && !notes.iter().any(|(known, known_text)| (*known, known_text) == (outcome, &text)) {
             notes.push((outcome, text));
         }
     }
@@ -77,21 +86,18 @@ impl Report {
         self.notes.contains_key(&origin)
     }
 
-    /// Returns the worst outcome of a line, with the texts of all notes that have this outcome.
+    /// Returns the worst outcome of a line, with the texts of all notes that have this outcome. A line
+    /// that is partly left out also keeps the texts about its changes.
     fn worst_outcome(notes: &[(Outcome, String)]) -> Option<(Outcome, String)> {
         let worst = notes.iter().map(|(outcome, _)| *outcome).max()?;
-        let texts: Vec<&str> = notes
-            .iter()
-            .filter(|(outcome, text)| *outcome == worst && !text.is_empty())
-            .map(|(_, text)| text.as_str())
-            .collect();
-        Some((worst, texts.join("; ")))
+        let shown = notes.iter().filter(|(outcome, text)| *outcome >= worst.min(Outcome::Changed) && !text.is_empty());
+        Some((worst, shown.map(|(_, text)| text.as_str()).collect::<Vec<_>>().join("; ")))
     }
 
     /// Merges consecutive lines that have the same outcome and text.
-    fn merged_entries(&self) -> Vec<(SourceLine, usize, Outcome, String)> {
+    fn merged_entries(&self, range: impl RangeBounds<SourceLine>) -> Vec<(SourceLine, usize, Outcome, String)> {
         let mut entries: Vec<(SourceLine, usize, Outcome, String)> = Vec::new();
-        for (origin, notes) in &self.notes {
+        for (origin, notes) in self.notes.range(range) {
             let Some((outcome, text)) = Self::worst_outcome(notes) else { continue };
             match entries.last_mut() {
                 Some((first, last, f, t)) if first.file == origin.file && *f == outcome && *t == text => {
@@ -106,7 +112,7 @@ impl Report {
     /// Renders the report: the entries, followed by the totals.
     pub fn render(&self) -> String {
         let mut report = String::new();
-        for (origin, last, outcome, text) in self.merged_entries() {
+        for (origin, last, outcome, text) in self.merged_entries(..) {
             let lines = if last == origin.line { last.to_string() } else { format!("{}-{last}", origin.line) };
             let colon = if text.is_empty() { "" } else { ": " };
             let file = &self.files[origin.file];
@@ -127,19 +133,18 @@ impl Report {
         report
     }
 
-    /// Returns the entries in a range that were changed or left out, as comments for the
+    /// Returns the entries in these ranges that were changed or left out, as comments for the
     /// configuration.
-    pub fn comments(&self, from: SourceLine, to: SourceLine) -> Vec<String> {
-        let inside = |origin: &SourceLine| (from..=to).contains(origin);
-        let mut comments = Vec::new();
-        for (origin, last, outcome, text) in self.merged_entries() {
-            if inside(&origin) && matches!(outcome, Outcome::Changed | Outcome::LeftOut) {
-                let lines =
-                    if last == origin.line { format!("line {last}") } else { format!("lines {}-{last}", origin.line) };
-                comments.push(format!("{} ({lines}): {text}", outcome.as_str()));
-            }
-        }
-        comments
+    pub fn comments(&self, spans: &[(SourceLine, SourceLine)]) -> Vec<String> {
+        let entries = spans.iter().flat_map(|(from, to)| self.merged_entries(*from..=*to.max(from)));
+        let comment = |(origin, last, outcome, text): (SourceLine, usize, Outcome, String)| {
+            let lines =
+                if last == origin.line { format!("line {last}") } else { format!("lines {}-{last}", origin.line) };
+            format!("{} ({lines}): {text}", outcome.as_str())
+        };
+        let mut seen = BTreeSet::new();
+        let comments = entries.filter(|(_, _, outcome, _)| *outcome >= Outcome::Changed).map(comment);
+        comments.filter(|comment| seen.insert(comment.clone())).collect()
     }
 }
 
@@ -163,7 +168,7 @@ mod tests {
              changed, 1 left out, 0 not needed\n"
         );
         let origin = |line| SourceLine { file, line };
-        assert_eq!(report.comments(origin(1), origin(7)), ["left out (line 7): no counterpart"]);
-        assert!(report.comments(origin(1), origin(6)).is_empty());
+        assert_eq!(report.comments(&[(origin(1), origin(7))]), ["left out (line 7): no counterpart"]);
+        assert!(report.comments(&[(origin(1), origin(6))]).is_empty());
     }
 }

@@ -181,7 +181,8 @@ impl Invitees {
     }
 }
 
-fn same_network(address: IpAddr, (vip, prefix): (IpAddr, u8)) -> bool {
+/// Returns whether an address is in the network of a VIP.
+pub fn same_network(address: IpAddr, (vip, prefix): (IpAddr, u8)) -> bool {
     let bits = |address| match address {
         IpAddr::V4(a) => (u128::from(a.to_bits()) << 96, 32),
         IpAddr::V6(a) => (a.to_bits(), 128),

@@ -1,16 +1,11 @@
-//! Parsers for addresses, routes and rules, which use the syntax of `ip`.
+//! Parses virtual addresses, which use the syntax of `ip address`.
 
 use std::{fmt, net::IpAddr};
 
-use baton_joining::writer::Section;
-
-use super::{
-    super::{
-        names,
-        report::{Outcome, Report, SourceLine},
-    },
-    blocks::Statement,
-    keywords,
+use super::{blocks::Statement, keywords};
+use crate::{
+    names,
+    report::{Outcome, Report, SourceLine},
 };
 
 /// IFNAMSIZ - 1, which also limits address labels.
@@ -54,14 +49,6 @@ pub(super) struct Address {
     pub vmac: bool,
 }
 
-/// A route or a rule. The interface is kept separately because its name can differ between nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct RouteOrRule {
-    pub origin: SourceLine,
-    pub section: Section,
-    pub interface: Option<String>,
-}
-
 impl Address {
     const fn new(origin: SourceLine, ip: Ip, prefix: u8) -> Self {
         Self { origin, ip, prefix, interface: None, label: None, scope: None, vmac: false }
@@ -87,7 +74,8 @@ fn max_prefix(ip: IpAddr) -> u8 {
 pub(super) fn parse_addresses(block: &Statement, report: &mut Report) -> Vec<Address> {
     let mut found: Vec<Address> = Vec::new();
     for statement in block.children() {
-        let mut words = statement.words.iter().map(|word| word.text.as_str());
+        statement.report_converted("[[group.vip]]", report);
+        let mut words = statement.words_from(0);
         let mut last: Option<Address> = None;
         while let Some(word) = words.next() {
             let mut value = || words.next().unwrap_or_default().to_owned();
@@ -103,21 +91,19 @@ pub(super) fn parse_addresses(block: &Statement, report: &mut Report) -> Vec<Add
                 }
                 ("scope", Some(a)) => a.scope = scope(&value(), statement, report),
                 ("brd" | "broadcast" | "peer" | "preferred_lft" | "valid_lft" | "track_group" | "metric", Some(_)) => {
-                    value();
-                    if word == "peer" {
-                        report.note(
-                            statement.origin,
-                            Outcome::LeftOut,
-                            "`peer` is not supported, so the address has no peer",
-                        );
-                    }
+                    let text = format!("the VIP is added as a host address without `{word} {}`", value());
+                    report.note(statement.origin, Outcome::Changed, text);
                 }
-                // The kernel or Baton handles these options for all addresses.
-                (
-                    "no_track" | "home" | "-nodad" | "nodad" | "noprefixroute" | "mngtmpaddr" | "autojoin"
-                    | "deprecated",
-                    Some(_),
-                ) => {}
+                ("home" | "mngtmpaddr" | "autojoin" | "noprefixroute", Some(_)) => {
+                    report.note(statement.origin, Outcome::Changed, format!("the VIP is added without `{word}`"));
+                }
+                ("no_track", Some(_)) => {
+                    let text =
+                        "the group fails over when this VIP's interface goes down, and a removed VIP is restored";
+                    report.note(statement.origin, Outcome::Changed, text);
+                }
+                // Baton adds all addresses like this.
+                ("-nodad" | "nodad" | "deprecated", Some(_)) => {}
                 (word, _) => match address(word, statement, report) {
                     Some(address) => found.extend(last.replace(address)),
                     None if last.is_none() && has_placeholder(statement) => {
@@ -219,168 +205,4 @@ fn scope(text: &str, statement: &Statement, report: &mut Report) -> Option<&'sta
             None
         }
     }
-}
-
-/// Parses a `virtual_routes` block.
-pub(super) fn routes(block: &Statement, sources: &[IpAddr], report: &mut Report) -> Vec<RouteOrRule> {
-    let route = |statement: &Statement| match route(statement, sources) {
-        Ok(path) => Some(path),
-        Err(reason) => {
-            report.note(
-                statement.origin,
-                Outcome::LeftOut,
-                format!("{reason}; add the route manually or with a `script` resource"),
-            );
-            None
-        }
-    };
-    block.children().iter().filter_map(route).collect()
-}
-
-fn route(statement: &Statement, sources: &[IpAddr]) -> Result<RouteOrRule, String> {
-    let (mut to, mut kind, mut interface, mut via, mut source) = (None, None, None, None, None);
-    let mut rest = Section::default();
-    let mut words = statement.words.iter().map(|word| word.text.as_str()).peekable();
-    while let Some(word) = words.next() {
-        let mut value = || words.next().unwrap_or_default().to_owned();
-        match word {
-            "ip" | "-6" | "-4" | "route" | "add" | "replace" | "unicast" | "inet" | "inet6" | "no_track" => {}
-            "blackhole" | "unreachable" | "prohibit" => kind = Some(word.to_owned()),
-            "to" => to = Some(value()),
-            "via" | "gw" => {
-                let mut next = value();
-                while ["inet", "inet6"].contains(&next.as_str()) {
-                    next = value();
-                }
-                via = Some(next.parse::<IpAddr>().map_err(|_| format!("invalid next hop \"{next}\""))?);
-            }
-            "dev" | "oif" => interface = Some(value()).filter(|name| names::is_interface(name)),
-            "src" => source = Some(value()),
-            "metric" | "priority" | "preference" => {
-                let metric = value().parse::<u32>().unwrap_or(0);
-                if metric > 0 {
-                    rest = rest.with("metric", i64::from(metric));
-                }
-            }
-            "table" => rest = table(rest, &value())?,
-            "onlink" => rest = rest.with("onlink", true),
-            "scope" | "proto" | "protocol" | "tos" | "dsfield" | "track_group" => drop(value()),
-            "or" | "nexthop" => return Err("multiple next hops are not supported".to_owned()),
-            word if to.is_none() => to = Some(word.to_owned()),
-            word => return Err(format!("the route option `{word}` is not supported")),
-        }
-    }
-    let source =
-        source.map(|text| text.parse::<IpAddr>().map_err(|_| format!("invalid address \"{text}\""))).transpose()?;
-    let to = network(&to.ok_or("the route has no destination")?, via.or(source))?;
-    let v4 = !to.contains(':') && !via.or(source).is_some_and(|ip| ip.is_ipv6() && to == "default");
-    if via.iter().chain(&source).any(|ip| ip.is_ipv4() != v4) {
-        return Err("the route mixes IPv4 and IPv6".to_owned());
-    }
-    let mut section = Section::default().with("to", to);
-    match kind {
-        Some(kind) => {
-            section = section.with("kind", kind);
-            interface = None;
-        }
-        None => section.keys.extend(via.map(|via| ("via", via.to_string().into()))),
-    }
-    if let Some(source) = source {
-        if !sources.contains(&source) {
-            return Err(format!("the source address {source} is not a VIP of this instance"));
-        }
-        section = section.with("source", source.to_string());
-    }
-    section.keys.extend(rest.keys);
-    Ok(RouteOrRule { origin: statement.origin, section, interface })
-}
-
-/// Normalizes a network by clearing its host bits, as the kernel requires.
-fn network(text: &str, gateway: Option<IpAddr>) -> Result<String, String> {
-    if ["default", "0.0.0.0/0", "0/0"].contains(&text) {
-        return Ok("default".to_owned());
-    }
-    if text == "::/0" {
-        return Ok(if gateway.is_some_and(|ip| ip.is_ipv6()) { "default" } else { text }.to_owned());
-    }
-    let (ip, prefix) = parse_cidr(text).ok_or_else(|| format!("invalid network \"{text}\""))?;
-    let Some(prefix) = prefix else { return Ok(ip.to_string()) };
-    let first = match ip {
-        IpAddr::V4(v4) => {
-            IpAddr::V4((u32::from(v4) & u32::MAX.checked_shl(32 - u32::from(prefix)).unwrap_or(0)).into())
-        }
-        IpAddr::V6(v6) => {
-            IpAddr::V6((u128::from(v6) & u128::MAX.checked_shl(128 - u32::from(prefix)).unwrap_or(0)).into())
-        }
-    };
-    Ok(format!("{first}/{prefix}"))
-}
-
-/// Adds the `table` key. Only the built-in table names are known; other names are defined in
-/// `/etc/iproute2/rt_tables` on the original machine.
-fn table(section: Section, text: &str) -> Result<Section, String> {
-    match text {
-        "main" => Ok(section),
-        "default" => Ok(section.with("table", 253)),
-        _ => match text.parse::<u32>() {
-            Ok(254) => Ok(section),
-            Ok(number) if number > 0 && number != 255 => Ok(section.with("table", i64::from(number))),
-            _ => Err(format!("the table \"{text}\" must be given as a number (see /etc/iproute2/rt_tables)")),
-        },
-    }
-}
-
-/// Parses a `virtual_rules` block.
-pub(super) fn rules(block: &Statement, report: &mut Report) -> Vec<RouteOrRule> {
-    let rule = |statement: &Statement| match rule(statement) {
-        Ok(section) => Some(RouteOrRule { origin: statement.origin, section, interface: None }),
-        Err(reason) => {
-            report.note(
-                statement.origin,
-                Outcome::LeftOut,
-                format!("{reason}; add the rule manually or with a `script` resource"),
-            );
-            None
-        }
-    };
-    block.children().iter().filter_map(rule).collect()
-}
-
-fn rule(statement: &Statement) -> Result<Section, String> {
-    let mut section = Section::default();
-    let mut words = statement.words.iter().map(|word| word.text.as_str());
-    while let Some(word) = words.next() {
-        let mut value = || words.next().unwrap_or_default().to_owned();
-        section = match word {
-            "ip" | "-6" | "-4" | "rule" | "add" | "no_track" | "inet" | "inet6" => section,
-            "from" | "to" => {
-                let network = value();
-                if network == "all" || network == "any" {
-                    section
-                } else {
-                    section.with(if word == "from" { "from" } else { "to" }, self::network(&network, None)?)
-                }
-            }
-            "table" | "lookup" => match value().as_str() {
-                "main" => section.with("table", 254),
-                other => table(section, other)?,
-            },
-            "iif" | "dev" => section.with("iif", value()),
-            "fwmark" => {
-                let text = value();
-                let number =
-                    text.strip_prefix("0x").map_or_else(|| text.parse().ok(), |hex| i64::from_str_radix(hex, 16).ok());
-                section.with("mark", number.ok_or_else(|| format!("the mark \"{text}\" is not supported"))?)
-            }
-            "priority" | "preference" | "pref" | "order" => {
-                section.with("priority", value().parse::<i64>().unwrap_or(1_000).clamp(1, 32_765))
-            }
-            word => return Err(format!("the rule option `{word}` is not supported")),
-        };
-    }
-    let has = |keys: &[&str]| section.keys.iter().any(|(key, _)| keys.contains(key));
-    if !has(&["from", "to"]) || !has(&["table"]) {
-        return Err("the rule needs a table, and `from` or `to`".to_owned());
-    }
-    Ok(section)
 }

@@ -1,4 +1,9 @@
 //! Builds the tree of statements and their blocks from tokenized lines.
+//!
+//! A statement records how many of its words have been read. [`Statement::report_unread`] reports
+//! the rest as left out, so a word that the importer does not know cannot be reported as converted.
+
+use std::{cell::Cell, str::FromStr};
 
 use super::{
     super::{
@@ -29,18 +34,89 @@ pub(super) struct Statement {
     pub origin: SourceLine,
     /// The last line of the block.
     pub end: SourceLine,
-    pub words: Vec<Word>,
+    words: Vec<Word>,
     pub body: Option<Vec<Statement>>,
+    /// The number of leading words that have been read.
+    words_read: Cell<usize>,
 }
 
 impl Statement {
+    /// Returns the first word, without marking it as read.
     pub fn keyword(&self) -> &str {
-        self.word(0)
+        self.peek(0)
     }
 
-    /// Returns the word at `position`, or an empty string if there is none.
-    pub fn word(&self, position: usize) -> &str {
+    pub fn word_count(&self) -> usize {
+        self.words.len()
+    }
+
+    fn peek(&self, position: usize) -> &str {
         self.words.get(position).map_or("", |word| word.text.as_str())
+    }
+
+    fn mark_read(&self, count: usize) {
+        self.words_read.set(self.words_read.get().max(count));
+    }
+
+    /// Reads the word at `position`. Returns an empty string if there is none.
+    pub fn word(&self, position: usize) -> &str {
+        self.mark_read(position + 1);
+        self.peek(position)
+    }
+
+    /// Reads the word at `position` only if it is `expected`.
+    pub fn has_word(&self, position: usize, expected: &str) -> bool {
+        self.peek(position) == expected && self.word(position) == expected
+    }
+
+    /// Reads all words from `position` on. The caller must use or report each of them.
+    pub fn words_from(&self, position: usize) -> impl Iterator<Item = &str> {
+        self.mark_read(self.words.len());
+        self.words.iter().skip(position).map(|word| word.text.as_str())
+    }
+
+    /// Reads the word after the keyword, and reports it if it is invalid.
+    pub fn value<T: FromStr>(&self, report: &mut Report) -> Option<T> {
+        let value = self.word(1).parse().ok();
+        if value.is_none() {
+            report.note(
+                self.origin,
+                Outcome::LeftOut,
+                format!("invalid value \"{}\"; the default applies", self.word(1)),
+            );
+        }
+        value
+    }
+
+    /// Reads the optional boolean after the keyword.
+    pub fn is_enabled(&self) -> bool {
+        !["off", "false", "no"].contains(&self.word(1))
+    }
+
+    /// Reports the keyword as converted. This says nothing about the other words.
+    pub fn report_converted(&self, text: &str, report: &mut Report) {
+        self.mark_read(1);
+        report.note(self.origin, Outcome::Converted, text);
+    }
+
+    /// Reports one outcome for the whole statement and its block.
+    pub fn report_block(&self, outcome: Outcome, text: &str, report: &mut Report) {
+        self.mark_read(self.words.len());
+        report.note(self.origin, outcome, text);
+        self.children().iter().for_each(|child| child.report_block(outcome, text, report));
+    }
+
+    /// Reports the words of the statement and its block that have not been read.
+    pub fn report_unread(&self, report: &mut Report) {
+        let unread: Vec<&str> = self.words_from(self.words_read.get()).collect();
+        if unread.len() == self.words.len() && !unread.is_empty() {
+            // The line is not quoted, because it could be a password.
+            report.note(self.origin, Outcome::LeftOut, "the statement is not valid here; check the braces above it");
+        } else if !unread.is_empty() {
+            let text = format!("`{}` is not translated, so it does not apply", unread.join(" "));
+            report.note(self.origin, Outcome::LeftOut, text);
+        }
+        self.children().iter().for_each(|child| child.report_unread(report));
     }
 
     /// Returns the statements in the block.

@@ -1,60 +1,23 @@
-//! Translates keepalived's trackers (scripts, processes, files and interfaces) into checks.
+//! Translates one tracked script, process, file or interface into a check.
 
 use baton_joining::writer::Section;
 
 use super::{
-    super::{
-        names,
-        report::{Outcome, Report, SourceLine},
-    },
-    blocks::Statement,
-    command, keywords, report_converted,
+    command::{self, COMM_MAX, Probe},
     settings::Settings,
+    trackers::{Tracked, Tracker, TrackerKind},
+};
+use crate::{
+    Check, names,
+    report::{Outcome, Report},
+    shell,
 };
 
-/// The kind of a tracker. Each kind has its own namespace.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum TrackerKind {
-    Script,
-    Process,
-    File,
-    Link,
-}
-
-/// A `vrrp_script`, `vrrp_track_process` or `vrrp_track_file`.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Tracker {
-    pub origin: SourceLine,
-    pub end: SourceLine,
-    /// The command line, process name or file path.
-    pub target: String,
-    pub user: Option<String>,
-    pub weight: i64,
-    pub reverse: bool,
-    /// In milliseconds.
-    pub interval: u64,
-    pub timeout: Option<u64>,
-    pub rise: u64,
-    pub fall: u64,
-}
-
-/// An entry in a `track_*` block of an instance or sync group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Tracked {
-    pub origin: SourceLine,
-    pub kind: TrackerKind,
-    pub name: String,
-    /// Overrides the weight of the tracker.
-    pub weight: Option<i64>,
-    pub reverse: bool,
-}
-
-/// Converts seconds, which may have a fraction, to milliseconds.
-pub(super) fn milliseconds(text: &str) -> Option<u64> {
-    let seconds: f64 = text.parse().ok().filter(|s| (0.0..1e9).contains(s))?;
-    // The range check above ensures that the cast does not truncate.
-    Some((seconds * 1_000.0).round() as u64)
-}
+/// A tracked file puts an instance into the FAULT state if it lowers the priority by this much.
+const FILE_FAULT: i64 = 254;
+/// Succeeds if the number of processes that `pgrep` finds with the remaining arguments is between
+/// the first two.
+const COUNT_PROCESSES: &str = "min=$0 max=$1; shift; n=$(pgrep -c \"$@\"); [ $n -ge $min ] && [ $n -le $max ]";
 
 /// Formats a duration, clamped to the range that checks accept.
 pub(super) fn duration(ms: u64) -> String {
@@ -62,201 +25,140 @@ pub(super) fn duration(ms: u64) -> String {
     if ms.is_multiple_of(1_000) { format!("{}s", ms / 1_000) } else { format!("{ms}ms") }
 }
 
-/// Parses the block that defines a tracker.
-pub(super) fn probe(statement: &Statement, report: &mut Report) -> (TrackerKind, Tracker) {
-    let kind = match statement.keyword() {
-        "vrrp_script" => TrackerKind::Script,
-        "vrrp_track_process" => TrackerKind::Process,
-        _ => TrackerKind::File,
-    };
-    // The default weight of a file is 1.
-    let weight = i64::from(kind == TrackerKind::File);
-    let mut probe = Tracker {
-        origin: statement.origin,
-        end: statement.end,
-        weight,
-        interval: 1_000,
-        rise: 1,
-        fall: 1,
-        ..Tracker::default()
-    };
-    report_converted(report, statement, "health check");
-    for line in statement.children() {
-        report_converted(report, line, "health check");
-        let number = || line.word(1).parse::<u64>().ok().filter(|n| *n > 0).unwrap_or(1);
-        match line.keyword() {
-            "script" | "process" | "file" => {
-                let quoted = line.words.get(1).is_some_and(|word| word.quoted);
-                let words: Vec<&str> = line.words.iter().skip(1).map(|word| word.text.as_str()).collect();
-                // Without quotes, the rest of the line is the command.
-                probe.target = if quoted { line.word(1).to_owned() } else { words.join(" ") };
-            }
-            "interval" => probe.interval = milliseconds(line.word(1)).filter(|ms| *ms > 0).unwrap_or(1_000),
-            "timeout" => probe.timeout = milliseconds(line.word(1)).filter(|ms| *ms > 0),
-            "weight" => {
-                probe.weight = line.word(1).parse().unwrap_or(0);
-                probe.reverse = line.word(2) == "reverse";
-            }
-            "fall" => probe.fall = number().min(100),
-            "rise" => probe.rise = number().min(100),
-            "user" => probe.user = Some(line.word(1).to_owned()),
-            "quorum" if line.word(1) != "1" => {
-                report.note(
-                    line.origin,
-                    Outcome::Changed,
-                    "the check passes if at least one such process runs; use a `command` check to count processes",
-                );
-            }
-            "quorum" | "param_match" | "init_fail" | "init_file" | "delay" | "fork_delay" | "terminate_delay"
-            | "quorum_max" => {
-                let text = "a check passes until it fails, and runs every `interval`";
-                report.note(line.origin, Outcome::NotNeeded, text);
-            }
-            _ => keywords::report_keyword(line, report),
-        }
-    }
-    (kind, probe)
-}
-
-/// Parses a line of a `track_*` block: one name with its weight, or several names.
-pub(super) fn tracked(line: &Statement, kind: TrackerKind) -> Vec<Tracked> {
-    let mut all: Vec<Tracked> = Vec::new();
-    let mut words = line.words.iter().map(|word| word.text.as_str());
-    while let Some(word) = words.next() {
-        match (word, all.last_mut()) {
-            ("weight", Some(last)) => last.weight = words.next().and_then(|weight| weight.parse().ok()),
-            ("reverse", Some(last)) => last.reverse = true,
-            ("noreverse", Some(_)) => {}
-            _ => all.push(Tracked { origin: line.origin, kind, name: word.to_owned(), weight: None, reverse: false }),
-        }
-    }
-    all
-}
-
 /// Returns what a passing check adds to keepalived's priority. Baton instead subtracts the weight
 /// while the check fails.
 pub(super) fn priority_bonus(tracked: &Tracked, settings: &Settings) -> i64 {
-    let probe = settings.trackers.get(&(tracked.kind, tracked.name.clone()));
-    if probe.is_none() && tracked.kind != TrackerKind::Link {
-        return 0;
-    }
-    let weight = tracked.weight.or_else(|| probe.map(|probe| probe.weight)).unwrap_or(0);
-    let reverse = tracked.reverse != probe.is_some_and(|probe| probe.reverse);
-    if (weight > 0) != reverse { weight.abs() } else { 0 }
+    let (weight, reverse) = settings.weight_of(tracked);
+    let is_offset = tracked.kind == TrackerKind::File && !(2..FILE_FAULT).contains(&weight.abs());
+    if (weight > 0) != reverse && !is_offset { weight.abs() } else { 0 }
 }
 
-/// A translated check.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Check {
-    /// A `[[group.resource]]`: the group cannot run on a node where the check fails.
-    Required(Section),
-    /// A `[[group.track]]`: a failure lowers the node's score.
-    Weighted(Section),
-}
-
-/// Translates a tracked entry. Reports the reason and returns `None` if no check is needed or
+/// Translates a tracked entry. `lead` is the difference between the two highest priorities, and
+/// `nodes` restricts the check to some nodes. Reports the reason and returns `None` if no check is
 /// possible.
 pub(super) fn translate(
     tracked: &Tracked,
     settings: &Settings,
-    client_interfaces: &[String],
+    lead: i64,
+    nodes: &[String],
     report: &mut Report,
 ) -> Option<Check> {
-    let device = Tracker { interval: 1_000, rise: 1, fall: 1, target: tracked.name.clone(), ..Tracker::default() };
-    let probe = match tracked.kind {
-        TrackerKind::Link => &device,
-        kind => {
-            let Some(probe) =
-                settings.trackers.get(&(kind, tracked.name.clone())).filter(|probe| !probe.target.is_empty())
-            else {
-                let text = format!("\"{}\" is not defined, so keepalived does not run it either", tracked.name);
-                report.note(tracked.origin, Outcome::LeftOut, text);
-                return None;
-            };
-            probe
+    let interface = Tracker::new(&tracked.name);
+    let tracker = settings.tracker(tracked).unwrap_or(&interface);
+    let (weight, reverse) = settings.weight_of(tracked);
+    let directed = |probe: Probe| (if reverse { probe.negate() } else { probe }, weight.abs());
+    let (mut probe, weight) = match tracked.kind {
+        TrackerKind::Link if !names::is_interface(&tracked.name) => {
+            let text = format!("invalid interface name \"{}\"; add the check manually", tracked.name);
+            report.note(tracked.origin, Outcome::LeftOut, text);
+            return None;
         }
+        _ if command::checks_keepalived(&tracker.target) || tracker.target == "keepalived" => {
+            let text = "this checks whether keepalived is running, which no longer applies";
+            report.note(tracked.origin, Outcome::LeftOut, text);
+            return None;
+        }
+        TrackerKind::Link => directed(Probe::Builtin("link", tracked.name.clone())),
+        TrackerKind::Script => directed(command::to_probe(&tracker.target)),
+        TrackerKind::Process => directed(process_probe(tracker, report)),
+        TrackerKind::File => file_probe(tracker, weight, reverse, lead, report),
     };
-    let weight = tracked.weight.unwrap_or(probe.weight);
-    let reverse = tracked.reverse != probe.reverse;
-    if tracked.kind == TrackerKind::Link && weight == 0 && client_interfaces.contains(&tracked.name) {
-        report.note(
-            tracked.origin,
-            Outcome::Converted,
-            "a node releases its groups when one of its `interfaces` goes down",
-        );
-        return None;
-    }
-    let user = probe.user.as_ref().or(settings.script_user.as_ref()).filter(|user| *user != "root");
-    if tracked.kind == TrackerKind::Link && !names::is_interface(&tracked.name) {
-        report.note(
-            tracked.origin,
-            Outcome::LeftOut,
-            format!("invalid interface name \"{}\"; add the check manually", tracked.name),
-        );
-        return None;
-    }
-    let (key, value) = check_key(tracked.kind, &probe.target, reverse, weight)?;
-    let user = user.filter(|_| key == "command").map(|user| ("user", user.clone().into()));
-    if key == "process" && value == "keepalived".into() {
-        report.note(
-            tracked.origin,
-            Outcome::LeftOut,
-            "this checks whether keepalived is running, which no longer applies",
-        );
-        return None;
+    if !nodes.is_empty() {
+        probe = Probe::Command(shell::only_on(nodes, probe.into_command()));
     }
     let mut section = Section::default().with("name", tracked.name.as_str());
-    let timeout = duration(probe.timeout.unwrap_or(probe.interval.max(1_000)));
+    if weight == 0 {
+        section.set("kind", "check");
+    }
+    let can_time_out = matches!(probe, Probe::Command(_) | Probe::Builtin("ping", _));
+    match probe {
+        Probe::Builtin(key, value) => section.set(key, value),
+        Probe::Command(argv) => {
+            section.set("command", argv);
+            let user = tracker.user.as_ref().or(settings.script_user.as_ref());
+            let user = user.filter(|user| tracked.kind == TrackerKind::Script && *user != "root");
+            section.keys.extend(user.map(|user| ("user", user.as_str().into())));
+        }
+    }
+    section.set("fall", i64::try_from(tracker.fall).unwrap_or(1));
+    if tracker.rise > 1 {
+        section.set("rise", i64::try_from(tracker.rise).unwrap_or(1));
+    }
+    section.set("interval", duration(tracker.interval));
+    if can_time_out {
+        section.set("timeout", duration(tracker.timeout.unwrap_or(tracker.interval.max(1_000))));
+    }
     if weight != 0 {
-        section = section.with(key, value);
-        section.keys.extend(user);
-        section = section.with("weight", weight.abs().min(1_000_000));
-        section = section.with("interval", duration(probe.interval));
-        if key == "command" {
-            section = section.with("timeout", timeout);
-        }
-        section = section.with("fall", i64::try_from(probe.fall).unwrap_or(1));
-        if probe.rise > 1 {
-            section = section.with("rise", i64::try_from(probe.rise).unwrap_or(1));
-        }
-        return Some(Check::Weighted(section));
+        return Some(Check::Weighted(section.with("weight", weight)));
     }
-    section = section.with("kind", "check").with(key, value);
-    section.keys.extend(user);
-    section = section.with("scope", "node").with("on_failure", "move");
-    section = section.with("fall", i64::try_from(probe.fall).unwrap_or(1));
-    if probe.rise > 1 {
-        section = section.with("rise", i64::try_from(probe.rise).unwrap_or(1));
-    }
-    if probe.fall > 1 || probe.rise > 1 {
-        section = section.with("interval", duration(probe.interval));
-    }
-    if key == "command" {
-        section = section.with("timeout", timeout);
-    }
-    Some(Check::Required(section.with("monitor_interval", duration(probe.interval.max(100)))))
+    let section = section.with("monitor_interval", duration(tracker.interval.max(100)));
+    Some(Check::Required(section.with("scope", "node").with("on_failure", "move")))
 }
 
-/// Returns the key that selects the type of check, and its value.
-fn check_key(
-    kind: TrackerKind,
-    target: &str,
-    reverse: bool,
-    weight: i64,
-) -> Option<(&'static str, baton_joining::writer::Value)> {
-    let shell = |line: String| ("command", vec!["/bin/sh".to_owned(), "-c".to_owned(), line].into());
-    match kind {
-        TrackerKind::Link => Some(("link", target.into())),
-        TrackerKind::Process => Some(("process", command::process_name(target.split_whitespace().next()?)?.into())),
-        TrackerKind::File => {
-            // keepalived multiplies the number in the file by the weight. A missing file counts as 0.
-            let healthy_test = if (weight > 0) != reverse { "-ne" } else { "-eq" };
-            let file = target.replace('\'', "'\\''");
-            Some(shell(format!("n=$(cat '{file}' 2>/dev/null); [ \"${{n:-0}}\" {healthy_test} 0 ]")))
+fn process_probe(tracker: &Tracker, report: &mut Report) -> Probe {
+    let process = &tracker.process;
+    let escape = |text: &str| -> String {
+        text.chars().flat_map(|c| "\\.^$*+?()[]{}|".contains(c).then_some('\\').into_iter().chain([c])).collect()
+    };
+    let has_parameters = !process.parameters.is_empty() || process.mode.is_some();
+    let (option, pattern) = if has_parameters || process.full_command {
+        let words: Vec<String> = [&tracker.target].into_iter().chain(&process.parameters).map(|w| escape(w)).collect();
+        let end = match process.mode.as_deref() {
+            Some("initial") if !process.parameters.is_empty() => "",
+            None | Some("") if has_parameters => "$",
+            _ => "( |$)",
+        };
+        ("-f", format!("^{}{end}", words.join(" ")))
+    } else {
+        let name: String = tracker.target.rsplit('/').next().unwrap_or_default().chars().take(COMM_MAX).collect();
+        if name != tracker.target {
+            let text = format!(
+                "without `full_command`, keepalived never finds a path or a name this long; Baton looks for \"{name}\""
+            );
+            report.note(tracker.target_origin, Outcome::Changed, text);
         }
-        TrackerKind::Script if reverse => Some(shell(format!("! {target}"))),
-        TrackerKind::Script => {
-            Some(command::builtin_check(target).unwrap_or_else(|| ("command", command::to_argv(target).into())))
+        if process.quorum.unwrap_or(1) == 1 && process.quorum_max.is_none() && command::is_process_name(&name) {
+            return Probe::Builtin("process", name);
         }
+        ("-x", escape(&name))
+    };
+    let max = process.quorum_max.unwrap_or(u32::MAX.into());
+    Probe::Command(match process.quorum.unwrap_or(1).min(max) {
+        1 if process.quorum_max.is_none() => command::in_path(&["pgrep", option, &pattern]),
+        min => {
+            let (min, max) = (min.to_string(), max.to_string());
+            ["/bin/sh", "-c", COUNT_PROCESSES, &min, &max, option, &pattern].map(str::to_owned).into()
+        }
+    })
+}
+
+/// Returns the probe and the weight for a file. keepalived multiplies the number in the file by the
+/// weight and adds the result to the priority, whereas a check only passes or fails.
+fn file_probe(tracker: &Tracker, weight: i64, reverse: bool, lead: i64, report: &mut Report) -> (Probe, i64) {
+    let factor = if reverse { -weight } else { weight };
+    let (passes, weight, consequence) = match factor.abs() {
+        0 => (format!("n {} 0", if reverse { "!=" } else { "==" }), 0, None),
+        1 => (
+            format!("n * {factor} >= -{lead}"),
+            lead + 1,
+            Some(format!("the group moves only if it lowers a node's priority by more than {lead}")),
+        ),
+        FILE_FAULT.. => (
+            format!("n * {factor} >= 0"),
+            0,
+            Some("it only makes a node ineligible if it lowers the priority".to_owned()),
+        ),
+        weight => (
+            format!("n {} 0", if factor > 0 { ">" } else { "<=" }),
+            weight,
+            Some("a positive number counts as 1, and any other as 0".to_owned()),
+        ),
+    };
+    if let Some(consequence) = consequence {
+        let text = format!("the number in the file is no longer added to the priority; {consequence}");
+        report.note(tracker.target_origin, Outcome::Changed, text);
     }
+    // A missing or non-numeric file counts as 0, as in keepalived.
+    let program = format!("BEGIN {{ getline n < ARGV[1]; n = int(n); exit !({passes}) }}");
+    (Probe::Command(command::in_path(&["awk", &program, &tracker.target])), weight)
 }

@@ -8,8 +8,9 @@ use super::{
         machines::{self, DEFAULT_INTERFACE},
     },
     NodeConfig,
-    address::{Ip, RouteOrRule},
-    matching::Router,
+    address::Ip,
+    matching::{Bundle, Router},
+    routes::RouteOrRule,
 };
 
 /// The client-facing interfaces of every node.
@@ -20,16 +21,17 @@ pub(super) struct Interfaces {
 
 impl Interfaces {
     pub fn collect(nodes: &[NodeConfig], routers: &[Router<'_>], options: &ImportOptions) -> Self {
-        let mut devices = Self { client_interfaces: vec![Default::default(); nodes.len()] };
-        let mut fronts = Vec::new();
+        let mut interfaces = Self { client_interfaces: vec![Default::default(); nodes.len()] };
+        let mut all_nodes = Vec::new();
         for (node, NodeConfig { name, .. }) in nodes.iter().enumerate() {
             let mut original: Vec<String> = Vec::new();
             for router in routers {
                 let addresses = router.instances().flat_map(|(_, i)| &i.addresses);
                 let routes = router.instances().flat_map(|(from, i)| i.routes.iter().map(move |route| (from, route)));
+                let routes = routes.filter(|(_, route)| route.needs_interface());
                 let found = addresses
-                    .map(|a| devices.for_address(node, router, &a.ip))
-                    .chain(routes.map(|(from, route)| devices.for_route(from, node, router, route)));
+                    .map(|a| interfaces.for_address(node, router, &a.ip))
+                    .chain(routes.map(|(from, route)| interfaces.for_route(from, node, router, route)));
                 for interface in found.collect::<Vec<_>>() {
                     if !original.contains(&interface) {
                         original.push(interface);
@@ -37,16 +39,16 @@ impl Interfaces {
                 }
             }
             if original.is_empty() {
-                let interfaces = routers.iter().flat_map(Router::instances).filter_map(|(_, i)| i.interface.clone());
-                original.extend(interfaces.take(1));
+                let vrrp = routers.iter().flat_map(Router::instances).filter_map(|(_, i)| i.interface.clone());
+                original.extend(vrrp.take(1));
             }
             let given =
                 options.nodes.iter().find(|m| m.name == *name).map(|m| m.interfaces.clone()).unwrap_or_default();
             let local_names = machines::client_interfaces(&original, &given);
-            fronts.push((original, local_names));
+            all_nodes.push((original, local_names));
         }
-        devices.client_interfaces = fronts;
-        devices
+        interfaces.client_interfaces = all_nodes;
+        interfaces
     }
 
     pub fn client_interfaces(&self, node: usize) -> &[String] {
@@ -80,16 +82,30 @@ impl Interfaces {
     }
 
     /// Returns the interface on a node of a route that is defined in the file of node `from`.
-    pub fn for_route(&self, from: usize, node: usize, router: &Router<'_>, path: &RouteOrRule) -> String {
+    pub fn for_route(&self, from: usize, node: usize, router: &Router<'_>, wanted: &RouteOrRule) -> String {
         let Some(instance) = router.by_node[from] else { return DEFAULT_INTERFACE.to_owned() };
         // Prefer the same route in the node's own file.
-        let original = router.by_node[node].and_then(|i| i.routes.iter().find(|route| route.section == path.section));
+        let original =
+            router.by_node[node].and_then(|i| i.routes.iter().find(|route| route.identity == wanted.identity));
         let interface = router.by_node[node].unwrap_or(instance).interface.clone();
-        let named = original.unwrap_or(path).interface.clone();
+        let named = original.unwrap_or(wanted).interface.clone();
         // A route through the instance's `interface` uses each node's own `interface`.
         let device =
             named.filter(|device| original.is_some() || Some(device) != instance.interface.as_ref()).or(interface);
         self.local_name(node, device.unwrap_or_else(|| DEFAULT_INTERFACE.to_owned()))
+    }
+
+    /// Returns the interfaces of a bundle's VIPs and routes on a node.
+    pub fn of_bundle(&self, node: usize, bundle: &Bundle<'_>) -> Vec<String> {
+        let mut names = Vec::new();
+        for router in &bundle.routers {
+            for (from, instance) in router.instances() {
+                names.extend(instance.addresses.iter().map(|address| self.for_address(node, router, &address.ip)));
+                let routes = instance.routes.iter().filter(|route| route.needs_interface());
+                names.extend(routes.map(|route| self.for_route(from, node, router, route)));
+            }
+        }
+        names
     }
 
     /// Returns the `device` key, unless every node has only one client-facing interface.
@@ -97,11 +113,7 @@ impl Interfaces {
         if self.client_interfaces.iter().all(|(_, local_names)| local_names.len() == 1) {
             return None;
         }
-        let interfaces: Vec<String> = (0..nodes.len()).map(on).collect();
-        if interfaces.iter().all(|interface| *interface == interfaces[0]) {
-            return Some(("device", interfaces[0].clone().into()));
-        }
-        let by_node = nodes.iter().zip(interfaces).map(|(node, interface)| (node.name.clone(), interface.into()));
-        Some(("device", Value::Table(by_node.collect())))
+        let by_node = nodes.iter().enumerate().map(|(node, config)| (config.name.clone(), on(node)));
+        Some(("device", Value::per_node(by_node.collect())))
     }
 }

@@ -1,220 +1,144 @@
 //! Reports the keywords that have no translation.
 
-use super::{
-    super::report::{Outcome, Report},
-    blocks::Statement,
+use super::blocks::Statement;
+use crate::report::{
+    Outcome::{self, Changed, LeftOut, NotNeeded},
+    Report,
 };
 
-const MAIL: &str = "Baton sends no email; use the Prometheus alerts in config/alerts.yml";
-const VRRP: &str = "Baton does not use VRRP; it sends signed heartbeats over the backplane";
-const ANNOUNCED: &str = "the new owner sends gratuitous ARP, and another member verifies who responds";
-const REALTIME: &str = "covered by `realtime` in [this], which is enabled by default";
-const IPVS: &str = "IPVS load balancing is not supported; use HAProxy ([[group.haproxy]], docs/how-to/haproxy.md), or \
-    keep keepalived for IPVS only, without `vrrp_instance`";
-const SERVER_DOWN_HOOK: &str = "this runs when a server is down; if it stopped keepalived to trigger a failover, add a \
-    [[group.resource]] with `kind = \"check\"` and `tcp` (docs/reference/resources/check.md)";
-const NOT_OWNER_DEPENDENT: &str = "this does not depend on the owner; move it to the system's network configuration";
-const FIFO: &str = "use `baton events --follow` to print every change, or [[group.notify]] to run a script";
-const MONITORING: &str = "use `baton status`, `baton events` and Prometheus for monitoring";
-
 /// The single-line keywords of a `vrrp_instance` that are translated.
-const SETTINGS: [&str; 10] = [
-    "state",
-    "interface",
-    "priority",
-    "virtual_router_id",
-    "nopreempt",
-    "preempt",
-    "preempt_delay",
-    "use_vmac",
-    "unicast_src_ip",
-    "mcast_src_ip",
-];
+const SETTINGS: &str = "state interface priority virtual_router_id nopreempt preempt preempt_delay use_vmac \
+    unicast_src_ip mcast_src_ip dont_track_primary garp_master_refresh smtp_alert";
 
-/// The outcome and explanation for each keyword without a translation. An entry that ends in `_` is
-/// a prefix.
+/// Lists of keywords without a translation, with their outcome and its explanation. A keyword that
+/// ends in `_` is a prefix, and the first match applies.
 const KNOWN: &[(&str, Outcome, &str)] = &[
-    ("notification_email", Outcome::NotNeeded, MAIL),
-    ("notification_email_from", Outcome::NotNeeded, MAIL),
-    ("smtp_", Outcome::NotNeeded, MAIL),
-    ("no_email_faults", Outcome::NotNeeded, MAIL),
-    ("email_", Outcome::NotNeeded, MAIL),
-    ("router_id", Outcome::NotNeeded, "members are identified by their name in [[voter]]"),
-    ("lvs_id", Outcome::NotNeeded, "members are identified by their name in [[voter]]"),
-    ("garp_", Outcome::NotNeeded, ANNOUNCED),
-    ("gna_", Outcome::NotNeeded, ANNOUNCED),
-    ("vrrp_garp_", Outcome::NotNeeded, ANNOUNCED),
-    ("vrrp_gna_", Outcome::NotNeeded, ANNOUNCED),
-    ("down_timer_adverts", Outcome::NotNeeded, VRRP),
-    ("notify_fifo", Outcome::LeftOut, FIFO),
-    ("notify_fifo_", Outcome::LeftOut, FIFO),
-    ("vrrp_notify_fifo", Outcome::LeftOut, FIFO),
-    ("vrrp_notify_fifo_", Outcome::LeftOut, FIFO),
-    ("lvs_notify_fifo", Outcome::LeftOut, FIFO),
-    ("lvs_notify_fifo_", Outcome::LeftOut, FIFO),
-    ("vrrp_notify_priority_changes", Outcome::LeftOut, FIFO),
-    ("vrrp_rt_priority", Outcome::NotNeeded, REALTIME),
-    ("vrrp_rlimit_", Outcome::NotNeeded, REALTIME),
-    ("vrrp_cpu_affinity", Outcome::NotNeeded, REALTIME),
-    ("vrrp_no_swap", Outcome::NotNeeded, REALTIME),
-    ("vrrp_priority", Outcome::NotNeeded, REALTIME),
-    ("vrrp_process_name", Outcome::NotNeeded, REALTIME),
-    ("max_auto_priority", Outcome::NotNeeded, REALTIME),
-    ("min_auto_priority_delay", Outcome::NotNeeded, REALTIME),
-    ("vrrp_startup_delay", Outcome::NotNeeded, "a node starts serving when a majority has granted it a lease"),
     (
-        "vrrp_iptables",
-        Outcome::NotNeeded,
-        "the eBPF gate drops packets on a node without a lease, so no firewall rule is needed",
+        "authentication auth_type auth_pass mcast_dst_ip unicast_ttl unicast_fault_no_ check_unicast_src version \
+         native_ipv6 skip_check_adv_addr higher_prio_send_advert lower_prio_no_advert old_unicast_checksum \
+         kernel_rx_buf_size thread_timer_expired disable_local_igmp random_seed vrrp_version vrrp_mcast_ \
+         vrrp_skip_check_adv_addr vrrp_check_unicast_src vrrp_higher_prio_send_advert vrrp_lower_prio_no_advert \
+         vrrp_rx_bufs_ vrrp_netlink_ garp_lower_prio_ vrrp_garp_lower_prio_ v3_checksum_as_v2",
+        NotNeeded,
+        "Baton does not use VRRP; it sends signed heartbeats over the backplane",
     ),
     (
-        "vrrp_ipsets",
-        Outcome::NotNeeded,
-        "the eBPF gate drops packets on a node without a lease, so no firewall rule is needed",
-    ),
-    (
-        "iptables",
-        Outcome::NotNeeded,
-        "the eBPF gate drops packets on a node without a lease, so no firewall rule is needed",
-    ),
-    (
-        "nftables",
-        Outcome::NotNeeded,
-        "the eBPF gate drops packets on a node without a lease, so no firewall rule is needed",
-    ),
-    (
-        "nftables_",
-        Outcome::NotNeeded,
-        "the eBPF gate drops packets on a node without a lease, so no firewall rule is needed",
-    ),
-    ("vrrp_", Outcome::NotNeeded, VRRP),
-    ("authentication", Outcome::NotNeeded, VRRP),
-    ("auth_type", Outcome::NotNeeded, VRRP),
-    ("auth_pass", Outcome::NotNeeded, VRRP),
-    (
-        "advert_int",
-        Outcome::NotNeeded,
+        "advert_int down_timer_adverts vrrp_down_timer_adverts",
+        NotNeeded,
         "`profile` in [cluster] sets the timing; by default a failure is detected after 66 ms",
     ),
-    ("mcast_", Outcome::NotNeeded, VRRP),
-    ("unicast_ttl", Outcome::NotNeeded, VRRP),
-    ("unicast_fault_no_peers", Outcome::NotNeeded, VRRP),
-    ("check_unicast_src", Outcome::NotNeeded, VRRP),
-    ("version", Outcome::NotNeeded, VRRP),
-    ("native_ipv6", Outcome::NotNeeded, VRRP),
-    ("strict_mode", Outcome::NotNeeded, VRRP),
-    ("skip_check_adv_addr", Outcome::NotNeeded, VRRP),
-    ("higher_prio_send_advert", Outcome::NotNeeded, VRRP),
-    ("lower_prio_no_advert", Outcome::NotNeeded, VRRP),
-    ("thread_timer_expired", Outcome::NotNeeded, VRRP),
-    ("accept", Outcome::NotNeeded, "the owner accepts all packets"),
-    ("no_accept", Outcome::Changed, "the owner accepts all packets; use a firewall to block unwanted traffic"),
-    ("vmac_xmit_base", Outcome::NotNeeded, "Baton does not create an interface for the MAC address"),
-    ("vmac_", Outcome::NotNeeded, "Baton does not create an interface for the MAC address"),
-    ("use_ipvlan", Outcome::Changed, "the VIPs are assigned directly to the interface"),
+    ("router_id lvs_id", NotNeeded, "members are identified by their name in [[voter]]"),
     (
-        "dont_track_primary",
-        Outcome::Changed,
-        "a node releases its groups when a client-facing interface goes down, regardless of which interface carries \
-         the heartbeats",
+        "garp_ gna_ vrrp_garp_ vrrp_gna_ vrrp_min_garp",
+        Changed,
+        "a new owner sends five gratuitous ARPs in five seconds without a rate limit, then one per `announce_interval`",
     ),
-    ("linkbeat_", Outcome::NotNeeded, "Baton receives link state changes from the kernel"),
-    ("linkbeat_interfaces", Outcome::NotNeeded, "Baton receives link state changes from the kernel"),
-    ("lvs_sync_daemon", Outcome::LeftOut, IPVS),
-    ("lvs_", Outcome::LeftOut, IPVS),
-    ("checker_", Outcome::LeftOut, IPVS),
-    ("virtual_server", Outcome::LeftOut, IPVS),
-    ("virtual_server_group", Outcome::LeftOut, IPVS),
-    ("real_server", Outcome::LeftOut, IPVS),
-    ("group", Outcome::LeftOut, IPVS),
-    ("SSL", Outcome::LeftOut, IPVS),
-    ("http_user_agent", Outcome::LeftOut, IPVS),
-    ("static_", Outcome::LeftOut, NOT_OWNER_DEPENDENT),
-    ("snmp_", Outcome::NotNeeded, MONITORING),
-    ("enable_snmp_", Outcome::NotNeeded, MONITORING),
-    ("enable_traps", Outcome::NotNeeded, MONITORING),
-    ("enable_dbus", Outcome::NotNeeded, MONITORING),
-    ("dbus_", Outcome::NotNeeded, MONITORING),
-    ("debug", Outcome::NotNeeded, "set `BATON_LOG=debug` for more detailed logs"),
-    ("log_", Outcome::NotNeeded, "set `BATON_LOG=debug` for more detailed logs"),
     (
-        "enable_script_security",
-        Outcome::NotNeeded,
+        "notify_fifo notify_fifo_ vrrp_notify_ fifo_write_vrrp_states_on_reload",
+        LeftOut,
+        "use `baton events --follow` to print every change, or [[group.notify]] to run a script",
+    ),
+    (
+        "vrrp_rt_priority vrrp_rlimit_ vrrp_no_swap vrrp_priority max_auto_priority min_auto_priority_delay \
+         process_monitor_rcv_bufs process_monitor_rcv_bufs_force",
+        NotNeeded,
+        "covered by `realtime` in [this], which is enabled by default",
+    ),
+    ("vrrp_cpu_affinity umask", LeftOut, "set it in the systemd unit"),
+    ("vrrp_startup_delay", LeftOut, "a node is eligible as soon as it has a lease; delay the systemd unit instead"),
+    (
+        "vrrp_iptables vrrp_ipsets vrrp_nftables iptables nftables nftables_ namespace_with_ipsets",
+        NotNeeded,
+        "the eBPF gate drops packets on a node without a lease, so no firewall rule is needed",
+    ),
+    ("accept", NotNeeded, "the owner accepts all packets"),
+    (
+        "no_accept vrrp_strict strict_mode",
+        Changed,
+        "the owner accepts packets addressed to the VIPs; use a firewall to block unwanted traffic",
+    ),
+    ("vmac_", NotNeeded, "Baton does not create an interface for the MAC address"),
+    ("use_vmac_addr", Changed, "all VIPs of a group share its `virtual_mac`, if it has one"),
+    ("use_ipvlan", Changed, "the VIPs are assigned directly to the interface"),
+    ("promote_secondaries", NotNeeded, "VIPs are host addresses, so none is secondary"),
+    ("track_src_ip", LeftOut, "the group does not fail over when this address is removed"),
+    ("vrf", LeftOut, "Baton does not bind its heartbeats to a VRF"),
+    ("linkbeat_", NotNeeded, "Baton receives link state changes from the kernel"),
+    (
+        "lvs_sync_daemon lvs_sync_daemon_interface",
+        LeftOut,
+        "IPVS connections are not synchronized; start both daemons on every node with `ipvsadm --start-daemon`",
+    ),
+    (
+        "static_ track_group",
+        LeftOut,
+        "this does not depend on the owner; move it to the system's network configuration",
+    ),
+    (
+        "snmp_ enable_snmp_ enable_traps enable_dbus dbus_",
+        LeftOut,
+        "Baton has no SNMP or D-Bus interface; use `baton status`, `baton events` and Prometheus",
+    ),
+    ("debug log_", NotNeeded, "set `BATON_LOG=debug` for more detailed logs"),
+    (
+        "enable_script_security script_security",
+        NotNeeded,
         "Baton always refuses scripts that users other than root can modify",
     ),
-    ("script_security", Outcome::NotNeeded, "Baton always refuses scripts that users other than root can modify"),
-    ("dynamic_interfaces", Outcome::NotNeeded, "interfaces can be added and removed at any time"),
-    ("disable_local_igmp", Outcome::NotNeeded, VRRP),
-    ("default_interface", Outcome::NotNeeded, "each VIP specifies its interface"),
-    ("process_names", Outcome::NotNeeded, REALTIME),
-    ("bfd_", Outcome::NotNeeded, REALTIME),
+    ("dynamic_interfaces", Changed, "the client-facing interfaces must exist when the agent starts"),
     (
-        "bfd_instance",
-        Outcome::LeftOut,
+        "bfd_instance track_bfd",
+        LeftOut,
         "the backplane heartbeats detect a failed member sooner; to monitor another host, add a [[group.track]] with \
          `ping`",
     ),
     (
-        "track_bfd",
-        Outcome::LeftOut,
-        "the backplane heartbeats detect a failed member sooner; to monitor another host, add a [[group.track]] with \
-         `ping`",
+        "bfd_ process_name process_names vrrp_process_name use_pid_dir tmp_config_directory child_wait_time \
+         config_save_dir data_use_instance instance",
+        NotNeeded,
+        "this concerns only keepalived's own processes and files",
     ),
-    ("net_namespace", Outcome::LeftOut, "start the agent in the namespace with `ip netns exec NAME baton agent`"),
+    ("net_namespace net_namespace_", LeftOut, "start the agent in the namespace with `ip netns exec NAME baton agent`"),
     (
-        "instance",
-        Outcome::NotNeeded,
-        "to run two clusters on one machine, give them different `run_dir` and `data_dir` in [this]",
+        "startup_script startup_script_timeout shutdown_script shutdown_script_timeout",
+        LeftOut,
+        "run the script from the systemd unit, with `ExecStartPre=` or `ExecStopPost=`",
     ),
-    ("use_pid_dir", Outcome::NotNeeded, "see `run_dir` in [this]"),
-    ("tmp_config_directory", Outcome::NotNeeded, "Baton writes no such files"),
-    ("child_wait_time", Outcome::NotNeeded, "each resource has a `stop_timeout`"),
+    ("reload_", NotNeeded, "`systemctl reload baton` reloads without interrupting service"),
     (
-        "shutdown_script",
-        Outcome::LeftOut,
-        "use a [[group.resource]] with `kind = \"script\"`, which stops with its group",
+        "notification_email notification_email_from smtp_ real_server virtual_server delay_loop lb_",
+        LeftOut,
+        "keepalived does not accept this keyword here either; check the braces above it",
     ),
-    (
-        "startup_script",
-        Outcome::LeftOut,
-        "use a [[group.resource]] with `kind = \"script\"`, which starts with its group",
-    ),
-    ("reload_", Outcome::NotNeeded, "`systemctl reload baton` reloads without interrupting service"),
-    ("config_save_dir", Outcome::NotNeeded, "keep the file in version control"),
-    ("process_monitor_rcv_bufs", Outcome::NotNeeded, REALTIME),
-    ("umask", Outcome::NotNeeded, "set it in the systemd unit"),
-    ("random_seed", Outcome::NotNeeded, VRRP),
-    ("rs_init_notifies", Outcome::LeftOut, IPVS),
-    ("sync_group_tracking_weight", Outcome::NotNeeded, "checks always apply to the whole group"),
-    ("global_tracking", Outcome::NotNeeded, "checks always apply to the whole group"),
-    ("delay_loop", Outcome::LeftOut, IPVS),
-    ("lb_", Outcome::LeftOut, IPVS),
 ];
 
 /// Returns whether `word` starts a keepalived.conf statement.
 pub(super) fn is_known(word: &str) -> bool {
-    SETTINGS.contains(&word) || KNOWN.iter().any(|(known, ..)| *known == word)
+    [SETTINGS]
+        .into_iter()
+        .chain(KNOWN.iter().map(|(list, ..)| *list))
+        .flat_map(str::split_whitespace)
+        .any(|k| k == word)
 }
 
 /// Reports a statement that has no translation, including its block.
 pub(super) fn report_keyword(statement: &Statement, report: &mut Report) {
     let keyword = statement.keyword();
-    let known = KNOWN.iter().find(|(known, ..)| *known == keyword).or_else(|| {
-        let begins = |known: &str| known.ends_with('_') && keyword.starts_with(known);
-        KNOWN.iter().filter(|(known, ..)| begins(known)).max_by_key(|(known, ..)| known.len())
-    });
-    match known {
-        Some((_, outcome, text)) => report_block(statement, *outcome, text, report),
+    let matches = |known: &str| known == keyword || known.ends_with('_') && keyword.starts_with(known);
+    match KNOWN.iter().find(|(list, ..)| list.split_whitespace().any(matches)) {
+        Some((_, Changed | LeftOut, _)) if is_disabled(statement) => {
+            statement.report_block(NotNeeded, "this value has no effect", report);
+        }
+        Some((_, outcome, text)) => statement.report_block(*outcome, text, report),
         None => {
             let text = format!("unknown keyword `{keyword}`; see keepalived.conf(5) to decide whether you need it");
-            report_block(statement, Outcome::LeftOut, &text, report);
+            statement.report_block(LeftOut, &text, report);
         }
     }
 }
 
-/// Reports the same outcome for a statement and everything in its block.
-pub(super) fn report_block(statement: &Statement, outcome: Outcome, text: &str, report: &mut Report) {
-    let own = if ["notify_down", "quorum_down"].contains(&statement.keyword()) { SERVER_DOWN_HOOK } else { text };
-    report.note(statement.origin, outcome, own);
-    statement.children().iter().for_each(|inner| report_block(inner, outcome, text, report));
+/// Returns whether a statement only turns its feature off.
+fn is_disabled(statement: &Statement) -> bool {
+    let is_delay = ["_interval", "vrrp_startup_delay"].iter().any(|end| statement.keyword().ends_with(end));
+    statement.word_count() == 2 && (!statement.is_enabled() || is_delay && statement.word(1) == "0")
 }

@@ -46,6 +46,14 @@ pub(super) fn tokens(line: &str) -> Vec<Token> {
                     }
                 }
             }
+            '\'' if rest.clone().any(|c| c == '\'') => {
+                let word = word.get_or_insert_default();
+                word.quoted = true;
+                for c in rest.by_ref().take_while(|c| *c != '\'') {
+                    quotes -= usize::from(QUOTES.contains(&c));
+                    word.text.push(c);
+                }
+            }
             '#' | '!' => break,
             // A template placeholder or a shell variable.
             '{' if rest.peek() == Some(&'{') || word.as_ref().is_some_and(|w| w.text.ends_with('$')) => {
@@ -67,6 +75,14 @@ pub(super) fn tokens(line: &str) -> Vec<Token> {
         }
     }
     tokens.extend(word.map(Token::Word));
+    // These predefined macros stand for the characters that would have started a comment.
+    for token in &mut tokens {
+        if let Token::Word(word) = token
+            && word.text.contains("${_")
+        {
+            word.text = word.text.replace("${_HASH}", "#").replace("${_BANG}", "!");
+        }
+    }
     tokens
 }
 
@@ -95,6 +111,8 @@ mod tests {
             ("notify_master \"sh -c \\\"echo {}\\\"\" root", "notify_master|'sh -c \"echo {}\"'|root"),
             ("script “killall -0 nginx”", "script|'killall -0 nginx'"),
             ("script \"killall -0 nginx # no end", "script|\"killall|-0|nginx"),
+            ("script 'grep \"a b\" /x' # it's", "script|'grep \"a b\" /x'"),
+            ("script \"test ${_BANG} -e /x${_HASH}\"", "script|'test ! -e /x#'"),
             ("interface ${IF}", "interface|${IF}"),
             ("192.0.2.{{ last }} dev eth0 {", "192.0.2.{{ last }}|dev|eth0|<"),
         ] {

@@ -1,9 +1,12 @@
-//! Expands macros (`$NAME=value`) and `~SEQ` sequences.
+//! Expands macros (`$NAME=value`) and the `~SEQ` and `~LST` repetitions.
 
 use std::collections::HashMap;
 
 /// The maximum length of an expanded line. Only recursive macros exceed it.
 const EXPANDED_MAX: usize = 64 << 10;
+/// The limits of one repetition.
+const ROUNDS_MAX: i64 = 4_096;
+const VARIABLES_MAX: usize = 32;
 
 /// The macros that a file has defined so far.
 #[derive(Debug, Default)]
@@ -34,8 +37,10 @@ impl Macros {
         !itself
     }
 
-    /// Expands all macros in a line, which can produce several lines. Returns `None` if the
-    /// expansion does not terminate.
+    /// Expands the macros in a line. Returns `None` if the expansion does not terminate.
+    ///
+    /// Expansion stops after a multi-line macro, because each of its lines can redefine the macros
+    /// of the following ones. The caller must expand those lines one by one.
     pub fn expand(&self, line: &str) -> Option<String> {
         let mut line = line.to_owned();
         if self.0.is_empty() || !line.contains('$') {
@@ -54,7 +59,12 @@ impl Macros {
                 }
             };
             match self.0.get(name) {
-                Some(value) => line.replace_range(at..end, value),
+                Some(value) => {
+                    line.replace_range(at..end, value);
+                    if value.contains('\n') {
+                        break;
+                    }
+                }
                 // A shell variable or a literal `$`.
                 None => from = at + 1,
             }
@@ -82,27 +92,48 @@ pub(super) fn replace_placeholder(line: &str, text: &str, value: &str) -> String
     replace_placeholder + rest
 }
 
-/// Returns the lines that `~SEQ(name, from, step, to) text` expands to.
-pub(super) fn sequence(line: &str) -> Option<impl Iterator<Item = String>> {
-    let (head, text) = line.trim_start().strip_prefix("~SEQ(")?.split_once(')')?;
-    let mut parts = head.split(',').map(str::trim);
-    let name = parts.next()?.trim_start_matches('$');
-    let numbers: Vec<i64> = parts.map(|part| part.parse().ok()).collect::<Option<_>>()?;
-    let (from, step, to) = match numbers.as_slice() {
-        [to] => (1, 1, *to),
-        [from, to] => (*from, if from <= to { 1 } else { -1 }, *to),
-        [from, step, to] => (*from, *step, *to),
+/// The values of a repetition's variables in one round.
+pub(super) type Bindings = Vec<(String, String)>;
+
+/// Returns whether a line starts with `~SEQ`, `~SEQx` or `~LST`.
+pub(super) fn is_repetition(line: &str) -> bool {
+    ["~SEQ(", "~SEQx(", "~LST("].iter().any(|start| line.trim_start().starts_with(start))
+}
+
+/// Returns the rounds of a repetition, given the text before its closing parenthesis. Returns
+/// `None` if it is invalid or too long.
+pub(super) fn rounds(head: &str) -> Option<Vec<Bindings>> {
+    let (kind, arguments) = head.trim_start().split_once('(')?;
+    let split = |text: &str| -> Vec<String> { text.split(',').map(|part| part.trim().to_owned()).collect() };
+    // `~LST({a, b}, {1, 2}, {3, 4})` sets several variables in each round.
+    let mut tuples: Vec<Vec<String>> = if arguments.trim_start().starts_with('{') {
+        arguments.split('{').skip(1).map(|tuple| Some(split(tuple.split_once('}')?.0))).collect::<Option<_>>()?
+    } else {
+        split(arguments).into_iter().map(|value| vec![value]).collect()
+    };
+    let mut values = tuples.split_off(1);
+    if kind != "~LST" {
+        let numbers = sequence(&values.concat())?;
+        values = numbers.map(|n| vec![if kind == "~SEQx" { format!("{n:x}") } else { n.to_string() }]).collect();
+    }
+    let names: Vec<String> = tuples.concat().iter().map(|name| name.trim_start_matches('$').to_owned()).collect();
+    (names.len() <= VARIABLES_MAX)
+        .then(|| values.into_iter().map(|tuple| names.iter().cloned().zip(tuple).collect()).collect())
+}
+
+/// Returns the numbers of a sequence, whose arguments are `[start, [step,]] end`.
+fn sequence(arguments: &[String]) -> Option<impl Iterator<Item = i64> + use<>> {
+    let parse =
+        |text: &String| text.strip_prefix("0x").map_or_else(|| text.parse(), |hex| i64::from_str_radix(hex, 16));
+    let (start, step, end) = match arguments.iter().map(parse).collect::<Result<Vec<_>, _>>().ok()?[..] {
+        [end] if end < 0 => (-1, -1, end),
+        [end] => (1, 1, end),
+        [start, end] => (start, if start <= end { 1 } else { -1 }, end),
+        [start, step, end] => (start, step, end),
         _ => return None,
     };
-    let count = to.checked_sub(from)?.checked_div(step)?.checked_add(1)?;
-    if !(1..=4_096).contains(&count) {
-        return None;
-    }
-    let line = move |n: i64| {
-        let value = (from + n * step).to_string();
-        text.replace(&format!("${{{name}}}"), &value).replace(&format!("${name}"), &value)
-    };
-    Some((0..count).map(line))
+    let count = end.checked_sub(start)?.checked_div(step)?.checked_add(1)?;
+    (1..=ROUNDS_MAX).contains(&count).then(|| (0..count).map(move |round| start + round * step))
 }
 
 #[cfg(test)]
@@ -132,14 +163,19 @@ mod tests {
     }
 
     #[test]
-    fn a_sequence_repeats_its_line() {
-        assert_eq!(
-            sequence("~SEQ(n, 1, 3) 10.0.0.$n").map(Vec::from_iter),
-            Some(vec![" 10.0.0.1".into(), " 10.0.0.2".into(), " 10.0.0.3".into()])
-        );
-        assert_eq!(sequence("~SEQ(n, 4, -2, 1) ${n}x").map(Vec::from_iter), Some(vec![" 4x".into(), " 2x".into()]));
-        for endless in ["~SEQ(n, 1, 0, 3) x", "~SEQ(n, 1, 99999999999) x", "~SEQ(n, -9223372036854775808, 1, 3) x"] {
-            assert_eq!(sequence(endless).map(Vec::from_iter), None, "{endless}");
+    fn sequences_and_lists_bind_their_variables() {
+        for (head, expected) in [
+            ("~SEQ(n, 1, 3", "n=1 | n=2 | n=3"),
+            ("~SEQ(n, 4, -2, 1", "n=4 | n=2"),
+            ("~SEQx(n, 0x90, 0x10, 0xa0", "n=90 | n=a0"),
+            ("~LST(n, a, b", "n=a | n=b"),
+            ("~LST({a, b}, {1,2},{3, 4}", "a=1 b=2 | a=3 b=4"),
+        ] {
+            let show = |round: &Bindings| round.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" ");
+            assert_eq!(rounds(head).expect("valid").iter().map(show).collect::<Vec<_>>().join(" | "), expected);
+        }
+        for endless in ["~SEQ(n, 1, 0, 3", "~SEQ(n, 1, 99999999999", "~SEQ(n, -9223372036854775808, 1, 3"] {
+            assert_eq!(rounds(endless), None, "{endless}");
         }
     }
 }

@@ -7,17 +7,23 @@ mod address;
 mod blocks;
 mod checks;
 mod command;
+mod contents;
 mod groups;
 mod interfaces;
+mod ipvs;
 mod keywords;
 mod lines;
 mod macros;
+mod mail;
 mod matching;
+mod placement;
 mod reader;
+mod routes;
 mod scripts;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod trackers;
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -126,9 +132,4 @@ fn assign_config_ids<'m>(names: &[String], config_ids: &'m [String]) -> Vec<Opti
     let mut spare = config_ids.iter().filter(|mark| !names.contains(mark));
     let own = |name: &String| config_ids.iter().find(|mark| *mark == name);
     names.iter().map(|name| own(name).or_else(|| spare.next()).map(String::as_str)).collect()
-}
-
-/// Reports a statement as converted.
-fn report_converted(report: &mut Report, node: &blocks::Statement, text: &str) {
-    report.note(node.origin, Outcome::Converted, text);
 }

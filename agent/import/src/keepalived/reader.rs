@@ -18,6 +18,7 @@ use super::{
 /// keepalived's configuration directory. An include below it is looked up next to the including
 /// file first, because the files may be copies.
 const CONFIG_DIR: &str = "/etc/keepalived/";
+const INCLUDES: [&str; 6] = ["include", "includer", "includem", "includew", "includeb", "includea"];
 /// The maximum nesting of includes.
 const DEPTH_MAX: usize = 16;
 const FILES_MAX: usize = 2_000;
@@ -125,18 +126,23 @@ impl Reader<'_> {
         while let Some((number, first)) = lines.next() {
             let (origin, mut line) = (SourceLine { file, line: number + 1 }, first.to_owned());
             let own = macros::definition(split_config_id(&line).1).is_some();
-            while is_continued(&line)
+            let mut last = first;
+            while let Some(kept) = before_backslash(last, own)
                 && let Some((next, more)) = lines.next()
             {
-                line.truncate(line.trim_end().len() - 1);
+                line.truncate(line.len() - last.len() + kept.len());
                 // A macro's value keeps its line breaks.
                 line.push(if own { '\n' } else { ' ' });
                 line.push_str(more);
-                self.report.note(
-                    SourceLine { file, line: next + 1 },
-                    Outcome::Converted,
-                    "continuation of the previous line",
-                );
+                last = more;
+                // A comment does not end a macro.
+                if own && more.trim_start().starts_with(['#', '!']) {
+                    line.truncate(line.len() - more.len());
+                    line.push('\\');
+                    last = "\\";
+                }
+                let continuation = SourceLine { file, line: next + 1 };
+                self.report.note(continuation, Outcome::Converted, "continuation of the previous line");
             }
             self.line(origin, &line, path)?;
         }
@@ -175,7 +181,7 @@ impl Reader<'_> {
             }
         }
         if let Some((name, value)) = macros::definition(line) {
-            let (outcome, text) = if self.macros.define(name, value.trim()) {
+            let (outcome, text) = if self.macros.define(name, value_of(value)) {
                 (Outcome::Converted, "macro, expanded where it is used")
             } else {
                 (Outcome::LeftOut, "the macro refers to itself; replace it with its value")
@@ -186,16 +192,30 @@ impl Reader<'_> {
         let endless = || {
             ImportError::Other(format!("{}:{}: the macro expansion does not terminate", path.display(), origin.line))
         };
-        if line.trim_start().starts_with("~SEQ(") {
-            // The bounds may be macros. The rest of the line uses the sequence's variable, so it is
-            // expanded later.
-            let end = line.find(')').unwrap_or(line.len());
-            let head = self.macros.expand(&line[..end]).ok_or_else(endless)?;
-            let line = format!("{head}{}", &line[end..]);
-            let mut repeated = macros::sequence(&line).ok_or_else(endless)?;
-            return repeated.try_for_each(|line| self.expanded_line(origin, &line, path));
+        if macros::is_repetition(line) {
+            // The bounds may be macros. The rest of the line uses the variables, so it is expanded later.
+            let (head, body) = line.split_once(')').ok_or_else(endless)?;
+            let rounds = self.macros.expand(head).and_then(|head| macros::rounds(&head)).ok_or_else(endless)?;
+            self.report.note(origin, Outcome::Converted, "");
+            for bindings in rounds {
+                self.count_expansion(
+                    bindings.iter().map(|(name, value)| name.len() + value.len()).sum(),
+                    origin,
+                    path,
+                )?;
+                for (name, value) in &bindings {
+                    self.macros.define(name, value);
+                }
+                self.expanded_line(origin, body, path)?;
+            }
+            return Ok(());
         }
         let mut expanded = self.macros.expand(line).ok_or_else(endless)?;
+        if expanded.contains('\n') {
+            self.report.note(origin, Outcome::Converted, "");
+            return expanded.lines().try_for_each(|line| self.expanded_line(origin, line, path));
+        }
+        expanded = self.expand_predefined(expanded, origin, path);
         for (text, value) in self.replacements {
             expanded = macros::replace_placeholder(&expanded, text, value);
         }
@@ -204,30 +224,57 @@ impl Reader<'_> {
         if !has_words(&expanded) && has_words(line) {
             self.report.note(origin, Outcome::Converted, "the macro expands to nothing");
         }
-        let changed = expanded != line;
-        for line in expanded.lines() {
-            // A multi-line macro can contain conditional lines, sequences and definitions.
-            if changed && line.trim_start().starts_with(['@', '$', '~']) {
-                self.expanded_line(origin, line, path)?;
-                continue;
+        // A macro can expand to a condition, a repetition or a definition.
+        if expanded != line && expanded.trim_start().starts_with(['@', '$', '~']) {
+            return self.expanded_line(origin, &expanded, path);
+        }
+        if expanded.trim_start().starts_with("{%") {
+            self.report.note(origin, Outcome::LeftOut, "template directive; import the rendered file instead");
+            return Ok(());
+        }
+        let tokens = lines::tokens(&expanded);
+        match tokens.as_slice() {
+            [] => {}
+            [Token::Word(word), ..] if word.text == "include_check" => {
+                self.report.note(origin, Outcome::NotNeeded, "a missing include is always reported");
             }
-            if line.trim_start().starts_with("{%") {
-                self.report.note(origin, Outcome::LeftOut, "template directive; import the rendered file instead");
-                continue;
+            [Token::Word(word), Token::Word(pattern), ..] if INCLUDES.contains(&word.text.as_str()) => {
+                self.include(origin, &pattern.text, path)?;
             }
-            let tokens = lines::tokens(line);
-            match tokens.as_slice() {
-                [] => {}
-                [Token::Word(word), Token::Word(pattern), ..] if word.text.starts_with("include") => {
-                    self.include(origin, &pattern.text, path)?;
-                }
-                _ => self.lines.push(Line { origin, tokens }),
-            }
-            if self.lines.len() > LINES_MAX {
-                return Err(ImportError::Other(format!("{} has more than {LINES_MAX} lines", path.display())));
-            }
+            _ => self.lines.push(Line { origin, tokens }),
+        }
+        if self.lines.len() > LINES_MAX {
+            return Err(ImportError::Other(format!("{} has more than {LINES_MAX} lines", path.display())));
         }
         Ok(())
+    }
+
+    /// Expands the predefined macros whose values keepalived determines when it starts.
+    fn expand_predefined(&mut self, mut line: String, origin: SourceLine, path: &Path) -> String {
+        for name in ["${_PWD}", "$_PWD", "${_INSTANCE}", "$_INSTANCE", "${_RANDOM"] {
+            let Some((before, after)) = line.split_once(name) else { continue };
+            if before.trim_start().starts_with(['#', '!']) {
+                break;
+            }
+            let (name, value, caveat) = if name.contains("_PWD") {
+                // The file may be a copy, so its own directory counts only if it has the named file.
+                let dir = std::path::absolute(path).ok().and_then(|path| Some(path.parent()?.display().to_string()));
+                let rest = after.split([' ', '\t', '"', '\'']).next().unwrap_or_default();
+                let dir = dir.filter(|dir| Path::new(&format!("{dir}{rest}")).exists());
+                let dir = dir.unwrap_or_else(|| CONFIG_DIR.trim_end_matches('/').to_owned());
+                (name.to_owned(), dir, "the file is in another directory on the nodes")
+            } else if name.contains("_INSTANCE") {
+                (name.to_owned(), self.machine.unwrap_or_default().to_owned(), "it must differ on other nodes")
+            } else {
+                let Some((range, _)) = after.split_once('}') else { continue };
+                let minimum = range.split_whitespace().next().unwrap_or("0").to_owned();
+                (format!("{name}{range}}}"), minimum, "you need another number")
+            };
+            let text = format!("{name} is replaced with {value}; correct the result if {caveat}");
+            self.report.note(origin, Outcome::Changed, text);
+            line = line.replacen(&name, &value, NESTING_MAX);
+        }
+        line
     }
 
     fn include(&mut self, origin: SourceLine, pattern: &str, from: &Path) -> Result<(), ImportError> {
@@ -262,15 +309,31 @@ impl Reader<'_> {
     }
 }
 
-/// Returns whether a line continues on the next one. A backslash in a comment does not count; it
-/// may be part of a multibyte character.
-fn is_continued(line: &str) -> bool {
-    let mut quoted = false;
-    let comment = line.chars().any(|c| {
-        quoted ^= c == '"';
-        !quoted && matches!(c, '#' | '!')
-    });
-    !comment && line.trim_end().ends_with('\\')
+/// Returns a line without its comment.
+fn without_comment(line: &str) -> &str {
+    let mut quote = None;
+    let starts_comment = |c: char| {
+        match quote {
+            Some(open) if c == open => quote = None,
+            None if matches!(c, '"' | '\'') => quote = Some(c),
+            _ => {}
+        }
+        quote.is_none() && matches!(c, '#' | '!')
+    };
+    &line[..line.find(starts_comment).unwrap_or(line.len())]
+}
+
+/// Returns the text before the backslash that continues a line. Outside a macro, a backslash in a
+/// comment does not count; it may be part of a multibyte character.
+fn before_backslash(line: &str, in_macro: bool) -> Option<&str> {
+    let code = without_comment(line);
+    code.trim_end().strip_suffix('\\').or_else(|| (in_macro && line.trim_end().ends_with('\\')).then_some(code))
+}
+
+/// Returns the value of a macro without a trailing comment, which would hide the rest of any line
+/// that uses it.
+fn value_of(text: &str) -> &str {
+    if text.contains('\n') { text.trim() } else { without_comment(text).trim() }
 }
 
 /// Splits a line into its `@name` condition and the rest.

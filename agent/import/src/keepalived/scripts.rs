@@ -3,221 +3,264 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use baton_joining::writer::{Group, Section, Value};
+use baton_joining::writer::{Group, Section};
 
 use super::{
-    super::{
-        names,
-        report::{Outcome, Report},
-    },
-    NodeConfig,
-    checks::{self, Check, Tracked, TrackerKind},
-    command,
+    NodeConfig, checks, command,
     interfaces::Interfaces,
     matching::{Bundle, Router},
     settings::{NotifyScript, Settings},
+    trackers::{Tracked, TrackerKind},
+};
+use crate::{
+    Check, names,
+    report::{Outcome, Report},
+    shell,
 };
 
 /// How long a node refuses a group after a check failed there. It is short because keepalived
 /// retries immediately.
 const FAILURE_TIMEOUT: &str = "5s";
 
-/// A value and the indexes of the nodes that have it.
-struct PerNode<T> {
-    value: T,
-    nodes: BTreeSet<usize>,
-}
-
-fn merge<T: PartialEq>(all: &mut Vec<PerNode<T>>, what: T, node: usize) {
-    match all.iter_mut().find(|known| known.value == what) {
-        Some(known) => drop(known.nodes.insert(node)),
-        None => all.push(PerNode { value: what, nodes: BTreeSet::from([node]) }),
-    }
-}
-
-/// Returns everything that a bundle's routers and sync groups track, each with its node's index.
-fn tracked<'s>(bundle: &Bundle<'s>) -> Vec<(usize, &'s Tracked)> {
-    let of_routers = bundle.routers.iter().flat_map(Router::instances);
-    of_routers
-        .flat_map(|(node, i)| i.tracked.iter().map(move |tracked| (node, tracked)))
-        .chain(bundle.sync_groups.iter().flat_map(|(node, g)| g.tracked.iter().map(|tracked| (*node, tracked))))
-        .collect()
-}
-
-/// Returns the names of the selected nodes, or nothing if they are all the nodes whose files are
-/// available.
-fn node_subset(all: &[NodeConfig], nodes: &BTreeSet<usize>) -> Vec<String> {
-    let known = all.iter().filter(|node| node.settings.is_some()).count();
-    if nodes.len() == known { Vec::new() } else { nodes.iter().map(|node| all[*node].name.clone()).collect() }
-}
-
-/// Returns, for each node, the priority that positive weights add while all checks pass, relative
-/// to the lowest node.
-pub(super) fn priority_bonuses(nodes: &[NodeConfig], bundle: &Bundle<'_>) -> Vec<i64> {
-    let mut starts = vec![None::<i64>; nodes.len()];
-    let mut seen: BTreeSet<(usize, TrackerKind, &str)> = BTreeSet::new();
-    for (node, settings) in nodes.iter().enumerate().filter_map(|(n, node)| Some((n, node.settings.as_ref()?))) {
-        let mine = tracked(bundle).into_iter().filter(|(of, t)| *of == node && seen.insert((node, t.kind, &t.name)));
-        starts[node] = Some(mine.map(|(_, tracked)| checks::priority_bonus(tracked, settings)).sum());
-    }
-    // Assume that a node without a file has the same checks.
-    let usual = starts.iter().flatten().copied().next().unwrap_or(0);
-    let starts: Vec<i64> = starts.into_iter().map(|start| start.unwrap_or(usual)).collect();
-    let least = starts.iter().copied().min().unwrap_or(0);
-    starts.into_iter().map(|start| start - least).collect()
-}
-
-/// Returns whether the nodes have client-facing interfaces that the bundle does not use, and
-/// keepalived tracks none of them.
-pub(super) fn tracks_only_own_interfaces(interfaces: &Interfaces, bundle: &Bundle<'_>) -> bool {
-    let instances = || bundle.routers.iter().flat_map(Router::instances);
-    let is_foreign = |node: usize, device: &String| {
-        let has = |router: &Router<'_>| {
-            let mut addresses = router.instances().flat_map(|(_, i)| &i.addresses);
-            addresses.any(|address| interfaces.for_address(node, router, &address.ip) == *device)
-        };
-        interfaces.client_interfaces(node).contains(device) && !bundle.routers.iter().any(has)
-    };
-    let links = tracked(bundle).into_iter().filter(|(_, t)| t.kind == TrackerKind::Link && t.weight.unwrap_or(0) == 0);
-    let vrrp_interfaces = instances().filter_map(|(node, i)| Some((node, i.interface.clone()?)));
-    let mut watched = links.map(|(node, t)| (node, t.name.clone())).chain(vrrp_interfaces);
-    instances().any(|(node, _)| interfaces.client_interfaces(node).iter().any(|front| is_foreign(node, front)))
-        && !watched.any(|(node, device)| is_foreign(node, &interfaces.local_name(node, device)))
-}
-
-/// Adds the checks of a bundle to its group. Returns the scripts that could not be read.
-pub(super) fn checks(
-    nodes: &[NodeConfig],
-    interfaces: &Interfaces,
-    bundle: &Bundle<'_>,
-    group: &mut Group,
-    report: &mut Report,
-) -> BTreeSet<String> {
-    let mut unread = BTreeSet::new();
-    let mut all: Vec<PerNode<Check>> = Vec::new();
-    for (node, tracked) in tracked(bundle) {
-        let Some(settings) = &nodes[node].settings else { continue };
-        let tracked = match tracked.kind {
-            TrackerKind::Link => Tracked { name: interfaces.local_name(node, tracked.name.clone()), ..tracked.clone() },
-            _ => tracked.clone(),
-        };
-        if let Some(check) = checks::translate(&tracked, settings, interfaces.client_interfaces(node), report) {
-            merge(&mut all, check, node);
-            unread.extend(unread_script(&tracked, settings, report));
+/// Merges equal keys. Returns the first value of each, with the names of the nodes that have it.
+/// The list is empty if all nodes whose files are available have it.
+fn merge<K: PartialEq, V>(nodes: &[NodeConfig], entries: Vec<(usize, K, V)>) -> Vec<(K, V, Vec<String>)> {
+    let mut merged: Vec<(K, V, BTreeSet<usize>)> = Vec::new();
+    for (node, key, value) in entries {
+        match merged.iter_mut().find(|(known, ..)| *known == key) {
+            Some((.., indexes)) => drop(indexes.insert(node)),
+            None => merged.push((key, value, BTreeSet::from([node]))),
         }
     }
-    let (mut taken, mut has_weighted) = (Vec::<String>::new(), false);
-    for PerNode { value: what, nodes: on } in all {
-        let (kind, section) = match what {
-            Check::Required(section) => ("resource", section),
-            Check::Weighted(section) => ("track", section),
-        };
-        has_weighted |= kind == "track";
-        let name = names::unique(section.text("name").unwrap_or_default(), |name| {
-            ["vip", "haproxy"].contains(&name) || taken.iter().any(|n| n == name)
+    let available = nodes.iter().filter(|node| node.settings.is_some()).count();
+    let names = |indexes: BTreeSet<usize>| {
+        indexes.iter().filter(|_| indexes.len() < available).map(|node| nodes[*node].name.clone()).collect()
+    };
+    merged.into_iter().map(|(key, value, indexes)| (key, value, names(indexes))).collect()
+}
+
+/// Returns everything that a bundle tracks on a node, once each.
+fn tracked<'s>(bundle: &Bundle<'s>, node: usize) -> Vec<&'s Tracked> {
+    let of_instances = bundle.routers.iter().filter_map(|router| router.by_node[node]).flat_map(|i| &i.tracked);
+    let of_groups = bundle.sync_groups.iter().filter(|(of, _)| *of == node).flat_map(|(_, group)| &group.tracked);
+    let mut seen = BTreeSet::new();
+    of_instances.chain(of_groups).filter(|t| seen.insert((t.kind, &t.name, t.weight, t.reverse))).collect()
+}
+
+/// Returns, for each node, the priority that positive weights add while all checks pass.
+pub(super) fn priority_bonuses(nodes: &[NodeConfig], bundle: &Bundle<'_>) -> Vec<i64> {
+    let bonus = |(node, config): (usize, &NodeConfig)| {
+        let settings = config.settings.as_ref()?;
+        Some(tracked(bundle, node).into_iter().map(|tracked| checks::priority_bonus(tracked, settings)).sum())
+    };
+    let bonuses: Vec<Option<i64>> = nodes.iter().enumerate().map(bonus).collect();
+    // Assume that a node without a file has the same checks.
+    let usual = bonuses.iter().flatten().copied().next().unwrap_or(0);
+    bonuses.into_iter().map(|bonus| bonus.unwrap_or(usual)).collect()
+}
+
+/// The checks of a bundle, before they are added to its group.
+pub(super) struct Tracking<'s> {
+    entries: Vec<(usize, &'s Settings, Tracked)>,
+}
+
+impl<'s> Tracking<'s> {
+    /// Decides which interfaces make the group fail over. By default, Baton watches all client-facing
+    /// interfaces. If keepalived ignored one of them, the group watches only its own, and gets checks
+    /// for the others that keepalived tracked. A group that others follow must watch all of them.
+    pub fn new(
+        nodes: &'s [NodeConfig],
+        interfaces: &Interfaces,
+        bundle: &Bundle<'_>,
+        has_followers: bool,
+        group: &mut Group,
+        report: &mut Report,
+    ) -> Self {
+        let is_plain_link =
+            |settings: &Settings, t: &Tracked| t.kind == TrackerKind::Link && settings.weight_of(t) == (0, false);
+        let (mut entries, mut ignores_interface) = (Vec::new(), false);
+        for (node, settings) in nodes.iter().enumerate().filter_map(|(n, config)| Some((n, config.settings.as_ref()?)))
+        {
+            let clients = interfaces.client_interfaces(node);
+            let mut all: Vec<Tracked> = tracked(bundle, node).into_iter().cloned().collect();
+            for entry in all.iter_mut().filter(|entry| entry.kind == TrackerKind::Link) {
+                entry.name = interfaces.local_name(node, entry.name.clone());
+            }
+            for instance in bundle.routers.iter().filter_map(|router| router.by_node[node]) {
+                let Some(name) = instance.interface.clone().filter(|_| !instance.dont_track_primary) else { continue };
+                let (name, origin) = (interfaces.local_name(node, name), instance.interface_origin);
+                if clients.contains(&name) {
+                    all.push(Tracked { origin, kind: TrackerKind::Link, name, weight: None, reverse: None });
+                } else if !all.iter().any(|entry| is_plain_link(settings, entry) && entry.name == name) {
+                    let text = format!("{name} has no VIP, so the group no longer fails over when it goes down");
+                    report.note(origin, Outcome::Changed, text);
+                }
+            }
+            let own = interfaces.of_bundle(node, bundle);
+            let is_tracked =
+                |name: &String| all.iter().any(|entry| is_plain_link(settings, entry) && entry.name == *name);
+            ignores_interface |= clients.iter().any(|name| !own.contains(name) && !is_tracked(name));
+            entries.extend(all.into_iter().map(|entry| (node, settings, entry)));
+        }
+        let has_vips = bundle.routers.iter().flat_map(Router::instances).any(|(_, i)| !i.addresses.is_empty());
+        let watches_own = ignores_interface && !has_followers && has_vips;
+        if watches_own {
+            group.settings.set("fronts", "own");
+        } else if ignores_interface {
+            let text = "the group now fails over when any client-facing interface goes down";
+            bundle
+                .routers
+                .iter()
+                .flat_map(Router::instances)
+                .for_each(|(_, i)| report.note(i.origin, Outcome::Changed, text));
+        }
+        entries.retain(|(node, settings, entry)| {
+            let watched = if watches_own {
+                interfaces.of_bundle(*node, bundle)
+            } else {
+                interfaces.client_interfaces(*node).to_vec()
+            };
+            !(is_plain_link(settings, entry) && watched.contains(&entry.name))
         });
-        taken.push(name.clone());
-        group.add(kind, restrict_to_nodes(renamed(section, name), &node_subset(nodes, &on)));
+        Self { entries }
     }
-    if group.sections("resource").next().is_some() {
-        group.settings = std::mem::take(&mut group.settings).with("failure_timeout", FAILURE_TIMEOUT);
+
+    /// Adds the checks to the group. Returns the scripts that could not be read.
+    pub fn add_checks(
+        &self,
+        nodes: &[NodeConfig],
+        lead: i64,
+        group: &mut Group,
+        report: &mut Report,
+    ) -> BTreeSet<String> {
+        let (mut unread, mut translated) = (BTreeSet::new(), Vec::new());
+        for (node, settings, tracked) in &self.entries {
+            if let Some(check) = checks::translate(tracked, settings, lead, &[], report) {
+                translated.push((*node, check, (*settings, tracked)));
+                unread.extend(unread_script(tracked, settings, report));
+            }
+        }
+        for (_, (settings, tracked), only_on) in merge(nodes, translated) {
+            let (kind, mut section) = match checks::translate(tracked, settings, lead, &only_on, report) {
+                Some(Check::Required(section)) => ("resource", section),
+                Some(Check::Weighted(section)) => ("track", section),
+                None => continue,
+            };
+            let is_taken = |name: &str| group.parts.iter().any(|(_, other)| other.text("name") == Some(name));
+            section
+                .set("name", names::unique(&tracked.name, |name| ["vip", "haproxy"].contains(&name) || is_taken(name)));
+            group.add(kind, section);
+        }
+        if group.sections("resource").next().is_some() {
+            group.settings.set("failure_timeout", FAILURE_TIMEOUT);
+        }
+        unread
     }
-    // keepalived compares the sums, so any difference moves the group.
-    if has_weighted && !group.settings.keys.iter().any(|(key, _)| *key == "stickiness") {
-        group.settings = std::mem::take(&mut group.settings).with("stickiness", 0);
-    }
-    unread
 }
 
 /// Returns the script of a check if it cannot be read. Reports a script that stops keepalived,
 /// because it must fail instead.
 fn unread_script(tracked: &Tracked, settings: &Settings, report: &mut Report) -> Option<String> {
-    let probe =
-        settings.trackers.get(&(tracked.kind, tracked.name.clone())).filter(|_| tracked.kind == TrackerKind::Script)?;
-    let script = command::script(&probe.target)?;
-    match command::stops_keepalived(&script, Path::new(report.file_name(probe.origin.file))) {
-        None => return Some(script),
-        Some(true) => {
-            let text = format!("{script} stops keepalived to trigger a failover; make it exit with status 1 instead");
-            report.note(tracked.origin, Outcome::Changed, text);
-        }
-        Some(false) => {}
+    let tracker = settings.tracker(tracked).filter(|_| tracked.kind == TrackerKind::Script)?;
+    let script = command::script(&tracker.target)?;
+    let Some(stops) = command::stops_keepalived(&script, Path::new(report.file_name(tracker.origin.file))) else {
+        return Some(script);
+    };
+    if stops {
+        let text = format!("{script} stops keepalived to trigger a failover; make it exit with status 1 instead");
+        report.note(tracked.origin, Outcome::Changed, text);
     }
     None
 }
 
-fn renamed(mut section: Section, name: String) -> Section {
-    section.keys.iter_mut().filter(|(key, _)| *key == "name").for_each(|(_, value)| *value = name.clone().into());
-    section
+/// The instance or sync group that a notify script belongs to.
+#[derive(Clone, Copy)]
+enum Subject<'s> {
+    Instance(&'s str),
+    SyncGroup(&'s str),
 }
 
-/// Restricts a check or notify script to some nodes. On other nodes the command does nothing and
-/// succeeds.
-fn restrict_to_nodes(mut section: Section, nodes: &[String]) -> Section {
-    if nodes.is_empty() {
-        return section;
-    }
-    for (key, value) in &mut section.keys {
-        let program = match (&*key, &*value) {
-            (&"command", Value::List(words)) => words.clone(),
-            (key, Value::Text(what)) => match command::equivalent_command(key, what) {
-                Some(words) => words,
-                None => continue,
-            },
-            _ => continue,
-        };
-        let case = format!("case $BATON_NODE in {}) exec \"$@\";; esac", nodes.join("|"));
-        let shell = ["/bin/sh", "-c", &case, "sh"].map(str::to_owned);
-        (*key, *value) = ("command", shell.into_iter().chain(program).collect::<Vec<_>>().into());
-    }
-    section
-}
-
-/// Adds the notify scripts of a bundle to its group.
-pub(super) fn add_notify_scripts(nodes: &[NodeConfig], bundle: &Bundle<'_>, group: &mut Group, report: &mut Report) {
-    let of_routers =
-        bundle.routers.iter().flat_map(Router::instances).map(|(node, i)| (node, false, &i.notify_scripts));
-    let of_groups = bundle.sync_groups.iter().map(|(node, g)| (*node, true, &g.notify_scripts));
-    let mut all: Vec<PerNode<Section>> = Vec::new();
-    for (node, of_group, add_notify_scripts) in of_routers.chain(of_groups) {
-        for script in add_notify_scripts {
-            if let Some(section) = notify(script, of_group, &nodes[node], report) {
-                merge(&mut all, section, node);
+/// Adds the notify scripts of a bundle to its group. Returns whether any of them receives the
+/// node's priority as an argument.
+pub(super) fn add_notify_scripts(
+    nodes: &[NodeConfig],
+    bundle: &Bundle<'_>,
+    group: &mut Group,
+    report: &mut Report,
+) -> bool {
+    // keepalived calls a script once for each instance that names it.
+    let of_instances = bundle.routers.iter().enumerate().flat_map(|(number, router)| {
+        router.instances().map(move |(node, i)| (node, Some(number), Subject::Instance(&i.name), &i.notify_scripts))
+    });
+    let of_groups =
+        bundle.sync_groups.iter().map(|(node, g)| (*node, None, Subject::SyncGroup(&g.name), &g.notify_scripts));
+    let (mut translated, mut receives_priority) = (Vec::new(), false);
+    for (node, router, subject, scripts) in of_instances.chain(of_groups) {
+        // `notify` runs after the script for the specific state.
+        let (generic, specific): (Vec<_>, Vec<_>) = scripts.iter().partition(|script| script.event == "notify");
+        for script in specific.into_iter().chain(generic) {
+            let Some((section, argv)) = notify(script, subject, &nodes[node], group.name(), report) else { continue };
+            translated.push((node, (router, section, argv), ()));
+            if script.event == "notify" && router.is_some() {
+                receives_priority = true;
+                if group.sections("track").next().is_some() {
+                    let text = "the script's last argument is the priority that the node has while all checks pass";
+                    report.note(script.origin, Outcome::Changed, text);
+                }
             }
         }
     }
-    for PerNode { value: what, nodes: on } in all {
-        let taken = |name: &str| group.sections("notify").any(|other| other.text("name") == Some(name));
-        let name = names::unique(what.text("name").unwrap_or_default(), taken);
-        group.add("notify", restrict_to_nodes(renamed(what, name), &node_subset(nodes, &on)));
+    for ((_, mut section, argv), (), only_on) in merge(nodes, translated) {
+        let is_taken = |name: &str| group.sections("notify").any(|other| other.text("name") == Some(name));
+        section.set("name", names::unique(section.text("name").unwrap_or_default(), is_taken));
+        section.set("command", if only_on.is_empty() { argv } else { shell::only_on(&only_on, argv) });
+        group.add("notify", section);
     }
+    receives_priority
 }
 
-fn notify(script: &NotifyScript, of_group: bool, node: &NodeConfig, report: &mut Report) -> Option<Section> {
-    let state = match script.event.as_str() {
-        "notify" => None,
-        "notify_master" => Some("owner"),
-        "notify_backup" => Some("standby"),
-        "notify_fault" => Some("fault"),
-        "notify_stop" => Some("stop"),
+/// Returns the section of a notify script, and separately its command.
+fn notify(
+    script: &NotifyScript,
+    subject: Subject<'_>,
+    node: &NodeConfig,
+    group: &str,
+    report: &mut Report,
+) -> Option<(Section, Vec<String>)> {
+    let mut section = Section::default().with("name", script.event.as_str());
+    let mut argv = command::to_argv(&script.line);
+    match script.event.as_str() {
+        "notify_master" => section.set("on", ["owner"]),
+        "notify_backup" => section.set("on", ["standby"]),
+        "notify_fault" => section.set("on", ["fault"]),
+        "notify_stop" => section.set("on", ["stop"]),
+        "notify" => {
+            section.set("arguments", "keepalived");
+            if let [shell, option, line] = &mut argv[..]
+                && shell.ends_with("sh")
+                && option == "-c"
+                && *line == script.line
+            {
+                line.push_str(" \"$@\"");
+                argv.push("sh".to_owned());
+            }
+            // Baton passes INSTANCE, the group's name, the state and the priority.
+            match subject {
+                Subject::Instance(name) if name == group => {}
+                Subject::Instance(name) => argv = shell::with_arguments(argv, &["INSTANCE", name], "\"$3\" \"$4\""),
+                Subject::SyncGroup(name) => {
+                    section.set("on", ["owner", "standby", "fault"]);
+                    argv = shell::with_arguments(argv, &["GROUP", name], "\"$3\" 0");
+                }
+            }
+        }
         other => {
             let text = format!("`{other}` is not supported; use `baton events --follow` to receive every change");
             report.note(script.origin, Outcome::LeftOut, text);
             return None;
         }
-    };
-    report.note(script.origin, Outcome::Converted, "[[group.notify]]");
-    if of_group && state.is_none() {
-        report.note(script.origin, Outcome::Changed, "the script's first argument is INSTANCE instead of GROUP");
     }
-    let mut section = Section::default().with("name", script.event.as_str());
-    section.keys.extend(state.map(|state| ("on", [state].into())));
-    section = section.with("command", command::to_argv(&script.line));
-    if state.is_none() {
-        section = section.with("arguments", "keepalived");
-    }
-    let script_user = || node.settings.as_ref().and_then(|settings| settings.script_user.clone());
-    let user = script.user.clone().or_else(script_user);
-    section.keys.extend(user.filter(|user| user != "root").map(|user| ("user", user.into())));
-    Some(section)
+    let user = script.user.as_ref().or_else(|| node.settings.as_ref()?.script_user.as_ref());
+    section.keys.extend(user.filter(|user| *user != "root").map(|user| ("user", user.as_str().into())));
+    Some((section, argv))
 }

@@ -1,5 +1,7 @@
 //! Tests of the keepalived import on small files.
 
+mod fidelity;
+
 use std::{fs, path::Path};
 
 use tempfile::TempDir;
@@ -61,7 +63,7 @@ fn two_node_files_merge_into_one_configuration() {
              virtual_ipaddress {{\n 192.0.2.10/24\n {more}\n }}\n}}\n"
         )
     };
-    let (a, b) = (instance("MASTER", "eth0", 150, ""), instance("BACKUP", "ens3", 100, "192.0.2.11/24"));
+    let (a, b) = (instance("BACKUP", "eth0", 150, ""), instance("BACKUP", "ens3", 100, "192.0.2.11/24"));
     let (config, report, questions) = import(&files(&[("a.conf", &a), ("b.conf", &b)]));
     assert!(questions.is_empty(), "{questions:?}");
     let expected = "name = 'web'\nprefer = { lb1 = 150, lb2 = 100 }\nstickiness = 0\nfailback = true\nfailback_delay = '60s'\n\
@@ -279,10 +281,9 @@ fn scripts_of_one_node_run_only_on_that_node() {
         (&only("lb1").into(), &only("lb2").into())
     );
     assert_eq!(group["resource"][1]["command"][8], "/sys/class/net/right9/carrier".into());
-    let expected_text: Vec<&Value> =
-        group["notify"].as_array().expect("programs").iter().map(|n| &n["command"]).collect();
+    let commands: Vec<&Value> = group["notify"].as_array().expect("scripts").iter().map(|n| &n["command"]).collect();
     assert_eq!(
-        (expected_text.len(), &expected_text[0][2], &expected_text[0][5], &expected_text[1][0]),
+        (commands.len(), &commands[1][2], &commands[1][5], &commands[0][0]),
         (3, &only("lb1").into(), &"left".into(), &"/x/stop.sh".into())
     );
 }
@@ -323,8 +324,7 @@ fn unquoted_notify_script_takes_a_user_or_arguments() {
 
 #[test]
 fn multi_line_macros_may_contain_conditional_lines() {
-    let text = "$PRIO=\\\n@lb1 priority 120 \\\n@lb2 priority 90\n$N=2\n$NONE= # nothing\nvrrp_instance web {\n interface eth0\n $PRIO\n $NONE \
-                smtp_alert\n virtual_ipaddress {\n ~SEQ(I, 1, $N) 192.0.2.$I/24\n }\n}\n";
+    let text = "$PRIO=\\\n@lb1 priority 120 \\\n@lb2 priority 90\n$N=2\n$NONE= # nothing\nvrrp_instance web {\n interface eth0\n $PRIO\n $NONE\n virtual_ipaddress {\n ~SEQ(I, 1, $N) 192.0.2.$I/24\n }\n}\n";
     let (config, report, _) = import_one(text);
     assert_eq!(config["group"][0]["prefer"], toml("lb1 = 120\nlb2 = 90"), "{report}");
     assert_eq!(config["group"][0]["vip"][1]["address"], "192.0.2.2/24".into(), "{report}");

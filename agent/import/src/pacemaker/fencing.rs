@@ -1,22 +1,23 @@
-//! Translates fence devices.
+//! Translates fence devices, and chooses the fencing method of each group.
 
 use std::collections::BTreeMap;
 
 use baton_host::secrets::is_secret_name;
-use roxmltree::Node;
-
 use baton_joining::writer::{Section, Value};
 
 use super::{
-    super::{
-        names,
-        report::{Outcome, Report},
-    },
-    Member,
-    document::{Lines, attribute, child, children},
-    resources::{Primitive, Unit},
+    bundles::Bundle,
+    document::Element,
+    groups::Cluster,
+    kinds::{self, Storage, Translated},
+    nodes::Member,
+    operations,
+    resources::Primitive,
 };
+use crate::{names, report::Outcome};
 
+pub(super) const WATCHDOG: &str = "SBD is replaced by `fence = [\"watchdog\"]` in groups with shared storage, unless \
+    every node has a fence device; disable sbd, which holds the watchdog, and see docs/how-to/fencing.md";
 /// Agents for devices that control a single machine and therefore have no plugs.
 const PER_NODE_AGENTS: [&str; 12] = [
     "fence_ipmilan",
@@ -32,159 +33,212 @@ const PER_NODE_AGENTS: [&str; 12] = [
     "fence_redfish",
     "fence_rsa",
 ];
-/// Parameters that Baton sets itself or that have their own keys.
+const WATCHDOG_AGENTS: [&str; 3] = ["fence_sbd", "external/sbd", "fence_watchdog"];
+/// Agents that do not cut the power.
+const OTHER_AGENTS: [&str; 4] = ["fence_kdump", "fence_scsi", "fence_mpath", "fence_heuristics_ping"];
+/// Parameters that Baton sets itself or does not support.
 const RESERVED_PARAMETERS: [&str; 7] = ["action", "option", "nodename", "plug", "port", "delay", "hostlist"];
 /// Secret parameters whose names do not suggest it.
 const OTHER_SECRETS: [&str; 3] = ["hexadecimal_kg", "community", "snmp_community"];
 /// Higher fencing levels are merged into this one.
 const LEVELS_MAX: i64 = 9;
 
-/// Returns the topology level of each device.
-pub(super) fn levels(configuration: Node<'_, '_>, lines: &Lines, report: &mut Report) -> BTreeMap<String, i64> {
-    let Some(topology) = child(configuration, "fencing-topology") else { return BTreeMap::new() };
-    lines.note_tree(topology, Outcome::Converted, "`level` in [[fence_device]]", report);
-    let level = |node: Node<'_, '_>| attribute(node, "index").parse::<i64>().unwrap_or(1).clamp(1, LEVELS_MAX);
-    children(topology, "fencing-level")
-        .flat_map(|node| {
-            attribute(node, "devices").split(',').map(move |device| (device.trim().to_owned(), level(node)))
-        })
-        .collect()
+/// The fencing that the cluster has.
+pub(super) struct Fencing {
+    pub devices: Vec<Section>,
+    /// Whether every node has a device that can power it off.
+    pub covers_all_nodes: bool,
+    pub has_watchdog: bool,
 }
 
-/// Returns the `[[fence_device]]` sections, each with the nodes that it can fence.
-pub(super) fn devices(
-    units: &[Unit],
-    members: &[Member],
-    levels: &BTreeMap<String, i64>,
-    questions: &mut Vec<String>,
-    report: &mut Report,
-) -> Vec<(Section, Vec<String>)> {
-    let mut devices: Vec<(Section, Vec<String>)> = Vec::new();
-    for p in units.iter().flat_map(|unit| &unit.primitives).filter(|p| p.class == "stonith") {
-        let p = &convert_cluster_glue_agent(p, report);
-        if !p.agent.starts_with("fence_") || ["fence_watchdog", "fence_kdump"].contains(&p.agent.as_str()) {
-            let text = format!(
-                "{} is not a power fencing agent; use one such as `fence_ipmilan` (docs/how-to/fencing.md)",
-                p.agent
-            );
-            report.note(p.origin, Outcome::LeftOut, text);
+pub(super) fn translate(cluster: &Cluster<'_>, questions: &mut Vec<String>) -> Fencing {
+    let levels = levels(cluster.configuration);
+    let mut fencing =
+        Fencing { devices: Vec::new(), covers_all_nodes: false, has_watchdog: cluster.properties.uses_watchdog };
+    let mut covered = Vec::new();
+    for (unit, p) in cluster.units.iter().flat_map(|unit| unit.primitives.iter().map(move |p| (unit, p))) {
+        if p.class != "stonith" {
             continue;
-        }
-        let mut plugs = plugs(p, members);
-        let target_keys = ["pcmk_host_list", "pcmk_host_map", "plug", "port"];
-        if plugs.is_empty() && p.parameter(&target_keys).is_none() && !PER_NODE_AGENTS.contains(&p.agent.as_str()) {
-            // Pacemaker queried the agent's plug list and looked for the node names in it.
-            plugs = members.iter().map(|member| (member.name.clone(), vec![member.uname.clone()])).collect();
-            report.note(
-                p.origin,
-                Outcome::Changed,
-                "the device does not list its nodes, so it is used for all nodes, with their names as plugs",
-            );
-        }
-        if plugs.is_empty() {
-            let text = "the device does not list its nodes (`pcmk_host_list`); add a [[fence_device]] manually";
-            report.note(p.origin, Outcome::LeftOut, text);
-            continue;
-        }
-        let taken = |name: &str| devices.iter().any(|(other, _)| other.text("name") == Some(name));
-        let name = names::unique(&p.id, taken);
-        let nodes: Vec<String> = plugs.iter().map(|(node, _)| node.clone()).collect();
-        let mut device = Section::default().with("name", name.clone()).with("agent", p.agent.clone());
-        device = match plugs.iter().all(|(_, plugs)| plugs.is_empty()) {
-            true => device.with("nodes", nodes.clone()),
-            false => {
-                device.with("plugs", Value::Table(plugs.into_iter().map(|(n, plugs)| (n, plugs.into())).collect()))
-            }
-        };
-        let passed = p.parameters.iter().filter(|(name, value)| {
-            !name.starts_with("pcmk_")
-                && !RESERVED_PARAMETERS.contains(&name.as_str())
-                && !value.chars().any(char::is_control)
-        });
-        let (secrets, plain): (Vec<_>, Vec<_>) = passed.partition(|(name, _)| is_secret(name));
-        if !plain.is_empty() {
-            let plain = plain.into_iter().map(|(name, value)| (name.clone(), value.clone().into()));
-            device = device.with("parameters", Value::Table(plain.collect()));
-        }
-        if !secrets.is_empty() {
-            let secret_file = |(key, _): &(String, String)| (key.clone(), format!("/etc/baton/{name}.{key}"));
-            let secret_files: Vec<(String, String)> = secrets.into_iter().map(secret_file).collect();
-            for (key, secret_file) in &secret_files {
-                questions.push(format!(
-                    "the secret file {secret_file}; create it on all members with mode 0600, containing `{key}` for \
-                         fence device {name}"
-                ));
-            }
-            let secret_files = secret_files.into_iter().map(|(key, secret_file)| (key, secret_file.into()));
-            device = device.with("secrets", Value::Table(secret_files.collect()));
-        }
-        if let Some(level) = levels.get(&p.id).filter(|level| **level > 1) {
-            device = device.with("level", *level);
-        }
-        report.note(p.origin, Outcome::Converted, "[[fence_device]]");
-        devices.push((device, nodes));
-    }
-    devices
-}
-
-/// Converts a cluster-glue agent and its parameters to the equivalent fence agent.
-fn convert_cluster_glue_agent(p: &Primitive, report: &mut Report) -> Primitive {
-    let mut p = p.clone();
-    if p.agent == "external/ipmi" {
-        report.note(p.origin, Outcome::Changed, "external/ipmi was replaced with the equivalent fence_ipmilan");
-        p.agent = "fence_ipmilan".to_owned();
-        let named = p.parameter(&["pcmk_host_list", "pcmk_host_map"]).is_some();
-        p.parameters.retain(|(name, _)| name != "passwd_method" && !(named && name == "hostname"));
-        for (name, value) in &mut p.parameters {
-            let new = match name.as_str() {
-                "hostname" => "pcmk_host_list",
-                "ipaddr" => "ip",
-                "userid" => "username",
-                "passwd" => "password",
-                "priv" => "privlvl",
-                "interface" => {
-                    *value = if value == "lanplus" { "1" } else { "0" }.to_owned();
-                    "lanplus"
+        } else if unit.is_stopped {
+            p.element.note_tree(Outcome::LeftOut, "the fence device is stopped");
+        } else if WATCHDOG_AGENTS.contains(&p.agent) {
+            p.element.note_tree(Outcome::Changed, WATCHDOG);
+            fencing.has_watchdog = true;
+        } else {
+            let is_taken = |name: &str| fencing.devices.iter().any(|other| other.text("name") == Some(name));
+            match device(p, &names::unique(p.element.id(), is_taken), &cluster.members, questions) {
+                Ok((mut device, nodes)) => {
+                    device.keys.extend(levels.get(p.element.id()).filter(|l| **l > 1).map(|l| ("level", (*l).into())));
+                    fencing.devices.push(device);
+                    covered.extend(nodes);
                 }
-                _ => continue,
-            };
-            new.clone_into(name);
+                Err(reason) => p.element.note_tree(Outcome::LeftOut, reason),
+            }
         }
     }
-    p
+    fencing.covers_all_nodes = cluster.members.iter().all(|member| covered.contains(&member.name));
+    fencing
+}
+
+/// Returns the topology level of each device.
+fn levels(configuration: Element<'_>) -> BTreeMap<&str, i64> {
+    let mut levels = BTreeMap::new();
+    for level in configuration.child("fencing-topology").map(|t| t.children(&["fencing-level"])).unwrap_or_default() {
+        level.note_tree(Outcome::Converted, "`level` in [[fence_device]]");
+        let index = level.get("index").and_then(|index| index.parse().ok()).unwrap_or(1).clamp(1, LEVELS_MAX);
+        for device in level.get("devices").unwrap_or_default().split(',').map(str::trim) {
+            let first = *levels.entry(device).or_insert(index);
+            if first != index {
+                level.note(Outcome::Changed, format!("{device} has one level for all nodes, which is {first}"));
+            }
+        }
+    }
+    levels
+}
+
+/// Returns a `[[fence_device]]` and the nodes that it can fence.
+fn device(
+    p: &Primitive<'_>,
+    name: &str,
+    members: &[Member<'_>],
+    questions: &mut Vec<String>,
+) -> Result<(Section, Vec<String>), String> {
+    let is_cluster_glue = p.agent == "external/ipmi";
+    let agent = if is_cluster_glue { "fence_ipmilan" } else { p.agent };
+    if !agent.starts_with("fence_") || OTHER_AGENTS.contains(&agent) {
+        return Err(format!(
+            "{agent} is not a power fencing agent; use one such as `fence_ipmilan` (docs/how-to/fencing.md)"
+        ));
+    }
+    let plugs = plugs(p, agent, members);
+    if plugs.is_empty() {
+        return Err("the device does not list its nodes (`pcmk_host_list`); add a [[fence_device]] manually".to_owned());
+    }
+    let nodes: Vec<String> = plugs.iter().map(|(node, _)| node.clone()).collect();
+    let mut device = Section::default().with("name", name).with("agent", agent);
+    if plugs.iter().all(|(_, plugs)| plugs.is_empty()) {
+        device.set("nodes", nodes.clone());
+    } else {
+        device.set("plugs", Value::Table(plugs.into_iter().map(|(node, plugs)| (node, plugs.into())).collect()));
+    }
+    p.parameters.take(|pair| pair.name == "pcmk_host_check" && pair.value == "static-list");
+    let passed = p.parameters.take(|pair| {
+        !pair.name.starts_with("pcmk_")
+            && !RESERVED_PARAMETERS.contains(&pair.name)
+            && !pair.value.contains(char::is_control)
+    });
+    let mut passed: Vec<(&str, &str)> = passed.iter().map(|pair| (pair.name, pair.value)).collect();
+    if is_cluster_glue {
+        p.element.note(Outcome::Changed, "external/ipmi was replaced with the equivalent fence_ipmilan");
+        passed = passed.into_iter().filter_map(convert_cluster_glue_parameter).collect();
+    }
+    let (secrets, plain): (Vec<_>, Vec<_>) = passed.into_iter().partition(|(name, _)| is_secret(name));
+    if !plain.is_empty() {
+        device.set("parameters", Value::Table(plain.iter().map(|(k, v)| ((*k).to_owned(), (*v).into())).collect()));
+    }
+    let mut files = Vec::new();
+    for (key, _) in secrets {
+        let file = format!("/etc/baton/{name}.{key}");
+        questions.push(format!(
+            "the secret file {file}; create it on all members with mode 0600, containing `{key}` for fence device {name}"
+        ));
+        files.push((key.to_owned(), file.into()));
+    }
+    if !files.is_empty() {
+        device.set("secrets", Value::Table(files));
+    }
+    p.element.note(Outcome::Converted, "[[fence_device]]");
+    operations::report_replaced(p, "Baton monitors fence devices itself");
+    Ok((device, nodes))
+}
+
+fn convert_cluster_glue_parameter<'c>((name, value): (&'c str, &'c str)) -> Option<(&'c str, &'c str)> {
+    Some(match name {
+        "hostname" | "passwd_method" => return None,
+        "ipaddr" => ("ip", value),
+        "userid" => ("username", value),
+        "passwd" => ("password", value),
+        "priv" => ("privlvl", value),
+        "interface" => ("lanplus", if value == "lanplus" { "1" } else { "0" }),
+        _ => (name, value),
+    })
 }
 
 fn is_secret(name: &str) -> bool {
-    let secret_file = ["_script", "_file", "_path"].iter().any(|end| name.ends_with(end));
-    !secret_file && (is_secret_name(name) || OTHER_SECRETS.contains(&name))
+    let is_path = ["_script", "_file", "_path"].iter().any(|end| name.ends_with(end));
+    !is_path && (is_secret_name(name) || OTHER_SECRETS.contains(&name))
 }
 
 /// Returns the nodes that a device can fence, each with its plugs.
-fn plugs(p: &Primitive, members: &[Member]) -> Vec<(String, Vec<String>)> {
-    let known = |host: &str| members.iter().find(|member| member.uname == host).map(|member| member.name.clone());
+fn plugs(p: &Primitive<'_>, agent: &str, members: &[Member<'_>]) -> Vec<(String, Vec<String>)> {
+    let node = |host: &str| members.iter().find(|member| member.uname == host).map(|member| member.name.clone());
     let words = |text: &str| -> Vec<String> {
         text.split([' ', ',', ';', '\t']).filter(|word| !word.is_empty()).map(str::to_owned).collect()
     };
+    let is_per_node = PER_NODE_AGENTS.contains(&agent);
+    let list = p.parameters.get(&["pcmk_host_list"]);
+    let list = list.or_else(|| p.parameters.peek(&["hostname"]).filter(|_| p.agent == "external/ipmi"));
+    let hosts = words(list.unwrap_or_default());
     // "node1:1;node2:2,3"
-    let map = p.parameter(&["pcmk_host_map"]).unwrap_or_default();
-    let mapped: Vec<(String, Vec<String>)> = map
-        .split([';', ' '])
-        .filter_map(|pair| pair.split_once([':', '=']))
-        .filter_map(|(host, plugs)| Some((known(host.trim())?, words(plugs))))
-        .collect();
+    let map = p.parameters.get(&["pcmk_host_map"]);
+    let entries = map.unwrap_or_default().split([';', ' ']).filter_map(|entry| entry.split_once([':', '=']));
+    let mapped: Vec<_> = entries.filter_map(|(host, plugs)| Some((node(host.trim())?, words(plugs)))).collect();
     if !mapped.is_empty() {
         return mapped;
     }
-    let hosts = words(p.parameter(&["pcmk_host_list"]).unwrap_or_default());
-    let own = p.parameter(&["plug", "port"]).filter(|plug| !plug.is_empty());
-    let one = |host: &String| {
-        let plugs = match own {
-            Some(plug) if hosts.len() == 1 => vec![plug.to_owned()],
-            // Pacemaker passes the node name to the device as the plug.
-            _ if !PER_NODE_AGENTS.contains(&p.agent.as_str()) || hosts.len() > 1 => vec![host.clone()],
-            _ => Vec::new(),
-        };
-        Some((known(host)?, plugs))
+    if list.or(map).or(p.parameters.peek(&["plug", "port"])).is_none() && !is_per_node {
+        // Pacemaker queried the agent's plug list and looked for the node names in it.
+        let text = "the device does not list its nodes, so it is used for all nodes, with their names as plugs";
+        p.element.note(Outcome::Changed, text);
+        return members.iter().map(|member| (member.name.clone(), vec![member.uname.clone()])).collect();
+    }
+    let own_plug = (hosts.len() == 1).then(|| p.parameters.get(&["plug", "port"])).flatten();
+    let plugs_of = |host: &String| match own_plug.filter(|plug| !plug.is_empty()) {
+        Some(plug) => vec![plug.to_owned()],
+        // Pacemaker passes the node name to the device as the plug.
+        None if !is_per_node || hosts.len() > 1 => vec![host.clone()],
+        None => Vec::new(),
     };
-    hosts.iter().filter_map(one).collect()
+    hosts.iter().filter_map(|host| Some((node(host)?, plugs_of(host)))).collect()
+}
+
+impl Fencing {
+    /// Returns the `fence` method for the storage of a bundle, if it has any.
+    pub fn method(&self, cluster: &Cluster<'_>, bundle: &Bundle<'_>) -> Option<&'static str> {
+        let using = |storage| {
+            let uses =
+                move |p: &&Primitive<'_>| matches!(&p.translated, Translated::Resource(r) if r.storage == storage);
+            cluster.primitives(bundle).filter(uses)
+        };
+        let for_shared = match self {
+            Self { covers_all_nodes: true, .. } => "device",
+            Self { has_watchdog: true, .. } => "watchdog",
+            _ => "manual",
+        };
+        if using(Storage::Replicated).next().is_none() {
+            return using(Storage::Shared).next().map(|_| for_shared);
+        }
+        // DRBD fencing protects only what is on DRBD. A volume manager hides what its devices are on.
+        let has_volumes = using(Storage::Shared).any(|p| ["LVM", "LVM-activate", "crypt"].contains(&p.agent));
+        let mut method = "drbd";
+        for p in using(Storage::Shared) {
+            let device = if p.agent == "Filesystem" { kinds::disk(p) } else { String::new() };
+            let is_plain_disk = ["sd", "vd", "xvd", "nvme", "md", "mapper/mpath"]
+                .iter()
+                .any(|prefix| device.strip_prefix("/dev/").is_some_and(|name| name.starts_with(prefix)));
+            if device.starts_with("/dev/drbd") {
+                continue;
+            } else if is_plain_disk || device.starts_with("/dev/") && !has_volumes {
+                let text = format!("{device} is not on DRBD, so the group uses `fence = [\"{for_shared}\"]`");
+                p.element.note(Outcome::Changed, text);
+                method = for_shared;
+            } else {
+                let text = format!(
+                    "this storage is assumed to be on DRBD; if other nodes can access it, set `fence = [\"{for_shared}\"]`"
+                );
+                p.element.note(Outcome::Changed, text);
+            }
+        }
+        Some(method)
+    }
 }

@@ -1,224 +1,204 @@
 //! Parses the resources of a CIB.
 
-use std::collections::BTreeMap;
-
-use roxmltree::Node;
-
 use super::{
-    super::report::{Outcome, Report, SourceLine},
-    document::{Lines, attribute, child, children, nvpairs},
+    document::{Element, Nvpairs},
+    kinds::{self, Translated},
+    properties::Properties,
+    values::is_true,
 };
+use crate::report::Outcome;
 
 /// Where a resource runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CloneMode {
-    /// On one node.
     Single,
-    /// On all nodes.
     Everywhere,
     /// On all nodes, and promoted on one.
     Promoted,
 }
 
-/// A `primitive`.
-#[derive(Clone, Debug)]
-pub(super) struct Primitive {
-    pub id: String,
-    pub origin: SourceLine,
-    /// The first part of a name such as `ocf:heartbeat:IPaddr2`, `systemd:nginx` or
-    /// `stonith:fence_ipmilan`.
-    pub class: String,
-    pub provider: String,
-    pub agent: String,
-    pub parameters: Vec<(String, String)>,
-    pub meta: BTreeMap<String, String>,
-    pub operations: Vec<Operation>,
-    pub utilization: Vec<(String, String)>,
+/// A `primitive`, with everything that it inherits.
+pub(super) struct Primitive<'c> {
+    pub element: Element<'c>,
+    /// The first part of a name such as `ocf:heartbeat:IPaddr2` or `systemd:nginx`.
+    pub class: &'c str,
+    pub provider: &'c str,
+    pub agent: &'c str,
+    pub parameters: Nvpairs<'c>,
+    pub meta: Nvpairs<'c>,
+    pub utilization: Nvpairs<'c>,
+    pub operations: Vec<Element<'c>>,
+    pub operation_defaults: Nvpairs<'c>,
+    /// The timeout from the cluster properties, in milliseconds.
+    pub default_timeout: Option<u64>,
+    pub translated: Translated,
 }
 
-/// An `op`. Durations are in milliseconds.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Operation {
-    pub name: String,
-    pub origin: SourceLine,
-    pub interval: u64,
-    pub timeout: Option<u64>,
-    pub on_fail: String,
-}
-
-/// A top-level resource (a primitive, group or clone) and its contents.
-#[derive(Clone, Debug)]
-pub(super) struct Unit {
-    /// The IDs of the unit, of any group in it, and of its primitives.
-    pub ids: Vec<String>,
-    pub origin: SourceLine,
-    pub end: SourceLine,
+/// A top-level resource (a primitive, group or clone), which constraints place as a whole. A group
+/// with a stopped member is split into two units: the members before it, and the rest.
+pub(super) struct Unit<'c> {
+    pub element: Element<'c>,
+    pub name: &'c str,
+    /// The IDs of the group and clone that contain the primitives.
+    pub container_ids: Vec<&'c str>,
     pub clone_mode: CloneMode,
-    /// Whether the unit is or contains a `group`.
     pub is_group: bool,
-    pub primitives: Vec<Primitive>,
+    /// Whether `target-role` keeps the unit from running.
+    pub is_stopped: bool,
+    pub primitives: Vec<Primitive<'c>>,
 }
 
-impl Primitive {
+impl Primitive<'_> {
     /// Returns the agent's name with its class and provider.
     pub fn full_name(&self) -> String {
-        let parts = [self.class.as_str(), self.provider.as_str(), self.agent.as_str()];
-        parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(":")
+        [self.class, self.provider, self.agent]
+            .into_iter()
+            .filter(|part| !part.is_empty())
+            .collect::<Vec<_>>()
+            .join(":")
     }
 
-    /// Returns the value of the first of these parameters that is set.
-    pub fn parameter(&self, names: &[&str]) -> Option<&str> {
-        names.iter().find_map(|name| self.parameters.iter().find(|(known, _)| known == name)).map(|(_, v)| v.as_str())
+    /// Returns whether `target-role` keeps the primitive from running, or from being promoted.
+    fn is_stopped(&self) -> bool {
+        let is_one_of = |role: &str| ["Stopped", "Unpromoted", "Slave"].iter().any(|r| r.eq_ignore_ascii_case(role));
+        self.meta.get(&["target-role", "target_role"]).is_some_and(is_one_of)
     }
 }
 
-/// The resource and operation defaults.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Defaults {
-    pub meta: Vec<(String, String)>,
-    pub timeout: Option<u64>,
+impl Unit<'_> {
+    pub fn is_everywhere(&self) -> bool {
+        self.clone_mode == CloneMode::Everywhere
+    }
+
+    pub fn is_fence_device(&self) -> bool {
+        self.primitives.iter().all(|primitive| primitive.class == "stonith")
+    }
+
+    /// Returns whether any primitive becomes a VIP or a resource.
+    pub fn is_translated(&self) -> bool {
+        self.primitives.iter().any(|p| matches!(p.translated, Translated::Vip(_) | Translated::Resource(_)))
+    }
 }
 
-/// Parses a Pacemaker duration into milliseconds. A plain number means seconds.
-pub(super) fn milliseconds(text: &str) -> Option<u64> {
-    let text = text.trim();
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let number: u64 = text[..digits].parse().ok()?;
-    let unit = match text[digits..].trim().to_ascii_lowercase().as_str() {
-        "ms" | "msec" => 1,
-        "" | "s" | "sec" => 1_000,
-        "m" | "min" => 60_000,
-        "h" | "hr" => 3_600_000,
-        _ => return None,
+/// The settings that a container or the cluster passes down to its primitives.
+#[derive(Clone, Default)]
+struct Inherited<'c> {
+    meta: Nvpairs<'c>,
+    parameters: Nvpairs<'c>,
+    operation_defaults: Nvpairs<'c>,
+    default_timeout: Option<u64>,
+}
+
+pub(super) fn read<'c>(configuration: Element<'c>, properties: &Properties<'c>) -> Vec<Unit<'c>> {
+    let defaults = |tag| configuration.child(tag).map(|e| Nvpairs::of(e, "meta_attributes")).unwrap_or_default();
+    let defaults = Inherited {
+        meta: defaults("rsc_defaults"),
+        parameters: Nvpairs::default(),
+        operation_defaults: defaults("op_defaults"),
+        default_timeout: properties.default_timeout,
     };
-    number.checked_mul(unit)
-}
-
-/// Returns whether Pacemaker interprets `text` as true.
-pub(super) fn is_true(text: &str) -> bool {
-    ["true", "on", "yes", "y", "1"].iter().any(|word| text.eq_ignore_ascii_case(word))
-}
-
-pub(super) fn read(resources: Node<'_, '_>, defaults: &Defaults, lines: &Lines, report: &mut Report) -> Vec<Unit> {
-    let templates: Vec<Node<'_, '_>> = children(resources, "template").collect();
-    let mut units = Vec::new();
-    for node in resources.children().filter(Node::is_element) {
-        let inner = match node.tag_name().name() {
-            "template" => {
-                lines.note_tree(node, Outcome::Converted, "template, expanded where it is used", report);
-                continue;
-            }
-            "primitive" | "group" | "clone" | "master" => node,
-            other => {
-                let text = format!("`{other}` is not supported; use a [[group.resource]] with `kind = \"process\"`");
-                lines.note_tree(node, Outcome::LeftOut, &text, report);
-                continue;
-            }
-        };
-        lines.note_tree(node, Outcome::Converted, "", report);
-        for rule in node.descendants().filter(|inner| inner.has_tag_name("rule")) {
-            lines.note_tree(
-                rule,
-                Outcome::Changed,
-                "the rule is ignored, so its settings apply at all times and on all nodes",
-                report,
-            );
-        }
-        for set in node.descendants().filter(|inner| inner.has_attribute("id-ref") && !inner.has_tag_name("rule")) {
-            let text = format!(
-                "the reference to \"{}\" is not followed; copy the referenced settings here",
-                attribute(set, "id-ref")
-            );
-            lines.note(set, Outcome::LeftOut, &text, report);
-        }
-        let meta: BTreeMap<String, String> = nvpairs(inner, "meta_attributes").into_iter().collect();
-        let cloned = ["clone", "master"].contains(&inner.tag_name().name());
-        let promotable = inner.has_tag_name("master") || meta.get("promotable").is_some_and(|p| is_true(p));
-        let clone_mode = match (cloned, promotable) {
-            (false, _) => CloneMode::Single,
-            (true, false) => CloneMode::Everywhere,
-            (true, true) => CloneMode::Promoted,
-        };
-        let nodes: Vec<Node<'_, '_>> = node.descendants().filter(|n| n.has_tag_name("primitive")).collect();
-        let outer = node.descendants().filter(|n| ["group", "clone", "master"].contains(&n.tag_name().name()));
-        let mut ids: Vec<String> = outer.map(|n| attribute(n, "id").to_owned()).collect();
-        // Primitives inherit the meta attributes of their group or clone.
-        let inherited: Vec<(String, String)> = node
-            .descendants()
-            .filter(|n| ["group", "clone", "master"].contains(&n.tag_name().name()))
-            .flat_map(|n| nvpairs(n, "meta_attributes"))
-            .collect();
-        let primitives: Vec<Primitive> =
-            nodes.iter().map(|node| primitive(*node, &templates, defaults, &inherited, lines)).collect();
-        ids.extend(primitives.iter().map(|p| p.id.clone()));
-        let is_group = node.descendants().any(|n| n.has_tag_name("group"));
-        let (origin, end) = lines.span(node);
-        units.push(Unit { ids, origin, end, clone_mode, is_group, primitives });
+    let Some(resources) = configuration.child("resources") else { return Vec::new() };
+    for bundle in resources.children(&["bundle"]) {
+        let text = "`bundle` is not supported; use a [[group.resource]] with `kind = \"process\"`";
+        bundle.note_tree(Outcome::LeftOut, text);
     }
-    units
+    let (used, unused): (Vec<_>, Vec<_>) = resources
+        .children(&["template"])
+        .into_iter()
+        .partition(|template| resources.peek_tree().any(|element| element.peek("template") == Some(template.id())));
+    unused.iter().for_each(|template| template.note_tree(Outcome::NotNeeded, "no resource uses this template"));
+    let nodes = configuration.peek_tree().filter(|element| element.tag() == "node").count();
+    let top_level = resources.children(&["primitive", "group", "clone", "master"]);
+    top_level.into_iter().flat_map(|element| units(element, &used, defaults.clone(), nodes)).collect()
 }
 
-fn primitive(
-    node: Node<'_, '_>,
-    templates: &[Node<'_, '_>],
-    defaults: &Defaults,
-    inherited: &[(String, String)],
-    lines: &Lines,
-) -> Primitive {
-    let template =
-        templates.iter().copied().find(|t| node.attribute("template").is_some_and(|id| attribute(*t, "id") == id));
+fn units<'c>(
+    element: Element<'c>,
+    templates: &[Element<'c>],
+    mut inherited: Inherited<'c>,
+    nodes: usize,
+) -> Vec<Unit<'c>> {
+    let is_clone = ["clone", "master"].contains(&element.tag());
+    let group = if is_clone { element.child("group") } else { Some(element).filter(|e| e.tag() == "group") };
+    let containers: Vec<Element<'c>> = is_clone.then_some(element).into_iter().chain(group).collect();
+    for container in &containers {
+        inherited.meta = Nvpairs::of(*container, "meta_attributes").or(&inherited.meta);
+        inherited.parameters = Nvpairs::of(*container, "instance_attributes").or(&inherited.parameters);
+    }
+    if group.is_some() {
+        inherited.meta.take(|pair| ["ordered", "collocated"].contains(&pair.name) && is_true(pair.value));
+    }
+    let clone_mode = if is_clone { clone_mode(element, &inherited.meta, nodes) } else { CloneMode::Single };
+    let elements = containers.last().map_or_else(|| vec![element], |parent| parent.children(&["primitive"]));
+    let mut running: Vec<Primitive<'c>> =
+        elements.into_iter().map(|element| primitive(element, templates, &inherited, clone_mode)).collect();
+    let stopped: Vec<bool> = running.iter().map(Primitive::is_stopped).collect();
+    let stopped = running.split_off(stopped.iter().position(|stopped| *stopped).unwrap_or(running.len()));
+    let stopped_name = stopped.first().filter(|_| !running.is_empty()).map_or(element.id(), |first| first.element.id());
+    let unit = |(name, is_stopped, primitives)| Unit {
+        element,
+        name,
+        container_ids: containers.iter().map(|container| container.id()).collect(),
+        clone_mode,
+        is_group: group.is_some(),
+        is_stopped,
+        primitives,
+    };
+    let parts = [(element.id(), false, running), (stopped_name, true, stopped)];
+    parts.into_iter().filter(|(.., primitives)| !primitives.is_empty()).map(unit).collect()
+}
+
+/// Reads the options of a clone, and reports those that differ from Baton's behavior.
+fn clone_mode(clone: Element<'_>, meta: &Nvpairs<'_>, nodes: usize) -> CloneMode {
+    let report_unless = |names: &[&str], matches: &dyn Fn(&str) -> bool, text: &str| {
+        if let Some(pair) = meta.find(names).filter(|pair| !matches(pair.value)) {
+            pair.element.note(Outcome::Changed, text);
+        }
+    };
+    let (is_one, one_per_node) = (|value: &str| value == "1", "every node runs exactly one instance");
+    report_unless(&["clone-max"], &|value| value.parse().is_ok_and(|max: usize| max >= nodes), one_per_node);
+    report_unless(&["clone-node-max"], &is_one, one_per_node);
+    report_unless(&["globally-unique"], &|value| !is_true(value), "all instances have the same identity");
+    report_unless(&["promoted-max", "master-max"], &is_one, "exactly one instance is promoted");
+    report_unless(&["promoted-node-max", "master-node-max"], &is_one, "exactly one instance is promoted");
+    report_unless(&["ordered"], &|value| !is_true(value), "the instances start at the same time");
+    for pair in meta.take(|pair| pair.name == "interleave") {
+        pair.element.note(Outcome::NotNeeded, "each node starts its instances independently");
+    }
+    if clone.tag() == "master" || meta.get(&["promotable"]).is_some_and(is_true) {
+        // Replicas are notified if their agent has a `notify` action.
+        meta.take(|pair| pair.name == "notify");
+        return CloneMode::Promoted;
+    }
+    report_unless(&["notify"], &|value| !is_true(value), "the instances are not notified of each other's actions");
+    CloneMode::Everywhere
+}
+
+fn primitive<'c>(
+    element: Element<'c>,
+    templates: &[Element<'c>],
+    inherited: &Inherited<'c>,
+    clone_mode: CloneMode,
+) -> Primitive<'c> {
+    let template = element.get("template").and_then(|id| templates.iter().copied().find(|t| t.id() == id));
     // The primitive's own settings override its template.
-    let sources = || template.into_iter().chain([node]);
-    let word = |name: &str| {
-        let own = node.attribute(name).or_else(|| template.and_then(|t| t.attribute(name)));
-        own.unwrap_or_default().to_owned()
+    let sources = || [element].into_iter().chain(template);
+    let attribute = |name| sources().filter_map(|source| source.get(name)).next().unwrap_or_default();
+    let pairs = |tag| sources().fold(Nvpairs::default(), |pairs, source| pairs.or(&Nvpairs::of(source, tag)));
+    let operations = sources().filter_map(|source| source.child("operations")?.resolve());
+    let mut primitive = Primitive {
+        element,
+        class: attribute("class"),
+        provider: attribute("provider"),
+        agent: attribute("type"),
+        parameters: pairs("instance_attributes").or(&inherited.parameters),
+        meta: pairs("meta_attributes").or(&inherited.meta),
+        utilization: pairs("utilization"),
+        operations: operations.flat_map(|operations| operations.children(&["op"])).collect(),
+        operation_defaults: inherited.operation_defaults.clone(),
+        default_timeout: inherited.default_timeout,
+        translated: Translated::Nothing,
     };
-    let mut parameters: Vec<(String, String)> = Vec::new();
-    for (name, value) in sources().flat_map(|source| nvpairs(source, "instance_attributes")) {
-        match parameters.iter_mut().find(|(known, _)| *known == name) {
-            Some((_, known)) => *known = value,
-            None => parameters.push((name, value)),
-        }
-    }
-    let mut meta: BTreeMap<String, String> = defaults.meta.iter().cloned().collect();
-    meta.extend(inherited.iter().cloned());
-    meta.extend(sources().flat_map(|source| nvpairs(source, "meta_attributes")));
-    let operations = sources()
-        .filter_map(|source| child(source, "operations"))
-        .flat_map(|all| children(all, "op").collect::<Vec<_>>());
-    let operations = operations.map(|op| Operation {
-        name: attribute(op, "name").to_owned(),
-        origin: lines.span(op).0,
-        interval: milliseconds(attribute(op, "interval")).unwrap_or(0),
-        timeout: milliseconds(attribute(op, "timeout")).or(defaults.timeout),
-        on_fail: attribute(op, "on-fail").to_owned(),
-    });
-    Primitive {
-        id: attribute(node, "id").to_owned(),
-        origin: lines.span(node).0,
-        class: word("class"),
-        provider: word("provider"),
-        agent: word("type"),
-        parameters,
-        meta,
-        operations: operations.collect(),
-        utilization: nvpairs(node, "utilization"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn durations_are_parsed_in_all_units() {
-        for (text, ms) in
-            [("20", 20_000), ("30s", 30_000), ("250ms", 250), ("3min", 180_000), ("1h", 3_600_000), ("0", 0)]
-        {
-            assert_eq!(milliseconds(text), Some(ms), "{text}");
-        }
-        for text in ["", "soon", "5 weeks", "-1", "99999999999999999999"] {
-            assert_eq!(milliseconds(text), None, "{text}");
-        }
-    }
+    primitive.translated = kinds::translate(&primitive, clone_mode);
+    primitive
 }

@@ -1,5 +1,7 @@
 //! Tests of the Pacemaker import on small CIBs.
 
+mod fidelity;
+
 use std::{fs, path::Path};
 
 use toml::Value;
@@ -182,8 +184,7 @@ fn output_with_passwords_is_marked_secret() {
 fn invalid_input_is_refused_with_export_instructions() {
     for (text, reason) in [
         ("", "is empty"),
-        ("node 1: a\nprimitive ip IPaddr2 params ip=192.0.2.1\n", "text output of crm and pcs"),
-        ("Cluster Name: db\nCorosync Nodes:\n a b\n", "text output of crm and pcs"),
+        ("Cluster Name: db\nCorosync Nodes:\n a b\n", "text output of `pcs config`"),
         ("<html></html>", "not a Pacemaker CIB"),
         ("<cib><configuration>", "not well-formed XML"),
     ] {
