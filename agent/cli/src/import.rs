@@ -1,6 +1,8 @@
 //! `baton import`: converts a keepalived or Pacemaker configuration, and reports how each line was
 //! converted.
 
+mod verify;
+
 use std::{
     io::{self, Write as _},
     path::{Path, PathBuf},
@@ -19,23 +21,29 @@ const MODE_SECRET: u32 = 0o600;
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
-    from: Source,
+    command: Command,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Source {
+enum Command {
     /// Convert keepalived.conf from one or both machines
     ///
     /// Writes the configuration to standard output or `--output`, and reports on standard error how
     /// each line was converted. Values that neither the original nor the options provide are
     /// written as "TODO", which `baton check` rejects.
     Keepalived(Keepalived),
-    /// Convert a Pacemaker CIB, as printed by `cibadmin --query`
+    /// Convert a Pacemaker CIB, as printed by `cibadmin --query` or `crm configure show`
     ///
     /// Writes the configuration to standard output or `--output`, and reports on standard error how
     /// each element was converted. Values that neither the original nor the options provide are
     /// written as "TODO", which `baton check` rejects.
     Pacemaker(Pacemaker),
+    /// Compare an imported configuration with this node before the cutover
+    ///
+    /// Run this on every node while keepalived or Pacemaker is still running. It runs each health check once, and
+    /// verifies that scripts, interfaces and gateways exist and that the current master would be the owner. It does
+    /// not need the cluster key or an agent. Exits with code 1 if anything fails.
+    Verify(verify::Args),
 }
 
 #[derive(Debug, clap::Args)]
@@ -55,7 +63,7 @@ struct Keepalived {
 
 #[derive(Debug, clap::Args)]
 struct Pacemaker {
-    /// CIB in XML; `-` is standard input
+    /// CIB in XML, or in the syntax of crmsh if that is installed; `-` is standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -120,9 +128,10 @@ fn parse_source(text: &str) -> keepalived::Source {
 }
 
 /// Converts the configuration and prints the report to standard error.
-pub(super) fn run(args: &Args) -> Result<Exit, CliError> {
-    let (imported, common) = match &args.from {
-        Source::Keepalived(args) => {
+pub(super) fn run(args: &Args, default_config: &Path) -> Result<Exit, CliError> {
+    let (imported, common) = match &args.command {
+        Command::Verify(args) => return verify::run(args, default_config),
+        Command::Keepalived(args) => {
             let sources: Vec<_> = args.files.iter().map(|file| parse_source(file)).collect();
             let options = ImportOptions {
                 priorities: args.priorities.clone(),
@@ -131,7 +140,7 @@ pub(super) fn run(args: &Args) -> Result<Exit, CliError> {
             };
             (keepalived::import(&sources, &options)?, &args.common)
         }
-        Source::Pacemaker(args) => (pacemaker::import(&args.file, &args.common.options())?, &args.common),
+        Command::Pacemaker(args) => (pacemaker::import(&args.file, &args.common.options())?, &args.common),
     };
     write(&imported, common)?;
     let mut report = imported.report.render();
@@ -151,6 +160,6 @@ fn write(imported: &Imported, common: &CommonArgs) -> Result<(), CliError> {
     };
     let mode = if imported.secret { MODE_SECRET } else { MODE };
     files::install(file, imported.toml.as_bytes(), mode, common.force)?;
-    writeln!(io::stdout().lock(), "wrote {0}; next, run: baton cluster init --config {0}", file.display())?;
+    writeln!(io::stdout().lock(), "wrote {0}; next, run on each node: baton import verify {0}", file.display())?;
     Ok(())
 }

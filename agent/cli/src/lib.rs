@@ -298,7 +298,7 @@ fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, CliError> {
         Command::Plan(args) => plan::run(args, file, cli.socket.as_deref()),
         Command::Doctor(args) => doctor::run(args, cli.config.as_deref()),
         Command::Report(args) => report::run(args, cli.config.as_deref(), client()),
-        Command::Import(args) => import::run(args),
+        Command::Import(args) => import::run(args, file),
         Command::Check(args) | Command::Config(ConfigCommand::Check(args)) => check::run(args, file, agent),
         Command::Key(args) => key::run(args, cli.config.as_deref(), client),
         Command::Keygen(args) => keygen::run(args),

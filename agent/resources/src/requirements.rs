@@ -69,6 +69,16 @@ pub fn watchdog_warnings(config: &Config) -> Vec<String> {
         .collect()
 }
 
+/// Describes why a command cannot run on this machine. A name without a slash is looked up in the
+/// `PATH` that commands get.
+pub fn command_problem(command: &str) -> Option<String> {
+    if command.contains('/') {
+        return Requirement::Executable(command.into()).problem();
+    }
+    let is_found = process::PATH.split(':').any(|dir| cannot_run(&Path::new(dir).join(command)).is_none());
+    (!is_found).then(|| format!("{command} is not installed; install it, or correct the name"))
+}
+
 fn local_groups(config: &Config) -> impl Iterator<Item = &Group> {
     config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id))
 }

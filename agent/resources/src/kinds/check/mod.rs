@@ -161,6 +161,11 @@ impl Check {
     }
 }
 
+/// Returns the settings of a resource if it is a health check that must pass on every node.
+pub fn node_check(resource: &baton_config::Resource) -> Option<&baton_config::Check> {
+    resource.kind.get::<baton_config::Check>().filter(|check| check.scope == baton_config::CheckScope::Node)
+}
+
 impl Drop for Check {
     fn drop(&mut self) {
         if let Some(task) = &self.task {
