@@ -51,4 +51,16 @@ mod tests {
         assert_eq!([repeats.recovered(), repeats.recovered()], [Some(3), None]);
         assert!(repeats.failed());
     }
+
+    #[test]
+    fn each_message_is_due_once_per_minute_however_often_it_repeats() {
+        let (mut throttle, minute) = (LogThrottle::new(), LogThrottle::INTERVAL_NS);
+        let attempts = [(0, "a"), (1, "a"), (1, "b"), (minute - 1, "a"), (minute, "a"), (minute, "b")];
+        assert_eq!(
+            attempts.map(|(now, key)| throttle.is_due(now, key.to_owned())),
+            [true, false, true, false, true, false]
+        );
+        assert!(throttle.is_due(2 * minute, "c".to_owned()));
+        assert_eq!(throttle.0.len(), 1, "expired keys are forgotten");
+    }
 }

@@ -105,3 +105,86 @@ impl Plan {
 fn counted(open: Option<usize>) -> String {
     open.map_or_else(|| "open connections".to_owned(), |open| format!("{open} open connections"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::components::testing::{A, B, C, Fixture, cluster, three_nodes, web};
+    use baton_cluster::entry::Entry;
+
+    fn plan(node: &mut Fixture, to: VoterId) -> Result<Plan, RequestRefused> {
+        Plan::for_request(&node.snapshot(), &AdminRequest::Move { group: web(), to, force: false })
+    }
+
+    /// Lets this node and `peer` steer packets to each other.
+    fn enable_steering(node: &mut Fixture, peer: VoterId) {
+        node.view.steers |= peer.bit();
+        node.reports.get_mut(&peer).unwrap().steers = A.bit();
+    }
+
+    #[test]
+    fn a_move_that_the_core_would_refuse_has_no_plan() {
+        let mut node = Fixture::new(&cluster());
+        assert!(matches!(plan(&mut node, A), Err(RequestRefused::AlreadyThere(..))));
+        assert!(matches!(plan(&mut node, C), Err(RequestRefused::NotANode(C))));
+    }
+
+    #[test]
+    fn connections_survive_only_if_the_nodes_can_steer_and_the_resources_can_overlap() {
+        let mut node = Fixture::new(&cluster());
+        node.hand_over(B);
+        assert_eq!(plan(&mut node, A).unwrap().breaks, Some(Obstacle { why: CANNOT_STEER, permanent: false }));
+        node.datapath.steering_obstacles.insert(B, Obstacle { why: "the MTU is too small", permanent: true });
+        let refused = plan(&mut node, A).unwrap().ensure_lossless("web: ").unwrap_err().message;
+        assert!(
+            refused.starts_with("web: open connections would break: the MTU is too small; add --force"),
+            "{refused}"
+        );
+
+        enable_steering(&mut node, B);
+        let lossless = plan(&mut node, A).unwrap();
+        assert_eq!(lossless.ensure_lossless(""), Ok(()));
+        assert_eq!(lossless.describe(false), "open connections would stay on the old owner until they close");
+        assert!(lossless.describe(true).ends_with(STOPS_FIRST));
+    }
+
+    #[test]
+    fn the_connections_of_a_router_depend_on_conntrackd_and_not_on_steering() {
+        let cases = [
+            (Routing::Replicated, None),
+            (Routing::NotReplicated, Some(NOT_REPLICATED)),
+            (Routing::AlsoServes, Some(ALSO_SERVES)),
+        ];
+        for (routing, expected) in cases {
+            let (mut node, expected) =
+                (Fixture::new(&cluster()), expected.map(|why| Obstacle { why, permanent: true }));
+            node.view.routers = vec![(web(), routing)];
+            assert_eq!(plan(&mut node, B).unwrap().breaks, expected);
+
+            // A node that is not the owner relies on the owner's report.
+            node.view.routers.clear();
+            node.hand_over(B);
+            enable_steering(&mut node, B);
+            node.reports.get_mut(&B).unwrap().routers = vec![(web(), routing)];
+            assert_eq!(plan(&mut node, A).unwrap().breaks, expected);
+        }
+    }
+
+    #[test]
+    fn a_release_breaks_connections_only_if_no_available_target_can_keep_them() {
+        let mut node = Fixture::new(&three_nodes());
+        let broken = |node: &mut Fixture, owner, only| Plan::for_release(&node.snapshot(), owner, only).len();
+        let other = GroupId::new("other");
+        assert_eq!(
+            [broken(&mut node, A, None), broken(&mut node, B, None), broken(&mut node, A, Some(&other))],
+            [1, 0, 0]
+        );
+        enable_steering(&mut node, C);
+        assert_eq!(broken(&mut node, A, None), 0);
+        node.apply(Entry::Standby { node: C, on: true });
+        assert_eq!(broken(&mut node, A, None), 1);
+        node.apply(Entry::Standby { node: C, on: false });
+        node.disconnect(C);
+        assert_eq!(broken(&mut node, A, None), 1);
+    }
+}

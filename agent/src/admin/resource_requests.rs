@@ -211,3 +211,6 @@ fn clean_up(group: GroupId, resource: Option<String>, context: &mut Context<'_>)
     context.act(Action::Group(group, GroupEvent::Cleanup));
     text
 }
+
+#[cfg(test)]
+mod tests;

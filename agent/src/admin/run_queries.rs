@@ -84,3 +84,72 @@ impl Component for RunQueries {
         self.pending.values().map(|query| query.deadline).min()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::components::testing::{B, C, Fixture, sent, three_nodes, web};
+    use baton_telemetry::run::GroupRun;
+
+    fn setup() -> (Fixture, RunQueries) {
+        let mut node = Fixture::new(&three_nodes());
+        node.runs.insert(web(), GroupRun::default());
+        (node, RunQueries::default())
+    }
+
+    fn reply() -> PeerMessage {
+        PeerMessage::RunReply { number: 1, run: Some(GroupRun::default()) }
+    }
+
+    /// Returns the nodes in a query's result, once the query has finished.
+    fn nodes(result: &mut oneshot::Receiver<Vec<NodeRun>>) -> Option<String> {
+        Some(result.try_recv().ok()?.into_iter().map(|run| run.node).collect::<Vec<_>>().join(" "))
+    }
+
+    #[test]
+    fn a_query_finishes_when_every_node_has_replied_once() {
+        let (mut node, mut queries) = setup();
+        let (mut result, actions) = node.call(|context| queries.begin(&web(), context));
+        assert!(matches!(sent(actions)[..], [(B, PeerMessage::RunQuery { number: 1, .. }), (C, _)]));
+        node.receive(&mut queries, B, reply());
+        node.receive(&mut queries, B, reply());
+        assert_eq!(nodes(&mut result), None);
+        node.receive(&mut queries, C, PeerMessage::RunReply { number: 1, run: None });
+        assert_eq!(nodes(&mut result).unwrap(), "a b");
+    }
+
+    #[test]
+    fn a_node_that_does_not_reply_in_time_is_left_out() {
+        let (mut node, mut queries) = setup();
+        let (mut result, _) = node.call(|context| queries.begin(&web(), context));
+        node.receive(&mut queries, C, reply());
+        assert_eq!(queries.deadline(), Some(node.now + TIMEOUT));
+        node.await_deadline(&mut queries);
+        assert_eq!(nodes(&mut result).unwrap(), "a c");
+    }
+
+    #[test]
+    fn unreachable_nodes_and_older_versions_are_not_asked() {
+        let (mut node, mut queries) = setup();
+        node.disconnect(B);
+        node.reports.get_mut(&C).unwrap().protocol = Protocol::default();
+        let (mut result, actions) = node.call(|context| queries.begin(&web(), context));
+        assert!(actions.is_empty());
+        assert_eq!(nodes(&mut result).unwrap(), "a");
+    }
+
+    #[test]
+    fn queries_beyond_the_limit_return_only_the_local_state() {
+        let (mut node, mut queries) = setup();
+        let mut begin = || nodes(&mut node.call(|context| queries.begin(&web(), context)).0);
+        assert!((0..PENDING_MAX).all(|_| begin().is_none()));
+        assert_eq!(begin().unwrap(), "a");
+    }
+
+    #[test]
+    fn the_query_of_another_member_is_answered_with_the_local_state() {
+        let (mut node, mut queries) = setup();
+        let replies = sent(node.receive(&mut queries, B, PeerMessage::RunQuery { number: 7, group: web() }));
+        assert!(matches!(replies[..], [(B, PeerMessage::RunReply { number: 7, run: Some(_) })]), "{replies:?}");
+    }
+}

@@ -86,3 +86,70 @@ impl Progress {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::components::testing::SECOND;
+
+    const START: Nanos = 1_000 * SECOND;
+    const TIMEOUT: Nanos = 300 * SECOND;
+    /// The counters that earlier drains have left.
+    const INITIAL: Counters = Counters { new_flows: 5, packets: 70, last_packet_at: START - 1 };
+
+    fn drain(last_flow: Option<Nanos>) -> Progress {
+        Progress::new(START, TIMEOUT, INITIAL, 3, last_flow)
+    }
+
+    /// Asserts that the connections are counted at `at`, and no earlier.
+    #[track_caller]
+    fn assert_counts_from(progress: &mut Progress, at: Nanos, counters: Counters) {
+        assert_eq!([at - 1, at].map(|now| progress.should_count(now, counters)), [false, true]);
+    }
+
+    #[test]
+    fn an_idle_drain_lasts_for_the_quiet_period() {
+        assert_counts_from(&mut drain(None), START + QUIET_PERIOD, INITIAL);
+    }
+
+    #[test]
+    fn a_new_flow_restarts_the_quiet_period() {
+        let (mut progress, counters) = (drain(None), Counters { new_flows: 6, ..INITIAL });
+        assert!(!progress.should_count(START + 5 * SECOND, counters));
+        assert_counts_from(&mut progress, START + 5 * SECOND + QUIET_PERIOD, counters);
+    }
+
+    #[test]
+    fn a_connectionless_flow_from_before_the_move_keeps_the_drain_open_until_it_expires() {
+        let (mut progress, counters) = (drain(Some(START - SECOND)), Counters { new_flows: 6, ..INITIAL });
+        assert!(!progress.should_count(START, counters), "a new flow must not shorten the wait");
+        assert_counts_from(&mut progress, START - SECOND + FLOW_AGE_NS, counters);
+        assert_counts_from(&mut drain(Some(START - FLOW_AGE_NS)), START + QUIET_PERIOD, INITIAL);
+    }
+
+    #[test]
+    fn a_connectionless_packet_during_the_drain_extends_it() {
+        let counters = Counters { last_packet_at: START + SECOND, ..INITIAL };
+        assert_counts_from(&mut drain(None), START + SECOND + FLOW_AGE_NS, counters);
+    }
+
+    #[test]
+    fn a_slow_count_delays_the_next_one() {
+        let mut progress = drain(None);
+        progress.counted(START + SECOND, START + 2 * SECOND);
+        assert_counts_from(&mut progress, START + (2 + COUNT_SHARE) * SECOND, INITIAL);
+    }
+
+    #[test]
+    fn the_timeout_ends_a_drain_that_is_still_busy() {
+        let (mut progress, end) = (drain(None), START + TIMEOUT);
+        assert_counts_from(&mut progress, end, Counters { new_flows: 9, packets: 99, last_packet_at: end - 1 });
+        assert_eq!([end - 1, end].map(|now| progress.is_overdue(now)), [false, true]);
+    }
+
+    #[test]
+    fn the_summary_covers_only_this_drain() {
+        let summary = drain(None).summary(START + SECOND, Counters { new_flows: 7, packets: 100, ..INITIAL }, 1);
+        assert_eq!(summary, DrainSummary { kept: 3, reset: 1, forwarded: 2, packets: 30, lasted_ns: SECOND });
+    }
+}

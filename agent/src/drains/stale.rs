@@ -47,3 +47,43 @@ impl Component for StaleConnections {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::components::testing::{A, B, Fixture, VIP, cluster, web};
+    use baton_cluster::entry::Entry;
+
+    #[test]
+    fn connections_are_reset_once_for_each_loss_of_the_group() {
+        let (mut node, mut stale) = (Fixture::new(&cluster()), StaleConnections::default());
+        for _ in 0..2 {
+            assert!(node.update(&mut stale).is_empty());
+            node.hand_over(B);
+            let [Action::ResetConnections(lost)] = &node.update(&mut stale)[..] else { panic!("expected one reset") };
+            assert_eq!((&lost.group, lost.slot, &lost.vips), (&web(), 0, &BTreeSet::from([VIP])));
+            assert!(node.update(&mut stale).is_empty());
+            node.hand_over(A);
+        }
+    }
+
+    #[test]
+    fn draining_connections_are_kept_until_the_drain_ends() {
+        let (mut node, mut stale) = (Fixture::new(&cluster()), StaleConnections::default());
+        let movement = node.prepare_move(B);
+        node.complete_move(movement, true);
+        assert!(node.update(&mut stale).is_empty());
+        node.apply(Entry::Drained { group: web(), epoch: 2, node: A, summary: None });
+        assert_eq!(node.update(&mut stale).len(), 1);
+    }
+
+    #[test]
+    fn the_reset_waits_until_the_gate_is_closed() {
+        let (mut node, mut stale) = (Fixture::new(&cluster()), StaleConnections::default());
+        node.hand_over(B);
+        node.datapath.gates.insert(web(), GateRole::Receive { from: B });
+        assert!(node.update(&mut stale).is_empty());
+        node.datapath.gates.insert(web(), GateRole::Closed);
+        assert_eq!(node.update(&mut stale).len(), 1);
+    }
+}

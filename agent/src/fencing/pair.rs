@@ -170,3 +170,37 @@ fn describe_fence(outcome: &Result<Fenced, String>, last_error: Option<&str>) ->
         Err(error) => (last_error != Some(error)).then(|| (NoticeKind::FenceFailed, error.clone())),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::components::testing::{B, add_key, config, pair};
+
+    #[test]
+    fn no_turn_to_fence_begins_before_a_tolerated_stall_has_ended() {
+        // The margin is a quarter of the tolerance, and at least four heartbeats of 10 ms.
+        for (tolerance, early_ms, first_turn_ms) in [("1s", 1_250, 2_000), ("20ms", 60, 2_000), ("4s", 5_000, 5_000)] {
+            let text = add_key(&pair(), "test", &format!("stall_tolerance = \"{tolerance}\"\nfence_delay = \"7s\""));
+            let [early_ns, first_turn_ns, fence_ns] = [early_ms, first_turn_ms, 7_000].map(|ms| ms * MILLISECOND);
+            assert_eq!(
+                settings(&config(&text).shared, B),
+                PairSettings { other: B, early_ns, first_turn_ns, fence_ns }
+            );
+        }
+    }
+
+    #[test]
+    fn a_repeated_failure_has_no_new_event() {
+        let (failure, event) = (Err("timed out".to_owned()), Some((NoticeKind::FenceFailed, "timed out".to_owned())));
+        assert_eq!(describe_fence(&failure, None), event);
+        assert_eq!(describe_fence(&failure, Some("timed out")), None);
+        assert_eq!(describe_fence(&failure, Some("wrong password")), event);
+    }
+
+    #[test]
+    fn a_successful_fence_names_its_devices_and_duration() {
+        let fenced = Fenced { took: Duration::from_millis(1_500), devices: vec!["pdu1".into(), "pdu2".into()] };
+        let event = (NoticeKind::NodeFenced, "powered off by pdu1 and pdu2 in 1.5 s".to_owned());
+        assert_eq!(describe_fence(&Ok(fenced), Some("timed out")), Some(event));
+    }
+}

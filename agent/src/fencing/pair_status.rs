@@ -49,3 +49,90 @@ pub fn describe_refusal(refused: ConfirmationRefused, name: &str) -> String {
         ),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::components::testing::{A, B, Fixture, SECOND, cluster, pair};
+    use baton_cluster::{
+        entry::{AdminFlag, Entry, Scope},
+        pair::{ClientProbe, ClientSide},
+    };
+
+    const ANSWERED: ClientProbe = ClientProbe { vip_answered: Some(true), client_side: ClientSide::Proven };
+
+    fn status(node: &mut Fixture) -> PairStatus {
+        report(&node.snapshot()).unwrap()
+    }
+
+    /// Returns a node that ran alone, and starts again without contact to the other one.
+    fn lone_start(probe: ClientProbe) -> Fixture {
+        let mut node = Fixture::unstarted(&pair());
+        (node.view.tie_breaker.alone, node.client_probe) = (Some(A), Some(probe));
+        node.disconnect(B);
+        node
+    }
+
+    #[test]
+    fn three_members_have_no_pair_status() {
+        assert!(report(&Fixture::new(&cluster()).snapshot()).is_none());
+    }
+
+    #[test]
+    fn the_status_follows_a_fence_from_the_countdown_to_its_failure() {
+        let mut node = Fixture::new(&pair());
+        let healthy = status(&mut node);
+        assert_eq!((healthy.other.as_str(), healthy.may_fence), ("b", true));
+        assert_eq!((healthy.unreachable_ns, healthy.fence_in_ns, healthy.blocked_by), (None, None, None));
+
+        node.disconnect(B);
+        let waiting = status(&mut node);
+        assert_eq!((waiting.fencing, waiting.blocked_by), (false, None));
+        let countdown = waiting.fence_in_ns.unwrap();
+        node.pass(countdown);
+        let fencing = status(&mut node);
+        assert!(fencing.fencing);
+        assert_eq!(fencing.unreachable_ns, Some(waiting.unreachable_ns.unwrap() + countdown));
+
+        node.core.on_power_off(node.now, 1, Err("timed out".to_owned()));
+        let failed = status(&mut node);
+        assert_eq!(
+            (failed.fencing, failed.failed.as_deref(), failed.fence_in_ns),
+            (false, Some("timed out"), Some(SECOND))
+        );
+    }
+
+    #[test]
+    fn maintenance_is_a_blocker_only_while_the_other_node_is_unreachable() {
+        let mut node = Fixture::new(&pair());
+        node.apply(Entry::AdminFlag { what: AdminFlag::Maintenance(Scope::Cluster), on: true });
+        assert_eq!(status(&mut node).blocked_by, None);
+        node.disconnect(B);
+        assert_eq!(status(&mut node).blocked_by, Some(PairBlocker::Maintenance));
+    }
+
+    #[test]
+    fn an_unreachable_owner_that_still_answers_for_its_vip_blocks_the_fence() {
+        let mut node = Fixture::new(&pair());
+        node.client_probe = Some(ANSWERED);
+        node.hand_over(B);
+        assert_eq!(status(&mut node).blocked_by, None);
+        node.disconnect(B);
+        assert_eq!(status(&mut node).blocked_by, Some(PairBlocker::VipAnswered));
+    }
+
+    #[test]
+    fn a_lone_start_stays_blocked_after_another_machine_has_answered_for_a_vip() {
+        let mut node = lone_start(ANSWERED);
+        assert_eq!(status(&mut node).blocked_by, Some(PairBlocker::VipAnswered));
+        node.client_probe = Some(ClientProbe { vip_answered: Some(false), ..ANSWERED });
+        node.pass(SECOND);
+        assert_eq!(status(&mut node).blocked_by, Some(PairBlocker::VipWasAnswered));
+    }
+
+    #[test]
+    fn a_lone_start_without_the_client_network_is_blocked() {
+        let mut node = lone_start(ClientProbe { vip_answered: Some(false), client_side: ClientSide::Unreachable });
+        assert_eq!(status(&mut node).blocked_by, Some(PairBlocker::CutOff));
+    }
+}

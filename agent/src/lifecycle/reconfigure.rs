@@ -207,3 +207,63 @@ impl Reconfigurer {
 fn addresses(group: &Group) -> impl Iterator<Item = IpAddr> {
     group.vips.iter().map(|vip| vip.address)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::components::testing::{add_key, cluster, config};
+    use baton_config::ClusterKey;
+
+    const VIP: &str = "[[group.vip]]\naddress = \"192.0.2.11/24\"\n";
+    const TRACK: &str = "[[group.track]]\nname = \"uplink\"\nlink = \"eth1\"\nweight = 200\n";
+    const GROUP: &str = "[[group]]\nname = \"db\"\n[[group.vip]]\naddress = \"192.0.2.20/24\"\n";
+    const SERVICE: &str = "[[group.resource]]\nname = \"app\"\nkind = \"systemd\"\nunit = \"app.service\"\n";
+
+    /// Returns whether the change from [`cluster`] to `text` is possible, and whether its reverse is.
+    fn both_ways(text: &str) -> [bool; 2] {
+        let (old, new) = (config(&cluster()), config(text));
+        [is_possible(&old, &new, true), is_possible(&new, &old, true)]
+    }
+
+    #[test]
+    fn vips_checks_groups_and_placement_change_in_the_running_process() {
+        let placement = add_key(&cluster(), "web", "prefer = { b = 50 }");
+        for text in [cluster() + VIP, cluster() + TRACK, cluster() + GROUP, placement] {
+            assert_eq!(both_ways(&text), [true; 2], "{text}");
+        }
+    }
+
+    #[test]
+    fn an_unchanged_file_causes_a_restart() {
+        assert_eq!(both_ways(&cluster()), [false; 2]);
+    }
+
+    #[test]
+    fn a_change_that_needs_a_restart_is_not_applied_along_with_one_that_does_not() {
+        let text = cluster() + VIP;
+        for text in [
+            add_key(&text, "test", "port = 7421"),
+            add_key(&text, "test", "profile = \"fast\""),
+            add_key(&text, "web", "nodes = [\"a\"]"),
+            add_key(&text, "web", "virtual_mac = \"auto\""),
+            add_key(&(cluster() + GROUP), "db", "virtual_mac = \"auto\""),
+            add_key(&(cluster() + GROUP + SERVICE), "db", "fence = [\"manual\"]"),
+            text.replace("198.51.100.3", "198.51.100.4"),
+            format!("{text}{SERVICE}"),
+            format!("{text}[this]\nrun_dir = \"/run/other\"\n"),
+        ] {
+            assert_eq!(both_ways(&text), [false; 2], "{text}");
+        }
+        let new_key = Config { key: ClusterKey::from_bytes([8; 32]), ..config(&text) };
+        assert!(!is_possible(&config(&cluster()), &new_key, true));
+    }
+
+    #[test]
+    fn an_agent_that_has_dropped_its_privileges_restarts_to_run_resources() {
+        let (old, text) = (config(&cluster()), cluster() + GROUP + SERVICE);
+        assert!(is_possible(&old, &config(&text), true));
+        assert!(!is_possible(&old, &config(&text), false));
+        assert!(is_possible(&old, &config(&add_key(&text, "db", "nodes = [\"b\"]")), false));
+        assert!(is_possible(&old, &config(&(cluster() + GROUP)), false));
+    }
+}

@@ -266,6 +266,9 @@ fn helper_settings(snapshot: &Snapshot, timeout: Nanos) -> HelperSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::components::testing::{B, C, Fixture, cluster, pair, three_nodes};
+    use baton_cluster::{entry::Entry, ids::VoterId};
+    use baton_node::Lifecycle;
 
     #[test]
     fn a_full_data_dir_refuses_the_restart() {
@@ -275,5 +278,59 @@ mod tests {
         std::os::unix::fs::symlink("/dev/full", dir.path().join("space.new")).unwrap();
         let refused = check_space(dir.path()).unwrap_err();
         assert!(refused.contains("No space left") && refused.contains("df -h"), "{refused}");
+    }
+
+    #[test]
+    fn a_reload_is_refused_until_the_agent_has_rejoined() {
+        assert!(check_state(&Fixture::unstarted(&cluster()).snapshot()).unwrap_err().contains("has just started"));
+        let mut node = Fixture::new(&cluster());
+        assert_eq!(check_state(&node.snapshot()), Ok(Handover::NewHelper));
+        node.lifecycle = Lifecycle::new(true);
+        assert!(check_state(&node.snapshot()).unwrap_err().contains("has just started"));
+    }
+
+    #[test]
+    fn a_member_without_a_vote_may_reload() {
+        let mut node = Fixture::unstarted(&cluster());
+        let voters = vec![(B, Role::Node), (C, Role::Arbiter), (VoterId(4), Role::Node)];
+        node.apply(Entry::Configure { voters, groups: Vec::new(), lease_ns: node.core.settings().timing.lease_ns });
+        assert_eq!(check_state(&node.snapshot()), Ok(Handover::NewHelper));
+    }
+
+    #[test]
+    fn only_a_move_that_involves_this_node_refuses_a_reload() {
+        let mut node = Fixture::new(&three_nodes());
+        let movement = node.prepare_move(B);
+        assert!(check_state(&node.snapshot()).unwrap_err().contains("group web is moving"));
+        node.complete_move(movement, false);
+        node.prepare_move(C);
+        assert_eq!(check_state(&node.snapshot()), Ok(Handover::NewHelper));
+    }
+
+    #[test]
+    fn a_node_that_waits_for_its_partner_may_reload_and_keeps_its_helper() {
+        let mut node = Fixture::unstarted(&pair());
+        assert!(check_state(&node.snapshot()).is_err());
+        node.disconnect(B);
+        assert_eq!(check_state(&node.snapshot()), Ok(Handover::NewHelper));
+        node.lifecycle = Lifecycle::new(true);
+        assert_eq!(check_state(&node.snapshot()), Ok(Handover::SameHelper));
+    }
+
+    #[test]
+    fn a_restart_waits_for_the_fence_of_an_owner_until_it_has_failed() {
+        let mut owner = Fixture::new(&pair());
+        owner.disconnect(B);
+        assert!(!is_fence_pending(&owner.snapshot()), "no group waits for this fence");
+
+        let mut node = Fixture::new(&pair());
+        node.hand_over(B);
+        assert!(!is_fence_pending(&node.snapshot()));
+        node.disconnect(B);
+        assert!(is_fence_pending(&node.snapshot()));
+        node.now = node.core.pair_status().unwrap().fence_at.unwrap();
+        assert!(is_fence_pending(&node.snapshot()));
+        node.core.on_power_off(node.now, 1, Err("timed out".to_owned()));
+        assert!(!is_fence_pending(&node.snapshot()));
     }
 }

@@ -64,3 +64,6 @@ fn is_absent(snapshot: &Snapshot, node: VoterId) -> bool {
     };
     snapshot.is_unreachable(node) && !snapshot.core.state().groups.values().any(is_involved)
 }
+
+#[cfg(test)]
+mod tests;

@@ -67,4 +67,13 @@ mod tests {
         assert_eq!(third.rows(), names(&["b", "d", "c", "aa"]));
         assert_eq!(GateSlots::preserving(&third.rows(), names(&["a", "b"]).iter(), 4), None);
     }
+
+    #[test]
+    fn a_reload_never_reuses_the_slot_of_a_removed_group() {
+        let [a, b, c, d] = ["a", "b", "c", "d"].map(GroupId::new);
+        let slots = GateSlots::new([&b, &c].into_iter()).extended([&a, &c].into_iter(), 3).unwrap();
+        assert_eq!([&a, &b, &c].map(|group| slots.of(group)), [Some(2), Some(0), Some(1)]);
+        assert_eq!(slots.extended([&b].into_iter(), 3).as_ref(), Some(&slots), "a group that returns has its old slot");
+        assert_eq!(slots.extended([&d].into_iter(), 3), None);
+    }
 }

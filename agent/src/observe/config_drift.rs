@@ -58,3 +58,60 @@ impl Component for ConfigDrift {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::components::{
+        Action,
+        testing::{B, C, Fixture, add_key, cluster, config, sent},
+    };
+
+    fn changed() -> String {
+        add_key(&cluster(), "web", "stickiness = 5")
+    }
+
+    fn recipients(actions: Vec<Action>) -> Vec<VoterId> {
+        sent(actions).into_iter().map(|(to, _)| to).collect()
+    }
+
+    #[test]
+    fn the_keys_are_sent_periodically_to_members_with_another_configuration() {
+        let (mut node, mut drift) = (Fixture::new(&cluster()), ConfigDrift::default());
+        assert!(node.deliver(&mut drift, Event::ConfigChanged).is_empty());
+        node.datapath.peers.get_mut(&B).unwrap().digest ^= 1;
+        assert_eq!(recipients(node.update(&mut drift)), [B]);
+        node.pass(SEND_INTERVAL - 1);
+        assert!(node.update(&mut drift).is_empty());
+        node.pass(1);
+        assert_eq!(recipients(node.update(&mut drift)), [B]);
+        node.reload(&changed());
+        assert_eq!(recipients(node.deliver(&mut drift, Event::ConfigChanged)), [B, C], "a reload does not wait");
+    }
+
+    #[test]
+    fn nothing_is_sent_to_unreachable_members_or_older_versions() {
+        let mut node = Fixture::new(&cluster());
+        node.disconnect(B);
+        node.reports.get_mut(&C).unwrap().protocol = Protocol::default();
+        node.reload(&changed());
+        assert!(node.deliver(&mut ConfigDrift::default(), Event::ConfigChanged).is_empty());
+    }
+
+    #[test]
+    fn differences_are_shown_until_either_configuration_changes() {
+        let (mut node, mut drift) = (Fixture::new(&cluster()), ConfigDrift::default());
+        node.deliver(&mut drift, Event::ConfigChanged);
+        node.receive(
+            &mut drift,
+            B,
+            PeerMessage::Configuration { digest: 7, sections: sections(&config(&changed()).shared) },
+        );
+        let keys = drift.differences(B, 7);
+        assert!(matches!(&keys[..], [key] if key.contains("web") && key.contains("stickiness")), "{keys:?}");
+        assert!(drift.differences(B, 8).is_empty());
+        node.reload(&changed());
+        node.deliver(&mut drift, Event::ConfigChanged);
+        assert!(drift.differences(B, 7).is_empty());
+    }
+}

@@ -73,3 +73,70 @@ impl Component for MoveHistory {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::components::testing::{A, B, Fixture, SECOND, cluster, web};
+    use baton_cluster::entry::{DrainSummary, Entry};
+
+    fn last(node: &mut Fixture, history: &mut MoveHistory) -> MoveStatus {
+        node.deliver_cluster_events(history);
+        history.last(&web()).unwrap().clone()
+    }
+
+    #[test]
+    fn a_move_passes_through_its_stages_and_records_their_durations() {
+        let (mut node, mut history) = (Fixture::new(&cluster()), MoveHistory::default());
+        let movement = node.prepare_move(B);
+        assert_eq!(last(&mut node, &mut history).stage, MoveStage::Preparing);
+        node.pass(2 * SECOND);
+        node.apply(Entry::Ready { group: web(), epoch: 1, movement, to_incarnation: 1, steers: true });
+        assert_eq!(last(&mut node, &mut history).stage, MoveStage::Ready);
+        node.pass(SECOND);
+        node.apply(Entry::Diverted { group: web(), epoch: 1, movement, from_incarnation: 1, steers: true });
+        assert_eq!(last(&mut node, &mut history).stage, MoveStage::Draining);
+
+        let summary = Some(DrainSummary { kept: 3, ..DrainSummary::default() });
+        node.apply(Entry::Drained { group: web(), epoch: 2, node: A, summary });
+        let done = last(&mut node, &mut history);
+        assert_eq!(
+            (done.stage, done.from.as_deref(), done.to.as_str(), done.epoch),
+            (MoveStage::Done, Some("a"), "b", 2)
+        );
+        assert_eq!((done.prepared_ns, done.moved_ns, done.drained), (2 * SECOND, SECOND, summary));
+    }
+
+    #[test]
+    fn a_move_is_done_at_once_without_steering_and_when_a_failover_ends_its_drain() {
+        for (steers, stage) in [(false, MoveStage::Done), (true, MoveStage::Draining)] {
+            let (mut node, mut history) = (Fixture::new(&cluster()), MoveHistory::default());
+            let movement = node.prepare_move(B);
+            node.complete_move(movement, steers);
+            assert_eq!(last(&mut node, &mut history).stage, stage);
+            node.hand_over(A);
+            assert_eq!(last(&mut node, &mut history).stage, MoveStage::Done);
+        }
+    }
+
+    #[test]
+    fn an_aborted_move_keeps_its_reason() {
+        let (mut node, mut history) = (Fixture::new(&cluster()), MoveHistory::default());
+        let movement = node.prepare_move(B);
+        node.apply(Entry::Abandon { group: web(), epoch: 1, movement, why: AbortReason::Unreachable });
+        let aborted = last(&mut node, &mut history);
+        assert_eq!(
+            (aborted.stage, aborted.abort_reason.as_deref()),
+            (MoveStage::Abandoned, Some("b became unreachable"))
+        );
+    }
+
+    #[test]
+    fn a_failover_to_the_target_does_not_count_as_the_move() {
+        let (mut node, mut history) = (Fixture::new(&cluster()), MoveHistory::default());
+        let movement = node.prepare_move(B);
+        node.apply(Entry::Ready { group: web(), epoch: 1, movement, to_incarnation: 1, steers: true });
+        node.hand_over(B);
+        assert_eq!(last(&mut node, &mut history).stage, MoveStage::Abandoned);
+    }
+}

@@ -73,3 +73,45 @@ pub fn datagrams(tables: &Tables) -> [(&'static str, u64); 6] {
     }
     totals
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    };
+
+    use super::*;
+    use crate::components::testing::{B, Fixture, cluster};
+
+    /// Returns a component for which the totals of forged and of stray datagrams both equal `total`.
+    fn watching(total: &Arc<AtomicU64>) -> RejectedTraffic {
+        let total = Arc::clone(total);
+        RejectedTraffic::new(move || ["forged", STRAY].map(|reason| (reason, total.load(Relaxed))).into())
+    }
+
+    #[test]
+    fn a_rejection_is_shown_for_one_to_two_periods() {
+        let (mut node, total) = (Fixture::new(&cluster()), Arc::new(AtomicU64::new(100)));
+        let mut rejected = watching(&total);
+        node.update(&mut rejected);
+        assert!(rejected.recent().is_empty(), "the initial totals are not recent");
+        total.fetch_add(3, Relaxed);
+        for expected in [Some(&3), Some(&3), None] {
+            node.update(&mut rejected);
+            assert_eq!(rejected.recent().get("forged"), expected);
+            node.pass(PERIOD);
+        }
+    }
+
+    #[test]
+    fn stray_datagrams_are_not_shown_while_a_member_is_down() {
+        let (mut node, total) = (Fixture::new(&cluster()), Arc::default());
+        let mut rejected = watching(&total);
+        node.update(&mut rejected);
+        node.disconnect(B);
+        total.fetch_add(3, Relaxed);
+        node.update(&mut rejected);
+        assert_eq!(rejected.recent(), BTreeMap::from([("forged".to_owned(), 3)]));
+    }
+}

@@ -65,3 +65,71 @@ impl Component for Conflicts {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::components::testing::{A, B, Fixture, VIP, cluster, web};
+    use baton_cluster::entry::{AdminFlag, Entry, Scope};
+
+    /// Returns a conflict in epoch 1 that was seen twice.
+    fn conflict(release: bool) -> Event {
+        Event::VipConflict(VipConflict {
+            group: web(),
+            epoch: 1,
+            address: VIP,
+            mac: Mac([2, 0, 0, 0, 0, 9]),
+            times: 2,
+            release,
+        })
+    }
+
+    #[test]
+    fn a_conflict_is_counted_and_shown_for_a_minute() {
+        let (mut node, mut conflicts) = (Fixture::new(&cluster()), Conflicts::default());
+        for count in [2, 4] {
+            assert!(node.deliver(&mut conflicts, conflict(false)).is_empty());
+            assert_eq!(conflicts.count(&web()), count);
+        }
+        assert_eq!(conflicts.recent(node.now + SHOWN_FOR - 1, VIP).unwrap().mac, "02:00:00:00:00:09");
+        assert!(conflicts.recent(node.now + SHOWN_FOR, VIP).is_none());
+    }
+
+    #[test]
+    fn a_group_that_is_configured_to_yield_is_released() {
+        let actions = Fixture::new(&cluster()).deliver(&mut Conflicts::default(), conflict(true));
+        let [
+            Action::Emit(Event::GroupFailed(_, 1, _)),
+            Action::Mark(_, Mark::ResourceFailed { reason, .. }),
+            Action::Group(group, GroupEvent::Yielded(1)),
+        ] = &actions[..]
+        else {
+            panic!("{actions:?}")
+        };
+        assert_eq!((group, reason.as_str()), (&web(), "02:00:00:00:00:09 claims 192.0.2.10"));
+    }
+
+    #[test]
+    fn a_group_in_maintenance_is_not_released() {
+        let (mut node, mut conflicts) = (Fixture::new(&cluster()), Conflicts::default());
+        node.apply(Entry::AdminFlag { what: AdminFlag::Maintenance(Scope::Group(web())), on: true });
+        assert!(node.deliver(&mut conflicts, conflict(true)).is_empty());
+        assert_eq!(conflicts.count(&web()), 2);
+    }
+
+    #[test]
+    fn a_conflict_from_an_earlier_epoch_does_not_release_the_group() {
+        let mut node = Fixture::new(&cluster());
+        node.hand_over(B);
+        node.hand_over(A);
+        assert!(node.deliver(&mut Conflicts::default(), conflict(true)).is_empty());
+    }
+
+    #[test]
+    fn a_claim_of_a_withheld_vip_is_not_a_conflict() {
+        let (mut node, mut conflicts) = (Fixture::new(&cluster()), Conflicts::default());
+        node.active.withheld.moved.insert(VIP);
+        assert!(node.deliver(&mut conflicts, conflict(true)).is_empty());
+        assert!(conflicts.count(&web()) == 0 && conflicts.recent(node.now, VIP).is_none());
+    }
+}

@@ -208,3 +208,6 @@ fn find_problem(snapshot: &Snapshot, group: &GroupId, address: IpAddr, macs: &[[
     let too = if others.len() < macs.len() { ", in addition to this node" } else { "" };
     (!others.is_empty()).then(|| format!("{} answers for {address}{too}", others.join(" and ")))
 }
+
+#[cfg(test)]
+mod tests;

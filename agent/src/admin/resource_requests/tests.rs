@@ -1,0 +1,153 @@
+use super::*;
+use crate::components::testing::{A, B, C, Fixture, cluster, sent, web};
+use baton_cluster::entry::{AdminFlag, Cause, Entry};
+use baton_telemetry::run::{GroupRun, ResourceState, RunState};
+
+fn restart() -> ResourceRequest {
+    ResourceRequest::Restart { group: web(), resource: "app".to_owned() }
+}
+
+fn cleanup(resource: Option<&str>) -> ResourceRequest {
+    ResourceRequest::Cleanup { group: web(), resource: resource.map(str::to_owned) }
+}
+
+fn reply(number: u64, text: &str) -> PeerMessage {
+    PeerMessage::ResourceReply { number, answer: Ok(text.to_owned()) }
+}
+
+fn setup() -> (Fixture, ResourceRequests) {
+    (Fixture::new(&cluster()), ResourceRequests::default())
+}
+
+fn begin(
+    node: &mut Fixture,
+    requests: &mut ResourceRequests,
+    request: &ResourceRequest,
+) -> (oneshot::Receiver<Answer>, Vec<Action>) {
+    let (result, actions) = node.call(|context| requests.begin(request, context));
+    (result.unwrap(), actions)
+}
+
+/// Returns this node's immediate answer to a request from the arbiter.
+fn answer_to(node: &mut Fixture, request: ResourceRequest) -> Answer {
+    let actions =
+        node.receive(&mut ResourceRequests::default(), C, PeerMessage::ResourceRequest { number: 7, request });
+    assert!(!actions.iter().any(|action| matches!(action, Action::Job(Job::Operate { .. }))));
+    match &sent(actions)[..] {
+        [(C, PeerMessage::ResourceReply { number: 7, answer })] => answer.clone(),
+        other => panic!("expected one reply: {other:?}"),
+    }
+}
+
+#[test]
+fn a_restart_on_the_owner_is_answered_when_the_reconciler_is_done() {
+    let (mut node, mut requests) = setup();
+    let (mut result, actions) = begin(&mut node, &mut requests, &restart());
+    let [Action::Job(Job::Operate { action: executor::Action::Restart, ticket, .. })] = actions[..] else {
+        panic!("{actions:?}")
+    };
+    assert!(result.try_recv().is_err());
+    node.deliver(&mut requests, Event::ResourceRequestDone(ticket, Ok("restarted".to_owned())));
+    assert_eq!(result.try_recv().unwrap().unwrap(), "a: restarted");
+    assert_eq!(requests.deadline(), None);
+}
+
+#[test]
+fn a_restart_is_sent_to_the_owner_and_only_its_reply_counts() {
+    let (mut node, mut requests) = setup();
+    node.hand_over(B);
+    let (mut result, actions) = begin(&mut node, &mut requests, &restart());
+    let [(B, PeerMessage::ResourceRequest { number, .. })] = sent(actions)[..] else { panic!("expected one request") };
+    node.receive(&mut requests, C, reply(number, "another member"));
+    node.receive(&mut requests, B, reply(number + 1, "another request"));
+    node.receive(&mut requests, B, reply(number, "restarted"));
+    assert_eq!(result.try_recv().unwrap().unwrap(), "b: restarted");
+}
+
+#[test]
+fn the_result_of_a_forwarded_reload_goes_back_to_the_requester() {
+    let (mut node, mut requests) = setup();
+    // Unlike a restart, a reload also runs on a standby node.
+    node.hand_over(B);
+    let request =
+        ResourceRequest::Reload { group: web(), resource: "app".to_owned(), node: A, step: ReloadStep::Apply };
+    let actions = node.receive(&mut requests, C, PeerMessage::ResourceRequest { number: 7, request });
+    let [Action::Job(Job::Operate { ticket, .. })] = actions[..] else { panic!("{actions:?}") };
+    let replies = sent(node.deliver(&mut requests, Event::ResourceRequestDone(ticket, Err("failed".to_owned()))));
+    assert!(matches!(replies[..], [(C, PeerMessage::ResourceReply { number: 7, answer: Err(_) })]), "{replies:?}");
+}
+
+#[test]
+fn a_request_without_a_reply_times_out() {
+    let (mut node, mut requests) = setup();
+    node.hand_over(B);
+    let (mut result, _) = begin(&mut node, &mut requests, &restart());
+    assert_eq!(requests.deadline(), Some(node.now + 2 * BUILT_IN_TIMEOUT));
+    node.await_deadline(&mut requests);
+    assert!(result.try_recv().unwrap().unwrap_err().starts_with("b: timed out"));
+}
+
+#[test]
+fn a_cleanup_succeeds_without_waiting_for_a_node_that_becomes_unreachable() {
+    let (mut node, mut requests) = setup();
+    let (mut result, _) = begin(&mut node, &mut requests, &cleanup(None));
+    assert!(result.try_recv().is_err());
+    node.disconnect(B);
+    node.update(&mut requests);
+    assert_eq!(result.try_recv().unwrap().unwrap(), "a: nothing to clean up; b: unreachable");
+}
+
+#[test]
+fn a_cleanup_reaches_the_reconciler_and_the_core_and_reports_what_it_clears() {
+    let (mut node, mut requests) = setup();
+    let (_, actions) = begin(&mut node, &mut requests, &cleanup(None));
+    assert!(actions.iter().any(|action| matches!(action, Action::Job(Job::Cleanup(_, None)))));
+    assert!(actions.iter().any(|action| matches!(action, Action::Group(_, GroupEvent::Cleanup))));
+
+    let failed = |name: &str, failures| ResourceState {
+        name: name.to_owned(),
+        kind: "script".to_owned(),
+        holds: None,
+        state: RunState::Failed,
+        optional: false,
+        since: 0,
+        failures,
+        last_error: None,
+    };
+    node.runs.insert(web(), GroupRun { resources: vec![failed("app", 1), failed("db", 2)], ..GroupRun::default() });
+    assert_eq!(answer_to(&mut node, cleanup(Some("app"))).unwrap(), "cleared 1 failure");
+    node.core.on_start_failed(node.now, &web(), 1);
+    node.runs.get_mut(&web()).unwrap().blocked = Some("db did not stop".to_owned());
+    let expected = "cleared 3 failures, the node is eligible again, retrying the failed stop";
+    assert_eq!(answer_to(&mut node, cleanup(None)).unwrap(), expected);
+}
+
+#[test]
+fn a_restart_is_refused_for_an_unmanaged_resource_and_on_a_former_owner() {
+    let mut node = Fixture::new(&cluster());
+    node.apply(Entry::AdminFlag { what: AdminFlag::Unmanaged(web(), "app".to_owned()), on: true });
+    assert!(answer_to(&mut node, restart()).unwrap_err().contains("web/app is unmanaged"));
+    node.hand_over(B);
+    assert!(answer_to(&mut node, restart()).unwrap_err().contains("no longer owns web"));
+}
+
+#[test]
+fn a_restart_is_refused_for_an_unknown_group_and_for_one_without_an_owner() {
+    let (mut node, mut requests) = setup();
+    node.apply(Entry::Release { group: web(), epoch: 1, node: A, incarnation: 1, reason: Cause::Resource });
+    let mut refusal = |node: &mut Fixture| node.call(|context| requests.begin(&restart(), context)).0.unwrap_err();
+    assert!(refusal(&mut node).contains("not running on any node"));
+    assert!(refusal(&mut Fixture::unstarted(&cluster())).contains("not in the cluster state"));
+}
+
+#[test]
+fn the_number_of_pending_requests_is_limited() {
+    let (mut node, mut requests) = setup();
+    for _ in 0..PENDING_MAX {
+        begin(&mut node, &mut requests, &restart());
+    }
+    let (refused, actions) = node.call(|context| requests.begin(&restart(), context));
+    assert!(refused.unwrap_err().contains("too many") && actions.is_empty());
+    node.await_deadline(&mut requests);
+    begin(&mut node, &mut requests, &restart());
+}
