@@ -55,8 +55,9 @@ impl Scores {
 
     /// Sends the core a group's weight and its flapping checks.
     fn publish(&self, id: &GroupId, context: &mut Context<'_>) {
-        let Some(group) = context.snapshot.config().shared.groups.get(id) else { return };
-        let weight: i64 = self.failed_checks(group).iter().map(|check| check.weight).sum();
+        // The core keeps the weight of a removed group until it is reset, and the group may return.
+        let group = context.snapshot.config().shared.groups.get(id);
+        let weight: i64 = group.iter().flat_map(|group| self.failed_checks(group)).map(|check| check.weight).sum();
         let flapping = self.flapping.iter().filter(|((group, _), _)| group == id).map(|((_, name), failures)| {
             format!("{name} failed {failures} times in the last {}", duration::show(FLAP_WINDOW))
         });
@@ -103,3 +104,6 @@ impl Component for Scores {
         self.own_addresses.deadline()
     }
 }
+
+#[cfg(test)]
+mod tests;
