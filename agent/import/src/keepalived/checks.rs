@@ -15,6 +15,9 @@ use crate::{
 
 /// A tracked file puts an instance into the FAULT state if it lowers the priority by this much.
 const FILE_FAULT: i64 = 254;
+/// The timeout of a command that replaces one of keepalived's built-in trackers, in milliseconds.
+/// Those cannot time out, so a busy machine must not fail the check.
+const HELPER_TIMEOUT: u64 = 30_000;
 /// Succeeds if the number of processes that `pgrep` finds with the remaining arguments is between
 /// the first two.
 const COUNT_PROCESSES: &str = "min=$0 max=$1; shift; n=$(pgrep -c \"$@\"); [ $n -ge $min ] && [ $n -le $max ]";
@@ -86,7 +89,8 @@ pub(super) fn translate(
     }
     section.set("interval", duration(tracker.interval));
     if can_time_out {
-        section.set("timeout", duration(tracker.timeout.unwrap_or(tracker.interval.max(1_000))));
+        let default = if tracked.kind == TrackerKind::Script { tracker.interval.max(1_000) } else { HELPER_TIMEOUT };
+        section.set("timeout", duration(tracker.timeout.unwrap_or(default)));
     }
     if weight != 0 {
         return Some(Check::Weighted(section.with("weight", weight)));

@@ -255,7 +255,8 @@ impl<'c> Builder<'_, 'c> {
         let Order { element, first, then, is_optional, is_symmetrical } = *order;
         let Some((own, other)) = self.resolve(element, then, first).filter(|_| first != then) else { return };
         let (first_is_clone, then_is_clone) = (self.units[first].is_everywhere(), self.units[then].is_everywhere());
-        if own != other && (first_is_clone || then_is_clone) || then_is_clone && !first_is_clone {
+        let crosses_nodes = if first_is_clone { own != other } else { then_is_clone };
+        if crosses_nodes {
             element.note(Changed, "each node starts cloned services independently, and retries until they run");
         } else if own == other {
             if is_optional {

@@ -181,7 +181,7 @@ fn weights_move_a_group_only_where_keepalived_would() {
 
 #[test]
 fn notify_scripts_receive_the_names_of_their_instance_or_sync_group() {
-    let member = |name, id| instance(name, id, &format!("priority 150\n nopreempt\n notify \"/bin/echo 'a b'\""));
+    let member = |name, id| instance(name, id, "priority 150\n nopreempt\n notify \"/bin/echo 'a b'\"");
     let group = "vrrp_sync_group both {\n group {\n in\n out\n }\n notify /bin/echo\n}\n";
     let (config, report, _) = import_one(&format!("{group}{}{}", member("in", 1), member("out", 2)));
     let call = |script: &Value| {
