@@ -5,9 +5,6 @@
 //! the check is not known to pass.
 
 pub mod config;
-// Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
-#[cfg(rustfmt)]
-mod config;
 
 mod http;
 mod local;

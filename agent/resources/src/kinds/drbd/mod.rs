@@ -5,9 +5,6 @@
 pub mod config;
 mod doctor;
 mod peer;
-// Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
-#[cfg(rustfmt)]
-mod config;
 
 mod check;
 mod eligibility;

@@ -2,9 +2,6 @@
 //! mount namespace of the machine.
 
 pub mod config;
-// Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
-#[cfg(rustfmt)]
-mod config;
 
 mod access_test;
 mod holders;

@@ -10,9 +10,6 @@
 
 pub mod config;
 mod doctor;
-// Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
-#[cfg(rustfmt)]
-mod config;
 
 mod definition;
 mod domain;

@@ -4,9 +4,6 @@
 //! manually or at boot.
 
 pub mod config;
-// Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
-#[cfg(rustfmt)]
-mod config;
 
 mod active;
 pub(crate) mod tools;

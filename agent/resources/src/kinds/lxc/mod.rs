@@ -9,9 +9,6 @@
 //! Neither process is a child of the agent, so both outlive it.
 
 pub mod config;
-// Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
-#[cfg(rustfmt)]
-mod config;
 
 mod container;
 #[cfg(test)]

@@ -3,9 +3,6 @@
 //! Each action runs the agent once, in a process group that is killed as a whole on a timeout.
 
 pub mod config;
-// Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
-#[cfg(rustfmt)]
-mod config;
 
 mod check;
 mod codes;

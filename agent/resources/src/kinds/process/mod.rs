@@ -2,9 +2,6 @@
 //! cgroup, watched through a pidfd, and adopted after an agent restart.
 
 pub mod config;
-// Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
-#[cfg(rustfmt)]
-mod config;
 
 pub(crate) mod cgroup;
 mod ready;

@@ -6,9 +6,6 @@
 
 pub mod config;
 pub(crate) mod fence;
-// Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
-#[cfg(rustfmt)]
-mod config;
 
 mod client;
 mod driver;

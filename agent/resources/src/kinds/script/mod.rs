@@ -1,9 +1,6 @@
 //! `kind = "script"`: a command that is run with `start`, `stop` or `monitor` as its last argument.
 
 pub mod config;
-// Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
-#[cfg(rustfmt)]
-mod config;
 
 #[cfg(test)]
 mod tests;
