@@ -338,10 +338,7 @@ mod tests {
             assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o7777, 0o600);
         }
         assert_eq!(turned.without_other(), next);
-        assert!(
-            turned.rotated().is_none() && old.rotated().is_none(),
-            "a rotation needs a next key"
-        );
+        assert!(turned.rotated().is_none() && old.rotated().is_none(), "a rotation needs a next key");
         let (a, b) = (old.fingerprints("c")[0], next.fingerprints("c")[0]);
         assert_eq!(both.fingerprints("c"), [a, b]);
         assert_eq!(turned.fingerprints("c"), [b, a]);

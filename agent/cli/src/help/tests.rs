@@ -79,7 +79,8 @@ fn every_example_parses_and_shows_its_command() {
 fn released_names_mean_the_same_as_the_standard_names() {
     let join = format!("cluster join {}", token());
     for (released, standard) in [
-        ("restart --within 5s --exit", "reload --timeout 5s --exit"),
+        ("restart --within 5s --exit", "restart --timeout 5s --exit"),
+        ("reload --within 5s", "reload --timeout 5s"),
         ("clear web", "unban web"),
         ("voter replace lb2 lb3", "member replace lb2 lb3"),
         ("move web lb2 --within 5s", "switchover web lb2 --timeout 5s"),
