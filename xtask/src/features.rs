@@ -17,6 +17,9 @@ fn dependencies_have_the_same_features_whatever_is_built() {
     let without_mutations = |line: String| {
         if line.starts_with("baton-cluster ") || line.starts_with("baton-node ") {
             line.trim_end_matches("mutations").to_owned()
+        } else if line.starts_with("baton-testbed ") {
+            // Only tests depend on this crate, and those of netlink must not need the BPF crates.
+            line.trim_end_matches("bpf").to_owned()
         } else {
             line
         }
