@@ -154,7 +154,10 @@ impl ReportTranslator {
             }
             out.input(&check.0, GroupEvent::Veto(check.1.clone(), None));
         }
-        self.failing_checks.retain(|check| decides(check).is_some());
+        // A removed check can never pass again, which is what would make the node eligible.
+        for (group, _) in self.failing_checks.extract_if(.., |check| decides(check).is_none()) {
+            out.input(&group, GroupEvent::Cleanup);
+        }
     }
 
     /// Applies the new state of a health check. A check that does not decide on eligibility is
