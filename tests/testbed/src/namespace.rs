@@ -24,6 +24,7 @@ pub struct Namespace {
 
 impl Namespace {
     /// Creates a namespace with loopback up.
+    #[expect(clippy::new_without_default, reason = "creating a namespace is a side effect, not a default")]
     pub fn new() -> Self {
         let (jobs, queue) = mpsc::channel::<Job>();
         let (ready, started) = mpsc::channel();
@@ -95,6 +96,7 @@ pub struct BpfMount(PathBuf);
 
 impl BpfMount {
     /// Chooses an unused path. The code under test creates and mounts it.
+    #[expect(clippy::new_without_default, reason = "each call returns another path")]
     pub fn new() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
