@@ -46,6 +46,8 @@ impl Ceph {
         let id = || -> Result<String> { Ok(fs::read_to_string("/proc/sys/kernel/random/uuid")?.trim().to_owned()) };
         let fsid = id()?;
         let monitor = format!("[v2:{address}:3300,v1:{address}:6789]");
+        // The monitor exits if the free space, in whole percent, is at most `mon_data_avail_crit`.
+        // On a large disk, 0% can be gigabytes.
         fs::write(
             dir.join("ceph.conf"),
             format!(
@@ -54,7 +56,7 @@ impl Ceph {
                  admin_socket =\nlog_file =\nlog_to_stderr = true\nosd_objectstore = memstore\n\
                  memstore_device_bytes = 536870912\nosd_class_dir = {CLASSES}\nosd_crush_chooseleaf_type = 0\n\
                  osd_pool_default_size = 1\nosd_pool_default_min_size = 1\nmon_warn_on_pool_no_redundancy = false\n\
-                 mon_data_avail_crit = 0\nmon_data_avail_warn = 0\n{settings}\n"
+                 mon_data_avail_crit = -1\nmon_data_avail_warn = 0\n{settings}\n"
             ),
         )?;
         let run = |program: &str, args: &[&str]| run(machine, &dir, program, args);
@@ -76,10 +78,12 @@ impl Ceph {
             command.arg("-c").arg(dir.join("ceph.conf")).args(["-i", id, "-f"]);
             Proc::spawn(lab_dir, &machine.ns, program, command)
         };
-        let mon = daemon("ceph-mon", "a")?;
+        let mut mon = daemon("ceph-mon", "a")?;
         // This command fetches its configuration from the monitor.
-        run("ceph-osd", &["--mkfs", "-i", "0", "--osd-uuid", &id()?])
-            .with_context(|| format!("monitor output: {}", last_lines(&mon.output())))?;
+        run("ceph-osd", &["--mkfs", "-i", "0", "--osd-uuid", &id()?]).with_context(|| {
+            let state = if mon.is_running() { "is running" } else { "has exited" };
+            format!("the monitor {state}, and its output ends with: {}", last_lines(&mon.output()))
+        })?;
         let osd = daemon("ceph-osd", "0")?;
         let ceph = Self { osd, mon, dir, machine: machine.clone() };
         ceph.run("ceph", &["osd", "pool", "create", "rbd", "8"])
