@@ -63,6 +63,7 @@ pub fn node_run(node: &str, resources: &[(&str, &str, RunState)]) -> NodeRun {
     let resource = |(name, kind, state): &(&str, &str, RunState)| ResourceState {
         name: (*name).to_owned(),
         kind: (*kind).to_owned(),
+        reported_class: None,
         holds: None,
         state: *state,
         optional: false,

@@ -4,8 +4,8 @@
 //! file. It would keep using its storage while its group starts on another node.
 
 use super::status::StatusReport;
-use baton_config::{Config, HEALTH_CHECK, SECTION_KINDS};
-use baton_telemetry::run::{ResourceState, RunState};
+use baton_config::Config;
+use baton_telemetry::run::{ResourceClass, ResourceState, RunState};
 
 /// Returns a message for each resource that prevents a reload with `config`. `status` must come
 /// from the local agent.
@@ -32,10 +32,10 @@ pub fn find(status: &StatusReport, config: &Config) -> Vec<String> {
 /// Returns whether the resource is active and has to be stopped with its group.
 ///
 /// A replica for another owner is harmless, and an unmanaged resource is the operator's
-/// responsibility. The next agent removes VIPs automatically, HAProxy has no storage, and a
+/// responsibility. The next agent removes VIPs automatically, a proxy has no storage, and a
 /// health check ends with the agent.
 fn runs(resource: &ResourceState) -> bool {
-    if SECTION_KINDS.contains(&resource.kind.as_str()) || resource.kind == HEALTH_CHECK {
+    if resource.class() != ResourceClass::Service {
         return false;
     }
     match resource.state {
@@ -109,6 +109,7 @@ command = ["/bin/sleep", "9"]
             let resources = group.resources.iter().map(|resource| ResourceState {
                 name: resource.name.clone(),
                 kind: resource.kind.name().to_owned(),
+                reported_class: None,
                 holds: resource.kind.properties().holds.clone(),
                 state,
                 optional: false,

@@ -37,7 +37,7 @@ pub use self::{
         health_check::{Check, Http, Probe, Scope as CheckScope, Tls},
         notify::{Arguments, GroupState, Notify},
         required_interfaces::RequiredInterfaces,
-        resources::{ADDRESSES, HAPROXY, HEALTH_CHECK, SECTION_KINDS},
+        resources::{ADDRESSES, HAPROXY},
         routes::{AddressScope, Route, RouteKind, Rule},
         tracks::Track,
     },

@@ -8,7 +8,7 @@ use baton_telemetry::{
     mark::Mark,
     notice::Notice,
     recorder::Recorder,
-    run::{ResourceState, RunState},
+    run::{ResourceClass, ResourceState, RunState},
 };
 
 pub struct Slot {
@@ -211,6 +211,12 @@ impl Slot {
         ResourceState {
             name: self.name.clone(),
             kind: self.kind.to_owned(),
+            reported_class: Some(match (self.policy, self.standby_mode) {
+                _ if self.carries_addresses => ResourceClass::Addresses,
+                _ if self.is_check => ResourceClass::Check,
+                (Policy::SelfManaged, StandbyMode::Active) => ResourceClass::Proxy,
+                _ => ResourceClass::Service,
+            }),
             holds: self.holds.clone(),
             state: match &self.condition {
                 _ if unmanaged => RunState::Unmanaged,

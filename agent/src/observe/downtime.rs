@@ -22,11 +22,11 @@ use baton_cluster::{
     state::GroupState,
     timing::majority,
 };
-use baton_config::{HEALTH_CHECK, duration::brief};
+use baton_config::duration::brief;
 use baton_telemetry::{
     notice::{Notice, NoticeKind},
     outage::ServiceState,
-    run::{ResourceState, RunState},
+    run::{ResourceClass, ResourceState, RunState},
 };
 
 /// The owner repeats its reports soon after a change, and then at growing intervals.
@@ -272,7 +272,7 @@ fn own_service(
             let run = context.runs.get(id).filter(|run| run.epoch == Some(epoch));
             let is_up = |state| matches!(state, RunState::Running | RunState::Replica | RunState::Unmanaged);
             // A check that a reload has added starts while the group is served.
-            let is_new_check = |r: &ResourceState| was_up && r.kind == HEALTH_CHECK && r.failures == 0;
+            let is_new_check = |r: &ResourceState| was_up && r.class() == ResourceClass::Check && r.failures == 0;
             let resources = run.into_iter().flat_map(|run| &run.resources);
             let missing = resources.filter(|r| !r.optional && !is_up(r.state) && !is_new_check(r));
             // Prefer the resource that failed to those that are only restarted with it.

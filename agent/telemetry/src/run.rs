@@ -36,6 +36,9 @@ pub struct ResourceState {
     pub name: String,
     /// The name of the kind, such as "script", "vip" or "haproxy".
     pub kind: String,
+    /// The class, which [`Self::class`] returns. Earlier versions do not report it.
+    #[serde(default, rename = "class", skip_serializing_if = "Option::is_none")]
+    pub reported_class: Option<ResourceClass>,
     /// The system object that the running resource holds, such as a directory or a unit; `None` if
     /// unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -50,6 +53,33 @@ pub struct ResourceState {
     pub failures: u32,
     /// The error of the last such failure.
     pub last_error: Option<String>,
+}
+
+impl ResourceState {
+    pub fn class(&self) -> ResourceClass {
+        // These are the kinds of the versions that report no class, so the list never grows.
+        self.reported_class.unwrap_or(match self.kind.as_str() {
+            "vip" => ResourceClass::Addresses,
+            "check" => ResourceClass::Check,
+            "haproxy" => ResourceClass::Proxy,
+            _ => ResourceClass::Service,
+        })
+    }
+}
+
+/// What a resource does for its group, which determines how its state is interpreted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ResourceClass {
+    /// The group's VIPs.
+    Addresses,
+    /// A health check, which changes nothing on the machine.
+    Check,
+    /// A stateless process that supervises itself on every node, and is ready if its backends are.
+    Proxy,
+    /// Any other resource.
+    #[serde(other)]
+    Service,
 }
 
 /// The state of a resource on one node.

@@ -25,6 +25,7 @@ fn metric_names() -> BTreeSet<String> {
         resources: vec![ResourceState {
             name: "data".into(),
             kind: "script".into(),
+            reported_class: None,
             holds: None,
             state: RunState::Running,
             optional: false,

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use super::Level;
 use crate::status::{GroupStatus, StatusReport};
 use baton_cluster::{ids::Role, placement::Ineligibility};
-use baton_config::HAPROXY;
-use baton_telemetry::run::{ResourceState, RunState};
 
-/// The kind of a health check resource.
-const CHECK: &str = "check";
+use baton_telemetry::run::{
+    ResourceClass::{Check, Proxy},
+    ResourceState, RunState,
+};
 
 /// One resource or check on all nodes that have reported it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,7 +79,7 @@ fn rows(status: &StatusReport, group: &GroupStatus) -> Vec<ResourceHealth> {
     for run in &group.runs {
         for resource in &run.run.resources {
             set(&resource.name, &resource.kind, &run.node, resource_state(group, &run.node, resource));
-            if resource.kind == HAPROXY {
+            if resource.class() == Proxy {
                 let unready = group.has_obstacle(&run.node, Ineligibility::Unready);
                 let state = if unready { (Level::Degraded, "not ready") } else { (Level::Ok, "ready") };
                 set(&resource.name, "backends", &run.node, state);
@@ -118,22 +118,22 @@ pub fn resource_state(group: &GroupStatus, node: &str, resource: &ResourceState)
     // report.
     let mut tokens = group.unready.get(node).into_iter().flat_map(|why| why.split([' ', ':', ';', '/']));
     let named = tokens.any(|word| word == resource.name);
-    match (&*resource.kind, resource.state) {
+    match (resource.class(), resource.state) {
         (_, RunState::Unmanaged) => (Level::Degraded, "unmanaged"),
-        (CHECK, RunState::Failed) => (failure, "failing"),
-        (CHECK, _) if named && group.has_obstacle(node, Ineligibility::CheckFailed) => (failure, "failing"),
+        (Check, RunState::Failed) => (failure, "failing"),
+        (Check, _) if named && group.has_obstacle(node, Ineligibility::CheckFailed) => (failure, "failing"),
         // A check that decides eligibility also runs where the group is stopped. Its result is
         // in the node's obstacles.
-        (CHECK, RunState::Stopped) if group.node_checks.contains(&resource.name) => {
+        (Check, RunState::Stopped) if group.node_checks.contains(&resource.name) => {
             (Level::Ok, node_check_state(group, node))
         }
-        (CHECK, RunState::Running | RunState::Replica) => (Level::Ok, "passing"),
-        // HAProxy runs on every node. "Stopped" only means that the group is not started on this
+        (Check, RunState::Running | RunState::Replica) => (Level::Ok, "passing"),
+        // A proxy runs on every node. "Stopped" only means that the group is not started on this
         // one.
-        (HAPROXY, RunState::Stopped) if !owns && group.has_obstacle(node, Ineligibility::Unready) => {
+        (Proxy, RunState::Stopped) if !owns && group.has_obstacle(node, Ineligibility::Unready) => {
             (Level::Degraded, "not ready")
         }
-        (HAPROXY, RunState::Stopped) if !owns => (Level::Ok, "running (standby)"),
+        (Proxy, RunState::Stopped) if !owns => (Level::Ok, "running (standby)"),
         (_, state @ (RunState::Failed | RunState::Blocked)) => (failure, state.as_str()),
         (_, state @ (RunState::Starting | RunState::Stopping)) => (Level::Degraded, state.as_str()),
         (_, state) => (Level::Ok, state.as_str()),

@@ -107,6 +107,7 @@ fn a_cleanup_reaches_the_reconciler_and_the_core_and_reports_what_it_clears() {
     let failed = |name: &str, failures| ResourceState {
         name: name.to_owned(),
         kind: "script".to_owned(),
+        reported_class: None,
         holds: None,
         state: RunState::Failed,
         optional: false,

@@ -31,6 +31,7 @@ fn full_snapshot() -> (MetricsSnapshot, Stats) {
         resources: vec![ResourceState {
             name: "data".into(),
             kind: "script".into(),
+            reported_class: None,
             holds: None,
             state: RunState::Blocked,
             optional: false,

@@ -260,6 +260,7 @@ fn run() -> GroupRun {
     let resource = |name: &str, failures, last_error: Option<&str>| ResourceState {
         name: name.into(),
         kind: "script".into(),
+        reported_class: None,
         holds: None,
         state: RunState::Running,
         optional: false,
