@@ -127,7 +127,7 @@ impl StackBuilder {
                 Ok(resource) => Ok(Box::new(resource)),
                 Err(error) => Err(format!("{error:#}")),
             })),
-            vips: group.vips.iter().map(|vip| vip.address).filter(|_| has_gate).collect(),
+            vips: group.addresses().filter(|_| has_gate).collect(),
             announce_interval: group.announce_interval_ns,
             transfers_state: slots.iter_mut().any(|slot| slot.migrates || slot.resource.stateful().is_some()),
             replicas: group.nodes.iter().copied().filter(|other| is_replicated && *other != node).collect(),

@@ -68,7 +68,7 @@ impl Plan {
                 .or(Some(Obstacle { why: CANNOT_STEER, permanent: false })),
         };
         let configured = snapshot.config().shared.groups.get(group).filter(|_| is_mine);
-        let local_vips = configured.map(|group| group.vips.iter().map(|vip| vip.address).collect());
+        let local_vips = configured.map(|group| group.addresses().collect());
         Self { breaks, forwards: routing.is_some_and(|routing| routing != Routing::AlsoServes), local_vips }
     }
 

@@ -28,7 +28,7 @@ pub(super) struct LocalClients {
 
 impl LocalClients {
     pub(super) fn new(config: &Config) -> Self {
-        let all_vips = config.shared.groups.values().flat_map(|group| &group.vips).map(|vip| vip.address).collect();
+        let all_vips = config.shared.vip_addresses().collect();
         let connected = (BTreeSet::new(), Instant::now());
         Self { settings: MoveSettings::new(config), all_vips, connected, taken_over: BTreeSet::new() }
     }

@@ -40,7 +40,7 @@ impl Component for StaleConnections {
                 && let Some((slot, configured)) =
                     snapshot.active.slots.of(id).zip(snapshot.config().shared.groups.get(id))
             {
-                let vips = configured.vips.iter().map(|vip| vip.address).collect();
+                let vips = configured.addresses().collect();
                 context.act(Action::ResetConnections(LostGroup { group: id.clone(), slot, vips }));
                 self.handled.insert(id.clone(), group.epoch);
             }

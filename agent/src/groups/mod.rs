@@ -252,7 +252,7 @@ impl Groups {
             return;
         };
         info!(%group, epoch, "draining connections");
-        let (vips, timeout) = (addresses(configured), configured.drain_timeout_ns);
+        let (vips, timeout) = (configured.addresses().collect(), configured.drain_timeout_ns);
         self.drains.begin(Drain { group: group.clone(), epoch, slot, vips, timeout });
         self.set_stage(core, group, Stage::Draining(epoch));
     }
@@ -261,7 +261,7 @@ impl Groups {
         let (now, active) = (clock::now(), self.store.active());
         let Some(slot) = active.slots.of(&group) else { return };
         let configured = active.config.shared.groups.get(&group);
-        self.drains.role_changed(group.clone(), configured.map(addresses).unwrap_or_default(), role);
+        self.drains.role_changed(group.clone(), configured.into_iter().flat_map(Group::addresses).collect(), role);
         match role {
             GateRole::Owner { .. } => {
                 if configured
@@ -279,8 +279,4 @@ impl Groups {
             }
         }
     }
-}
-
-fn addresses(group: &Group) -> BTreeSet<IpAddr> {
-    group.vips.iter().map(|vip| vip.address).collect()
 }

@@ -28,7 +28,7 @@ use crate::{
 use baton_cluster::ids::GroupId;
 use baton_config::{ClusterConfig, Config, Group};
 use baton_kernel::{Interface, Kernel};
-use baton_node::Input;
+
 use baton_telemetry::{history::History, recorder::Recorder};
 
 /// The delay before another attempt to enable withheld VIPs.
@@ -101,8 +101,8 @@ impl Reconfigurer {
         vips.all_agree = false;
 
         // The gate blocks a removed VIP until the address is gone.
-        let kept: BTreeSet<IpAddr> = config.shared.groups.values().flat_map(addresses).collect();
-        let before = old.config.shared.groups.values().flat_map(addresses).chain(old.withheld.not_removed.clone());
+        let kept: BTreeSet<IpAddr> = config.shared.vip_addresses().collect();
+        let before = old.config.shared.vip_addresses().chain(old.withheld.not_removed.clone());
         let not_removed = before.filter(|vip| !kept.contains(vip)).collect();
         self.set_gate_vips(&active, &Withheld { not_removed, ..active.withheld.clone() })?;
         store.replace(active.clone());
@@ -120,8 +120,7 @@ impl Reconfigurer {
         // The other nodes act on the new digest, so the history must reach the disk first.
         spawn_blocking(vips.history.update(&config, active.slots.rows(), &active.withheld, false)).await?;
         store.replace(ActiveConfig { vips_confirmed: vips.history.is_confirmed(), ..active });
-        let groups = settings::groups(&config, kernel.enforced());
-        node.request(|reply| Input::Reconfigure(groups, config.digest as u32, reply))
+        node.reconfigure(settings::groups(&config, kernel.enforced()), config.digest as u32)
             .await
             .context("the agent is exiting")?;
         let recorder = self.targets.recorder.clone();
@@ -134,7 +133,7 @@ impl Reconfigurer {
         let local = |active: &ActiveConfig, id| {
             let group =
                 active.config.shared.groups.get(id).filter(|group| group.nodes.contains(&active.config.this.id))?;
-            let withheld: Vec<IpAddr> = addresses(group).filter(|vip| active.withheld.has(vip)).collect();
+            let withheld: Vec<IpAddr> = group.addresses().filter(|vip| active.withheld.has(vip)).collect();
             Some((serde_json::to_vec(group).ok(), withheld))
         };
         let ids: BTreeSet<_> = old.config.shared.groups.keys().chain(new.config.shared.groups.keys()).collect();
@@ -185,10 +184,10 @@ impl Reconfigurer {
         self.targets.store.replace(ActiveConfig { withheld: withheld.clone(), vips_confirmed, ..active.clone() });
         for group in config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id)) {
             let enabled: Vec<IpAddr> =
-                addresses(group).filter(|vip| active.withheld.has(vip) && !withheld.has(vip)).collect();
+                group.addresses().filter(|vip| active.withheld.has(vip) && !withheld.has(vip)).collect();
             if !enabled.is_empty() {
                 info!(group = %group.id, vips = format_list(&enabled), "enabling new VIPs");
-                let still_withheld = addresses(group).filter(|vip| withheld.has(vip)).collect();
+                let still_withheld = group.addresses().filter(|vip| withheld.has(vip)).collect();
                 self.targets.node.update_group(group.id.clone(), GroupUpdate::Withheld(still_withheld));
             }
         }
@@ -202,10 +201,6 @@ impl Reconfigurer {
         let rows = stacks::vips(&active.config, &active.slots, &self.targets.client_interfaces, withheld);
         Ok(self.targets.kernel.set_vips(&rows)?)
     }
-}
-
-fn addresses(group: &Group) -> impl Iterator<Item = IpAddr> {
-    group.vips.iter().map(|vip| vip.address)
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 //! 10).
 
 use std::{
-    net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
@@ -33,7 +32,6 @@ use baton_cluster::{
     ids::{MILLISECOND, Nanos, Role},
     pair::FenceAttempt,
 };
-use baton_config::Voter;
 use baton_host::{files, sanitize};
 use baton_restart_helper::{HelperIdentity, HelperProcess, HelperSettings};
 use baton_telemetry::{
@@ -243,8 +241,7 @@ fn check_space(data_dir: &Path) -> Result<(), String> {
 
 fn helper_settings(snapshot: &Snapshot, timeout: Nanos) -> HelperSettings {
     let (config, settings) = (snapshot.config(), snapshot.core.settings());
-    let addresses =
-        |voter: &Voter| voter.links.iter().map(|link| SocketAddr::new(link.address, config.shared.port)).collect();
+    let addresses = |member| config.shared.endpoints(member);
     HelperSettings {
         hello: HelperIdentity { incarnation: settings.incarnation, groups: snapshot.active.slots.rows(), pid: 0 },
         bpffs: config.this.bpffs.clone(),

@@ -66,7 +66,7 @@ async fn with_quorum(service: &AdminService) -> Option<StatusReport> {
 fn moves(service: &AdminService, status: &StatusReport) -> Vec<(GroupId, AdminRequest)> {
     let config = service.config();
     let (shared, me) = (&config.shared, config.this.id);
-    let vips = shared.groups.values().flat_map(|group| &group.vips).map(|vip| vip.address).collect();
+    let vips = shared.vip_addresses().collect();
     let mut in_use = TcpSockets::open().and_then(|mut sockets| sockets.in_use(&vips)).unwrap_or_default();
     drop(conntrack::for_each(|flow| in_use.extend(flow.translated_address().filter(|to| vips.contains(to)))));
     let drains = |id: &GroupId| {

@@ -118,7 +118,7 @@ fn routers(config: &Config, groups: &[&Group]) -> Result<Vec<GroupId>, NetlinkEr
     let interfaces = config.me().into_iter().flat_map(|me| &me.interfaces);
     let names: HashMap<u32, &String> =
         interfaces.filter_map(|name| Some((link::by_name(&mut socket, name).ok()?.index, name))).collect();
-    let vips: BTreeSet<IpAddr> = config.shared.groups.values().flat_map(|g| &g.vips).map(|vip| vip.address).collect();
+    let vips: BTreeSet<IpAddr> = config.shared.vip_addresses().collect();
     let mut known = HashMap::new();
     let mut interface = |address: IpAddr| {
         if vips.contains(&address) {

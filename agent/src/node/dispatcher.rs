@@ -145,9 +145,9 @@ impl Dispatcher {
     fn open(&mut self, core: &Core, envelope: Envelope) {
         let mut translation = Translation::default();
         match envelope {
-            Envelope::Input(input @ Input::Reconfigure(..)) => {
+            Envelope::Reconfigure(groups, digest, reply) => {
                 self.groups.clear_removed_checks(&mut translation);
-                translation.inputs.push(input);
+                translation.inputs.push(Input::Reconfigure(groups, digest, reply));
             }
             Envelope::Input(input) => self.inputs.push_back(input),
             Envelope::Report(report) => self.groups.on_report(core, report, &mut translation),

@@ -16,6 +16,7 @@ use crate::{
 };
 use baton_api::status::StatusReport;
 use baton_cluster::{
+    core::GroupSettings,
     entry::Entry,
     ids::{GroupId, Index, Nanos, VoterId},
     message::Routing,
@@ -36,6 +37,8 @@ const CALLS_MAX: usize = 1_024;
 /// calls.
 pub(super) enum Envelope {
     Input(Input),
+    /// New group settings, and the digest of their configuration.
+    Reconfigure(Vec<GroupSettings>, u32, Reply<()>),
     Report(Report),
     Resource(ResourceEvent),
     Job(Job),
@@ -140,6 +143,13 @@ impl NodeHandle {
         let (sender, response) = oneshot::channel();
         self.send(input(Reply::new(move |value| drop(sender.send(value)))));
         async move { response.await.ok() }
+    }
+
+    /// Gives the core the groups of a new configuration. Returns `None` if the event loop has exited.
+    pub async fn reconfigure(&self, groups: Vec<GroupSettings>, digest: u32) -> Option<()> {
+        let (sender, response) = oneshot::channel();
+        self.enqueue(Envelope::Reconfigure(groups, digest, Reply::new(move |()| sender.send(()).unwrap_or(()))));
+        response.await.ok()
     }
 
     /// Appends an entry to the log, and returns its index.

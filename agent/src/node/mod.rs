@@ -16,7 +16,6 @@ mod transport;
 use std::{
     collections::BTreeMap,
     io,
-    net::SocketAddr,
     os::fd::OwnedFd,
     sync::{Arc, atomic::Ordering::Relaxed},
     thread::JoinHandle,
@@ -62,7 +61,7 @@ use baton_cluster::{
     command::GateRole,
     ids::{Incarnation, Role, VoterId},
 };
-use baton_config::{Config, Voter};
+use baton_config::Config;
 use baton_host::{clock, realtime};
 use baton_kernel::{Kernel, interfaces::Interfaces};
 use baton_node::{
@@ -258,11 +257,8 @@ async fn sleep_until(instant: u64) {
 fn start_heartbeats(parts: &Parts, config: &Config) -> anyhow::Result<(HeartbeatSender, Option<Responder>)> {
     let me = config.me().context("this machine has no [[voter]] section in the configuration")?;
     let (timing, realtime, tables) = (config.shared.timing, config.this.realtime, parts.kernel.tables());
-    let addresses = |voter: &Voter| -> Vec<SocketAddr> {
-        voter.links.iter().map(|link| SocketAddr::new(link.address, config.shared.port)).collect()
-    };
-    let peers: Vec<_> = config.peers().map(|peer| (peer.id, addresses(peer))).collect();
-    let sockets = heartbeat::open_sockets(&addresses(me), &peers)?;
+    let peers: Vec<_> = config.peers().map(|peer| (peer.id, config.shared.endpoints(peer))).collect();
+    let sockets = heartbeat::open_sockets(&config.shared.endpoints(me), &peers)?;
     let start_responder =
         || Responder::start(Arc::clone(&tables), &sockets, realtime.then_some(realtime::RESPONDER_PRIORITY));
     let responder = (!parts.kernel.acknowledges_heartbeats()).then(start_responder).transpose()?;

@@ -181,7 +181,7 @@ impl Component for Probes {
                 number: self.last_number,
                 // The failover record would take an early echo request for a client's first packet.
                 ping: schedule.last.is_some(),
-                addresses: group.vips.iter().map(|vip| vip.address).take(PROBED_MAX).collect(),
+                addresses: group.addresses().take(PROBED_MAX).collect(),
             };
             context.send(prober, PeerMessage::ProbeRequest(request));
         }

@@ -197,7 +197,7 @@ impl Verifier<'_> {
     /// Compares the node that has the group's VIPs now with the owner that a new cluster would choose.
     fn verify_owner(&mut self, group: &Group, owner: Option<String>) {
         // Every node can have the same link-local address.
-        let vips = group.vips.iter().map(|vip| vip.address);
+        let vips = group.addresses();
         let vips: Vec<IpAddr> = vips.filter(|ip| !matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local())).collect();
         let present = vips.iter().filter(|ip| self.addresses.contains(ip)).count();
         let me = &*self.config.this.name;

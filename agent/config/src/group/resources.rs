@@ -19,8 +19,6 @@ use baton_cluster::ids::{MILLISECOND, Nanos};
 pub const ADDRESSES: &str = "vip";
 /// The resource name of a group's HAProxy instances.
 pub const HAPROXY: &str = "haproxy";
-/// The kind of the resources that only observe.
-pub const HEALTH_CHECK: &str = "check";
 /// The kinds that have their own section, and whose name is therefore also the resource name.
 pub const SECTION_KINDS: [&str; 2] = [ADDRESSES, HAPROXY];
 /// The maximum number of resources per group. A longer list should be split into several groups.

@@ -208,6 +208,11 @@ pub struct Group {
 }
 
 impl Group {
+    /// Returns the addresses of the group's VIPs, in file order.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.vips.iter().map(|vip| vip.address)
+    }
+
     /// Returns the names of the group's resources, in start order.
     pub fn resource_names(&self) -> Vec<&str> {
         let haproxy = (!self.haproxies.is_empty()).then_some(crate::HAPROXY);
@@ -391,6 +396,16 @@ impl Config {
 }
 
 impl ClusterConfig {
+    /// Returns the addresses of the VIPs of all groups.
+    pub fn vip_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.groups.values().flat_map(Group::addresses)
+    }
+
+    /// Returns the address and port of a member on each backplane link.
+    pub fn endpoints(&self, member: &Voter) -> Vec<SocketAddr> {
+        member.links.iter().map(|link| SocketAddr::new(link.address, self.port)).collect()
+    }
+
     /// Returns the members and their roles, sorted by ID, as `Entry::Configure` and the core expect
     /// them.
     pub fn roles(&self) -> Vec<(VoterId, Role)> {

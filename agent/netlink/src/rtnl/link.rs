@@ -130,11 +130,6 @@ pub fn by_index(socket: &mut RequestSocket, index: u32) -> Result<Link, NetlinkE
     Link::from_message(message_by_index(socket, index)?).ok_or(UNDECODABLE)
 }
 
-/// Returns the interfaces with a MAC address. A bond, its ports and its VLANs may share one.
-pub fn by_mac(socket: &mut RequestSocket, mac: Mac) -> Result<Vec<Link>, NetlinkError> {
-    Ok(list(socket)?.into_iter().filter(|link| link.mac == Some(mac)).collect())
-}
-
 /// Returns the root qdisc of an interface, such as "pfifo_fast", or "mq" for a multi-queue NIC.
 pub fn qdisc(socket: &mut RequestSocket, name: &str) -> Result<Option<String>, NetlinkError> {
     let qdisc = |attribute| if let LinkAttribute::Qdisc(qdisc) = attribute { Some(qdisc) } else { None };

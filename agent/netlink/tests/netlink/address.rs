@@ -176,13 +176,12 @@ fn deleting_thousands_of_addresses_of_one_subnet_is_fast() {
 }
 
 #[test]
-fn links_are_found_by_name_index_and_mac() {
+fn links_are_found_by_name_and_index() {
     lab::run(|_| {
         let mut socket = RequestSocket::open().unwrap();
         let interface = lab::link();
         assert!(interface.ready() && interface.mac.is_some() && interface.problem().is_none());
         assert_eq!(link::by_index(&mut socket, interface.index).unwrap().name, "front");
-        assert_eq!(link::by_mac(&mut socket, interface.mac.unwrap()).unwrap(), [interface]);
         let missing = link::by_name(&mut socket, "nosuch").unwrap_err();
         assert_eq!(missing.errno(), Some(Errno::NODEV));
         assert!(missing.to_string().contains("interface nosuch"), "{missing}");
