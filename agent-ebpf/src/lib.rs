@@ -13,6 +13,7 @@
 #[cfg(target_endian = "big")]
 compile_error!("Baton's heartbeat layout is little-endian and read in place");
 
+pub mod connections;
 pub mod histogram;
 pub mod index;
 pub mod layout;

@@ -1,6 +1,6 @@
-//! `bpf`: compiles the BPF programs of `agent-ebpf` into the object that the agent embeds.
+//! `bpf`: compiles the BPF programs of `agent-ebpf` into the objects that the agent embeds.
 //!
-//! The object is committed, so that building the agent needs only stable Rust. It must be
+//! The objects are committed, so that building the agent needs only stable Rust. They must be
 //! recompiled after every change to the programs, which `--check` verifies.
 
 use std::{
@@ -23,9 +23,11 @@ use crate::{
     toolchain::{self, Compiler, TARGET},
 };
 
-/// The directory of the object and of the file that records its sources and toolchain.
+/// The directory of the objects and of the file that records their sources and toolchain.
 const OBJECT_DIR: &str = "agent/kernel/programs";
-const OBJECT: &str = "baton-programs";
+/// The object with the gate, the heartbeats and steering.
+const DATAPATH: &str = "baton-programs";
+const OBJECTS: [&str; 2] = [DATAPATH, "baton-tracker"];
 const PROVENANCE_FILE: &str = "made-from";
 
 /// Options of `bpf`.
@@ -44,10 +46,12 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
 fn write() -> Result<()> {
     let dir = root().join(OBJECT_DIR);
     fs::create_dir_all(&dir)?;
-    let object = compile("programs")?;
-    fs::write(dir.join(OBJECT), &object)?;
+    for name in OBJECTS {
+        let object = compile(name, "programs")?;
+        fs::write(dir.join(name), &object)?;
+        eprintln!("bpf: {OBJECT_DIR}/{name}, {} KiB", object.len() / 1_024);
+    }
     fs::write(dir.join(PROVENANCE_FILE), provenance()?)?;
-    eprintln!("bpf: {OBJECT_DIR}/{OBJECT}, {} KiB", object.len() / 1_024);
     Ok(())
 }
 
@@ -63,16 +67,18 @@ pub fn check() -> Result<()> {
         sources(&kept) == sources(&current),
         "agent-ebpf has changed since its object was compiled; run `cargo xtask bpf`"
     );
-    let compiled = compile("programs")?;
+    let compiled = OBJECTS.iter().map(|name| compile(name, "programs")).collect::<Result<Vec<_>>>()?;
     if kept != current {
         println!("NOT RUN: the byte comparison of the BPF object, because a different toolchain compiled it:\n{kept}");
         return Ok(());
     }
-    ensure!(
-        sections_without_btf(&fs::read(dir.join(OBJECT))?)? == sections_without_btf(&compiled)?,
-        "{OBJECT_DIR}/{OBJECT} does not match its sources; run `cargo xtask bpf`"
-    );
-    eprintln!("bpf: the object is up to date");
+    for (name, compiled) in OBJECTS.iter().zip(compiled) {
+        ensure!(
+            sections_without_btf(&fs::read(dir.join(name))?)? == sections_without_btf(&compiled)?,
+            "{OBJECT_DIR}/{name} does not match its sources; run `cargo xtask bpf`"
+        );
+    }
+    eprintln!("bpf: the objects are up to date");
     Ok(())
 }
 
@@ -110,8 +116,8 @@ fn collect_files(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
 
 /// Writes a copy of an agent in which the embedded BPF object is replaced by one without the gate.
 pub fn without_gate(agent: &std::path::Path, copy: &std::path::Path) -> Result<()> {
-    let shipped = fs::read(root().join(OBJECT_DIR).join(OBJECT))?;
-    let mut disabled = compile("programs,disable-gate")?;
+    let shipped = fs::read(root().join(OBJECT_DIR).join(DATAPATH))?;
+    let mut disabled = compile(DATAPATH, "programs,disable-gate")?;
     ensure!(disabled.len() <= shipped.len(), "the object without the gate does not fit into the agent");
     // An ELF file may end in padding.
     disabled.resize(shipped.len(), 0);
@@ -124,8 +130,8 @@ pub fn without_gate(agent: &std::path::Path, copy: &std::path::Path) -> Result<(
         .with_context(|| format!("cannot write {}", copy.display()))
 }
 
-/// Compiles the programs and strips the DWARF sections.
-fn compile(features: &str) -> Result<Vec<u8>> {
+/// Compiles an object and strips its DWARF sections.
+fn compile(name: &str, features: &str) -> Result<Vec<u8>> {
     let found = toolchain::find().map_err(|error| anyhow!(error))?;
     let target = target_dir().join("bpf");
     let mut cargo = match &found.compiler {
@@ -142,7 +148,7 @@ fn compile(features: &str) -> Result<Vec<u8>> {
     };
     cargo
         .current_dir(root().join("agent-ebpf"))
-        .args(["--release", "--bin", OBJECT, "--features", features, "--target", TARGET])
+        .args(["--release", "--bin", name, "--features", features, "--target", TARGET])
         // Do not depend on the agent's release profile. bpf-linker optimizes the programs, and
         // older verifiers were tested with these settings.
         .args(["--config", "profile.release.opt-level=3"])
@@ -153,7 +159,7 @@ fn compile(features: &str) -> Result<Vec<u8>> {
         .env("RUSTC_BOOTSTRAP", "aya_ebpf,baton_ebpf")
         .env("CARGO_ENCODED_RUSTFLAGS", flags(&found.linker)?);
     run(&mut cargo).context("cannot compile the BPF programs; see the compiler output above")?;
-    let object = target.join(TARGET).join("release").join(OBJECT);
+    let object = target.join(TARGET).join("release").join(name);
     let bytes = fs::read(&object).with_context(|| format!("cannot read {}", object.display()))?;
     strip_dwarf(&bytes)
 }
