@@ -15,7 +15,7 @@ mod rtnl;
 pub mod sysctl;
 mod transport;
 
-pub use connections::{conntrack, sock_diag};
+pub use connections::{conntrack, sock_diag, translations};
 pub use error::NetlinkError;
 pub use neighbor::{announce, claim, frame, listener, membership, packet};
 pub use rtnl::{address, fdb, guest_ports, link, route, rule, tc, watch};

@@ -22,7 +22,7 @@ use crate::{
 /// in which an end may still be waiting for data.
 const LIVE: RangeInclusive<u8> = 1..=6;
 /// This sysctl is checked first, because a request would make the kernel load its conntrack module.
-const COUNT: &str = "/proc/sys/net/netfilter/nf_conntrack_count";
+pub(super) const COUNT: &str = "/proc/sys/net/netfilter/nf_conntrack_count";
 
 /// An open TCP connection, or a flow of another protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +52,10 @@ pub fn count_translated(addresses: &BTreeSet<IpAddr>) -> Result<usize, NetlinkEr
 /// Calls `visit` for each tracked connection. There are none if the kernel lacks
 /// CONFIG_NF_CT_NETLINK.
 pub fn for_each(mut visit: impl FnMut(&Connection)) -> Result<(), NetlinkError> {
+    for_each_entry(|entry| connection(entry).iter().for_each(&mut visit))
+}
+
+pub(super) fn for_each_entry(mut visit: impl FnMut(&[ConntrackAttribute])) -> Result<(), NetlinkError> {
     if fs::read_to_string(COUNT).map_or(true, |count| count.trim() == "0") {
         return Ok(());
     }
@@ -64,9 +68,7 @@ pub fn for_each(mut visit: impl FnMut(&Connection)) -> Result<(), NetlinkError> 
         &request,
         "tracked connections",
         |kind, payload| match NetfilterMessage::parse_with_param(payload, kind).map(|message| message.inner) {
-            Ok(NetfilterMessageInner::Conntrack(ConntrackMessage::New(entry))) => {
-                connection(&entry).iter().for_each(&mut visit)
-            }
+            Ok(NetfilterMessageInner::Conntrack(ConntrackMessage::New(entry))) => visit(&entry),
             _ => result = Err(UNDECODABLE),
         },
     );
@@ -100,7 +102,7 @@ fn connection(entry: &[ConntrackAttribute]) -> Option<Connection> {
 }
 
 /// Returns the source and destination of a tuple.
-fn addresses(tuple: &[Tuple]) -> Option<(IpAddr, IpAddr)> {
+pub(super) fn addresses(tuple: &[Tuple]) -> Option<(IpAddr, IpAddr)> {
     let (mut source, mut destination) = (None, None);
     for field in tuple.iter().flat_map(|part| if let Tuple::Ip(fields) = part { &fields[..] } else { &[] }) {
         match field {

@@ -2,3 +2,4 @@
 
 pub mod conntrack;
 pub mod sock_diag;
+pub mod translations;

@@ -7,13 +7,15 @@ use std::{
 
 use netlink_packet_core::{NLM_F_ACK, Parseable as _};
 use netlink_packet_sock_diag::{
-    constants::{AF_INET, AF_INET6, IPPROTO_TCP, SOCK_DESTROY, SOCK_DIAG_BY_FAMILY, TCP_ESTABLISHED},
+    constants::{
+        AF_INET, AF_INET6, IPPROTO_TCP, SOCK_DESTROY, SOCK_DIAG_BY_FAMILY, TCP_ESTABLISHED, TCP_SYN_RECV, TCP_SYN_SENT,
+    },
     inet::{ExtensionFlags, InetRequest, InetResponseHeader, SocketId, StateFlags},
 };
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 use rustix::io::Errno;
 
-use crate::{NetlinkError, batch::Batch, transport::NetlinkSocket};
+use crate::{NetlinkError, batch::Batch, error::UNDECODABLE, transport::NetlinkSocket};
 
 /// The states in which an end of the connection may still be waiting for data.
 const LIVE: StateFlags =
@@ -48,6 +50,37 @@ impl TcpSockets {
         let mut count = 0;
         self.for_each(|socket| count += usize::from(addresses.contains(&socket.local.ip())))?;
         Ok(count)
+    }
+
+    /// Calls `visit` with the local and the remote address of each connection that has completed its
+    /// handshake and is not closed.
+    pub fn for_each_established(&mut self, mut visit: impl FnMut(SocketAddr, SocketAddr)) -> Result<(), NetlinkError> {
+        self.for_each(|socket| {
+            if ![TCP_SYN_SENT, TCP_SYN_RECV].contains(&socket.state) {
+                visit(socket.local, socket.remote);
+            }
+        })
+    }
+
+    /// Returns whether a connection has a live socket, without listing all sockets. A socket that is
+    /// bound to an interface is found only if `ifindex` is that interface.
+    pub fn is_connected(&mut self, local: SocketAddr, remote: SocketAddr, ifindex: u32) -> Result<bool, NetlinkError> {
+        let id = SocketId {
+            source_port: local.port(),
+            destination_port: remote.port(),
+            source_address: local.ip(),
+            destination_address: remote.ip(),
+            interface_id: ifindex,
+            // INET_DIAG_NOCOOKIE.
+            cookie: [0xff; 8],
+        };
+        let family = if local.is_ipv4() { AF_INET } else { AF_INET6 };
+        match self.0.get(SOCK_DIAG_BY_FAMILY, &request(family, LIVE, id), "a TCP socket") {
+            // The kernel may return the listening socket, or one in TIME_WAIT.
+            Ok(payload) => Ok(LIVE.bits() >> (parse(&payload).ok_or(UNDECODABLE)?.state & 31) & 1 != 0),
+            Err(error) if error.errno() == Some(Errno::NOENT) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns those of `addresses` that are the local address of a connection.

@@ -222,7 +222,7 @@ pub(crate) fn retry_interrupted<T>(
 }
 
 /// Sets the size of a receive queue, beyond net.core.rmem_max if the agent has the privilege.
-fn set_receive_queue(socket: &Socket, bytes: usize) -> Result<(), NetlinkError> {
+pub(crate) fn set_receive_queue(socket: &Socket, bytes: usize) -> Result<(), NetlinkError> {
     sockopt::set_socket_recv_buffer_size_force(socket, bytes)
         .or_else(|_| sockopt::set_socket_recv_buffer_size(socket, bytes))
         .map_err(setup_error("the netlink receive queue"))
