@@ -1,0 +1,316 @@
+//! Decides which connections are tracked, replicated and reset, from the state of the gates.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
+
+use baton_cluster::{
+    command::GateRole,
+    ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, VoterId},
+};
+
+use crate::{
+    Agent, Group, GroupStatus, Settings, Status,
+    connection::Change,
+    replicas::Replicas,
+    replication::{
+        message::{self, Kind, Tenure},
+        receiver::Receiver,
+        sender::Sender,
+    },
+    resetter::Resetter,
+    segment::Segment,
+    sweep::{Hop, Network},
+    tracker::{Source, Tracker},
+};
+
+/// The minimum time between two batches of changes. A change after a pause is sent immediately.
+const BATCH_INTERVAL: Nanos = 10 * MILLISECOND;
+/// How often an owner without a lease checks whether it has regained it.
+const LEASE_CHECK_INTERVAL: Nanos = 20 * MILLISECOND;
+
+#[derive(Debug)]
+struct GroupState {
+    config: Group,
+    epoch: Epoch,
+    role: GateRole,
+    /// The last epoch in which this node announced the VIPs.
+    announced: Option<Epoch>,
+    /// Whether the connections of earlier epochs have been reset.
+    recovered: bool,
+}
+
+impl GroupState {
+    fn is_serving(&self) -> bool {
+        matches!(self.role, GateRole::Owner { .. }) && self.announced == Some(self.epoch)
+    }
+
+    fn tenure(&self) -> Tenure {
+        let draining = if let GateRole::Owner { steer } = self.role { steer } else { None };
+        Tenure { epoch: self.epoch, recovered: self.recovered, draining }
+    }
+}
+
+#[derive(Debug)]
+pub struct Engine<A> {
+    agent: A,
+    me: VoterId,
+    groups: Vec<GroupState>,
+    /// The index in `groups` of each VIP's group.
+    group_of: BTreeMap<IpAddr, usize>,
+    tracker: Tracker,
+    senders: BTreeMap<VoterId, (Incarnation, Sender)>,
+    /// The first session number of the newest sender.
+    last_session: u64,
+    /// The peers that have opened a session since the last batch.
+    need_listings: BTreeSet<VoterId>,
+    receivers: BTreeMap<VoterId, Receiver>,
+    replicas: Replicas,
+    replica_overflows: u64,
+    resetter: Resetter,
+    /// The earliest time of the next batch, or `None` after a pause.
+    batch_at: Option<Nanos>,
+    has_scanned: bool,
+}
+
+impl<A: Agent> Engine<A> {
+    pub fn new(settings: Settings, agent: A) -> Self {
+        Self {
+            agent,
+            me: settings.me,
+            groups: Vec::new(),
+            group_of: BTreeMap::new(),
+            tracker: Tracker::new(settings.connections_max),
+            senders: BTreeMap::new(),
+            last_session: settings.incarnation << 44,
+            need_listings: BTreeSet::new(),
+            receivers: BTreeMap::new(),
+            replicas: Replicas::new(settings.connections_max),
+            replica_overflows: 0,
+            resetter: Resetter::default(),
+            batch_at: None,
+            has_scanned: false,
+        }
+    }
+
+    /// Sets the groups. Tracking starts again with a scan, and all streams with a listing.
+    pub fn set_groups(&mut self, groups: Vec<Group>) {
+        if self.groups.iter().map(|group| &group.config).eq(&groups) {
+            return;
+        }
+        let old = std::mem::take(&mut self.groups);
+        let vips = groups.iter().enumerate().flat_map(|(index, group)| group.vips.iter().map(move |vip| (*vip, index)));
+        let old_vips = std::mem::replace(&mut self.group_of, vips.collect());
+        for vip in old_vips.into_keys() {
+            self.tracker.stop(vip);
+            if !self.group_of.contains_key(&vip) {
+                self.replicas.take_earlier(vip, Epoch::MAX, |_| false);
+            }
+        }
+        for removed in old.iter().filter(|old| groups.iter().all(|group| group.id != old.config.id)) {
+            self.resetter.abort(&removed.config.id).into_iter().for_each(|report| self.agent.report(report));
+        }
+        for config in groups {
+            let before = old.iter().find(|group| group.config.id == config.id);
+            let (epoch, announced) = before.map_or((0, None), |group| (group.epoch, group.announced));
+            self.groups.push(GroupState { config, epoch, role: GateRole::Closed, announced, recovered: false });
+        }
+        self.senders.values_mut().for_each(|(_, sender)| sender.restart());
+        self.has_scanned = false;
+    }
+
+    /// Sets the peers to replicate to. A peer in a new incarnation has lost its replicas.
+    pub fn set_peers(&mut self, peers: &BTreeMap<VoterId, Incarnation>) {
+        self.senders.retain(|peer, (incarnation, _)| peers.get(peer) == Some(incarnation));
+        for (peer, incarnation) in peers.iter().filter(|(peer, _)| **peer != self.me) {
+            self.senders.entry(*peer).or_insert_with(|| {
+                self.last_session = self.last_session.wrapping_add(1 << 24);
+                (*incarnation, Sender::new(self.last_session))
+            });
+        }
+    }
+
+    pub fn set_announced(&mut self, id: &GroupId, epoch: Epoch) {
+        if let Some(group) = self.groups.iter_mut().find(|group| group.config.id == *id) {
+            group.announced = Some(epoch);
+        }
+    }
+
+    /// Handles a message from a peer. An invalid message counts as lost.
+    pub fn receive_message(&mut self, now: Nanos, peer: VoterId, bytes: &[u8]) {
+        let Some((header, sections)) = message::decode(bytes) else { return };
+        if matches!(header.kind, Kind::Ack | Kind::Restart) {
+            if self.senders.get_mut(&peer).is_some_and(|(_, sender)| sender.receive(now, header)) {
+                self.need_listings.insert(peer);
+            }
+            return;
+        }
+        let (is_in_sequence, reply) = self.receivers.entry(peer).or_default().receive(header, bytes.len());
+        // A VIP that this node does not have yet is kept too, because it may get it by a reload.
+        for section in sections.iter().filter(|_| is_in_sequence) {
+            self.replica_overflows += self.replicas.apply(peer, section);
+        }
+        if let Some(reply) = reply {
+            self.agent.send(peer, &reply.encode());
+        }
+    }
+
+    pub fn receive_segment(&mut self, now: Nanos, segment: Segment, hop: Hop) {
+        self.resetter.receive(now, segment, hop);
+    }
+
+    /// Returns whether a change from the [`Source`] needs a step before the next deadline.
+    pub fn awaits_changes(&self) -> bool {
+        self.batch_at.is_none()
+    }
+
+    pub fn is_tracking(&self) -> bool {
+        !self.tracker.is_idle()
+    }
+
+    pub fn is_resetting(&self) -> bool {
+        !self.resetter.is_idle()
+    }
+
+    /// Does the work that is due, and returns the time of the next step.
+    pub fn step(&mut self, now: Nanos, source: &mut impl Source, network: &mut impl Network) -> Option<Nanos> {
+        let has_changes = self.track(now, source);
+        let reset_at = self.reset(now, network);
+        // A reloaded agent scans before its first listing, which would otherwise empty the replicas.
+        let is_due = self.tracker.next_scan().is_some_and(|at| at <= now || !self.has_scanned);
+        if is_due && !self.resetter.is_in_first_round() {
+            let slot = |vip| self.group_of.get(&vip).map(|index| self.groups[*index].config.slot);
+            let is_open = |vip| slot(vip).is_some_and(|slot| self.agent.gate(slot).1 != GateRole::Closed);
+            self.tracker.scan(now, source, is_open);
+        }
+        self.has_scanned = true;
+        if self.batch_at.is_none_or(|at| at <= now) || !self.need_listings.is_empty() {
+            let mut has_batch = false;
+            for index in 0..self.groups.len() {
+                has_batch |= self.groups[index].role != GateRole::Closed && self.queue_batch(index);
+            }
+            self.queue_listings();
+            self.batch_at = (has_batch || has_changes).then_some(now + BATCH_INTERVAL);
+        }
+        for (peer, (_, sender)) in &mut self.senders {
+            while let Some(message) = sender.next_message(now) {
+                self.agent.send(*peer, &message);
+            }
+        }
+        let scan_at = self.tracker.next_scan().filter(|_| !self.resetter.is_in_first_round());
+        let probes = self.senders.values().map(|(_, sender)| sender.next_deadline());
+        probes.chain([reset_at, scan_at, self.batch_at]).flatten().min()
+    }
+
+    /// Returns the status, without the polling reason.
+    pub fn status(&self) -> Status {
+        let of_group = |group: &Group| GroupStatus {
+            tracked: group.vips.iter().filter_map(|vip| self.tracker.get(*vip)).map(|local| local.table().len()).sum(),
+            replicated: group.vips.iter().map(|vip| self.replicas.count(*vip)).sum(),
+        };
+        Status {
+            polling_reason: None,
+            groups: self.groups.iter().map(|group| (group.config.id.clone(), of_group(&group.config))).collect(),
+            overflows: self.tracker.overflows() + self.replica_overflows,
+        }
+    }
+
+    /// Applies the changes to connections and gates. Returns whether a connection has changed.
+    ///
+    /// A node resets its connections after it has closed a gate, but those RSTs are lost if its link
+    /// has failed. The peers must therefore not learn that these connections were closed. The gates
+    /// are read after the changes, so that every such change is seen together with the closed gate.
+    fn track(&mut self, now: Nanos, source: &mut impl Source) -> bool {
+        let mut changes = Vec::new();
+        if !source.read(&mut changes) {
+            self.tracker.request_scan(now);
+        }
+        let mut closed = Vec::new();
+        for (index, group) in self.groups.iter_mut().enumerate() {
+            let (epoch, role) = self.agent.gate(group.config.slot);
+            if (epoch != group.epoch || !matches!(role, GateRole::Owner { .. }))
+                && let Some(report) = self.resetter.abort(&group.config.id)
+            {
+                self.agent.report(report);
+            }
+            match (std::mem::replace(&mut group.role, role), role) {
+                (GateRole::Closed, GateRole::Closed) => continue,
+                (_, GateRole::Closed) => {
+                    closed.push(index);
+                    continue;
+                }
+                (GateRole::Closed, _) => group.config.vips.iter().for_each(|vip| self.tracker.start(now, *vip)),
+                _ => {}
+            }
+            group.epoch = epoch;
+        }
+        for &(connection, change) in &changes {
+            let is_closed = || self.group_of.get(&connection.vip).is_some_and(|index| closed.contains(index));
+            if change != Change::Closed || closed.is_empty() || !is_closed() {
+                self.tracker.apply(now, connection, change);
+            }
+        }
+        for index in closed {
+            self.groups[index].recovered = false;
+            self.queue_batch(index);
+            let group = &self.groups[index];
+            for vip in &group.config.vips {
+                self.replicas.keep_own(self.me, *vip, group.epoch, self.tracker.stop(*vip).unwrap_or_default());
+            }
+        }
+        !changes.is_empty()
+    }
+
+    /// Resets the connections of earlier epochs, and returns when to continue.
+    ///
+    /// Connections of a draining node are alive. So are those of a later epoch, which a node sees if
+    /// it has lost a group and has yet to learn that.
+    fn reset(&mut self, now: Nanos, network: &mut impl Network) -> Option<Nanos> {
+        let holds_lease = self.agent.holds_lease();
+        let mut awaits_lease = false;
+        for group in &mut self.groups {
+            let (id, draining) = (&group.config.id, group.tenure().draining);
+            let may_reset = group.is_serving() && holds_lease;
+            awaits_lease |= group.is_serving() && !holds_lease;
+            for vip in group.config.vips.iter().filter(|_| may_reset) {
+                for (source, table) in self.replicas.take_earlier(*vip, group.epoch, |node| Some(node) == draining) {
+                    self.resetter.add(now, (id, group.epoch), *vip, table, source == self.me);
+                }
+            }
+        }
+        if holds_lease {
+            self.resetter.run(now, network, &self.tracker).into_iter().for_each(|report| self.agent.report(report));
+        }
+        for group in &mut self.groups {
+            group.recovered = group.is_serving() && holds_lease && !self.resetter.is_sweeping(&group.config.id);
+        }
+        if holds_lease { self.resetter.next_deadline(now) } else { awaits_lease.then_some(now + LEASE_CHECK_INTERVAL) }
+    }
+
+    /// Queues the changes of a group for its other nodes, and returns whether there were any.
+    fn queue_batch(&mut self, index: usize) -> bool {
+        let group = &self.groups[index];
+
+        let batch = |vip: &IpAddr| Some(self.tracker.get_mut(*vip)?.take_batch(group.tenure()));
+        let sections: Vec<_> = group.config.vips.iter().filter_map(batch).flatten().collect();
+        for (peer, (_, sender)) in &mut self.senders {
+            if group.config.nodes.contains(peer) {
+                sender.push_changes(&sections);
+            }
+        }
+        !sections.is_empty()
+    }
+
+    fn queue_listings(&mut self) {
+        for peer in std::mem::take(&mut self.need_listings) {
+            let Some((_, sender)) = self.senders.get_mut(&peer).filter(|(_, sender)| sender.is_open()) else {
+                continue;
+            };
+            let groups = self.groups.iter().filter(|group| group.config.nodes.contains(&peer));
+            for local in groups.flat_map(|group| &group.config.vips).filter_map(|vip| self.tracker.get(*vip)) {
+                sender.push_listing(local.listing());
+            }
+        }
+    }
+}

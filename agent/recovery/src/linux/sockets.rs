@@ -1,0 +1,189 @@
+//! The sockets of a sweep. They are open only while one runs.
+//!
+//! Everything that is sent here passes tc egress, and therefore the gate. Responses are read after
+//! tc ingress and before netfilter, so a segment that the gate drops or steers is never seen.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    os::fd::{AsFd, AsRawFd, BorrowedFd},
+};
+
+use baton_host::process::Process;
+use baton_netlink::{NetlinkError, sock_diag::TcpSockets, translations::Translations};
+use libc::{BPF_ABS, BPF_B, BPF_H, BPF_JEQ, BPF_JGT, BPF_JMP, BPF_LD, BPF_RET, ETH_P_IP, ETH_P_IPV6, sockaddr_ll};
+use rustix::net::sockopt;
+use socket2::{Domain, Protocol, SockFilter, Socket, Type};
+use tracing::{debug, warn};
+
+use crate::{
+    connection::{Connection, Endpoint},
+    segment::Segment,
+    sweep::{Hop, Network},
+};
+
+/// The size of each socket's queue. Tickles for a neighbor that does not respond to ARP stay charged
+/// to the socket for seconds.
+const QUEUE_BYTES: usize = 8 << 20;
+/// The longest IP and TCP headers together. A longer packet carries data, and is not a response.
+const HEADERS_MAX: u32 = 120;
+/// The maximum number of packets that are read from a socket between two bursts.
+const READS_MAX: usize = 1024;
+
+/// The sockets of one address family.
+struct Family {
+    ethertype: u16,
+    /// Sends by the routing table.
+    raw: Socket,
+    /// The address that `raw` is bound to, which policy routing may depend on.
+    bound: Option<IpAddr>,
+    packet: Socket,
+}
+
+impl Family {
+    fn open(vip: IpAddr) -> io::Result<Self> {
+        // The offsets of the length and the protocol in the IP header, and the bytes before the length counts.
+        let (domain, ethertype, length, protocol, uncounted) = match vip {
+            IpAddr::V4(_) => (Domain::IPV4, ETH_P_IP as u16, 2, 9, 0),
+            IpAddr::V6(_) => (Domain::IPV6, ETH_P_IPV6 as u16, 4, 6, 40),
+        };
+        let raw = Socket::new(domain, Type::RAW.nonblocking(), Some(Protocol::from(libc::IPPROTO_RAW)))?;
+        let packet = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), Some(i32::from(ethertype.to_be()).into()))?;
+        let instruction = |code: u32, if_true, if_false, value| SockFilter::new(code as u16, if_true, if_false, value);
+        packet.attach_filter(&[
+            instruction(BPF_LD | BPF_B | BPF_ABS, 0, 0, protocol),
+            instruction(BPF_JMP | BPF_JEQ, 0, 3, libc::IPPROTO_TCP as u32),
+            instruction(BPF_LD | BPF_H | BPF_ABS, 0, 0, length),
+            instruction(BPF_JMP | BPF_JGT, 1, 0, HEADERS_MAX - uncounted),
+            instruction(BPF_RET, 0, 0, HEADERS_MAX),
+            instruction(BPF_RET, 0, 0, 0),
+        ])?;
+        // Without the privilege, the default sizes only lose more packets.
+        sockopt::set_socket_send_buffer_size_force(&raw, QUEUE_BYTES).ok();
+        sockopt::set_socket_recv_buffer_size_force(&packet, QUEUE_BYTES).ok();
+        Ok(Self { ethertype, raw, bound: None, packet })
+    }
+
+    fn route(&mut self, segment: Segment) -> io::Result<()> {
+        let Connection { vip, .. } = segment.connection;
+        if self.bound != Some(vip) {
+            self.raw.bind(&SocketAddr::new(vip, 0).into())?;
+            self.bound = Some(vip);
+        }
+        self.raw.send_to(&segment.to_client(), &SocketAddr::new(segment.connection.client().ip(), 0).into()).map(drop)
+    }
+
+    fn reply(&self, segment: Segment, hop: Hop) -> io::Result<()> {
+        let (packet, address) = (segment.to_client(), self.link_address(hop));
+        let (fd, length) = (self.packet.as_raw_fd(), size_of::<sockaddr_ll>() as libc::socklen_t);
+        // SAFETY: the kernel only reads the packet and the address, which have the given lengths.
+        let sent =
+            unsafe { libc::sendto(fd, packet.as_ptr().cast(), packet.len(), 0, (&raw const address).cast(), length) };
+        if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    }
+
+    fn receive(&self, visit: &mut impl FnMut(Segment, Hop)) {
+        let mut buffer = [0_u8; HEADERS_MAX as usize];
+        for _ in 0..READS_MAX {
+            let (mut from, mut length) =
+                (self.link_address(Hop::default()), size_of::<sockaddr_ll>() as libc::socklen_t);
+            let (fd, to) = (self.packet.as_raw_fd(), buffer.as_mut_ptr().cast());
+            // SAFETY: the kernel writes at most the given lengths to the buffer and the address.
+            let received = unsafe { libc::recvfrom(fd, to, buffer.len(), 0, (&raw mut from).cast(), &mut length) };
+            let Ok(received) = usize::try_from(received) else { return };
+            if from.sll_pkttype == libc::PACKET_HOST
+                && let Some(segment) = Segment::from_client(&buffer[..received])
+            {
+                let [mac @ .., _, _] = from.sll_addr;
+                visit(segment, Hop { ifindex: from.sll_ifindex as u32, mac });
+            }
+        }
+    }
+
+    fn link_address(&self, hop: Hop) -> sockaddr_ll {
+        let [a, b, c, d, e, f] = hop.mac;
+        sockaddr_ll {
+            sll_family: libc::AF_PACKET as u16,
+            sll_protocol: self.ethertype.to_be(),
+            sll_ifindex: hop.ifindex as i32,
+            sll_hatype: 0,
+            sll_pkttype: 0,
+            sll_halen: 6,
+            sll_addr: [a, b, c, d, e, f, 0, 0],
+        }
+    }
+}
+
+/// Each socket is opened when it is first needed.
+#[derive(Default)]
+pub struct SweepSockets {
+    /// IPv4 and IPv6.
+    families: [Option<Family>; 2],
+    sockets: Option<TcpSockets>,
+    translations: Option<Translations>,
+    has_conntrackd: Option<bool>,
+    has_warned: bool,
+}
+
+impl SweepSockets {
+    pub fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        self.families.iter().flatten().map(|family| family.packet.as_fd())
+    }
+
+    /// Passes the segments that have arrived to `visit`.
+    pub fn receive(&self, mut visit: impl FnMut(Segment, Hop)) {
+        self.families.iter().flatten().for_each(|family| family.receive(&mut visit));
+    }
+
+    fn send(&mut self, connection: Connection, send: impl FnOnce(&mut Family) -> io::Result<()>) {
+        let family = &mut self.families[usize::from(connection.vip.is_ipv6())];
+        if let Err(error) = get_or_open(family, || Family::open(connection.vip)).and_then(send) {
+            self.warn_once(connection, &error);
+        }
+    }
+
+    fn look_up(&mut self, connection: Connection, endpoint: Endpoint, ifindex: u32) -> Result<bool, NetlinkError> {
+        let (server, client) = (connection.server(), connection.client());
+        Ok(get_or_open(&mut self.sockets, TcpSockets::open)?.is_connected(server, client, ifindex)?
+            || (endpoint == Endpoint::Translated
+                && get_or_open(&mut self.translations, Translations::open)?.is_forwarded(client, server)?))
+    }
+
+    fn warn_once(&mut self, connection: Connection, error: &dyn std::fmt::Display) {
+        if std::mem::replace(&mut self.has_warned, true) {
+            debug!(client = %connection.client(), %error, "cannot reset a connection");
+        } else {
+            let (vip, client) = (connection.server(), connection.client());
+            warn!(%vip, %client, %error, "cannot reset a connection of the previous owner");
+        }
+    }
+}
+
+impl Network for SweepSockets {
+    fn route(&mut self, segment: Segment) {
+        self.send(segment.connection, |family| family.route(segment));
+    }
+
+    fn reply(&mut self, segment: Segment, hop: Hop) {
+        self.send(segment.connection, |family| family.reply(segment, hop));
+    }
+
+    fn is_alive(&mut self, connection: Connection, endpoint: Endpoint, ifindex: u32) -> bool {
+        self.look_up(connection, endpoint, ifindex).unwrap_or_else(|error| {
+            self.warn_once(connection, &error);
+            true
+        })
+    }
+
+    fn has_conntrackd(&mut self) -> bool {
+        let is_conntrackd = |process: Process| process.name().is_ok_and(|name| name == "conntrackd");
+        *self.has_conntrackd.get_or_insert_with(|| Process::in_current_netns().any(is_conntrackd))
+    }
+}
+
+fn get_or_open<T, E>(slot: &mut Option<T>, open: impl FnOnce() -> Result<T, E>) -> Result<&mut T, E> {
+    match slot {
+        Some(opened) => Ok(opened),
+        None => Ok(slot.insert(open()?)),
+    }
+}

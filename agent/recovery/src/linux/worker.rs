@@ -1,0 +1,171 @@
+//! The thread that runs the engine, and its handle.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    os::fd::{AsFd, OwnedFd},
+    sync::Arc,
+    time::Duration,
+};
+
+use baton_cluster::ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, VoterId};
+use baton_host::clock;
+use bytes::Bytes;
+use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
+use tokio::sync::{mpsc, watch};
+use tracing::warn;
+
+use super::{sockets::SweepSockets, source::KernelSource};
+use crate::{Agent, Group, Settings, Status, engine::Engine, tracker::Source};
+
+/// The number of messages that may wait for the thread. Further ones are dropped, which makes their
+/// senders start a new session.
+const INBOX_MAX: usize = 4096;
+/// The minimum time between two updates of the status.
+const STATUS_INTERVAL: Nanos = 100 * MILLISECOND;
+/// The minimum time between two warnings about a full table.
+const OVERFLOW_WARNING_INTERVAL: Nanos = 60_000 * MILLISECOND;
+/// The thread's stack size. Memory may be locked.
+const STACK_BYTES: usize = 512 << 10;
+
+/// The handle of the thread, which exits when the last clone is dropped. No method waits for the
+/// thread, so a real-time thread may call them.
+#[derive(Clone, Debug)]
+pub struct Recovery(Arc<Handle>);
+
+#[derive(Debug)]
+struct Handle {
+    messages: mpsc::Sender<(VoterId, Bytes)>,
+    /// These are rare, and must not be lost.
+    updates: mpsc::UnboundedSender<Update>,
+    status: watch::Receiver<Status>,
+    wake: Arc<OwnedFd>,
+}
+
+#[derive(Debug)]
+enum Update {
+    Groups(Vec<Group>),
+    Peers(BTreeMap<VoterId, Incarnation>),
+    Announced(GroupId, Epoch),
+    Stop,
+}
+
+impl Recovery {
+    /// Starts the thread, which inherits the caller's network namespace and runs at normal priority.
+    pub fn start(settings: Settings, agent: impl Agent + Send + 'static) -> io::Result<Self> {
+        let wake = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
+        let ((messages, inbox), (updates, update_inbox)) = (mpsc::channel(INBOX_MAX), mpsc::unbounded_channel());
+        let (publisher, status) = watch::channel(Status::default());
+        let worker = Worker { inbox, updates: update_inbox, status: publisher, wake: Arc::clone(&wake) };
+        let thread = std::thread::Builder::new().name("recovery".into()).stack_size(STACK_BYTES);
+        thread.spawn(move || worker.run(settings, agent))?;
+        Ok(Self(Arc::new(Handle { messages, updates, status, wake })))
+    }
+
+    /// Delivers a message for which [`crate::is_replication_message`] is true.
+    pub fn deliver(&self, from: VoterId, message: Bytes) {
+        self.0.messages.try_send((from, message)).ok();
+        self.0.wake();
+    }
+
+    /// Sets the groups, at the start and after a change of the configuration.
+    pub fn set_groups(&self, groups: Vec<Group>) {
+        self.0.update(Update::Groups(groups));
+    }
+
+    /// Sets the reachable peers whose version supports replication.
+    pub fn set_peers(&self, peers: BTreeMap<VoterId, Incarnation>) {
+        self.0.update(Update::Peers(peers));
+    }
+
+    /// Reports that a group's VIPs are assigned and announced, which starts the resets.
+    pub fn announced(&self, group: GroupId, epoch: Epoch) {
+        self.0.update(Update::Announced(group, epoch));
+    }
+
+    /// Reports that a row of the gate has changed.
+    pub fn gate_changed(&self) {
+        self.0.wake();
+    }
+
+    pub fn status(&self) -> Status {
+        self.0.status.borrow().clone()
+    }
+}
+
+impl Handle {
+    fn update(&self, update: Update) {
+        // The thread exits only after the last update.
+        self.updates.send(update).ok();
+        self.wake();
+    }
+
+    fn wake(&self) {
+        // The write fails only if 2^64 wake-ups are pending.
+        rustix::io::write(&self.wake, &1_u64.to_ne_bytes()).ok();
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.update(Update::Stop);
+    }
+}
+
+struct Worker {
+    inbox: mpsc::Receiver<(VoterId, Bytes)>,
+    updates: mpsc::UnboundedReceiver<Update>,
+    status: watch::Sender<Status>,
+    wake: Arc<OwnedFd>,
+}
+
+impl Worker {
+    fn run(mut self, settings: Settings, agent: impl Agent) {
+        let (limit, mut source) = (settings.connections_max, KernelSource::default());
+        let (mut engine, mut sockets) = (Engine::new(settings, agent), SweepSockets::default());
+        let (mut status_at, mut warning_at) = (0, 0);
+        loop {
+            rustix::io::read(&self.wake, &mut [0; 8]).ok();
+            let now = clock::now();
+            while let Ok(update) = self.updates.try_recv() {
+                match update {
+                    Update::Groups(groups) => {
+                        source.set_vips(groups.iter().flat_map(|group| group.vips.iter().copied()).collect());
+                        engine.set_groups(groups);
+                    }
+                    Update::Peers(peers) => engine.set_peers(&peers),
+                    Update::Announced(group, epoch) => engine.set_announced(&group, epoch),
+                    Update::Stop => return,
+                }
+            }
+            while let Ok((from, message)) = self.inbox.try_recv() {
+                engine.receive_message(now, from, &message);
+            }
+            sockets.receive(|segment, hop| engine.receive_segment(now, segment, hop));
+            let step_at = engine.step(now, &mut source, &mut sockets);
+            if !engine.is_resetting() {
+                sockets = SweepSockets::default();
+            }
+            let is_status_due = now >= status_at;
+            if is_status_due {
+                let status = Status { polling_reason: source.polling_reason().map(str::to_owned), ..engine.status() };
+                let overflows = status.overflows;
+                let previous = self.status.send_replace(status);
+                if overflows > previous.overflows && now >= warning_at {
+                    warn!(limit, "connection table is full; further connections may hang after a failover");
+                    warning_at = now + OVERFLOW_WARNING_INTERVAL;
+                }
+                status_at = now + STATUS_INTERVAL;
+            }
+            let deadlines =
+                [step_at, source.reconcile(now, engine.is_tracking()), (!is_status_due).then_some(status_at)];
+            let changes = source.descriptors().filter(|_| engine.awaits_changes());
+            let descriptors = changes.chain(sockets.descriptors()).chain([self.wake.as_fd()]);
+            let mut descriptors: Vec<_> = descriptors.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
+            let timeout = deadlines.into_iter().flatten().min().map(|at| at.saturating_sub(clock::now()));
+            let timeout = timeout.and_then(|nanos| Timespec::try_from(Duration::from_nanos(nanos)).ok());
+            // An interrupted wait only causes an early step.
+            poll(&mut descriptors, timeout.as_ref()).ok();
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Builds and parses the TCP segments of a reset, as IP packets.
+
+use std::net::{IpAddr, SocketAddr};
+
+use crate::connection::Connection;
+
+pub const SYN: u8 = 0x02;
+pub const RST: u8 = 0x04;
+pub const ACK: u8 = 0x10;
+
+const TCP: u8 = 6;
+const TCP_HEADER_BYTES: u8 = 20;
+const HOP_LIMIT: u8 = 64;
+/// A window of 0 would make a client that accepts the segment stop sending.
+const WINDOW: u16 = 1024;
+
+/// A TCP segment without data or options.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Segment {
+    pub connection: Connection,
+    pub flags: u8,
+    pub sequence: u32,
+    pub acknowledgment: u32,
+}
+
+impl Segment {
+    /// Returns the IP packet that carries this segment from the VIP to the client.
+    pub fn to_client(self) -> Vec<u8> {
+        let key = self.connection.key;
+        let mut packet = Vec::with_capacity(60);
+        let addresses = match self.connection.vip {
+            IpAddr::V4(vip) => {
+                // The "don't fragment" flag is set, so the identification may be 0 (RFC 6864).
+                packet.extend([0x45, 0, 0, 20 + TCP_HEADER_BYTES, 0, 0, 0x40, 0, HOP_LIMIT, TCP, 0, 0]);
+                packet.extend(vip.octets().iter().chain(&key.client.octets()[12..]));
+                let checksum = checksum(0, &packet);
+                packet[10..12].copy_from_slice(&checksum);
+                12
+            }
+            IpAddr::V6(vip) => {
+                packet.extend([0x60, 0, 0, 0, 0, TCP_HEADER_BYTES, TCP, HOP_LIMIT]);
+                packet.extend(vip.octets().iter().chain(&key.client.octets()));
+                8
+            }
+        };
+        let tcp = packet.len();
+        packet.extend([key.vip_port, key.client_port].map(u16::to_be_bytes).as_flattened());
+        packet.extend([self.sequence, self.acknowledgment].map(u32::to_be_bytes).as_flattened());
+        packet.extend([(TCP_HEADER_BYTES / 4) << 4, self.flags]);
+        packet.extend([WINDOW, 0, 0].map(u16::to_be_bytes).as_flattened());
+        // The addresses directly precede the TCP header. The rest of the pseudo-header is constant.
+        let checksum = checksum(u32::from(TCP + TCP_HEADER_BYTES), &packet[addresses..]);
+        packet[tcp + 16..tcp + 18].copy_from_slice(&checksum);
+        packet
+    }
+
+    /// Parses the start of an IP packet from a client. IPv6 extension headers are not supported.
+    pub fn from_client(packet: &[u8]) -> Option<Self> {
+        fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+            bytes.get(at..at + N)?.try_into().ok()
+        }
+        let (client, vip, tcp): (IpAddr, IpAddr, _) = match packet.first()? >> 4 {
+            4 if *packet.get(9)? == TCP && u16::from_be_bytes(field(packet, 6)?) & 0x3fff == 0 => {
+                let tcp = packet.get(usize::from(packet[0] & 0x0f) * 4..)?;
+                (field::<4>(packet, 12)?.into(), field::<4>(packet, 16)?.into(), tcp)
+            }
+            6 if *packet.get(6)? == TCP => {
+                (field::<16>(packet, 8)?.into(), field::<16>(packet, 24)?.into(), packet.get(40..)?)
+            }
+            _ => return None,
+        };
+        let port = |at| field(tcp, at).map(u16::from_be_bytes);
+        Some(Self {
+            connection: Connection::new(SocketAddr::new(vip, port(2)?), SocketAddr::new(client, port(0)?)),
+            flags: *tcp.get(13)?,
+            sequence: u32::from_be_bytes(field(tcp, 4)?),
+            acknowledgment: u32::from_be_bytes(field(tcp, 8)?),
+        })
+    }
+}
+
+/// Returns the Internet checksum (RFC 1071) of an even number of bytes, added to `initial`.
+fn checksum(initial: u32, bytes: &[u8]) -> [u8; 2] {
+    let sum = bytes.as_chunks().0.iter().fold(initial, |sum, word| sum + u32::from(u16::from_be_bytes(*word)));
+    let sum = (sum & 0xffff) + (sum >> 16);
+    (!((sum + (sum >> 16)) as u16)).to_be_bytes()
+}
+
+#[cfg(any(test, fuzzing))]
+baton_parsers::parser!("tcp_segment", |bytes| drop(Segment::from_client(bytes).map(Segment::to_client)));
+
+#[cfg(test)]
+mod tests {
+    use etherparse::PacketBuilder;
+
+    use super::*;
+
+    #[test]
+    fn packets_match_an_independent_implementation_and_parse_back() {
+        let cases = [("192.0.2.1:80", "255.254.253.9:65535"), ("[2001:db8::1]:80", "[2001:db8:ffff::9]:65535")];
+        for (vip, client) in cases.map(|(vip, client)| (vip.parse().unwrap(), client.parse().unwrap())) {
+            let connection = Connection::new(vip, client);
+            let segment = Segment { connection, flags: SYN | ACK, sequence: 0xfedc_ba98, acknowledgment: 7 };
+            let ip = match (vip.ip(), client.ip()) {
+                (IpAddr::V4(vip), IpAddr::V4(client)) => PacketBuilder::ipv4(vip.octets(), client.octets(), 64),
+                (IpAddr::V6(vip), IpAddr::V6(client)) => PacketBuilder::ipv6(vip.octets(), client.octets(), 64),
+                _ => unreachable!(),
+            };
+            let mut expected = Vec::new();
+            ip.tcp(80, 65535, segment.sequence, WINDOW).syn().ack(7).write(&mut expected, &[]).unwrap();
+            assert_eq!(segment.to_client(), expected);
+            let mirrored = Segment { connection: Connection::new(client, vip), ..segment };
+            assert_eq!(Segment::from_client(&expected), Some(mirrored));
+        }
+    }
+}
