@@ -13,6 +13,7 @@ mod node;
 mod observe;
 mod peer_message;
 mod reachability;
+mod recovery;
 mod stacks;
 mod startup;
 

@@ -27,6 +27,7 @@ pub fn group(name: &str) -> Group {
         routes: Vec::new(),
         rules: Vec::new(),
         drain_timeout_ns: 1,
+        reset_connections: true,
         announce_interval_ns: 0,
         haproxies: Vec::new(),
         fence: Vec::new(),

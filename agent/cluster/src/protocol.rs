@@ -22,8 +22,10 @@ impl Protocol {
     /// Adds the messages between agents that report downtime, name the operator of a move, and
     /// carry event histories.
     pub const EVENTS: Self = Self(3);
+    /// Adds the binary messages with which nodes replicate their TCP connections.
+    pub const CONNECTIONS: Self = Self(4);
     /// The version of this build.
-    pub const CURRENT: Self = Self::EVENTS;
+    pub const CURRENT: Self = Self::CONNECTIONS;
 }
 
 /// The fields that represent the version in a report.

@@ -22,6 +22,7 @@ use crate::{
         rejected_traffic::{self, RejectedTraffic},
     },
     reachability::{Conflicts, NeighborListener, Probes},
+    recovery::ConnectionRecovery,
 };
 use baton_backplane::{channel::Channel, heartbeat::HeartbeatState};
 use baton_cluster::ids::{GroupId, Nanos};
@@ -29,6 +30,7 @@ use baton_host::clock;
 use baton_kernel::Kernel;
 use baton_node::Input;
 use baton_quorum::Quorum;
+use baton_recovery::Recovery;
 use baton_resources::fencing::device::KeptOff;
 use baton_telemetry::{recorder::Recorder, run::GroupRun};
 
@@ -54,6 +56,7 @@ pub struct Sources {
     pub heartbeats: Arc<HeartbeatState>,
     pub gate_watch: Arc<GateWatch>,
     pub kept_off: KeptOff,
+    pub recovery: Recovery,
 }
 
 pub struct Components {
@@ -67,6 +70,7 @@ pub struct Components {
     pub cluster_log: ClusterLog,
     pub scores: Scores,
     pub stale_connections: StaleConnections,
+    pub recovery: ConnectionRecovery,
     pub instances: InstanceWatch,
     pub resource_requests: ResourceRequests,
     pub run_queries: RunQueries,
@@ -87,6 +91,7 @@ impl Components {
             cluster_log: ClusterLog::default(),
             scores: Scores::default(),
             stale_connections: StaleConnections::default(),
+            recovery: ConnectionRecovery::new(sources.recovery.clone()),
             instances: InstanceWatch::default(),
             resource_requests: ResourceRequests::default(),
             run_queries: RunQueries::default(),
@@ -94,7 +99,7 @@ impl Components {
         }
     }
 
-    fn all(&mut self) -> [&mut dyn Component; 13] {
+    fn all(&mut self) -> [&mut dyn Component; 14] {
         [
             &mut self.lease_log,
             &mut self.service,
@@ -106,6 +111,7 @@ impl Components {
             &mut self.cluster_log,
             &mut self.scores,
             &mut self.stale_connections,
+            &mut self.recovery,
             &mut self.instances,
             &mut self.resource_requests,
             &mut self.run_queries,

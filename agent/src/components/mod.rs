@@ -43,6 +43,8 @@ pub enum Event {
     ResourceRequestDone(Ticket, Answer),
     /// A message from another member that is not for the core or the reconcilers.
     Peer(VoterId, Box<PeerMessage>),
+    /// This node has reset the connections of a group's previous owner.
+    ConnectionsReset(baton_recovery::Report),
     WeightedCheck(CheckResult),
     VipConflict(VipConflict),
     /// An interface, an address or a route has changed.

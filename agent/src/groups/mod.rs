@@ -36,6 +36,7 @@ use baton_cluster::{
 use baton_config::Group;
 use baton_host::clock;
 use baton_kernel::{Flow, Kernel};
+use baton_recovery::Recovery;
 use baton_resources::{ResourceEvent, fencing::Target};
 use baton_telemetry::{mark::Mark, record::describe_cause, recorder::Recorder};
 
@@ -58,6 +59,7 @@ pub struct Groups {
     executor: Executor,
     translator: ReportTranslator,
     drains: Drains,
+    recovery: Recovery,
     isolator: Isolator,
     store: ConfigStore,
     kernel: Arc<Kernel>,
@@ -78,6 +80,7 @@ impl Groups {
         adopted: BTreeSet<GroupId>,
         handovers: Arc<HandoverInbox>,
         drains: Drains,
+        recovery: Recovery,
     ) -> anyhow::Result<Self> {
         let (active, kernel, node) = (parts.store.active(), Arc::clone(&parts.kernel), parts.node.clone());
         let stacks = parts.stacks.build_all(&active.config, &active.withheld)?;
@@ -97,6 +100,7 @@ impl Groups {
             executor: Executor::start(stacks, context)?,
             translator: ReportTranslator::new(parts.store.clone(), parts.recorder.clone(), parts.node.clone()),
             drains,
+            recovery,
             isolator,
             store: parts.store.clone(),
             kernel: Arc::clone(&parts.kernel),
@@ -146,6 +150,9 @@ impl Groups {
     }
 
     pub fn on_report(&mut self, core: &Core, report: Report, out: &mut Translation) {
+        if let Report::Started(group, epoch) = &report {
+            self.recovery.announced(group.clone(), *epoch);
+        }
         self.translator.on_report(core, report, out);
     }
 
@@ -262,6 +269,7 @@ impl Groups {
         let Some(slot) = active.slots.of(&group) else { return };
         let configured = active.config.shared.groups.get(&group);
         self.drains.role_changed(group.clone(), configured.into_iter().flat_map(Group::addresses).collect(), role);
+        self.recovery.gate_changed();
         match role {
             GateRole::Owner { .. } => {
                 if configured

@@ -51,6 +51,7 @@ use crate::{
     network::monitor::NetworkMonitor,
     observe::event_exchange::EventMessage,
     peer_message::HandoverInbox,
+    recovery,
     stacks::StackBuilder,
 };
 use baton_backplane::{
@@ -132,7 +133,9 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
         .map_err(|error| anyhow!("cannot arm {}: {error}", config.this.watchdog.display()))?;
     let handovers = Arc::new(HandoverInbox::default());
     let drains = Drains::start(config, Arc::clone(kernel), handle.clone()).context("cannot start the drains thread")?;
-    let groups = Groups::start(&parts, adopted.keys().cloned().collect(), Arc::clone(&handovers), drains.clone())?;
+    let (recovery, outbox) = recovery::start(&parts).context("cannot start the recovery thread")?;
+    let adopted_groups = adopted.keys().cloned().collect();
+    let groups = Groups::start(&parts, adopted_groups, Arc::clone(&handovers), drains.clone(), recovery.clone())?;
 
     parts.heartbeats.paused.store(adopting, Relaxed);
     if let Some(helper) = &restart_helper {
@@ -153,7 +156,8 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
             return Ok(Exit::Stopped);
         }
     };
-    spawn_local(transport::receive(messages, handle.clone(), handovers, parts.event_inbox.clone()));
+    spawn_local(transport::receive(messages, handle.clone(), handovers, parts.event_inbox.clone(), recovery.clone()));
+    spawn_local(outbox.relay(transport.channel()));
     let sources = Sources {
         kernel: Arc::clone(kernel),
         channel: transport.channel(),
@@ -161,6 +165,7 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
         heartbeats: Arc::clone(&parts.heartbeats),
         gate_watch: monitor.gate_watch(),
         kept_off: parts.power.kept_off.clone(),
+        recovery,
     };
     spawn_local(monitor.run());
     let updates = components::spawn(sources, handle.clone(), parts.recorder.clone(), drains, inbox.snapshots.clone())?;

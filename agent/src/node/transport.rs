@@ -24,6 +24,7 @@ use baton_config::{Config, Voter};
 use baton_host::{clock, repeats::LogThrottle};
 use baton_node::{Input, io::Transport};
 use baton_quorum::QuorumError;
+use baton_recovery::{Recovery, is_replication_message};
 
 /// Decodes each message from another member, and passes it to its component.
 pub async fn receive(
@@ -31,9 +32,14 @@ pub async fn receive(
     node: NodeHandle,
     handovers: Arc<HandoverInbox>,
     event_exchange: mpsc::Sender<(VoterId, EventMessage)>,
+    recovery: Recovery,
 ) {
     let mut throttle = LogThrottle::new();
     while let Some((from, bytes)) = messages.recv().await {
+        if is_replication_message(&bytes) {
+            recovery.deliver(from, bytes);
+            continue;
+        }
         match serde_json::from_slice(&bytes) {
             Ok(PeerMessage::Core(message)) => node.send(Input::Message(from, message)),
             Ok(PeerMessage::Flows { group, epoch, flows, last }) => {

@@ -44,6 +44,7 @@ pub fn collect(components: &Components, context: &Context<'_>, status: &StatusRe
         },
         peers: status.voters.iter().filter(|voter| !voter.me).map(|voter| peer(&tables, voter)).collect(),
         groups: status.groups.iter().map(|it| group(components, context, it, status.stopped)).collect(),
+        connections: components.recovery.metrics(),
         fence_devices: Vec::new(),
         discarded: rejected_traffic::datagrams(&tables).to_vec(),
         rejected: sources.channel.counters().all(),

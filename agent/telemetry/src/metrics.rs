@@ -1,5 +1,6 @@
 //! Encodes a [`MetricsSnapshot`] in the Prometheus text formats.
 
+mod connections;
 mod snapshot;
 mod text;
 
@@ -12,7 +13,7 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
-pub use self::{snapshot::*, text::Format};
+pub use self::{connections::*, snapshot::*, text::Format};
 use super::{
     histogram::{Log2Histogram, seconds},
     history::Stats,
@@ -59,6 +60,7 @@ impl Collector for Scrape {
         self.encode_links(&mut out)?;
         self.encode_groups(&mut out)?;
         self.encode_admin_flags(&mut out)?;
+        self.snapshot.connections.encode(&mut out)?;
         self.encode_failovers(&mut out)
     }
 }

@@ -260,6 +260,7 @@ impl Notice {
             NoticeKind::MembersChanged => "cluster settings changed",
             NoticeKind::Command => "command accepted",
             NoticeKind::OutageEnded => "service restored",
+            NoticeKind::ConnectionsReset => "lost connections handled",
         }
     }
 
@@ -296,6 +297,7 @@ impl Notice {
             NoticeKind::DirectiveAdded | NoticeKind::DirectiveRemoved => format!("{title} for {group}"),
             NoticeKind::MoveAbandoned => format!("the move of {group} to {target} was aborted"),
             NoticeKind::Drained => format!("drain of {group} on {target} is complete"),
+            NoticeKind::ConnectionsReset => format!("{recorder} handled the lost connections of {group}"),
             NoticeKind::ClusterStopped => "an operator stopped all groups".to_owned(),
             NoticeKind::ClusterStarted => "an operator started all groups".to_owned(),
             NoticeKind::QuorumLost

@@ -165,6 +165,7 @@ fn check_group(
             .as_ref()
             .and_then(|d| check_duration(d, "drain_timeout", DRAIN_TIMEOUT_RANGE, m))
             .unwrap_or(DEFAULT_DRAIN_TIMEOUT),
+        reset_connections: r.reset_connections.as_ref().is_none_or(|given| given.value),
         announce_interval_ns: r
             .announce_interval
             .as_ref()

@@ -164,6 +164,10 @@ pub struct Group {
     /// default is left out of the digest, because earlier versions do not have this field.
     #[serde(skip_serializing_if = "is_default_drain")]
     pub drain_timeout_ns: Nanos,
+    /// Whether a new owner resets the TCP connections of the previous one. The default is left out
+    /// of the digest.
+    #[serde(skip_serializing_if = "is_true")]
+    pub reset_connections: bool,
     /// The interval at which the owner announces the VIPs again, in nanoseconds; 0 for never.
     #[serde(skip_serializing_if = "is_default_announce")]
     pub announce_interval_ns: Nanos,
@@ -261,6 +265,7 @@ impl Group {
             notifies: _,
             vips: _,
             drain_timeout_ns: _,
+            reset_connections: _,
             announce_interval_ns: _,
             migration_threshold: _,
             failure_timeout_ns: _,
@@ -328,6 +333,10 @@ fn is_default_threshold(threshold: &u32) -> bool {
 
 fn is_default_failure(nanos: &Nanos) -> bool {
     *nanos == DEFAULT_FAILURE_TIMEOUT
+}
+
+fn is_true(value: &bool) -> bool {
+    *value
 }
 
 fn is_default_drain(nanos: &Nanos) -> bool {

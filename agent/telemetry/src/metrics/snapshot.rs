@@ -1,5 +1,6 @@
 //! The input for one scrape, which the agent collects from the BPF maps, Raft and the core.
 
+use super::ConnectionMetrics;
 use crate::{histogram::Log2Histogram, run::GroupRun};
 use baton_cluster::ids::{Epoch, Index, Nanos};
 
@@ -23,6 +24,7 @@ pub struct MetricsSnapshot {
     pub lease: LeaseMetrics,
     pub peers: Vec<PeerMetrics>,
     pub groups: Vec<GroupMetrics>,
+    pub connections: ConnectionMetrics,
     /// The number of datagrams dropped on the heartbeat port, by reason, such as "forged" or
     /// "malformed".
     pub discarded: Vec<(&'static str, u64)>,

@@ -67,6 +67,14 @@ fn full_snapshot() -> (MetricsSnapshot, Stats) {
         lease: LeaseMetrics { margin_ns: Some(45_000_000), expiries: 0, enforced: true },
         peers: vec![peer("lb2"), peer("arbiter")],
         groups: vec![group],
+        connections: ConnectionMetrics {
+            groups: vec![GroupConnections {
+                name: "web".into(),
+                resets: ResetTotals { last_duration: Some(std::time::Duration::ZERO), ..ResetTotals::default() },
+                ..GroupConnections::default()
+            }],
+            ..ConnectionMetrics::default()
+        },
         maintenance: vec![("node", "lb2".into())],
         fence_devices: vec![("ipmi-lb2".into(), true)],
         discarded: vec![("forged", 2), ("malformed", 3)],

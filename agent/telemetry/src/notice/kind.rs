@@ -71,11 +71,13 @@ pub enum NoticeKind {
     Command,
     /// A group is served again after an outage that no failover record reports.
     OutageEnded,
+    /// This node has reset the TCP connections of a group's previous owner.
+    ConnectionsReset,
 }
 
 impl NoticeKind {
     /// All kinds of notices.
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 33] = [
         Self::ResourceFailed,
         Self::ResourceRestarted,
         Self::ResourceUnhealthy,
@@ -108,6 +110,7 @@ impl NoticeKind {
         Self::MembersChanged,
         Self::Command,
         Self::OutageEnded,
+        Self::ConnectionsReset,
     ];
 
     /// The name in metrics and JSON.
@@ -145,6 +148,7 @@ impl NoticeKind {
             Self::MembersChanged => "members_changed",
             Self::Command => "command",
             Self::OutageEnded => "outage_ended",
+            Self::ConnectionsReset => "connections_reset",
         }
     }
 

@@ -321,6 +321,7 @@ fn shared() -> ClusterConfig {
         virtual_mac: None,
         required_interfaces: baton_config::RequiredInterfaces::All,
         drain_timeout_ns: 300_000_000_000,
+        reset_connections: true,
         announce_interval_ns: 0,
         haproxies: Vec::new(),
         fence: Vec::new(),
