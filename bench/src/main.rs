@@ -14,6 +14,8 @@ mod page;
 mod pair;
 mod placement;
 mod programs;
+mod recovery;
+mod recovery_scale;
 mod report;
 mod stack;
 mod stack_deaths;
@@ -36,6 +38,8 @@ struct Arguments {
 enum Benchmark {
     /// Measure client downtime during a failover, compared with keepalived.
     Failover(failover::Arguments),
+    /// Measure how long TCP clients take to recover from a failover, compared with keepalived and Pacemaker.
+    Recovery(recovery::Arguments),
     /// Measure the time from the failover decision to the first response, with 1 and 1,000 VIPs.
     Takeover(takeover::Arguments),
     /// Measure the effect of a switchover under load, compared with keepalived and Pacemaker.
@@ -59,6 +63,7 @@ enum Benchmark {
 fn main() -> anyhow::Result<()> {
     match Arguments::parse().verb {
         Benchmark::Failover(arguments) => failover::run(&arguments),
+        Benchmark::Recovery(arguments) => recovery::run(&arguments),
         Benchmark::Takeover(arguments) => takeover::run(&arguments),
         Benchmark::Move(arguments) => moves::run(&arguments),
         Benchmark::Evacuate(arguments) => evacuate::run(&arguments),

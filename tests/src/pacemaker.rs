@@ -46,12 +46,28 @@ pub struct Pacemaker {
     logs: Vec<PathBuf>,
     /// The fence devices, as CIB resources.
     devices: String,
+    /// The TCP port whose clients portblock tickles after a failover.
+    portblock: Option<u16>,
 }
 
 impl Pacemaker {
     /// Creates a cluster with corosync's default timers.
     pub fn new(method: Method) -> Self {
-        Self { method, members: Vec::new(), moved_from: None, logs: Vec::new(), devices: String::new() }
+        Self {
+            method,
+            members: Vec::new(),
+            moved_from: None,
+            logs: Vec::new(),
+            devices: String::new(),
+            portblock: None,
+        }
+    }
+
+    /// Surrounds the VIPs with portblock resources for a port of the IPv4 VIP.
+    #[must_use]
+    pub fn with_portblock(mut self, port: u16) -> Self {
+        self.portblock = Some(port);
+        self
     }
 
     /// Fences each node through its BMC, with the parameters of [`Bmc::fence_device_config`].
@@ -69,7 +85,7 @@ impl Pacemaker {
         let (machine, dir) = (&lab.nodes[node], Self::dir(lab, node));
         fs::create_dir_all(&dir)?;
         fs::write(dir.join("corosync.conf"), corosync(lab)?)?;
-        fs::write(dir.join("cib.xml"), cib(&self.devices))?;
+        fs::write(dir.join("cib.xml"), cib(&self.devices, self.portblock))?;
         let mut command = Command::new("unshare");
         command.args(["--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]);
         command.args(["sh", "-c", MEMBER, "member", &machine.name]).arg(&dir);
@@ -149,7 +165,23 @@ fn device(node: &str, bmc: &Bmc) -> String {
     )
 }
 
-fn cib(devices: &str) -> String {
+/// Returns a portblock resource. The one that unblocks saves the connections at every monitor
+/// operation, and tickles them when it starts.
+fn portblock(action: &str, port: u16) -> String {
+    let (ip, port) = (VIP4.to_string(), port.to_string());
+    let parameters = [("protocol", "tcp"), ("portno", &port), ("ip", &ip), ("action", action), ("tickle_dir", "/srv")];
+    let parameters = &parameters[..if action == "unblock" { 5 } else { 4 }];
+    format!(
+        "<primitive id=\"{action}\" class=\"ocf\" provider=\"heartbeat\" type=\"portblock\"><instance_attributes \
+         id=\"{action}-a\">{}</instance_attributes><operations><op id=\"{action}-m\" name=\"monitor\" interval=\"2s\"/>\
+         </operations></primitive>",
+        parameters.iter().map(|(name, value)| nvpair(&format!("{action}-{name}"), name, value)).collect::<String>()
+    )
+}
+
+fn cib(devices: &str, blocked_port: Option<u16>) -> String {
+    let [block, unblock] =
+        ["block", "unblock"].map(|action| blocked_port.map(|port| portblock(action, port)).unwrap_or_default());
     let vip = |id: &str, address: String, bits: &str| {
         let (ip, mask, nic) = (format!("{id}-ip"), format!("{id}-mask"), format!("{id}-nic"));
         format!(
@@ -164,7 +196,7 @@ fn cib(devices: &str) -> String {
     format!(
         "<cib validate-with=\"pacemaker-3.8\" admin_epoch=\"1\" epoch=\"1\" num_updates=\"0\"><configuration><crm_config>\
          <cluster_property_set id=\"options\">{}{}{}{}{}</cluster_property_set></crm_config><nodes/><resources>{devices}\
-         <group id=\"{GROUP}\">{}{}</group></resources><constraints/><rsc_defaults><meta_attributes id=\"defaults\">{}\
+         <group id=\"{GROUP}\">{block}{}{}{unblock}</group></resources><constraints/><rsc_defaults><meta_attributes id=\"defaults\">{}\
          </meta_attributes></rsc_defaults></configuration></cib>\n",
         nvpair("options-f", "stonith-enabled", &(!devices.is_empty()).to_string()),
         // Power off instead of rebooting, as Baton does, so that neither waits for the power to

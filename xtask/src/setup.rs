@@ -219,6 +219,7 @@ pub fn ensure_for_bench(name: &str) -> Result<()> {
     let programs: &[&[Dependency]] = match name {
         "failover" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED],
         "move" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER],
+        "recovery" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER, &[("iptables", "iptables")]],
         "pair" => &[FOR_BUILDING, FOR_DEMO, PACEMAKER, IPMI],
         "stack" => &[FOR_BUILDING, FOR_DEMO, &[("lxc-start", "lxc"), ("busybox", "busybox-static")]],
         "page" => &[FOR_BUILDING, FOR_DEMO, &[("chromium", "chromium")]],

@@ -1,6 +1,6 @@
 //! The demo: two nodes and an arbiter run HAProxy with two backends behind a VIP. The owner fails
-//! in several ways while a client sends 1,000 probes per second. Switchovers under load follow,
-//! which must not lose any request.
+//! in several ways while a client sends 1,000 probes per second. A failover with waiting TCP
+//! clients follows, and then switchovers under load, which must not lose any request.
 
 use std::{
     io::{IsTerminal, Write},
@@ -17,6 +17,7 @@ use baton_lab::{
     load::{
         http::{Load, Spec as LoadSpec},
         proxy,
+        reconnect::{Activity, Clients},
         report::Report,
         stage::{Proxied, Stage, at_vips},
     },
@@ -45,6 +46,8 @@ const STEPS: [(Fault, &str); 7] = [
     (Fault::Move, "Planned switchover"),
 ];
 
+/// The number of TCP clients that wait silently during a failover.
+const WAITING_CLIENTS: usize = 200;
 /// The number of switchovers under load.
 const MOVES: usize = 4;
 /// The share of the standard load (500 connections, and 200 new ones per second) that a small
@@ -72,14 +75,17 @@ struct Step {
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     let profile = Profile::named(&arguments.profile)?;
-    let progress = Progress::new(STEPS.len() as u64 + 1);
-    let steps = run(profile, &progress)?;
+    let progress = Progress::new(STEPS.len() as u64 + 2);
+    let steps = run(profile.clone(), &progress)?;
+    let recovery_ms = waiting_clients(profile, &progress)? as f64 / 1e6;
     let moved = planned_moves(&progress)?;
     progress.done();
     if arguments.json {
-        print_json(&steps, &moved)?;
+        print_json(&steps, recovery_ms, &moved)?;
     } else {
         print_table(&steps)?;
+        writeln!(std::io::stdout(), "\nAll networks lost while {WAITING_CLIENTS} TCP clients wait for a response:")?;
+        writeln!(std::io::stdout(), "  All reconnected and served again after {recovery_ms:.1} ms")?;
         print_switchovers(&moved)?;
     }
     moved.ensure_no_loss().context("a switchover lost requests or connections")?;
@@ -127,6 +133,26 @@ fn run(profile: Profile, progress: &Progress) -> Result<Vec<Step>> {
     progress.print("Removing the test cluster.\n");
     drop((http_client, proxies, back_ends, scene));
     Ok(steps)
+}
+
+/// Cuts the owner off while clients wait without a timeout, and returns the time in nanoseconds until
+/// the last of them has completed a request on the new owner.
+fn waiting_clients(profile: Profile, progress: &Progress) -> Result<u64> {
+    let _lock = Exclusive::take()?;
+    progress.begin("Failover with waiting TCP clients");
+    let baton = Baton::new(profile, gates::INSPECT).with_haproxy("");
+    let mut stage = Stage::new(Spec::standard("demo-waiting"), Box::new(baton), Proxied::BySystem)?;
+    stage.wait_until_steady(TIMEOUT)?;
+    let clients = Clients::start(&stage.client()?, [(at_vips(proxy::PORT)[0], Activity::Waiting); WAITING_CLIENTS])?;
+    // The requests must have been acknowledged, or the clients would not be silent.
+    std::thread::sleep(Duration::from_millis(500));
+    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let injected_at = clock::now();
+    stage.lab.network_faults().cut_off(&stage.lab.nodes[owner].name, &stage.lab.networks())?;
+    clients.wait_until_recovered(TIMEOUT)?;
+    let recovered_at = clients.recoveries().filter_map(|(_, at)| at).max().unwrap_or(injected_at);
+    progress.end("The new owner has reset the lost connections, and all clients have reconnected.\n");
+    Ok(recovered_at.saturating_sub(injected_at))
 }
 
 /// Moves a group with HAProxy back and forth under load, and returns the client's report.
@@ -206,6 +232,7 @@ fn print_switchovers(report: &Report) -> Result<()> {
 #[derive(Serialize)]
 struct Json {
     failovers: Vec<JsonStep>,
+    waiting_clients_ms: f64,
     planned_moves: JsonMoves,
 }
 
@@ -226,7 +253,7 @@ struct JsonStep {
     overlap_ms: f64,
 }
 
-fn print_json(steps: &[Step], moved: &Report) -> Result<()> {
+fn print_json(steps: &[Step], waiting_clients_ms: f64, moved: &Report) -> Result<()> {
     let ms = |ns: u64| (ns as f64 / 1e4).round() / 100.0;
     let one = |step: &Step| JsonStep {
         kind: step.fault.name(),
@@ -242,7 +269,7 @@ fn print_json(steps: &[Step], moved: &Report) -> Result<()> {
         broken_connections: moved.broken + moved.failed_connects + moved.idle_closed,
         slowest_ms: ms(moved.slowest_ns()),
     };
-    writeln!(std::io::stdout(), "{}", serde_json::to_string(&Json { failovers, planned_moves })?)?;
+    writeln!(std::io::stdout(), "{}", serde_json::to_string(&Json { failovers, waiting_clients_ms, planned_moves })?)?;
     Ok(())
 }
 

@@ -4,6 +4,7 @@
 //! - [`http`] sends requests on persistent connections and opens new ones at a steady rate.
 //! - [`bulk`] transfers and verifies large amounts of data.
 //! - [`idle`] upgrades connections and leaves them idle.
+//! - [`reconnect`] measures how long clients take to notice a failover and reconnect.
 //! - [`udp`] sends requests over flows of one socket each.
 //! - [`server`] responds with the index of its node, and [`proxy`] puts HAProxy in front of it.
 //! - [`stage`] combines the servers and proxies with a cluster.
@@ -18,6 +19,7 @@ mod message;
 pub mod netstat;
 pub mod pattern;
 pub mod proxy;
+pub mod reconnect;
 pub mod record;
 pub mod report;
 pub mod server;

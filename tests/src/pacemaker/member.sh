@@ -4,6 +4,9 @@ set -eu
 mount --make-rprivate /
 # The tmpfs mounts below hide the directory's original path.
 mount --bind "$2" /mnt
+# All members share this directory, in which portblock keeps its list of connections.
+mkdir -p "$2/../pacemaker-shared"
+mount --bind "$2/../pacemaker-shared" /srv
 hostname "$1"
 for place in /run /dev/shm /tmp /var/log /var/lib/corosync /var/lib/pacemaker; do
     mount -t tmpfs tmpfs "$place"

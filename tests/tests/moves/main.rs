@@ -15,6 +15,7 @@ mod interrupted;
 mod keepalive;
 mod nat;
 mod pair;
+mod recovery;
 mod reloads;
 mod router;
 mod stale_neighbor;

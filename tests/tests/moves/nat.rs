@@ -19,16 +19,16 @@ use baton_lab::{
 use super::{TIMEOUT, divert_to, idle::assert_idle_connections_survive_move, wait_until_drained, without_haproxy};
 
 /// The VIP port that is translated.
-const PORT: u16 = 8081;
+pub const PORT: u16 = 8081;
 
 /// A network namespace behind a veth pair and DNAT rules. Its server identifies itself as the
 /// node's index plus 10.
-struct Container {
+pub struct Container {
     _server: Server,
     _ns: NetNs,
 }
 
-fn container(stage: &Stage, node: usize) -> Result<Container> {
+pub fn container(stage: &Stage, node: usize) -> Result<Container> {
     let machine = &stage.lab.nodes[node];
     let path = stage.lab.dir().path().join(format!("{}-container.net", machine.name));
     let ns = NetNs::new(path.clone())?;

@@ -112,6 +112,7 @@ const GENERAL: &[&str] = &[
     "cluster::top::",
     "moves::haproxy::",
     "moves::keepalive::",
+    "moves::recovery::",
     "moves::router::",
     "moves::stale_neighbor::",
     "moves::transfers::",

@@ -1,0 +1,215 @@
+//! `recovery`: the time from a fault until each TCP client of HAProxy has completed a new request.
+//!
+//! The clients reconnect as soon as they learn that their connection is gone, and have no timeout.
+//! Every trial gets a new cluster, and the systems alternate within each round.
+
+use std::{collections::BTreeMap, io::Write as _, iter, thread, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_host::clock;
+use baton_lab::{
+    baton::{Baton, Profile},
+    gates,
+    keepalived::Keepalived,
+    load::{
+        self,
+        proxy::{self, Proxies},
+        reconnect::{Activity, Clients, host_behind_nat},
+        server::Server,
+        stage::at_vips,
+    },
+    lock::Exclusive,
+    pacemaker::{Method, Pacemaker},
+    scene::Scene,
+    system::System,
+    topology::{Lab, Spec},
+    trial::Fault,
+};
+use clap::ValueEnum;
+use comfy_table::{Table, presets::UTF8_FULL_CONDENSED};
+use rustix::process::{Signal, kill_process};
+use serde_json::json;
+
+use crate::{
+    recovery_scale,
+    stats::{median, quantile},
+};
+
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the clients run before the fault. portblock saves its list every 2 s.
+const WARM_UP: Duration = Duration::from_secs(5);
+/// The clients of each path, per 100 established connections.
+const MIX: [(Activity, usize); 5] = [
+    (Activity::Waiting, 40),
+    (Activity::Downloading, 2),
+    (Activity::Idle, 48),
+    (Activity::Busy, 10),
+    (Activity::Connecting, 2),
+];
+
+/// Options of `recovery`.
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// Number of trials per row.
+    #[arg(long, default_value_t = 5)]
+    trials: u32,
+    /// Rows to run (default: all).
+    #[arg(long, value_delimiter = ',')]
+    rows: Vec<Row>,
+    /// Number of established connections, half of them behind a NAT router.
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(200..=4_000))]
+    connections: u32,
+    /// Number of connections in the row `scale`.
+    #[arg(long, default_value_t = 100_000)]
+    scale: usize,
+    /// Seconds after the failover at which a client counts as hanging.
+    #[arg(long, default_value_t = 10)]
+    timeout: u64,
+    /// Print one JSON object on standard output.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+enum Row {
+    /// Baton with its default timing; the owner is cut off.
+    Baton,
+    /// Baton; HAProxy is killed on the owner.
+    BatonHaproxyKilled,
+    /// keepalived with an advertisement every 10 ms; the owner is cut off.
+    Keepalived,
+    /// Pacemaker with portblock, which sends tickle ACKs; the owner is cut off.
+    Pacemaker,
+    /// Baton with very many idle connections: the time to reset them all, and the memory.
+    Scale,
+    /// The owner's connection rate with and without tracking.
+    Rate,
+}
+
+impl Row {
+    fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+}
+
+/// The results of a row's trials.
+#[derive(Default)]
+struct Samples {
+    gaps: Vec<Nanos>,
+    /// The recovery times by path and activity. A client that hangs has [`Nanos::MAX`].
+    clients: BTreeMap<(&'static str, Activity), Vec<Nanos>>,
+}
+
+pub fn run(arguments: &Arguments) -> Result<()> {
+    let _lock = Exclusive::take()?;
+    load::raise_file_limit()?;
+    let rows = if arguments.rows.is_empty() { Row::value_variants() } else { &arguments.rows };
+    let mut samples: BTreeMap<Row, Samples> = BTreeMap::new();
+    for round in 1..=arguments.trials {
+        for row in rows.iter().filter(|row| !matches!(row, Row::Scale | Row::Rate)) {
+            eprintln!("round {round} of {}: {}", arguments.trials, row.name());
+            trial(*row, arguments, samples.entry(*row).or_default()).with_context(|| row.name())?;
+        }
+    }
+    let mut results = json!({ "rows": print_table(&samples) });
+    if rows.contains(&Row::Scale) {
+        results["scale"] = recovery_scale::reset_all(arguments.scale)?;
+    }
+    if rows.contains(&Row::Rate) {
+        results["rate"] = recovery_scale::connection_rate(arguments.trials)?;
+    }
+    if arguments.json {
+        writeln!(std::io::stdout(), "{results}")?;
+    }
+    Ok(())
+}
+
+pub fn baton() -> Result<Baton> {
+    Ok(Baton::new(Profile::named("default")?, gates::INSPECT))
+}
+
+fn trial(row: Row, arguments: &Arguments, samples: &mut Samples) -> Result<()> {
+    let is_baton = matches!(row, Row::Baton | Row::BatonHaproxyKilled);
+    let system: Box<dyn System> = match row {
+        Row::Keepalived => Box::new(Keepalived::fastest_realtime()),
+        Row::Pacemaker => Box::new(Pacemaker::new(Method::Move).with_portblock(proxy::PORT)),
+        _ => Box::new(baton()?.with_haproxy("")),
+    };
+    let lab = Lab::new(Spec { arbiter: is_baton, clients: 2, ..Spec::standard("bench-recovery") })?;
+    lab.nodes.iter().try_for_each(proxy::prepare)?;
+    let servers = lab.nodes.iter().zip(0..).map(|(node, index)| Server::start(&node.ns, index));
+    let _servers = servers.collect::<Result<Vec<_>>>()?;
+    let paths = [("direct", lab.clients[0].ns.clone()), ("NAT", host_behind_nat(&lab, &lab.clients[1])?)];
+    let mut scene = Scene::in_lab(lab, system, MILLISECOND)?;
+    let _proxies = (!is_baton).then(|| Proxies::start(&scene.lab)).transpose()?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    proxy::raise_priority(&scene.lab)?;
+
+    // portblock supports only IPv4.
+    let [target, _] = at_vips(proxy::PORT);
+    let count = |share| share * arguments.connections as usize / 200;
+    let mix = || MIX.into_iter().flat_map(|(activity, share)| iter::repeat_n((target, activity), count(share)));
+    let clients = paths.iter().map(|(path, ns)| Ok((*path, Clients::start(ns, mix())?))).collect::<Result<Vec<_>>>()?;
+    thread::sleep(WARM_UP);
+    ensure!(clients.iter().all(|(_, clients)| clients.broken() == 0), "connections broke before the fault");
+
+    let worker = proxy::worker(&scene.lab, &scene.lab.nodes[owner])?;
+    let injected_at = clock::now();
+    match row {
+        Row::BatonHaproxyKilled => kill_process(worker, Signal::KILL)?,
+        _ => Fault::CutOff.apply(&mut scene, owner)?,
+    }
+    scene.wait_for_other_owner(owner, 20 * MILLISECOND, scene.system.failover_timeout())?;
+    let served_at =
+        scene.probe.first_response_from_other(injected_at, owner).context("the new owner did not respond")?;
+    let gap = scene.probe.report(injected_at - 10 * MILLISECOND, served_at + 10 * MILLISECOND).gap_ns;
+    // A network fault takes effect some milliseconds after its command starts. The probe shows when.
+    let fault_at =
+        if row == Row::BatonHaproxyKilled { injected_at } else { served_at.saturating_sub(gap).max(injected_at) };
+    samples.gaps.push(served_at - fault_at);
+
+    let deadline = served_at + arguments.timeout * 1_000 * MILLISECOND;
+    for (path, clients) in &clients {
+        // Clients that hang are a result.
+        clients.wait_until_recovered(Duration::from_nanos(deadline.saturating_sub(clock::now()))).ok();
+        for (activity, at) in clients.recoveries() {
+            let took = at.map_or(Nanos::MAX, |at| at.saturating_sub(fault_at));
+            samples.clients.entry((path, activity)).or_default().push(took);
+        }
+    }
+    scene.lab.network_faults().heal()
+}
+
+/// Prints the table, and returns its rows as JSON.
+fn print_table(samples: &BTreeMap<Row, Samples>) -> Vec<serde_json::Value> {
+    let mut table = Table::new();
+    table.load_preset(UTF8_FULL_CONDENSED);
+    table.set_header(["row", "clients", "count", "hanging", "p50, ms", "p99, ms", "median gap, ms"]);
+    let milliseconds = |nanos: Nanos| (nanos != Nanos::MAX).then_some(nanos as f64 / 1e6);
+    let mut rows = Vec::new();
+    for (row, samples) in samples {
+        let established = samples.clients.iter().filter(|((_, activity), _)| *activity != Activity::Connecting);
+        let all = ("all established".to_owned(), established.flat_map(|(_, times)| times.clone()).collect());
+        let each =
+            samples.clients.iter().map(|((path, activity), times)| (format!("{activity:?}, {path}"), times.clone()));
+        for (clients, times) in iter::once(all).chain(each) {
+            let hanging = times.iter().filter(|took| **took == Nanos::MAX).count();
+            let figures = [quantile(&times, 0.5), quantile(&times, 0.99), median(&samples.gaps)].map(milliseconds);
+            let cells = figures.map(|figure| figure.map_or_else(|| "never".to_owned(), |ms| format!("{ms:.1}")));
+            let labels = [row.name(), clients.to_lowercase(), times.len().to_string(), hanging.to_string()];
+            rows.push(json!({
+                "name": format!("{}: {}", labels[0], labels[1]),
+                "hanging": hanging,
+                "p50_ms": figures[0],
+                "p99_ms": figures[1],
+                "gap_ms": figures[2],
+            }));
+            table.add_row(labels.into_iter().chain(cells));
+        }
+    }
+    if !samples.is_empty() {
+        eprintln!("{table}\nA connecting client whose SYN falls into the gap waits 1 s for its retransmission.");
+    }
+    rows
+}

@@ -1,0 +1,191 @@
+//! Tests that no TCP client is left hanging after a failover, and that no working connection is
+//! reset. The clients have no timeouts, so only a reset can make a silent one reconnect.
+
+use std::{thread, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+use baton_lab::{
+    baton::{Baton, GROUP},
+    load::{
+        proxy,
+        reconnect::{Activity, Clients, host_behind_nat},
+        server,
+        session::HttpSession,
+        stage::{Proxied, Stage, at_vips},
+    },
+    lock::Exclusive,
+    metrics::Scrape,
+    netns::NetNs,
+    topology::{CLIENT_NETWORK, Spec},
+    wait,
+};
+
+use super::{TIMEOUT, agents, divert_to, nat, with_haproxy, without_haproxy};
+
+/// The number of connections that [`start_clients`] opens.
+const CONNECTIONS: usize = 16;
+/// Covers all rounds of tickles, and is shorter than any timeout of HAProxy in the lab.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Starts two clients for each activity and address family.
+fn start_clients(ns: &NetNs, port: u16) -> Result<Clients> {
+    let activities = Activity::ESTABLISHED.repeat(2).into_iter();
+    Clients::start(ns, activities.flat_map(|activity| at_vips(port).map(|target| (target, activity))))
+}
+
+fn metric(stage: &Stage, node: usize, family: &str, label: &str) -> Result<usize> {
+    Ok(Scrape::of(&stage.lab.nodes[node])?.sum(family, label) as usize)
+}
+
+fn wait_for_replica(stage: &Stage, node: usize, connections: usize) -> Result<()> {
+    wait::until(TIMEOUT, &format!("{connections} replicated connections"), || {
+        Ok(metric(stage, node, "baton_connections_replicated", "").is_ok_and(|count| count == connections))
+    })
+}
+
+fn cut_off(stage: &Stage, node: usize) -> Result<()> {
+    stage.lab.network_faults().cut_off(&stage.lab.nodes[node].name, &stage.lab.networks())
+}
+
+fn assert_recovered(stage: &mut Stage, clients: &Clients) -> Result<()> {
+    clients.wait_until_recovered(RECOVERY_TIMEOUT).with_context(|| stage.system.logs())
+}
+
+#[test]
+fn clients_of_haproxy_recover_directly_and_behind_nat() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut stage = with_haproxy("recovery")?;
+    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let behind_nat = host_behind_nat(&stage.lab, stage.lab.client()?)?;
+    let clients = [start_clients(&stage.client()?, proxy::PORT)?, start_clients(&behind_nat, proxy::PORT)?];
+    wait_for_replica(&stage, 1 - owner, 2 * CONNECTIONS)?;
+    ensure!(metric(&stage, owner, "baton_connections_tracked", "")? == 2 * CONNECTIONS);
+    ensure!(metric(&stage, owner, "baton_connections_polled", "")? == 0, "the sockops program is not attached");
+    cut_off(&stage, owner)?;
+    clients.iter().try_for_each(|clients| assert_recovered(&mut stage, clients))?;
+    wait::until(TIMEOUT, "the resets to be counted", || {
+        Ok(metric(&stage, 1 - owner, "baton_failover_connections_total", "result=\"reset\"")? == 2 * CONNECTIONS)
+    })?;
+    let events = Baton::command(&stage.lab, &stage.lab.nodes[1 - owner], &["events"])?;
+    ensure!(events.contains("reset 32 connections"), "{events}");
+    Ok(())
+}
+
+#[test]
+fn clients_recover_through_a_firewall_and_packet_loss_on_the_new_owner() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut stage = without_haproxy("recovery-firewall", 20)?;
+    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let rules = "table inet firewall { chain input { type filter hook input priority filter; iifname \"front0\" jump clients; }\n\
+        chain clients { meta l4proto tcp ct state invalid drop; tcp flags != syn ct state new drop; }\n}\n";
+    stage.lab.nodes[1 - owner].ns.run_with_input("nft", &["-f", "-"], rules)?;
+    let clients = start_clients(&stage.client()?, server::PORT)?;
+    wait_for_replica(&stage, 1 - owner, CONNECTIONS)?;
+    // The first RST on each connection is lost, and so is the first tickle over IPv4.
+    let lossy = "table inet lossy { set seen { type inet_service . inet_service; flags dynamic; }\n\
+        set tickled { type inet_service . inet_service; flags dynamic; }\n\
+        chain in { type filter hook prerouting priority raw;\n\
+        tcp flags rst tcp sport . tcp dport != @seen add @seen { tcp sport . tcp dport } drop\n\
+        meta nfproto ipv4 tcp sequence 0 tcp sport . tcp dport != @tickled add @tickled { tcp sport . tcp dport } drop\n}\n}\n";
+    stage.client()?.run_with_input("nft", &["-f", "-"], lossy)?;
+    cut_off(&stage, owner)?;
+    assert_recovered(&mut stage, &clients)
+}
+
+/// The old owner resets its sockets and can still report that, but its RSTs reach no client.
+#[test]
+fn clients_recover_when_only_the_client_link_of_the_owner_fails() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut stage = without_haproxy("recovery-link", 20)?;
+    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let clients = start_clients(&stage.client()?, server::PORT)?;
+    wait_for_replica(&stage, 1 - owner, CONNECTIONS)?;
+    stage.lab.network_faults().link_down(&stage.lab.nodes[owner].name, CLIENT_NETWORK)?;
+    assert_recovered(&mut stage, &clients)
+}
+
+#[test]
+fn clients_of_a_container_recover() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut stage = without_haproxy("recovery-dnat", 20)?;
+    let _containers = [nat::container(&stage, 0)?, nat::container(&stage, 1)?];
+    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let clients = start_clients(&stage.client()?, nat::PORT)?;
+    wait_for_replica(&stage, 1 - owner, CONNECTIONS)?;
+    let closed_later = start_clients(&stage.client()?, nat::PORT)?;
+    wait_for_replica(&stage, 1 - owner, 2 * CONNECTIONS)?;
+    drop(closed_later);
+    wait_for_replica(&stage, 1 - owner, CONNECTIONS)?;
+    cut_off(&stage, owner)?;
+    assert_recovered(&mut stage, &clients)
+}
+
+#[test]
+fn clients_of_a_pair_recover_after_both_agents_have_reloaded() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let spec = Spec { arbiter: false, ..Spec::standard("recovery-pair") };
+    let mut stage = Stage::new(spec, Box::new(agents().two_nodes()), Proxied::No)?;
+    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let clients = start_clients(&stage.client()?, server::PORT)?;
+    for node in [owner, 1 - owner] {
+        Baton::command(&stage.lab, &stage.lab.nodes[node], &["reload"])?;
+        ensure!(stage.wait_until_steady(TIMEOUT)? == owner);
+    }
+    wait_for_replica(&stage, 1 - owner, CONNECTIONS)?;
+    ensure!(clients.broken() == 0, "a reload broke connections");
+    cut_off(&stage, owner)?;
+    assert_recovered(&mut stage, &clients)
+}
+
+#[test]
+fn a_drain_is_not_disturbed_and_its_clients_recover_when_the_old_owner_fails() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut stage = without_haproxy("recovery-drain", 600)?;
+    let old = stage.wait_until_steady(TIMEOUT)?;
+    let draining = start_clients(&stage.client()?, server::PORT)?;
+    wait_for_replica(&stage, 1 - old, CONNECTIONS)?;
+    divert_to(&stage, 1 - old)?;
+    let mut on_new = HttpSession::open(&stage.client()?, at_vips(server::PORT)[0])?;
+    thread::sleep(Duration::from_secs(2));
+    ensure!(draining.broken() == 0, "the drain was disturbed");
+    cut_off(&stage, old)?;
+    assert_recovered(&mut stage, &draining)?;
+    ensure!(on_new.request()?.by == 1 - old);
+    Ok(())
+}
+
+#[test]
+fn a_draining_node_keeps_its_connections_when_it_takes_the_group_back() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut stage = without_haproxy("recovery-back", 600)?;
+    let old = stage.wait_until_steady(TIMEOUT)?;
+    let draining = start_clients(&stage.client()?, server::PORT)?;
+    divert_to(&stage, 1 - old)?;
+    let on_new = start_clients(&stage.client()?, server::PORT)?;
+    wait_for_replica(&stage, old, CONNECTIONS)?;
+    cut_off(&stage, 1 - old)?;
+    assert_recovered(&mut stage, &on_new)?;
+    thread::sleep(Duration::from_secs(1));
+    ensure!(draining.broken() == 0, "connections that were alive have been reset");
+    Ok(())
+}
+
+/// This also shows that the silent clients of the other tests do not recover by themselves.
+#[test]
+fn silent_clients_hang_if_the_group_disables_resets() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let baton = agents().with_group_settings("reset_connections = false");
+    let mut stage = Stage::new(Spec::standard("recovery-off"), Box::new(baton), Proxied::No)?;
+    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let silent = [Activity::Waiting, Activity::Idle].map(|activity| (at_vips(server::PORT)[0], activity));
+    let clients = Clients::start(&stage.client()?, silent)?;
+    // Delayed ACKs must have arrived, or the clients would retransmit.
+    thread::sleep(Duration::from_millis(500));
+    cut_off(&stage, owner)?;
+    wait::until(TIMEOUT, &format!("{GROUP} to fail over"), || {
+        Ok(stage.wire.answering(at_vips(0)[0].ip(), 60_000_000) == [1 - owner])
+    })?;
+    thread::sleep(Duration::from_secs(2));
+    ensure!(clients.broken() == 0);
+    Ok(())
+}
