@@ -207,6 +207,8 @@ fn the_key_that_differs_is_named() {
     assert_eq!(differences(&mine, &of(&format!("# a comment\n{text}"))), [""; 0]);
     let group = |line: &str| text.replacen("[[group]]\n", &format!("[[group]]\n{line}\n"), 1);
     assert_eq!(differences(&mine, &of(&group("drain_timeout = \"7s\""))), ["group web: drain_timeout"]);
+    assert_eq!(differences(&mine, &of(&group("reset_connections = false"))), ["group web: reset_connections"]);
+    assert!(differences(&mine, &of(&group("reset_connections = true"))).is_empty());
     let port = text.replacen("port = 7420", "port = 7421", 1);
     assert_eq!(differences(&of(&port), &mine), ["port"]);
     let more = format!("{text}\n[[group]]\nname = \"db\"\nvip = [{{ address = \"192.0.2.99/24\" }}]\n");
