@@ -63,7 +63,7 @@ impl Pacemaker {
         }
     }
 
-    /// Surrounds the VIPs with portblock resources for a port of the IPv4 VIP.
+    /// Adds a portblock resource after the VIPs, which tickles the clients of a port of the IPv4 VIP.
     #[must_use]
     pub fn with_portblock(mut self, port: u16) -> Self {
         self.portblock = Some(port);
@@ -165,12 +165,12 @@ fn device(node: &str, bmc: &Bmc) -> String {
     )
 }
 
-/// Returns a portblock resource. The one that unblocks saves the connections at every monitor
-/// operation, and tickles them when it starts.
-fn portblock(action: &str, port: u16) -> String {
-    let (ip, port) = (VIP4.to_string(), port.to_string());
+/// Returns a portblock resource that saves the connections at every monitor operation, and tickles
+/// them when it starts. The usual second resource, which blocks the port before the VIP is added,
+/// is left out: with iptables 1.8.9, Debian 12's portblock cannot find its rule to remove it.
+fn portblock(port: u16) -> String {
+    let (action, ip, port) = ("unblock", VIP4.to_string(), port.to_string());
     let parameters = [("protocol", "tcp"), ("portno", &port), ("ip", &ip), ("action", action), ("tickle_dir", "/srv")];
-    let parameters = &parameters[..if action == "unblock" { 5 } else { 4 }];
     format!(
         "<primitive id=\"{action}\" class=\"ocf\" provider=\"heartbeat\" type=\"portblock\"><instance_attributes \
          id=\"{action}-a\">{}</instance_attributes><operations><op id=\"{action}-m\" name=\"monitor\" interval=\"2s\"/>\
@@ -179,9 +179,8 @@ fn portblock(action: &str, port: u16) -> String {
     )
 }
 
-fn cib(devices: &str, blocked_port: Option<u16>) -> String {
-    let [block, unblock] =
-        ["block", "unblock"].map(|action| blocked_port.map(|port| portblock(action, port)).unwrap_or_default());
+fn cib(devices: &str, tickled_port: Option<u16>) -> String {
+    let unblock = tickled_port.map(portblock).unwrap_or_default();
     let vip = |id: &str, address: String, bits: &str| {
         let (ip, mask, nic) = (format!("{id}-ip"), format!("{id}-mask"), format!("{id}-nic"));
         format!(
@@ -196,7 +195,7 @@ fn cib(devices: &str, blocked_port: Option<u16>) -> String {
     format!(
         "<cib validate-with=\"pacemaker-3.8\" admin_epoch=\"1\" epoch=\"1\" num_updates=\"0\"><configuration><crm_config>\
          <cluster_property_set id=\"options\">{}{}{}{}{}</cluster_property_set></crm_config><nodes/><resources>{devices}\
-         <group id=\"{GROUP}\">{block}{}{}{unblock}</group></resources><constraints/><rsc_defaults><meta_attributes id=\"defaults\">{}\
+         <group id=\"{GROUP}\">{}{}{unblock}</group></resources><constraints/><rsc_defaults><meta_attributes id=\"defaults\">{}\
          </meta_attributes></rsc_defaults></configuration></cib>\n",
         nvpair("options-f", "stonith-enabled", &(!devices.is_empty()).to_string()),
         // Power off instead of rebooting, as Baton does, so that neither waits for the power to

@@ -236,9 +236,10 @@ impl Client {
 
 fn run(mut clients: Vec<Client>, progress: &Progress) -> io::Result<()> {
     let (mut poll, mut events, mut buffer) = (Poll::new()?, Events::with_capacity(1024), vec![0; 16 << 10]);
-    let (began, count) = (clock::now(), clients.len() as u64);
+    let began = clock::now();
     for (client, index) in clients.iter_mut().zip(0..) {
-        client.next_action = began + PERIOD * index / count;
+        // Steps of the golden ratio spread the phases of any run of neighbors over the period.
+        client.next_action = began + index * (PERIOD * 618_034 / 1_000_000) % PERIOD;
     }
     while !progress.stop.load(Relaxed) {
         match poll.poll(&mut events, Some(TICK)) {

@@ -1,11 +1,11 @@
 //! Tests that no TCP client is left hanging after a failover, and that no working connection is
 //! reset. The clients have no timeouts, so only a reset can make a silent one reconnect.
 
-use std::{thread, time::Duration};
+use std::{env, fs, os::unix::fs::symlink, thread, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
-    baton::{Baton, GROUP},
+    baton::{Baton, GROUP, Profile},
     load::{
         proxy,
         reconnect::{Activity, Clients, host_behind_nat},
@@ -188,4 +188,46 @@ fn silent_clients_hang_if_the_group_disables_resets() -> Result<()> {
     thread::sleep(Duration::from_secs(2));
     ensure!(clients.broken() == 0);
     Ok(())
+}
+
+#[test]
+fn a_reload_enables_resets_for_connections_that_are_already_open() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let baton = agents().with_group_settings("reset_connections = false");
+    let mut stage = Stage::new(Spec::standard("recovery-on"), Box::new(baton), Proxied::No)?;
+    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let clients = start_clients(&stage.client()?, server::PORT)?;
+    Baton::edit(&stage.lab, |_, text| text.replace("reset_connections = false", ""))?;
+    stage.lab.voters().try_for_each(|machine| Baton::command(&stage.lab, machine, &["reload"]).map(drop))?;
+    ensure!(stage.wait_until_steady(TIMEOUT)? == owner);
+    wait_for_replica(&stage, 1 - owner, CONNECTIONS)?;
+    ensure!(clients.broken() == 0, "a reload broke connections");
+    cut_off(&stage, owner)?;
+    assert_recovered(&mut stage, &clients)
+}
+
+/// Without `BATON_EARLIER_BIN`, this upgrades from the current binary.
+#[test]
+fn connections_from_before_an_upgrade_are_reset_and_older_agents_get_no_updates() -> Result<()> {
+    let earlier = env::var_os("BATON_EARLIER_BIN").map_or_else(Baton::binary, |path| Ok(path.into()))?;
+    let _lock = Exclusive::take()?;
+    // The gate of another version may not be readable.
+    let profile = Profile::custom(Duration::from_millis(50), Duration::from_millis(1_500));
+    let baton = Baton::new(profile, None).with_initial_binary(earlier);
+    let mut stage = Stage::new(Spec::standard("recovery-upgrade"), Box::new(baton), Proxied::No)?;
+    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let clients = start_clients(&stage.client()?, server::PORT)?;
+    for node in [owner, 1 - owner] {
+        let link = Baton::binary_link(&stage.lab, &stage.lab.nodes[node]);
+        fs::remove_file(&link)?;
+        symlink(Baton::binary()?, &link)?;
+        Baton::command(&stage.lab, &stage.lab.nodes[node], &["reload"])?;
+        ensure!(stage.wait_until_steady(TIMEOUT)? == owner);
+        thread::sleep(Duration::from_secs(1));
+    }
+    let logs = stage.system.logs();
+    ensure!(!logs.contains("cannot decode") && clients.broken() == 0, "{logs}");
+    wait_for_replica(&stage, 1 - owner, CONNECTIONS)?;
+    cut_off(&stage, owner)?;
+    assert_recovered(&mut stage, &clients)
 }
