@@ -77,6 +77,8 @@ enum Row {
     Baton,
     /// Baton; HAProxy is killed on the owner.
     BatonHaproxyKilled,
+    /// Nothing fails, and all clients reconnect at once: the best that this machine can do.
+    NoFailure,
     /// keepalived with an advertisement every 10 ms; the owner is cut off.
     Keepalived,
     /// Pacemaker with portblock, which sends tickle ACKs; the owner is cut off.
@@ -97,8 +99,15 @@ impl Row {
 #[derive(Default)]
 struct Samples {
     gaps: Vec<Nanos>,
-    /// The recovery times by path and activity. A client that hangs has [`Nanos::MAX`].
-    clients: BTreeMap<(&'static str, Activity), Vec<Nanos>>,
+    /// The clients by path and activity.
+    clients: BTreeMap<(&'static str, Activity), Vec<Times>>,
+}
+
+/// How long after the fault a client noticed it, and had recovered. [`Nanos::MAX`] means never.
+#[derive(Clone, Copy)]
+struct Times {
+    noticed: Nanos,
+    recovered: Nanos,
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
@@ -130,7 +139,7 @@ pub fn baton() -> Result<Baton> {
 }
 
 fn trial(row: Row, arguments: &Arguments, samples: &mut Samples) -> Result<()> {
-    let is_baton = matches!(row, Row::Baton | Row::BatonHaproxyKilled);
+    let is_baton = matches!(row, Row::Baton | Row::BatonHaproxyKilled | Row::NoFailure);
     let system: Box<dyn System> = match row {
         Row::Keepalived => Box::new(Keepalived::fastest_realtime()),
         Row::Pacemaker => Box::new(Pacemaker::new(Method::Move).with_portblock(proxy::PORT)),
@@ -154,11 +163,35 @@ fn trial(row: Row, arguments: &Arguments, samples: &mut Samples) -> Result<()> {
     thread::sleep(WARM_UP);
     ensure!(clients.iter().all(|(_, clients)| clients.broken() == 0), "connections broke before the fault");
 
+    let (fault_at, served_at) = if row == Row::NoFailure {
+        let now = clock::now();
+        clients.iter().for_each(|(_, clients)| clients.reconnect_all());
+        (now, now)
+    } else {
+        fail_over(row, &mut scene, owner)?
+    };
+    samples.gaps.push(served_at - fault_at);
+
+    let deadline = served_at + arguments.timeout * 1_000 * MILLISECOND;
+    for (path, clients) in &clients {
+        // Clients that hang are a result.
+        clients.wait_until_recovered(Duration::from_nanos(deadline.saturating_sub(clock::now()))).ok();
+        let since_fault = |at: Option<Nanos>| at.map_or(Nanos::MAX, |at| at.saturating_sub(fault_at));
+        for ((activity, recovered), noticed) in clients.recoveries().zip(clients.notices()) {
+            let times = Times { noticed: since_fault(noticed), recovered: since_fault(recovered) };
+            samples.clients.entry((path, activity)).or_default().push(times);
+        }
+    }
+    scene.lab.network_faults().heal()
+}
+
+/// Injects the row's fault. Returns when it took effect, and when the new owner first responded.
+fn fail_over(row: Row, scene: &mut Scene, owner: usize) -> Result<(Nanos, Nanos)> {
     let worker = proxy::worker(&scene.lab, &scene.lab.nodes[owner])?;
     let injected_at = clock::now();
     match row {
         Row::BatonHaproxyKilled => kill_process(worker, Signal::KILL)?,
-        _ => Fault::CutOff.apply(&mut scene, owner)?,
+        _ => Fault::CutOff.apply(scene, owner)?,
     }
     scene.wait_for_other_owner(owner, 20 * MILLISECOND, scene.system.failover_timeout())?;
     let served_at =
@@ -167,35 +200,36 @@ fn trial(row: Row, arguments: &Arguments, samples: &mut Samples) -> Result<()> {
     // A network fault takes effect some milliseconds after its command starts. The probe shows when.
     let fault_at =
         if row == Row::BatonHaproxyKilled { injected_at } else { served_at.saturating_sub(gap).max(injected_at) };
-    samples.gaps.push(served_at - fault_at);
-
-    let deadline = served_at + arguments.timeout * 1_000 * MILLISECOND;
-    for (path, clients) in &clients {
-        // Clients that hang are a result.
-        clients.wait_until_recovered(Duration::from_nanos(deadline.saturating_sub(clock::now()))).ok();
-        for (activity, at) in clients.recoveries() {
-            let took = at.map_or(Nanos::MAX, |at| at.saturating_sub(fault_at));
-            samples.clients.entry((path, activity)).or_default().push(took);
-        }
-    }
-    scene.lab.network_faults().heal()
+    Ok((fault_at, served_at))
 }
 
 /// Prints the table, and returns its rows as JSON.
 fn print_table(samples: &BTreeMap<Row, Samples>) -> Vec<serde_json::Value> {
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED);
-    table.set_header(["row", "clients", "count", "hanging", "p50, ms", "p99, ms", "median gap, ms"]);
+    table.set_header([
+        "row",
+        "clients",
+        "count",
+        "hanging",
+        "p50, ms",
+        "p99, ms",
+        "median gap, ms",
+        "p99 of the reset, ms",
+    ]);
     let milliseconds = |nanos: Nanos| (nanos != Nanos::MAX).then_some(nanos as f64 / 1e6);
     let mut rows = Vec::new();
     for (row, samples) in samples {
         let established = samples.clients.iter().filter(|((_, activity), _)| *activity != Activity::Connecting);
-        let all = ("all established".to_owned(), established.flat_map(|(_, times)| times.clone()).collect());
+        let all = ("all established".to_owned(), established.flat_map(|(_, times)| times.clone()).collect::<Vec<_>>());
         let each =
             samples.clients.iter().map(|((path, activity), times)| (format!("{activity:?}, {path}"), times.clone()));
         for (clients, times) in iter::once(all).chain(each) {
+            let (noticed, times): (Vec<_>, Vec<_>) = times.iter().map(|t: &Times| (t.noticed, t.recovered)).unzip();
             let hanging = times.iter().filter(|took| **took == Nanos::MAX).count();
-            let figures = [quantile(&times, 0.5), quantile(&times, 0.99), median(&samples.gaps)].map(milliseconds);
+            let figures =
+                [quantile(&times, 0.5), quantile(&times, 0.99), median(&samples.gaps), quantile(&noticed, 0.99)]
+                    .map(milliseconds);
             let cells = figures.map(|figure| figure.map_or_else(|| "never".to_owned(), |ms| format!("{ms:.1}")));
             let labels = [row.name(), clients.to_lowercase(), times.len().to_string(), hanging.to_string()];
             rows.push(json!({
@@ -204,6 +238,7 @@ fn print_table(samples: &BTreeMap<Row, Samples>) -> Vec<serde_json::Value> {
                 "p50_ms": figures[0],
                 "p99_ms": figures[1],
                 "gap_ms": figures[2],
+            "reset_p99_ms": figures[3],
             }));
             table.add_row(labels.into_iter().chain(cells));
         }

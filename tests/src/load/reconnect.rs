@@ -73,6 +73,10 @@ struct Progress {
     broken: AtomicUsize,
     /// When each client recovered, or 0.
     recovered_at: Vec<AtomicU64>,
+    /// When each client first noticed that its connection had ended, or 0.
+    noticed_at: Vec<AtomicU64>,
+    /// Makes all clients reconnect, after which a response from any node counts as a recovery.
+    reconnect: AtomicBool,
 }
 
 /// A set of clients that run until they are dropped.
@@ -88,8 +92,8 @@ impl Clients {
     pub fn start(ns: &NetNs, clients: impl IntoIterator<Item = (SocketAddr, Activity)>) -> Result<Self> {
         let clients: Vec<_> = clients.into_iter().map(|(target, activity)| Client::new(target, activity)).collect();
         let activities: Vec<_> = clients.iter().map(|client| client.activity).collect();
-        let recovered_at = clients.iter().map(|_| AtomicU64::new(0)).collect();
-        let progress = Arc::new(Progress { recovered_at, ..Progress::default() });
+        let [recovered_at, noticed_at] = [(); 2].map(|()| clients.iter().map(|_| AtomicU64::new(0)).collect());
+        let progress = Arc::new(Progress { recovered_at, noticed_at, ..Progress::default() });
         let (ns, shared) = (ns.clone(), Arc::clone(&progress));
         let thread = realtime::spawn("reconnect", realtime::LOAD, move || {
             ns.enter()?;
@@ -110,6 +114,16 @@ impl Clients {
     pub fn recoveries(&self) -> impl Iterator<Item = (Activity, Option<Nanos>)> {
         let times = self.progress.recovered_at.iter().map(|at| Some(at.load(Relaxed)).filter(|at| *at != 0));
         self.activities.iter().copied().zip(times)
+    }
+
+    /// Returns when each client noticed that its connection had ended.
+    pub fn notices(&self) -> impl Iterator<Item = Option<Nanos>> {
+        self.progress.noticed_at.iter().map(|at| Some(at.load(Relaxed)).filter(|at| *at != 0))
+    }
+
+    /// Makes all clients open a new connection at once, although nothing has failed.
+    pub fn reconnect_all(&self) {
+        self.progress.reconnect.store(true, Relaxed);
     }
 
     /// Returns the number of established connections that have ended.
@@ -151,12 +165,22 @@ struct Client {
     /// The node that answered the very first request.
     first_node: Option<u8>,
     has_recovered: bool,
+    /// The connection from before [`Clients::reconnect_all`]. Closing it would cost time.
+    abandoned: Option<TcpStream>,
     next_action: Nanos,
 }
 
 impl Client {
     fn new(target: SocketAddr, activity: Activity) -> Self {
-        Self { target, activity, connection: None, first_node: None, has_recovered: false, next_action: 0 }
+        Self {
+            target,
+            activity,
+            connection: None,
+            first_node: None,
+            has_recovered: false,
+            abandoned: None,
+            next_action: 0,
+        }
     }
 
     /// A failed attempt is repeated in the next period.
@@ -196,12 +220,13 @@ impl Client {
         if matches!(phase, Phase::Active) {
             if has_ended {
                 progress.broken.fetch_add(1, Relaxed);
+                progress.noticed_at[index].compare_exchange(0, clock::now(), Relaxed, Relaxed).ok();
                 self.connect(poll, index)?;
             }
             return Ok(());
         }
         match Self::request(stream, phase, &mut [0; 512]) {
-            Ok(node) if self.first_node.is_some_and(|first| first != node) => {
+            Ok(node) if self.abandoned.is_some() || self.first_node.is_some_and(|first| first != node) => {
                 progress.recovered_at[index].store(clock::now(), Relaxed);
                 self.has_recovered = true;
             }
@@ -250,8 +275,13 @@ fn run(mut clients: Vec<Client>, progress: &Progress) -> io::Result<()> {
             let Token(index) = event.token();
             clients[index].handle(event.is_error() || event.is_read_closed(), &poll, index, progress)?;
         }
-        let now = clock::now();
+        let (now, reconnect) = (clock::now(), progress.reconnect.swap(false, Relaxed));
         for (index, client) in clients.iter_mut().enumerate() {
+            if reconnect && let Some((mut stream, _)) = client.connection.take() {
+                poll.registry().deregister(&mut stream)?;
+                client.abandoned = Some(stream);
+                client.connect(&poll, index)?;
+            }
             if client.next_action <= now && !client.has_recovered {
                 client.next_action += PERIOD * (1 + (now - client.next_action) / PERIOD);
                 client.act(&poll, index, &mut buffer)?;
