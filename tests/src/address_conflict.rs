@@ -4,7 +4,7 @@
 use std::{thread, time::Duration};
 
 use anyhow::{Result, ensure};
-use baton_netlink::{RequestSocket, announce::Announcer, link};
+use baton_netlink::{RequestSocket, announce::FrameSender, link};
 
 use crate::topology::{Lab, Machine};
 
@@ -25,7 +25,7 @@ pub fn claim_repeatedly(outsider: &Machine) -> Result<()> {
 pub fn claim(outsider: &Machine) -> Result<()> {
     outsider.ns.run(|| -> Result<()> {
         let found = link::by_name(&mut RequestSocket::open()?, "front0")?;
-        let sent = Announcer::new(&found, &Lab::vips())?.send();
+        let sent = FrameSender::new(&found, &Lab::vips())?.send();
         ensure!(sent.failures.is_empty(), "{sent:?}");
         Ok(())
     })?

@@ -30,10 +30,9 @@ pub trait Resource: Capabilities + Send {
     fn monitor(&mut self) -> Work<'_, Health>;
 
     /// Returns the time between calls to [`Self::monitor`], or `None` for a resource that reports
-    /// its failures only as events.
-    fn monitor_interval(&self) -> Option<Duration> {
-        Some(Duration::from_secs(10))
-    }
+    /// its failures only as events. A configured kind returns
+    /// [`ResourceInfo::monitor_interval`](crate::ResourceInfo::monitor_interval).
+    fn monitor_interval(&self) -> Option<Duration>;
 
     /// Returns whether this node could take over the group now. The answer must not depend on the
     /// owner, which may be dead.

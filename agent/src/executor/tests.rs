@@ -51,6 +51,10 @@ impl Resource for Stubborn {
         Timeouts::all(TIMEOUT)
     }
 
+    fn monitor_interval(&self) -> Option<std::time::Duration> {
+        Some(std::time::Duration::from_secs(10))
+    }
+
     fn probe(&mut self) -> Work<'_, Health> {
         Work::ok(Health::Stopped)
     }

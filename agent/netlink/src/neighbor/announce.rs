@@ -77,7 +77,7 @@ impl SendReport {
 
 /// An open packet socket on one interface, with one prepared frame per address.
 #[derive(Debug)]
-pub struct Announcer {
+pub struct FrameSender {
     interface: String,
     mac: Mac,
     socket: PacketSocket,
@@ -85,7 +85,7 @@ pub struct Announcer {
     frames: Vec<Frame>,
 }
 
-impl Announcer {
+impl FrameSender {
     /// Prepares the announcements of `addresses` on an interface.
     ///
     /// # Errors

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use baton_netlink::{
     RequestSocket,
     address::{Address, AddressSet},
-    announce::{Announcer, SendReport},
+    announce::{FrameSender, SendReport},
     link::{self, Mac},
     membership::{Membership, solicited_node},
 };
@@ -56,7 +56,7 @@ fn the_other_end_sees_every_announcement() {
                 }
             })
             .collect();
-        let announcer = Announcer::new(&interface, &ips).unwrap();
+        let announcer = FrameSender::new(&interface, &ips).unwrap();
         assert_eq!(announcer.send(), SendReport { sent: 300, unsent: 0, failures: vec![] });
         for ip in ips {
             // The frames arrive in order, each with our MAC address.
@@ -87,7 +87,7 @@ fn neighbor_cache_is_updated_even_within_locktime() {
         reply_that_is_not_gratuitous(&before, new, lab);
         assert!(lab.neighbour(ips[0]).contains(&before.mac.unwrap().to_string()), "{}", lab.neighbour(ips[0]));
 
-        let mut announcer = Announcer::new(&before, &ips).unwrap();
+        let mut announcer = FrameSender::new(&before, &ips).unwrap();
         announcer.set_mac(new);
         assert_eq!(announcer.mac(), new);
         assert_eq!(announcer.send().sent, 2);
@@ -120,7 +120,7 @@ fn reply_that_is_not_gratuitous(interface: &link::Link, mac: Mac, lab: &lab::Lab
 fn non_ethernet_interface_is_rejected() {
     lab::run(|_| {
         let lo = link::by_name(&mut RequestSocket::open().unwrap(), "lo").unwrap();
-        let refused = Announcer::new(&lo, &["192.0.2.10".parse().unwrap()]).unwrap_err().to_string();
+        let refused = FrameSender::new(&lo, &["192.0.2.10".parse().unwrap()]).unwrap_err().to_string();
         assert!(refused.contains("cannot send gratuitous ARP or unsolicited NA on lo"), "{refused}");
     });
 }
@@ -128,7 +128,7 @@ fn non_ethernet_interface_is_rejected() {
 #[test]
 fn sending_on_a_down_interface_reports_enetdown() {
     lab::run(|_| {
-        let announcer = Announcer::new(&lab::link(), &["192.0.2.10".parse().unwrap()]).unwrap();
+        let announcer = FrameSender::new(&lab::link(), &["192.0.2.10".parse().unwrap()]).unwrap();
         lab::ip("link set front down");
         let outcome = announcer.send();
         assert_eq!((outcome.sent, outcome.unsent), (0, 1));

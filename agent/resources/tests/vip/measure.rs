@@ -12,7 +12,7 @@ use baton_cluster::ids::GroupId;
 use baton_netlink::{
     RequestSocket,
     address::{Address, AddressSet},
-    announce::Announcer,
+    announce::FrameSender,
 };
 use baton_resources::{
     Context, Operation, Resource,
@@ -55,7 +55,7 @@ fn sets(row: &str, ips: Vec<IpAddr>, runs: usize) {
     let prefix = |ip: &IpAddr| if ip.is_ipv4() { 32 } else { 128 };
     let all = ips.iter().map(|ip| Address::vip(*ip, prefix(ip), "front", front.index)).collect();
     let mut set = AddressSet::new(all).unwrap();
-    let announcer = Announcer::new(&front, &ips).unwrap();
+    let announcer = FrameSender::new(&front, &ips).unwrap();
     let (mut adds, mut deletes, mut announcements) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..runs {
         let begin = Instant::now();

@@ -46,6 +46,10 @@ impl Resource for Guard {
         Timeouts::all(std::time::Duration::from_secs(30))
     }
 
+    fn monitor_interval(&self) -> Option<std::time::Duration> {
+        Some(std::time::Duration::from_secs(10))
+    }
+
     fn probe(&mut self) -> Work<'_, Health> {
         Work::Done(Ok(Health::Stopped))
     }

@@ -22,7 +22,7 @@ pub(super) struct NeighborAnnouncer {
 struct PreparedFrames {
     ifindex: u32,
     vips: Vec<IpAddr>,
-    sender: announce::Announcer,
+    sender: announce::FrameSender,
 }
 
 impl NeighborAnnouncer {
@@ -45,7 +45,7 @@ impl Announcer for NeighborAnnouncer {
                 sender.set_mac(mac);
                 sender
             }
-            _ => announce::Announcer::new(link, vips)?,
+            _ => announce::FrameSender::new(link, vips)?,
         };
         let frames = PreparedFrames { ifindex: link.index, vips: vips.to_vec(), sender };
         self.interfaces.insert(interface.to_owned(), frames);
