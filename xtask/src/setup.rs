@@ -51,6 +51,7 @@ const FOR_PACKAGE_TESTS: &[Dependency] = &[("debootstrap", "debootstrap")];
 /// verifies the guests' kernels.
 const FOR_TESTS: &[Dependency] = &[
     ("ocf-tester", "resource-agents"),
+    ("crm", "crmsh"),
     ("busybox", "busybox-static"),
     ("lxc-start", "lxc"),
     ("mkfs.ext4", "e2fsprogs"),

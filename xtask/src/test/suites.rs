@@ -77,6 +77,7 @@ const SLOW: &[Suite] = &[
     Suite { tests: "cluster::dashboard::", paths: &["agent/telemetry", "agent/src/observe", "config"] },
     Suite { tests: "demo::", paths: &["tests/src/bin/baton-demo"] },
     Suite { tests: "keepalived::", paths: &["tests/src/keepalived.rs"] },
+    Suite { tests: "imported::", paths: &["agent/import", "agent/cli/src/import"] },
     Suite { tests: "pacemaker::", paths: &["tests/src/pacemaker"] },
     Suite {
         tests: "cluster::libvirt::",
@@ -119,7 +120,7 @@ const GENERAL: &[&str] = &[
 ];
 
 /// Slow suites whose tests each need the whole machine for minutes. They run last, one at a time.
-const LONG: &[&str] = &["chaos::", "demo::", "drbd::", "guests::", "moves::systemd::", "storage::"];
+const LONG: &[&str] = &["chaos::", "demo::", "drbd::", "guests::", "imported::ipvs::", "moves::systemd::", "storage::"];
 
 fn slow() -> impl Iterator<Item = Suite> {
     SLOW.iter().copied().chain(GENERAL.iter().map(|tests| Suite { tests, paths: &["agent", "config", "tests/src"] }))
