@@ -23,6 +23,8 @@ pub struct Scores {
     failing: BTreeMap<CheckId, String>,
     /// The number of recent failures of each flapping check.
     flapping: BTreeMap<CheckId, usize>,
+    /// What each score file adds to the score, unless that is 0.
+    adjustments: BTreeMap<CheckId, i64>,
     own_addresses: OwnAddresses,
 }
 
@@ -30,14 +32,18 @@ impl Scores {
     /// Returns the checks of a group that fail on this node.
     pub fn failed_checks(&self, group: &Group) -> Vec<CheckStatus> {
         let failed = |track: &Track| {
-            let why = self.failing.get(&(group.id.clone(), track.name.clone()))?.clone();
-            Some(CheckStatus { name: track.name.clone(), weight: track.weight, why })
+            let check = (group.id.clone(), track.name.clone());
+            let why = self.failing.get(&check)?.clone();
+            let weight = self.adjustments.get(&check).map_or(track.weight, |adjustment| -adjustment);
+            Some(CheckStatus { name: track.name.clone(), weight, why })
         };
         group.tracks.iter().filter_map(failed).chain(self.own_addresses.failed_check(&group.id)).collect()
     }
 
-    fn record(&mut self, CheckResult { group, name, outcome, flaps }: CheckResult, node: &str) {
+    fn record(&mut self, CheckResult { group, name, outcome, flaps, adjustment }: CheckResult, node: &str) {
         let check = (group.clone(), name.clone());
+        self.adjustments.remove(&check);
+        self.adjustments.extend((adjustment != 0).then(|| (check.clone(), adjustment)));
         if flaps > self.flapping.remove(&check).unwrap_or(0) {
             let window = duration::show(FLAP_WINDOW);
             warn!(%group, check = %name, %node, failures = flaps, %window, "weighted check is flapping");
@@ -58,12 +64,13 @@ impl Scores {
         // The core keeps the weight of a removed group until it is reset, and the group may return.
         let group = context.snapshot.config().shared.groups.get(id);
         let weight: i64 = group.iter().flat_map(|group| self.failed_checks(group)).map(|check| check.weight).sum();
+        let bonus: i64 = self.adjustments.iter().filter(|((group, _), _)| group == id).map(|(_, n)| *n.max(&0)).sum();
         let flapping = self.flapping.iter().filter(|((group, _), _)| group == id).map(|((_, name), failures)| {
             format!("{name} failed {failures} times in the last {}", duration::show(FLAP_WINDOW))
         });
         let flapping = flapping.reduce(|all, next| format!("{all}, {next}"));
         context.act(Action::Group(id.clone(), GroupEvent::Flapping(flapping)));
-        context.act(Action::Group(id.clone(), GroupEvent::CheckWeight(-weight)));
+        context.act(Action::Group(id.clone(), GroupEvent::CheckWeight(bonus - weight)));
     }
 }
 
@@ -80,10 +87,16 @@ impl Component for Scores {
             }
             Event::NetworkChanged => self.own_addresses.mark_changed(),
             Event::ConfigChanged => {
-                let affected = self.failing.keys().chain(self.flapping.keys()).map(|(group, _)| group);
+                let affected = self
+                    .failing
+                    .keys()
+                    .chain(self.flapping.keys())
+                    .chain(self.adjustments.keys())
+                    .map(|(group, _)| group);
                 let affected: Vec<GroupId> = affected.chain(self.own_addresses.affected_groups()).cloned().collect();
                 self.failing.retain(|check, _| is_configured(check));
                 self.flapping.retain(|check, _| is_configured(check));
+                self.adjustments.retain(|check, _| is_configured(check));
                 // A reload confirms that a missing address is intended.
                 self.own_addresses = OwnAddresses::default();
                 self.own_addresses.mark_changed();

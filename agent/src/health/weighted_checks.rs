@@ -13,7 +13,7 @@ use baton_config::Track;
 use baton_host::clock;
 use baton_resources::{
     ResourceInfo,
-    check::{CheckState, Prober, RiseFall},
+    check::{CheckState, Prober, RiseFall, score_file},
 };
 
 /// The period over which failures are counted to detect flapping.
@@ -29,6 +29,8 @@ pub struct CheckResult {
     pub outcome: Result<(), String>,
     /// The number of recent failures if the check is flapping, and otherwise 0.
     pub flaps: usize,
+    /// What a score file adds to the score, or 0 for other checks.
+    pub adjustment: i64,
 }
 
 /// Runs the checks until the agent exits. A reload restarts only the checks that it changes.
@@ -55,7 +57,25 @@ pub async fn run(store: ConfigStore, node: NodeHandle) {
     }
 }
 
+/// Reports each change of a score file. Returns immediately for another kind of check.
+async fn watch_score_file(group: &GroupId, track: &Track, node: &NodeHandle) {
+    let mut reported = None;
+    while let Some(result) = score_file::adjustment(track).await {
+        // The last value stays in effect while the file cannot be read.
+        if let Ok(adjustment) = result
+            && reported.replace(adjustment) != Some(adjustment)
+        {
+            let outcome =
+                if adjustment < 0 { Err("the number in its `score_file` lowers the score".to_owned()) } else { Ok(()) };
+            let (group, name) = (group.clone(), track.name.clone());
+            node.emit(Event::WeightedCheck(CheckResult { group, name, outcome, flaps: 0, adjustment }));
+        }
+        sleep(Duration::from_nanos(track.check.interval_ns)).await;
+    }
+}
+
 async fn run_check(group: GroupId, track: Track, prober: Prober, node: NodeHandle) {
+    watch_score_file(&group, &track, &node).await;
     let mut counter = RiseFall::new(track.rise, track.fall, CheckState::Passing);
     let mut failures = Failures::default();
     let (mut outcome, mut reported_flaps) = (Ok(()), None);
@@ -69,7 +89,7 @@ async fn run_check(group: GroupId, track: Track, prober: Prober, node: NodeHandl
         // The first result replaces that of the check before a reload.
         if reported_flaps.replace(flaps) != Some(flaps) || changed {
             let (group, name, outcome) = (group.clone(), track.name.clone(), outcome.clone());
-            node.emit(Event::WeightedCheck(CheckResult { group, name, outcome, flaps }));
+            node.emit(Event::WeightedCheck(CheckResult { group, name, outcome, flaps, adjustment: 0 }));
         }
         sleep(Duration::from_nanos(track.check.interval_ns)).await;
     }

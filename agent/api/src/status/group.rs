@@ -60,7 +60,7 @@ pub struct GroupStatus {
     /// The resource states on each node that has reported them.
     #[serde(default)]
     pub runs: Vec<NodeRun>,
-    /// The (negative) amount that failing weighted checks add to the score of each node.
+    /// The amount, usually negative, that weighted checks add to the score of each node.
     #[serde(default)]
     #[serde(rename = "weighed")]
     pub check_weights: BTreeMap<String, i64>,

@@ -19,7 +19,7 @@ use baton_host::sanitize;
 use baton_netlink::{RequestSocket, address, link, route};
 use baton_resources::{
     ResourceInfo,
-    check::{Prober, node_check},
+    check::{Prober, node_check, score_file},
     requirements,
 };
 
@@ -176,6 +176,13 @@ impl Verifier<'_> {
     /// Runs each check once, and returns the total weight of the weighted checks that fail.
     async fn run_checks(&mut self, group: &Group) -> i64 {
         let mut penalty = 0;
+        for track in &group.tracks {
+            if let Some(adjustment) = score_file::adjustment(track).await {
+                penalty -= adjustment.as_ref().unwrap_or(&0);
+                let text = adjustment.map(|adjustment| format!("the file adds {adjustment} to the node's score"));
+                self.record(&format!("{}/{}", group.id, track.name), text.as_deref().map_err(Clone::clone));
+            }
+        }
         for (name, check, weight) in checks(group) {
             let prober = Prober::for_track(ResourceInfo::of_track(self.config, group, name), check.clone());
             let subject = format!("{}/{name}", group.id);
@@ -225,5 +232,11 @@ impl Verifier<'_> {
 /// Returns the checks that every node of a group runs, with their names and any weight.
 fn checks(group: &Group) -> impl Iterator<Item = (&String, &Check, Option<i64>)> {
     let required = group.resources.iter().filter_map(|resource| Some((&resource.name, node_check(resource)?, None)));
-    required.chain(group.tracks.iter().map(|track| (&track.name, &track.check, Some(track.weight))))
+    required.chain(
+        group
+            .tracks
+            .iter()
+            .filter(|track| track.score_factor.is_none())
+            .map(|track| (&track.name, &track.check, Some(track.weight))),
+    )
 }

@@ -7,11 +7,12 @@ use serde::Serialize;
 
 use crate::{
     cluster::check_name,
-    group::health_check::{Check, FALL, INTERVAL, RISE, Scope, read_count, read_probe, read_times, read_user},
+    group::health_check::{Check, FALL, INTERVAL, Probe, RISE, Scope, read_count, read_probe, read_times, read_user},
     parse::{
         diagnostic::Diagnostics,
         raw::SCORE_MAX,
         reader::{Located, Table},
+        values::absolute,
     },
 };
 
@@ -22,8 +23,12 @@ pub struct Track {
     pub name: String,
     /// The check, which runs one attempt per interval.
     pub check: Check,
-    /// The score that a node loses while the check fails there.
+    /// The score that a node loses while the check fails there, or the most that a score file can
+    /// add or subtract.
     pub weight: i64,
+    /// For a `score_file`, which the probe names: the factor by which its number is added to the score.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub score_factor: Option<i64>,
     /// The number of consecutive successes after which the check passes again.
     pub rise: u32,
     /// The number of consecutive failures after which the check fails.
@@ -42,17 +47,24 @@ impl RawTrack {
     pub fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> Self {
         let name =
             t.required(m, "name", "give the check a name that is unique in the group, such as `name = \"uplink\"`");
-        let probe = read_probe(&mut t, m);
-        let user = read_user(&mut t, probe.as_ref(), m);
+        let score_file = t.string(m, "score_file").map(|path| absolute(&path, "score_file", "/run/score", m));
+        let score_factor =
+            score_file.as_ref().map(|_| t.integer(m, "weight", -SCORE_MAX, SCORE_MAX).map_or(1, |weight| weight.value));
         let (interval_ns, timeout_ns) = read_times(&mut t, INTERVAL, m);
-        let weight = t.integer(m, "weight", 1, SCORE_MAX);
-        if t.any("weight").is_none() {
-            let help = "set how much a node's score drops while the check fails, such as `weight = 200`; a weight \
-                above `stickiness` moves the group";
-            t.missing(m, "weight", help);
-        }
-        let rise = read_count(&mut t, "rise", m).unwrap_or(RISE);
-        let fall = read_count(&mut t, "fall", m).unwrap_or(FALL);
+        let (probe, user, weight, rise, fall) = if let Some(path) = score_file {
+            (Some(Probe::File(path)), None, Some(SCORE_MAX), 1, 1)
+        } else {
+            let probe = read_probe(&mut t, m);
+            let user = read_user(&mut t, probe.as_ref(), m);
+            let weight = t.integer(m, "weight", 1, SCORE_MAX).map(|weight| weight.value);
+            if t.any("weight").is_none() {
+                let help = "set how much a node's score drops while the check fails, such as `weight = 200`; a weight \
+                    above `stickiness` moves the group";
+                t.missing(m, "weight", help);
+            }
+            let rise = read_count(&mut t, "rise", m).unwrap_or(RISE);
+            (probe, user, weight, rise, read_count(&mut t, "fall", m).unwrap_or(FALL))
+        };
         let span = t.span().clone();
         t.finish(m);
         let track = name.as_ref().zip(probe).zip(weight).map(|((name, probe), weight)| Track {
@@ -67,7 +79,8 @@ impl RawTrack {
                 scope: Scope::Node,
                 user,
             },
-            weight: weight.value,
+            weight,
+            score_factor,
             rise,
             fall,
         });

@@ -32,17 +32,14 @@ pub(super) fn duration(ms: u64) -> String {
 /// while the check fails.
 pub(super) fn priority_bonus(tracked: &Tracked, settings: &Settings) -> i64 {
     let (weight, reverse) = settings.weight_of(tracked);
-    let is_offset = tracked.kind == TrackerKind::File && !(2..FILE_FAULT).contains(&weight.abs());
-    if (weight > 0) != reverse && !is_offset { weight.abs() } else { 0 }
+    if (weight > 0) != reverse && tracked.kind != TrackerKind::File { weight.abs() } else { 0 }
 }
 
-/// Translates a tracked entry. `lead` is the difference between the two highest priorities, and
-/// `nodes` restricts the check to some nodes. Reports the reason and returns `None` if no check is
-/// possible.
+/// Translates a tracked entry. `nodes` restricts the check to some nodes. Reports the reason and
+/// returns `None` if no check is possible.
 pub(super) fn translate(
     tracked: &Tracked,
     settings: &Settings,
-    lead: i64,
     nodes: &[String],
     report: &mut Report,
 ) -> Option<Check> {
@@ -64,7 +61,10 @@ pub(super) fn translate(
         TrackerKind::Link => directed(Probe::Builtin("link", tracked.name.clone())),
         TrackerKind::Script => directed(command::to_probe(&tracker.target)),
         TrackerKind::Process => directed(process_probe(tracker, report)),
-        TrackerKind::File => file_probe(tracker, weight, reverse, lead, report),
+        TrackerKind::File if (1..FILE_FAULT).contains(&weight.abs()) => {
+            return Some(score_file(tracked, tracker, if reverse { -weight } else { weight }, nodes, report));
+        }
+        TrackerKind::File => (file_probe(tracker, weight, reverse, report), 0),
     };
     if !nodes.is_empty() {
         probe = Probe::Command(shell::only_on(nodes, probe.into_command()));
@@ -136,33 +136,30 @@ fn process_probe(tracker: &Tracker, report: &mut Report) -> Probe {
     })
 }
 
-/// Returns the probe and the weight for a file. keepalived multiplies the number in the file by the
-/// weight and adds the result to the priority, whereas a check only passes or fails.
-fn file_probe(tracker: &Tracker, weight: i64, reverse: bool, lead: i64, report: &mut Report) -> (Probe, i64) {
-    let factor = if reverse { -weight } else { weight };
-    let (passes, weight, consequence) = match factor.abs() {
-        0 => (format!("n {} 0", if reverse { "!=" } else { "==" }), 0, None),
-        1 => (
-            format!("n * {factor} >= -{lead}"),
-            lead + 1,
-            Some(format!("the group moves only if it lowers a node's priority by more than {lead}")),
-        ),
-        FILE_FAULT.. => (
-            format!("n * {factor} >= 0"),
-            0,
-            Some("it only makes a node ineligible if it lowers the priority".to_owned()),
-        ),
-        weight => (
-            format!("n {} 0", if factor > 0 { ">" } else { "<=" }),
-            weight,
-            Some("a positive number counts as 1, and any other as 0".to_owned()),
-        ),
-    };
-    if let Some(consequence) = consequence {
-        let text = format!("the number in the file is no longer added to the priority; {consequence}");
-        report.note(tracker.target_origin, Outcome::Changed, text);
+/// Translates a file whose number, multiplied by `factor`, is added to the priority.
+fn score_file(tracked: &Tracked, tracker: &Tracker, factor: i64, nodes: &[String], report: &mut Report) -> Check {
+    let mut text = format!(
+        "the score is not limited to the range of priorities, and a node whose file subtracts {FILE_FAULT} or more \
+         stays eligible as a last resort"
+    );
+    if !nodes.is_empty() {
+        text.push_str("; every node now reads this file, and a missing one counts as 0");
     }
+    report.note(tracker.target_origin, Outcome::Changed, text);
+    let section = Section::default().with("name", tracked.name.as_str()).with("score_file", tracker.target.as_str());
+    Check::Weighted(section.with("weight", factor))
+}
+
+/// Returns the probe for a file that can put an instance into the FAULT state.
+fn file_probe(tracker: &Tracker, weight: i64, reverse: bool, report: &mut Report) -> Probe {
+    let passes = if weight == 0 {
+        format!("n {} 0", if reverse { "!=" } else { "==" })
+    } else {
+        let text = "the number in the file makes a node ineligible if it lowers the priority, but no longer raises it";
+        report.note(tracker.target_origin, Outcome::Changed, text);
+        format!("n * {} >= 0", if reverse { -weight } else { weight })
+    };
     // A missing or non-numeric file counts as 0, as in keepalived.
     let program = format!("BEGIN {{ getline n < ARGV[1]; n = int(n); exit !({passes}) }}");
-    (Probe::Command(command::in_path(&["awk", &program, &tracker.target])), weight)
+    Probe::Command(command::in_path(&["awk", &program, &tracker.target]))
 }

@@ -179,7 +179,7 @@ impl Translation<'_> {
         let (nodes, report) = (self.nodes, &mut self.report);
         let Some(priorities) = Priorities::new(nodes, bundle, self.options, &mut self.guesses, report) else { return };
         let tracking = Tracking::new(nodes, self.interfaces, bundle, has_followers, group, report);
-        self.unread_scripts.extend(tracking.add_checks(nodes, priorities.lead(), group, report));
+        self.unread_scripts.extend(tracking.add_checks(nodes, group, report));
         let exact_scores = scripts::add_notify_scripts(nodes, bundle, group, report);
         priorities.apply(nodes, exact_scores, group, report);
     }

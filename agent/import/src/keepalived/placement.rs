@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use baton_joining::writer::{Group, Value};
+use baton_joining::writer::{Group, Section, Value};
 
 use super::{
     NodeConfig, checks,
@@ -68,7 +68,7 @@ impl<'s> Priorities<'s> {
     }
 
     /// Returns the difference between the two highest priorities.
-    pub fn lead(&self) -> i64 {
+    fn lead(&self) -> i64 {
         let mut sorted = self.scores.clone();
         sorted.sort_by_key(|score| Reverse(*score));
         sorted.get(1).map_or(0, |second| sorted[0] - second)
@@ -78,7 +78,11 @@ impl<'s> Priorities<'s> {
     /// has the priorities themselves, because a notify script receives them.
     pub fn apply(&self, nodes: &[NodeConfig], exact_scores: bool, group: &mut Group, report: &mut Report) {
         let weight = |value: &Value| if let Value::Number(weight) = value { *weight } else { 0 };
-        let weights: i64 = group.sections("track").filter_map(|track| track.get("weight")).map(weight).sum();
+        let reach = |track: &Section| match track.get("score_file") {
+            Some(_) => i64::from(u8::MAX),
+            None => track.get("weight").map_or(0, weight),
+        };
+        let weights: i64 = group.sections("track").map(reach).sum();
         let scores_differ = self.scores.iter().any(|score| *score != self.scores[0]);
         if scores_differ || exact_scores {
             let offset = if exact_scores { 0 } else { self.common_bonus };

@@ -126,22 +126,16 @@ impl<'s> Tracking<'s> {
     }
 
     /// Adds the checks to the group. Returns the scripts that could not be read.
-    pub fn add_checks(
-        &self,
-        nodes: &[NodeConfig],
-        lead: i64,
-        group: &mut Group,
-        report: &mut Report,
-    ) -> BTreeSet<String> {
+    pub fn add_checks(&self, nodes: &[NodeConfig], group: &mut Group, report: &mut Report) -> BTreeSet<String> {
         let (mut unread, mut translated) = (BTreeSet::new(), Vec::new());
         for (node, settings, tracked) in &self.entries {
-            if let Some(check) = checks::translate(tracked, settings, lead, &[], report) {
+            if let Some(check) = checks::translate(tracked, settings, &[], report) {
                 translated.push((*node, check, (*settings, tracked)));
                 unread.extend(unread_script(tracked, settings, report));
             }
         }
         for (_, (settings, tracked), only_on) in merge(nodes, translated) {
-            let (kind, mut section) = match checks::translate(tracked, settings, lead, &only_on, report) {
+            let (kind, mut section) = match checks::translate(tracked, settings, &only_on, report) {
                 Some(Check::Required(section)) => ("resource", section),
                 Some(Check::Weighted(section)) => ("track", section),
                 None => continue,

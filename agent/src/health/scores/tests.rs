@@ -39,7 +39,13 @@ impl Scored {
 
     fn check(&mut self, name: &str, passes: bool, flaps: usize) {
         let outcome = if passes { Ok(()) } else { Err("no carrier".to_owned()) };
-        self.deliver(Event::WeightedCheck(CheckResult { group: web(), name: name.to_owned(), outcome, flaps }));
+        self.deliver(Event::WeightedCheck(CheckResult {
+            group: web(),
+            name: name.to_owned(),
+            outcome,
+            flaps,
+            adjustment: 0,
+        }));
     }
 
     fn reload(&mut self, text: &str) {

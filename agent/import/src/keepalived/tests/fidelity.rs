@@ -144,17 +144,16 @@ fn the_number_in_a_tracked_file_decides_the_check() {
     let file = dir.path().join("n");
     let text = |entry| tracking("file", &format!("file {}", file.display()), entry);
     assert!(passes(&text("weight 0")), "a missing file counts as 0");
-    // The other node's priority is guessed to be one lower.
+    for (entry, factor) in [("", 1), ("weight -50", -50), ("weight 50 reverse", -50)] {
+        let group = &import_one(&text(entry)).0["group"][0];
+        assert_eq!(group["track"][0]["score_file"].as_str(), file.to_str(), "{entry}");
+        assert_eq!(group["track"][0]["weight"].as_integer(), Some(factor), "{entry}");
+    }
     for (content, entry, expected) in [
         ("0\n", "weight 0", true),
         ("text\n", "weight 0", true),
         ("3\n", "weight 0", false),
         ("3\n", "weight 0 reverse", true),
-        ("-1\n", "", true),
-        ("-100\n", "", false),
-        ("1\n", "weight -50", false),
-        ("1\n", "weight 50", true),
-        ("0\n", "weight 50", false),
         ("1\n", "weight -254", false),
     ] {
         fs::write(&file, content).expect("a file");

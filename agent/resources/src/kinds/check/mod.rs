@@ -10,6 +10,7 @@ mod http;
 mod local;
 pub mod ping;
 mod prober;
+pub mod score_file;
 mod state;
 #[cfg(test)]
 mod tests;
