@@ -69,8 +69,12 @@ impl Agent for AgentAccess {
 /// Starts the recovery thread.
 pub fn start(parts: &Parts) -> io::Result<(Recovery, Outbox)> {
     let ((outbox, messages), active) = (mpsc::channel(OUTBOX_MAX), parts.store.active());
-    let settings =
-        Settings { me: active.config.this.id, incarnation: parts.incarnation, connections_max: CONNECTIONS_MAX };
+    let settings = Settings {
+        me: active.config.this.id,
+        incarnation: parts.incarnation,
+        connections_max: CONNECTIONS_MAX,
+        realtime: active.config.this.realtime,
+    };
     let agent = AgentAccess { tables: parts.kernel.tables(), outbox, node: parts.node.clone() };
     let recovery = Recovery::start(settings, agent)?;
     recovery.set_groups(tracked_groups(&active));

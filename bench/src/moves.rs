@@ -76,6 +76,8 @@ pub struct Arguments {
 pub enum Row {
     /// `baton move`.
     Baton,
+    /// `baton move`, without a soft stop of the old HAProxy.
+    BatonLeave,
     /// Stops keepalived on the owner. It advertises every 10 ms, at real-time priority.
     KeepalivedStop,
     /// Lowers the owner's VRRP priority, with the timing of [`Self::KeepalivedStop`].
@@ -88,8 +90,9 @@ pub enum Row {
     PacemakerStandby,
 }
 
-const ROWS: [(Row, &str, &str); 6] = [
+const ROWS: [(Row, &str, &str); 7] = [
     (Row::Baton, "baton", "move"),
+    (Row::BatonLeave, "baton", "move-leave"),
     (Row::KeepalivedStop, "keepalived-0.01s", "stop"),
     (Row::KeepalivedPriority, "keepalived-0.01s", "priority"),
     (Row::KeepalivedDefault, "keepalived-1s", "stop"),
@@ -106,6 +109,7 @@ impl Row {
     fn system(self, profile: &Profile) -> Box<dyn System> {
         match self {
             Self::Baton => Box::new(Baton::new(profile.clone(), gates::INSPECT).with_haproxy("")),
+            Self::BatonLeave => Box::new(Baton::new(profile.clone(), gates::INSPECT).with_haproxy("drain = \"leave\"")),
             Self::KeepalivedStop => Box::new(Keepalived::fastest_realtime()),
             Self::KeepalivedPriority => Box::new(Keepalived::fastest_realtime().moved_by_priority()),
             Self::KeepalivedDefault => Box::new(Keepalived::default_setting()),
@@ -190,8 +194,9 @@ pub fn first_lines(error: &Error) -> String {
 
 /// Measures one switchover in a new cluster.
 fn trial(row: Row, profile: &Profile, arguments: &Arguments) -> Result<Sample> {
-    let spec = Spec { arbiter: row == Row::Baton, ..Spec::standard("move") };
-    let proxied = if row == Row::Baton { Proxied::BySystem } else { Proxied::ByStage };
+    let is_baton = matches!(row, Row::Baton | Row::BatonLeave);
+    let spec = Spec { arbiter: is_baton, ..Spec::standard("move") };
+    let proxied = if is_baton { Proxied::BySystem } else { Proxied::ByStage };
     let mut stage = Stage::new(spec, row.system(profile), proxied)?;
     let owner = stage.wait_until_steady(TIMEOUT)?;
     let usual = http::Spec::standard((VIP4, proxy::PORT).into());

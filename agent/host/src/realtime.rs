@@ -16,6 +16,8 @@ pub const WORKER_PRIORITY: i32 = 49;
 /// The SCHED_FIFO priority of the main thread during startup: above normal threads, below all
 /// time-critical ones.
 const START_PRIORITY: i32 = 1;
+/// The SCHED_FIFO priority of the recovery thread while it sends the first resets after a takeover.
+pub const RECOVERY_PRIORITY: i32 = 2;
 /// The SCHED_FIFO priority of the thread that writes log lines. The journal timestamps a line when
 /// it arrives.
 pub const STDERR_PRIORITY: i32 = 2;
@@ -73,13 +75,18 @@ impl PriorityBoost {
 
 impl Drop for PriorityBoost {
     fn drop(&mut self) {
-        let parameters = libc::sched_param { sched_priority: 0 };
-        // Returning to normal priority is always allowed, but clearing SCHED_RESET_ON_FORK needs a
-        // privilege.
-        let policy = libc::SCHED_OTHER | libc::SCHED_RESET_ON_FORK;
-        // SAFETY: PID 0 is the calling thread, and `parameters` outlives the call.
-        unsafe { libc::sched_setscheduler(0, policy, &raw const parameters) };
+        set_priority(rustix::thread::gettid(), 0);
     }
+}
+
+/// Gives a thread of this process a SCHED_FIFO priority, or normal priority with 0. A failure is
+/// ignored: lowering a priority is always allowed, and raising it is only an optimization.
+pub fn set_priority(thread: rustix::thread::Pid, priority: i32) {
+    let parameters = libc::sched_param { sched_priority: priority };
+    // Clearing SCHED_RESET_ON_FORK would need a privilege.
+    let policy = if priority == 0 { libc::SCHED_OTHER } else { libc::SCHED_FIFO } | libc::SCHED_RESET_ON_FORK;
+    // SAFETY: `parameters` outlives the call.
+    unsafe { libc::sched_setscheduler(thread.as_raw_nonzero().get(), policy, &raw const parameters) };
 }
 
 /// Locks current and future mappings as they are touched, so that no page fault waits for a disk

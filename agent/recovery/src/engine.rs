@@ -173,6 +173,10 @@ impl<A: Agent> Engine<A> {
         !self.resetter.is_idle()
     }
 
+    pub fn is_in_first_round(&self) -> bool {
+        self.resetter.is_in_first_round()
+    }
+
     /// Does the work that is due, and returns the time of the next step.
     pub fn step(&mut self, now: Nanos, source: &mut impl Source, network: &mut impl Network) -> Option<Nanos> {
         let has_changes = self.track(now, source);

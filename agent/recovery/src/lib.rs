@@ -9,7 +9,8 @@
 //! sockops, conntrack ─► Tracker ─► Sender ═══► Receiver ─► Replicas ─► Sweep ─► clients
 //! ```
 //!
-//! All of this runs on one thread with normal priority. Only `linux` makes system calls.
+//! All of this runs on one thread, which has normal priority except just after a takeover. Only
+//! `linux` makes system calls.
 
 mod connection;
 mod engine;
@@ -45,6 +46,8 @@ pub struct Settings {
     pub me: VoterId,
     pub incarnation: Incarnation,
     pub connections_max: usize,
+    /// Whether the first resets after a takeover are sent with real-time priority.
+    pub realtime: bool,
 }
 
 /// A group that can run on this node, and whose connections are reset after a failover.

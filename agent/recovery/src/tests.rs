@@ -167,7 +167,7 @@ impl Cluster {
     fn start(&mut self, node: usize) {
         let incarnation = *self.incarnations.entry(id(node)).and_modify(|number| *number += 1).or_insert(1);
         let agent = self.nodes.get(node).map(|old| Rc::clone(&old.agent)).unwrap_or_default();
-        let settings = Settings { me: id(node), incarnation, connections_max: self.limit };
+        let settings = Settings { me: id(node), incarnation, connections_max: self.limit, realtime: false };
         let mut engine = Engine::new(settings, Rc::clone(&agent));
         engine.set_groups(groups());
         if let Some(old) = self.nodes.get_mut(node) {

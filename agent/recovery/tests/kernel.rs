@@ -100,7 +100,7 @@ impl Node {
     fn start(ns: Namespace, id: u8) -> Self {
         let vips = VIPS.map(|vip| vip.parse().unwrap()).into();
         let groups = vec![Group { id: GroupId::new("web"), slot: 0, vips, nodes: vec![VoterId(1), VoterId(2)] }];
-        let settings = Settings { me: VoterId(id), incarnation: 1, connections_max: CONNECTIONS_MAX };
+        let settings = Settings { me: VoterId(id), incarnation: 1, connections_max: CONNECTIONS_MAX, realtime: true };
         let state = Arc::<FakeState>::default();
         let recovery = ns.run(|| Recovery::start(settings, FakeAgent(VoterId(id), Arc::clone(&state))).unwrap());
         recovery.set_groups(groups);

@@ -4,14 +4,15 @@ use std::{
     collections::BTreeMap,
     io,
     os::fd::{AsFd, OwnedFd},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use baton_cluster::ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, VoterId};
-use baton_host::clock;
+use baton_host::{clock, realtime};
 use bytes::Bytes;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
+use rustix::thread::{Pid, gettid};
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
@@ -25,6 +26,9 @@ const INBOX_MAX: usize = 4096;
 const STATUS_INTERVAL: Nanos = 100 * MILLISECOND;
 /// The minimum time between two warnings about a full table.
 const OVERFLOW_WARNING_INTERVAL: Nanos = 60_000 * MILLISECOND;
+/// How long the thread keeps its real-time priority after a takeover. Otherwise the clients that
+/// reconnect first would delay the resets of the others. A longer sweep must not starve the service.
+const BOOST_TIME: Nanos = 100 * MILLISECOND;
 /// The thread's stack size. Memory may be locked.
 const STACK_BYTES: usize = 512 << 10;
 
@@ -40,6 +44,8 @@ struct Handle {
     updates: mpsc::UnboundedSender<Update>,
     status: watch::Receiver<Status>,
     wake: Arc<OwnedFd>,
+    /// The thread, if it may be given real-time priority.
+    thread: Arc<OnceLock<Pid>>,
 }
 
 #[derive(Debug)]
@@ -57,9 +63,16 @@ impl Recovery {
         let ((messages, inbox), (updates, update_inbox)) = (mpsc::channel(INBOX_MAX), mpsc::unbounded_channel());
         let (publisher, status) = watch::channel(Status::default());
         let worker = Worker { inbox, updates: update_inbox, status: publisher, wake: Arc::clone(&wake) };
-        let thread = std::thread::Builder::new().name("recovery".into()).stack_size(STACK_BYTES);
-        thread.spawn(move || worker.run(settings, agent))?;
-        Ok(Self(Arc::new(Handle { messages, updates, status, wake })))
+        let thread = Arc::new(OnceLock::new());
+        let (builder, id) =
+            (std::thread::Builder::new().name("recovery".into()).stack_size(STACK_BYTES), Arc::clone(&thread));
+        builder.spawn(move || {
+            if settings.realtime {
+                id.get_or_init(gettid);
+            }
+            worker.run(settings, agent);
+        })?;
+        Ok(Self(Arc::new(Handle { messages, updates, status, wake, thread })))
     }
 
     /// Delivers a message for which [`crate::is_replication_message`] is true.
@@ -80,6 +93,7 @@ impl Recovery {
 
     /// Reports that a group's VIPs are assigned and announced, which starts the resets.
     pub fn announced(&self, group: GroupId, epoch: Epoch) {
+        self.0.thread.get().into_iter().for_each(|thread| realtime::set_priority(*thread, realtime::RECOVERY_PRIORITY));
         self.0.update(Update::Announced(group, epoch));
     }
 
@@ -123,7 +137,7 @@ impl Worker {
     fn run(mut self, settings: Settings, agent: impl Agent) {
         let (limit, mut source) = (settings.connections_max, KernelSource::default());
         let (mut engine, mut sockets) = (Engine::new(settings, agent), SweepSockets::default());
-        let (mut status_at, mut warning_at) = (0, 0);
+        let (mut status_at, mut warning_at, mut boosted_until) = (0, 0, None);
         loop {
             rustix::io::read(&self.wake, &mut [0; 8]).ok();
             let now = clock::now();
@@ -134,7 +148,10 @@ impl Worker {
                         engine.set_groups(groups);
                     }
                     Update::Peers(peers) => engine.set_peers(&peers),
-                    Update::Announced(group, epoch) => engine.set_announced(&group, epoch),
+                    Update::Announced(group, epoch) => {
+                        engine.set_announced(&group, epoch);
+                        boosted_until.get_or_insert(now + BOOST_TIME);
+                    }
                     Update::Stop => return,
                 }
             }
@@ -143,6 +160,9 @@ impl Worker {
             }
             sockets.receive(|segment, hop| engine.receive_segment(now, segment, hop));
             let step_at = engine.step(now, &mut source, &mut sockets);
+            if boosted_until.take_if(|until| now >= *until || !engine.is_in_first_round()).is_some() {
+                realtime::set_priority(gettid(), 0);
+            }
             if !engine.is_resetting() {
                 sockets = SweepSockets::default();
             }
