@@ -200,6 +200,19 @@ groups:
             `baton fence test {{ $labels.device }}` on {{ $labels.instance }}.
           runbook_url: docs/troubleshooting/alerts.md#batonfencedeviceunusable
 
+      - alert: BatonAnnouncementUnverified
+        expr: |
+          (baton_group_announcement_unverified == 1)
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The announcement of {{ $labels.group }} cannot be verified"
+          description: >-
+            The owner cannot confirm that its route or the cloud provider's assignment is in effect, and a failover may
+            not reach clients. Run `baton status` on {{ $labels.instance }}.
+          runbook_url: docs/troubleshooting/alerts.md#batonannouncementunverified
+
       - alert: BatonConfigurationDiffers
         expr: |
           (baton_peer_same_configuration == 0)

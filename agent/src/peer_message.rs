@@ -29,7 +29,6 @@ const HANDOVERS_MAX: usize = 512;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(clippy::large_enum_variant, reason = "most messages are the core's, and a box would allocate for each")]
 pub enum PeerMessage {
     Core(Message),
     /// The connectionless (UDP) flows that the old owner keeps serving, which the new owner must
@@ -115,6 +114,9 @@ pub struct ProbeRequest {
     #[serde(default)]
     pub ping: bool,
     pub addresses: Vec<IpAddr>,
+    /// Whether ARP and NDP say nothing about the VIPs, so that they are only pinged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub routed: bool,
 }
 
 /// The response to a [`ProbeRequest`], whose group, epoch and number it repeats.

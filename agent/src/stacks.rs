@@ -81,13 +81,13 @@ pub struct StackBuilder {
 
 impl StackBuilder {
     /// Builds the stacks of all groups that may run on this node.
-    pub fn build_all(&self, config: &Config, withheld: &Withheld) -> anyhow::Result<BTreeMap<GroupId, Stack>> {
+    pub fn build_all(&self, config: &Arc<Config>, withheld: &Withheld) -> anyhow::Result<BTreeMap<GroupId, Stack>> {
         let local = config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id));
         local.map(|group| Ok((group.id.clone(), self.build(config, group, withheld)?))).collect()
     }
 
     /// Builds the stack of one group, without the withheld VIPs.
-    pub fn build(&self, config: &Config, group: &Group, withheld: &Withheld) -> anyhow::Result<Stack> {
+    pub fn build(&self, config: &Arc<Config>, group: &Group, withheld: &Withheld) -> anyhow::Result<Stack> {
         // Each slot, with the names of the slots that it requires.
         let mut slots: Vec<(Slot, Vec<String>)> = Vec::new();
         let guard = group.fence.contains(&Fence::Watchdog).then(|| GUARD.to_owned());
@@ -108,9 +108,10 @@ impl StackBuilder {
             slots.push((slot, requires));
         }
         let (gated, node, owned_group) = (Arc::clone(&self.gated), config.this.id, group.clone());
+        let (owned_config, notifier) = (Arc::clone(config), self.notifier.clone());
         let build_vips = move |is_withheld: &dyn Fn(&IpAddr) -> bool| {
             let gated = gated().map(|interfaces| interfaces.iter().map(|interface| interface.ifindex).collect());
-            vip::build(&owned_group, node, gated.as_ref(), is_withheld)
+            vip::build(&owned_config, &owned_group, &notifier, gated.as_ref(), is_withheld)
                 .with_context(|| format!("cannot prepare the VIPs of group {}", owned_group.id))
         };
         let addresses = Slot::plain(ADDRESSES, ADDRESSES, Box::new(build_vips(&|vip| withheld.has(vip))?));

@@ -7,6 +7,7 @@ use baton_lab::{
     baton::{Baton, Profile},
     gates,
     keepalived::Keepalived,
+    routed::{Daemon, Routing},
     system::System,
     topology::Spec,
     trial::Fault,
@@ -27,16 +28,31 @@ pub enum Contender {
     KeepalivedFastestNormal,
     /// keepalived with an advertisement every second.
     KeepalivedDefault,
+    /// Baton with its default timing, or keepalived with an advertisement every 10 ms and BFD, on a
+    /// routed network.
+    Routed(Routing),
 }
 
-const CONTENDERS: [(Contender, &str); 6] = [
+const CONTENDERS: [(Contender, &str); 14] = [
     (Contender::BatonDefault, "baton-default"),
     (Contender::BatonQuick, "baton-quick"),
     (Contender::BatonFast, "baton-fast"),
     (Contender::KeepalivedFastest, "keepalived-floor"),
     (Contender::KeepalivedFastestNormal, "keepalived-floor-normal"),
     (Contender::KeepalivedDefault, "keepalived-default"),
+    (Contender::Routed(Routing::one_router(Daemon::Bird)), "baton-bird"),
+    (Contender::Routed(with_bfd(Routing::one_router(Daemon::Bird))), "keepalived-bird"),
+    (Contender::Routed(Routing::leaf_spine(Daemon::Bird)), "baton-bird-fabric"),
+    (Contender::Routed(with_bfd(Routing::leaf_spine(Daemon::Bird))), "keepalived-bird-fabric"),
+    (Contender::Routed(Routing::one_router(Daemon::Frr)), "baton-frr"),
+    (Contender::Routed(with_bfd(Routing::one_router(Daemon::Frr))), "keepalived-frr"),
+    (Contender::Routed(Routing::leaf_spine(Daemon::Frr)), "baton-frr-fabric"),
+    (Contender::Routed(with_bfd(Routing::leaf_spine(Daemon::Frr))), "keepalived-frr-fabric"),
 ];
+
+const fn with_bfd(routing: Routing) -> Routing {
+    Routing { by_address: true, ..routing }
+}
 
 impl Contender {
     pub fn all() -> Vec<Self> {
@@ -48,7 +64,8 @@ impl Contender {
         let baton =
             |name| -> Result<Box<dyn System>> { Ok(Box::new(Baton::new(Profile::named(name)?, gates::INSPECT))) };
         match self {
-            Self::BatonDefault => baton("default"),
+            Self::Routed(Routing { by_address: true, .. }) => Ok(Box::new(Keepalived::fastest_realtime())),
+            Self::BatonDefault | Self::Routed(_) => baton("default"),
             Self::BatonQuick => baton("quick"),
             Self::BatonFast => baton("fast"),
             Self::KeepalivedFastest => Ok(Box::new(Keepalived::fastest_realtime())),
@@ -59,18 +76,22 @@ impl Contender {
 
     /// Returns the lab topology for the system. Only Baton uses an arbiter.
     pub fn spec(self) -> Spec {
-        Spec { arbiter: self.is_baton(), ..Spec::standard("bench") }
+        let routing = if let Self::Routed(routing) = self { Some(routing) } else { None };
+        Spec { routing, arbiter: self.is_baton(), ..Spec::standard("bench") }
     }
 
     fn is_baton(self) -> bool {
-        matches!(self, Self::BatonDefault | Self::BatonQuick | Self::BatonFast)
+        matches!(
+            self,
+            Self::BatonDefault | Self::BatonQuick | Self::BatonFast | Self::Routed(Routing { by_address: false, .. })
+        )
     }
 
     /// Returns whether this system runs `row` when no systems are selected on the command line.
     pub fn runs_by_default(self, row: Row) -> bool {
         match (self, row) {
             (Self::KeepalivedFastestNormal, row) => row == Row::Load,
-            (Self::BatonFast, row) => row == Row::Fault(Fault::CutOff),
+            (Self::BatonFast | Self::Routed(_), row) => row == Row::Fault(Fault::CutOff),
             (Self::BatonDefault, row) => matches!(row, Row::Fault(Fault::CutOff) | Row::Load),
             (Self::KeepalivedDefault, row) => matches!(row, Row::Fault(_)),
             (Self::BatonQuick | Self::KeepalivedFastest, _) => true,

@@ -69,6 +69,7 @@ impl Keepalived {
         if self.realtime {
             text.push_str("  vrrp_rt_priority 50\n  vrrp_no_swap\n");
         }
+        let [v4, v6] = Lab::vips().map(|vip| lab.prefix_length(vip));
         let priority = 150 - 10 * node;
         let (preemption, tracked) = if self.by_priority {
             let file = Self::priority_file(lab, node);
@@ -81,7 +82,7 @@ impl Keepalived {
             text,
             "}}\n{tracked}vrrp_instance web {{\n  state BACKUP\n{preemption}  interface bp0\n  virtual_router_id 51\n  \
              priority {priority}\n  advert_int {}\n  track_interface {{\n    front0\n  }}\n  virtual_ipaddress {{\n    \
-             {VIP4}/24 dev front0\n  }}\n  virtual_ipaddress_excluded {{\n    {VIP6}/64 dev front0\n  }}\n}}\n",
+             {VIP4}/{v4} dev front0\n  }}\n  virtual_ipaddress_excluded {{\n    {VIP6}/{v6} dev front0\n  }}\n}}\n",
             self.advert
         )
         // Writing to a string cannot fail.
@@ -98,7 +99,7 @@ impl Keepalived {
             fs::write(Self::priority_file(lab, node), "0\n")?;
         }
         // Remove the VIPs that a killed daemon has left behind, as an administrator would.
-        machine.ns.run_with_input("ip", &["-force", "-batch", "-"], &cleanup_commands()).ok();
+        machine.ns.run_with_input("ip", &["-force", "-batch", "-"], &cleanup_commands(lab)).ok();
         for stale in ["pid", "vrrp.pid"] {
             fs::remove_file(path(stale)).ok();
         }
@@ -119,8 +120,8 @@ impl Keepalived {
     }
 }
 
-fn cleanup_commands() -> String {
-    format!("address del {VIP4}/24 dev front0\naddress del {VIP6}/64 dev front0\n")
+fn cleanup_commands(lab: &Lab) -> String {
+    Lab::vips().map(|vip| format!("address del {vip}/{} dev front0\n", lab.prefix_length(vip))).concat()
 }
 
 impl System for Keepalived {

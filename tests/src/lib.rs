@@ -43,6 +43,7 @@ pub mod records;
 pub mod redfish;
 pub mod replay;
 pub mod responder;
+pub mod routed;
 pub mod safety;
 pub mod saturation;
 pub mod scene;

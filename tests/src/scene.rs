@@ -113,7 +113,9 @@ impl Scene {
             let Some(owner) = probe.steady_owner(STEADY_NS) else {
                 return Ok(None);
             };
-            let single_claimant = wire.answering(VIP4.into(), STEADY_NS) == [usize::from(owner)];
+            // On a routed network, the owner need not answer ARP.
+            let single_claimant =
+                lab.fabric.is_some() || wire.answering(VIP4.into(), STEADY_NS) == [usize::from(owner)];
             let ipv6_agrees = probe6.as_ref().is_none_or(|p| p.steady_owner(STEADY_NS) == Some(owner));
             let found = (single_claimant && ipv6_agrees && system.ready(lab)?).then_some(usize::from(owner));
             if found.is_none() {

@@ -13,7 +13,12 @@ use std::{
 
 use anyhow::{Context, Result};
 
-use crate::{faults::NetworkFaults, lab_dir::LabDir, netns::NetNs};
+use crate::{
+    faults::NetworkFaults,
+    lab_dir::LabDir,
+    netns::NetNs,
+    routed::{Fabric, Routing},
+};
 
 pub type Mac = [u8; 6];
 
@@ -25,6 +30,7 @@ pub const VIP6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0x100);
 pub const CLIENT_NETWORK: &str = "front";
 
 const OBSERVER_HOST: u8 = 250;
+const FIRST_ROUTER_HOST: u8 = 241;
 const FIRST_CLIENT_HOST: u8 = 201;
 const FIRST_BACKEND_HOST: u8 = 151;
 
@@ -50,6 +56,8 @@ pub struct Spec {
     /// Whether the nodes are guests ([`crate::vm::cluster`]), with a tap for each of their
     /// interfaces.
     pub guests: bool,
+    /// The routers between the client and the nodes, if they are not on one segment.
+    pub routing: Option<Routing>,
 }
 
 impl Spec {
@@ -65,6 +73,7 @@ impl Spec {
             clients: 1,
             backends: 0,
             guests: false,
+            routing: None,
         }
     }
 }
@@ -90,6 +99,8 @@ pub struct Machine {
 #[derive(Debug)]
 pub struct Lab {
     pub spec: Spec,
+    /// The routers of a routed lab.
+    pub fabric: Option<Fabric>,
     /// The nodes in order of ID, so `nodes[0]` is `lb1` with ID 1.
     pub nodes: Vec<Machine>,
     pub arbiter: Option<Machine>,
@@ -129,7 +140,7 @@ impl Lab {
             (true, name) => build.guest(name, id),
             (false, name) => build.machine(name, id, id, true),
         };
-        let nodes = (1..=spec.nodes).map(node).collect::<Result<_>>()?;
+        let nodes = (1..=spec.nodes).map(node).collect::<Result<Vec<_>>>()?;
         let arbiter_id = spec.nodes + 1;
         let arbiter_host = if spec.arbiter_probes { arbiter_id } else { 0 };
         let arbiter =
@@ -141,8 +152,13 @@ impl Lab {
         let clients = row("client", spec.clients, FIRST_CLIENT_HOST)?;
         let backends = row("web", spec.backends, FIRST_BACKEND_HOST)?;
         let observer = build.machine("observer".to_owned(), 0, OBSERVER_HOST, false)?;
+        let start_fabric = |routing: Routing| {
+            let leaves = row("leaf", routing.leaves(spec.nodes), FIRST_ROUTER_HOST)?;
+            Fabric::start(&lab_dir, routing, &nodes, leaves, clients.first().context("a routed lab needs a client")?)
+        };
+        let fabric = spec.routing.map(start_fabric).transpose()?;
         let network_faults = NetworkFaults::new(wire);
-        Ok(Self { spec, nodes, arbiter, spare, clients, backends, observer, network_faults, dir: lab_dir })
+        Ok(Self { spec, fabric, nodes, arbiter, spare, clients, backends, observer, network_faults, dir: lab_dir })
     }
 
     /// Returns the directory with the lab's logs, configurations and sockets.
@@ -198,6 +214,17 @@ impl Lab {
     pub fn add_gateway(&self) -> Result<()> {
         let (gateway, _) = self.observer.client_addresses.context("the observer is not on the client network")?;
         self.nodes.iter().try_for_each(|node| node.ns.ip(&format!("route add default via {gateway}")))
+    }
+
+    /// Returns the prefix length of a VIP: that of the subnet for a standard VIP on the client
+    /// network, and otherwise that of a host.
+    pub fn prefix_length(&self, vip: IpAddr) -> u8 {
+        match (vip.is_ipv4(), self.spec.routing.is_none() && Self::vips().contains(&vip)) {
+            (true, true) => 24,
+            (false, true) => 64,
+            (true, false) => 32,
+            (false, false) => 128,
+        }
     }
 
     /// Returns the VIPs that every lab reserves.

@@ -11,8 +11,17 @@ use baton_lab::chaos::{
 
 #[test]
 fn every_kind_of_fault_once() -> Result<()> {
+    run_every_kind(false)
+}
+
+#[test]
+fn every_kind_of_fault_once_on_a_routed_network() -> Result<()> {
+    run_every_kind(true)
+}
+
+fn run_every_kind(routed: bool) -> Result<()> {
     // The number of steps ends the run, so that a slow machine has enough time.
-    let plan = Plan { seed: 1, from: 1, steps: kinds().len(), time: Duration::from_secs(3_600) };
+    let plan = Plan { seed: 1, from: 1, steps: kinds().len(), time: Duration::from_secs(3_600), routed };
     let run = run(plan, |outcome| eprintln!("{}", report::line(outcome)))?;
     if let Some(failure) = &run.failure {
         anyhow::bail!(report::failure(plan, failure));

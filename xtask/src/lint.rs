@@ -1,10 +1,12 @@
 //! `lint`: the format check, clippy, and the check that the BPF object matches its sources.
 
+use std::process::Command;
+
 use anyhow::Result;
 
 use crate::{
     bpf,
-    run::{cargo, cargo_low_priority, run, spawn_background, target_dir},
+    run::{cargo, cargo_low_priority, root, run, spawn_background, target_dir},
     setup,
 };
 
@@ -15,9 +17,11 @@ pub fn execute() -> Result<()> {
     bpf::check()
 }
 
-/// Checks the formatting.
+/// Checks the formatting, and the shell scripts that are shipped.
 pub fn format() -> Result<()> {
-    run(cargo().args(["fmt", "--all", "--check"]))
+    run(cargo().args(["fmt", "--all", "--check"]))?;
+    let providers = std::fs::read_dir(root().join("config/providers"))?.map(|entry| Ok(entry?.path()));
+    run(Command::new("shellcheck").args(providers.collect::<Result<Vec<_>>>()?))
 }
 
 /// Runs clippy at low priority. With its own directory, it does not block the cargo that runs the

@@ -35,6 +35,17 @@ const FOR_DEMO: &[Dependency] =
 const KEEPALIVED: &[Dependency] = &[("keepalived", "keepalived")];
 const PACEMAKER: &[Dependency] =
     &[("corosync", "corosync"), ("pacemakerd", "pacemaker"), ("crm_resource", "pacemaker-cli-utils")];
+const ROUTERS: &[Dependency] = &[("bird", "bird2"), ("/usr/lib/frr/bgpd", "frr")];
+/// The tools that the cloud providers call, the linter for their scripts, and what installs moto.
+const CLOUDS: &[Dependency] = &[
+    ("aws", "awscli"),
+    ("hcloud", "hcloud-cli"),
+    ("openstack", "python3-openstackclient"),
+    ("shellcheck", "shellcheck"),
+    ("/usr/share/doc/python3-venv", "python3-venv"),
+];
+/// The emulator of the AWS API, which Debian does not package, and its web server.
+const MOTO: [&str; 3] = ["moto[ec2]==5.2.7", "flask", "flask-cors"];
 /// A simulated fence device and its fence agent.
 const IPMI: &[Dependency] = &[
     ("fence_ipmilan", "fence-agents"),
@@ -123,8 +134,10 @@ struct Requirements {
 
 const BUILDING: Requirements = Requirements { bpf: false, programs: &[FOR_BUILDING] };
 const DEMO: Requirements = Requirements { bpf: false, programs: &[FOR_BUILDING, FOR_DEMO] };
-const TESTS: Requirements =
-    Requirements { bpf: true, programs: &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER, IPMI, FOR_TESTS] };
+const TESTS: Requirements = Requirements {
+    bpf: true,
+    programs: &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER, IPMI, ROUTERS, CLOUDS, FOR_TESTS],
+};
 const PACKAGES: Requirements = Requirements { bpf: false, programs: &[FOR_BUILDING, FOR_PACKAGES] };
 const PACKAGE_TESTS: Requirements =
     Requirements { bpf: false, programs: &[FOR_BUILDING, FOR_PACKAGES, FOR_DEMO, FOR_PACKAGE_TESTS] };
@@ -202,7 +215,26 @@ fn set_up(check: bool, toolchain: Toolchain, requirements: Requirements) -> Resu
 
 pub fn execute(arguments: &Arguments) -> Result<()> {
     set_up(arguments.check, arguments.toolchain, if arguments.vm { TESTS } else { DEMO })?;
-    if arguments.vm && !arguments.check { ensure_nextest() } else { Ok(()) }
+    if arguments.vm && !arguments.check {
+        ensure_moto()?;
+        ensure_nextest()?;
+    }
+    Ok(())
+}
+
+fn ensure_moto() -> Result<()> {
+    let dir = crate::run::target_dir().join("moto");
+    if !dir.join("bin/moto_server").exists() {
+        run(Command::new("python3").args(["-m", "venv"]).arg(&dir))?;
+        run(Command::new(dir.join("bin/pip")).args(["install", "--quiet"]).args(MOTO))
+            .context("cannot install moto from PyPI")?;
+    }
+    Ok(())
+}
+
+/// Installs the dependencies of the chaos and soak runs.
+pub fn ensure_for_chaos() -> Result<()> {
+    set_up(false, Toolchain::Auto, Requirements { bpf: false, programs: &[FOR_BUILDING, FOR_DEMO, ROUTERS] })
 }
 
 /// Installs the build dependencies. This is fast if nothing is missing.
@@ -218,7 +250,7 @@ pub fn ensure_for_demo() -> Result<()> {
 /// Installs the dependencies of a benchmark, including the systems that it compares Baton with.
 pub fn ensure_for_bench(name: &str) -> Result<()> {
     let programs: &[&[Dependency]] = match name {
-        "failover" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED],
+        "failover" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, ROUTERS],
         "move" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER],
         "recovery" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER, &[("iptables", "iptables")]],
         "pair" => &[FOR_BUILDING, FOR_DEMO, PACEMAKER, IPMI],
@@ -232,6 +264,7 @@ pub fn ensure_for_bench(name: &str) -> Result<()> {
 /// Installs the dependencies of the tests and guests.
 pub fn ensure_for_tests() -> Result<()> {
     set_up(false, Toolchain::Auto, TESTS)?;
+    ensure_moto()?;
     ensure_nextest()
 }
 

@@ -59,6 +59,7 @@ const NOT_SERVED: Rule = Rule(AlertKind::Outage, "BatonGroupNotServed", "critica
 const FAILED_OVER: Rule = Rule(AlertKind::Failover, "BatonFailover", "info", 0);
 const ONE_FAILURE: Rule = Rule(AlertKind::NoStandby, "BatonOneFailureFromOutage", "warning", 60);
 const FENCE_DEVICE: Rule = Rule(AlertKind::FenceDevice, "BatonFenceDeviceUnusable", "warning", 60);
+const ANNOUNCEMENT: Rule = Rule(AlertKind::NoStandby, "BatonAnnouncementUnverified", "warning", 60);
 const CONFIGURATION: Rule = Rule(AlertKind::Configuration, "BatonConfigurationDiffers", "warning", 60);
 const FLAPPING_RULE: Rule = Rule(AlertKind::Flapping, "BatonFlapping", "warning", 0);
 
@@ -105,6 +106,12 @@ pub fn evaluate(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Ve
             }
             Subject::Cluster | Subject::Group(_) => {}
         }
+    }
+    for problem in of_kind(&[ProblemKind::Announcement]) {
+        found.extend(problem.subject.group().map(|group| {
+            let summary = format!("The announcement of {group} cannot be verified");
+            make(&ANNOUNCEMENT, &[("group", group)], summary, problem.to_string())
+        }));
     }
     let since = |time: Duration| now_ns.saturating_sub(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
     let failovers = |time: Duration| {

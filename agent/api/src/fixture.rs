@@ -29,6 +29,8 @@ pub fn group(name: &str) -> Group {
         drain_timeout_ns: 1,
         reset_connections: true,
         announce_interval_ns: 0,
+        announce: baton_config::Announce::default(),
+        providers: Vec::new(),
         haproxies: Vec::new(),
         fence: Vec::new(),
         resources: Vec::new(),
@@ -73,7 +75,7 @@ pub fn node_run(node: &str, resources: &[(&str, &str, RunState)]) -> NodeRun {
         last_error: (*state == RunState::Failed).then(|| "exit code 7".to_owned()),
     };
     let resources = resources.iter().map(resource).collect();
-    NodeRun { node: node.to_owned(), run: GroupRun { epoch: None, blocked: None, resources } }
+    NodeRun { node: node.to_owned(), run: GroupRun { announcement: None, epoch: None, blocked: None, resources } }
 }
 
 /// Returns a healthy member.
@@ -167,6 +169,7 @@ pub fn healthy() -> StatusReport {
         stopped: false,
         refused: BTreeMap::new(),
         interfaces: vec![InterfaceStatus { device: "eth0".into(), up: true, gate: "tcx".into() }],
+        bgp_sessions: Vec::new(),
         fence_devices: Vec::new(),
         risks: Vec::new(),
         pair: None,

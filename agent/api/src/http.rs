@@ -1,7 +1,7 @@
 //! The read-only HTTP server.
 //!
-//! It serves `/metrics` for Prometheus, `/status` as JSON, and the status page at `/`, which
-//! receives updates from `/live`.
+//! It serves `/metrics` for Prometheus, `/status` as JSON, `/owner/GROUP` for load balancers, and
+//! the status page at `/`, which receives updates from `/live`.
 
 mod limit;
 mod page;
@@ -12,7 +12,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use axum::{
     Json, Router,
     body::Body,
-    extract::{DefaultBodyLimit, Request, State},
+    extract::{DefaultBodyLimit, Path, Request, State},
     http::{HeaderMap, StatusCode, Uri, header},
     middleware::{self, Next},
     response::{Html, IntoResponse, Response},
@@ -62,6 +62,7 @@ impl HttpServer {
             .merge(pages.with_state(Arc::clone(&page_cache)))
             .route("/live.js", get(script))
             .route("/status", get(status::<B>))
+            .route("/owner/{group}", get(owner::<B>))
             .route("/metrics", get(metrics::<B>))
             .route_layer(middleware::from_fn_with_state(Arc::clone(&backend), require_formed::<B>))
             .layer(DefaultBodyLimit::max(0))
@@ -116,6 +117,17 @@ async fn status<B: Backend>(State(backend): State<Arc<B>>) -> Response {
         },
         Err(_late) => timeout_response(),
     }
+}
+
+/// Responds with 200 only on the node that holds the lease and runs the group.
+async fn owner<B: Backend>(State(backend): State<Arc<B>>, Path(name): Path<String>) -> Response {
+    let Ok(report) = timeout(RESPONSE_TIMEOUT, backend.status()).await else { return timeout_response() };
+    let (code, text) = match report.group(&name) {
+        None => (StatusCode::NOT_FOUND, "no such group\n"),
+        Some(group) if report.serves_here(group) => (StatusCode::OK, "owner\n"),
+        Some(_) => (StatusCode::SERVICE_UNAVAILABLE, "not the owner\n"),
+    };
+    (code, [(header::CACHE_CONTROL, "no-store")], text).into_response()
 }
 
 async fn document<B: Backend>(State(page_cache): State<Arc<PageCache<B>>>) -> Response {

@@ -117,7 +117,7 @@ command = ["/bin/sleep", "9"]
                 failures: 0,
                 last_error: None,
             });
-            let run = GroupRun { epoch: Some(1), blocked: None, resources: resources.collect() };
+            let run = GroupRun { announcement: None, epoch: Some(1), blocked: None, resources: resources.collect() };
             let mut status = healthy();
             status.groups[0].name = "db".to_owned();
             status.groups[0].runs = vec![NodeRun { node: status.node.clone(), run }];

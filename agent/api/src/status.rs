@@ -91,6 +91,9 @@ pub struct StatusReport {
     /// The fence devices, with the results of this member's tests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fence_devices: Vec<FenceDeviceStatus>,
+    /// The BGP sessions of the routing daemon on this node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub bgp_sessions: Vec<baton_telemetry::run::BgpSession>,
     /// The groups that one more failure would affect. [`super::risks::add`] fills this in.
     #[serde(default)]
     pub risks: Vec<Risk>,
@@ -111,6 +114,16 @@ impl StatusReport {
     /// The group with this name.
     pub fn group(&self, name: &str) -> Option<&GroupStatus> {
         self.groups.iter().find(|g| g.name == name)
+    }
+
+    /// Whether this node holds the lease and has started the group, and no required resource is down.
+    pub fn serves_here(&self, group: &GroupStatus) -> bool {
+        let has_started = group.runs.iter().any(|run| run.node == self.node && run.run.epoch == Some(group.epoch));
+        // A reachability probe may fail because the load balancer has yet to choose this node.
+        let state = health::GroupState::evaluate(self, group);
+        group.serving_here
+            && has_started
+            && matches!(state, health::GroupState::Serving | health::GroupState::Unreachable)
     }
 
     /// The number of voting members that are online, including this one.

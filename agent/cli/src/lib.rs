@@ -30,6 +30,7 @@ mod reload;
 mod report;
 mod resource;
 mod restart_helper;
+mod route_guard;
 mod shutdown_order;
 mod standby;
 mod status;
@@ -212,6 +213,9 @@ enum Command {
     /// Run the restart helper, which sends heartbeats while the agent reloads
     #[command(hide = true, name = "keeper")]
     RestartHelper,
+    /// Remove the BGP routes when the agent no longer holds its lease
+    #[command(hide = true)]
+    RouteGuard(route_guard::Args),
     /// Run a command and terminate it when the calling process exits
     #[command(hide = true)]
     Supervise(supervise::Args),
@@ -293,6 +297,7 @@ fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, CliError> {
         // Unreachable: `main` handles this command, because it has its own exit codes.
         Command::DrbdFencePeer => Ok(Exit::Error),
         Command::RestartHelper => restart_helper::run(),
+        Command::RouteGuard(args) => route_guard::run(args),
         Command::Supervise(args) => supervise::run(args),
         Command::ShutdownOrder(args) => shutdown_order::run(args),
         Command::Plan(args) => plan::run(args, file, cli.socket.as_deref()),

@@ -26,6 +26,7 @@ use toml::de::DeTable;
 pub use self::{
     cluster::{
         alert::{Alert, AlertKind, AlertReceiver},
+        bgp::{BgpSettings, RoutingDaemon},
         fence_device::{FenceDevice, Secret},
         local_section::with_local_section,
         pair_fencing::PairFencing,
@@ -33,6 +34,7 @@ pub use self::{
     digest::sections::{Sections, differences, sections},
     group::{
         GROUPS_MAX, VIPS_MAX,
+        announce::{Announce, Provider},
         constraints::Capacity,
         health_check::{Check, Http, Probe, Scope as CheckScope, Tls},
         notify::{Arguments, GroupState, Notify},
@@ -188,7 +190,8 @@ fn validate(
     let this = cluster::check_this(&raw.this, &mut m);
     let voters = voters::check_voters(&raw.voters, raw.cluster.two_nodes.as_ref(), &mut m);
     let me = voters::identify_local_member(&raw.this, name, &voters, &mut m);
-    let groups = group::check_groups(&cluster.name, &raw.groups, &voters, &mut m);
+    let mut groups = group::check_groups(&cluster.name, &raw.groups, &voters, &mut m);
+    group::announce::complete(&raw, me, &mut groups, &mut m);
     let fence_devices = fence_device::check(&raw.fence_devices, &voters, &mut m);
     let pair_fencing = pair_fencing::check(&raw.cluster, &groups, &mut m);
     two_nodes::check_devices(raw.cluster.two_nodes.as_ref(), &voters, &fence_devices, &mut m);
@@ -238,6 +241,7 @@ fn validate(
         watchdog_timeout_ns: this.watchdog_timeout_ns,
         shutdown_drain_timeout_ns: this.shutdown_drain_timeout_ns,
         alerts: this.alerts,
+        bgp: raw.this.bgp.clone(),
     };
     let texts = diagnostics.iter().map(|w| format!("{}: {}", w.message, w.help)).collect();
     let warnings = (!diagnostics.is_empty()).then(|| ConfigError::new(file, text, diagnostics));

@@ -8,6 +8,7 @@ mod disk;
 mod host;
 mod latency;
 mod network;
+mod path_mtu;
 
 use std::time::Duration;
 

@@ -25,6 +25,16 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
         interfaces.client_interfaces.iter().filter_map(|d| check_link(d, "interface", &mut found)).collect();
     let backplane: Vec<Link> = interfaces.links.iter().filter_map(|d| check_link(d, "backplane", &mut found)).collect();
     found.extend(check_mtu(&client_links, &backplane));
+    let client_mtu = client_links.iter().map(|link| link.mtu).max();
+    for (number, interface) in interfaces.links.iter().enumerate() {
+        let fits = |mtu: &u32| backplane.iter().any(|link| link.index == interface.ifindex && link.mtu >= *mtu);
+        found.extend(
+            client_mtu
+                .filter(fits)
+                .into_iter()
+                .flat_map(|mtu| super::path_mtu::findings(config, number, &interface.name, mtu)),
+        );
+    }
     for interface in &interfaces.client_interfaces {
         found.push(check_xdp(interface));
         found.extend(check_lro(interface));

@@ -18,7 +18,7 @@ mod transport;
 pub use connections::{conntrack, sock_diag, translations};
 pub use error::NetlinkError;
 pub use neighbor::{announce, claim, frame, listener, membership, packet};
-pub use rtnl::{address, fdb, guest_ports, link, route, rule, tc, watch};
+pub use rtnl::{address, exported, fdb, guest_ports, link, route, rule, tc, watch};
 pub use transport::{batch, connection::RequestSocket};
 
 #[cfg(test)]

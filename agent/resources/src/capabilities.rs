@@ -248,5 +248,7 @@ pub trait Announced: Send {
     /// Returns whether there was anything to cancel.
     fn suspend_announcements(&mut self) -> bool;
 
+    fn announcement_problem(&self) -> Option<baton_telemetry::run::AnnouncementProblem>;
+
     fn milestones(&self) -> Milestones;
 }

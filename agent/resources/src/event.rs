@@ -43,6 +43,8 @@ pub enum HealthEvent {
     Warning(Option<String>),
     /// The state of a health check has changed.
     Checked(CheckState),
+    /// An announcement of the VIPs was confirmed, or is no longer.
+    AnnouncementChanged,
 }
 
 /// A resource's channel for reporting events and for querying the Raft log. The callbacks run on

@@ -3,6 +3,7 @@
 //! Every resource implements [`Resource`], and one further trait for each of its [`Capabilities`].
 //! The kinds and their registry are in `kinds/`, and are re-exported here.
 
+pub mod bgp;
 mod block_device;
 mod blocking_calls;
 mod capabilities;

@@ -49,9 +49,14 @@ pub fn missing(config: &Config) -> Vec<String> {
         let resources = group.resources.iter().map(|resource| {
             (&resource.name, kinds::lookup(&resource.kind).map(Kind::requirements).unwrap_or_default())
         });
-        let tracks = group.tracks.iter().map(|track| (&track.name, track.check.requirements()));
+        let tracks = group
+            .tracks
+            .iter()
+            .filter(|track| track.runs_on(config.this.id))
+            .map(|track| (&track.name, track.check.requirements()));
         let notifies = group.notifies.iter().map(|n| (&n.name, Requirement::command(&n.command, n.user.as_ref())));
-        for (name, needs) in resources.chain(tracks).chain(notifies) {
+        let providers = group.providers.iter().map(|p| (&p.name, Requirement::command(&p.command, None)));
+        for (name, needs) in resources.chain(tracks).chain(notifies).chain(providers) {
             let problems =
                 needs.iter().filter(|need| !is_on_own_storage(config, need)).filter_map(Requirement::problem);
             found.extend(problems.map(|problem| format!("{}/{name}: {problem}", group.id)));

@@ -62,6 +62,8 @@ use baton_telemetry::{
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a request waits for a transient obstacle to pass before it is refused.
 const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a status waits for the routing daemon.
+const SESSIONS_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout of a storage request. The core gives up earlier, unless it is stuck.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -89,7 +91,12 @@ impl AdminService {
     }
 
     /// Adds the parts of the status that the main thread knows.
-    fn complete(&self, status: &mut StatusReport) {
+    async fn complete(&self, status: &mut StatusReport) {
+        if let Some(settings) = self.config().this.bgp.as_ref() {
+            // The `bgp` check reports a daemon that does not respond.
+            let sessions = tokio::time::timeout(SESSIONS_TIMEOUT, baton_resources::bgp::sessions(settings)).await;
+            status.bgp_sessions = sessions.ok().and_then(Result::ok).unwrap_or_default();
+        }
         risks::add(&self.config().shared, status);
         status.add_fence_devices(self.device_tests.report());
         status.warnings.extend(self.health.warnings());
@@ -207,7 +214,7 @@ impl Backend for AdminService {
 
     async fn status(&self) -> StatusReport {
         let mut status = self.node.status().await;
-        self.complete(&mut status);
+        self.complete(&mut status).await;
         status
     }
 
@@ -222,7 +229,7 @@ impl Backend for AdminService {
             (metrics::collect(components, context, &status), status)
         });
         let (mut metrics, mut status) = collect.await;
-        self.complete(&mut status);
+        self.complete(&mut status).await;
         metrics::add_health(&mut metrics, &status);
         (status, metrics)
     }

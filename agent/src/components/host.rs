@@ -225,6 +225,7 @@ impl Host {
                     self.listener.iter().for_each(|listener| listener.probe(owner, request.clone()))
                 }
                 Action::ResetConnections(group) => self.drains.lost(group),
+                Action::Announced(group, epoch) => self.drains.announced(group, epoch),
             }
         }
     }

@@ -72,6 +72,8 @@ pub enum Action {
     /// Probes VIPs on the client network for their owner.
     Probe(VoterId, ProbeRequest),
     ResetConnections(LostGroup),
+    /// Another node serves a group, with its announcements confirmed.
+    Announced(GroupId, Epoch),
 }
 
 /// What a component can read, and where it puts its actions.

@@ -56,12 +56,15 @@ pub struct Drain {
     pub slot: u32,
     pub vips: BTreeSet<IpAddr>,
     pub timeout: Nanos,
+    /// Whether the drain lasts until the new owner has confirmed its announcement.
+    pub awaits_announcement: bool,
 }
 
 #[derive(Debug)]
 enum Task {
     Begin(Drain),
     End(GroupId),
+    Announced(GroupId, Epoch),
     LostGroup(LostGroup),
     Role(GroupId, BTreeSet<IpAddr>, GateRole),
 }
@@ -76,7 +79,9 @@ impl Drains {
         let local_clients = LocalClients::new(config);
         let (sender, tasks) = mpsc::channel();
         let thread = std::thread::Builder::new().name("drains".into()).stack_size(STACK_BYTES);
-        thread.spawn(move || DrainWorker { kernel, node, drains: BTreeMap::new(), local_clients }.run(&tasks))?;
+        thread.spawn(move || {
+            DrainWorker { kernel, node, drains: BTreeMap::new(), announced: BTreeMap::new(), local_clients }.run(&tasks)
+        })?;
         Ok(Self(sender))
     }
 
@@ -93,6 +98,11 @@ impl Drains {
 
     pub fn role_changed(&self, group: GroupId, vips: BTreeSet<IpAddr>, role: GateRole) {
         self.0.send(Task::Role(group, vips, role)).ok();
+    }
+
+    /// Reports that another node serves a group, with all its announcements confirmed.
+    pub fn announced(&self, group: GroupId, epoch: Epoch) {
+        self.0.send(Task::Announced(group, epoch)).ok();
     }
 
     /// Stops watching a group's drain.
@@ -125,6 +135,8 @@ struct DrainWorker {
     kernel: Arc<Kernel>,
     node: NodeHandle,
     drains: BTreeMap<GroupId, (Drain, Progress)>,
+    /// The last epoch of each group whose announcements are confirmed.
+    announced: BTreeMap<GroupId, Epoch>,
     local_clients: LocalClients,
 }
 
@@ -136,6 +148,7 @@ impl DrainWorker {
             let task = schedule.next(tasks, !self.drains.is_empty() || self.local_clients.is_busy());
             match task {
                 Ok(Task::Begin(drain)) => self.begin(drain, &mut sockets),
+                Ok(Task::Announced(group, epoch)) => drop(self.announced.insert(group, epoch)),
                 Ok(Task::End(group)) => drop(self.drains.remove(&group)),
                 Ok(Task::LostGroup(lost)) => self.reset_stale_connections(&lost, &mut sockets),
                 Ok(Task::Role(group, vips, role)) => self.local_clients.role_changed(group, vips, role),
@@ -183,7 +196,9 @@ impl DrainWorker {
     fn check_drains(&mut self, sockets: &mut Option<TcpSockets>) {
         self.drains.retain(|group, (drain, progress)| {
             let (counters, now) = (counters(&self.kernel, drain.slot), clock::now());
-            if !progress.should_count(now, counters) {
+            let is_announced =
+                !drain.awaits_announcement || self.announced.get(group).is_some_and(|epoch| *epoch > drain.epoch);
+            if !progress.should_count(now, counters) || !(is_announced || progress.is_overdue(now)) {
                 return true;
             }
             let counted = count_connections(sockets, &drain.vips);

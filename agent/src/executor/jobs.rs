@@ -77,7 +77,6 @@ impl Job {
 
 /// The outcome of a stage or a job, or a change that a reconciler has observed.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "reports are rare, and boxing would allocate on the failover path")]
 pub enum Report {
     Started(GroupId, Epoch),
     /// Nothing of the group runs on this node anymore, except standby instances.

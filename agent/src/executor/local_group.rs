@@ -189,6 +189,8 @@ impl LocalGroup {
     /// Reports the state of the resources if it has changed.
     pub fn report_run(&mut self) {
         let now = clock::now();
+        let announcement =
+            self.stack.slots.iter_mut().find_map(|slot| slot.resource.announced()?.announcement_problem());
         let before = self.last_run.as_ref().map_or(&[][..], |run| &run.resources);
         let resources = self.stack.slots.iter().enumerate().map(|(at, slot)| {
             let mut state = slot.describe(self.is_unmanaged(slot), now, self.stack.failure_timeout);
@@ -198,7 +200,7 @@ impl LocalGroup {
             state
         });
         let epoch = self.state.running.filter(|_| self.state.blocked.is_none());
-        let run = GroupRun { epoch, blocked: self.state.blocked.clone(), resources: resources.collect() };
+        let run = GroupRun { epoch, blocked: self.state.blocked.clone(), resources: resources.collect(), announcement };
         if self.last_run.as_ref() != Some(&run) {
             self.last_run = Some(run.clone());
             self.report(Report::Run(self.id.clone(), run));

@@ -260,7 +260,14 @@ impl Groups {
         };
         info!(%group, epoch, "draining connections");
         let (vips, timeout) = (configured.addresses().collect(), configured.drain_timeout_ns);
-        self.drains.begin(Drain { group: group.clone(), epoch, slot, vips, timeout });
+        self.drains.begin(Drain {
+            group: group.clone(),
+            epoch,
+            slot,
+            vips,
+            timeout,
+            awaits_announcement: !configured.providers.is_empty(),
+        });
         self.set_stage(core, group, Stage::Draining(epoch));
     }
 

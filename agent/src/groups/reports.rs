@@ -134,6 +134,8 @@ impl ReportTranslator {
                 text.iter().for_each(|text| warn!("{text}"));
                 out.inputs.push(Input::Warning(resource, text));
             }
+            // The job below makes the reconciler report its state.
+            HealthEvent::AnnouncementChanged => {}
             HealthEvent::Checked(state) => jobs.extend(self.on_check(core, &group, name, state, out)),
         }
         // Any event may change whether this node can take over a group.

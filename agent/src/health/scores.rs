@@ -78,7 +78,9 @@ impl Component for Scores {
     fn on_event(&mut self, event: &Event, context: &mut Context<'_>) {
         let config = context.snapshot.config();
         let is_configured = |(group, name): &CheckId| {
-            config.shared.groups.get(group).is_some_and(|group| group.tracks.iter().any(|track| track.name == *name))
+            config.shared.groups.get(group).is_some_and(|group| {
+                group.tracks.iter().any(|track| track.name == *name && track.runs_on(config.this.id))
+            })
         };
         match event {
             Event::WeightedCheck(result) if is_configured(&(result.group.clone(), result.name.clone())) => {

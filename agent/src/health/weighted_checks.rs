@@ -39,7 +39,7 @@ pub async fn run(store: ConfigStore, node: NodeHandle) {
     loop {
         let (config, mut previous) = (store.config(), std::mem::take(&mut running));
         for group in config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id)) {
-            for track in &group.tracks {
+            for track in group.tracks.iter().filter(|track| track.runs_on(config.this.id)) {
                 let id = (group.id.clone(), track.name.clone());
                 let unchanged = previous.get(&id).is_some_and(|(before, _)| before == track);
                 let task = unchanged.then(|| previous.remove(&id)).flatten().unwrap_or_else(|| {

@@ -23,6 +23,7 @@ use crate::{
     },
 };
 use baton_api::{control::ControlSocket, http::HttpServer};
+use baton_cluster::ids::Nanos;
 use baton_host::causes::causes;
 use baton_node::{Exit, RELEASE_TIMEOUT};
 
@@ -41,7 +42,10 @@ const LISTEN_RETRY: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
     Exit,
-    Execute,
+    /// Exits, while the restart helper waits this long for the next agent.
+    HandOver(Nanos),
+    /// Executes the next agent, for which the restart helper waits this long.
+    Execute(Nanos),
 }
 
 /// Serves until the core thread exits, or a signal or a request makes it exit.
@@ -100,11 +104,11 @@ pub async fn serve(
                     early_attempts = 0;
                     break;
                 }
-                Method::Restart { exit: exits, .. } => {
+                Method::Restart { exit: exits, timeout: within } => {
                     let result = timeout(Duration::from_nanos(RELEASE_TIMEOUT) + EXIT_TIMEOUT, exit).await;
                     let result =
                         result.context("the core thread did not stop in time for the reload; the lease will expire")?;
-                    return next_step(result, if exits { Next::Exit } else { Next::Execute });
+                    return next_step(result, if exits { Next::HandOver(within) } else { Next::Execute(within) });
                 }
             }
         }

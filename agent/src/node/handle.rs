@@ -216,7 +216,7 @@ impl NodeHandle {
 
     /// Returns the notifier through which resources report events and query the cluster.
     pub fn notifier(&self) -> Notifier {
-        let [events, storage, reader, writer] = [(); 4].map(|()| self.clone());
+        let [events, storage, reader, writer, latest] = [(); 5].map(|()| self.clone());
         let request_storage = move |group, request| -> BoxFuture<'static, _> {
             let node = storage.clone();
             Box::pin(async move { node.request_storage(group, request).await })
@@ -228,7 +228,8 @@ impl NodeHandle {
         let attributes = AttributeStore::new(read, move |attribute| {
             let node = writer.clone();
             Box::pin(async move { attributes::set(&node, attribute).await })
-        });
+        })
+        .with_latest(move |name| latest.latest()?.core.state().attributes.cluster.get(name).cloned());
         Notifier::new(move |event| events.enqueue(Envelope::Resource(event)))
             .with_log_queries(request_storage)
             .with_memory(attributes)

@@ -137,6 +137,9 @@ impl Component for ServiceWatch {
             Event::Peer(_, message) => match &**message {
                 PeerMessage::Service(reports) => {
                     for report in reports.iter().filter(|report| !snapshot.core.state().must_stop(&report.group)) {
+                        if report.service == ServiceState::Up && has_providers(snapshot, &report.group) {
+                            context.act(Action::Announced(report.group.clone(), report.epoch));
+                        }
                         self.set(
                             now.saturating_sub(report.for_ns),
                             &report.group,
@@ -250,6 +253,10 @@ impl ServiceWatch {
     }
 }
 
+fn has_providers(snapshot: &Snapshot, group: &GroupId) -> bool {
+    snapshot.config().shared.groups.get(group).is_some_and(|group| !group.providers.is_empty())
+}
+
 /// Returns the state of a group that this node owns and when it began, or `None` if it is
 /// unchanged.
 fn own_service(
@@ -270,6 +277,11 @@ fn own_service(
         GateRole::Drain { .. } => None,
         GateRole::Owner { .. } if runs && snapshot.holds_lease() => {
             let run = context.runs.get(id).filter(|run| run.epoch == Some(epoch));
+            if has_providers(snapshot, id) && run.is_none_or(|run| run.unconfirmed().is_some()) {
+                // Until the first confirmation, the state from before the change of owner continues.
+                let problem = run.and_then(|run| run.unconfirmed()).filter(|_| was_up)?;
+                return known.down(epoch, now, || ServiceState::Down(shorten(&problem.to_string())));
+            }
             let is_up = |state| matches!(state, RunState::Running | RunState::Replica | RunState::Unmanaged);
             // A check that a reload has added starts while the group is served.
             let is_new_check = |r: &ResourceState| was_up && r.class() == ResourceClass::Check && r.failures == 0;

@@ -26,13 +26,18 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
     let candidates = snapshot.core.explain(id).map(|explanation| explanation.candidates).unwrap_or_default();
     let (eligible, ineligible): (Vec<_>, Vec<_>) = candidates.into_iter().partition(|node| node.ineligible.is_empty());
     let node_checks = group.resources.iter().filter(|resource| group.decides_eligibility(resource));
-    let weighted_checks = group.tracks.iter().filter(|_| group.nodes.contains(&snapshot.me()));
+    let weighted_checks =
+        group.tracks.iter().filter(|track| group.nodes.contains(&snapshot.me()) && track.runs_on(snapshot.me()));
     let bans = cluster.directives.bans.get(id).into_iter().flatten();
     let vip = |vip: &Vip| {
         let device = vip.interface.get(&snapshot.me()).cloned().unwrap_or_default();
         VipStatus {
             address: format!("{}/{}", vip.address, vip.prefix),
-            present: snapshot.datapath.network.has(&device, vip.address),
+            present: if snapshot.config().has_local_routes(group) {
+                context.runs.get(id).is_some_and(|run| run.epoch.is_some())
+            } else {
+                snapshot.datapath.network.has(&device, vip.address)
+            },
             claimed_by: components.conflicts.recent(snapshot.now(), vip.address),
             waits_for: withheld::waits_for(snapshot, &vip.address),
             device,

@@ -63,6 +63,7 @@ pub fn report(components: &Components, context: &Context<'_>) -> StatusReport {
         interfaces: client_interfaces(sources, snapshot),
         pair: pair_status::report(snapshot),
         // `AdminService` adds the fence devices and the risks.
+        bgp_sessions: Vec::new(),
         fence_devices: Vec::new(),
         risks: Vec::new(),
         warnings: Vec::new(),

@@ -389,6 +389,14 @@ impl Worker {
         if self.probes.len() >= PROBES_MAX {
             return debug!(%from, "too many concurrent probes; dropping the request");
         }
+        if request.routed {
+            let ProbeRequest { group, epoch, number, addresses, .. } = request;
+            return self.reply(
+                from,
+                ProbeReply { group, epoch, number, found: Vec::new(), pinged: Vec::new() },
+                addresses,
+            );
+        }
         // A bond may have changed its MAC address.
         self.refresh_interfaces(clock::now());
         // An address that cannot be probed is skipped, because the missing reply would look like a
@@ -422,7 +430,8 @@ impl Worker {
                 let ProbeRequest { group, epoch, number, ping, .. } = probe.request.clone();
                 let macs = |macs: &BTreeSet<Mac>| macs.iter().map(|mac| mac.0).collect();
                 let found = probe.answers.iter().map(|(ip, claimants)| (*ip, macs(claimants))).collect();
-                self.reply(probe.from, ProbeReply { group, epoch, number, found, pinged: Vec::new() }, ping);
+                let to_ping = probe.answers.keys().copied().filter(|_| ping).collect();
+                self.reply(probe.from, ProbeReply { group, epoch, number, found, pinged: Vec::new() }, to_ping);
                 return false;
             }
             for (at, frame) in &probe.frames {
@@ -443,7 +452,7 @@ impl Worker {
         own.max_by_key(Ipv6Addr::is_unicast_link_local)
     }
 
-    fn reply(&self, owner: VoterId, mut reply: ProbeReply, with_ping: bool) {
+    fn reply(&self, owner: VoterId, mut reply: ProbeReply, to_ping: Vec<IpAddr>) {
         // During a planned move the VIPs are on this machine's loopback interface, and would
         // answer.
         let is_remote = |address: &IpAddr| {
@@ -451,8 +460,7 @@ impl Worker {
                 .get(address)
                 .is_none_or(|location| self.tables.gates().state(location.slot).1 == GateRole::Closed)
         };
-        let addresses =
-            reply.found.iter().map(|(address, _)| *address).filter(|address| with_ping && is_remote(address));
+        let addresses = to_ping.into_iter().filter(is_remote);
         let (pings, node) = (futures::future::join_all(addresses.map(responds_to_ping)), self.node.clone());
         self.runtime.spawn(async move {
             reply.pinged = pings.await.into_iter().flatten().collect();

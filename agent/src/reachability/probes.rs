@@ -97,7 +97,7 @@ impl Probes {
         let (ProbeReply { group, epoch, number, found, pinged }, now) = (reply, context.now);
         let mut problems: Vec<String> =
             found.iter().filter_map(|(address, macs)| find_problem(context.snapshot, &group, *address, macs)).collect();
-        for (address, answered) in pinged {
+        for (address, answered) in pinged.iter().copied() {
             if answered {
                 self.answered_pings.insert((by, address));
             } else if problems.is_empty() && self.answered_pings.contains(&(by, address)) {
@@ -108,8 +108,9 @@ impl Probes {
             return;
         };
         schedule.pending = None;
-        if found.is_empty() {
-            // The member is not on this network after all.
+        let has_pinged = pinged.iter().any(|(address, _)| self.answered_pings.contains(&(by, *address)));
+        if found.is_empty() && !has_pinged {
+            // The member is not on this network after all, or no ping has ever been answered.
             schedule.next_at = now + NO_PROBER_INTERVAL;
             return;
         }
@@ -130,7 +131,7 @@ impl Probes {
                 (problems.join("; "), schedule.logged_at.is_none_or(|at| now >= at + LOG_INTERVAL));
             if is_logged {
                 schedule.logged_at = Some(now);
-                error!(%group, epoch, probed_by = %name, error, "VIPs may be unreachable; resending ARP");
+                error!(%group, epoch, probed_by = %name, error, "VIPs may be unreachable; announcing them again");
             }
             let mark = Mark::ProbeFailed { group: group.clone(), epoch, detail: format!("{name}: {error}") };
             (is_logged || schedule.failures <= ANNOUNCEMENTS, mark)
@@ -146,7 +147,11 @@ impl Component for Probes {
         let soon = context.now + FIRST_DELAY;
         match event {
             Event::GroupStarted(group, epoch) => {
-                self.groups.insert(group.clone(), Schedule { epoch: *epoch, next_at: soon, ..Schedule::default() });
+                // Without ARP, the first probe is already a ping.
+                let configured = context.snapshot.config().shared.groups.get(group);
+                let next_at =
+                    if configured.is_none_or(Group::is_on_one_segment) { soon } else { context.now + FIRST_PING_DELAY };
+                self.groups.insert(group.clone(), Schedule { epoch: *epoch, next_at, ..Schedule::default() });
             }
             Event::NetworkChanged | Event::ConfigChanged => {
                 for schedule in self.groups.values_mut().filter(|schedule| schedule.pending.is_none()) {
@@ -175,12 +180,14 @@ impl Component for Probes {
             schedule.pending = schedule.prober.map(|_| self.last_number);
             schedule.next_at = now + if schedule.prober.is_some() { REPLY_TIMEOUT } else { NO_PROBER_INTERVAL };
             let Some((prober, group)) = schedule.prober.zip(group) else { continue };
+            let routed = !group.is_on_one_segment();
             let request = ProbeRequest {
                 group: id.clone(),
                 epoch: schedule.epoch,
                 number: self.last_number,
                 // The failover record would take an early echo request for a client's first packet.
-                ping: schedule.last.is_some(),
+                ping: schedule.last.is_some() || routed,
+                routed,
                 addresses: group.addresses().take(PROBED_MAX).collect(),
             };
             context.send(prober, PeerMessage::ProbeRequest(request));

@@ -25,7 +25,7 @@ use crate::{
         serve::{self, Next},
         vip_history::VipHistory,
     },
-    network::forwarded_flows::Sampler,
+    network::{forwarded_flows::Sampler, route_guard},
     node::{self, NodeHandle},
     observe::{
         event_exchange::{self, EventExchange},
@@ -179,6 +179,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     runtime
         .spawn(PowerOn::new(Arc::clone(&config), power.clone(), heartbeats, Arc::clone(&health), node.clone()).run());
     runtime.spawn(device_tests::run(Arc::clone(&config), power, device_tests, node.clone()));
+    runtime.spawn(route_guard::run(store.clone(), node.clone(), Arc::clone(&health)));
     runtime.spawn(local::monitor(health, store.clone()));
     runtime.spawn(weighted_checks::run(store, node));
     runtime.spawn(routers.run());
@@ -187,13 +188,17 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     runtime.spawn_blocking(move || start_events::record(&config, reloaded, &recorder));
     let next = runtime.block_on(serve::serve(service, &reloader, reload_requests, exit));
     runtime.shutdown_background();
+    route_guard::keep_for(
+        &reloader.store.config(),
+        if let Ok(Next::Execute(time) | Next::HandOver(time)) = next { time } else { 0 },
+    );
     // A core thread that has not finished is stuck, and the process exits without it.
     if core_thread.is_finished() && core_thread.join().is_err() {
         error!("the core thread panicked");
     }
     match next? {
-        Next::Execute => Err(reloader.executable.execute()),
-        Next::Exit => {
+        Next::Execute(_) => Err(reloader.executable.execute()),
+        Next::Exit | Next::HandOver(_) => {
             watchdog.disarm_if_idle();
             Ok(())
         }

@@ -234,6 +234,15 @@ impl Scrape {
             None,
             drains,
         )?;
+        let unverified = groups()
+            .filter(|g| g.serving)
+            .filter_map(|g| Some(([("group", &*g.name)], flag(g.run.as_ref()?.announcement.is_some()))));
+        out.gauges(
+            "group_announcement_unverified",
+            "Whether the owner cannot confirm or verify the route or cloud assignment of the group",
+            None,
+            unverified,
+        )?;
         let conflicts = groups().map(|g| ([("group", &*g.name)], g.conflicts));
         out.counters(
             "address_conflicts",

@@ -20,6 +20,7 @@ fn metric_names() -> BTreeSet<String> {
     let mut h = Log2Histogram::default();
     h.add(1_000_000);
     let run = GroupRun {
+        announcement: None,
         epoch: Some(3),
         blocked: None,
         resources: vec![ResourceState {

@@ -3,7 +3,6 @@
 use std::{
     fmt::Write as _,
     fs,
-    net::IpAddr,
     path::{Path, PathBuf},
 };
 
@@ -13,7 +12,7 @@ use super::{Baton, CLUSTER, GROUP};
 use crate::{
     load::proxy,
     power,
-    topology::{Lab, Machine, VIP4, VIP6},
+    topology::{Lab, Machine},
 };
 
 impl Baton {
@@ -64,6 +63,9 @@ impl Baton {
         if self.no_bpffs.contains(&me.name) && lab.is_node(me) {
             text.push_str("unenforced_lease = true\n");
         }
+        if let Some(routing) = lab.spec.routing.filter(|_| lab.is_node(me)) {
+            text.push_str(&routing.section(lab, me));
+        }
         for voter in lab.voters().filter(|voter| !self.unconfigured.contains(&voter.name)) {
             text.push_str(&Self::section(lab, voter));
         }
@@ -72,6 +74,9 @@ impl Baton {
             text.push_str(&devices.replace("{lab}", &lab.dir().path().display().to_string()));
         }
         write!(text, "\n[[group]]\nname = \"{GROUP}\"\n{}\n", self.group_settings).unwrap_or_default();
+        if lab.spec.routing.is_some() {
+            text.push_str("announce = \"bgp\"\n");
+        }
         if let Some(seconds) = self.drain_seconds {
             writeln!(text, "drain_timeout = \"{seconds}s\"").unwrap_or_default();
         }
@@ -83,7 +88,7 @@ impl Baton {
         let expand = |sections: &str| sections.replace("{lab}", &lab.dir().path().display().to_string());
         write!(text, "\n{}\n", expand(&self.resources)).unwrap_or_default();
         for vip in &self.vips {
-            write!(text, "\n[[group.vip]]\naddress = \"{vip}/{}\"\ndevice = \"front0\"\n", prefix_length(*vip))
+            write!(text, "\n[[group.vip]]\naddress = \"{vip}/{}\"\ndevice = \"front0\"\n", lab.prefix_length(*vip))
                 .unwrap_or_default();
         }
         write!(text, "\n{}\n", expand(&self.groups)).unwrap_or_default();
@@ -97,17 +102,6 @@ impl Baton {
         let named = section.find("name = ").map_or(&*section, |at| &section[at..]);
         let named = named.split_once("front = ").map_or(named, |(before, _)| before);
         Ok(fs::read_to_string(configuration_file(lab, machine))?.contains(named))
-    }
-}
-
-/// Returns the subnet's prefix length for the lab's standard VIPs, and a host prefix for all
-/// others.
-pub(super) fn prefix_length(vip: IpAddr) -> u8 {
-    match vip {
-        IpAddr::V4(v4) if v4 == VIP4 => 24,
-        IpAddr::V6(v6) if v6 == VIP6 => 64,
-        IpAddr::V4(_) => 32,
-        IpAddr::V6(_) => 128,
     }
 }
 

@@ -5,7 +5,7 @@ use std::{net::IpAddr, process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 
-use super::{Baton, CLUSTER, GROUP, configuration::prefix_length, configuration_file};
+use super::{Baton, CLUSTER, GROUP, configuration_file};
 use crate::{
     process::Proc,
     topology::{Lab, Machine},
@@ -25,7 +25,7 @@ pub(super) fn form_cluster(lab: &Lab, profile: &str, vips: &[IpAddr]) -> Result<
         command.arg(option).arg(format!("{}={}", machine.name, backplane.join(",")));
     }
     for vip in vips {
-        command.arg("--vip").arg(format!("{GROUP}={vip}/{}", prefix_length(*vip)));
+        command.arg("--vip").arg(format!("{GROUP}={vip}/{}", lab.prefix_length(*vip)));
     }
     let mut init = Proc::spawn(lab.dir(), &first.ns, "init", command)?;
     let token = wait::until_some(TIMEOUT, "a token", || {

@@ -32,6 +32,9 @@ struct Arguments {
     /// Maximum number of steps.
     #[arg(long, default_value_t = usize::MAX)]
     steps: usize,
+    /// Announce the VIPs over BGP, with BIRD in a leaf-spine fabric.
+    #[arg(long)]
+    routed: bool,
     /// Print one JSON object on standard output. Progress always goes to standard error.
     #[arg(long)]
     json: bool,
@@ -41,8 +44,8 @@ struct Arguments {
 }
 
 fn main() -> Result<ExitCode> {
-    let Arguments { minutes, seed, from, steps, json, record } = Arguments::parse();
-    let plan = Plan { seed, from, steps, time: Duration::from_secs(60 * minutes) };
+    let Arguments { minutes, seed, from, steps, routed, json, record } = Arguments::parse();
+    let plan = Plan { seed, from, steps, time: Duration::from_secs(60 * minutes), routed };
     let earlier = record.as_deref().map_or_else(|| Ok(Vec::new()), read_records)?;
     let mut file = record.map(|path| File::options().create(true).append(true).open(path)).transpose()?;
     eprintln!("seed {seed}, {minutes} min\n{}", report::legend());

@@ -159,7 +159,11 @@ pub fn footprints(run: &Run) -> String {
 /// Returns the commands that rerun the same schedule, and the failed step on its own.
 pub fn rerun_command(plan: Plan, step: Option<&Step>) -> String {
     let minutes = plan.time.as_secs().div_ceil(60);
-    let command = format!("cargo xtask chaos --minutes {minutes} --seed {}", plan.seed);
+    let command = format!(
+        "cargo xtask chaos --minutes {minutes} --seed {}{}",
+        plan.seed,
+        if plan.routed { " --routed" } else { "" }
+    );
     match step {
         Some(step) => format!("{command}\nonly that step: {command} --from {0} --steps 1", step.number),
         None => command,
@@ -253,7 +257,7 @@ mod tests {
     use super::*;
     use crate::chaos::schedule::Schedule;
 
-    const PLAN: Plan = Plan { seed: 5, from: 1, steps: 99, time: Duration::from_secs(90) };
+    const PLAN: Plan = Plan { seed: 5, from: 1, steps: 99, time: Duration::from_secs(90), routed: false };
 
     fn outcome(step: Step, fault: Nanos) -> Outcome {
         let fault_ns = (step.case.expected != Expected::Stops).then_some(fault);

@@ -18,6 +18,7 @@ use crate::{
     gates,
     lock::Exclusive,
     probe::Probe,
+    routed::{Daemon, Routing},
     scene::Scene,
     topology::{Lab, Spec, VIP6},
 };
@@ -41,6 +42,8 @@ pub struct Plan {
     pub steps: usize,
     /// No step begins after this time.
     pub time: Duration,
+    /// Whether the VIPs are announced over BGP, with BIRD in a leaf-spine fabric.
+    pub routed: bool,
 }
 
 /// A failed check.
@@ -72,7 +75,7 @@ pub struct Run {
 pub fn run(plan: Plan, mut done: impl FnMut(&Outcome)) -> Result<Run> {
     let _lock = Exclusive::take()?;
     let began = Instant::now();
-    let (mut scene, _disks) = scene()?;
+    let (mut scene, _disks) = scene(plan.routed)?;
     let mut run = Run::default();
     let failed = |scene: &mut Scene, step: Option<Step>, error: &anyhow::Error| Failure {
         step,
@@ -126,8 +129,12 @@ pub fn run(plan: Plan, mut done: impl FnMut(&Outcome)) -> Result<Run> {
 
 /// Creates the standard cluster with a spare arbiter, disks that can be filled and frozen, and IPv4
 /// and IPv6 clients. The lease is long enough to outlast the stalls of a busy machine.
-fn scene() -> Result<(Scene, Vec<Disk>)> {
-    let lab = Lab::new(Spec { spare: true, ..Spec::standard("chaos") })?;
+fn scene(routed: bool) -> Result<(Scene, Vec<Disk>)> {
+    // With a short `settle_time`, faults hit owners at every rank. BFD is off, so it must still be
+    // longer than a fault.
+    let routing =
+        routed.then_some(Routing { settle_time: Duration::from_secs(8), ..Routing::leaf_spine(Daemon::Bird) });
+    let lab = Lab::new(Spec { spare: true, routing, ..Spec::standard("chaos") })?;
     let disks = Disk::for_raft_logs(&lab)?;
     let profile = Profile::custom(Duration::from_millis(20), Duration::from_millis(100));
     let mut scene = Scene::in_lab(lab, Box::new(Baton::new(profile, gates::INSPECT)), PROBE_INTERVAL_NS)?;

@@ -75,6 +75,10 @@ const SLOW: &[Suite] = &[
     },
     Suite { tests: "moves::nat::", paths: &["agent-ebpf", "agent/kernel", "agent/netlink", "agent/src/drains"] },
     Suite { tests: "cluster::dashboard::", paths: &["agent/telemetry", "agent/src/observe", "config"] },
+    Suite {
+        tests: "announce::",
+        paths: &["agent/resources/src/bgp", "agent/resources/src/kinds/vip", "agent/src", "config", "tests/src/routed"],
+    },
     Suite { tests: "demo::", paths: &["tests/src/bin/baton-demo"] },
     Suite { tests: "keepalived::", paths: &["tests/src/keepalived.rs"] },
     Suite { tests: "imported::", paths: &["agent/import", "agent/cli/src/import"] },

@@ -83,8 +83,10 @@ impl GroupState {
         let any = |states: &[RunState]| run.resources.iter().any(|r| !r.optional && states.contains(&r.state));
         if any(&[RunState::Failed, RunState::Blocked]) {
             Some(Self::Failed)
+        } else if any(&[RunState::Starting, RunState::Stopped, RunState::Stopping]) {
+            Some(Self::Starting)
         } else {
-            any(&[RunState::Starting, RunState::Stopped, RunState::Stopping]).then_some(Self::Starting)
+            run.unconfirmed().map(|_| Self::Unreachable)
         }
     }
 
@@ -133,6 +135,17 @@ pub(super) fn problems(status: &StatusReport, group: &GroupStatus) -> Vec<Proble
     let mut found = failures(group, state.is_outage() && !stalled);
     if group.serving_here {
         found.extend(vips(status, group, state == GroupState::Unreachable));
+    }
+    if let Some(problem) = group.announcement_problem() {
+        let (owner, consequence) = (
+            group.owner.as_deref().unwrap_or_default(),
+            if problem.was_confirmed { "may be unable to fail over" } else { "is not reached yet" },
+        );
+        let cause = format!("{} {consequence}: on {owner}, {problem}", group.name);
+        let next = format!("Baton keeps trying; see the agent's log on {owner}");
+        found.push(
+            group_problem(group, ProblemKind::Announcement, cause).next(next).critical_if(!problem.was_confirmed),
+        );
     }
     let explained = stalled || found.iter().any(|problem| problem.severity == Severity::Critical);
     found.extend(service(status, group, state).map(|problem| problem.redundant_if(explained)));

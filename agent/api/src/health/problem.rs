@@ -107,6 +107,8 @@ pub enum ProblemKind {
     CheckFailed,
     /// A VIP is missing, unreachable, withheld or used by another machine.
     Vip,
+    /// A route or a provider's assignment is not confirmed, or cannot be verified.
+    Announcement,
     /// One more failure would stop or degrade a group.
     AtRisk,
     /// Any other warning of the agent. Its cause includes the next step.

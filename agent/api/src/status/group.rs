@@ -10,7 +10,7 @@ use baton_cluster::{
     ids::{Epoch, Nanos, UnixSeconds},
     placement::Ineligibility,
 };
-use baton_telemetry::run::GroupRun;
+use baton_telemetry::run::{AnnouncementProblem, GroupRun};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct GroupStatus {
@@ -97,6 +97,11 @@ impl GroupStatus {
     /// The nodes on which the group cannot be stopped, each with the reason.
     pub fn blocked(&self) -> impl Iterator<Item = (&str, &str)> {
         self.runs.iter().filter_map(|r| Some((&*r.node, r.run.blocked.as_deref()?)))
+    }
+
+    /// The announcement that the owner cannot confirm or verify, if the owner has reported one.
+    pub fn announcement_problem(&self) -> Option<&AnnouncementProblem> {
+        self.runs.iter().find(|run| Some(&run.node) == self.owner.as_ref())?.run.announcement.as_ref()
     }
 
     /// Short remarks to show next to the group's state.

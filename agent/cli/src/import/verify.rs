@@ -13,7 +13,10 @@ use crate::{
     exit::{CliError, Exit},
 };
 use baton_api::plan_input::{self, ConfigSource};
-use baton_cluster::{ids::Role, placement::plan};
+use baton_cluster::{
+    ids::{Role, VoterId},
+    placement::plan,
+};
 use baton_config::{self as config, Check, ClusterKey, Config, Group, Probe, Route};
 use baton_host::sanitize;
 use baton_netlink::{RequestSocket, address, link, route};
@@ -133,7 +136,7 @@ impl Verifier<'_> {
     /// Verifies the scripts that the importer put behind a shell, where `baton check` does not see them.
     /// A missing script would make a reversed check pass.
     fn verify_wrapped_scripts(&mut self, group: &Group) {
-        let of_checks = checks(group).filter_map(|(name, check, _)| match &check.probe {
+        let of_checks = checks(group, self.config.this.id).filter_map(|(name, check, _)| match &check.probe {
             Probe::Command(argv) => Some((name, argv)),
             _ => None,
         });
@@ -176,14 +179,15 @@ impl Verifier<'_> {
     /// Runs each check once, and returns the total weight of the weighted checks that fail.
     async fn run_checks(&mut self, group: &Group) -> i64 {
         let mut penalty = 0;
-        for track in &group.tracks {
+        let me = self.config.this.id;
+        for track in group.tracks.iter().filter(|track| track.runs_on(me)) {
             if let Some(adjustment) = score_file::adjustment(track).await {
                 penalty -= adjustment.as_ref().unwrap_or(&0);
                 let text = adjustment.map(|adjustment| format!("the file adds {adjustment} to the node's score"));
                 self.record(&format!("{}/{}", group.id, track.name), text.as_deref().map_err(Clone::clone));
             }
         }
-        for (name, check, weight) in checks(group) {
+        for (name, check, weight) in checks(group, me) {
             let prober = Prober::for_track(ResourceInfo::of_track(self.config, group, name), check.clone());
             let subject = format!("{}/{name}", group.id);
             match (prober.probe().await.map_err(|reason| prober.describe_failure(1, &reason)), weight) {
@@ -230,13 +234,13 @@ impl Verifier<'_> {
 }
 
 /// Returns the checks that every node of a group runs, with their names and any weight.
-fn checks(group: &Group) -> impl Iterator<Item = (&String, &Check, Option<i64>)> {
+fn checks(group: &Group, me: VoterId) -> impl Iterator<Item = (&String, &Check, Option<i64>)> {
     let required = group.resources.iter().filter_map(|resource| Some((&resource.name, node_check(resource)?, None)));
     required.chain(
         group
             .tracks
             .iter()
-            .filter(|track| track.score_factor.is_none())
+            .filter(move |track| track.score_factor.is_none() && track.runs_on(me))
             .map(|track| (&track.name, &track.check, Some(track.weight))),
     )
 }

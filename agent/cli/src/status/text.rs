@@ -29,6 +29,7 @@ pub(crate) fn render(status: &StatusReport, verbose: bool, terminal: Terminal) -
         view.groups(&health),
         view.resources(),
         view.members(),
+        view.bgp_sessions(),
         if verbose { view.links() } else { String::new() },
         if verbose { view.internals() } else { String::new() },
         view.problems(&others),
@@ -100,6 +101,24 @@ impl View<'_> {
             }
         };
         problems.iter().map(render).collect::<Vec<_>>().join("\n")
+    }
+
+    fn bgp_sessions(&self) -> String {
+        let row = |session: &baton_telemetry::run::BgpSession| {
+            let families = [(session.ipv4, "IPv4"), (session.ipv6, "IPv6")];
+            let families: Vec<_> = families.iter().filter(|(is_up, _)| *is_up).map(|(_, name)| *name).collect();
+            let level = if families.is_empty() { Level::Degraded } else { Level::Ok };
+            vec![
+                Cell::plain(&session.name),
+                Cell::plain(&session.neighbor),
+                Cell::with_level((level, &session.state)),
+                Cell::plain(families.join(", ")),
+            ]
+        };
+        self.table(
+            &["BGP SESSION", "NEIGHBOR", "STATE", "FAMILIES"],
+            &self.status.bgp_sessions.iter().map(row).collect::<Vec<_>>(),
+        )
     }
 
     fn groups(&self, health: &Health) -> String {

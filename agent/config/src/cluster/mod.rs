@@ -1,6 +1,7 @@
 //! Validates `[cluster]` and `[this]`: the timing, the paths and the cluster key.
 
 pub(crate) mod alert;
+pub(crate) mod bgp;
 pub(crate) mod fence_device;
 pub(crate) mod local_section;
 pub(crate) mod pair_fencing;

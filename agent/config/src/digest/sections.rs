@@ -9,7 +9,8 @@ use serde_json::{Map, Value};
 use crate::model::ClusterConfig;
 
 /// Model fields whose keys have a different name in the file.
-const NAMES: [(&str, &str); 7] = [
+const NAMES: [(&str, &str); 8] = [
+    ("providers", "provider"),
     ("timing", "profile, interval or lease"),
     ("links", "backplane"),
     ("vips", "vip"),

@@ -76,6 +76,15 @@ pub enum Probe {
     Process(String),
     /// A file exists.
     File(PathBuf),
+    /// The routing daemon has a BGP session for these address families. `announce = "bgp"` adds this
+    /// probe.
+    Bgp {
+        ipv4: bool,
+        ipv6: bool,
+        /// The settings of this node, which are not part of the digest.
+        #[serde(skip)]
+        settings: Option<crate::BgpSettings>,
+    },
 }
 
 /// An HTTP request and the expected response.

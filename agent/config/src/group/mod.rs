@@ -1,6 +1,7 @@
 //! Validates `[[group]]` and `[[group.vip]]`: the nodes that may run a group, and that no address
 //! is used twice.
 
+pub(crate) mod announce;
 pub(crate) mod constraints;
 pub(crate) mod exclusive;
 pub(crate) mod fence;
@@ -21,7 +22,7 @@ use std::{
     ops::Range,
 };
 
-use self::{required_interfaces::RequiredInterfaces, routes::AddressScope};
+use self::{announce::Announce, required_interfaces::RequiredInterfaces, routes::AddressScope};
 use crate::{
     cluster::{
         check_name,
@@ -137,13 +138,14 @@ fn check_group(
             );
         }
     }
-    if r.vips.is_empty() && r.resources.is_empty() && r.notifies.is_empty() {
+    if r.vips.is_empty() && r.resources.is_empty() && r.notifies.is_empty() && r.providers.is_empty() {
         let help = "add a [[group.vip]] with an `address`, or a [[group.resource]]";
         m.error(&r.span, format!("group \"{name}\" has no VIP and no resource"), help);
     }
     let vips = check_vips(r, name, &nodes, voters, taken, m);
     let haproxies = r.haproxies.iter().map(|h| haproxy::check(h, name, &nodes, voters, haproxy_files, m)).collect();
     let resources = resources::check(&r.resources, m);
+    let providers = announce::check_providers(&r.providers, &nodes, voters, m);
     let fence = fence::check(r.fence.as_ref(), &r.resources, name, m);
     let stickiness = r.stickiness.as_ref().and_then(|s| i32::try_from(s.value).ok()).unwrap_or(DEFAULT_STICKINESS);
     debug_assert!(i64::from(stickiness) <= SCORE_MAX);
@@ -158,7 +160,7 @@ fn check_group(
             .as_ref()
             .and_then(|d| check_duration(d, "failback_delay", FAILBACK_DELAY_RANGE, m))
             .unwrap_or(FAILBACK_AFTER),
-        tracks: tracks::check(&r.tracks, m),
+        tracks: tracks::check(&r.tracks, voters, m),
         notifies: notify::check(&r.notifies, m),
         drain_timeout_ns: r
             .drain_timeout
@@ -172,6 +174,8 @@ fn check_group(
             .and_then(|d| check_duration(d, "announce_interval", ANNOUNCE_INTERVAL_RANGE, m))
             .unwrap_or(DEFAULT_ANNOUNCE_INTERVAL),
         vips,
+        announce: values::choice(&r.announce, "announce", &Announce::NAMES, m),
+        providers,
         // The caller checks routes and rules against the rest of the group.
         routes: Vec::new(),
         rules: Vec::new(),

@@ -1,13 +1,15 @@
 //! Validates `[[group.track]]`: weighted checks. A failing one lowers the node's score, but never
 //! makes the node ineligible.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+use super::node_named;
 use crate::{
     cluster::check_name,
     group::health_check::{Check, FALL, INTERVAL, Probe, RISE, Scope, read_count, read_probe, read_times, read_user},
+    model::Voter,
     parse::{
         diagnostic::Diagnostics,
         raw::SCORE_MAX,
@@ -15,6 +17,7 @@ use crate::{
         values::absolute,
     },
 };
+use baton_cluster::ids::VoterId;
 
 /// A weighted check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -29,6 +32,9 @@ pub struct Track {
     /// For a `score_file`, which the probe names: the factor by which its number is added to the score.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub score_factor: Option<i64>,
+    /// The nodes that run the check, or none for all of the group's nodes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<VoterId>,
     /// The number of consecutive successes after which the check passes again.
     pub rise: u32,
     /// The number of consecutive failures after which the check fails.
@@ -40,7 +46,14 @@ pub struct Track {
 pub(crate) struct RawTrack {
     pub(crate) span: std::ops::Range<usize>,
     name: Option<Located<String>>,
+    nodes: Vec<Located<String>>,
     track: Option<Track>,
+}
+
+impl Track {
+    pub fn runs_on(&self, node: VoterId) -> bool {
+        self.nodes.is_empty() || self.nodes.contains(&node)
+    }
 }
 
 impl RawTrack {
@@ -65,6 +78,7 @@ impl RawTrack {
             let rise = read_count(&mut t, "rise", m).unwrap_or(RISE);
             (probe, user, weight, rise, read_count(&mut t, "fall", m).unwrap_or(FALL))
         };
+        let nodes = t.strings(m, "nodes", "[\"lb1\"]").map(|list| list.value).unwrap_or_default();
         let span = t.span().clone();
         t.finish(m);
         let track = name.as_ref().zip(probe).zip(weight).map(|((name, probe), weight)| Track {
@@ -81,15 +95,16 @@ impl RawTrack {
             },
             weight,
             score_factor,
+            nodes: Vec::new(),
             rise,
             fall,
         });
-        Self { span, name, track }
+        Self { span, name, nodes, track }
     }
 }
 
 /// Validates the weighted checks of one group.
-pub(crate) fn check(raw: &[RawTrack], m: &mut Diagnostics<'_>) -> Vec<Track> {
+pub(crate) fn check(raw: &[RawTrack], voters: &BTreeMap<VoterId, Voter>, m: &mut Diagnostics<'_>) -> Vec<Track> {
     let mut seen: BTreeSet<&str> = BTreeSet::new();
     for name in raw.iter().filter_map(|r| r.name.as_ref()) {
         check_name(name, "check name", m);
@@ -98,5 +113,9 @@ pub(crate) fn check(raw: &[RawTrack], m: &mut Diagnostics<'_>) -> Vec<Track> {
             m.error(&name.span, message, "use a unique name");
         }
     }
-    raw.iter().filter_map(|r| r.track.clone()).collect()
+    let complete = |r: &RawTrack| {
+        let nodes = r.nodes.iter().filter_map(|name| Some(node_named(name, voters, m)?.id)).collect();
+        Some(Track { nodes, ..r.track.clone()? })
+    };
+    raw.iter().filter_map(complete).collect()
 }

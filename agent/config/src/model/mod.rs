@@ -16,6 +16,7 @@ pub use self::services::{DrainMode, FailurePolicy, Fence, Haproxy, HaproxyFailur
 use crate::{
     cluster::{alert::Alert, fence_device::FenceDevice},
     group::{
+        announce::{Announce, Provider},
         constraints::Capacity,
         health_check::Scope,
         notify::Notify,
@@ -97,6 +98,7 @@ pub struct LocalConfig {
     /// How long an orderly stop waits for open connections to end, in nanoseconds.
     pub shutdown_drain_timeout_ns: Nanos,
     pub alerts: Vec<Alert>,
+    pub bgp: Option<crate::BgpSettings>,
 }
 
 /// A member of the cluster: a node or an arbiter.
@@ -171,6 +173,10 @@ pub struct Group {
     /// The interval at which the owner announces the VIPs again, in nanoseconds; 0 for never.
     #[serde(skip_serializing_if = "is_default_announce")]
     pub announce_interval_ns: Nanos,
+    #[serde(skip_serializing_if = "Announce::is_default")]
+    pub announce: Announce,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub providers: Vec<Provider>,
     /// The VIPs in file order.
     pub vips: Vec<Vip>,
     /// The routes in file order. An empty list is left out of the digest, because earlier versions
@@ -217,6 +223,11 @@ impl Group {
         self.vips.iter().map(|vip| vip.address)
     }
 
+    /// Returns whether ARP and NDP alone direct the traffic, so that they also show who has the VIPs.
+    pub fn is_on_one_segment(&self) -> bool {
+        self.announce == Announce::Arp && self.providers.is_empty()
+    }
+
     /// Returns the names of the group's resources, in start order.
     pub fn resource_names(&self) -> Vec<&str> {
         let haproxy = (!self.haproxies.is_empty()).then_some(crate::HAPROXY);
@@ -255,6 +266,8 @@ impl Group {
             routes,
             rules,
             haproxies,
+            announce,
+            providers: _,
             resources: _,
             prefer: _,
             stickiness: _,
@@ -274,6 +287,7 @@ impl Group {
         } = self;
         (id, nodes, fence, virtual_mac) == (&new.id, &new.nodes, &new.fence, &new.virtual_mac)
             && (routes, rules, haproxies) == (&new.routes, &new.rules, &new.haproxies)
+            && *announce == new.announce
             && self.without_checks() == new.without_checks()
     }
 
@@ -382,6 +396,12 @@ pub struct Vip {
 }
 
 impl Config {
+    /// Returns whether a group's VIPs are local routes on this node, instead of addresses.
+    pub fn has_local_routes(&self, group: &Group) -> bool {
+        group.announce == Announce::Bgp
+            && self.this.bgp.as_ref().is_some_and(|bgp| bgp.daemon == crate::RoutingDaemon::Frr)
+    }
+
     /// Returns the other members.
     pub fn peers(&self) -> impl Iterator<Item = &Voter> {
         self.shared.voters.values().filter(|voter| voter.id != self.this.id)

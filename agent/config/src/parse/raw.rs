@@ -7,6 +7,7 @@ use crate::{
         fence_device::RawFenceDevice,
     },
     group::{
+        announce::RawProvider,
         constraints::{RawCapacity, RawConstraints},
         notify::RawNotify,
         resources::RawResource,
@@ -67,6 +68,7 @@ pub(crate) struct RawThis {
     pub watchdog: Option<Located<String>>,
     pub watchdog_timeout: Option<Located<String>>,
     pub shutdown_drain_timeout: Option<Located<String>>,
+    pub bgp: Option<crate::BgpSettings>,
     pub alerts: Vec<Alert>,
 }
 
@@ -97,6 +99,8 @@ pub(crate) struct RawGroup {
     pub failback: Option<Located<bool>>,
     pub drain_timeout: Option<Located<String>>,
     pub reset_connections: Option<Located<bool>>,
+    pub announce: Option<Located<String>>,
+    pub providers: Vec<RawProvider>,
     pub announce_interval: Option<Located<String>>,
     pub vips: Vec<RawVip>,
     pub routes: Vec<RawRoute>,
@@ -215,6 +219,7 @@ impl RawThis {
             watchdog: t.string(m, "watchdog"),
             watchdog_timeout: t.string(m, "watchdog_timeout"),
             shutdown_drain_timeout: t.string(m, "shutdown_drain_timeout"),
+            bgp: t.table(m, "bgp").map(|t| crate::cluster::bgp::read(t, m)),
             alerts: t.tables(m, "alert", "this.alert").into_iter().filter_map(|t| alert::read(t, m)).collect(),
         };
         t.finish(m);
@@ -268,6 +273,8 @@ impl RawGroup {
             failback: t.boolean(m, "failback"),
             drain_timeout: t.string(m, "drain_timeout"),
             reset_connections: t.boolean(m, "reset_connections"),
+            announce: t.string(m, "announce"),
+            providers: t.tables(m, "provider", "group.provider").into_iter().map(|t| RawProvider::read(t, m)).collect(),
             announce_interval: t.string(m, "announce_interval"),
             vips: t.tables(m, "vip", "group.vip").into_iter().map(|t| RawVip::read(t, m)).collect(),
             routes: t.tables(m, "route", "group.route").into_iter().map(|t| RawRoute::read(t, m)).collect(),

@@ -138,15 +138,16 @@ fn process_probe(tracker: &Tracker, report: &mut Report) -> Probe {
 
 /// Translates a file whose number, multiplied by `factor`, is added to the priority.
 fn score_file(tracked: &Tracked, tracker: &Tracker, factor: i64, nodes: &[String], report: &mut Report) -> Check {
-    let mut text = format!(
+    let text = format!(
         "the score is not limited to the range of priorities, and a node whose file subtracts {FILE_FAULT} or more \
          stays eligible as a last resort"
     );
-    if !nodes.is_empty() {
-        text.push_str("; every node now reads this file, and a missing one counts as 0");
-    }
     report.note(tracker.target_origin, Outcome::Changed, text);
-    let section = Section::default().with("name", tracked.name.as_str()).with("score_file", tracker.target.as_str());
+    let mut section =
+        Section::default().with("name", tracked.name.as_str()).with("score_file", tracker.target.as_str());
+    if !nodes.is_empty() {
+        section.set("nodes", nodes.to_vec());
+    }
     Check::Weighted(section.with("weight", factor))
 }
 

@@ -1,6 +1,7 @@
 //! The routing subsystem (rtnetlink(7)): links, addresses, routes, rules and tc filters.
 
 pub mod address;
+pub mod exported;
 pub mod fdb;
 pub mod guest_ports;
 pub mod link;

@@ -33,7 +33,7 @@ pub(crate) const GROUP_PROTOCOL: u8 = 211;
 const ANY_SCOPE: RouteScope = RouteScope::NoWhere;
 
 /// The errors with which deleting a route fails if it does not exist.
-const NOT_FOUND: &[Errno] = &[Errno::SRCH, Errno::NOENT, Errno::NODEV];
+pub(super) const NOT_FOUND: &[Errno] = &[Errno::SRCH, Errno::NOENT, Errno::NODEV];
 
 /// The route type (RTN_*).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -162,7 +162,7 @@ fn probes_end_when_the_group_is_lost() {
 
 #[test]
 fn the_request_of_another_owner_goes_to_the_listener() {
-    let request = ProbeRequest { group: web(), epoch: 2, number: 7, ping: true, addresses: vec![VIP] };
+    let request = ProbeRequest { group: web(), epoch: 2, number: 7, ping: true, addresses: vec![VIP], routed: false };
     let actions =
         Fixture::new(&cluster()).receive(&mut Probes::default(), B, PeerMessage::ProbeRequest(request.clone()));
     assert!(matches!(&actions[..], [Action::Probe(B, passed)] if *passed == request), "{actions:?}");

@@ -26,6 +26,7 @@ fn full_snapshot() -> (MetricsSnapshot, Stats) {
         ..PeerMetrics::default()
     };
     let run = GroupRun {
+        announcement: None,
         epoch: Some(3),
         blocked: Some("data could not be stopped".into()),
         resources: vec![ResourceState {

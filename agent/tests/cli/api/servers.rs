@@ -269,6 +269,7 @@ fn run() -> GroupRun {
         last_error: last_error.map(Into::into),
     };
     GroupRun {
+        announcement: None,
         epoch: Some(3),
         blocked: None,
         resources: vec![resource("data", 0, None), resource("daemon", 2, Some("exit status 7"))],
@@ -323,6 +324,8 @@ fn shared() -> ClusterConfig {
         drain_timeout_ns: 300_000_000_000,
         reset_connections: true,
         announce_interval_ns: 0,
+        announce: baton_config::Announce::default(),
+        providers: Vec::new(),
         haproxies: Vec::new(),
         fence: Vec::new(),
         resources: vec![
@@ -336,6 +339,7 @@ fn shared() -> ClusterConfig {
     ClusterConfig {
         two_nodes: false,
         pair_fencing: Default::default(),
+
         fence_devices: Vec::new(),
         name: "lb".into(),
         timing: Timing::DEFAULT,
@@ -383,6 +387,7 @@ pub fn report() -> StatusReport {
         links: if id == 1 { Vec::new() } else { vec![link.clone(), link.clone()] },
     };
     StatusReport {
+        bgp_sessions: Vec::new(),
         cluster: "lb".into(),
         node: "lb1".into(),
         id: VoterId(1),

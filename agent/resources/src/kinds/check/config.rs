@@ -16,7 +16,12 @@ impl Kind for Check {
             Probe::Link(name) => vec![Requirement::Interface(name.clone())],
             Probe::Http(Http { tls: Some(Tls::CaFile(file)), .. }) => vec![Requirement::Certificates(file.clone())],
             // If the target of these is missing, that is the result of the check.
-            Probe::Http(_) | Probe::Ping(_) | Probe::Tcp(_) | Probe::Process(_) | Probe::File(_) => Vec::new(),
+            Probe::Http(_)
+            | Probe::Ping(_)
+            | Probe::Tcp(_)
+            | Probe::Process(_)
+            | Probe::File(_)
+            | Probe::Bgp { .. } => Vec::new(),
         }
     }
 }

@@ -9,6 +9,7 @@ use std::{
     sync::atomic::{AtomicU16, Ordering::Relaxed},
 };
 
+use rustix::net::sockopt;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use baton_host::clock;
@@ -23,16 +24,35 @@ const REPLY_BYTES_MAX: usize = 60 + 8 + PAYLOAD_BYTES;
 /// # Errors
 /// Fails if the socket cannot be opened, or if sending or receiving fails.
 pub async fn ping(address: IpAddr, interface: Option<&str>) -> io::Result<()> {
+    exchange(address, open(address, interface)?, 0).await
+}
+
+/// Like [`ping`], with an IP packet of `bytes` that must not be fragmented.
+pub async fn ping_unfragmented(address: IpAddr, interface: &str, bytes: usize) -> io::Result<()> {
+    let (socket, raw) = open(address, Some(interface))?;
+    let header = if address.is_ipv4() {
+        sockopt::set_ip_mtu_discover(&socket, sockopt::Ipv4PathMtuDiscovery::DO)?;
+        20
+    } else {
+        sockopt::set_ipv6_mtu_discover(&socket, sockopt::Ipv6PathMtuDiscovery::DO)?;
+        40
+    };
+    exchange(address, (socket, raw), bytes.saturating_sub(header + 8 + PAYLOAD_BYTES)).await
+}
+
+async fn exchange(address: IpAddr, (socket, raw): (UdpSocket, bool), padding: usize) -> io::Result<()> {
     static SEQUENCE: AtomicU16 = AtomicU16::new(0);
     let sequence = SEQUENCE.fetch_add(1, Relaxed);
-    let (socket, raw) = open(address, interface)?;
     let mut payload = [0; PAYLOAD_BYTES];
     payload[..8].copy_from_slice(&clock::now().to_ne_bytes());
     payload[8..12].copy_from_slice(&std::process::id().to_ne_bytes());
     payload[12..14].copy_from_slice(&sequence.to_ne_bytes());
     // tokio's `UdpSocket` works with any message-oriented socket.
     let socket = tokio::net::UdpSocket::from_std(socket)?;
-    socket.send(&echo_request(address, sequence, &payload)).await?;
+    let mut request = echo_request(address, sequence, &payload);
+    // Zeros do not change the checksum.
+    request.resize(request.len() + padding, 0);
+    socket.send(&request).await?;
     let mut bytes = [0; REPLY_BYTES_MAX];
     loop {
         let length = socket.recv(&mut bytes).await?;
@@ -82,7 +102,7 @@ fn is_echo_reply(message: &[u8], address: IpAddr, raw: bool, payload: &[u8; PAYL
     let header = if raw && address.is_ipv4() { message.first().map_or(0, |b| usize::from(b & 0xf) * 4) } else { 0 };
     let Some(message) = message.get(header..) else { return false };
     let reply_type = if address.is_ipv4() { 0 } else { 129 };
-    message.first() == Some(&reply_type) && message.get(8..) == Some(payload)
+    message.first() == Some(&reply_type) && message.get(8..8 + PAYLOAD_BYTES) == Some(payload)
 }
 
 /// Computes the Internet checksum (RFC 1071).

@@ -50,6 +50,7 @@ impl Prober {
             Probe::Command(argv) => format!("command {}", argv.first().map_or("", |program| program)),
             Probe::Link(interface) => format!("check of interface {interface}"),
             Probe::Process(name) => format!("check for process {name}"),
+            Probe::Bgp { .. } => "check of the BGP sessions".to_owned(),
             Probe::File(path) => format!("check for {}", path.display()),
         };
         let times = if count == 1 { "once".to_owned() } else { format!("{count} times in a row") };
@@ -63,6 +64,9 @@ impl Prober {
             Probe::Http(request) => http::get(request).await,
             Probe::Link(interface) => local::link(interface).await,
             Probe::Process(name) => local::process(name).await,
+            Probe::Bgp { ipv4, ipv6, settings } => {
+                crate::bgp::check_sessions(settings.as_ref().ok_or("[this.bgp] is missing")?, *ipv4, *ipv6).await
+            }
             Probe::File(path) => local::file(path).await,
             Probe::Command(argv) => {
                 let environment = [

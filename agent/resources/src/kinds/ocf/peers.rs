@@ -66,14 +66,28 @@ impl Peers {
 pub struct AttributeStore {
     view: Arc<dyn Fn() -> BoxFuture<'static, Option<Peers>> + Send + Sync>,
     write: Arc<dyn Fn(Attribute) -> BoxFuture<'static, Result<(), String>> + Send + Sync>,
+    latest: Arc<LatestFn>,
 }
+
+type LatestFn = dyn Fn(&str) -> Option<String> + Send + Sync;
 
 impl AttributeStore {
     pub fn new(
         view: impl Fn() -> BoxFuture<'static, Option<Peers>> + Send + Sync + 'static,
         write: impl Fn(Attribute) -> BoxFuture<'static, Result<(), String>> + Send + Sync + 'static,
     ) -> Self {
-        Self { view: Arc::new(view), write: Arc::new(write) }
+        Self { view: Arc::new(view), write: Arc::new(write), latest: Arc::new(|_| None) }
+    }
+
+    /// Adds the source for [`Self::latest`].
+    #[must_use]
+    pub fn with_latest(self, latest: impl Fn(&str) -> Option<String> + Send + Sync + 'static) -> Self {
+        Self { latest: Arc::new(latest), ..self }
+    }
+
+    /// Returns a cluster attribute without waiting. It may be some milliseconds out of date.
+    pub fn latest(&self, name: &str) -> Option<String> {
+        (self.latest)(name)
     }
 
     /// Returns the current view, or `None` until the agent has found the other voters.

@@ -117,8 +117,8 @@ impl VipInterface {
     }
 
     /// Prepares the announcers for this interface, unless they are up to date.
-    pub(super) fn prepare_announcers(&mut self, announcers: &mut Announcers, force: bool) -> Result<(), NetlinkError> {
-        if force || !self.announcers_prepared {
+    pub(super) fn prepare_announcers(&mut self, announcers: &mut Announcers) -> Result<(), NetlinkError> {
+        if !self.announcers_prepared {
             let vips: Vec<IpAddr> = self.specs.iter().map(|spec| spec.ip).collect();
             announcers.prepare(&self.name, self.prepared.as_ref().map(|ready| &ready.link), &vips)?;
             self.announcers_prepared = true;

@@ -24,20 +24,11 @@ mod routes;
 mod spec;
 mod subnets;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 
 use rustix::io::Errno;
 use tracing::warn;
 
-use self::{
-    announcer::Announcers,
-    errors::ErrorList,
-    interface::VipInterface,
-    loopback::Loopback,
-    repair::{Expected, Repair},
-    routes::Routing,
-    subnets::VipUsage,
-};
 pub use self::{
     announcer::{Announcer, Selection},
     backlog::{INLINE_IPV4_MAX, INLINE_IPV6_MAX},
@@ -45,13 +36,23 @@ pub use self::{
     routes::RoutingSpec,
     spec::{VipSpec, build},
 };
+use self::{
+    announcer::{Announcers, NeighborAnnouncer},
+    errors::ErrorList,
+    interface::VipInterface,
+    loopback::Loopback,
+    repair::{Expected, Repair},
+    routes::Routing,
+    subnets::VipUsage,
+};
 use crate::{
     Announced, Capabilities, Context, Drainable, Health, Milestones, NetworkAware, Operation, Resource, ResourceError,
     Timeouts, Work,
 };
 use baton_cluster::ids::Epoch;
 use baton_host::clock;
-use baton_netlink::{NetlinkError, RequestSocket, address::AddressSet, watch::Event};
+use baton_netlink::{NetlinkError, RequestSocket, address::AddressSet, exported, watch::Event};
+use baton_telemetry::run::AnnouncementProblem;
 
 /// The interval of the periodic check, which backs up the immediate netlink notifications.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
@@ -65,6 +66,9 @@ pub struct Vip {
     requests: RequestSocket,
     interfaces: Vec<VipInterface>,
     loopback: Loopback,
+    /// The VIPs that are local routes instead of addresses, because FRR exports no route to an
+    /// address of its own node.
+    local_routes: Vec<IpAddr>,
     routing: Routing,
     announcers: Announcers,
     expected: Expected,
@@ -82,10 +86,20 @@ impl Vip {
     /// Fails if an address or an interface's settings are unusable, or if a socket cannot be
     /// opened.
     pub fn new(name: &str, specs: Vec<VipSpec>) -> Result<Self, NetlinkError> {
+        Self::with_announcers(name, specs, vec![Box::new(NeighborAnnouncer::new(name))])
+    }
+
+    /// Like [`Self::new`], with these announcers instead of ARP and NDP.
+    pub fn with_announcers(
+        name: &str,
+        specs: Vec<VipSpec>,
+        all: Vec<Box<dyn Announcer>>,
+    ) -> Result<Self, NetlinkError> {
         let mut requests = RequestSocket::open()?;
         let loopback = Loopback::new(specs.iter())?;
         let milestones = Milestones { addresses: specs.len(), ..Milestones::default() };
         let mut announcers = Announcers::new(name);
+        all.into_iter().for_each(|announcer| announcers.push(announcer));
         let mut by_interface: Vec<(Arc<str>, Vec<VipSpec>)> = Vec::new();
         for spec in specs {
             match by_interface.iter_mut().find(|(name, _)| *name == spec.interface) {
@@ -104,7 +118,7 @@ impl Vip {
                 }
                 Err(error) => return Err(error),
             }
-            interface.prepare_announcers(&mut announcers, false)?;
+            interface.prepare_announcers(&mut announcers)?;
         }
         let routing = Routing::new(RoutingSpec::default(), &mut requests)?;
         let (name, expected) = (name.to_owned(), Expected::Unknown);
@@ -113,6 +127,7 @@ impl Vip {
             requests,
             interfaces,
             loopback,
+            local_routes: Vec::new(),
             routing,
             announcers,
             expected,
@@ -120,15 +135,6 @@ impl Vip {
             repairs: 0,
             milestones,
         })
-    }
-
-    /// Adds an announcer to the default ones.
-    pub fn with_announcer(mut self, announcer: Box<dyn Announcer>) -> Result<Self, NetlinkError> {
-        self.announcers.push(announcer);
-        self.interfaces
-            .iter_mut()
-            .try_for_each(|interface| interface.prepare_announcers(&mut self.announcers, true))?;
-        Ok(self)
     }
 
     /// Adds the routes and rules that move with the VIPs.
@@ -170,22 +176,27 @@ impl Vip {
     fn start_now(&mut self, operation: Operation) -> Result<(), ResourceError> {
         self.expected = Expected::Present;
         let mut errors = ErrorList::default();
+        self.set_local_routes(true, &mut errors);
         self.install_routing(&mut errors);
         for interface in &mut self.interfaces {
             interface.bring_up(self.loopback.has_all(), &mut self.requests, &mut errors);
-            errors.failures.extend(interface.prepare_announcers(&mut self.announcers, false).err());
+            errors.failures.extend(interface.prepare_announcers(&mut self.announcers).err());
         }
         let added = clock::now();
         // Announce only once packets are accepted. A client that learns the route too early loses
         // its SYN and waits for 1 s.
         self.announcers.announce(self.epoch, Selection::All);
-        if self.interfaces.iter().any(|interface| interface.prepared.is_some()) {
+        if !self.local_routes.is_empty() || self.interfaces.iter().any(|interface| interface.prepared.is_some()) {
             (self.milestones.added, self.milestones.announced) = (added, clock::now());
         }
         for interface in &mut self.interfaces {
             interface.inspect(&mut self.requests, &mut errors);
         }
         errors.into_result(&self.name, operation)
+    }
+
+    fn set_local_routes(&mut self, present: bool, errors: &mut ErrorList) {
+        errors.failures.extend(exported::set_local(&mut self.requests, &self.local_routes, present).err());
     }
 
     /// Installs the routes and rules. This precedes the announcement, because the first response
@@ -212,6 +223,7 @@ impl Vip {
         self.announcers.withdraw();
         let mut errors = ErrorList::default();
         self.routing.remove(&mut self.requests, &mut errors);
+        self.set_local_routes(false, &mut errors);
         self.apply_subnets(VipUsage::Stopped, &mut errors);
         for interface in &mut self.interfaces {
             interface.take_down(false, &mut self.requests, &mut errors);
@@ -224,6 +236,7 @@ impl Vip {
     fn receive_now(&mut self) -> Result<(), ResourceError> {
         let mut errors = ErrorList::default();
         self.loopback.add(&mut self.requests, &mut errors);
+        self.set_local_routes(true, &mut errors);
         self.apply_subnets(VipUsage::Moving, &mut errors);
         self.routing.install_moving(&mut self.requests, &mut errors);
         errors.into_result(&self.name, Operation::Receive)
@@ -233,7 +246,8 @@ impl Vip {
     /// owner of a planned move.
     fn drain_now(&mut self) -> Result<(), ResourceError> {
         self.expected = Expected::Absent;
-        self.announcers.withdraw();
+        // A route stays until the stop, because the new owner's may not have reached all routers.
+        self.announcers.suspend();
         let mut errors = ErrorList::default();
         self.loopback.add(&mut self.requests, &mut errors);
         self.routing.install_moving(&mut self.requests, &mut errors);
@@ -294,6 +308,9 @@ impl Vip {
         for interface in &mut self.interfaces {
             interface.subnets.check_routes(&mut self.requests, errors);
         }
+        if self.started() {
+            self.set_local_routes(true, errors);
+        }
         let lost = if self.started() { self.routing.restore(&mut self.requests, errors) } else { 0 };
         if lost > 0 {
             self.repairs += 1;
@@ -310,7 +327,7 @@ impl Vip {
             let repair = Repair::for_event(event, self.expected, interface, &mut self.requests);
             let repair = repair.map_err(|error| errors.push(error)).unwrap_or(Repair::Nothing);
             let restored = repair.apply(&self.name, interface, &mut self.loopback, &mut self.requests, errors);
-            errors.failures.extend(interface.prepare_announcers(&mut self.announcers, false).err());
+            errors.failures.extend(interface.prepare_announcers(&mut self.announcers).err());
             if let Some(selection) = repair.to_announce(interface) {
                 self.announcers.announce(self.epoch, selection);
             }
@@ -357,8 +374,7 @@ impl Resource for Vip {
         if !self.started() || !matches!(found, Ok(Health::Stopped | Health::Failed(_))) {
             let mut errors = ErrorList::default();
             self.restore_routing(&mut errors);
-            let found = errors.into_result(&self.name, Operation::Monitor).and(found);
-            return Work::Done(found.map(|health| self.announcers.unconfirmed().map_or(health, Health::Failed)));
+            return Work::Done(errors.into_result(&self.name, Operation::Monitor).and(found));
         }
         self.repairs += 1;
         let reason = match &found {
@@ -446,6 +462,10 @@ impl Announced for Vip {
 
     fn suspend_announcements(&mut self) -> bool {
         self.announcers.suspend()
+    }
+
+    fn announcement_problem(&self) -> Option<AnnouncementProblem> {
+        self.announcers.problem()
     }
 
     fn milestones(&self) -> Milestones {

@@ -4,9 +4,10 @@ use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 use tracing::warn;
 
-use super::{RoutingSpec, Vip};
+use super::{RoutingSpec, Vip, announcer};
+use crate::{HealthEvent, Notifier, ResourceEvent};
 use baton_cluster::ids::VoterId;
-use baton_config::{self as config, ADDRESSES, AddressScope, Group, RouteKind};
+use baton_config::{self as config, ADDRESSES, AddressScope, Config, Group, RouteKind};
 use baton_netlink::{
     NetlinkError,
     address::{self, Scope},
@@ -42,16 +43,18 @@ impl VipSpec {
     }
 }
 
-/// Prepares a group's VIPs, routes and rules on `node`. `gated` has the indexes of the interfaces
+/// Prepares a group's VIPs, routes and rules on this node. `gated` has the indexes of the interfaces
 /// to which the gate is attached, if there is a gate.
 ///
 /// Withheld VIPs are left out, because local programs would treat them as the node's own addresses.
 pub fn build(
+    config: &Config,
     group: &Group,
-    node: VoterId,
+    notifier: &Notifier,
     gated: Option<&BTreeSet<u32>>,
     is_withheld: impl Fn(&IpAddr) -> bool,
 ) -> Result<Vip, NetlinkError> {
+    let (node, name) = (config.this.id, format!("{}/{ADDRESSES}", group.id));
     let spec = |vip: &config::Vip| {
         let scope = match vip.scope {
             AddressScope::Global => Scope::Universe,
@@ -61,8 +64,14 @@ pub fn build(
         let host = VipSpec::host(vip.address, vip.interface.get(&node)?);
         Some(VipSpec { prefix: vip.prefix, label: vip.label.clone(), scope, ..host })
     };
-    let specs = group.vips.iter().filter(|vip| !is_withheld(&vip.address)).filter_map(spec).collect();
-    let mut vip = Vip::new(&format!("{}/{ADDRESSES}", group.id), specs)?.with_routing(routing(group, node))?;
+    let mut specs: Vec<VipSpec> = group.vips.iter().filter(|vip| !is_withheld(&vip.address)).filter_map(spec).collect();
+    let announcers = announcer::configured(&name, (config, group), &specs, notifier)?;
+    let local_routes = specs.extract_if(.., |_| config.has_local_routes(group)).map(|spec| spec.ip).collect();
+    let mut vip = Vip::with_announcers(&name, specs, announcers)?.with_routing(routing(group, node))?;
+    let (notifier, kind) = (notifier.clone(), HealthEvent::AnnouncementChanged);
+    let event = ResourceEvent { group: group.id.clone(), resource: name, kind };
+    vip.announcers.set_listener(move || notifier.report(event.clone()));
+    vip.local_routes = local_routes;
     if let Some(gated) = gated {
         vip.restrict_to_gated(gated)?;
     }

@@ -3,24 +3,44 @@
 //! An announcement only decides which node is *reached*. The gate decides which node *serves*, so
 //! a late or stale announcement can cause an outage but never a second owner.
 //!
-//! To add a way, implement [`Announcer`] in a module of this directory and add it to [`defaults`].
+//! To add a way, implement [`Announcer`] in a module of this directory and add it to [`configured`].
 
+mod bgp;
 mod neighbor;
+mod provider;
 mod set;
 #[cfg(test)]
 mod tests;
 
 use std::{fmt, net::IpAddr, time::Duration};
 
-use crate::Work;
+use super::VipSpec;
+use crate::{Notifier, Work};
 use baton_cluster::ids::Epoch;
+use baton_config::{Announce, Config, Group};
 use baton_netlink::{NetlinkError, link::Link};
 
-pub(super) use set::Announcers;
+pub(super) use self::{neighbor::NeighborAnnouncer, set::Announcers};
 
 /// Returns the announcers of a group.
-fn defaults(resource: &str) -> Vec<Box<dyn Announcer>> {
-    vec![Box::new(neighbor::NeighborAnnouncer::new(resource))]
+pub(super) fn configured(
+    resource: &str,
+    (config, group): (&Config, &Group),
+    vips: &[VipSpec],
+    notifier: &Notifier,
+) -> Result<Vec<Box<dyn Announcer>>, NetlinkError> {
+    let mut announcers: Vec<Box<dyn Announcer>> = Vec::new();
+    match (group.announce, &config.this.bgp) {
+        (Announce::Arp, _) => announcers.push(Box::new(NeighborAnnouncer::new(resource))),
+        (Announce::Bgp, Some(settings)) => {
+            announcers.push(Box::new(bgp::BgpAnnouncer::new(&group.id, vips.to_vec(), settings, notifier.memory())?));
+        }
+        (Announce::Bgp | Announce::None, _) => {}
+    }
+    for provider in &group.providers {
+        announcers.push(Box::new(provider::ProviderAnnouncer::new(config, group, provider)));
+    }
+    Ok(announcers)
 }
 
 /// The VIPs that an announcement must cover. An announcer may cover more.
@@ -36,18 +56,18 @@ pub enum Selection<'a> {
 /// One way to direct the traffic for a group's VIPs to this node.
 ///
 /// The methods are called on the failover path and must not block. Slow work belongs in a
-/// [`Work::Pending`] future, which runs in the background, is limited to 30 s, and is dropped when
+/// [`Work::Pending`] future, which runs in the background, must limit its own duration, and is dropped when
 /// the node's lease or epoch ends.
 ///
 /// A group counts as started once its VIPs accept packets, whether or not the announcement is
 /// confirmed. An unconfirmed announcement never fails the group, because no other node could do
 /// better if, for example, a provider's API is down. It is retried with backoff, logged, and
-/// reported as the last error of the group's `vip` resource.
+/// shown in the status, where the group is not `serving` until then.
 ///
 /// Each implementation must document what happens to its announcement when the agent dies.
 pub trait Announcer: fmt::Debug + Send {
     /// Returns the name for messages, such as "gratuitous ARP or unsolicited NA".
-    fn name(&self) -> &'static str;
+    fn name(&self) -> &str;
 
     /// Prepares to announce the VIPs of one interface. This is called in advance for each
     /// interface, and again whenever the interface is re-created or its MAC address changes. `link`
@@ -59,10 +79,11 @@ pub trait Announcer: fmt::Debug + Send {
     fn announce(&mut self, epoch: Epoch, selection: Selection<'_>) -> Work<'static, ()>;
 
     /// Withdraws this node's announcement, if there is one. The next owner may already have made
-    /// its own, which must stay in effect.
+    /// its own, which must stay in effect. After a planned move, this comes at the end of the drain.
     fn withdraw(&mut self) -> Work<'static, ()>;
 
-    /// Returns whether the announcement is still in effect. If it is not, it is made again.
+    /// Returns whether the announcement is still in effect. If it is not, it is made again. After an
+    /// error, it is only verified again.
     fn verify(&mut self, epoch: Epoch) -> Work<'static, bool>;
 
     /// Returns the time between calls to [`Self::verify`]. With `None`, the announcement cannot be

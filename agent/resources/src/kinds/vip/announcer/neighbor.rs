@@ -12,7 +12,7 @@ use baton_cluster::ids::Epoch;
 use baton_netlink::{NetlinkError, announce, link::Link};
 
 #[derive(Debug)]
-pub(super) struct NeighborAnnouncer {
+pub struct NeighborAnnouncer {
     resource: String,
     interfaces: BTreeMap<String, PreparedFrames>,
 }
@@ -26,13 +26,13 @@ struct PreparedFrames {
 }
 
 impl NeighborAnnouncer {
-    pub(super) fn new(resource: &str) -> Self {
+    pub fn new(resource: &str) -> Self {
         Self { resource: resource.to_owned(), interfaces: BTreeMap::new() }
     }
 }
 
 impl Announcer for NeighborAnnouncer {
-    fn name(&self) -> &'static str {
+    fn name(&self) -> &str {
         "gratuitous ARP or unsolicited NA"
     }
 

@@ -2,6 +2,7 @@
 //! for all announcers.
 
 use std::{
+    fmt,
     net::IpAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -10,13 +11,13 @@ use std::{
 use tokio::{task::JoinSet, time::sleep};
 use tracing::{info, warn};
 
-use super::{Announcer, Selection, defaults};
-use crate::{Operation, ResourceError, Work};
+use super::{Announcer, Selection};
+use crate::{ResourceError, Work};
 use baton_cluster::ids::Epoch;
 use baton_host::repeats::Repeats;
 use baton_netlink::{NetlinkError, link::Link};
+use baton_telemetry::run::AnnouncementProblem;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
@@ -25,6 +26,17 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 pub struct Announcers {
     resource: Arc<str>,
     entries: Vec<Entry>,
+    on_change: Listener,
+}
+
+/// Called when the result of [`Announcers::problem`] may have changed in the background.
+#[derive(Clone)]
+struct Listener(Arc<dyn Fn() + Send + Sync>);
+
+impl fmt::Debug for Listener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Listener")
+    }
 }
 
 #[derive(Debug)]
@@ -41,7 +53,9 @@ struct State {
     resource: Arc<str>,
     announcer: Box<dyn Announcer>,
     failures: Repeats,
-    /// The error of the last attempt, if it failed.
+    /// The epoch whose announcement was in effect when that was last known.
+    confirmed: Option<Epoch>,
+    /// The error of the last attempt or verification, if it failed.
     error: Option<String>,
 }
 
@@ -55,19 +69,30 @@ impl SharedState {
 }
 
 impl State {
-    /// Stores the result of an attempt. Only the first failure and the recovery are logged.
-    fn record(&mut self, result: &Result<(), ResourceError>) {
+    /// Stores the result of an attempt or a verification, and returns whether anything has changed.
+    /// Only the first failure and the recovery are logged.
+    fn record(&mut self, epoch: Epoch, result: &Result<bool, ResourceError>) -> bool {
         let (resource, method) = (&*self.resource, self.announcer.name());
-        self.error = result.as_ref().err().map(ToString::to_string);
-        match &self.error {
-            Some(error) if self.failures.failed() => warn!(resource, error, "{method} not yet sent for some VIPs"),
-            Some(_) => {}
-            None => {
+        let before = (self.confirmed, self.error.take());
+        match result {
+            Ok(true) => {
+                self.confirmed = Some(epoch);
                 if let Some(failures) = self.failures.recovered() {
-                    info!(resource, failures, "{method} is sent again");
+                    info!(resource, failures, "{method} succeeds again");
+                }
+            }
+            Ok(false) => {
+                self.confirmed = None;
+                warn!(resource, "{method} is no longer in effect; repeating it");
+            }
+            Err(error) => {
+                self.error = Some(error.to_string());
+                if self.failures.failed() {
+                    warn!(resource, %error, "{method} has failed; will retry");
                 }
             }
         }
+        before != (self.confirmed, self.error.clone())
     }
 }
 
@@ -82,14 +107,16 @@ impl Entry {
 
 impl Announcers {
     pub fn new(resource: &str) -> Self {
-        let mut announcers = Self { resource: Arc::from(resource), entries: Vec::new() };
-        defaults(resource).into_iter().for_each(|announcer| announcers.push(announcer));
-        announcers
+        Self { resource: Arc::from(resource), entries: Vec::new(), on_change: Listener(Arc::new(|| {})) }
+    }
+
+    pub fn set_listener(&mut self, on_change: impl Fn() + Send + Sync + 'static) {
+        self.on_change = Listener(Arc::new(on_change));
     }
 
     pub fn push(&mut self, announcer: Box<dyn Announcer>) {
         let resource = Arc::clone(&self.resource);
-        let state = State { resource, announcer, failures: Repeats::default(), error: None };
+        let state = State { resource, announcer, failures: Repeats::default(), confirmed: None, error: None };
         let state = SharedState(Arc::new(Mutex::new(state)));
         self.entries.push(Entry { state, task: JoinSet::new(), supervised: None });
     }
@@ -104,14 +131,15 @@ impl Announcers {
         for entry in self.entries.iter_mut().filter(|entry| entry.supervised != Some(epoch)) {
             entry.cancel();
             let mut state = entry.state.lock();
-            match (state.announcer.announce(epoch, selection), state.announcer.verify_interval()) {
-                (Work::Done(result), None) => state.record(&result),
-                (attempt, interval) => {
-                    state.error = Some("no response yet".to_owned());
-                    entry.supervised = Some(epoch);
-                    entry.task.spawn(supervise(entry.state.clone(), epoch, attempt, interval));
+            let attempt = state.announcer.announce(epoch, selection);
+            if let Work::Done(result) = &attempt {
+                state.record(epoch, &result.clone().map(|()| true));
+                if state.announcer.verify_interval().is_none() {
+                    continue;
                 }
             }
+            entry.supervised = Some(epoch);
+            entry.task.spawn(supervise(entry.state.clone(), epoch, attempt, self.on_change.clone()));
         }
     }
 
@@ -127,50 +155,55 @@ impl Announcers {
         for entry in &mut self.entries {
             entry.cancel();
             let mut state = entry.state.lock();
-            let (resource, method) = (Arc::clone(&self.resource), state.announcer.name());
-            let log = move |resource: &str, result: Result<(), ResourceError>| {
-                if let Err(error) = result {
-                    warn!(resource, %error, "cannot withdraw {method}");
-                }
-            };
-            match state.announcer.withdraw() {
-                Work::Done(result) => log(&resource, result),
-                pending => drop(entry.task.spawn(async move {
-                    log(&resource, pending.within(TIMEOUT, &resource, Operation::Stop).await);
-                })),
+            (state.confirmed, state.error) = (None, None);
+            let withdrawal = state.announcer.withdraw();
+            if matches!(withdrawal, Work::Done(Ok(()))) {
+                continue;
             }
+            let (resource, method) = (Arc::clone(&self.resource), state.announcer.name().to_owned());
+            entry.task.spawn(async move {
+                if let Err(error) = withdrawal.done().await {
+                    warn!(resource = &*resource, %error, "cannot withdraw {method}");
+                }
+            });
         }
     }
 
-    /// Describes the first supervised announcement that is not confirmed.
-    pub fn unconfirmed(&self) -> Option<String> {
-        self.entries.iter().filter(|entry| entry.supervised.is_some()).find_map(|entry| {
-            let state = entry.state.lock();
-            Some(format!("{} is not confirmed ({})", state.announcer.name(), state.error.as_ref()?))
-        })
+    /// Returns the most serious problem among the supervised announcements.
+    pub fn problem(&self) -> Option<AnnouncementProblem> {
+        let problems = self.entries.iter().filter_map(|entry| {
+            let (epoch, state) = (entry.supervised?, entry.state.lock());
+            let was_confirmed = state.confirmed == Some(epoch);
+            let (method, error) = (state.announcer.name().to_owned(), state.error.clone());
+            (!was_confirmed || error.is_some()).then_some(AnnouncementProblem { method, was_confirmed, error })
+        });
+        problems.min_by_key(|problem| problem.was_confirmed)
     }
 }
 
-/// Retries an announcement until it is confirmed, and repeats it whenever a verification fails.
-async fn supervise(state: SharedState, epoch: Epoch, mut attempt: Work<'static, ()>, interval: Option<Duration>) {
-    let resource = Arc::clone(&state.lock().resource);
-    let mut delay = RETRY_DELAY_MIN;
+/// Retries an announcement until it is confirmed, and repeats it whenever it is found to be gone.
+async fn supervise(state: SharedState, epoch: Epoch, mut attempt: Work<'static, ()>, on_change: Listener) {
+    let record = |result: &Result<bool, ResourceError>| {
+        let has_changed = state.lock().record(epoch, result);
+        has_changed.then(|| (on_change.0)());
+    };
+    let mut backoff = RETRY_DELAY_MIN;
     loop {
-        let result = attempt.within(TIMEOUT, &resource, Operation::Announce).await;
-        state.lock().record(&result);
-        if result.is_ok() {
-            delay = RETRY_DELAY_MIN;
-            let Some(interval) = interval else { return };
-            loop {
-                sleep(interval).await;
-                let verification = state.lock().announcer.verify(epoch);
-                if verification.within(TIMEOUT, &resource, Operation::Monitor).await != Ok(true) {
-                    break;
-                }
-            }
+        let mut result = attempt.done().await.map(|()| true);
+        record(&result);
+        if result.is_err() {
+            sleep(backoff).await;
+            backoff = RETRY_DELAY_MAX.min(2 * backoff);
         } else {
-            sleep(delay).await;
-            delay = RETRY_DELAY_MAX.min(2 * delay);
+            // An error says nothing about the announcement, and repeating it would only add load.
+            while result != Ok(false) {
+                let Some(interval) = state.lock().announcer.verify_interval() else { return };
+                backoff = if result.is_ok() { RETRY_DELAY_MIN } else { RETRY_DELAY_MAX.min(2 * backoff.max(interval)) };
+                sleep(if result.is_ok() { interval } else { interval.max(backoff) }).await;
+                let verification = state.lock().announcer.verify(epoch);
+                result = verification.done().await;
+                record(&result);
+            }
         }
         attempt = state.lock().announcer.announce(epoch, Selection::All);
     }

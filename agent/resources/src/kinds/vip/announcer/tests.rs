@@ -26,12 +26,12 @@ impl FakeAnnouncer {
     }
 
     fn vip(&self) -> Vip {
-        Vip::new("g/vip", Vec::new()).unwrap().with_announcer(Box::new(self.clone())).unwrap()
+        Vip::with_announcers("g/vip", Vec::new(), vec![Box::new(self.clone())]).unwrap()
     }
 }
 
 impl Announcer for FakeAnnouncer {
-    fn name(&self) -> &'static str {
+    fn name(&self) -> &str {
         "the fake route"
     }
 
@@ -61,7 +61,9 @@ impl Announcer for FakeAnnouncer {
     }
 
     fn verify(&mut self, epoch: Epoch) -> Work<'static, bool> {
-        Work::ok(self.provider().assigned == Some(epoch))
+        let provider = self.provider();
+        let error = common("/".as_ref(), "vip").failed(Operation::Announce, "API", "throttled", "wait");
+        Work::Done(if provider.is_down { Err(error) } else { Ok(provider.assigned == Some(epoch)) })
     }
 
     fn verify_interval(&self) -> Option<Duration> {
@@ -94,11 +96,26 @@ fn unconfirmed_announcement_is_reported_and_retried() {
         let mut vip = fake.vip();
         done(vip.start(&context(7))).await.unwrap();
         until(|| fake.provider().calls >= 2).await;
-        let health = done(vip.monitor()).await;
-        assert!(matches!(&health, Ok(Health::Failed(why)) if why.contains("throttled")), "{health:?}");
+        let problem = vip.announcement_problem().unwrap();
+        assert!(!problem.was_confirmed && problem.to_string().contains("throttled"), "{problem}");
         fake.provider().is_down = false;
-        until(|| fake.provider().assigned == Some(7)).await;
-        assert_eq!(done(vip.monitor()).await, Ok(Health::Running));
+        until(|| vip.announcement_problem().is_none()).await;
+        assert_eq!(fake.provider().assigned, Some(7));
+    });
+}
+
+#[test]
+fn failed_verification_is_reported_but_repeats_no_announcement() {
+    block_on(async {
+        let fake = FakeAnnouncer::default();
+        let mut vip = fake.vip();
+        done(vip.start(&context(7))).await.unwrap();
+        until(|| vip.announcement_problem().is_none()).await;
+        fake.provider().is_down = true;
+        until(|| vip.announcement_problem().is_some_and(|problem| problem.was_confirmed)).await;
+        fake.provider().is_down = false;
+        until(|| vip.announcement_problem().is_none()).await;
+        assert_eq!((done(vip.monitor()).await, fake.provider().calls), (Ok(Health::Running), 1));
     });
 }
 

@@ -1,0 +1,6 @@
+//! Cooperation with the routing daemon on a node. The announcer itself is in the `vip` kind.
+
+pub mod guard;
+mod sessions;
+
+pub use sessions::{check_sessions, sessions};

@@ -1,0 +1,221 @@
+//! Announces VIPs as kernel routes, which BIRD or FRR exports over BGP.
+//!
+//! The new owner's route must win while the old one is still there. Its metric, which becomes the
+//! MED, therefore falls with every epoch. The MED does not cross an eBGP fabric, so the route also
+//! has a rank that falls with each epoch, which the daemon turns into AS path prepends.
+//!
+//! Once an owner has lasted for `settle_time`, older
+//! routes are gone. It then returns to [`RANK_AT_REST`], and records its epoch in the log as
+//! the one from which the next owners count.
+//!
+//! When the agent dies or hangs, the [route guard](crate::bgp::guard) removes its routes.
+
+use std::{
+    collections::BTreeMap,
+    net::IpAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use super::{Announcer, Selection};
+use crate::{Operation, ResourceError, Work, ocf::peers::AttributeStore, vip::VipSpec};
+use baton_cluster::{
+    entry::Attribute,
+    ids::{Epoch, GroupId},
+};
+use baton_config::BgpSettings;
+use baton_netlink::{
+    NetlinkError, RequestSocket, exported,
+    link::{self, Link},
+    route::Route,
+};
+
+const RANK_AT_REST: u8 = 5;
+/// FRR takes the top byte of a metric as the administrative distance.
+const METRIC_MAX: u32 = 0x00ff_ffff;
+const VERIFY_INTERVAL: Duration = Duration::from_millis(500);
+/// Each verification checks this many routes in turn. If one is missing, all are written again.
+const VERIFIED_ROUTES: usize = 16;
+
+/// The attributes by which the routers choose among the routes of a VIP. Lower is better in both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Preference {
+    metric: u32,
+    rank: u8,
+}
+
+impl Preference {
+    fn of(epoch: Epoch, settled: Epoch) -> Self {
+        // A later epoch was recorded for an earlier group of the same name.
+        let changes = epoch.checked_sub(settled).unwrap_or(epoch);
+        Self {
+            // The kernel would replace an IPv6 metric of 0 by its default.
+            metric: METRIC_MAX.saturating_sub(u32::try_from(epoch).unwrap_or(u32::MAX)).max(1),
+            rank: RANK_AT_REST.saturating_sub(u8::try_from(changes).unwrap_or(u8::MAX)),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct BgpAnnouncer {
+    resource: String,
+    settings: BgpSettings,
+    requests: RequestSocket,
+    vips: Vec<VipSpec>,
+    /// The last known index of each interface.
+    indexes: BTreeMap<Arc<str>, u32>,
+    attributes: Option<AttributeStore>,
+    /// The cluster attribute with the last epoch that has settled.
+    settled_attribute: String,
+    /// The epoch that is announced, and since when.
+    tenure: Option<(Epoch, Instant)>,
+    /// The preference of the routes that are in the kernel.
+    published: Option<Preference>,
+    next_to_verify: usize,
+}
+
+impl BgpAnnouncer {
+    pub fn new(
+        group: &GroupId,
+        vips: Vec<VipSpec>,
+        settings: &BgpSettings,
+        attributes: Option<AttributeStore>,
+    ) -> Result<Self, NetlinkError> {
+        let mut announcer = Self {
+            resource: format!("{group}/{}", baton_config::ADDRESSES),
+            settings: settings.clone(),
+            requests: RequestSocket::open()?,
+            indexes: vips.iter().map(|vip| (Arc::clone(&vip.interface), 0)).collect(),
+            vips,
+            attributes,
+            settled_attribute: format!("baton-settled-{group}"),
+            tenure: None,
+            published: None,
+            next_to_verify: 0,
+        };
+        announcer.find_interfaces();
+        Ok(announcer)
+    }
+
+    fn find_interfaces(&mut self) {
+        for (name, index) in &mut self.indexes {
+            *index = link::by_name(&mut self.requests, name).map_or(*index, |link| link.index);
+        }
+    }
+
+    fn recorded_settled_epoch(&self) -> Epoch {
+        let value = self.attributes.as_ref().and_then(|store| store.latest(&self.settled_attribute));
+        value.and_then(|value| value.parse().ok()).unwrap_or(0)
+    }
+
+    fn has_settled(&self) -> bool {
+        self.tenure.is_some_and(|(_, since)| since.elapsed() >= Duration::from_nanos(self.settings.settle_time_ns))
+    }
+
+    fn preference(&self, epoch: Epoch) -> Preference {
+        Preference::of(epoch, if self.has_settled() { epoch } else { self.recorded_settled_epoch() })
+    }
+
+    fn routes<'a>(&self, vips: impl Iterator<Item = &'a VipSpec>, preference: Preference) -> Vec<Route> {
+        let route = |vip: &VipSpec| {
+            let index = self.indexes.get(&vip.interface).copied().unwrap_or(0);
+            exported::route(vip.ip, index, self.settings.table, preference.metric, preference.rank)
+        };
+        vips.map(route).collect()
+    }
+
+    fn addresses(&self) -> Vec<IpAddr> {
+        self.vips.iter().map(|vip| vip.ip).collect()
+    }
+
+    /// Writes the routes, and then removes those of an earlier epoch.
+    fn publish(&mut self, preference: Preference) -> Result<(), NetlinkError> {
+        let routes = self.routes(self.vips.iter(), preference);
+        exported::replace(&mut self.requests, &routes).inspect_err(|_| self.find_interfaces())?;
+        if let Some(old) = self.published.replace(preference).filter(|old| old.metric != preference.metric) {
+            let vips = self.addresses();
+            exported::remove_with_metric(&mut self.requests, self.settings.table, &vips, Some(old.metric))?;
+        }
+        Ok(())
+    }
+
+    fn error(&self, operation: Operation, failure: NetlinkError) -> ResourceError {
+        ResourceError::Network { resource: self.resource.clone(), operation, failures: vec![failure] }
+    }
+}
+
+impl Announcer for BgpAnnouncer {
+    fn name(&self) -> &str {
+        "the BGP route"
+    }
+
+    /// With FRR the VIPs have no interfaces, so this announcer finds them itself.
+    fn prepare(&mut self, _interface: &str, _link: Option<&Link>, _vips: &[IpAddr]) -> Result<(), NetlinkError> {
+        Ok(())
+    }
+
+    /// The announcement counts as confirmed once the kernel has the routes. The group's `bgp`
+    /// check watches the sessions.
+    fn announce(&mut self, epoch: Epoch, _selection: Selection<'_>) -> Work<'static, ()> {
+        if self.tenure.is_none_or(|(announced, _)| announced != epoch) {
+            self.tenure = Some((epoch, Instant::now()));
+        }
+        Work::Done(self.publish(self.preference(epoch)).map_err(|failure| self.error(Operation::Announce, failure)))
+    }
+
+    fn withdraw(&mut self) -> Work<'static, ()> {
+        (self.tenure, self.published) = (None, None);
+        let vips = self.addresses();
+        let removed = exported::remove(&mut self.requests, self.settings.table, &vips);
+        Work::Done(removed.map(drop).map_err(|failure| self.error(Operation::Stop, failure)))
+    }
+
+    fn verify(&mut self, epoch: Epoch) -> Work<'static, bool> {
+        let preference = self.preference(epoch);
+        if self.published != Some(preference) {
+            return Work::ok(self.publish(preference).is_ok());
+        }
+        let sample = self.vips.iter().cycle().skip(self.next_to_verify).take(VERIFIED_ROUTES.min(self.vips.len()));
+        let routes = self.routes(sample, preference);
+        self.next_to_verify = (self.next_to_verify + routes.len()) % self.vips.len().max(1);
+        if exported::restore(&mut self.requests, &routes) != Ok(0) {
+            return Work::ok(false);
+        }
+        let is_unrecorded = self.has_settled() && self.recorded_settled_epoch() != epoch;
+        let Some(store) = self.attributes.clone().filter(|_| is_unrecorded) else { return Work::ok(true) };
+        let (name, value) = (self.settled_attribute.clone(), Some(epoch.to_string()));
+        Work::pending(async move {
+            // The next verification tries again. Until then, the next owner only uses a lower rank.
+            let write = store.write(Attribute::Set { node: None, name, value, reboot: false });
+            drop(tokio::time::timeout(4 * VERIFY_INTERVAL, write).await);
+            Ok(true)
+        })
+    }
+
+    fn verify_interval(&self) -> Option<Duration> {
+        Some(VERIFY_INTERVAL)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_owner_since_the_last_settled_one_is_preferred_to_its_predecessor() {
+        assert_eq!(Preference::of(40, 40).rank, RANK_AT_REST);
+        for epoch in 41..=45 {
+            let (new, old) = (Preference::of(epoch, 40), Preference::of(epoch - 1, 40));
+            assert!(new.metric < old.metric && new.rank < old.rank, "{epoch}");
+        }
+    }
+
+    #[test]
+    fn the_preference_saturates_instead_of_wrapping() {
+        let epochs = [1, 7, 8, 300, Epoch::from(METRIC_MAX) - 1, METRIC_MAX.into(), 1 << 32, (1 << 32) + 1, Epoch::MAX];
+        for pair in epochs.map(|epoch| Preference::of(epoch, 0)).windows(2) {
+            let (old, new) = (pair[0], pair[1]);
+            assert!((1..=old.metric).contains(&new.metric) && new.rank <= old.rank, "{old:?} {new:?}");
+        }
+    }
+}
