@@ -218,7 +218,7 @@ fn keeps_connections(daemon: Daemon) -> Result<()> {
 
     let node = &scene.lab.nodes[1 - old];
     let doctor = || -> Result<String> {
-        Ok(String::from_utf8(Baton::build_command(&scene.lab, node, &["doctor"])?.output()?.stdout)?)
+        Ok(String::from_utf8(Baton::build_command(&scene.lab, node, &["doctor", "--seconds", "0"])?.output()?.stdout)?)
     };
     ensure!(doctor()?.contains("packets of 1450 bytes arrive"), "{}", doctor()?);
     scene.lab.nodes.iter().try_for_each(|node| node.ns.ip("link set vx0 mtu 1500\nlink set front0 mtu 1500\n"))?;

@@ -233,3 +233,54 @@ fn session_check(group: &Group, settings: Option<&BgpSettings>) -> Resource {
         everywhere: false,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::tests::diagnostics;
+
+    const VIP: &str = "[[group.vip]]\naddress = \"198.51.100.7/32\"\n";
+    const BIRD: &str = "[this.bgp]\ndaemon = \"bird\"\n";
+
+    fn assert_reports(sections: &str, expected: Option<&str>) {
+        let found = diagnostics(&format!("[[group]]\nname = \"far\"\n{sections}"));
+        let is_expected = expected.map_or(found.is_empty(), |text| found.iter().any(|it| it.contains(text)));
+        assert!(is_expected, "{sections}: {found:?}");
+    }
+
+    #[test]
+    fn a_routed_group_needs_a_daemon_and_a_routable_vip() {
+        let check = "[[group.resource]]\nname = \"bgp\"\nkind = \"check\"\nping = \"192.0.2.1\"\n";
+        for (sections, expected) in [
+            (format!("{VIP}{BIRD}"), None),
+            (VIP.to_owned(), Some("no [this.bgp] section")),
+            (format!("virtual_mac = \"auto\"\n{VIP}{BIRD}"), Some("`virtual_mac` needs")),
+            (format!("[[group.vip]]\naddress = \"fe80::7/64\"\n{BIRD}"), Some("cannot be routed")),
+            (format!("{VIP}{check}{BIRD}"), Some("is reserved")),
+            (format!("{VIP}{BIRD}table = 255\n"), Some("local table")),
+            (format!("{VIP}{}table = 7\n", BIRD.replace("bird", "frr")), Some("only from the main table")),
+        ] {
+            assert_reports(&format!("announce = \"bgp\"\n{sections}"), expected);
+        }
+    }
+
+    #[test]
+    fn a_provider_needs_its_own_target_for_each_node() {
+        for (target, expected) in [
+            ("{ lb1 = \"a\", lb2 = \"b\" }", None),
+            ("\"a\"", Some("the same for all nodes")),
+            ("{ lb1 = \"a\", lb2 = \"a\" }", Some("two nodes have the target")),
+            ("{ lb1 = \"a\" }", Some("no entry for \"lb2\"")),
+            ("{ lb1 = \"none\", lb2 = \"b\" }", Some("invalid target")),
+        ] {
+            let provider = format!("[[group.provider]]\nname = \"p\"\ncommand = [\"/bin/true\"]\ntarget = {target}\n");
+            assert_reports(&format!("{VIP}{provider}"), expected);
+        }
+    }
+
+    #[test]
+    fn a_two_node_cluster_needs_arp() {
+        let pair = include_str!("../../../../config/haproxy-two-machines.toml");
+        let found = diagnostics(&format!("{pair}[[group]]\nname = \"far\"\nannounce = \"none\"\n{VIP}"));
+        assert!(found.iter().any(|it| it.contains("does not rely on ARP")), "{found:?}");
+    }
+}
