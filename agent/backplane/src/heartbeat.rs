@@ -7,6 +7,7 @@
 mod clock_gain;
 mod expiry;
 mod socket;
+mod state;
 
 use std::{
     io,
@@ -14,152 +15,25 @@ use std::{
     os::fd::{BorrowedFd, OwnedFd},
     sync::{
         Arc,
-        atomic::{
-            AtomicBool, AtomicI64, AtomicU32, AtomicU64,
-            Ordering::{Acquire, Relaxed, Release},
-        },
+        atomic::Ordering::{Acquire, Relaxed, Release},
     },
     thread::JoinHandle,
 };
 
-use baton_ebpf::wire;
 use rustix::{
     event::{EventfdFlags, eventfd},
     time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime},
 };
 use thiserror::Error;
 
-use baton_cluster::{
-    ids::{Incarnation, MILLISECOND, Nanos, VoterId},
-    stalls::Stalls,
-};
-use baton_host::clock;
-use baton_host::realtime;
+use self::clock_gain::MinLeadWindow;
+pub use self::state::HeartbeatState;
+use baton_cluster::ids::{Incarnation, MILLISECOND, Nanos, VoterId};
+use baton_ebpf::wire;
+use baton_host::{clock, realtime};
 use baton_kernel::{HeartbeatFields, PeerView, Tables};
 
-use self::clock_gain::MinLeadWindow;
 pub use self::socket::{PeerSocket, bind, open_sockets};
-
-/// The state shared by the core and the heartbeat thread. Each field is a single atomic, so no lock
-/// is needed.
-#[derive(Debug, Default)]
-pub struct HeartbeatState {
-    /// The progress counter, which increases while the core is running.
-    pub progress: AtomicU32,
-    /// The Raft leader that the core knows, or 0.
-    pub leader: AtomicU32,
-    /// The Raft term.
-    pub term: AtomicU64,
-    /// The index of the last Raft log entry.
-    pub log_index: AtomicU64,
-    /// The links on which each voter's heartbeats arrive: one bit mask of links per voter ID.
-    links: [AtomicU32; VoterId::MAX as usize + 1],
-    /// The voters whose hold has expired on this member, as a bit mask (bit = ID - 1).
-    pub unreachable: AtomicU32,
-    /// The digest of the shared configuration, which a reload can change.
-    pub digest: AtomicU32,
-    /// The time at which the thread last ran.
-    last_tick: AtomicU64,
-    /// The length and the end time of the thread's last stall.
-    stall_ns: AtomicU64,
-    stall_ended: AtomicU64,
-    /// The total length of all stalls, ns.
-    stalled: AtomicU64,
-    /// The time since which the thread has observed the clock with the current window.
-    observing_since: AtomicU64,
-    /// The longest hold in use, in nanoseconds. The thread observes the clock for at least this
-    /// long; see [`Self::clock_gain`].
-    pub hold: AtomicU64,
-    /// The window over which the thread currently observes the clock, in nanoseconds.
-    observed_window: AtomicU64,
-    /// The smallest lead of `CLOCK_BOOTTIME` over `CLOCK_MONOTONIC_RAW` within that window.
-    smallest_lead: AtomicI64,
-    /// The number of times that the thread was late by more than half an interval.
-    pub late: AtomicU64,
-    /// The maximum lateness, in nanoseconds.
-    pub late_max: AtomicU64,
-    /// The number of heartbeats that could not be sent.
-    pub unsent: AtomicU64,
-    /// The errno of the last failed send, or 0 once all heartbeats are sent again.
-    pub send_errno: AtomicU32,
-    /// The number of times that this member's lease has expired.
-    pub lease_expiries: AtomicU64,
-    /// Suppresses sending while the restart helper sends heartbeats for this member.
-    pub paused: AtomicBool,
-    /// An upper limit for the interval that overrides the configuration, in nanoseconds; 0 for
-    /// none.
-    pub interval_max: AtomicU64,
-    /// The sequence number of the last heartbeat. If it is set before the start, the thread
-    /// continues after it.
-    pub sequence: AtomicU64,
-    /// Whether the machine has been suspended since the agent started. A lease that the node renews
-    /// alone then expires permanently.
-    pub suspended: AtomicBool,
-    /// Whether no hold or lease can expire before the thread's next tick. The thread wakes the core
-    /// when this becomes false.
-    steady: AtomicBool,
-    stop: AtomicBool,
-}
-
-impl HeartbeatState {
-    /// Returns whether this member's hold on `voter` has expired.
-    pub fn is_unreachable(&self, voter: VoterId) -> bool {
-        // In a heartbeat, a voter's bit is its ID minus one.
-        self.unreachable.load(Relaxed) & u32::from(voter.bit() >> 1) != 0
-    }
-
-    /// Returns whether the thread will wake the core before a hold or the lease expires, so that
-    /// the core needs no timer for them.
-    pub fn is_steady(&self) -> bool {
-        self.steady.load(Acquire)
-    }
-
-    /// Returns whether a voter's heartbeats arrive on a link.
-    pub fn is_link_up(&self, voter: VoterId, link: usize) -> bool {
-        self.live_links(voter) >> link & 1 == 1
-    }
-
-    /// Returns the links on which a voter's heartbeats arrive, as a bit mask.
-    pub fn live_links(&self, voter: VoterId) -> u32 {
-        self.links.get(usize::from(voter.0)).map_or(0, |links| links.load(Relaxed))
-    }
-
-    /// Returns the effective interval. It is shorter than `configured` while the cluster still uses
-    /// a shorter lease.
-    pub fn interval(&self, configured: Nanos) -> Nanos {
-        match self.interval_max.load(Relaxed) {
-            0 => configured,
-            longest => configured.min(longest),
-        }
-    }
-
-    /// Returns the end time of the thread's last stall, if that stall was longer than `limit`.
-    pub fn stall_ended(&self, limit: Nanos) -> Option<Nanos> {
-        (self.stall_ns.load(Relaxed) > limit).then(|| self.stall_ended.load(Relaxed))
-    }
-
-    /// Returns this machine's stalls as of `now` (rule 2). A thread that has not run for one and a
-    /// half intervals counts as stalled, even if it has not noticed yet.
-    pub fn stalls(&self, now: Nanos, interval: Nanos) -> Stalls {
-        // The loads are in the reverse order of the stores, so a stall is never missed.
-        let last_tick = self.last_tick.load(Acquire);
-        let unobserved = self.observed_window.load(Acquire) < self.hold.load(Relaxed);
-        let total = self.stalled.load(Acquire);
-        Stalls {
-            observing_since: if unobserved { now } else { self.observing_since.load(Relaxed) },
-            total,
-            last_end: self.stall_ended.load(Relaxed),
-            current_since: (now.saturating_sub(last_tick) > interval + interval / 2).then_some(last_tick + interval),
-        }
-    }
-
-    /// Returns an upper bound for what `CLOCK_BOOTTIME` has gained on `CLOCK_MONOTONIC_RAW` since
-    /// any instant within the last hold. `now` must have been read after `raw`.
-    pub fn clock_gain(&self, now: Nanos, raw: Nanos) -> Nanos {
-        let clock_gain = clock_gain::lead(now, raw).saturating_sub(self.smallest_lead.load(Relaxed));
-        u64::try_from(clock_gain).unwrap_or(0)
-    }
-}
 
 /// Smaller differences are measurement noise, because the two clocks cannot be read at the same
 /// instant.

@@ -6,6 +6,8 @@
 //!
 //! It also probes VIPs for their owner. Everything that it sends passes the gate.
 
+mod interfaces;
+
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     io,
@@ -19,8 +21,9 @@ use std::{
 
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use tokio::runtime;
-use tracing::{debug, warn};
+use tracing::debug;
 
+use self::interfaces::{ClientInterface, VipLocation, locate_vips, open_interfaces, refers_to_vip};
 use crate::{
     components::Event,
     lifecycle::active_config::ActiveConfig,
@@ -35,12 +38,10 @@ use baton_config::OnConflict;
 use baton_host::clock;
 use baton_kernel::Tables;
 use baton_netlink::{
-    NetlinkError, RequestSocket, address,
+    RequestSocket, address,
     claim::Claim,
     frame::Frame,
     link::{self, Mac},
-    listener::{Family, Listener},
-    packet::PacketSocket,
     sysctl,
 };
 use baton_resources::check::ping::ping;
@@ -66,18 +67,6 @@ const FRAMES_PER_BATCH: usize = 64;
 const FLOOD_PAUSE: std::time::Duration = std::time::Duration::from_millis(1);
 /// The stack is small because the process may lock its memory.
 const STACK_BYTES: usize = 256 << 10;
-
-/// A VIP's configuration on this machine.
-#[derive(Clone, Debug)]
-struct VipLocation {
-    pub group: GroupId,
-    /// The group's slot in the gate table.
-    pub slot: u32,
-    /// The interface on the VIP's network.
-    pub device: String,
-    pub on_conflict: OnConflict,
-    pub virtual_mac: Option<Mac>,
-}
 
 /// Another machine claims a VIP that this node serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,18 +129,6 @@ impl Drop for NeighborListener {
     }
 }
 
-/// An interface on a network with VIPs.
-struct ClientInterface {
-    /// The name in the configuration, which may be an alternative name.
-    device: String,
-    /// The name in the kernel.
-    name: String,
-    index: u32,
-    mac: Mac,
-    sender: PacketSocket,
-    listeners: Vec<Listener>,
-}
-
 /// The state of a VIP that another machine claims.
 #[derive(Debug, Default)]
 struct Conflict {
@@ -188,45 +165,6 @@ struct Worker {
     probes: Vec<ActiveProbe>,
     /// When this machine's MAC addresses were last read, and those addresses.
     own: (Nanos, BTreeSet<Mac>),
-}
-
-/// Returns whether an address on an interface is the VIP. A link-local address is a different
-/// address on each interface.
-fn refers_to_vip(address: IpAddr, device: &str, location: &VipLocation) -> bool {
-    !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()) || location.device == device
-}
-
-fn open_interfaces(locations: &HashMap<IpAddr, VipLocation>) -> Vec<ClientInterface> {
-    let devices: BTreeSet<&String> = locations.values().map(|location| &location.device).collect();
-    let open = |device: &str| -> Result<ClientInterface, NetlinkError> {
-        let found = link::by_name(&mut RequestSocket::open()?, device)?;
-        let why = "the interface has no MAC address";
-        let mac = found.mac.ok_or_else(|| NetlinkError::NoEthernet { device: device.to_owned(), why })?;
-        let has_family =
-            |v4: bool| locations.iter().any(|(ip, location)| location.device == device && ip.is_ipv4() == v4);
-        let families = [(has_family(true), Family::Arp), (has_family(false), Family::Advertisements)];
-        let listeners = families.into_iter().filter(|(wanted, _)| *wanted);
-        Ok(ClientInterface {
-            device: device.to_owned(),
-            name: found.name,
-            index: found.index,
-            mac,
-            sender: PacketSocket::open(found.index)?,
-            listeners: listeners.map(|(_, family)| Listener::open(found.index, family)).collect::<Result<_, _>>()?,
-        })
-    };
-    let opened = devices.into_iter().filter_map(|device| {
-        open(device)
-            .map_err(|error| {
-                warn!(
-                    interface = %device,
-                    %error,
-                    "cannot watch for VIP conflicts on this interface until the agent is reloaded"
-                )
-            })
-            .ok()
-    });
-    opened.collect()
 }
 
 impl Worker {
@@ -477,15 +415,4 @@ async fn responds_to_ping(address: IpAddr) -> Option<(IpAddr, bool)> {
         }
     }
     Some((address, false))
-}
-
-fn locate_vips(ActiveConfig { config, slots, .. }: &ActiveConfig) -> HashMap<IpAddr, VipLocation> {
-    let probe_interface = config.me().and_then(|me| me.probe_interface.as_ref());
-    let vips = config.shared.groups.values().flat_map(|group| group.vips.iter().map(move |vip| (group, vip)));
-    let locations = vips.filter_map(|(group, vip)| {
-        let (slot, device) = (slots.of(&group.id)?, vip.interface.get(&config.this.id).or(probe_interface)?.clone());
-        let (on_conflict, virtual_mac) = (group.on_conflict, group.virtual_mac.map(Mac));
-        Some((vip.address, VipLocation { group: group.id.clone(), slot, device, on_conflict, virtual_mac }))
-    });
-    locations.collect()
 }

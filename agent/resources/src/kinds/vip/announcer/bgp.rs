@@ -4,9 +4,8 @@
 //! MED, therefore falls with every epoch. The MED does not cross an eBGP fabric, so the route also
 //! has a rank that falls with each epoch, which the daemon turns into AS path prepends.
 //!
-//! Once an owner has lasted for `settle_time`, older
-//! routes are gone. It then returns to [`RANK_AT_REST`], and records its epoch in the log as
-//! the one from which the next owners count.
+//! Once an owner has lasted for `settle_time`, older routes are gone. It then returns to
+//! [`RANK_AT_REST`], and records its epoch in the log as the one from which the next owners count.
 //!
 //! When the agent dies or hangs, the [route guard](crate::bgp::guard) removes its routes.
 
