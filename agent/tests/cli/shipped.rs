@@ -1,11 +1,14 @@
 //! Checks that the shipped alerts, dashboard, packages and reference pages match the code.
 
-use std::{collections::BTreeSet, fs, path::Path, process::Command};
+use std::{collections::BTreeSet, fs, path::Path, process::Command, time::Duration};
 
 use baton_telemetry::{
     histogram::Log2Histogram,
     history::Stats,
-    metrics::{Format, GroupMetrics, LeaseMetrics, LinkMetrics, MetricsSnapshot, PeerMetrics, render},
+    metrics::{
+        ConnectionMetrics, Format, GroupConnections, GroupMetrics, LeaseMetrics, LinkMetrics, MetricsSnapshot,
+        PeerMetrics, ResetTotals, render,
+    },
     notice::NoticeKind,
     record::PhaseName,
     run::{GroupRun, ResourceState, RunState},
@@ -46,6 +49,7 @@ fn metric_names() -> BTreeSet<String> {
         probe_failed: Some(true),
         failed_checks: vec!["uplink".into()],
         run: Some(run),
+        serving: true,
         ..GroupMetrics::default()
     };
     let link = LinkMetrics { rtt: h, interarrival: h, ..LinkMetrics::default() };
@@ -57,7 +61,11 @@ fn metric_names() -> BTreeSet<String> {
         links: vec![link],
         ..PeerMetrics::default()
     };
+    let resets = ResetTotals { last_duration: Some(Duration::from_millis(1)), ..ResetTotals::default() };
+    let connections = GroupConnections { name: "web".into(), resets, ..GroupConnections::default() };
     let snapshot = MetricsSnapshot {
+        connections: ConnectionMetrics { groups: vec![connections], ..ConnectionMetrics::default() },
+
         leader: Some("lb1".into()),
         lease: LeaseMetrics { margin_ns: Some(1), ..LeaseMetrics::default() },
         peers: vec![peer],
