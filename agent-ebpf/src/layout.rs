@@ -163,7 +163,9 @@ pub struct Peer {
     pub host_seen: Word,
     /// The path on which packets are steered to the peer.
     pub path: PathWords,
-    pub reserved: [Word; 6],
+    /// The lowest incarnation whose acknowledgments count, or 0 if the peer was never replaced.
+    pub first_incarnation: Word,
+    pub reserved: [Word; 5],
     pub links: [PeerLink; LINKS_MAX],
 }
 

@@ -5,7 +5,10 @@ use crate::{
     index::masked,
     layout::{Control, Counters, PEERS, Peer},
     lease,
-    wire::{Heartbeat, KIND_ACK, KIND_HEARTBEAT, LINKS_MAX, MAGIC, VOTERS_MAX, Words, acknowledge, incarnation, tag},
+    wire::{
+        FLAG_INCARNATION, Heartbeat, KIND_ACK, KIND_HEARTBEAT, LINKS_MAX, MAGIC, VOTERS_MAX, Words, acknowledge,
+        incarnation, tag,
+    },
 };
 
 /// What the caller must do with the datagram.
@@ -87,7 +90,7 @@ pub fn receive<'a>(
             if let Some(row) = peer.links.get(masked(link, LINK_MASK)) {
                 row.acks_sent.add(1);
             }
-            acknowledge(words, key, heartbeat.to);
+            acknowledge(words, key, heartbeat.to, control.incarnation.load());
             Verdict::Acknowledge
         }
         KIND_ACK => {
@@ -220,7 +223,10 @@ fn accept_ack(
         return;
     };
     let own_incarnation = control.incarnation.load();
+    // A machine that was replaced may still be running (rule 9).
+    let sender_incarnation = if ack.flags & FLAG_INCARNATION == 0 { 0 } else { u64::from(ack.progress) };
     if own_incarnation == 0
+        || sender_incarnation < peer.first_incarnation.load()
         || incarnation(ack.sequence) != own_incarnation
         || ack.stamp > now
         || ack.stamp < control.started.load()

@@ -39,6 +39,9 @@ pub const KIND_ACK: u8 = 2;
 pub const FLAG_LEASE: u8 = 1;
 /// Flag: the sender is a node, not an arbiter.
 pub const FLAG_NODE: u8 = 2;
+/// Flag: in this acknowledgment, `progress` is the incarnation of the acknowledging voter. Earlier
+/// versions echo the heartbeat, which never has this flag.
+pub const FLAG_INCARNATION: u8 = 4;
 
 /// An encoded heartbeat: eight signed words and the tag.
 pub type Words = [u64; WORDS];
@@ -156,11 +159,13 @@ pub fn seal(words: &mut Words, key: [u64; 2], stamp: u64) {
     words[8] = tag(key, words);
 }
 
-/// Turns a heartbeat into a signed acknowledgment from `me`. The other fields echo the heartbeat.
+/// Turns a heartbeat into a signed acknowledgment from `me` in the given incarnation. The other
+/// fields echo the heartbeat.
 #[inline(always)]
-pub fn acknowledge(words: &mut Words, key: [u64; 2], me: u8) {
+pub fn acknowledge(words: &mut Words, key: [u64; 2], me: u8, incarnation: u64) {
     let [_, node, _, link, flags, leader, unreachable, reserved] = words[1].to_le_bytes();
-    words[1] = u64::from_le_bytes([KIND_ACK, me, node, link, flags, leader, unreachable, reserved]);
+    words[1] = u64::from_le_bytes([KIND_ACK, me, node, link, flags | FLAG_INCARNATION, leader, unreachable, reserved]);
+    words[5] = words[5] & !0xffff_ffff | incarnation & INCARNATION_MAX;
     words[8] = tag(key, words);
 }
 

@@ -263,3 +263,21 @@ fn an_acknowledgment_is_either_visible_in_r_or_not_sent() {
         assert_eq!(violation, None, "(round, time of an acknowledgment, R as read earlier)");
     });
 }
+
+#[test]
+fn acknowledgments_of_a_replaced_machine_grant_no_lease() {
+    let machine = Machine::new(3);
+    machine.peers[2].first_incarnation.store(2_048);
+    let sent = Heartbeat { node: 1, to: 2, progress: 9_999, ..heartbeat(wire::sequence_number(5, 1), 0) };
+    let sent = Heartbeat { stamp: 10, ..sent };
+    let from = |incarnation| {
+        let mut words = signed(&sent);
+        wire::acknowledge(&mut words, KEY, 2, incarnation);
+        words
+    };
+    let from_earlier_version = signed(&Heartbeat { kind: wire::KIND_ACK, node: 2, to: 1, ..sent });
+    for (mut words, lease_end) in [(from_earlier_version, 0), (from(2_047), 0), (from(2_049), 10 + LEASE)] {
+        machine.receive(&mut words, 20);
+        assert_eq!(machine.control.lease_end.load(), lease_end);
+    }
+}

@@ -14,6 +14,7 @@ mod observe;
 mod peer_message;
 mod reachability;
 mod recovery;
+mod rollout;
 mod stacks;
 mod startup;
 

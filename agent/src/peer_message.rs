@@ -11,7 +11,10 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-use crate::observe::{downtime::ServiceReport, event_exchange::EventMessage};
+use crate::{
+    observe::{downtime::ServiceReport, event_exchange::EventMessage},
+    rollout::exchange::RolloutMessage,
+};
 use baton_api::resource_request::ResourceRequest;
 use baton_cluster::{
     ids::{Epoch, GroupId, Index},
@@ -101,6 +104,8 @@ pub enum PeerMessage {
     MoveRequest(MoveRequest),
     /// A request for the event history, or a page of it.
     Events(EventMessage),
+    /// A step in changing the configuration or the key of all members.
+    Rollout(RolloutMessage),
 }
 
 /// An owner's request to probe its VIPs on the receiver's client network.

@@ -141,7 +141,7 @@ impl Bench {
         let result = measure(&self.programs, HEARTBEAT_INGRESS, &frames(|n| heartbeat(ROUNDS + n))?)?;
         self.add(HEARTBEAT_INGRESS, "beat checked and recorded, no acknowledgement", &result, VERIFIED_TARGET_NS);
 
-        tables.set_electorate(Electorate { voters: 0b1110, lease_ns: 50_000_000 });
+        tables.set_electorate(Electorate::new(0b1110, 50_000_000));
         let now = clock::now();
         let result = measure(&self.programs, HEARTBEAT_INGRESS, &frames(|n| acknowledgment(n, now - ROUNDS + n))?)?;
         ensure!(tables.lease_end() > now, "no acknowledgement renewed the lease");

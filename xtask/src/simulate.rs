@@ -29,6 +29,9 @@ pub struct Arguments {
     /// Run faults that last for a minute, and check that groups are served meanwhile.
     #[arg(long)]
     lasting: bool,
+    /// Replace machines under their member ID, while the old ones keep acknowledging.
+    #[arg(long)]
+    replacements: bool,
 }
 
 pub fn execute(arguments: &Arguments) -> Result<()> {
@@ -43,5 +46,7 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
     if let Some(without) = &arguments.without {
         command.args(["--without", without]);
     }
-    exec(command.args(arguments.lasting.then_some("--lasting")))
+    exec(
+        command.args(arguments.lasting.then_some("--lasting")).args(arguments.replacements.then_some("--replacements")),
+    )
 }

@@ -143,7 +143,7 @@ fn ingress<F: Frame>(frame: &F) -> F::Action {
         return frame.drop();
     }
     let source = mac_number(udp.head.macs[1]);
-    let changed = [datagram.words[1], datagram.words[8]];
+    let changed = changing_words(&datagram.words);
     // SAFETY: the helper takes no arguments.
     let now = unsafe { bpf_ktime_get_boot_ns() };
     let verdict = receive(control, counters, arrival, source, |node| PEER.get(node as u32), &mut datagram.words, now);
@@ -173,9 +173,17 @@ fn to_vip<F: Frame>(frame: &F, control: &Control, udp: &Udp) -> bool {
     }
 }
 
+/// Returns the words in which an acknowledgment differs from its heartbeat, for the checksum. Two
+/// of them are added in one's complement, because the stack has no room for a third.
+#[inline(always)]
+fn changing_words(words: &Words) -> [u64; 2] {
+    let (sum, carry) = words[1].overflowing_add(words[5]);
+    [sum.wrapping_add(u64::from(carry)), words[8]]
+}
+
 /// Turns the packet into its reply in place. Swapping the addresses and ports changes neither
-/// checksum, so only the payload affects the UDP checksum. `changed` holds the old values of the
-/// two payload words that differ now.
+/// checksum, so only the payload affects the UDP checksum. `changed` is the heartbeat's
+/// [`changing_words`].
 #[inline(always)]
 fn reflect<F: Frame>(frame: &F, udp: &Udp, datagram: &mut Datagram, changed: [u64; 2]) -> Option<()> {
     let done = if udp.ipv6 {
@@ -190,7 +198,7 @@ fn reflect<F: Frame>(frame: &F, udp: &Udp, datagram: &mut Datagram, changed: [u6
     if !done || !frame.put(0, &[from, to]) || !frame.put(udp.transport, datagram) {
         return None;
     }
-    let now = [datagram.words[1], datagram.words[8]];
+    let now = changing_words(&datagram.words);
     fix_udp_checksum(frame, udp, datagram.check, changed, now)
 }
 

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use std::future::Future;
-
 use thiserror::Error;
 
 use super::{
@@ -12,13 +10,14 @@ use super::{
     status::{NodeRun, StatusReport},
 };
 use baton_cluster::{
-    entry::Attribute,
+    entry::{Attribute, RevisionEntry},
     ids::{GroupId, Nanos, VoterId},
     message::AdminRequest,
     storage_requests::StorageRequest,
 };
 use baton_config::Config;
 use baton_resources::ocf::peers::Peers;
+use baton_rollout::protocol::{MemberReply, MemberRequest, Record};
 use baton_telemetry::{
     event::Event, history::History, metrics::MetricsSnapshot, notice::Notice, recorder::MoveRequest,
 };
@@ -111,6 +110,19 @@ pub trait Backend: Send + Sync + 'static {
     /// Records that an operator has powered a node off, so that no member powers it on
     /// automatically.
     fn keep_off(&self, node: VoterId) -> impl Future<Output = Result<String, RequestError>> + Send;
+
+    /// Returns the revisions of the configuration, and the member IDs that are not in use.
+    fn revisions(&self) -> impl Future<Output = Result<Record, RequestError>> + Send;
+
+    /// Appends an entry about a revision to the Raft log.
+    fn revise(&self, entry: RevisionEntry) -> impl Future<Output = Result<(), RequestError>> + Send;
+
+    /// Executes a step of a rollout or key rotation on a member.
+    fn ask_member(
+        &self,
+        member: VoterId,
+        request: MemberRequest,
+    ) -> impl Future<Output = Result<MemberReply, RequestError>> + Send;
 
     /// Submits an operator's request to the cluster. Returns a message that describes what happens
     /// next.

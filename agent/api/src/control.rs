@@ -248,10 +248,11 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, access: Acces
             Ok(request) => {
                 let limit = match request {
                     Request::Restart { .. } => RESTART_RESPONSE_TIMEOUT,
-                    // These requests are limited by the timeouts of the resource.
-                    Request::RestartResource { .. } | Request::ReloadResource { .. } | Request::Reconfigure {} => {
-                        Duration::MAX
-                    }
+                    // These requests are limited by the timeouts of the resource or of the validation.
+                    Request::RestartResource { .. }
+                    | Request::ReloadResource { .. }
+                    | Request::Reconfigure {}
+                    | Request::Member { .. } => Duration::MAX,
                     _ => RESPONSE_TIMEOUT,
                 };
                 let response = match timeout(limit, handle_and_record(backend, request, client)).await {
@@ -279,7 +280,7 @@ async fn handle_and_record<B: Backend>(backend: &B, request: Request, client: UC
         backend.announce_move(request);
     }
     let response = handle_request(backend, request).await;
-    if matches!(response, Response::Done { .. }) {
+    if matches!(response, Response::Done { .. } | Response::Member { .. }) {
         backend.record(Notice { operator: Some(user), ..command });
     }
     response
@@ -313,6 +314,13 @@ async fn handle_request<B: Backend>(backend: &B, request: Request) -> Response {
                 Err(e) => error(ErrorKind::Refused, format!("cannot encode the metrics: {e}")),
             }
         }
+        Request::Revisions {} => {
+            backend.revisions().await.map_or_else(|e| error(e.kind, e.message), |record| Response::Revisions { record })
+        }
+        Request::Member { member, ask } => backend
+            .ask_member(member, ask)
+            .await
+            .map_or_else(|e| error(e.kind, e.message), |reply| Response::Member { reply }),
         Request::Peers {} => Response::Peers { peers: backend.peers().await },
         // `serve_client` streams the responses to these requests.
         Request::Events { .. } | Request::ClusterEvents {} => Response::End {},
@@ -352,6 +360,10 @@ async fn execute<B: Backend>(backend: &B, request: Request) -> Result<String, Re
         Request::Voter { voter, on } => {
             backend.submit(AdminRequest::Voter { voter: resolve_voter(backend, &voter)?, on }).await
         }
+        Request::ReplaceMember { member } => {
+            backend.submit(AdminRequest::Replace { voter: resolve_voter(backend, &member)? }).await
+        }
+        Request::Revise { entry } => backend.revise(entry).await.map(|()| "the entry is in the Raft log".to_owned()),
         Request::ConfirmOwnerOff { group, node } => {
             let (group, node) = resolve_group_and_voter(backend, &group, &node)?;
             backend.submit(AdminRequest::ConfirmOff { group, node }).await

@@ -6,8 +6,12 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::{explain::Explanation, status::StatusReport};
-use baton_cluster::ids::Nanos;
+use baton_cluster::{
+    entry::RevisionEntry,
+    ids::{Nanos, VoterId},
+};
 use baton_resources::ocf::peers::Peers;
+use baton_rollout::protocol::{MemberReply, MemberRequest, Record};
 use baton_telemetry::event::Event;
 
 /// The maximum size of a request, including its newline.
@@ -85,6 +89,14 @@ pub enum Request {
     },
     /// Adds a configured machine to the voting members, or removes it.
     Voter { voter: String, on: bool },
+    /// Retires the machine of a member that is down or was removed, so that another can take its ID.
+    ReplaceMember { member: String },
+    /// Queries the revisions of the configuration. The response is [`Response::Revisions`].
+    Revisions {},
+    /// Commits, confirms or reverts a revision. The response is sent once that is in the Raft log.
+    Revise { entry: RevisionEntry },
+    /// Passes a request to a member, which may be this one. The response is [`Response::Member`].
+    Member { member: VoterId, ask: MemberRequest },
     /// Starts or ends maintenance of a node, of a group, or of the cluster if neither is given.
     Maintenance {
         #[serde(default)]
@@ -208,6 +220,12 @@ pub enum Response {
     /// The cluster as OCF agents see it.
     Peers {
         peers: Peers,
+    },
+    Revisions {
+        record: Record,
+    },
+    Member {
+        reply: MemberReply,
     },
     /// The metrics in the Prometheus text format.
     Metrics {

@@ -27,7 +27,7 @@ use rustix::mount::{UnmountFlags, mount_bind, unmount};
 
 const LEASE_NS: u64 = 3_600_000_000_000;
 /// Voters 1 and 2. The lease outlasts any test, so that a stalled machine cannot make it expire.
-const BOTH_VOTERS: Electorate = Electorate { voters: 0b110, lease_ns: LEASE_NS };
+const BOTH_VOTERS: Electorate = Electorate::new(0b110, LEASE_NS);
 
 /// One end of the pair.
 struct Node {

@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+pub(super) use self::init::{InviteArgs, invite};
 use super::{
     client::{APPLY_TIMEOUT, Client, NOT_APPLIED},
     exit::{CliError, Exit},
@@ -36,7 +37,7 @@ enum Action {
     /// that contradict it are refused. Fence devices are tested. The agent does not have to be
     /// running.
     Init(Box<init::Args>),
-    /// Join a new cluster using the token from `baton cluster init`
+    /// Join a cluster using the token from `baton cluster init` or `baton member`
     ///
     /// Fetches the cluster key and the configuration from the first member, validates them, and
     /// writes them to the location given by `--config`. Existing files are only replaced with

@@ -3,8 +3,10 @@
 //! A rotation has three steps: accept the new key, sign with it, and stop accepting the old key.
 //! Each step must be complete on all members before the next one begins.
 //!
-//! The operator copies the key file to the members. Baton does not send it over the backplane,
-//! where anyone who has the old key could obtain the new one.
+//! `rotate` performs all steps and sends the new key over the backplane. With the other commands,
+//! the operator copies the key file, so that an intruder with the old key cannot obtain it.
+
+mod rotate;
 
 use std::{
     io::{self, Write as _},
@@ -17,6 +19,7 @@ use clap::Subcommand;
 
 use super::{
     client::{Client, POLL_INTERVAL},
+    configure::session::Session,
     exit::{CliError, Exit},
     keygen, table,
 };
@@ -38,10 +41,15 @@ enum Action {
     /// Generate a new cluster key file
     ///
     /// The file is created with mode 0600. To replace the key of a running cluster, use
-    /// `baton key add` instead.
+    /// `baton key rotate` instead.
     Generate(keygen::Args),
     /// Show the key fingerprints of each member and the next rotation step
     List,
+    /// Replace the key on all members without interrupting clients
+    ///
+    /// Performs the three steps below on one member at a time. All members must be running and have
+    /// `accept_changes = true` in [this]. If the command is interrupted, run it again on any member.
+    Rotate,
     /// Add a new key to this member's key file (rotation step 1)
     ///
     /// The agent accepts the new key in addition to the current one. Copy the key file to every
@@ -74,6 +82,9 @@ pub(super) fn run(
     if let Action::Generate(args) = &args.action {
         return keygen::run(args);
     }
+    if let Action::Rotate = args.action {
+        return rotate::run(&Session::open(connect()?)?);
+    }
     if let Action::List = args.action {
         let status = connect()?.status()?;
         writeln!(io::stdout().lock(), "{}{}", table::keys(&status), next_step(&status))?;
@@ -83,7 +94,7 @@ pub(super) fn run(
     let key = ClusterKey::read(&path)?;
     let file_name = path.display();
     let (key, next) = match &args.action {
-        Action::Generate(_) | Action::List | Action::Add => {
+        Action::Generate(_) | Action::List | Action::Rotate | Action::Add => {
             if key.other_role().is_some() {
                 return Err(CliError::Usage(format!(
                     "{file_name} already contains a second key; run `baton key list` to see whether `baton key \
@@ -203,7 +214,7 @@ fn next_step(status: &StatusReport) -> String {
     let signs = |key: Option<&String>| all(&|v| v.keys.first() == key);
     let accept = |key: Option<&String>| key.is_some_and(|key| all(&|v| v.keys.contains(key)));
     let text = if all(&|v| v.keys.len() == 1 && v.keys == own) {
-        "all members use the same single key; run `baton key add` to start a rotation"
+        "all members use the same single key; `baton key rotate` or `baton key add` starts a rotation"
     } else if signs(own.first()) && accept(own.get(1)) {
         "all members accept both keys and sign with the same one; run `baton key switch` on each, or `baton \
          key retire` if you have already switched"

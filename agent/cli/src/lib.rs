@@ -7,6 +7,7 @@ mod bars;
 mod check;
 mod client;
 mod cluster;
+mod configure;
 mod doctor;
 mod drbd_fence_peer;
 mod events;
@@ -185,9 +186,9 @@ enum Command {
     /// reports running resources that an agent with this file could not stop. Exits with code 2 if
     /// there are errors; warnings do not change the exit code.
     Check(check::Args),
-    /// Work with the configuration file
+    /// Change the configuration on all members, or roll it back
     #[command(subcommand)]
-    Config(ConfigCommand),
+    Config(configure::Command),
     /// Preview where groups would run, without changing anything
     ///
     /// Shows the placement, the reasons and the steps for a configuration file. Starts from the
@@ -222,12 +223,6 @@ enum Command {
     /// Make systemd stop the agent first at shutdown
     #[command(hide = true)]
     ShutdownOrder(shutdown_order::Args),
-}
-
-#[derive(Debug, Subcommand)]
-enum ConfigCommand {
-    /// Validate a configuration file (same as `baton check`)
-    Check(check::Args),
 }
 
 /// The version with the commit. clap needs a static string.
@@ -304,7 +299,8 @@ fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, CliError> {
         Command::Doctor(args) => doctor::run(args, cli.config.as_deref()),
         Command::Report(args) => report::run(args, cli.config.as_deref(), client()),
         Command::Import(args) => import::run(args, file),
-        Command::Check(args) | Command::Config(ConfigCommand::Check(args)) => check::run(args, file, agent),
+        Command::Check(args) => check::run(args, file, agent),
+        Command::Config(command) => configure::run(command, file, agent, client),
         Command::Key(args) => key::run(args, cli.config.as_deref(), client),
         Command::Keygen(args) => keygen::run(args),
     }

@@ -1,5 +1,7 @@
 //! `baton member`: lists and changes the voting members of a running cluster.
 
+mod machines;
+
 use std::{
     io::{self, Write as _},
     time::Duration,
@@ -9,6 +11,8 @@ use clap::Subcommand;
 
 use super::{
     client::Client,
+    cluster::InviteArgs,
+    configure::session::Session,
     exit::{CliError, Exit},
     table,
 };
@@ -16,6 +20,7 @@ use baton_api::{
     protocol::Request,
     status::{GroupStatus, StatusReport},
 };
+use baton_cluster::ids::Role;
 
 /// Arguments of `baton member`.
 #[derive(Debug, clap::Args)]
@@ -28,30 +33,48 @@ pub(super) struct Args {
 enum Action {
     /// List the configured members and show which of them vote
     List,
-    /// Add a member to the quorum
+    /// Add a member to the cluster
     ///
-    /// The member must be in the configuration of all members, and its agent must be running. Waits
-    /// up to 30 s for the change to take effect.
+    /// With addresses, adds a new machine to the configuration of all members, prints its join
+    /// token, and gives it a vote once its agent runs. This needs `accept_changes = true` in [this],
+    /// and resumes if you run it again. With only a name, gives a vote to a member that is already
+    /// configured and running.
     Add {
-        /// Name of the member
-        #[arg(value_name = "MEMBER")]
+        /// Name of the member, and the backplane addresses of a new one: lb3=10.0.0.3. Append
+        /// ,interface=eth1 if its client-facing interface differs from the first node's
+        #[arg(value_name = "MEMBER[=ADDRESS]")]
         voter: String,
+        /// The new machine only votes, and runs no groups
+        #[arg(long)]
+        arbiter: bool,
+        #[command(flatten)]
+        invite: InviteArgs,
     },
-    /// Remove a member from the quorum
+    /// Remove a member from the cluster
     ///
     /// The member may be offline, but must own no groups. If only two nodes remain, they need fence
-    /// devices. Waits up to 30 s for the change to take effect.
+    /// devices. If the other members have `accept_changes = true`, it is also removed from their
+    /// configuration.
     Remove {
         /// Name of the member
         #[arg(value_name = "MEMBER")]
         voter: String,
+        /// Only take its vote away
+        #[arg(long)]
+        keep_config: bool,
     },
-    /// Add one member, then remove another
+    /// Replace a member's machine
+    ///
+    /// With one name, retires the member's machine for good and prints a join token for a
+    /// reinstalled one with the same addresses. With two names, gives the vote of the first member
+    /// to the second, which must be configured and running.
     Replace {
-        /// Member to remove
+        /// Member to replace
         old: String,
-        /// Member to add
-        new: String,
+        /// Member to add in its place
+        new: Option<String>,
+        #[command(flatten)]
+        invite: InviteArgs,
     },
 }
 
@@ -62,12 +85,15 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) fn run(args: &Args, file: Option<&std::path::Path>, mut client: Client) -> Result<Exit, CliError> {
     match &args.action {
         Action::List => write!(io::stdout().lock(), "{}", table::voter_list(&client.status()?))?,
-        Action::Add { voter } => set_voting(&mut client, voter, true)?,
-        Action::Remove { voter } => {
-            check_devices(&client.status()?, voter, file)?;
-            set_voting(&mut client, voter, false)?;
+        Action::Add { voter, arbiter, invite } if voter.contains('=') => {
+            let (machine, role) =
+                (voter.parse().map_err(CliError::Usage)?, if *arbiter { Role::Arbiter } else { Role::Node });
+            machines::add(&mut Session::open(client)?, &machine, role, invite)?;
         }
-        Action::Replace { old, new } => {
+        Action::Add { voter, .. } => set_voting(&mut client, voter, true)?,
+        Action::Remove { voter, keep_config } => remove(client, voter, *keep_config, file)?,
+        Action::Replace { old, new: None, invite } => machines::reinstall(&mut Session::open(client)?, old, invite)?,
+        Action::Replace { old, new: Some(new), .. } => {
             check_replacement(&client.status()?, old, new)?;
             if !is_voting(&client.status()?, new) {
                 set_voting(&mut client, new, true)?;
@@ -76,6 +102,24 @@ pub(super) fn run(args: &Args, file: Option<&std::path::Path>, mut client: Clien
         }
     }
     Ok(Exit::Success)
+}
+
+fn remove(mut client: Client, name: &str, keep_config: bool, file: Option<&std::path::Path>) -> Result<(), CliError> {
+    let status = client.status()?;
+    check_devices(&status, name, file)?;
+    // An older agent has no session, and leaves the configuration to the operator.
+    let session = Session::open(client.reconnect()?).ok().filter(|_| !keep_config);
+    let configuration = session.as_ref().map(|session| machines::without(session, name)).transpose()?.flatten();
+    let Some((mut session, configuration)) = session.zip(configuration) else {
+        set_voting(&mut client, name, false)?;
+        let two = if client.status()?.voter_count() == 2 { ", and set `two_nodes = true` in [cluster]" } else { "" };
+        return Ok(writeln!(io::stdout().lock(), "you can now remove it from the configuration{two}")?);
+    };
+    session.parse(&session.record.file, &configuration)?;
+    if is_voting(&status, name) {
+        set_voting(&mut client.reconnect()?, name, false)?;
+    }
+    machines::unconfigure(&mut session, name, configuration)
 }
 
 /// Checks that `old` can be removed before `new` is added.
@@ -131,15 +175,10 @@ fn set_voting(client: &mut Client, voter: &str, on: bool) -> Result<(), CliError
         settled,
     )?;
     let count = status.voters.iter().filter(|v| v.votes).count();
-    let result = if on {
-        "is now a voting member"
-    } else {
-        "is no longer a voting member and can be removed from the configuration"
-    };
+    let result = if on { "is now a voting member" } else { "is no longer a voting member" };
     writeln!(io::stdout().lock(), "{voter} {result}; the cluster has {count} voting members")?;
     if count == 2 {
-        let next = "set `two_nodes = true` in [cluster] once the configuration lists only these two";
-        writeln!(io::stdout().lock(), "in a two-node cluster, a node fences its peer before it takes over; {next}")?;
+        writeln!(io::stdout().lock(), "in a two-node cluster, a node fences its peer before it takes over")?;
     }
     Ok(())
 }

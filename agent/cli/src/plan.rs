@@ -51,7 +51,12 @@ pub(super) struct Args {
 
 /// Computes and prints the plan without changing the cluster.
 pub(super) fn run(args: &Args, default: &Path, socket: Option<&Path>) -> Result<Exit, CliError> {
-    let loaded = config::load(args.file.as_deref().unwrap_or(default), args.name.as_deref(), baton_resources::KINDS)?;
+    let loaded = config::load_candidate(
+        args.file.as_deref().unwrap_or(default),
+        default,
+        args.name.as_deref(),
+        baton_resources::KINDS,
+    )?;
     if let Some(warnings) = loaded.warnings {
         eprint!("{}", warnings.render(stderr_has_color()));
     }

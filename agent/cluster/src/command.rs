@@ -7,7 +7,7 @@ use super::{
         AbortReason, AdminFlag, Cause, Directive, DrainSummary, Entry, FenceProof, MoveReason, TieBreakerEntry,
         VotersEntry, Writer,
     },
-    ids::{Epoch, GroupId, Index, Nanos, VoterId},
+    ids::{Epoch, GroupId, Incarnation, Index, Nanos, VoterId},
     message::Message,
     pair::PairCommand,
     storage_requests::StorageRequestRefused,
@@ -129,9 +129,17 @@ pub struct Electorate {
     /// lease.
     pub voters: u16,
     pub lease_ns: Nanos,
+    /// By voter ID, the lowest incarnation whose acknowledgments count. It is 0 unless the voter's
+    /// machine was replaced.
+    pub first_incarnations: [Incarnation; VoterId::MAX as usize + 1],
 }
 
 impl Electorate {
+    /// Returns an electorate in which no machine was replaced.
+    pub const fn new(voters: u16, lease_ns: Nanos) -> Self {
+        Self { voters, lease_ns, first_incarnations: [0; VoterId::MAX as usize + 1] }
+    }
+
     /// Returns how many other voters form a majority together with this machine, or `None` if there
     /// are no voters.
     pub fn others_needed(&self) -> Option<usize> {

@@ -8,6 +8,7 @@ use super::ids::{Epoch, GroupId, Incarnation, Index, Nanos, Role, VoterId};
 mod attribute;
 mod directive;
 mod move_reason;
+mod revision;
 mod storage;
 mod tie_breaker;
 mod voters;
@@ -15,6 +16,7 @@ mod voters;
 pub use attribute::Attribute;
 pub use directive::Directive;
 pub use move_reason::MoveReason;
+pub use revision::{Revision, RevisionEntry};
 pub use storage::{FenceProof, StorageEntry, Tenure, Writer};
 pub use tie_breaker::TieBreakerEntry;
 pub use voters::VotersEntry;
@@ -150,6 +152,8 @@ pub enum Entry {
     },
     /// An attribute that an OCF agent stores in the cluster state.
     Attribute(Attribute),
+    /// A step in changing the configuration files of all members.
+    Revision(RevisionEntry),
     /// Sets which node of a two-node cluster has the tie-breaker vote (rule 12).
     #[serde(rename = "Seat")]
     TieBreaker(TieBreakerEntry),

@@ -9,8 +9,8 @@ use crate::names::MemberName;
 /// Wall-clock time in seconds since 1970-01-01 UTC. Unlike [`Nanos`], it survives a reboot.
 pub type UnixSeconds = u64;
 
-/// A voter's ID, from 1 to [`VoterId::MAX`]. It comes from the configuration, and is never reused
-/// for another machine.
+/// A voter's ID, from 1 to [`VoterId::MAX`]. It comes from the configuration, and passes to
+/// another machine only through a replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct VoterId(pub u8);

@@ -203,6 +203,8 @@ pub enum AdminRequest {
         /// Whether the member should vote.
         on: bool,
     },
+    /// Retires the machine of a member that is down or was removed, so that another can take its ID.
+    Replace { voter: VoterId },
     /// Sets or clears an admin flag.
     #[serde(rename = "Switch")]
     SetFlag { what: AdminFlag, on: bool },

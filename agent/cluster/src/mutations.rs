@@ -71,6 +71,10 @@ mutations! {
     SkipChangeConclusion = "skip_change_conclusion",
     /// Rule 9: a shorter lease applies to holds immediately.
     ShortenAtOnce = "shorten_at_once",
+    /// Rule 9: an owner counts the acknowledgments of a machine that was replaced.
+    CountReplaced = "count_replaced",
+    /// Rule 9: a new machine starts while an owner may still count the one that it replaces.
+    StartWhileRetiring = "start_while_retiring",
     /// Rule 11: an owner starts although another node may still write to the storage.
     StartUnfenced = "start_unfenced",
     /// Rule 11: a node reports that it has stopped a lost group before it has.

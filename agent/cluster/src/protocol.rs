@@ -24,8 +24,10 @@ impl Protocol {
     pub const EVENTS: Self = Self(3);
     /// Adds the binary messages with which nodes replicate their TCP connections.
     pub const CONNECTIONS: Self = Self(4);
+    /// Adds [`crate::entry::Entry::Revision`] and [`crate::entry::VotersEntry::Replace`].
+    pub const REVISIONS: Self = Self(5);
     /// The version of this build.
-    pub const CURRENT: Self = Self::CONNECTIONS;
+    pub const CURRENT: Self = Self::REVISIONS;
 }
 
 /// The fields that represent the version in a report.

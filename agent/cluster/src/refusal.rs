@@ -120,6 +120,9 @@ pub enum Refusal {
     /// The target of the move has not reported that it is ready.
     #[error("the target node for the move of group {0} is not ready; the owner is waiting for it")]
     NotReady(GroupId),
+    /// Another revision came first or is on trial, or the revision can no longer be reverted.
+    #[error("another change of the configuration came first; see `baton config history`")]
+    OtherRevision,
 }
 
 impl Refusal {
@@ -152,6 +155,7 @@ impl Refusal {
             Self::ClaimTooLarge(_) => "claim_too_large",
             Self::AttributeTooLarge => "attribute_too_large",
             Self::OtherTieBreaker => "other_seat",
+            Self::OtherRevision => "other_revision",
         }
     }
 }

@@ -28,6 +28,8 @@ mod directives;
 mod effect;
 mod group;
 mod ownership;
+mod replacement;
+mod revisions;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -39,6 +41,8 @@ pub use attributes::Attributes;
 pub use directives::{Directives, TemporaryMove};
 pub use effect::Effect;
 pub use group::{GroupState, Movement};
+pub use replacement::REPLACEMENT_STEP;
+pub use revisions::Revisions;
 pub use storage::Storage;
 pub use tie_breaker::{Alone, TieBreakerState};
 pub use voters::{Change, MembershipPhase, OpenChange, VOTERS_MIN, VoterState};
@@ -74,10 +78,15 @@ pub struct State {
     /// The last change of the membership or lease duration (rule 9).
     #[serde(default, skip_serializing_if = "Change::is_none")]
     pub change: Change,
-    /// The removed voters, each with its last incarnation. An ID is never reused for another
-    /// machine.
+    /// The removed voters, each with its last incarnation.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub former: BTreeMap<VoterId, Incarnation>,
+    /// The IDs that were given to another machine, each with the incarnation that the last
+    /// replacement skipped to. Lower ones belong to earlier machines.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub replaced: BTreeMap<VoterId, Incarnation>,
+    #[serde(default, skip_serializing_if = "Revisions::is_empty")]
+    pub revisions: Revisions,
     /// The attributes that OCF agents have stored.
     #[serde(default, skip_serializing_if = "Attributes::is_empty")]
     pub attributes: Attributes,
@@ -154,7 +163,7 @@ impl State {
         let third = self
             .change
             .changing_voter()
-            .filter(|(_, phase)| *phase != MembershipPhase::Leaving)
+            .filter(|(_, phase)| *phase != MembershipPhase::Leaving && !phase.is_replacement())
             .map(|(voter, _)| voter);
         let mut voters = self.voters.keys().copied().filter(|voter| Some(*voter) != third);
         let pair = [voters.next()?, voters.next()?];
@@ -175,7 +184,7 @@ impl State {
     /// other. The even list therefore stands for both.
     pub fn electorate(&self) -> u16 {
         let all = mask(self.voters.keys());
-        let Some((voter, phase)) = self.change.changing_voter() else {
+        let Some((voter, phase)) = self.change.changing_voter().filter(|(_, phase)| !phase.is_replacement()) else {
             return all;
         };
         let without = all & !voter.bit();
@@ -200,12 +209,12 @@ impl State {
         count(mask(voters) & self.electorate())
     }
 
-    /// Returns the Raft voters, which exclude an admitted voter that does not count yet.
+    /// Returns the Raft voters, which exclude one that is only admitted or is being replaced.
     pub fn members(&self) -> impl Iterator<Item = VoterId> {
         let joins = self
             .change
             .changing_voter()
-            .filter(|(_, phase)| *phase == MembershipPhase::Admitted)
+            .filter(|(_, phase)| *phase == MembershipPhase::Admitted || phase.is_replacement())
             .map(|(voter, _)| voter);
         self.voters.keys().copied().filter(move |voter| Some(*voter) != joins)
     }

@@ -9,6 +9,7 @@ mod digest;
 mod group;
 pub mod key;
 pub mod kind;
+mod local_file;
 mod model;
 mod parse;
 #[cfg(test)]
@@ -45,6 +46,7 @@ pub use self::{
     },
     key::{ClusterKey, KeyError, OtherKeyRole},
     kind::{KindParser, ResourceKind},
+    local_file::{local_file_of, read_with_local},
     model::{
         ClusterConfig, Config, DrainMode, FailurePolicy, Fence, Group, Haproxy, HaproxyFailurePolicy, Hook, Link,
         LocalConfig, ManagedBy, OnConflict, Resource, Vip, Voter,
@@ -79,7 +81,22 @@ pub struct LoadedConfig {
 ///
 /// `kinds` lists the resource kinds, and is normally `baton_resources::KINDS`.
 pub fn load(file: &Path, name: Option<&str>, kinds: &[KindParser]) -> Result<LoadedConfig, Box<ConfigError>> {
-    let text = read(file)?;
+    let text = read_with_local(file)?;
+    validate(file, &text, name, None, kinds)
+}
+
+/// Like [`load`], for a file that is meant to replace `installed`. If it has no `[this]` section of
+/// its own, it gets the local file of `installed`.
+pub fn load_candidate(
+    file: &Path,
+    installed: &Path,
+    name: Option<&str>,
+    kinds: &[KindParser],
+) -> Result<LoadedConfig, Box<ConfigError>> {
+    let mut text = read_with_local(file)?;
+    if !DeTable::parse_recoverable(&text).0.get_ref().contains_key("this") {
+        text.extend(read(&local_file_of(installed)).map(|local| format!("\n{local}")));
+    }
     validate(file, &text, name, None, kinds)
 }
 
@@ -111,6 +128,7 @@ pub fn socket_of(file: Option<&Path>) -> Result<PathBuf, Box<ConfigError>> {
         Some(file) => read(file)?,
         None => fs::read_to_string(CONFIG_FILE).unwrap_or_default(),
     };
+    let text = fs::read_to_string(local_file_of(file.unwrap_or(Path::new(CONFIG_FILE)))).unwrap_or(text);
     let (document, _errors) = DeTable::parse_recoverable(&text);
     let mut m = Diagnostics::new(&text);
     let this = RawConfig::read(document.get_ref(), &[], &mut m).this;
@@ -242,6 +260,8 @@ fn validate(
         shutdown_drain_timeout_ns: this.shutdown_drain_timeout_ns,
         alerts: this.alerts,
         bgp: raw.this.bgp.clone(),
+        accept_changes: raw.this.accept_changes.as_ref().is_some_and(|it| it.value),
+        managed_by: raw.this.managed_by.as_ref().map(|it| it.value.clone()),
     };
     let texts = diagnostics.iter().map(|w| format!("{}: {}", w.message, w.help)).collect();
     let warnings = (!diagnostics.is_empty()).then(|| ConfigError::new(file, text, diagnostics));

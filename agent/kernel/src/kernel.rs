@@ -73,7 +73,13 @@ impl Kernel {
     /// Replacing an electorate takes a few milliseconds, because no program may still be using the
     /// old one when this returns.
     pub fn set_electorate(&self, electorate: Electorate) {
-        if self.tables.set_electorate(electorate) {
+        let replaced = self.tables.set_first_incarnations(&electorate);
+        if !replaced.is_empty() {
+            // A running invocation may still record an acknowledgment of the old machine (rule 9).
+            host::wait_for_programs();
+            self.tables.discard_acknowledgments(&replaced);
+        }
+        if self.tables.set_electorate(electorate) || !(replaced.is_empty() || self.tables.is_alone()) {
             host::wait_for_programs();
             self.tables.recompute_lease();
         }

@@ -37,8 +37,8 @@ impl IncarnationGuard {
         self.duplicate_found = true;
         Err(format!(
             "the cluster has already seen member {} start with the same start counter ({incarnation}). Either \
-             `data_dir` is an old copy, or another machine uses the same member ID. Rejoin with a new ID and an empty \
-             `data_dir` (docs/operations/replace-a-failed-node.md)",
+             `data_dir` is an old copy, or another machine uses the same member ID. Empty `data_dir` and run \
+             `baton member replace` on another member (docs/operations/replace-a-failed-node.md)",
             member.name()
         ))
     }

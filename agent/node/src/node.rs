@@ -189,6 +189,12 @@ impl Node {
                     io.transport.record_incarnation(voter, incarnation);
                 }
                 core.on_applied(now, index, entry.as_ref());
+                if let Some(Entry::Voters { .. }) = entry {
+                    core.state()
+                        .replaced
+                        .iter()
+                        .for_each(|(id, skipped)| io.transport.record_incarnation(*id, *skipped));
+                }
                 io.components.applied(core, index, entry.as_ref());
             }
             Input::Restored(state) => {

@@ -16,7 +16,7 @@ pub enum QuorumError {
     #[error(
         "the data directory is empty, but {} knows this machine as an existing member (ID {me}, \
                  incarnation {incarnation}). The disk was wiped or replaced, and this member's votes were lost. \
-                 Restore the directory, or add this machine again with a new member ID (see \
+                 Restore the directory, or run `baton member replace` on another member (see \
                  docs/operations/replace-a-failed-node.md)", .peer.name()
     )]
     DataLost {
@@ -38,8 +38,8 @@ pub enum QuorumError {
     /// A peer knows a newer incarnation of this voter than the local log does.
     #[error(
         "the data directory is an old copy, or another machine uses member ID {me} ({} has seen \
-                 incarnation {incarnation}, but this start is incarnation {own}). Add this machine again with a \
-                 new member ID and an empty data directory (see docs/operations/replace-a-failed-node.md)", .peer.name()
+                 incarnation {incarnation}, but this start is incarnation {own}). Empty the data directory and \
+                 run `baton member replace` on another member (see docs/operations/replace-a-failed-node.md)", .peer.name()
     )]
     StaleDataDir {
         me: VoterId,

@@ -16,19 +16,19 @@ pub const INCARNATION_MAX: Incarnation = (1 << 24) - 1;
 pub enum IncarnationError {
     #[error("cannot read or write the incarnation file {}", path.display())]
     Io { path: PathBuf, source: io::Error },
-    #[error("the incarnation file {} is corrupt; add this machine again with a new member ID and an empty data \
-             directory", path.display())]
+    #[error("the incarnation file {} is corrupt; empty the data directory and run `baton member replace` on \
+             another member", path.display())]
     Corrupt { path: PathBuf },
     /// An earlier start marked the data directory as a stale copy.
     #[error(
-        "{} contains \"{text}\"; add this machine again with a new member ID and an empty data directory \
+        "{} contains \"{text}\"; empty the data directory and run `baton member replace` on another member \
                  (see docs/operations/replace-a-failed-node.md)",
         path.display()
     )]
     Stale { path: PathBuf, text: String },
     #[error(
-        "this member has reached the limit of {INCARNATION_MAX} starts; add this machine again with a new \
-             member ID"
+        "this member has reached the limit of {INCARNATION_MAX} starts; remove it from the cluster, and \
+             add it with an unused member ID"
     )]
     Exhausted,
 }

@@ -3,6 +3,7 @@
 pub mod disk;
 mod error;
 pub mod incarnation;
+mod instance;
 pub mod log;
 mod members;
 mod rpc;
@@ -20,20 +21,11 @@ use std::{
     time::Duration,
 };
 
-use futures::{
-    future::BoxFuture,
-    stream::{FuturesUnordered, StreamExt},
-};
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::{sync::watch, task::AbortHandle, time::timeout};
 
-pub use self::{
-    error::{ElectError, ProposeError, QuorumError},
-    members::MembershipChange,
-    rpc::server::ProposalHook,
-    startup::{formation::Formation, resync::prepare_resync},
-    tie_breaker::TieBreakerError,
-};
 use self::{
+    instance::{raft_view, start_raft, watch_raft},
     log::{Log, LogConfig, LogError, SEGMENT_BYTES},
     members::Members,
     rpc::{
@@ -42,6 +34,7 @@ use self::{
         wire::{self, PreVoteRequest, ProposeResponse, method},
     },
     startup::{
+        catch_up::CatchUp,
         first_start::{self, StartMode},
         resync,
     },
@@ -56,6 +49,14 @@ use baton_cluster::{
     pair::ThirdVote,
     state::{State, TieBreakerState},
     view::RaftView,
+};
+
+pub use self::{
+    error::{ElectError, ProposeError, QuorumError},
+    members::MembershipChange,
+    rpc::server::ProposalHook,
+    startup::{formation::Formation, resync::prepare_resync},
+    tie_breaker::TieBreakerError,
 };
 
 /// How long a proposal may take before its outcome counts as unknown.
@@ -122,6 +123,7 @@ impl Quorum {
         formation: Formation,
     ) -> Result<(Self, AppliedEvents), QuorumError> {
         let me = config.me;
+        let io_error = |source| LogError::Io { path: config.data_dir.clone(), source };
         let propose_deadline = config.propose_deadline;
         let mut voters = config.voters;
         let configured = voters.len();
@@ -140,7 +142,7 @@ impl Quorum {
         let first = log.is_empty() && !machine.has_snapshot();
         if let Some(end) = machine.snapshot_end() {
             let agreed = log.reconcile_with_snapshot(end).await;
-            agreed.map_err(|source| LogError::Io { path: config.data_dir.clone(), source })?;
+            agreed.map_err(io_error)?;
         }
         let view = machine.view();
         // The log takes precedence over the configuration, which may already name a third member.
@@ -158,6 +160,7 @@ impl Quorum {
             snapshots: machine.snapshot_store(),
             view: Arc::clone(&view),
             raft: OnceLock::new(),
+            catch_up: OnceLock::new(),
             proposal_hook: OnceLock::new(),
             mismatches: Mutex::default(),
         });
@@ -179,13 +182,18 @@ impl Quorum {
                 StartMode::Founding => {
                     let members = voters.iter().copied().chain(partner.map(|_| TIE_BREAKER)).collect::<Vec<_>>();
                     let seeded = log.seed(first_start::initial_membership(&members)).await;
-                    seeded.map_err(|source| LogError::Io { path: config.data_dir.clone(), source })?;
+                    seeded.map_err(io_error)?;
+                }
+                StartMode::Replacing(catch_up) => {
+                    catch_up.write(&config.data_dir).map_err(io_error)?;
+                    tracing::info!("replacing the previous machine with this member ID");
                 }
                 StartMode::Joining => {
                     tracing::info!("found an existing cluster; waiting for an operator to add this member")
                 }
             }
         }
+        service.catch_up.set(CatchUp::read(&config.data_dir).map_err(io_error)?).ok();
         let network = Network { channel: Arc::clone(&channel), log: log.clone(), tie_breaker: tie_breaker.clone() };
         let settings = Arc::new(settings::raft_config(&config.cluster, config.lease_ns, config.snapshot_entries));
         let raft = start_raft(me, settings, network, log.clone(), machine).await?;
@@ -453,45 +461,6 @@ impl Quorum {
 impl Drop for Quorum {
     fn drop(&mut self) {
         self.watcher.abort();
-    }
-}
-
-/// Starts Raft. The future is boxed, because openraft would otherwise be compiled again in each
-/// crate that awaits it.
-fn start_raft(
-    me: VoterId,
-    settings: Arc<openraft::Config>,
-    network: Network,
-    log: Log,
-    machine: StateMachine,
-) -> BoxFuture<'static, Result<Raft, QuorumError>> {
-    Box::pin(async move {
-        let started = Raft::new(node_id(me), settings, network, log, machine).await;
-        started.map_err(|error| QuorumError::Raft(error.to_string()))
-    })
-}
-
-fn raft_view(raft: &Raft) -> RaftView {
-    let metrics = raft.metrics();
-    let metrics = metrics.borrow();
-    RaftView {
-        leader: metrics.current_leader.and_then(voter_id),
-        term: metrics.current_term,
-        log_index: metrics.last_log_index.unwrap_or(0),
-    }
-}
-
-/// Publishes changes of the [`RaftView`], and resumes Raft heartbeats once another voter leads.
-async fn watch_raft(raft: Raft, me: VoterId, changed: watch::Sender<RaftView>) {
-    let mut metrics = raft.metrics();
-    while metrics.changed().await.is_ok() {
-        let view = raft_view(&raft);
-        changed.send_if_modified(|last| {
-            if view.leader.is_some_and(|leader| leader != me) {
-                raft.runtime_config().heartbeat(true);
-            }
-            std::mem::replace(last, view) != view
-        });
     }
 }
 

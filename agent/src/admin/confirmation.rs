@@ -20,6 +20,7 @@ pub(super) fn describe(cluster: &ClusterConfig, request: &AdminRequest) -> Strin
         AdminRequest::AcceptOutdated { group, node } => {
             format!("accepted the loss of the writes that are missing from the replica of {group} on {}", name(node))
         }
+        AdminRequest::Replace { voter } => format!("replacing the machine of {}", name(voter)),
         AdminRequest::Voter { voter, on: true } => format!("adding member {}", name(voter)),
         AdminRequest::Voter { voter, on: false } => format!("removing member {}", name(voter)),
         AdminRequest::SetFlag { what, on } => describe_flag(cluster, what, *on),

@@ -11,7 +11,7 @@ pub mod run_queries;
 use std::{sync::Arc, time::Duration};
 
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::mpsc,
     task::spawn_blocking,
     time::{Instant, sleep, timeout},
 };
@@ -22,12 +22,13 @@ use crate::{
     health::local::LocalHealth,
     lifecycle::{
         active_config::ConfigStore,
-        reload::{Method, ReloadRequest},
+        reload::{self, Method, ReloadRequest},
     },
     network::forwarded_flows::Sampler,
     node::NodeHandle,
     observe::{event_exchange::EventExchange, metrics, status},
     peer_message::PeerMessage,
+    rollout::Rollouts,
 };
 use baton_api::{
     Backend, RequestError,
@@ -38,7 +39,7 @@ use baton_api::{
 };
 use baton_cluster::{
     core::RequestRefused,
-    entry::Attribute,
+    entry::{Attribute, RevisionEntry},
     ids::{GroupId, Nanos, Role, VoterId},
     message::AdminRequest,
     names,
@@ -50,6 +51,7 @@ use baton_host::causes::causes;
 use baton_node::{Input, PairEvent};
 use baton_quorum::Formation;
 use baton_resources::{fencing::device::KeptOff, ocf::peers::Peers};
+use baton_rollout::protocol::{MemberReply, MemberRequest, Record};
 use baton_telemetry::{
     event::Event,
     history::History,
@@ -83,6 +85,7 @@ pub struct AdminService {
     pub kept_off: KeptOff,
     pub routers: Arc<Sampler>,
     pub health: Arc<LocalHealth>,
+    pub rollouts: Arc<Rollouts>,
 }
 
 impl AdminService {
@@ -158,12 +161,6 @@ impl AdminService {
     pub async fn submit_unchecked(&self, request: AdminRequest) -> Result<(), RequestError> {
         let response = in_time(self.node.request(|reply| Input::Request(request, reply))).await?;
         self.explain_refusal(response.ok_or_else(timed_out)?).await
-    }
-
-    async fn reload(&self, method: Method) -> Result<String, RequestError> {
-        let (reply, response) = oneshot::channel();
-        drop(self.reloads.send(ReloadRequest { method, reply: Some(reply) }));
-        response.await.unwrap_or_else(|_| Err("the agent is already stopping or reloading".to_owned().into()))
     }
 }
 
@@ -346,11 +343,26 @@ impl Backend for AdminService {
     }
 
     async fn restart(&self, timeout: Nanos, exit: bool) -> Result<String, RequestError> {
-        self.reload(Method::Restart { timeout, exit }).await
+        reload::request(&self.reloads, Method::Restart { timeout, exit }).await
     }
 
     async fn reconfigure(&self) -> Result<String, RequestError> {
-        self.reload(Method::InProcess).await
+        reload::request(&self.reloads, Method::InProcess).await
+    }
+
+    async fn revisions(&self) -> Result<Record, RequestError> {
+        Ok(self.rollouts.record(&*in_time(self.node.snapshot()).await?))
+    }
+
+    async fn revise(&self, entry: RevisionEntry) -> Result<(), RequestError> {
+        self.rollouts
+            .propose(entry)
+            .await
+            .map_err(|error| error.downcast().unwrap_or_else(|error| format!("{error:#}").into()))
+    }
+
+    async fn ask_member(&self, member: VoterId, request: MemberRequest) -> Result<MemberReply, RequestError> {
+        self.rollouts.call(member, request).await.map_err(|error| format!("{error:#}").into())
     }
 }
 

@@ -59,6 +59,12 @@ impl Executable {
         &self.path
     }
 
+    /// Returns the same binary as the agent of another configuration file.
+    pub fn with_file(&self, file: &Path, member: &str) -> Self {
+        let arguments = vec!["--config".into(), file.into(), "agent".into(), format!("--name={member}").into()];
+        Self { arguments, ..self.clone() }
+    }
+
     /// Checks that the path is an executable file.
     pub fn check(&self) -> Result<(), String> {
         let path = self.path.display();

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::anyhow;
 use tokio::{
-    sync::oneshot,
+    sync::{mpsc, oneshot},
     task::spawn_blocking,
     time::{sleep, timeout},
 };
@@ -42,7 +42,7 @@ use baton_telemetry::{
 /// How long the restart helper sends heartbeats unless the request says otherwise.
 pub const DEFAULT_TIMEOUT: Nanos = 10_000 * MILLISECOND;
 /// The timeout of the validation, which runs the metadata action of fence agents and OCF agents.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+pub const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a restart waits for a pending fence. It then proceeds, because the new configuration
 /// may be the fix.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -65,6 +65,13 @@ pub enum Method {
 pub struct ReloadRequest {
     pub method: Method,
     pub reply: Option<oneshot::Sender<Result<String, RequestError>>>,
+}
+
+/// Asks the main thread's loop for a reload, and waits for its response.
+pub async fn request(reloads: &mpsc::UnboundedSender<ReloadRequest>, method: Method) -> Result<String, RequestError> {
+    let (reply, response) = oneshot::channel();
+    drop(reloads.send(ReloadRequest { method, reply: Some(reply) }));
+    response.await.unwrap_or_else(|_| Err("the agent is already stopping or reloading".to_owned().into()))
 }
 
 /// How heartbeats continue during a restart.
@@ -171,6 +178,10 @@ impl Reloader {
 
         let snapshot = in_time(self.node.snapshot()).await?;
         if !snapshot.datapath.acknowledges_heartbeats {
+            if snapshot.core.settings().role == Role::Arbiter {
+                // An arbiter has no lease to keep.
+                return Ok(check_state(&snapshot).map(|_| None)?);
+            }
             let message = "reload needs BPF, which this member does not use; run `systemctl restart baton` instead, \
                            which moves its groups first";
             return Err(message.to_owned().into());

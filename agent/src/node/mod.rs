@@ -40,6 +40,7 @@ use self::{
 };
 pub use self::{
     handle::{Inbox, NodeHandle},
+    rejected_start::StartAgain,
     snapshot::{DatapathState, Snapshot},
 };
 use crate::{
@@ -52,6 +53,7 @@ use crate::{
     observe::event_exchange::EventMessage,
     peer_message::HandoverInbox,
     recovery,
+    rollout::exchange::RolloutMessage,
     stacks::StackBuilder,
 };
 use baton_backplane::{
@@ -100,6 +102,7 @@ pub struct Parts {
     pub recorder: Recorder,
     pub formation: Formation,
     pub event_inbox: mpsc::Sender<(VoterId, EventMessage)>,
+    pub rollout_inbox: mpsc::Sender<(VoterId, RolloutMessage)>,
     pub node: NodeHandle,
 }
 
@@ -156,7 +159,14 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
             return Ok(Exit::Stopped);
         }
     };
-    spawn_local(transport::receive(messages, handle.clone(), handovers, parts.event_inbox.clone(), recovery.clone()));
+    spawn_local(transport::receive(
+        messages,
+        handle.clone(),
+        handovers,
+        parts.event_inbox.clone(),
+        parts.rollout_inbox.clone(),
+        recovery.clone(),
+    ));
     spawn_local(outbox.relay(transport.channel()));
     let sources = Sources {
         kernel: Arc::clone(kernel),

@@ -3,9 +3,14 @@
 use anyhow::anyhow;
 use tracing::warn;
 
-use baton_cluster::ids::Incarnation;
+use baton_cluster::{ids::Incarnation, state::REPLACEMENT_STEP};
 use baton_config::Config;
 use baton_quorum::{QuorumError, incarnation, prepare_resync};
+
+/// The data directory is prepared for a start that will be accepted, so the agent restarts itself.
+#[derive(Debug, thiserror::Error)]
+#[error("the cluster has retired the previous machine with this member ID; restarting to replace it")]
+pub struct StartAgain;
 
 /// Prepares the data directory for the next start, and returns the error for the operator.
 pub fn prepare_next(config: &Config, own: Incarnation, error: QuorumError) -> anyhow::Error {
@@ -18,7 +23,8 @@ pub fn prepare_next(config: &Config, own: Incarnation, error: QuorumError) -> an
             if can_resync =>
         {
             let name = config.shared.name_of(peer);
-            match prepare_resync(dir, incarnation) {
+            let is_lost = matches!(error, QuorumError::DataLost { .. });
+            match prepare_resync(dir, incarnation).map(|aside| aside.filter(|_| !is_lost)) {
                 Ok(None) => anyhow!("this node's Raft log is missing; the next start copies it from {name}"),
                 Ok(Some(aside)) => anyhow!(
                     "an operator started {name} alone while this node was down. The old state of this node was moved \
@@ -26,6 +32,13 @@ pub fn prepare_next(config: &Config, own: Incarnation, error: QuorumError) -> an
                     aside.display()
                 ),
                 Err(error) => anyhow::Error::new(error).context("cannot move the outdated Raft log aside"),
+            }
+        }
+        // Only a replacement skips to such a number. The next start asks the members to confirm it.
+        QuorumError::DataLost { incarnation, .. } if incarnation > own && incarnation % REPLACEMENT_STEP == 0 => {
+            match incarnation::skip_past(dir, incarnation) {
+                Ok(()) => StartAgain.into(),
+                Err(error) => anyhow::Error::new(error).context("cannot write the start counter in `data_dir`"),
             }
         }
         QuorumError::DataLost { .. } => {

@@ -11,6 +11,7 @@ use crate::{
     groups::GroupUpdate,
     observe::event_exchange::EventMessage,
     peer_message::{HandoverInbox, PeerMessage},
+    rollout::exchange::RolloutMessage,
 };
 use baton_backplane::{
     channel::{Channel, ChannelConfig, Incoming},
@@ -32,6 +33,7 @@ pub async fn receive(
     node: NodeHandle,
     handovers: Arc<HandoverInbox>,
     event_exchange: mpsc::Sender<(VoterId, EventMessage)>,
+    rollouts: mpsc::Sender<(VoterId, RolloutMessage)>,
     recovery: Recovery,
 ) {
     let mut throttle = LogThrottle::new();
@@ -50,6 +52,7 @@ pub async fn receive(
             }
             // If the exchange's queue is full, the request times out.
             Ok(PeerMessage::Events(message)) => drop(event_exchange.try_send((from, message))),
+            Ok(PeerMessage::Rollout(message)) => drop(rollouts.try_send((from, message))),
             Ok(message) => node.emit(Event::Peer(from, Box::new(message))),
             Err(error) if throttle.is_due(clock::now(), from.to_string()) => {
                 warn!(member = %from.name(), %error, "cannot decode message; check its version");

@@ -35,7 +35,7 @@ impl Component for ClusterLog {
             }
             ClusterEvent::TieBreaker(TieBreakerEntry::Pair) => info!("both nodes are in the cluster again"),
             ClusterEvent::Voters(VotersEntry::Both) => {
-                info!("membership change in progress; old and new majority required")
+                info!("membership change in progress")
             }
             ClusterEvent::Voters(VotersEntry::Settled) => {
                 info!("membership or lease change is in effect on all members")

@@ -236,7 +236,7 @@ impl ServiceWatch {
     /// quorum.
     fn observe_quorum(&mut self, context: &mut Context<'_>) {
         let (snapshot, now) = (context.snapshot, context.snapshot.now());
-        let members = || snapshot.core.state().members();
+        let members = || snapshot.core.state().members().chain(snapshot.core.state().being_replaced());
         let unreachable =
             || members().filter(|member| *member != snapshot.me() && !snapshot.receives_heartbeats(*member));
         let all = members().count();

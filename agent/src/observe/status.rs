@@ -130,7 +130,7 @@ fn member(components: &Components, snapshot: &Snapshot, voter: &Voter) -> VoterS
         name: voter.name.to_string(),
         role: voter.role,
         me,
-        votes: state.voters.is_empty() || state.members().any(|member| member == id),
+        votes: state.voters.is_empty() || state.members().chain(state.being_replaced()).any(|member| member == id),
         liveness: match () {
             () if me => Liveness::Alive,
             () if !seen => Liveness::NeverSeen,

@@ -6,7 +6,11 @@ mod panics;
 pub mod preflight;
 mod privileges;
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    path::Path,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use anyhow::Context as _;
 use tokio::sync::{mpsc, oneshot};
@@ -32,6 +36,7 @@ use crate::{
         start_events,
     },
     peer_message::PeerMessage,
+    rollout::{Rollouts, exchange},
     stacks::StackBuilder,
 };
 use baton_backplane::heartbeat::HeartbeatState;
@@ -115,6 +120,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         watchdog: watchdog.clone(),
     };
     let (event_inbox, event_messages) = mpsc::channel(event_exchange::INBOX_MAX);
+    let (rollout_inbox, rollout_messages) = mpsc::channel(exchange::INBOX_MAX);
     let (formation, reloaded) = (Formation::default(), restart_helper.is_some());
     let targets = Targets {
         store: store.clone(),
@@ -138,6 +144,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         recorder: recorder.clone(),
         formation: formation.clone(),
         event_inbox,
+        rollout_inbox,
         node: node.clone(),
     };
     let (exit_sender, exit) = oneshot::channel();
@@ -153,6 +160,17 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     let routers = Sampler::new(store.clone(), node.clone());
     let reconfigurer = Arc::new(Reconfigurer::new(targets, vip_history));
     let (reloads, reload_requests) = mpsc::unbounded_channel();
+    let rollouts = Arc::new(Rollouts {
+        store: store.clone(),
+        node: node.clone(),
+        executable: executable.clone(),
+        file: std::path::absolute(file)?,
+        is_privileged,
+        reloads: reloads.clone(),
+        exchange: exchange::Exchange::default(),
+        running_text: Mutex::default(),
+        key_lock: Mutex::default(),
+    });
     let service = Arc::new(AdminService {
         store: store.clone(),
         node: node.clone(),
@@ -165,6 +183,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         kept_off: power.kept_off.clone(),
         routers: Arc::clone(&routers),
         health: Arc::clone(&health),
+        rollouts: Arc::clone(&rollouts),
     });
     let reloader = Reloader {
         executable,
@@ -183,6 +202,9 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     runtime.spawn(local::monitor(health, store.clone()));
     runtime.spawn(weighted_checks::run(store, node));
     runtime.spawn(routers.run());
+    runtime.spawn(exchange::serve(Arc::clone(&rollouts), rollout_messages));
+    runtime.spawn(Arc::clone(&rollouts).follow_reloads());
+    runtime.spawn(rollouts.follow_revisions(Arc::clone(&service)));
     runtime.spawn(async move { events.serve(event_messages).await });
     runtime.spawn(async move { reconfigurer.release_withheld_vips().await });
     runtime.spawn_blocking(move || start_events::record(&config, reloaded, &recorder));
@@ -195,6 +217,10 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     // A core thread that has not finished is stuck, and the process exits without it.
     if core_thread.is_finished() && core_thread.join().is_err() {
         error!("the core thread panicked");
+    }
+    if let Some(again) = next.as_ref().err().filter(|error| error.is::<node::StartAgain>()) {
+        info!("{again}");
+        return Err(reloader.executable.execute());
     }
     match next? {
         Next::Execute(_) => Err(reloader.executable.execute()),

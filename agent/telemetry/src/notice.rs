@@ -179,6 +179,7 @@ impl Notice {
             VotersEntry::Vacate(voter) => {
                 (Some(name(*voter)), format!("removed member {}; this is now a two-node cluster", name(*voter)))
             }
+            VotersEntry::Replace(voter) => (Some(name(*voter)), format!("replacing the machine of {}", name(*voter))),
             VotersEntry::Lease(lease) => (None, format!("the lease is now {}", duration::show(*lease))),
             VotersEntry::Both | VotersEntry::Settled => return None,
         };

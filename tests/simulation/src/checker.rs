@@ -55,6 +55,8 @@ pub struct Statistics {
     pub membership_changes: u64,
     /// How often three voters became a pair.
     pub shrunk_to_pair: u64,
+    /// Machines that were replaced under their ID.
+    pub replacements: u64,
     pub failed_starts: u64,
     /// Reloads that changed the groups of a running agent.
     pub reloads: u64,

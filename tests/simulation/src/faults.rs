@@ -345,7 +345,8 @@ impl World {
                 machine.client_link_up = true;
                 machine.starts_fail = false;
                 machine.preempted = 0;
-                machine.off = false;
+                // A machine that is being replaced stays off.
+                machine.off &= self.replacements.is_some();
                 machine.disk.latency = (50_000, 250_000);
                 machine.disk.hangs_until = 0;
             }

@@ -44,6 +44,7 @@ pub struct Heartbeat {
 #[derive(Clone, Copy, Debug)]
 pub struct Acknowledgement {
     pub from: VoterId,
+    pub from_incarnation: Incarnation,
     /// The incarnation in the acknowledged heartbeat.
     pub incarnation: Incarnation,
     /// The departure time of the copy that arrived.
@@ -174,12 +175,21 @@ impl Kernel {
         if heartbeat.gate_index < peer.floor && self.mutation != Some(Mutation::SkipSecondFloorCheck) {
             return None;
         }
-        Some(Acknowledgement { from: self.me, incarnation: heartbeat.incarnation, stamp: heartbeat.stamp })
+        Some(Acknowledgement {
+            from: self.me,
+            from_incarnation: self.control.incarnation,
+            incarnation: heartbeat.incarnation,
+            stamp: heartbeat.stamp,
+        })
     }
 
     /// Handles an acknowledgment, and returns whether it has extended the lease.
     pub fn acknowledged(&mut self, acknowledgement: Acknowledgement, now: Nanos) -> bool {
-        if acknowledgement.incarnation != self.control.incarnation || acknowledgement.stamp > now {
+        let first = self.electorate.first_incarnations[usize::from(acknowledgement.from.0)];
+        if acknowledgement.incarnation != self.control.incarnation
+            || acknowledgement.from_incarnation < first
+            || acknowledgement.stamp > now
+        {
             return false;
         }
         let Some(peer) = self.peers.get_mut(&acknowledgement.from) else {
@@ -226,6 +236,14 @@ impl Kernel {
 
     /// Changes the voters whose acknowledgments count. Returns whether that has extended the lease.
     pub fn set_electorate(&mut self, electorate: Electorate) -> bool {
+        let first = |of: &Electorate, peer: &VoterId| of.first_incarnations[usize::from(peer.0)];
+        for (peer, row) in &mut self.peers {
+            if first(&electorate, peer) > first(&self.electorate, peer)
+                && self.mutation != Some(Mutation::KeepReplacedLease)
+            {
+                row.stamp = 0;
+            }
+        }
         self.electorate = electorate;
         let before = self.control.lease_end;
         let keeps = electorate.voters == self.me.bit() || self.mutation == Some(Mutation::KeepLease);

@@ -44,6 +44,7 @@ pub mod raft;
 mod random;
 mod reconfiguration;
 mod recovery;
+mod replacements;
 mod restarts;
 mod runner;
 mod setup;
@@ -75,17 +76,19 @@ pub struct Options {
     pub mutation: Option<Mutation>,
     /// Whether to run lasting faults at the default timing instead of short ones.
     pub lasting: bool,
+    /// Whether machines are replaced under their ID, instead of other changes of the membership.
+    pub replacements: bool,
 }
 
 impl Options {
     /// Returns the default options, without a mutation.
     pub const fn new(voters: u8) -> Self {
-        Self { voters, faults_ns: None, mutation: None, lasting: false }
+        Self { voters, faults_ns: None, mutation: None, lasting: false, replacements: false }
     }
 
     /// Disables a safety rule.
-    pub const fn without(self, mutation: Mutation) -> Self {
-        Self { mutation: Some(mutation), ..self }
+    pub fn without(self, mutation: Mutation) -> Self {
+        Self { mutation: Some(mutation), replacements: self.replacements || mutation.concerns_replacements(), ..self }
     }
 }
 

@@ -24,15 +24,23 @@ struct Arguments {
     /// Run faults that last for a minute, at the default timing, and check liveness during them.
     #[arg(long)]
     lasting: bool,
+    /// Replace machines under their member ID, while the old ones keep acknowledging.
+    #[arg(long)]
+    replacements: bool,
 }
 
 fn main() -> Result<ExitCode> {
-    let Arguments { seeds, from, voters, without, lasting } = Arguments::parse();
+    let Arguments { seeds, from, voters, without, lasting, replacements } = Arguments::parse();
     let mutation = match &without {
         Some(name) => Some(Mutation::named(name).with_context(|| format!("no mutation is named {name}"))?),
         None => None,
     };
-    let options = Options { mutation, lasting, ..Options::new(voters.parse()?) };
+    let options = Options {
+        mutation,
+        lasting,
+        replacements: replacements || mutation.is_some_and(Mutation::concerns_replacements),
+        ..Options::new(voters.parse()?)
+    };
     let passed = baton_simulation::main_loop(seeds, from, &options)?;
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -23,6 +23,8 @@ pub enum Mutation {
     FedAlways,
     /// Kernel: a lease from the previous electorate survives a membership change (rule 9).
     KeepLease,
+    /// Kernel: the acknowledgments that a replaced machine has already sent still count (rule 9).
+    KeepReplacedLease,
     /// Agent: the gates stay open if the restart helper exits before the agent's barrier (rule 10).
     OrphanKeepsGates,
     /// Log: one node of a pair commits without the other (rule 12).
@@ -40,12 +42,13 @@ pub enum Mutation {
 
 impl Mutation {
     /// The mutations outside the core, by name.
-    pub const KERNEL: [(&'static str, Self); 13] = [
+    pub const KERNEL: [(&'static str, Self); 14] = [
         ("skip_second_floor_check", Self::SkipSecondFloorCheck),
         ("plain_exchange", Self::PlainExchange),
         ("heartbeat_claims_applied", Self::HeartbeatClaimsApplied),
         ("helper_claims_newest", Self::RestartHelperClaimsNewest),
         ("keep_lease", Self::KeepLease),
+        ("keep_replaced_lease", Self::KeepReplacedLease),
         ("orphan_keeps_gates", Self::OrphanKeepsGates),
         ("start_unclaimed", Self::StartUnclaimed),
         ("fed_always", Self::FedAlways),
@@ -65,6 +68,11 @@ impl Mutation {
     pub fn concerns_membership(self) -> bool {
         let core_rules = ["skip_settled", "skip_change_conclusion", "shorten_at_once"];
         matches!(self, Self::Core(name) if core_rules.contains(&name)) || self == Self::KeepLease
+    }
+
+    /// Returns whether the rule concerns the replacement of a machine (rule 9).
+    pub fn concerns_replacements(self) -> bool {
+        matches!(self, Self::KeepReplacedLease | Self::Core("count_replaced" | "start_while_retiring"))
     }
 
     /// Returns whether the rule concerns adding a third member to a pair (rule 12).

@@ -97,6 +97,7 @@ impl Summary {
         sum.membership_changes += one.membership_changes;
         sum.shrunk_to_pair += one.shrunk_to_pair;
         sum.failed_starts += one.failed_starts;
+        sum.replacements += one.replacements;
         sum.recovery_ns = sum.recovery_ns.max(one.recovery_ns);
         sum.settled_ns = sum.settled_ns.max(one.settled_ns);
     }
@@ -151,5 +152,10 @@ fn write_report(out: &mut impl Write, report: &Report, options: &Options) -> io:
         )?;
     }
     let lasting = if options.lasting { " --lasting" } else { "" };
-    writeln!(out, "to reproduce: cargo xtask simulate --seeds 1 --from {seed} --voters {}{lasting}", report.voters)
+    let replacements = if options.replacements { " --replacements" } else { "" };
+    writeln!(
+        out,
+        "to reproduce: cargo xtask simulate --seeds 1 --from {seed} --voters {}{lasting}{replacements}",
+        report.voters
+    )
 }

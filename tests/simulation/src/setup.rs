@@ -24,6 +24,7 @@ use super::{
     raft::members::THIRD,
     random::Random,
     reconfiguration,
+    replacements::Replacements,
     storage::Storage,
     trace::Trace,
     world::{Event, World},
@@ -46,8 +47,8 @@ impl World {
             _ => Timing::FAST,
         };
         let pair = (options.voters == 2).then(|| Pair::of(seed, timing.hold_ns()));
-        let membership_changes =
-            Self::membership_changes(seed, options.mutation).filter(|_| pair.is_none() && !options.lasting);
+        let membership_changes = Self::membership_changes(seed, options.mutation)
+            .filter(|_| pair.is_none() && !options.lasting && !options.replacements);
         let growth = if pair.is_some() && !options.lasting { ThirdMember::of(seed, options.mutation) } else { None };
         // A cluster of three cannot lose a voter, so a fourth machine is added and removed.
         let spare =
@@ -59,8 +60,11 @@ impl World {
             // own.
             groups = groups.iter().map(|group| GroupSettings::anywhere(&group.id.0)).collect();
         }
-        let storage =
-            if pair.is_some() || options.lasting { None } else { Storage::of(seed, voters.len(), &mut groups) };
+        let storage = if pair.is_some() || options.lasting || options.replacements {
+            None
+        } else {
+            Storage::of(seed, voters.len(), &mut groups)
+        };
         let links = 1 + random.index(LINKS_MAX.min(3));
         let mut network = Network::new(links, Random::new(seed, 2));
         network.channel_both_ways = random.per_mille(500);
@@ -123,6 +127,7 @@ impl World {
             storage,
             pair,
             third_member: growth,
+            replacements: options.replacements.then(|| Replacements::new(seed)),
         };
         // In one seed of four, nothing can be steered.
         if !seed.is_multiple_of(4) {
@@ -148,6 +153,9 @@ impl World {
         if world.storage.is_some() {
             world.queue.push(begin, Event::Write);
             world.queue.push(begin, Event::Watchdogs);
+        }
+        if options.replacements {
+            world.queue.push(begin, Event::Replacement);
         }
         if world.reloads.is_some() {
             world.queue.push(begin, Event::Reload);

@@ -25,6 +25,7 @@ use super::{
     raft::{Raft, RaftMessage, members::THIRD},
     random::Random,
     reconfiguration,
+    replacements::Replacements,
     storage::{Storage, StorageStep},
     trace::Trace,
 };
@@ -100,6 +101,8 @@ pub enum Event {
     MembershipChange,
     /// The next step in adding or removing a pair's third member.
     ThirdMember,
+    /// The next step in replacing a machine.
+    Replacement,
     /// The next fault.
     Fault,
     EndFault(FaultEnd),
@@ -157,6 +160,7 @@ pub struct World {
     pub storage: Option<Storage>,
     pub pair: Option<Pair>,
     pub third_member: Option<ThirdMember>,
+    pub replacements: Option<Replacements>,
 }
 
 impl World {
@@ -358,6 +362,7 @@ impl World {
             Event::AdminFlag => self.change_admin_flag(),
             Event::MembershipChange => self.change_membership(),
             Event::ThirdMember => self.advance_third_member(),
+            Event::Replacement => self.advance_replacement(),
             Event::Write => self.write(),
             Event::Watchdogs => self.check_watchdogs(),
             Event::Fault => self.fault(),

@@ -57,6 +57,16 @@ fn five_voters_never_have_two_owners_and_recover() {
 }
 
 #[test]
+fn replaced_machines_that_keep_acknowledging_cause_no_second_owner() {
+    for (voters, seeds) in [(3, (seeds(0) / 10).max(150)), (5, (seeds(0) / 50).max(30))] {
+        let options = Options { replacements: true, ..Options::new(voters) };
+        let summary = first_failing(first(), seeds, &options, threads(), |_| ());
+        assert_eq!(summary.failure.map(|report| (report.seed, report.violation)), None, "{voters} voters");
+        assert!(summary.statistics.replacements > seeds, "{:?}", summary.statistics);
+    }
+}
+
+#[test]
 fn two_machines_never_both_serve_and_recover() {
     let summary = first_failing(first(), (seeds(0) / 10).max(100), &Options::new(2), threads(), |_| ());
     assert_eq!(summary.failure, None);
@@ -194,6 +204,9 @@ mutations! {
     skip_change_conclusion: 3 voters, 6000 seeds from 2400;
     shorten_at_once: 3 voters, 500 seeds from 1;
     keep_lease: 3 voters, 1500 seeds from 700;
+    count_replaced: 3 voters, 500 seeds from 1;
+    start_while_retiring: 3 voters, 3000 seeds from 1;
+    keep_replaced_lease: 3 voters, 1000 seeds from 1;
     start_unfenced: 3 voters, 2500 seeds from 1;
     vouch_running: 3 voters, 600 seeds from 1;
     start_unclaimed: 3 voters, 400 seeds from 600;

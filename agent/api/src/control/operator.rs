@@ -5,8 +5,9 @@ use std::time::Duration;
 use tokio::{net::unix::UCred, task::spawn_blocking, time::timeout};
 
 use crate::{Backend, protocol::Request};
-use baton_cluster::ids::GroupId;
+use baton_cluster::{entry::RevisionEntry, ids::GroupId};
 use baton_host::process::account::Account;
+use baton_rollout::protocol::{KeyStep, MemberRequest};
 use baton_telemetry::{
     notice::{Notice, NoticeKind},
     recorder::MoveRequest,
@@ -53,6 +54,15 @@ pub(super) fn describe(request: &Request) -> Option<Notice> {
             (None, format!("{} {node}{}", either(on, "standby", "online"), forced(force)))
         }
         Request::Voter { voter, on } => (None, format!("member {} {voter}", either(on, "add", "remove"))),
+        Request::ReplaceMember { member } => (None, format!("member replace {member}")),
+        Request::Revise { entry: RevisionEntry::Commit(it) } => {
+            (None, format!("config apply (revision {})", it.number))
+        }
+        Request::Revise { entry: RevisionEntry::Revert(it) } => {
+            (None, format!("config rollback (revision {})", it.number))
+        }
+        Request::Revise { entry: RevisionEntry::Confirm(_) } => (None, "config confirm".to_owned()),
+        Request::Member { ask: MemberRequest::Key(KeyStep::Generate), .. } => (None, "key rotate".to_owned()),
         Request::Maintenance { node, group, on } => {
             let scope = node.as_ref().map(|node| format!(" --node {node}"));
             let scope = scope.or_else(|| group.as_ref().map(|group| format!(" --group {group}")));
@@ -85,6 +95,9 @@ pub(super) fn describe(request: &Request) -> Option<Notice> {
         | Request::Outdate { .. }
         | Request::OutdateReplica { .. }
         | Request::Peers {}
+        | Request::Revisions {}
+        | Request::Revise { .. }
+        | Request::Member { .. }
         | Request::SetAttribute { .. } => return None,
     };
     Some(Notice { group: group.cloned(), ..Notice::new(NoticeKind::Command, format!("baton {command}")) })

@@ -62,6 +62,13 @@ pub(crate) struct Args {
     /// Invite only this member, because the others have already joined (repeatable)
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
+    #[command(flatten)]
+    invite: InviteArgs,
+}
+
+/// Options of a command that prints a join token.
+#[derive(Debug, clap::Args)]
+pub(crate) struct InviteArgs {
     /// Address on which to accept joining members [default: this member's backplane addresses]
     #[arg(long, value_name = "ADDRESS")]
     listen: Vec<IpAddr>,
@@ -70,7 +77,7 @@ pub(crate) struct Args {
     port: Option<u16>,
     /// How long the token is valid
     #[arg(long, visible_alias = "within", value_name = "TIME", default_value = "30m", value_parser = parse_duration)]
-    timeout: Nanos,
+    pub timeout: Nanos,
 }
 
 impl Args {
@@ -121,12 +128,12 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
     if !args.only.is_empty() {
         invitation.invitees.invite_only(&args.only);
     }
-    let deadline = Instant::now() + Duration::from_nanos(args.timeout);
-    let (host, events) = start_server(args, &invitation, deadline)?;
+    let deadline = Instant::now() + Duration::from_nanos(args.invite.timeout);
+    let (host, events) = start_server(&args.invite, &invitation, deadline, "")?;
     let mut offered = false;
     loop {
         if !offered && let Some(invitees) = host.finalize_invitees() {
-            let texts = files_to_distribute(&invitation, &invitees, &args.own.settings, file)?;
+            let texts = files_to_distribute(&invitation, &invitees, &args.own.settings(), file)?;
             if invitation.draft.is_some() {
                 local_files::write(file, &texts, false)?;
             }
@@ -150,6 +157,7 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
         }
     }
     events.try_iter().try_for_each(|events| print_event(&events))?;
+    local_files::offer_changes(file)?;
     fence::test_peer_devices(file)?;
     writeln!(
         io::stdout().lock(),
@@ -157,6 +165,42 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
         local_files::start_command(file)
     )?;
     Ok(Exit::Success)
+}
+
+/// Invites one member of a running cluster. Returns when it has its files, or when `has_arrived`
+/// shows that it has obtained them in another way.
+pub(crate) fn invite(
+    args: &InviteArgs,
+    file: &Path,
+    name: &str,
+    has_arrived: &mut dyn FnMut() -> bool,
+) -> Result<(), CliError> {
+    let config = config::load(file, None, baton_resources::KINDS)?.config;
+    let mut invitees = Invitees::from_config(&config.shared);
+    invitees.invite_only(&[name.to_owned()]);
+    let accept = if config.this.accept_changes { " --accept-changes" } else { "" };
+    let start = if file == Path::new(config::CONFIG_FILE) { " --start" } else { "" };
+    let invitation = Invitation {
+        me: config.this.name.to_string(),
+        port: config.shared.port,
+        key: config.key,
+        invitees,
+        draft: None,
+    };
+    let deadline = Instant::now() + Duration::from_nanos(args.timeout);
+    let (host, events) = start_server(args, &invitation, deadline, &format!("{accept}{start}"))?;
+    let texts = files_to_distribute(&invitation, &invitation.invitees, &[], file)?;
+    host.offer(texts.key, texts.configuration);
+    while !host.invitees().pending().is_empty() && !has_arrived() {
+        if Instant::now() >= deadline {
+            let timeout = format_timeout(args.timeout);
+            return Err(CliError::Timeout(format!(
+                "{name} did not join within {timeout}; run this command again for a new token"
+            )));
+        }
+        events.recv_timeout(Duration::from_millis(200)).map_or(Ok(()), |event| print_event(&event))?;
+    }
+    Ok(events.try_iter().try_for_each(|event| print_event(&event))?)
 }
 
 /// Returns whether a file does not exist. Other errors return `false`, so that reading the file
@@ -167,7 +211,7 @@ fn is_missing(file: &Path) -> bool {
 
 /// Prepares to distribute the existing configuration unchanged.
 fn invite_with_existing_config(args: &Args, file: &Path) -> Result<Invitation, CliError> {
-    let text = config::read(file)?;
+    let text = config::read_with_local(file)?;
     // Validate first, so that no key is generated for an invalid file.
     let key = ClusterKey::random()?;
     let candidate = config::check_text(file, &text, None, &key, baton_resources::KINDS)?.config;
@@ -217,7 +261,7 @@ fn matches_existing_config(args: &Args, config: &Config, text: &str) -> bool {
             invitee.interfaces.clone_from(&voter.interfaces);
         }
     }
-    with_local_section(&draft.text(me, &invitees), me, &args.own.settings) == text
+    with_local_section(&draft.text(me, &invitees), me, &args.own.settings()) == text
 }
 
 /// Prepares to distribute a new configuration that is built from the options.
@@ -247,7 +291,7 @@ fn invite_with_new_config(args: &Args, file: &Path) -> Result<Invitation, CliErr
     // Validate before inviting other members. At this point, only the interfaces that were given as
     // options can be checked.
     let first = draft.nodes.first().map_or("", |node| &node.name);
-    let candidate = with_local_section(&draft.text(first, invitees.all()), first, &args.own.settings);
+    let candidate = with_local_section(&draft.text(first, invitees.all()), first, &args.own.settings());
     let config = config::check_text(file, &candidate, None, &key, baton_resources::KINDS)?.config;
     let me = invitees.claim(&args.own.hello(file)?).map_err(|refusal| CliError::Usage(refusal.to_string()))?;
     invitees.exclude(&me);
@@ -264,16 +308,17 @@ fn files_to_distribute(
 ) -> Result<ClusterFiles, CliError> {
     let configuration = match &invitation.draft {
         Some(draft) => with_local_section(&draft.text(&invitation.me, invitees.all()), &invitation.me, settings),
-        None => config::read(file)?,
+        None => config::read_with_local(file)?,
     };
     local_files::validate(file, configuration, &invitation.me, &invitation.key.to_text())
 }
 
 /// Starts listening for joining members and prints the command to run on them.
 fn start_server(
-    args: &Args,
+    args: &InviteArgs,
     invitation: &Invitation,
     deadline: Instant,
+    join_options: &str,
 ) -> Result<(Arc<JoinServer>, mpsc::Receiver<JoinEvent>), CliError> {
     let local_member = invitation.invitees.all().iter().find(|invitee| invitee.name == invitation.me);
     let addresses = if args.listen.is_empty() {
@@ -303,7 +348,7 @@ fn start_server(
     writeln!(
         io::stdout().lock(),
         "This machine is {}. Run this command as root on the other members ({}) within {}:\n\n  baton cluster \
-         join {token}\n",
+         join {token}{join_options}\n",
         invitation.me,
         invitation.invitees.pending().join(", "),
         format_timeout(args.timeout)
@@ -336,7 +381,7 @@ fn format_timeout(timeout: Nanos) -> String {
 }
 
 fn timeout_error(args: &Args, offered: bool, pending: &[String]) -> CliError {
-    let (missing, timeout) = (pending.join(", "), format_timeout(args.timeout));
+    let (missing, timeout) = (pending.join(", "), format_timeout(args.invite.timeout));
     let next = if offered {
         let only: Vec<String> = pending.iter().map(|name| format!(" --only {name}")).collect();
         format!("the other members remain joined. Run `baton cluster init{}` to create a new token", only.concat())

@@ -3,6 +3,7 @@
 use std::{
     io::{self, Write as _},
     path::Path,
+    process::Command,
 };
 
 use super::{
@@ -12,19 +13,23 @@ use super::{
     },
     local_files,
 };
-use baton_config::with_local_section;
+use baton_config::{local_file_of, with_local_section};
 use baton_joining::{client::JoinClient, token::Token};
+use baton_rollout::document;
 
 /// Arguments of `baton cluster join`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Join token printed by `baton cluster init`
+    /// Join token printed by `baton cluster init` or `baton member`
     token: Token,
     #[command(flatten)]
     own: local_files::LocalArgs,
     /// Replace an existing key and configuration, and keep the old files as *.old
     #[arg(long)]
     force: bool,
+    /// Enable and start `baton.service` afterward
+    #[arg(long)]
+    start: bool,
 }
 
 /// Joins the cluster. The command can be repeated after an interruption.
@@ -35,14 +40,32 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
             missing.join(", ")
         );
     })?;
-    let configuration = with_local_section(&welcome.configuration, &welcome.name, &args.own.settings);
-    let texts = local_files::validate(file, configuration, &welcome.name, &welcome.key)?;
+    // Each machine opts in by itself.
+    let received =
+        document::without_local_key(&welcome.configuration, "accept_changes").unwrap_or(welcome.configuration);
+    let configuration = with_local_section(&received, &welcome.name, &args.own.settings());
+    let mut texts = local_files::validate(file, configuration, &welcome.name, &welcome.key)?;
+    if local_file_of(file).exists() {
+        texts.configuration = document::split(&texts.configuration).map_err(CliError::Agent)?.0;
+    }
     local_files::check_metrics_address(&texts.config)?;
     local_files::write(file, &texts, args.force)?;
     guest.confirm()?;
     local_files::report_problems(file)?;
     fence::test_peer_devices(file)?;
+    local_files::offer_changes(file)?;
     let (name, cluster) = (&texts.config.this.name, &texts.config.shared.name);
+    if args.start {
+        if !Command::new("systemctl").args(["enable", "--now", "baton"]).status().is_ok_and(|status| status.success()) {
+            let next = local_files::start_command(file);
+            return Err(CliError::Failed(format!("this machine has joined, but its agent did not start; run: {next}")));
+        }
+        writeln!(
+            io::stdout().lock(),
+            "This machine has joined cluster {cluster} as {name}, and its agent is running."
+        )?;
+        return Ok(Exit::Success);
+    }
     writeln!(
         io::stdout().lock(),
         "This machine has joined cluster {cluster} as {name}. Next, run: {}",

@@ -29,7 +29,11 @@ pub(super) struct LocalArgs {
     pub interfaces: Vec<String>,
     /// Set a key in this machine's [this] section, such as metrics=10.9.0.2:9420 (repeatable)
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_setting)]
-    pub settings: Vec<(String, String)>,
+    settings: Vec<(String, String)>,
+    /// Let other members change this machine's configuration and key. Anyone who has the cluster
+    /// key can then run programs on it as root
+    #[arg(long)]
+    accept_changes: bool,
 }
 
 fn parse_setting(text: &str) -> Result<(String, String), String> {
@@ -40,7 +44,13 @@ fn parse_setting(text: &str) -> Result<(String, String), String> {
 impl LocalArgs {
     /// Returns whether any of these options was given.
     pub fn is_given(&self) -> bool {
-        self.machine.is_some() || !self.interfaces.is_empty() || !self.settings.is_empty()
+        self.machine.is_some() || !self.interfaces.is_empty() || !self.settings().is_empty()
+    }
+
+    /// Returns the keys to set in `[this]`.
+    pub fn settings(&self) -> Vec<(String, String)> {
+        let accept = self.accept_changes.then(|| ("accept_changes".to_owned(), "true".to_owned()));
+        self.settings.iter().cloned().chain(accept).collect()
     }
 
     /// Builds the message in which this machine introduces itself.
@@ -134,6 +144,17 @@ pub(super) fn report_problems(file: &Path) -> Result<(), CliError> {
     }
     check::report_local_problems(file, &loaded.config);
     doctor::print_problems(&loaded.config)?;
+    Ok(())
+}
+
+/// Mentions `accept_changes` if this machine has not opted in.
+pub(super) fn offer_changes(file: &Path) -> Result<(), CliError> {
+    let this = config::load(file, None, baton_resources::KINDS)?.config.this;
+    if !this.accept_changes && this.managed_by.is_none() {
+        let text = "To change all members with `baton config apply`, set `accept_changes = true` in [this] on each \
+                    (see docs/concepts/security.md).";
+        writeln!(io::stdout().lock(), "{text}")?;
+    }
     Ok(())
 }
 

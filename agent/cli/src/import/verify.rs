@@ -58,7 +58,8 @@ pub(super) fn run(args: &Args, default: &Path) -> Result<Exit, CliError> {
     // The cluster key does not exist yet, and nothing here uses it.
     let key = ClusterKey::from_bytes([1; 32]);
     let mut config =
-        config::check_text(file, &config::read(file)?, args.name.as_deref(), &key, baton_resources::KINDS)?.config;
+        config::check_text(file, &config::read_with_local(file)?, args.name.as_deref(), &key, baton_resources::KINDS)?
+            .config;
     // Check commands write their output below `run_dir`.
     let run_dir = tempfile::tempdir()?;
     config.this.run_dir = run_dir.path().to_owned();

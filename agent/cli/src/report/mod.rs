@@ -45,7 +45,8 @@ pub(super) fn run(args: &Args, file: Option<&Path>, client: Result<Client, CliEr
     let source = file.unwrap_or(Path::new(config::CONFIG_FILE));
     let dir = source.parent().unwrap_or(Path::new("/"));
     let mut secrets = Secrets::default();
-    let configuration = match std::fs::read_to_string(source) {
+    let local = std::fs::read_to_string(config::local_file_of(source)).map(|local| format!("\n{local}"));
+    let configuration = match std::fs::read_to_string(source).map(|text| text + &local.unwrap_or_default()) {
         Ok(text) => secrets.redact_config(&text, dir).unwrap_or_else(|| {
             format!("# {} was omitted: it is not valid TOML, so its secrets cannot be redacted\n", source.display())
         }),

@@ -53,7 +53,10 @@ pub(crate) fn fulfills(entry: &Entry, request: &AdminRequest) -> bool {
         | (
             Entry::Voters { what: VotersEntry::Remove(voter) | VotersEntry::Vacate(voter), .. },
             AdminRequest::Voter { voter: wanted, on: false },
-        ) => voter == wanted,
+        )
+        | (Entry::Voters { what: VotersEntry::Replace(voter), .. }, AdminRequest::Replace { voter: wanted }) => {
+            voter == wanted
+        }
         (Entry::AdminFlag { what, on }, AdminRequest::SetFlag { what: wanted, on: wanted_on }) => {
             what == wanted && on == wanted_on
         }

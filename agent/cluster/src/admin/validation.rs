@@ -25,6 +25,7 @@ pub(crate) fn validate_request(ctx: &Context<'_>, request: &AdminRequest) -> Res
             })
         }
         AdminRequest::Standby { .. } => Ok(()),
+        AdminRequest::Replace { voter } => membership::validate_replacement(ctx, *voter),
         AdminRequest::Voter { voter, on } => membership::validate_change(ctx, *voter, *on),
         AdminRequest::ConfirmOff { group, node } => match ctx.state.unfenced(group) {
             Some(writer) if writer.node == *node && can_report_itself_fenced(ctx, group, *node) => {

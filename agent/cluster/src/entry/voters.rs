@@ -5,19 +5,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Nanos, Role, VoterId};
 
-/// One step of a change. [`Self::Admit`], [`Self::Remove`], [`Self::Vacate`] and [`Self::Lease`]
-/// each begin a change, and are rejected while another one is open.
+/// One step of a change. All except [`Self::Both`] and [`Self::Settled`] begin a change, and are
+/// rejected while another one is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VotersEntry {
     /// Adds a voter. It acknowledges heartbeats after its barrier, but does not count toward a
     /// majority yet.
     Admit {
-        /// A new ID, or that of a removed voter that has kept its data directory.
+        /// A new ID, or that of a removed voter that has kept its data directory or was replaced.
         voter: VoterId,
         role: Role,
     },
-    /// From now on, a majority is needed both with and without the admitted voter.
+    /// From now on, a majority is needed both with and without the admitted voter. In a
+    /// replacement, the new machine may start from now on.
     Both,
     /// Begins to remove a voter, which needs a majority both with and without it. The entry is
     /// rejected while the voter owns anything or may still write to a group's storage. For a voter
@@ -31,4 +32,6 @@ pub enum VotersEntry {
     /// (rule 12). This is a separate entry because existing logs may contain a rejected
     /// [`Self::Remove`] of the third voter, which must stay rejected.
     Vacate(VoterId),
+    /// Retires the machine of a current or removed voter, so that another one can take its ID.
+    Replace(VoterId),
 }

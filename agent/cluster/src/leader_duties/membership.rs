@@ -12,6 +12,7 @@ use crate::{
     mutations::Mutation,
     pair::ThirdVote,
     protocol::Protocol,
+    refusal::Refusal,
     settings::RequestRefused,
     state::MembershipPhase,
     step::{context::Context, output::StepOutput},
@@ -29,6 +30,13 @@ pub(crate) fn advance_change(ctx: &Context<'_>, out: &mut StepOutput<'_>) {
     if change.open.is_some() {
         let (due, what) = match change.changing_voter() {
             Some((voter, MembershipPhase::Admitted)) => (acknowledges(ctx, voter), VotersEntry::Both),
+            Some((_, MembershipPhase::Retiring)) => {
+                (owners(ctx).all(|node| has_applied_to_gate(ctx, node, change.index)), VotersEntry::Both)
+            }
+            Some((voter, MembershipPhase::Replacing)) if ctx.state.is_vacant(voter) => {
+                // The machine may take days to arrive, and its barrier causes the next step.
+                return;
+            }
             // Until the third voter has its Raft vote, each of the other two needs a fence to
             // continue without the other (rule 12).
             Some((_, MembershipPhase::Joining)) if ctx.state.pair().is_some() => {
@@ -121,6 +129,9 @@ pub(crate) fn propose_change(ctx: &Context<'_>, voter: VoterId, on: bool, out: &
         _ => VotersEntry::Remove(voter),
     };
     let timely = !matches!(what, VotersEntry::Vacate(_)) || all_owners_know_leader(ctx);
+    if abandon_replacement(ctx, out) {
+        return;
+    }
     if timely
         && validate_change(ctx, voter, on).is_ok()
         && ctx.state.clone().apply(Index::MAX, &change_entry(ctx, what)).is_ok()
@@ -128,6 +139,47 @@ pub(crate) fn propose_change(ctx: &Context<'_>, voter: VoterId, on: bool, out: &
         out.propose(change_entry(ctx, what));
     } else {
         out.wake_at(ctx.now + ctx.interval_ns());
+    }
+}
+
+/// Proposes a requested replacement if that is possible now.
+pub(crate) fn propose_replacement(ctx: &Context<'_>, voter: VoterId, out: &mut StepOutput<'_>) {
+    if ctx.state.being_replaced() != Some(voter) && abandon_replacement(ctx, out) {
+        return;
+    }
+    if validate_replacement(ctx, voter).is_ok() && ctx.state.check_replacement(voter).is_ok() {
+        out.propose(change_entry(ctx, VotersEntry::Replace(voter)));
+    } else {
+        out.wake_at(ctx.now + ctx.interval_ns());
+    }
+}
+
+/// Ends a replacement that waits for its machine, to make way for another change. The voter then
+/// counts as down, as it did before. Returns whether there was such a replacement.
+fn abandon_replacement(ctx: &Context<'_>, out: &mut StepOutput<'_>) -> bool {
+    let is_waiting = matches!(ctx.state.change.changing_voter(), Some((_, MembershipPhase::Replacing)));
+    if is_waiting {
+        out.propose(change_entry(ctx, VotersEntry::Settled));
+    }
+    is_waiting
+}
+
+/// Checks whether a voter's machine may be retired, based on this machine's view.
+pub(crate) fn validate_replacement(ctx: &Context<'_>, voter: VoterId) -> Result<(), RequestRefused> {
+    let mut others = ctx.state.voters.keys().copied().filter(|v| *v != voter && ctx.is_reachable(*v));
+    if let Some(old) = others.find(|v| ctx.report(*v).is_none_or(|r| r.protocol < Protocol::REVISIONS)) {
+        return Err(RequestRefused::OldVersion(old));
+    }
+    if ctx.is_reachable(voter) && !ctx.state.is_vacant(voter) {
+        return Err(RequestRefused::Removal(format!(
+            "{} is running, so it cannot be replaced; stop its agent first",
+            voter.name()
+        )));
+    }
+    match ctx.state.check_replacement(voter) {
+        // The leader retries for a few seconds.
+        Ok(()) | Err(Refusal::ChangeOpen) => Ok(()),
+        Err(why) => Err(RequestRefused::Removal(why.to_string())),
     }
 }
 

@@ -56,6 +56,7 @@ impl RequestQueue {
                 AdminRequest::SetFlag { what, on } => {
                     out.propose(Entry::AdminFlag { what: what.clone(), on: *on });
                 }
+                AdminRequest::Replace { voter } => membership::propose_replacement(ctx, *voter, out),
                 AdminRequest::Voter { voter, on } => membership::propose_change(ctx, *voter, *on, out),
                 AdminRequest::ConfirmOff { group, node } => {
                     let writer = ctx

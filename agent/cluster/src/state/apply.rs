@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Effect, GroupState, State, VoterState, admin_flags, attributes, conclusion, directives, ownership, storage,
-    tie_breaker, voters,
+    Effect, GroupState, MembershipPhase, State, VoterState, admin_flags, attributes, conclusion, directives, ownership,
+    storage, tie_breaker, voters,
 };
 use crate::{
     entry::{Cause, Entry, MoveReason},
     ids::{GroupId, Incarnation, Index, Nanos, Role, VoterId},
-    mutations::Mutations,
+    mutations::{Mutation, Mutations},
     refusal::Refusal,
 };
 
@@ -22,6 +22,12 @@ pub(super) fn apply(
     state.applied = index;
     match entry {
         Entry::Configure { voters, groups, lease_ns } => configure(state, voters, groups, *lease_ns),
+        Entry::Barrier { voter, .. }
+            if state.change.changing_voter() == Some((*voter, MembershipPhase::Retiring))
+                && !mutations.has(Mutation::StartWhileRetiring) =>
+        {
+            Err(Refusal::ChangeOpen)
+        }
         Entry::Barrier { voter, incarnation } => barrier(state, index, *voter, *incarnation),
         Entry::Conclude { node, last, promised, verdict } => {
             conclusion::apply(state, index, *node, *last, promised, verdict, mutations)
@@ -57,6 +63,7 @@ pub(super) fn apply(
         Entry::AdminFlag { what, on } => admin_flags::apply(state, what, *on),
         Entry::Directive(what) => directives::apply(state, what),
         Entry::Attribute(what) => attributes::apply(state, what),
+        Entry::Revision(what) => state.revisions.apply(what),
         Entry::Storage { group, what } => storage::apply(state, index, group, what, mutations),
         Entry::Voters { last, what } => voters::apply(state, index, *last, *what, mutations),
         Entry::TieBreaker(what) => tie_breaker::apply(state, index, *what),

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Effect, State};
+use super::{Effect, State, replacement};
 use crate::{
     entry::{AdminFlag, Scope, VotersEntry},
     ids::{Incarnation, Index, Nanos, Role, VoterId},
@@ -77,6 +77,17 @@ pub enum MembershipPhase {
     /// tie-breaker replaces it.
     #[serde(rename = "vacates")]
     Vacating,
+    /// The voter's machine is being replaced. The new one may not start yet, because an owner may
+    /// still count the old one's acknowledgments.
+    Retiring,
+    /// No owner counts the old machine anymore, and the new one may start.
+    Replacing,
+}
+
+impl MembershipPhase {
+    pub const fn is_replacement(self) -> bool {
+        matches!(self, Self::Retiring | Self::Replacing)
+    }
 }
 
 pub(super) fn apply(
@@ -99,8 +110,12 @@ pub(super) fn apply(
             (Some(open), Some((voter, MembershipPhase::Admitted))) => {
                 Some(OpenChange { changing_voter: Some((voter, MembershipPhase::Joining)), ..open })
             }
+            (Some(open), Some((voter, MembershipPhase::Retiring))) => {
+                Some(OpenChange { changing_voter: Some((voter, MembershipPhase::Replacing)), ..open })
+            }
             _ => return Err(Refusal::OtherChange),
         },
+        VotersEntry::Replace(voter) => Some(replacement::begin(state, voter)?),
         VotersEntry::Remove(voter) if changing == Some((voter, MembershipPhase::Admitted)) => {
             // The voter never counted, so there is nothing to wait for.
             forget_voter(state, voter);
@@ -144,7 +159,9 @@ pub(super) fn apply(
 /// Ends the open change. Only the new voters and the new lease duration count afterward.
 fn settle(state: &mut State) -> Result<(), Refusal> {
     let changing = state.change.changing_voter();
-    if state.change.open.is_none() || changing.is_some_and(|(_, phase)| phase == MembershipPhase::Admitted) {
+    if state.change.open.is_none()
+        || matches!(changing, Some((_, MembershipPhase::Admitted | MembershipPhase::Retiring)))
+    {
         return Err(Refusal::OtherChange);
     }
     if let Some((voter, MembershipPhase::Leaving | MembershipPhase::Vacating)) = changing {
@@ -160,7 +177,7 @@ fn admit(state: &mut State, index: Index, voter: VoterId, role: Role) -> Result<
     if !(1..=VoterId::MAX).contains(&voter.0) || state.voters.contains_key(&voter) {
         return Err(Refusal::VotersInvalid);
     }
-    // An ID is never reused for another machine. A returning voter continues its incarnations,
+    // A returning or replaced voter continues the incarnations of its ID,
     // and must apply the log up to this entry before it is acknowledged.
     let incarnation = state.former.remove(&voter).unwrap_or(0);
     state.voters.insert(voter, VoterState { role, incarnation, barrier: 0, concluded: index, standby: false });
@@ -175,4 +192,5 @@ fn forget_voter(state: &mut State, voter: VoterId) {
     state.waiting.retain(|_, of| *of != voter);
     state.directives.forget_node(voter);
     state.attributes.nodes.remove(&voter);
+    state.revisions.forget_member(voter);
 }

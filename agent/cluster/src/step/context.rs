@@ -105,7 +105,13 @@ impl<'a> Context<'a> {
         let own =
             self.state.keeps_own_lease() || (self.mutated(Mutation::KeepOwnLease) && self.settings.pair.is_some());
         let voters = if own { voters & self.me().bit() } else { voters };
-        Electorate { voters, lease_ns: self.state.lease_ns }
+        let mut electorate = Electorate::new(voters, self.state.lease_ns);
+        for (voter, skipped) in self.state.replaced.iter().filter(|_| !self.mutated(Mutation::CountReplaced)) {
+            if let Some(first) = electorate.first_incarnations.get_mut(usize::from(voter.0)) {
+                *first = *skipped;
+            }
+        }
+        electorate
     }
 
     pub(crate) fn leads(&self) -> bool {
@@ -276,8 +282,8 @@ impl<'a> Context<'a> {
         other.then(|| {
             format!(
                 "the configured role of {} differs from its role in the cluster; correct the \
-                         configuration, or remove the member (`baton member remove`) and add it again with a new \
-                         ID",
+                         configuration, or remove the member (`baton member remove`) and add it again as a new \
+                         machine",
                 me.name()
             )
         })

@@ -31,6 +31,7 @@ enum Subject {
     AdminFlag(AdminFlag),
     Directive(Directive),
     Attribute(Attribute),
+    Revision,
     Group(GroupId, Step),
     Voters(Index, VotersEntry),
     TieBreaker,
@@ -63,6 +64,7 @@ impl Subject {
             }
             Entry::Voters { last, what } => Self::Voters(*last, *what),
             Entry::TieBreaker(_) => Self::TieBreaker,
+            Entry::Revision(_) => Self::Revision,
             Entry::Standby { node, .. } => Self::Standby(*node),
             Entry::AdminFlag { what, .. } => Self::AdminFlag(what.clone()),
             Entry::Directive(what) => Self::Directive(what.clone()),

@@ -1,6 +1,7 @@
 //! The validated configuration. Every rule in docs/reference/configuration.md holds for a
 //! [`Config`].
 
+mod local;
 mod services;
 
 use std::{
@@ -12,9 +13,9 @@ use std::{
 
 use serde::Serialize;
 
-pub use self::services::{DrainMode, FailurePolicy, Fence, Haproxy, HaproxyFailurePolicy, ManagedBy, Resource};
+pub use self::local::LocalConfig;
 use crate::{
-    cluster::{alert::Alert, fence_device::FenceDevice},
+    cluster::fence_device::FenceDevice,
     group::{
         announce::{Announce, Provider},
         constraints::Capacity,
@@ -32,6 +33,8 @@ use baton_cluster::{
     settings::FAILBACK_AFTER,
     timing::Timing,
 };
+
+pub use self::services::{DrainMode, FailurePolicy, Fence, Haproxy, HaproxyFailurePolicy, ManagedBy, Resource};
 
 /// A valid configuration, as seen from this machine.
 #[derive(Clone, Debug)]
@@ -67,38 +70,6 @@ pub struct ClusterConfig {
     /// versions do not have this field.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fence_devices: Vec<FenceDevice>,
-}
-
-/// The part of the configuration that applies only to this machine.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LocalConfig {
-    pub id: VoterId,
-    pub name: Arc<str>,
-    /// The directory of the Raft log, the state and the failover records.
-    pub data_dir: PathBuf,
-    /// The directory of the control socket.
-    pub run_dir: PathBuf,
-    /// The Unix group whose members may see status and events.
-    pub status_group: Option<String>,
-    /// The mount point of bpffs.
-    pub bpffs: PathBuf,
-    /// The listen address of the HTTP server for metrics and status, or `None` to disable it.
-    pub metrics: Option<SocketAddr>,
-    /// Whether the agent may run without BPF. Only the agent then enforces the lease, and the
-    /// status shows a warning.
-    pub unenforced_lease: bool,
-    /// Whether to request SCHED_FIFO and locked memory.
-    pub realtime: bool,
-    /// The number of groups with resources that may start concurrently.
-    pub max_concurrent_starts: usize,
-    /// The watchdog device that resets this machine, for groups with "watchdog" fencing.
-    pub watchdog: PathBuf,
-    /// The time without a keepalive after which the watchdog resets the machine, in nanoseconds.
-    pub watchdog_timeout_ns: Nanos,
-    /// How long an orderly stop waits for open connections to end, in nanoseconds.
-    pub shutdown_drain_timeout_ns: Nanos,
-    pub alerts: Vec<Alert>,
-    pub bgp: Option<crate::BgpSettings>,
 }
 
 /// A member of the cluster: a node or an arbiter.

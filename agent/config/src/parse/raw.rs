@@ -68,6 +68,8 @@ pub(crate) struct RawThis {
     pub watchdog: Option<Located<String>>,
     pub watchdog_timeout: Option<Located<String>>,
     pub shutdown_drain_timeout: Option<Located<String>>,
+    pub accept_changes: Option<Located<bool>>,
+    pub managed_by: Option<Located<String>>,
     pub bgp: Option<crate::BgpSettings>,
     pub alerts: Vec<Alert>,
 }
@@ -219,6 +221,8 @@ impl RawThis {
             watchdog: t.string(m, "watchdog"),
             watchdog_timeout: t.string(m, "watchdog_timeout"),
             shutdown_drain_timeout: t.string(m, "shutdown_drain_timeout"),
+            accept_changes: t.boolean(m, "accept_changes"),
+            managed_by: t.string(m, "managed_by"),
             bgp: t.table(m, "bgp").map(|t| crate::cluster::bgp::read(t, m)),
             alerts: t.tables(m, "alert", "this.alert").into_iter().filter_map(|t| alert::read(t, m)).collect(),
         };
@@ -248,7 +252,7 @@ impl RawVoter {
             capacity: RawCapacity::read(&mut t, m),
         };
         if t.any("id").is_none() {
-            t.missing(m, "id", "give each member a unique ID from 1 to 8, and never reuse an ID for another machine");
+            t.missing(m, "id", "give each member a unique ID from 1 to 8");
         }
         if t.any("backplane").is_none() {
             t.missing(

@@ -290,6 +290,23 @@ impl Tables {
         before.0 != 0 && before != (word, electorate.lease_ns) && !self.is_alone()
     }
 
+    /// Ignores the acknowledgments of replaced machines from now on. Returns the IDs whose machine
+    /// is new, and whose earlier acknowledgments must be discarded.
+    pub(crate) fn set_first_incarnations(&self, electorate: &Electorate) -> Vec<usize> {
+        let mut replaced = Vec::new();
+        for (id, (peer, first)) in self.peers().iter().zip(electorate.first_incarnations).enumerate() {
+            replaced.extend((peer.first_incarnation.load() != first).then_some(id));
+            peer.first_incarnation.store(first);
+        }
+        fence(Ordering::SeqCst);
+        replaced
+    }
+
+    pub(crate) fn discard_acknowledgments(&self, voters: &[usize]) {
+        voters.iter().filter_map(|id| self.control().acked.get(*id)).for_each(|acked| acked.store(0));
+        fence(Ordering::SeqCst);
+    }
+
     /// Recomputes the lease from the acknowledgments of the current electorate.
     pub(crate) fn recompute_lease(&self) {
         let control = self.control();

@@ -66,7 +66,11 @@ fn a_heartbeat_is_recorded_and_acknowledged_in_place() {
 
             let (words, checksum_ok) = parse_heartbeat(&result.packet);
             assert!(checksum_ok, "{program} {shape:?}");
-            assert_eq!(Heartbeat::read(&words), Heartbeat { kind: KIND_ACK, node: 1, to: 2, ..heartbeat(1) });
+            let (flags, progress) = (heartbeat(1).flags | wire::FLAG_INCARNATION, INCARNATION as u32);
+            assert_eq!(
+                Heartbeat::read(&words),
+                Heartbeat { kind: KIND_ACK, node: 1, to: 2, flags, progress, ..heartbeat(1) }
+            );
             assert_eq!(wire::tag(KEY, &words), words[8]);
             assert_eq!(result.packet[..6], PEER_MAC);
             assert_eq!(result.packet[6..12], OUR_MAC);

@@ -60,8 +60,8 @@ pub enum LogError {
     /// Records that this voter has acknowledged are unreadable.
     #[error(
         "the Raft log {} is corrupt at byte {offset}: {what}. This member may have lost acknowledged \
-                 entries and must not vote again with its current ID. To rejoin, stop the agent, move the data \
-                 directory away, check the disk, and add this machine again with a new member ID (see \
+                 entries and must not vote again. To rejoin, stop the agent, move the data \
+                 directory away, check the disk, and run `baton member replace` on another member (see \
                  docs/operations/replace-a-failed-node.md)", path.display()
     )]
     Corrupt { path: PathBuf, offset: u64, what: &'static str },

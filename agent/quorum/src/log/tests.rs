@@ -165,7 +165,7 @@ async fn corrupt_acknowledged_record_is_rejected_with_a_remedy() {
         flip(dir.path(), 0, damaged + 40);
         let refused = open(dir.path()).err().expect("refused");
         assert!(matches!(refused, LogError::Corrupt { .. }));
-        assert!(refused.to_string().contains("with a new member ID"), "{refused}");
+        assert!(refused.to_string().contains("baton member replace"), "{refused}");
         flip(dir.path(), 0, damaged + 40);
     }
     open(dir.path()).expect("open the repaired log");

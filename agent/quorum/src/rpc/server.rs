@@ -19,6 +19,7 @@ use super::wire::{
 use crate::{
     log::Log,
     members::Members,
+    startup::catch_up::CatchUp,
     state_machine::{SharedAppliedState, SnapshotStore},
     tie_breaker::{TieBreaker, may_append},
     types::{LogId, Raft, Snapshot, node_id},
@@ -42,6 +43,8 @@ pub(crate) struct RpcService {
     pub tie_breaker: Arc<TieBreaker>,
     /// Unset until this voter may take part in Raft.
     pub raft: OnceLock<Raft>,
+    /// Set before `raft`.
+    pub catch_up: OnceLock<CatchUp>,
     pub proposal_hook: OnceLock<ProposalHook>,
     /// The differing member lists that peers have sent. A starting peer sends its list many times
     /// per second, and each list is logged only once.
@@ -81,12 +84,21 @@ impl RpcService {
                 return Err("this member is starting".to_owned());
             }
             let alone = self.tie_breaker.is_alone();
-            let answer =
-                IdentityResponse { voters: self.voters.clone(), incarnation: self.incarnation(peer), members, alone };
+            let answer = IdentityResponse {
+                voters: self.voters.clone(),
+                incarnation: self.incarnation(peer),
+                members,
+                alone,
+                vacant: self.vacancy(peer),
+            };
             return wire::encode(&answer).map_err(text);
         }
         let raft = self.raft.get().ok_or("this member is starting")?;
         let is_vote = matches!(method, method::VOTE | method::PRE_VOTE);
+        let catch_up = self.catch_up.get().copied().unwrap_or_default();
+        if is_vote {
+            catch_up.check_vote(self.log.last().map_or(0, |id| id.index))?;
+        }
         // A third member that is joining or leaving also votes, and refuses its vote if its log is
         // longer.
         let yields = || {
@@ -101,6 +113,7 @@ impl RpcService {
         match method {
             method::APPEND => {
                 let request: Append = wire::decode(&body).map_err(text)?;
+                catch_up.check_leader(request.vote.leader_id.term)?;
                 let applied = raft.metrics().borrow().last_applied;
                 if let Some(commit) = commit_only_request(&request, applied) {
                     // If this request is rejected, so is the full request, whose response reports
@@ -117,6 +130,7 @@ impl RpcService {
             }
             method::SNAPSHOT => {
                 let (head, data) = wire::decode_snapshot(&body).ok_or("the snapshot is malformed")?;
+                catch_up.check_leader(head.vote.leader_id.term)?;
                 self.snapshots.receive(&head.meta, data).await?;
                 let snapshot = Snapshot { meta: head.meta, snapshot: Box::new(Cursor::new(data.to_vec())) };
                 let reply = raft.install_full_snapshot(head.vote, snapshot).await.map_err(|error| error.to_string())?;
@@ -142,6 +156,17 @@ impl RpcService {
             }
             _ => Err(format!("unknown method {method}")),
         }
+    }
+
+    /// Returns what a new machine must catch up with, if it may take this ID.
+    fn vacancy(&self, voter: VoterId) -> Option<CatchUp> {
+        let applied = {
+            let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+            view.applied.filter(|_| view.state.is_vacant(voter))?
+        };
+        let raft = self.raft.get()?;
+        let term = raft.metrics().borrow().current_term;
+        Some(CatchUp { term, index: applied.index.max(Members::from_raft(raft).index) })
     }
 
     fn is_new_mismatch(&self, peer: VoterId, voters: &[VoterId]) -> bool {

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     members::Members,
+    startup::catch_up::CatchUp,
     types::{Applied, LogId, SnapshotMeta, TypeConfig, Vote},
 };
 use baton_cluster::ids::{Incarnation, VoterId};
@@ -69,6 +70,9 @@ pub(crate) struct IdentityResponse {
     /// Whether the responder is a node of a pair that runs alone.
     #[serde(default)]
     pub alone: bool,
+    /// Set if the caller's ID is vacant according to the responder's applied state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vacant: Option<CatchUp>,
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Result<Bytes, serde_json::Error> {

@@ -2,7 +2,7 @@
 //! whether a cluster exists.
 //!
 //! A voter that lost its disk has forgotten what it acknowledged, and must not vote again with the
-//! same ID. While the cluster is being formed, the voter needs enough answers to intersect every
+//! same ID until the cluster has replaced it. While the cluster is being formed, the voter needs enough answers to intersect every
 //! majority that may have included it. Once a cluster exists, it needs answers from a majority of
 //! the newest membership that any peer reports. If anything was decided with this machine as a
 //! voter, one of those peers has the entry that made it one.
@@ -16,13 +16,20 @@ use std::{
 use openraft::{EntryPayload, Membership};
 use tokio::time::{Instant, sleep};
 
+use super::catch_up::CatchUp;
 use crate::{
     Formation, QuorumError,
+    members::Members,
     rpc::wire::{self, IdentityQuery, IdentityResponse, method},
     types::{LogEntry, LogId, node_id},
 };
 use baton_backplane::channel::{Channel, RpcError};
-use baton_cluster::{ids::VoterId, names, timing::majority};
+use baton_cluster::{
+    ids::{Incarnation, VoterId},
+    names,
+    state::REPLACEMENT_STEP,
+    timing::majority,
+};
 
 /// The delay between rounds of queries.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -37,6 +44,8 @@ pub(crate) enum StartMode {
     Founding,
     /// A cluster exists, and an operator may add this machine to it.
     Joining,
+    /// This machine takes the ID of one that the cluster has retired.
+    Replacing(CatchUp),
 }
 
 /// Returns how many peers must answer so that at least one is in every majority that included this
@@ -84,6 +93,28 @@ fn evaluate_answers(
     })
 }
 
+/// Decides whether this machine may take an ID whose incarnations have skipped to `skipped`. A
+/// majority of the newest membership must know that, and must have taken the ID's Raft vote away.
+fn evaluate_replacement(
+    me: VoterId,
+    skipped: Incarnation,
+    answers: &BTreeMap<VoterId, IdentityResponse>,
+) -> Result<Option<StartMode>, (VoterId, KnownIncarnation)> {
+    let is_taken = |a: &IdentityResponse| a.incarnation > skipped || (a.incarnation == skipped && a.vacant.is_none());
+    if let Some((peer, answer)) = answers.iter().find(|(_, answer)| is_taken(answer)) {
+        return Err((*peer, KnownIncarnation(answer.incarnation)));
+    }
+    let is_without_me = |members: &Members| !members.contains(me);
+    let agrees = |a: &IdentityResponse| a.incarnation == skipped && a.members.as_ref().is_some_and(is_without_me);
+    let agreeing = || answers.iter().filter(|(_, answer)| agrees(answer));
+    let have: BTreeSet<VoterId> = agreeing().map(|(peer, _)| *peer).collect();
+    let newest = answers.values().filter_map(|a| a.members.as_ref()).max_by_key(|members| members.index);
+    let is_agreed = newest.is_some_and(|members| is_without_me(members) && members.is_quorum(&have));
+    let later = |a: CatchUp, b: CatchUp| CatchUp { term: a.term.max(b.term), index: a.index.max(b.index) };
+    let catch_up = agreeing().filter_map(|(_, answer)| answer.vacant).reduce(later);
+    Ok(catch_up.filter(|_| is_agreed).map(StartMode::Replacing))
+}
+
 /// The incarnation of this voter that a peer has recorded.
 struct KnownIncarnation(u64);
 
@@ -101,6 +132,8 @@ pub(crate) async fn query_peers(
     let mut answers: BTreeMap<VoterId, IdentityResponse> = BTreeMap::new();
     let mut last_logged = Instant::now();
     let mut logged = Vec::new();
+    let own = channel.own_incarnation();
+    let skipped = Some(own - own % REPLACEMENT_STEP).filter(|skipped| *skipped > 0 && !two_nodes);
     let missing = |answers: &BTreeMap<VoterId, IdentityResponse>| -> Vec<VoterId> {
         voters.iter().copied().filter(|voter| *voter != me && !answers.contains_key(voter)).collect()
     };
@@ -108,7 +141,7 @@ pub(crate) async fn query_peers(
     loop {
         for peer in voters.iter().copied().filter(|voter| *voter != me) {
             // A peer that had no log may have one by now, so only the other answers are final.
-            if !two_nodes && answers.get(&peer).is_some_and(|answer| answer.members.is_some()) {
+            if !two_nodes && skipped.is_none() && answers.get(&peer).is_some_and(|answer| answer.members.is_some()) {
                 continue;
             }
             match channel.call(peer, method::IDENTITY, query.clone(), QUERY_TIMEOUT).await {
@@ -129,13 +162,18 @@ pub(crate) async fn query_peers(
         if let Some((peer, incarnation)) = channel.superseded_by() {
             return Err(QuorumError::DataLost { me, peer, incarnation });
         }
-        let own = channel.own_incarnation();
         if let Some((peer, answer)) = answers.iter().find(|(_, answer)| two_nodes && answer.incarnation >= own) {
             // The next start can copy the log, once its incarnation is above all that the peer
             // knows.
             return Err(QuorumError::DataLost { me, peer: *peer, incarnation: answer.incarnation });
         }
-        match evaluate_answers(me, voters, two_nodes, &answers) {
+        // A node of a pair that copies the log from its peer has skipped incarnations too.
+        let evaluated = match skipped.filter(|skipped| !answers.values().any(|a| a.alone && a.incarnation != *skipped))
+        {
+            Some(skipped) => evaluate_replacement(me, skipped, &answers),
+            None => evaluate_answers(me, voters, two_nodes, &answers),
+        };
+        match evaluated {
             Ok(Some(origin)) => return Ok(origin),
             Ok(None) => {}
             Err((peer, KnownIncarnation(incarnation))) => return Err(QuorumError::DataLost { me, peer, incarnation }),
@@ -165,7 +203,6 @@ pub(crate) fn initial_membership(voters: &[VoterId]) -> LogEntry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::members::Members;
 
     #[test]
     fn required_answers_intersect_every_majority() {
@@ -189,6 +226,7 @@ mod tests {
             members: (!lists.is_empty())
                 .then(|| Members { index, lists: lists.iter().map(|list| set(list)).collect() }),
             alone: false,
+            vacant: None,
         };
         let answers = answers.iter().map(|(peer, index, lists)| (VoterId(*peer), of(*index, lists))).collect();
         evaluate_answers(VoterId(4), &voters, false, &answers).map_err(|(peer, _)| peer.0)
@@ -205,6 +243,27 @@ mod tests {
         // A lagging peer does not know this machine, but another peer does.
         assert_eq!(evaluate_as_voter_4(&[(1, 0, three), (2, 9, &[&[1, 2, 4]])]), Err(2));
         assert_eq!(evaluate_as_voter_4(&[(2, 9, &[&[1, 2, 3], &[1, 2, 3, 4]])]), Err(2));
+    }
+
+    #[test]
+    fn takes_a_vacant_id_once_a_majority_has_removed_its_vote() {
+        let catch_up = CatchUp { term: 2, index: 9 };
+        let answer = |incarnation, list: &[u8], is_vacant: bool| IdentityResponse {
+            voters: Vec::new(),
+            incarnation,
+            members: Some(Members { index: if list.contains(&3) { 0 } else { 8 }, lists: vec![set(list)] }),
+            alone: false,
+            vacant: is_vacant.then_some(catch_up),
+        };
+        let with = |second| {
+            let answers = BTreeMap::from([(VoterId(1), answer(2_048, &[1, 2], true)), (VoterId(2), second)]);
+            evaluate_replacement(VoterId(3), 2_048, &answers).map_err(|(peer, _)| peer.0)
+        };
+        assert_eq!(with(answer(2_048, &[1, 2], true)), Ok(Some(StartMode::Replacing(catch_up))));
+        assert_eq!(with(answer(2_048, &[1, 2, 3], true)), Ok(None), "the old vote still counts");
+        assert_eq!(with(answer(5, &[1, 2], false)), Ok(None), "this peer still accepts the old machine");
+        assert_eq!(with(answer(2_049, &[1, 2], false)), Err(2), "another machine has taken the ID");
+        assert_eq!(with(answer(2_048, &[1, 2, 3], false)), Err(2), "the old machine has started 2,048 times");
     }
 
     #[test]

@@ -47,6 +47,22 @@ pub struct FakeBackend {
 }
 
 impl Backend for FakeBackend {
+    async fn revisions(&self) -> Result<baton_rollout::protocol::Record, RequestError> {
+        Err("no revisions".to_owned().into())
+    }
+
+    async fn revise(&self, _: baton_cluster::entry::RevisionEntry) -> Result<(), RequestError> {
+        Err("no revisions".to_owned().into())
+    }
+
+    async fn ask_member(
+        &self,
+        _: VoterId,
+        _: baton_rollout::protocol::MemberRequest,
+    ) -> Result<baton_rollout::protocol::MemberReply, RequestError> {
+        Err("no members".to_owned().into())
+    }
+
     fn config(&self) -> Arc<Config> {
         Arc::clone(&self.config)
     }
@@ -149,7 +165,7 @@ impl Backend for FakeBackend {
             _ if !status.quorum => {
                 Err(RequestError { kind: ErrorKind::NoQuorum, message: "no quorum: nobody can decide".into() })
             }
-            AdminRequest::Move { to: VoterId(3), .. } => {
+            AdminRequest::Move { to: VoterId(3), .. } | AdminRequest::Replace { .. } => {
                 Err(RequestError { kind: ErrorKind::Refused, message: "arbiter owns nothing".into() })
             }
             AdminRequest::Move { to, .. } => {

@@ -73,6 +73,7 @@ impl World {
 
     /// Sends a timestamped heartbeat on a link.
     pub fn send_heartbeat(&mut self, link: usize, to: VoterId, heartbeat: Heartbeat) {
+        self.send_to_old_machines(link, to, heartbeat);
         for arrival in self.network.datagram(self.now, heartbeat.from.0, to.0, link).into_iter().flatten() {
             self.queue.push(arrival, Event::Heartbeat(Self::position(to), link, heartbeat));
         }

@@ -62,7 +62,7 @@ pub fn vip(address: impl Into<IpAddr>, slot: u32) -> VipRow {
 /// Loads the programs with private tables.
 pub fn programs() -> Programs {
     let programs = Programs::load(&config()).expect("the BPF programs must load: run as root on Linux 5.10 or later");
-    programs.tables().set_electorate(Electorate { voters: 0b1110, lease_ns: LEASE_NS });
+    programs.tables().set_electorate(Electorate::new(0b1110, LEASE_NS));
     programs
 }
 

@@ -347,7 +347,7 @@ impl Lab {
             }
         }
         let host = self.host(id);
-        let Electorate { voters, lease_ns } = host.electorate;
+        let Electorate { voters, lease_ns, .. } = host.electorate;
         let votes = host.acks.iter().filter(|(voter, _)| voters & voter.bit() != 0);
         let mut stamps: Vec<Nanos> = votes.map(|(_, stamp)| *stamp).chain([now]).collect();
         stamps.sort_unstable_by(|a, b| b.cmp(a));

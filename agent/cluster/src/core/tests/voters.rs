@@ -38,7 +38,7 @@ fn a_voter_is_removed_and_readmitted_on_request() {
 
     lab.boot(v(4));
     lab.until(1_000, "the machine has caught up", |l| can_be_admitted(l, 4));
-    assert_eq!(lab.hosts[&v(4)].electorate, Electorate { voters: 0, lease_ns: Timing::QUICK.lease_ns });
+    assert_eq!(lab.hosts[&v(4)].electorate, Electorate::new(0, Timing::QUICK.lease_ns));
     request_membership(&mut lab, 4, true).unwrap();
     lab.until(1_000, "four vote", |l| voters(l) == [1, 2, 3, 4] && l.state().change.open.is_none());
     lab.until(1_000, "it has begun", |l| l.core(4).is_started());

@@ -3,14 +3,19 @@
 //!
 //! `lease_model` has fixed voters, and splits rules 1 to 8 into small steps. Here, those rules are
 //! atomic steps, and the log also changes the electorate: a fourth machine joins, the arbiter
-//! leaves, the two nodes become a pair (rule 12), or the lease duration changes. Node A owns the
+//! leaves, the two nodes become a pair (rule 12), the lease duration changes, or the arbiter's
+//! machine is replaced while the old one keeps acknowledging. Node A owns the
 //! group, and B takes over if A is concluded lost.
 
 #![allow(clippy::disallowed_types, reason = "the test prints the duration of the search")]
 
+mod log;
+
 use std::time::Instant;
 
-use stateright::{Checker, Model, Property};
+use stateright::{Checker as _, Model, Property};
+
+use self::log::{Entry, LogState, MembershipPhase};
 
 /// A machine: A, B, the leaving arbiter, or the joining arbiter.
 type Id = usize;
@@ -49,6 +54,10 @@ enum Rule {
     /// A node closes the gate of a lost group before it renews its own lease. Disabled: in any
     /// order.
     CloseFirst,
+    /// A node ignores the acknowledgments of a replaced machine. Disabled: it counts them.
+    IgnoreReplaced,
+    /// A new machine starts once the owner's gate reflects the replacement. Disabled: immediately.
+    RetireFirst,
 }
 
 /// The initial state and the limits of a run.
@@ -64,132 +73,20 @@ struct Bounds {
     /// Whether B also obtains a lease before it owns the group, as a real node does. This
     /// multiplies the states by ten.
     early: bool,
+    /// Whether the arbiter's machine is replaced, instead of vacating.
+    replaces: bool,
 }
 
-const VOTERS: Bounds = Bounds { name: "voters", entries: 5, voters: true, leases: (1, 1), early: false };
-const LONGER: Bounds = Bounds { name: "a longer lease", entries: 3, voters: false, leases: (1, 2), early: true };
-const SHORTER: Bounds = Bounds { name: "a shorter lease", entries: 3, voters: false, leases: (2, 1), early: true };
-const PAIR: Bounds = Bounds { name: "three to two", entries: 3, voters: false, leases: (1, 1), early: true };
+const VOTERS: Bounds =
+    Bounds { name: "voters", entries: 5, voters: true, leases: (1, 1), early: false, replaces: false };
+const LONGER: Bounds =
+    Bounds { name: "a longer lease", entries: 3, voters: false, leases: (1, 2), early: true, replaces: false };
+const SHORTER: Bounds =
+    Bounds { name: "a shorter lease", entries: 3, voters: false, leases: (2, 1), early: true, replaces: false };
+const PAIR: Bounds =
+    Bounds { name: "three to two", entries: 3, voters: false, leases: (1, 1), early: true, replaces: false };
 
-/// The phase of a machine that is joining or leaving.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum MembershipPhase {
-    /// The machine acknowledges, but does not count.
-    Joins,
-    Comes,
-    Leaves,
-}
-
-/// The state after a prefix of the log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct LogState {
-    owner: Id,
-    /// The index of the last conclusion about each node.
-    concluded: [u8; NODES],
-    /// The voters as a bit mask.
-    voters: u8,
-    changing_voter: Option<(Id, MembershipPhase)>,
-    lease: u8,
-    /// The lease duration before the open change, or 0 if no change is open.
-    before: u8,
-    /// The index of the last step of a change.
-    change: u8,
-    /// Whether A and B are a pair, in which each renews its own lease.
-    pair: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Entry {
-    Both,
-    Remove(Id),
-    Vacate,
-    Lease(u8),
-    Settled,
-    /// A has lost its lease, and B owns the group.
-    Lost,
-}
-
-impl LogState {
-    fn has(&self, machine: Id) -> bool {
-        self.voters & 1 << machine != 0
-    }
-
-    /// Whether a change has completed, and none is open.
-    fn is_changed(&self) -> bool {
-        self.change != 0 && self.before == 0
-    }
-
-    /// Returns the voters that count. Of the lists with and without the changing voter, the one
-    /// with an even length stands for both.
-    fn electorate(&self) -> u8 {
-        let Some((machine, phase)) = self.changing_voter else { return self.voters };
-        let without = self.voters & !(1 << machine);
-        if phase == MembershipPhase::Joins || without.count_ones().is_multiple_of(2) { without } else { self.voters }
-    }
-
-    fn majority(&self) -> usize {
-        self.electorate().count_ones() as usize / 2 + 1
-    }
-
-    fn longest_lease(&self) -> u8 {
-        self.lease.max(self.before)
-    }
-
-    /// Returns the state after an entry, or `None` if it is rejected. `promised` holds the voters
-    /// that have promised since the last conclusion about A.
-    fn apply(&self, index: u8, entry: Entry, promised: u8, off: Option<Rule>) -> Option<Self> {
-        let mut next = Self { change: index, before: self.lease, ..*self };
-        let open = self.before != 0;
-        match entry {
-            Entry::Both => {
-                let (machine, _) = self.changing_voter.filter(|(_, phase)| *phase == MembershipPhase::Joins)?;
-                next.changing_voter = Some((machine, MembershipPhase::Comes));
-            }
-            Entry::Remove(machine) => {
-                if open || !self.has(machine) || self.voters.count_ones() <= 3 {
-                    return None;
-                }
-                next.changing_voter = Some((machine, MembershipPhase::Leaves));
-            }
-            Entry::Vacate if self.pair => return None,
-            Entry::Vacate if off == Some(Rule::VacateEndsRounds) => next.pair = true,
-            Entry::Vacate => {
-                next = Self {
-                    pair: true,
-                    changing_voter: Some((LEAVING, MembershipPhase::Leaves)),
-                    concluded: [index; NODES],
-                    ..next
-                };
-            }
-            Entry::Lease(lease) => {
-                if open || lease == self.lease {
-                    return None;
-                }
-                next.lease = lease;
-                if off != Some(Rule::LeaseConcludes) {
-                    next.concluded = [index; NODES];
-                }
-            }
-            Entry::Settled => {
-                if !open || matches!(self.changing_voter, Some((_, MembershipPhase::Joins))) {
-                    return None;
-                }
-                if let Some((machine, MembershipPhase::Leaves)) = self.changing_voter {
-                    next.voters &= !(1 << machine);
-                }
-                next = Self { changing_voter: None, before: 0, change: self.change, ..next };
-            }
-            Entry::Lost => {
-                if self.owner != A || (promised & self.electorate()).count_ones() < self.majority() as u32 {
-                    return None;
-                }
-                next = Self { owner: B, ..*self };
-                next.concluded[A] = index;
-            }
-        }
-        Some(next)
-    }
-}
+const REPLACE: Bounds = Bounds { name: "a new machine", entries: 4, replaces: true, ..PAIR };
 
 /// The kernel state of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -216,6 +113,12 @@ struct State {
     promised: u8,
     /// The ticks since each voter last acknowledged each node.
     age: [[u8; MACHINES]; NODES],
+    /// The ticks since the arbiter's old machine last acknowledged A. The new one does not know this.
+    old_age: u8,
+    /// The ticks since the barrier of the arbiter's machine, from which its hold counts (rule 5).
+    barrier_age: u8,
+    /// Whether the old machine's floor for A was finite when it was replaced.
+    old_acknowledges: bool,
     gates: [Gate; NODES],
     /// The step of a change that a leader has seen in the owner's gate index. It may be settled at
     /// any time from now on.
@@ -229,6 +132,8 @@ enum Action {
     Renew(Id, Id),
     /// The voter's hold has expired, so it raises its floor for A and promises.
     Promise(Id),
+    /// The arbiter's old machine acknowledges A.
+    RenewByOld,
     Apply(Id),
     /// The node's gate catches up with what its agent has applied.
     Gate(Id),
@@ -269,6 +174,9 @@ impl State {
             raised: 0,
             promised: 0,
             age: [[TICKS_MAX; MACHINES]; NODES],
+            old_age: TICKS_MAX,
+            barrier_age: TICKS_MAX,
+            old_acknowledges: false,
             gates: [Gate { open: true, ..gate }, gate],
             followed: 0,
         }
@@ -291,8 +199,9 @@ impl State {
             return by.lease;
         }
         let electorate = by.electorate();
-        let mut ages: Vec<u8> =
-            (0..MACHINES).filter(|v| *v != node && electorate & 1 << v != 0).map(|v| self.age[node][v]).collect();
+        let age =
+            |v: Id| if (node, v) == (A, LEAVING) { self.age[node][v].min(self.old_age) } else { self.age[node][v] };
+        let mut ages: Vec<u8> = (0..MACHINES).filter(|v| *v != node && electorate & 1 << v != 0).map(age).collect();
         ages.sort_unstable();
         // The node counts itself.
         let age = ages.get(by.majority() - 2).copied().unwrap_or(TICKS_MAX);
@@ -365,9 +274,14 @@ impl Model for Change {
             if state.applied[machine] < state.head {
                 actions.push(Action::Apply(machine));
             }
+            let log = state.committed();
+            if machine == LEAVING && log.replaced && log.before != 0 && self.off != Some(Rule::RetireFirst) {
+                continue;
+            }
             let view = state.view(machine);
             let hold = if self.off == Some(Rule::LongerHold) { view.lease } else { view.longest_lease() };
-            if machine != A && view.owner == A && view.has(machine) && state.age[A][machine] >= hold {
+            let held = state.age[A][machine].min(if machine == LEAVING { state.barrier_age } else { TICKS_MAX });
+            if machine != A && view.owner == A && view.has(machine) && held >= hold {
                 actions.push(Action::Promise(machine));
             }
             let renewed = (0..NODES).filter(|node| *node != machine && state.renews(machine, *node, &self.bounds));
@@ -383,12 +297,16 @@ impl Model for Change {
                 actions.push(Action::SetElectorate(node));
             }
         }
+        let knows = state.log[usize::from(state.gates[A].counts_by)].replaced && self.off != Some(Rule::IgnoreReplaced);
+        if state.committed().replaced && state.old_acknowledges && !knows {
+            actions.push(Action::RenewByOld);
+        }
         if state.head < self.bounds.entries {
             let entries =
                 [Entry::Both, Entry::Remove(LEAVING), Entry::Lease(self.bounds.leases.1), Entry::Settled, Entry::Lost];
             actions.extend(entries.map(Action::Commit));
             if !self.bounds.voters && self.bounds.leases.0 == self.bounds.leases.1 {
-                actions.push(Action::Commit(Entry::Vacate));
+                actions.push(Action::Commit(if self.bounds.replaces { Entry::Replace } else { Entry::Vacate }));
             }
         }
     }
@@ -396,7 +314,10 @@ impl Model for Change {
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut next = *last;
         match action {
+            Action::RenewByOld => next.old_age = 0,
             Action::Tick => {
+                next.old_age = TICKS_MAX.min(next.old_age + 1);
+                next.barrier_age = TICKS_MAX.min(next.barrier_age + 1);
                 next.age.as_flattened_mut().iter_mut().for_each(|age| *age = TICKS_MAX.min(*age + 1));
                 next.gates.iter_mut().for_each(|gate| gate.kept = gate.kept.saturating_sub(1));
             }
@@ -428,6 +349,16 @@ impl Model for Change {
                 let state = next.committed().apply(index, entry, next.promised, self.off)?;
                 if state.concluded[A] != next.committed().concluded[A] {
                     next.promised = 0;
+                }
+                if entry == Entry::Replace {
+                    next.old_acknowledges = next.renews(LEAVING, A, &self.bounds);
+                    next.promised &= !(1 << LEAVING);
+                }
+                let starts = if self.off == Some(Rule::RetireFirst) { Entry::Replace } else { Entry::Settled };
+                if state.replaced && entry == starts {
+                    // The new machine has applied its barrier.
+                    (next.applied[LEAVING], next.barrier_age) = (index, 0);
+                    next.raised &= !(1 << LEAVING);
                 }
                 next.head = index;
                 next.log[usize::from(index)] = state;
@@ -463,7 +394,7 @@ const KEEPS_SERVING: &str = "the first owner serves after the change";
 
 #[test]
 fn never_two_while_voters_and_lease_change() {
-    explore([VOTERS, LONGER, SHORTER, PAIR]);
+    explore([VOTERS, LONGER, SHORTER, PAIR, REPLACE]);
 }
 
 #[test]
@@ -540,4 +471,14 @@ fn two_without_an_end_of_rounds_when_the_third_voter_vacates() {
 #[test]
 fn two_without_closing_before_a_node_keeps_its_own_lease() {
     break_without(Rule::CloseFirst, PAIR);
+}
+
+#[test]
+fn two_without_ignoring_a_replaced_machine() {
+    break_without(Rule::IgnoreReplaced, REPLACE);
+}
+
+#[test]
+fn two_without_retiring_the_old_machine_first() {
+    break_without(Rule::RetireFirst, REPLACE);
 }

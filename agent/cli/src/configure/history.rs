@@ -1,0 +1,105 @@
+//! The `baton config` commands that work with earlier revisions.
+
+use std::io::{self, Write as _};
+
+use serde_json::{Value, json};
+
+use super::{
+    change::{self, Options},
+    session::Session,
+};
+use crate::exit::{CliError, Exit};
+use baton_cluster::entry::{Revision, RevisionEntry};
+use baton_config as config;
+use baton_rollout::{bundle::Bundle, diff, document};
+use baton_telemetry::timestamp::format_millis;
+
+pub(super) fn list(session: &Session, as_json: bool) -> Result<Exit, CliError> {
+    let (history, mut out) = (&session.record.history, io::stdout().lock());
+    let pending: Vec<String> = session.record.pending.iter().map(|id| session.name(*id)).collect();
+    if as_json {
+        let entry = |it: &Revision| json!({ "revision": it.number, "time": it.time, "author": it.author, "description": it.description, "trial_ends": it.trial_ends });
+        writeln!(
+            out,
+            "{:#}",
+            json!({ "revisions": history.iter().map(entry).collect::<Vec<Value>>(), "pending": pending })
+        )?;
+        return Ok(Exit::Success);
+    }
+    if history.is_empty() {
+        writeln!(out, "no configuration was applied with `baton config apply` yet")?;
+    }
+    for it in history {
+        let (time, trial) =
+            (format_millis(it.time.saturating_mul(1_000_000_000)), it.trial_ends.map_or("", |_| " (on trial)"));
+        writeln!(out, "{:>4}  {time}  {}: {}{trial}", it.number, it.author, it.description)?;
+    }
+    if !pending.is_empty() {
+        writeln!(out, "the newest revision is not installed on {} yet", pending.join(", "))?;
+    }
+    Ok(Exit::Success)
+}
+
+fn find(session: &Session, number: Option<u64>) -> Result<Revision, CliError> {
+    let found = session.record.history.iter().rfind(|it| number.is_none_or(|number| number == it.number));
+    found.cloned().ok_or_else(|| CliError::Usage("there is no such revision; see `baton config history`".to_owned()))
+}
+
+/// Returns the files that a revision replaced.
+fn before(session: &Session, revision: &Revision) -> Result<Bundle, CliError> {
+    match &revision.previous {
+        Some(previous) => session.bundle(previous),
+        None => session.bundle(&find(session, Some(revision.number.saturating_sub(1)))?.bundle),
+    }
+}
+
+pub(super) fn diff(session: &mut Session, number: Option<u64>) -> Result<Exit, CliError> {
+    let (old, new) = if number.is_some() {
+        let revision = find(session, number)?;
+        (before(session, &revision)?, session.bundle(&revision.bundle)?)
+    } else {
+        let configuration = document::split(&config::read(&session.record.file)?).map_err(CliError::Agent)?.0;
+        let new = Bundle { configuration, ..Bundle::default() };
+        (session.capture(session.status.id, &new)?, new)
+    };
+    write!(io::stdout().lock(), "{}", diff::between(&old, &new))?;
+    Ok(Exit::Success)
+}
+
+pub(super) fn roll_back(session: &mut Session, number: Option<u64>, options: &Options) -> Result<Exit, CliError> {
+    let revision = find(session, number)?;
+    let revert = baton_rollout::revert(&revision, session.author(), "config rollback");
+    if let Some(revert) = revert.filter(|_| number.is_none() && revision.trial_ends.is_some()) {
+        options.say(&diff::between(&session.bundle(&revision.bundle)?, &before(session, &revision)?));
+        if !options.dry_run {
+            options.confirm()?;
+            session.propose(revert)?;
+            change::follow(session, revision.number + 1, options)?;
+        }
+        return options
+            .print_result(session, if options.dry_run { "valid" } else { "applied" }, None)
+            .map(|()| Exit::Success);
+    }
+    if number.is_none() {
+        let bundle = before(session, &revision)?;
+        return change::apply(session, bundle, &format!("rollback of revision {}", revision.number), options);
+    }
+    // Later revisions may have carried other files, which return to their earlier versions too.
+    let mut bundle = session.bundle(&revision.bundle)?;
+    for later in session.record.history.iter().filter(|later| later.number > revision.number) {
+        for (path, file) in before(session, later)?.files {
+            bundle.files.entry(path).or_insert(file);
+        }
+    }
+    change::apply(session, bundle, &format!("rollback to revision {}", revision.number), options)
+}
+
+pub(super) fn confirm(session: &mut Session) -> Result<Exit, CliError> {
+    let Revision { number, trial_ends, description, .. } = find(session, None)?;
+    if trial_ends.is_none() {
+        return Err(CliError::NotReady(format!("no revision is on trial; the newest is {number} ({description})")));
+    }
+    session.propose(RevisionEntry::Confirm(number))?;
+    writeln!(io::stdout().lock(), "revision {number} is confirmed")?;
+    Ok(Exit::Success)
+}

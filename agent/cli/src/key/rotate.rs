@@ -1,0 +1,71 @@
+//! `baton key rotate`: takes all members through the three steps of a rotation.
+//!
+//! The progress is in the key files themselves, so the command resumes from any member.
+
+use std::io::{self, Write as _};
+
+use crate::{
+    configure::session::{RESTART_TIMEOUT, Session, retry},
+    exit::{CliError, Exit},
+};
+use baton_cluster::ids::VoterId;
+use baton_rollout::protocol::{KeyStep, MemberRequest};
+
+pub(super) fn run(session: &Session) -> Result<Exit, CliError> {
+    let members = session.members();
+    if let Some(down) = members.iter().find(|member| !session.is_up(**member)) {
+        return Err(CliError::NotReady(format!(
+            "{} is down and would be locked out; start, replace or remove it first",
+            session.name(*down)
+        )));
+    }
+    session.check_opt_in(&members)?;
+    let (source, key) = new_key(session, &members)?;
+    for &member in &members {
+        if !session.inspect(member)?.file_keys.contains(&key) {
+            session.ask(source, MemberRequest::Key(KeyStep::Send { key, to: member }))?;
+        }
+        activate(session, member, "accepts the new key")?;
+    }
+    for (step, result) in
+        [(KeyStep::Switch(key), "signs with the new key"), (KeyStep::Retire(key), "has retired the old key")]
+    {
+        for &member in &members {
+            session.ask(member, MemberRequest::Key(step.clone()))?;
+            activate(session, member, result)?;
+        }
+    }
+    writeln!(io::stdout().lock(), "the key is rotated; all members use {key:08x}")?;
+    Ok(Exit::Success)
+}
+
+/// Returns the key of the rotation in progress, or of a new one, and a member that has it.
+fn new_key(session: &Session, members: &[VoterId]) -> Result<(VoterId, u32), CliError> {
+    for &member in members {
+        let state = session.inspect(member)?;
+        // The file may have taken the last step before the agent did.
+        let unfinished = state.file_keys.first().copied().filter(|_| state.running_keys.len() > 1);
+        if let Some(key) = state.new_key.or(unfinished) {
+            writeln!(io::stdout().lock(), "resuming the rotation to key {key:08x}")?;
+            return Ok((member, key));
+        }
+    }
+    // Concurrent commands ask the same member, and get the same key.
+    let first = members.iter().copied().min().unwrap_or(session.status.id);
+    session.ask(first, MemberRequest::Key(KeyStep::Generate))?;
+    let key = session.inspect(first)?.new_key;
+    Ok((first, key.ok_or_else(|| CliError::Failed("the key file changed meanwhile; see `baton key list`".to_owned()))?))
+}
+
+/// Restarts a member's agent in place until it runs with its key file.
+fn activate(session: &Session, member: VoterId, result: &str) -> Result<(), CliError> {
+    retry(RESTART_TIMEOUT, || {
+        let state = session.inspect(member)?;
+        if state.running_keys == state.file_keys {
+            return Ok(());
+        }
+        session.ask(member, MemberRequest::Restart)?;
+        Err(CliError::Timeout(format!("{} has not restarted yet; run `baton key rotate` again", session.name(member))))
+    })?;
+    Ok(writeln!(io::stdout().lock(), "{} {result}", session.name(member))?)
+}

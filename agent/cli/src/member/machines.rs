@@ -1,0 +1,163 @@
+//! The `baton member` commands that also change the configuration, or invite a new machine.
+
+use std::{
+    io::{self, Write as _},
+    time::Duration,
+};
+
+use super::{CHANGE_TIMEOUT, is_voting, set_voting};
+use crate::{
+    cluster::{InviteArgs, invite},
+    configure::{
+        self, Options,
+        session::{Session, retry},
+    },
+    exit::CliError,
+};
+use baton_api::protocol::Request;
+use baton_cluster::ids::{Role, VoterId};
+use baton_config::ClusterConfig;
+use baton_joining::draft::Machine;
+use baton_rollout::{
+    bundle::Bundle,
+    document::{self, NewMember},
+};
+
+/// Returns the running configuration as text and parsed.
+fn running(session: &Session) -> Result<(String, ClusterConfig), CliError> {
+    session.check_opt_in(&[session.status.id])?;
+    let text = session.capture(session.status.id, &Bundle::default())?.configuration;
+    let config = session.parse(&session.record.file, &text)?.shared;
+    Ok((text, config))
+}
+
+fn roll_out(session: &mut Session, configuration: String, description: &str) -> Result<(), CliError> {
+    let options = Options { yes: true, ..Options::default() };
+    configure::apply(session, Bundle { configuration, ..Bundle::default() }, description, &options).map(drop)
+}
+
+/// Adds a machine to the configuration, invites it and gives it a vote. Each step is skipped if it
+/// is already done.
+pub(super) fn add(session: &mut Session, machine: &Machine, role: Role, args: &InviteArgs) -> Result<(), CliError> {
+    let name = &machine.name;
+    if session.member(name).is_none() {
+        let (text, config) = running(session)?;
+        let free = || (1..=VoterId::MAX).map(VoterId).filter(|id| !config.voters.contains_key(id));
+        let id = free().find(|id| !session.record.former.contains(id)).or_else(|| free().next());
+        let id =
+            id.ok_or_else(|| CliError::NotReady("the cluster already has eight members; remove one first".to_owned()))?;
+        let like = config.voters.values().find(|member| member.role == Role::Node && role == Role::Node);
+        let interfaces =
+            like.filter(|_| machine.interfaces.is_empty()).map_or(&machine.interfaces, |like| &like.interfaces);
+        let member = NewMember {
+            id,
+            name: name.clone(),
+            role,
+            backplane: machine.backplane.clone(),
+            interfaces: interfaces.clone(),
+        };
+        roll_out(
+            session,
+            document::add_member(&text, &member).map_err(CliError::Agent)?,
+            &format!("member add {name}"),
+        )?;
+    }
+    let configured =
+        baton_config::load(&session.record.file, Some(&session.status.node), baton_resources::KINDS)?.config.shared;
+    let member = configured
+        .voter_named(name)
+        .filter(|it| it.role == role && it.links.iter().map(|link| &link.address).eq(&machine.backplane));
+    let id = member
+        .ok_or_else(|| {
+            CliError::Usage(format!(
+                "{name} is already configured with another role or other addresses; choose another name"
+            ))
+        })?
+        .id;
+    if session.member(name).is_some_and(|member| member.votes) {
+        return Err(CliError::NotReady(format!(
+            "{name} already votes; if it was reinstalled, run `baton member replace {name}`"
+        )));
+    }
+    if !session.is_up(id) && session.record.former.contains(&id) && !session.record.vacant.contains(&id) {
+        retire(session, name, id)?;
+    }
+    wait_for_machine(session, name, args, |session| session.is_up(id))?;
+    // The request is refused until the member has copied the Raft log.
+    retry(CHANGE_TIMEOUT, || {
+        let mut client = session.client.reconnect()?;
+        if is_voting(&client.status()?, name) { Ok(()) } else { set_voting(&mut client, name, true) }
+    })
+}
+
+/// Gives a reinstalled machine the name, addresses and ID of a member.
+pub(super) fn reinstall(session: &mut Session, name: &str, args: &InviteArgs) -> Result<(), CliError> {
+    let id = session.member(name).filter(|member| member.votes).map(|member| member.id);
+    let id = id.ok_or_else(|| CliError::Usage(format!("{name} is not a voting member; see `baton member list`")))?;
+    let is_pair = session.status.pair.is_some();
+    if is_pair && session.is_up(id) {
+        return Err(CliError::NotReady(format!("{name} is running, so it cannot be replaced; stop its agent first")));
+    }
+    // A node of a pair copies the log from the node that has fenced it.
+    if !is_pair && (session.record.being_replaced != Some(id) || !session.is_up(id)) {
+        retire(session, name, id)?;
+    }
+    wait_for_machine(session, name, args, |session| session.is_up(id) && session.record.being_replaced != Some(id))?;
+    retry(CHANGE_TIMEOUT, || session.inspect(id))?;
+    Ok(writeln!(io::stdout().lock(), "{name} is a voting member again")?)
+}
+
+/// Makes the members ignore the machine that had this ID.
+fn retire(session: &mut Session, name: &str, id: VoterId) -> Result<(), CliError> {
+    session.client.reconnect()?.execute(&Request::ReplaceMember { member: name.to_owned() })?;
+    retry(CHANGE_TIMEOUT, || {
+        session.refresh()?;
+        let is_member = session.member(name).is_some_and(|member| member.votes);
+        if session.record.vacant.contains(&id) && (!is_member || session.record.being_replaced == Some(id)) {
+            return Ok(());
+        }
+        Err(CliError::Timeout(format!("the request was accepted, but {name} is not retired yet; see `baton status`")))
+    })?;
+    Ok(writeln!(
+        io::stdout().lock(),
+        "the previous machine with member ID {id} can no longer take part in the cluster"
+    )?)
+}
+
+/// Prints a join token, and waits until the machine's agent has reached a state.
+fn wait_for_machine(
+    session: &mut Session,
+    name: &str,
+    args: &InviteArgs,
+    has_arrived: impl Fn(&Session) -> bool,
+) -> Result<(), CliError> {
+    let file = session.record.file.clone();
+    let mut check = || session.refresh().is_ok() && has_arrived(session);
+    if check() {
+        return Ok(());
+    }
+    invite(args, &file, name, &mut check)?;
+    writeln!(io::stdout().lock(), "waiting for the agent on {name} to start")?;
+    let late =
+        || CliError::Timeout(format!("the agent on {name} has not joined; see its log, and run this command again"));
+    retry(Duration::from_nanos(args.timeout), || if check() { Ok(()) } else { Err(late()) })
+}
+
+/// Returns the configuration without a member, if all remaining members accept changes.
+pub(super) fn without(session: &Session, name: &str) -> Result<Option<String>, CliError> {
+    let others: Vec<VoterId> = session.members().into_iter().filter(|id| session.name(*id) != name).collect();
+    if session.member(name).is_none() || session.check_opt_in(&others).is_err() {
+        return Ok(None);
+    }
+    if session.status.node == name {
+        return Err(CliError::Usage(format!("run this command on a member that stays in the cluster, not on {name}")));
+    }
+    document::remove_member(&running(session)?.0, name).map(Some).map_err(CliError::Agent)
+}
+
+/// Installs the result of [`without`] after the member has lost its vote.
+pub(super) fn unconfigure(session: &mut Session, name: &str, configuration: String) -> Result<(), CliError> {
+    session.refresh()?;
+    roll_out(session, configuration, &format!("member remove {name}"))?;
+    Ok(writeln!(io::stdout().lock(), "{name} is removed; stop its agent with `systemctl disable --now baton`")?)
+}

@@ -1,0 +1,134 @@
+//! Edits the text of a configuration, and keeps its comments and layout.
+
+use std::net::IpAddr;
+
+use anyhow::{Context as _, Result, anyhow};
+use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, TableLike, value};
+
+use baton_cluster::ids::{Role, VoterId};
+
+/// The keys whose tables have an entry per node.
+const BY_NODE: [&str; 6] = ["prefer", "device", "interface", "config", "target", "via"];
+
+fn parse(text: &str) -> Result<DocumentMut> {
+    // The parser's own message quotes the line, which may contain a secret.
+    text.parse().map_err(|_| anyhow!("the configuration is not valid TOML; run `baton check`"))
+}
+
+/// Splits a configuration into its shared part and its `[this]` section, which may be empty.
+pub fn split(text: &str) -> Result<(String, String)> {
+    let mut shared = parse(text)?;
+    let mut local = DocumentMut::new();
+    if let Some(this) = shared.remove("this") {
+        local.insert("this", this);
+    }
+    let trim = |document: DocumentMut| format!("{}\n", document.to_string().trim());
+    let local = if local.is_empty() { String::new() } else { trim(local) };
+    Ok((trim(shared), local))
+}
+
+/// Reverses [`split`].
+pub fn join(shared: &str, local: &str) -> String {
+    if local.is_empty() { shared.to_owned() } else { format!("{shared}\n{local}") }
+}
+
+/// Removes a key from `[this]`.
+pub fn without_local_key(text: &str, key: &str) -> Result<String> {
+    let mut document = parse(text)?;
+    let removed = document.get_mut("this").and_then(Item::as_table_like_mut).and_then(|this| this.remove(key));
+    Ok(if removed.is_some() { document.to_string() } else { text.to_owned() })
+}
+
+#[derive(Debug)]
+pub struct NewMember {
+    pub id: VoterId,
+    pub name: String,
+    pub role: Role,
+    pub backplane: Vec<IpAddr>,
+    pub interfaces: Vec<String>,
+}
+
+fn tables<'d>(document: &'d mut DocumentMut, name: &str) -> Result<&'d mut ArrayOfTables> {
+    let tables = document.get_mut(name).and_then(Item::as_array_of_tables_mut);
+    tables.with_context(|| format!("the configuration has no [[{name}]] sections; edit the file manually"))
+}
+
+/// Adds a `[[voter]]` section, which ends two-node mode.
+pub fn add_member(text: &str, member: &NewMember) -> Result<String> {
+    let (mut document, mut section) = (parse(text)?, Table::new());
+    section["id"] = value(i64::from(member.id.0));
+    section["name"] = value(&member.name);
+    section["role"] = value(if member.role == Role::Node { "node" } else { "arbiter" });
+    section["backplane"] = value(member.backplane.iter().map(IpAddr::to_string).collect::<Array>());
+    if member.role == Role::Node {
+        section["interfaces"] = value(member.interfaces.iter().collect::<Array>());
+    } else if let Some(interface) = member.interfaces.first() {
+        section["probe_interface"] = value(interface);
+    }
+    tables(&mut document, "voter")?.push(section);
+    document.get_mut("cluster").and_then(Item::as_table_like_mut).map(|cluster| cluster.remove("two_nodes"));
+    Ok(document.to_string())
+}
+
+/// Removes a `[[voter]]` section and the references to it. Two remaining members become a pair.
+pub fn remove_member(text: &str, name: &str) -> Result<String> {
+    let mut document = parse(text)?;
+    let voters = tables(&mut document, "voter")?;
+    voters.retain(|voter| voter.get("name").and_then(Item::as_str) != Some(name));
+    if voters.len() == 2 {
+        document["cluster"]["two_nodes"] = value(true);
+    }
+    remove_references(document.as_table_mut(), name);
+    if let Ok(devices) = tables(&mut document, "fence_device") {
+        let is_empty = |nodes: &Item| {
+            nodes.as_array().is_some_and(Array::is_empty) || nodes.as_table_like().is_some_and(TableLike::is_empty)
+        };
+        devices.retain(|device| !device.get("nodes").is_some_and(is_empty));
+    }
+    Ok(document.to_string())
+}
+
+fn remove_references(table: &mut dyn TableLike, name: &str) {
+    for (key, item) in table.iter_mut() {
+        if let Some(nodes) = item.as_array_mut().filter(|_| key == "nodes") {
+            nodes.retain(|node| node.as_str() != Some(name));
+        } else if let Some(children) = item.as_array_of_tables_mut() {
+            children.iter_mut().for_each(|child| remove_references(child, name));
+        } else if let Some(child) = item.as_table_like_mut().filter(|_| key == "nodes" || BY_NODE.contains(&key.get()))
+        {
+            child.remove(name);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SHARED: &str = "# Top.\n[cluster]\nname = \"c\" # kept\ntwo_nodes = true\n\n[[voter]]\nname = \"a\"\n\n\
+                          [[voter]]\nname = \"b\"\n\n[[group]]\nname = \"web\"\n";
+    const LOCAL: &str = "# Mine.\n[this]\nname = \"a\"\n\n[[this.alert]]\nurl = \"x\"\n";
+
+    #[test]
+    fn the_shared_part_is_the_same_wherever_the_local_section_is() {
+        for text in [join(SHARED, LOCAL), SHARED.replacen("[[voter]]", &format!("{LOCAL}\n[[voter]]"), 1)] {
+            assert_eq!(split(&text).unwrap(), (SHARED.to_owned(), LOCAL.to_owned()));
+        }
+        assert_eq!(split(&SHARED.replace('\n', "\r\n")).unwrap(), (SHARED.to_owned(), String::new()));
+    }
+
+    #[test]
+    fn removing_a_member_undoes_its_addition_and_its_references() {
+        let (name, backplane, interfaces) = ("n".to_owned(), vec![[10, 0, 0, 3].into()], vec!["eth0".to_owned()]);
+        let three = add_member(SHARED, &NewMember { id: VoterId(3), name, role: Role::Node, backplane, interfaces });
+        let three = three.unwrap();
+        assert!(!three.contains("two_nodes") && three.contains("interfaces = [\"eth0\"]\n\n[[group]]"), "{three}");
+        assert_eq!(remove_member(&three, "n").unwrap(), SHARED);
+
+        let references = "nodes = [\"a\", \"n\"]\nprefer = { a = 1, n = 2 }\n[[group.resource]]\n\
+                          environment = { n = \"kept\" }\n[[fence_device]]\nnodes = [\"n\"]\n";
+        let two = remove_member(&(three + references), "n").unwrap();
+        assert!(two.contains("nodes = [\"a\"]") && !two.contains("n = 2") && !two.contains("fence_device"), "{two}");
+        assert!(two.contains("n = \"kept\""), "{two}");
+    }
+}
