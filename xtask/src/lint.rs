@@ -17,11 +17,14 @@ pub fn execute() -> Result<()> {
     bpf::check()
 }
 
-/// Checks the formatting, and the shell scripts that are shipped.
+/// Checks the formatting, and the shell scripts and the Ansible role that are shipped.
 pub fn format() -> Result<()> {
     run(cargo().args(["fmt", "--all", "--check"]))?;
     let providers = std::fs::read_dir(root().join("config/providers"))?.map(|entry| Ok(entry?.path()));
-    run(Command::new("shellcheck").args(providers.collect::<Result<Vec<_>>>()?))
+    run(Command::new("shellcheck").args(providers.collect::<Result<Vec<_>>>()?))?;
+    let mut lint = Command::new("ansible-lint");
+    lint.env("LC_ALL", "C.UTF-8").env("ANSIBLE_HOME", target_dir().join("ansible"));
+    run(lint.args(["--offline", "-q", "config/ansible/roles/baton"]).current_dir(root()))
 }
 
 /// Runs clippy at low priority. With its own directory, it does not block the cargo that runs the

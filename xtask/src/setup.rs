@@ -44,6 +44,12 @@ const CLOUDS: &[Dependency] = &[
     ("shellcheck", "shellcheck"),
     ("/usr/share/doc/python3-venv", "python3-venv"),
 ];
+/// What runs and lints the Ansible role.
+const ANSIBLE: &[Dependency] = &[
+    ("ansible-playbook", "ansible-core"),
+    ("ansible-lint", "ansible-lint"),
+    ("/usr/share/doc/python3-apt", "python3-apt"),
+];
 /// The emulator of the AWS API, which Debian does not package, and its web server.
 const MOTO: [&str; 3] = ["moto[ec2]==5.2.7", "flask", "flask-cors"];
 /// A simulated fence device and its fence agent.
@@ -136,7 +142,7 @@ const BUILDING: Requirements = Requirements { bpf: false, programs: &[FOR_BUILDI
 const DEMO: Requirements = Requirements { bpf: false, programs: &[FOR_BUILDING, FOR_DEMO] };
 const TESTS: Requirements = Requirements {
     bpf: true,
-    programs: &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER, IPMI, ROUTERS, CLOUDS, FOR_TESTS],
+    programs: &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER, IPMI, ROUTERS, CLOUDS, ANSIBLE, FOR_TESTS],
 };
 const PACKAGES: Requirements = Requirements { bpf: false, programs: &[FOR_BUILDING, FOR_PACKAGES] };
 const PACKAGE_TESTS: Requirements =

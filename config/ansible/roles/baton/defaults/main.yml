@@ -1,0 +1,3 @@
+---
+baton_package_file: ""
+baton_local_settings: ""
