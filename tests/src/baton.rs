@@ -12,7 +12,7 @@ use std::{
     fs,
     net::IpAddr,
     os::unix::fs::{PermissionsExt as _, symlink},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::Command,
     time::Duration,
 };
@@ -83,6 +83,10 @@ pub struct Baton {
     scripts: Vec<(String, String)>,
     /// Whether `baton cluster init` and `join` create the key and the configuration.
     joined: bool,
+    /// Whether the members have `accept_changes = true`.
+    accepts_changes: bool,
+    /// Whether each member has a copy of the key, instead of one file for all.
+    own_key_files: bool,
     /// Whether the cluster consists of two nodes without an arbiter.
     two_nodes: bool,
     /// Whether the cluster has fence devices.
@@ -113,6 +117,8 @@ impl Baton {
             groups: String::new(),
             scripts: Vec::new(),
             joined: false,
+            accepts_changes: false,
+            own_key_files: false,
             two_nodes: false,
             power_switch: false,
             fence_devices: None,
@@ -154,6 +160,20 @@ impl Baton {
     #[must_use]
     pub fn joined(mut self) -> Self {
         self.joined = true;
+        self
+    }
+
+    /// Lets one member change the configuration and the key of all.
+    #[must_use]
+    pub fn accepting_changes(mut self) -> Self {
+        self.accepts_changes = true;
+        self
+    }
+
+    /// Gives each member its own key file beside its configuration.
+    #[must_use]
+    pub fn with_own_key_files(mut self) -> Self {
+        self.own_key_files = true;
         self
     }
 
@@ -359,8 +379,12 @@ impl Baton {
             if self.haproxy.is_some() && lab.is_node(machine) {
                 proxy::configuration(lab, machine)?;
             }
+            if self.own_key_files {
+                fs::copy(&key, dir.join("cluster.key"))?;
+            }
             if !self.joined {
-                fs::write(configuration_file(lab, machine), self.configuration(lab, machine, &key))?;
+                let key = if self.own_key_files { Path::new("cluster.key") } else { &key };
+                fs::write(configuration_file(lab, machine), self.configuration(lab, machine, key))?;
             }
             if lab.is_guest(machine) {
                 continue;

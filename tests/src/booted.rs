@@ -62,6 +62,11 @@ impl Booted {
         Ok(Self { name: machine.name.clone(), init })
     }
 
+    /// Returns the PID of the machine's init process.
+    pub const fn init(&self) -> u32 {
+        self.init
+    }
+
     /// Returns the host path of the machine's root directory, which is valid while the machine
     /// runs.
     pub fn root(&self) -> PathBuf {

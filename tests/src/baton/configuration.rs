@@ -60,6 +60,9 @@ impl Baton {
             if self.two_nodes { format!("{}two_nodes = true\n", self.profile.line) } else { self.profile.line.clone() },
             me.name
         );
+        if self.accepts_changes {
+            text.push_str("accept_changes = true\n");
+        }
         if self.no_bpffs.contains(&me.name) && lab.is_node(me) {
             text.push_str("unenforced_lease = true\n");
         }

@@ -65,6 +65,12 @@ pub enum FaultKind {
     KeyRotation,
     /// A spare machine replaces the arbiter as a voter, and is then replaced by it again.
     ReplaceVoter,
+    /// `baton config apply` is killed and repeated.
+    Apply,
+    /// `baton key rotate` is killed and repeated.
+    Rotate,
+    /// The arbiter loses its data, and `baton member replace` gives it its ID back.
+    Reinstall,
     /// An operator puts the node in standby mode.
     SetStandby,
     /// An operator bans the group from the node.
@@ -174,6 +180,9 @@ pub const CASES: &[Case] = &[
     case(&[(LeaseChange, All)], Stays),
     case(&[(KeyRotation, All)], Stays),
     case(&[(ReplaceVoter, All)], Stays),
+    case(&[(Apply, All)], Stays),
+    case(&[(Rotate, All)], Stays),
+    case(&[(Reinstall, All)], Stays),
     case(&[(SetStandby, Owner)], Moves),
     case(&[(Ban, Owner)], Moves),
     case(&[(ClusterStop, All)], Stops),
@@ -227,6 +236,9 @@ impl FaultKind {
             LeaseChange => "lease",
             KeyRotation => "key",
             ReplaceVoter => "voters",
+            Apply => "apply",
+            Rotate => "rotate",
+            Reinstall => "reinstall",
             SetStandby => "standby",
             Ban => "ban",
             ClusterStop => "halt",

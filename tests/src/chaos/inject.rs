@@ -9,6 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::{
     cases::{FaultKind, Victim},
+    commands,
     step::SERVED_NS,
 };
 use crate::{
@@ -110,6 +111,9 @@ impl ActiveFaults {
                     run_command(scene, &["voter", "replace", old, new])?;
                 }
             }
+            FaultKind::Apply => commands::apply(scene)?,
+            FaultKind::Rotate => commands::rotate(scene)?,
+            FaultKind::Reinstall => commands::reinstall(scene)?,
             FaultKind::ClusterStop => {
                 run_command(scene, &["cluster", "stop", "--no-wait"])?;
                 self.undo_commands.push(to_strings(&["cluster", "start", "--no-wait"]));
@@ -214,6 +218,9 @@ impl ActiveFaults {
             | FaultKind::LeaseChange
             | FaultKind::KeyRotation
             | FaultKind::ReplaceVoter
+            | FaultKind::Apply
+            | FaultKind::Rotate
+            | FaultKind::Reinstall
             | FaultKind::ClusterStop => {}
         }
         Ok(())

@@ -73,6 +73,9 @@ impl Footprint {
 /// Stops the agents, removes the lab, and checks that no process, file or mount remains.
 pub fn check_teardown(mut scene: Scene) -> Result<()> {
     scene.system.stop().context("the agents did not stop cleanly")?;
+    // The routing daemons belong to the lab, not to the agents.
+    scene.lab.fabric = None;
+
     for machine in scene.lab.voters() {
         let left = machine.ns.processes()?;
         ensure!(left.is_empty(), "processes remain on {}: {left:?}", machine.name);

@@ -8,6 +8,7 @@
 //! `cargo xtask chaos` runs `baton-chaos`, a thin command-line wrapper around this module.
 
 pub mod cases;
+pub mod commands;
 pub mod inject;
 pub mod leaks;
 pub mod report;

@@ -85,7 +85,7 @@ pub fn run(plan: Plan, mut done: impl FnMut(&Outcome)) -> Result<Run> {
 
     let first = scene.wait_for_single_owner(FIRST_START_TIMEOUT).and_then(|_| {
         // At the first start, every configured machine becomes a voter.
-        inject::run_command(&scene, &["voter", "remove", "spare"])?;
+        inject::run_command(&scene, &["voter", "remove", "spare", "--keep-config"])?;
         Footprint::measure(&mut scene)
     });
     let first = match first {
@@ -137,7 +137,8 @@ fn scene(routed: bool) -> Result<(Scene, Vec<Disk>)> {
     let lab = Lab::new(Spec { spare: true, routing, ..Spec::standard("chaos") })?;
     let disks = Disk::for_raft_logs(&lab)?;
     let profile = Profile::custom(Duration::from_millis(20), Duration::from_millis(100));
-    let mut scene = Scene::in_lab(lab, Box::new(Baton::new(profile, gates::INSPECT)), PROBE_INTERVAL_NS)?;
+    let mut scene =
+        Scene::in_lab(lab, Box::new(Baton::new(profile, gates::INSPECT).accepting_changes()), PROBE_INTERVAL_NS)?;
     scene.probe6 = Some(Probe::start(&scene.lab.client()?.ns, VIP6.into(), PROBE_INTERVAL_NS)?);
     Ok((scene, disks))
 }

@@ -18,6 +18,7 @@ pub use self::schedule::Topology;
 use self::schedule::{Episode, Fault, Operation};
 use crate::{
     baton::{Baton, GROUP, Profile},
+    chaos::commands,
     disk::{Disk, FrozenFilesystem},
     gates,
     oracle::Oracles,
@@ -30,6 +31,8 @@ use crate::{
 
 /// How long the cluster may take to become healthy again after an episode.
 const RECOVERY: Duration = Duration::from_secs(90);
+/// How long a command may wait for a member with a fault before it is killed.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of lines of each agent's log that a failure shows.
 const LOG_LINES: usize = 60;
 
@@ -106,7 +109,7 @@ struct Soak {
 impl Soak {
     fn start(Plan { topology, seed, .. }: Plan) -> Result<Self> {
         let usual = Spec::standard("soak");
-        let baton = Baton::new(Profile::named("default")?, gates::INSPECT).with_drain_timeout(1);
+        let baton = Baton::new(Profile::named("default")?, gates::INSPECT).with_drain_timeout(1).accepting_changes();
         let (spec, baton) = match topology {
             Topology::Three => (usual, baton),
             Topology::Five => (Spec { nodes: 3, spare: true, ..usual }, baton),
@@ -219,6 +222,11 @@ impl Soak {
                 wait::until(2 * self.topology.bound(), "the client to be served", || Ok(served()))?;
                 run(&["standby", "--no-wait", &machine.name]) & run(&["online", &machine.name])
             }
+            Operation::Apply => {
+                let file = commands::toggled_configuration(lab, machine)?;
+                commands::interrupt(lab, machine, &["config", "apply", "--yes", &file], choice % 15, COMMAND_TIMEOUT)?
+            }
+            Operation::Rotate => commands::interrupt(lab, machine, &["key", "rotate"], choice % 20, COMMAND_TIMEOUT)?,
             Operation::Upgrade => {
                 let link = Baton::binary_link(lab, machine);
                 fs::remove_file(&link)?;

@@ -81,6 +81,10 @@ pub enum Operation {
     Move,
     /// The binary is replaced, followed by `baton restart`.
     Upgrade,
+    /// `baton config apply`, which is killed at some step.
+    Apply,
+    /// `baton key rotate`, which is killed at some step.
+    Rotate,
 }
 
 /// One episode. A machine is named by its offset from the owner among the voters, so 0 is the
@@ -118,7 +122,14 @@ pub fn episodes(topology: Topology, seed: u64, longest: Duration) -> impl Iterat
             let fault = if random.random_bool(0.6) { Fault::Stalls } else { Fault::SlowDisk };
             faults.insert(0, (fault, take(&mut random, false)));
         }
-        let all = [Operation::Reload, Operation::Standby, Operation::Move, Operation::Upgrade];
+        let all = [
+            Operation::Reload,
+            Operation::Standby,
+            Operation::Move,
+            Operation::Upgrade,
+            Operation::Apply,
+            Operation::Rotate,
+        ];
         let operation = |_| Some((*all.choose(&mut random)?, random.random_range(0..60)));
         let operations = (0..3).filter_map(operation).collect();
         let first_pause =

@@ -79,6 +79,10 @@ const SLOW: &[Suite] = &[
         tests: "announce::",
         paths: &["agent/resources/src/bgp", "agent/resources/src/kinds/vip", "agent/src", "config", "tests/src/routed"],
     },
+    Suite {
+        tests: "changes::",
+        paths: &["agent/rollout", "agent/src", "agent/cli", "agent/cluster", "agent/quorum", "config"],
+    },
     Suite { tests: "demo::", paths: &["tests/src/bin/baton-demo"] },
     Suite { tests: "keepalived::", paths: &["tests/src/keepalived.rs"] },
     Suite { tests: "imported::", paths: &["agent/import", "agent/cli/src/import"] },
