@@ -2,6 +2,7 @@
 
 pub mod causes;
 pub mod clock;
+pub mod descriptors;
 pub mod files;
 pub mod process;
 pub mod rcu;

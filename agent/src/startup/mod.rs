@@ -57,10 +57,17 @@ use baton_resources::{
 };
 use baton_telemetry::{history::History, log, recorder::Recorder};
 
+const RESERVED_DESCRIPTORS: u16 = 4096;
+
 /// Runs the agent until SIGTERM or SIGINT, or until it cannot continue. `config` was loaded from
 /// `file` for the member `name`, and a reload reads that file again.
 pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()> {
     early_reload::block().context("cannot block SIGHUP")?;
+    // A takeover opens sockets, and must not wait for the kernel to enlarge the table.
+    if let Err(error) = baton_host::descriptors::reserve(RESERVED_DESCRIPTORS) {
+        warn!(%error, "cannot reserve file descriptors; the first takeover may be slower");
+    }
+
     let config = Arc::new(config);
     let names = || config.shared.voters.values().map(|voter| (voter.id, Arc::clone(&voter.name)));
     baton_cluster::names::register(names());

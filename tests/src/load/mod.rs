@@ -38,10 +38,11 @@ fn receive(stream: &mut impl std::io::Read, buffer: &mut [u8]) -> std::io::Resul
 }
 
 /// Raises the soft limit on open files to the hard limit, because a load holds thousands of
-/// sockets.
+/// sockets. Also enlarges the descriptor table, whose growth would stall the clients and servers.
 pub fn raise_file_limit() -> std::io::Result<()> {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
-    Ok(setrlimit(Resource::Nofile, limit)?)
+    setrlimit(Resource::Nofile, limit)?;
+    baton_host::descriptors::reserve(16_384)
 }

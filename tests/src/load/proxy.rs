@@ -129,7 +129,11 @@ fn start(lab: &Lab, machine: &Machine) -> Result<Proc> {
     fs::remove_file(&socket).ok();
     let mut command = Command::new("haproxy");
     command.arg("-db").arg("-f").arg(&file);
+    // Baton does the same for its HAProxy, so the systems stay comparable.
+    let reserved = baton_host::descriptors::reserve_for_children(u16::MAX)?;
     let mut process = Proc::spawn(lab.dir(), &machine.ns, &format!("haproxy-{}", machine.name), command)?;
+    drop(reserved);
+
     wait::until(TIMEOUT, "HAProxy to be up", || {
         anyhow::ensure!(process.is_running(), "HAProxy exited unexpectedly:\n{}", process.output());
         Ok(socket.exists())

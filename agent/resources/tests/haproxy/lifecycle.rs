@@ -40,6 +40,21 @@ fn up(lab: &Lab, change: impl FnOnce(&mut baton_config::Haproxy)) -> Node {
     node
 }
 
+/// A worker whose table has to grow stalls for tens of milliseconds at each doubling.
+#[test]
+fn an_idle_worker_has_a_large_descriptor_table_also_after_a_reload() {
+    isolated(|lab| {
+        let mut node = up(lab, |_| {});
+        lab.ready(&mut node);
+        let table_size = |pid: u32| {
+            let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+            status.lines().find_map(|line| line.strip_prefix("FDSize:")).unwrap().trim().parse::<u32>().unwrap()
+        };
+        assert!(table_size(node.worker()) >= 1024);
+        assert!(table_size(reload(lab, &node)) >= 1024);
+    });
+}
+
 #[test]
 fn haproxy_outlives_the_agent_and_is_adopted() {
     isolated(|lab| {

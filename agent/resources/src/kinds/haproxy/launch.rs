@@ -15,7 +15,10 @@ use tracing::{info, warn};
 use super::{Setup, cfg::Cfg, check, readiness::RELEASE_MIN, response::Info, runtime::Client, unit};
 use crate::common::save_state;
 use baton_config::ManagedBy;
-use baton_host::process::{self, Identity, Process};
+use baton_host::{
+    descriptors,
+    process::{self, Identity, Process},
+};
 
 /// How long HAProxy may take to respond after its start. It reads certificates and maps first.
 pub const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -190,8 +193,13 @@ fn start(setup: &Setup, cfg: &Cfg) -> Result<Process, String> {
         arguments.extend(["-L", peer].map(AsRef::<std::ffi::OsStr>::as_ref));
     }
     let binary = &setup.spec.binary;
+    // Older versions of HAProxy grow their table on demand, and would stall when the clients arrive.
+    let reserved = descriptors::reserve_for_children(u16::MAX)
+        .inspect_err(|error| warn!(resource = setup.name, %error, "cannot reserve file descriptors for HAProxy"));
     let master =
         process::spawn(binary, &arguments, &log).map_err(|e| format!("cannot start {}: {e}", binary.display()))?;
+    drop(reserved);
+
     if let Err(e) = save_record(setup, &master) {
         // An instance that the next agent cannot find would block its ports forever.
         let stopped = master.signal(Signal::TERM);

@@ -1,0 +1,34 @@
+//! Enlarges a process's table of file descriptors in advance.
+//!
+//! The kernel doubles the table whenever it is full, starting at 64 entries. In a process with
+//! several threads, each doubling waits for an RCU grace period, which takes tens of milliseconds.
+//! A server that has been idle therefore stalls several times when its clients arrive. A table never
+//! shrinks, and a child's table is as large as the highest descriptor that it inherits requires.
+
+use std::{fs::File, io, os::fd::OwnedFd};
+
+use rustix::{
+    io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd},
+    process::{Resource, getrlimit},
+};
+
+/// Enlarges this process's table to `count` entries, or to its limit on open files if that is lower.
+pub fn reserve(count: u16) -> io::Result<()> {
+    open_highest(count).map(drop)
+}
+
+/// Like [`reserve`], but also for the processes that are started until the result is dropped, and for
+/// their children. They inherit one descriptor for `/dev/null`.
+pub fn reserve_for_children(count: u16) -> io::Result<OwnedFd> {
+    let descriptor = open_highest(count)?;
+    fcntl_setfd(&descriptor, FdFlags::empty())?;
+    Ok(descriptor)
+}
+
+fn open_highest(count: u16) -> io::Result<OwnedFd> {
+    /// Concurrent callers each need a free descriptor at the end of the table.
+    const SPARE: u16 = 16;
+    let limit = getrlimit(Resource::Nofile).current.and_then(|limit| u16::try_from(limit).ok());
+    let lowest = limit.map_or(count, |limit| limit.min(count)).saturating_sub(SPARE);
+    Ok(fcntl_dupfd_cloexec(File::open("/dev/null")?, lowest.into())?)
+}
