@@ -89,11 +89,11 @@ fn run_rows(contender: Contender, rows: &[Row], load: Duration, cells: &mut Cell
         let cell = cells.entry((*row, contender)).or_default();
         if scene.is_none() {
             let system = contender.system()?;
-            cell.system = (system.name().to_owned(), system.profile().to_owned());
+            cell.system = contender.labels(system.as_ref());
             scene = Some(Scene::new(contender.spec(), system, MILLISECOND)?);
         }
         let Some(current) = &mut scene else { continue };
-        cell.system = (current.system.name().to_owned(), current.system.profile().to_owned());
+        cell.system = contender.labels(current.system.as_ref());
         cell.stall_limit_ns = system::stall_limit_ns(current.system.as_ref());
         match try_row(current, *row, load) {
             Ok(sample) => {

@@ -80,6 +80,12 @@ impl Contender {
         Spec { routing, arbiter: self.is_baton(), ..Spec::standard("bench") }
     }
 
+    /// Returns the names of the system and its setting in the results.
+    pub fn labels(self, system: &dyn System) -> (String, String) {
+        let name = if matches!(self, Self::Routed(_)) { self.to_string() } else { system.name().to_owned() };
+        (name, system.profile().to_owned())
+    }
+
     fn is_baton(self) -> bool {
         matches!(
             self,
