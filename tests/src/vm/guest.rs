@@ -38,6 +38,7 @@ pub struct Spec {
     pub name: String,
     pub kernel: Kernel,
     pub initramfs: PathBuf,
+    /// The memory in addition to what the initramfs needs.
     pub memory_mib: u32,
     pub cpus: u8,
     /// The network interfaces, which appear as `eth0`, `eth1` and so on.
@@ -75,7 +76,11 @@ impl Guest {
         let socket = lab_dir.path().join(format!("{}.sock", spec.name));
         let console = lab_dir.path().join(format!("{}.console", spec.name));
         let mut command = Command::new("nice");
-        command.arg("-n").arg(spec.nice.to_string()).arg("qemu-system-x86_64").args(arguments(spec, &socket, &console));
+        command
+            .arg("-n")
+            .arg(spec.nice.to_string())
+            .arg("qemu-system-x86_64")
+            .args(arguments(spec, &socket, &console)?);
         let mut qemu = Proc::spawn(lab_dir, ns, &spec.name, command)?;
         // With autogroup scheduling, a process's nice value applies only within its session
         // (sched(7)).
@@ -231,7 +236,12 @@ fn owned(args: &[&str]) -> Vec<String> {
     args.iter().map(|word| (*word).to_owned()).collect()
 }
 
-fn arguments(spec: &Spec, socket: &Path, console: &Path) -> Vec<OsString> {
+fn arguments(spec: &Spec, socket: &Path, console: &Path) -> Result<Vec<OsString>> {
+    // During the boot, the memory holds both the archive and its unpacked copy.
+    let initramfs =
+        fs::metadata(&spec.initramfs).with_context(|| format!("cannot read {}", spec.initramfs.display()))?;
+    let memory_mib = u64::from(spec.memory_mib) + 2 * initramfs.len().div_ceil(1 << 20);
+
     let command_line = "console=ttyS0 loglevel=4 panic=-1 reboot=t mitigations=off nokaslr random.trust_cpu=on \
                         cryptomgr.notests no_timer_check tsc=reliable net.ifnames=0";
     let mut args: Vec<OsString> = [
@@ -255,7 +265,7 @@ fn arguments(spec: &Spec, socket: &Path, console: &Path) -> Vec<OsString> {
     .into();
     let mut add = |option: &str, value: OsString| args.extend([option.into(), value]);
     add("-smp", spec.cpus.to_string().into());
-    add("-m", format!("{}M", spec.memory_mib).into());
+    add("-m", format!("{memory_mib}M").into());
     add("-kernel", spec.kernel.vmlinux.clone().into());
     add("-initrd", spec.initramfs.clone().into());
     add("-append", command_line.into());
@@ -273,5 +283,6 @@ fn arguments(spec: &Spec, socket: &Path, console: &Path) -> Vec<OsString> {
         add("-drive", format!("{options},file={}", disk.display()).into());
         add("-device", format!("virtio-blk-pci,drive=disk{number}").into());
     }
-    args
+
+    Ok(args)
 }
