@@ -4,12 +4,15 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{baton::Baton, scene::Scene};
+use crate::{baton::Baton, scene::Scene, wait};
 
+/// A route guard exits at its next check after the agent has stopped.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 const MIB: u64 = 1 << 20;
 /// The allowed growth over the initial maximum, for caches, the next Raft snapshot and pending
 /// responses.
@@ -77,8 +80,9 @@ pub fn check_teardown(mut scene: Scene) -> Result<()> {
     scene.lab.fabric = None;
 
     for machine in scene.lab.voters() {
-        let left = machine.ns.processes()?;
-        ensure!(left.is_empty(), "processes remain on {}: {left:?}", machine.name);
+        wait::until(EXIT_TIMEOUT, "all processes to exit", || Ok(machine.ns.processes()?.is_empty())).with_context(
+            || format!("processes remain on {}: {:?}", machine.name, machine.ns.processes().unwrap_or_default()),
+        )?;
     }
     let lab_dir = scene.lab.dir().path().to_owned();
     drop(scene);
