@@ -246,6 +246,8 @@ fn half_open_connections_create_no_entries() {
     });
     let _established = connect(&lab.client, &listener, 80, 1);
     lab.wait_for_replica(2);
+    // Each node publishes its status on its own schedule, so the owner's may be the older one.
+    wait_until("the owner's status", || lab.a.status().tracked >= 2);
     assert_eq!(lab.a.status().tracked, 2);
 }
 

@@ -59,7 +59,9 @@ fn clients_of_haproxy_recover_directly_and_behind_nat() -> Result<()> {
     let behind_nat = host_behind_nat(&stage.lab, stage.lab.client()?)?;
     let clients = [start_clients(&stage.client()?, proxy::PORT)?, start_clients(&behind_nat, proxy::PORT)?];
     wait_for_replica(&stage, 1 - owner, 2 * CONNECTIONS)?;
-    ensure!(metric(&stage, owner, "baton_connections_tracked", "")? == 2 * CONNECTIONS);
+    wait::until(TIMEOUT, "the owner's count of connections", || {
+        Ok(metric(&stage, owner, "baton_connections_tracked", "")? == 2 * CONNECTIONS)
+    })?;
     ensure!(metric(&stage, owner, "baton_connections_polled", "")? == 0, "the sockops program is not attached");
     cut_off(&stage, owner)?;
     clients.iter().try_for_each(|clients| assert_recovered(&mut stage, clients))?;
