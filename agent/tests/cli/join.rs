@@ -128,6 +128,7 @@ fn machines_join_with_an_existing_configuration() {
     assert_join_refused(&other, &token, &["--as", "lb1"], 3, "lb1 is not invited");
     assert_join_refused(&other, &token, &["--as", "lb2", "--front", "eth77"], 3, "the interfaces of lb2 to lo");
     assert_join_refused(&other, &token[..20], &[], 2, "the token is incomplete or mistyped");
+    assert_join_refused(&other, &token, &["--as", "lb2", "--start"], 2, "no systemd unit uses");
     assert!(!other.parent().unwrap().exists(), "nothing may be written");
 
     // A conflicting configuration is kept, and no key is written.

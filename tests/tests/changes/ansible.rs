@@ -144,5 +144,28 @@ fn the_role_installs_changes_and_upgrades_a_cluster() -> Result<()> {
     wait::until(TIMEOUT, "a reload of the instance", || {
         Ok(machines[2].run(&["systemctl", "reload", "baton@one"]).is_ok())
     })?;
+    replace_the_instance(&machines[0], &machines[2])?;
+    wait_until_ok()?;
     load.finish(from)?.ensure_no_loss()
+}
+
+/// Replaces the arbiter's instance by a new one, which `baton cluster join --start` has to start.
+fn replace_the_instance(node: &Booted, arbiter: &Booted) -> Result<()> {
+    arbiter.run(&["systemctl", "stop", "baton@one"])?;
+    // The command is refused until the arbiter counts as down.
+    node.run(&[
+        "systemd-run",
+        "--unit=replace",
+        "sh",
+        "-c",
+        "until baton member replace arb; do sleep 1; done >/run/replace",
+    ])?;
+    let join = wait::until_some(TIMEOUT, "the join command", || {
+        let output = fs::read_to_string(node.root().join("run/replace")).unwrap_or_default();
+        Ok(output.lines().find(|line| line.ends_with("--start")).map(str::to_owned))
+    })?;
+    let paths = "--config /etc/baton/two/baton.toml --set data_dir=/var/lib/baton-two --set run_dir=/run/baton-two";
+    arbiter.run(&["sh", "-c", &format!("{join} {paths}")])?;
+    ensure!(arbiter.property("baton@two", "ActiveState")? == "active", "{}", arbiter.journal("baton@two"));
+    wait::until(TIMEOUT, "the replacement", || Ok(node.property("replace", "ActiveState")? == "inactive"))
 }

@@ -27,13 +27,21 @@ pub(crate) struct Args {
     /// Replace an existing key and configuration, and keep the old files as *.old
     #[arg(long)]
     force: bool,
-    /// Enable and start `baton.service` afterward
+    /// Enable and start `baton.service` afterward, or `baton@NAME.service` for
+    /// /etc/baton/NAME/baton.toml
     #[arg(long)]
     start: bool,
 }
 
 /// Joins the cluster. The command can be repeated after an interruption.
 pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
+    let unit = local_files::unit_of(file).filter(|_| args.start);
+    if args.start && unit.is_none() {
+        return Err(CliError::Usage(format!(
+            "no systemd unit uses {}; omit `--start`, or use /etc/baton/baton.toml or /etc/baton/NAME/baton.toml",
+            file.display()
+        )));
+    }
     let (guest, welcome) = JoinClient::request(&args.token, &args.own.hello(file)?, |missing| {
         eprintln!(
             "token accepted; waiting for {} to join (you can press Ctrl-C and run the same command later)",
@@ -55,8 +63,8 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
     fence::test_peer_devices(file)?;
     local_files::offer_changes(file)?;
     let (name, cluster) = (&texts.config.this.name, &texts.config.shared.name);
-    if args.start {
-        if !Command::new("systemctl").args(["enable", "--now", "baton"]).status().is_ok_and(|status| status.success()) {
+    if let Some(unit) = unit {
+        if !Command::new("systemctl").args(["enable", "--now", &unit]).status().is_ok_and(|status| status.success()) {
             let next = local_files::start_command(file);
             return Err(CliError::Failed(format!("this machine has joined, but its agent did not start; run: {next}")));
         }

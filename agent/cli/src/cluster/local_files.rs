@@ -158,10 +158,22 @@ pub(super) fn offer_changes(file: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Returns the shipped systemd unit that runs an agent with this file, if there is one.
+pub(super) fn unit_of(file: &Path) -> Option<String> {
+    let (file, default) = (std::path::absolute(file).ok()?, Path::new(config::CONFIG_FILE));
+    if file == default {
+        return Some("baton".to_owned());
+    }
+    let instance = file.parent()?.file_name()?.to_str()?;
+    let is_valid = instance.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    (is_valid && file == default.with_file_name(instance).join(default.file_name()?))
+        .then(|| format!("baton@{instance}"))
+}
+
 /// Returns the shell command that starts the agent.
 pub(super) fn start_command(file: &Path) -> String {
-    if file == Path::new(config::CONFIG_FILE) {
-        return "systemctl enable --now baton".to_owned();
+    if let Some(unit) = unit_of(file) {
+        return format!("systemctl enable --now {unit}");
     }
     format!("baton agent --config {}", file.display())
 }
