@@ -87,7 +87,11 @@ fn tracked_groups(active: &ActiveConfig) -> Vec<Group> {
         let vips: Vec<_> = group.vips.iter().map(|vip| vip.address).filter(|vip| !active.withheld.has(vip)).collect();
         let is_tracked = group.reset_connections && group.nodes.contains(&active.config.this.id) && !vips.is_empty();
         let slot = active.slots.of(&group.id).filter(|_| is_tracked)?;
-        Some(Group { id: group.id.clone(), slot, vips, nodes: group.nodes.to_vec() })
+        // A SYN is relayed to the MAC address in the next owner's announcement.
+        let can_relay = group.is_on_one_segment() && group.virtual_mac.is_none();
+        let relayed = group.vips.iter().filter(|vip| can_relay && !active.withheld.has(&vip.address));
+        let relayed = relayed.filter_map(|vip| Some((vip.address, vip.interface.get(&active.config.this.id)?.clone())));
+        Some(Group { id: group.id.clone(), slot, vips, relayed: relayed.collect(), nodes: group.nodes.to_vec() })
     };
     active.config.shared.groups.values().filter_map(tracked).collect()
 }

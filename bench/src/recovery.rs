@@ -238,13 +238,13 @@ fn print_table(samples: &BTreeMap<Row, Samples>) -> Vec<serde_json::Value> {
                 "p50_ms": figures[0],
                 "p99_ms": figures[1],
                 "gap_ms": figures[2],
-            "reset_p99_ms": figures[3],
+                "reset_p99_ms": figures[3],
             }));
             table.add_row(labels.into_iter().chain(cells));
         }
     }
     if !samples.is_empty() {
-        eprintln!("{table}\nA connecting client whose SYN falls into the gap waits 1 s for its retransmission.");
+        eprintln!("{table}\nA connecting client whose SYN is lost in the gap waits 1 s for its retransmission.");
     }
     rows
 }

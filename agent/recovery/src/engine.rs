@@ -165,6 +165,10 @@ impl<A: Agent> Engine<A> {
         self.batch_at.is_none()
     }
 
+    pub fn is_gate_closed(&self, slot: u32) -> bool {
+        self.agent.gate(slot).1 == GateRole::Closed
+    }
+
     pub fn is_tracking(&self) -> bool {
         !self.tracker.is_idle()
     }

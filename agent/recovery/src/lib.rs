@@ -9,6 +9,8 @@
 //! sockops, conntrack ─► Tracker ─► Sender ═══► Receiver ─► Replicas ─► Sweep ─► clients
 //! ```
 //!
+//! An old owner that is still running also relays the SYNs that reach it during the failover.
+//!
 //! All of this runs on one thread, which has normal priority except just after a takeover. Only
 //! `linux` makes system calls.
 
@@ -16,6 +18,7 @@ mod connection;
 mod engine;
 mod linux;
 mod local;
+mod relay;
 mod replicas;
 mod replication;
 mod resetter;
@@ -57,6 +60,8 @@ pub struct Group {
     /// The group's row in the gate.
     pub slot: u32,
     pub vips: Vec<IpAddr>,
+    /// The VIPs whose SYNs are relayed to the next owner, each with its interface on this node.
+    pub relayed: Vec<(IpAddr, String)>,
     /// The nodes that can own the group.
     pub nodes: Vec<VoterId>,
 }

@@ -56,9 +56,6 @@ impl Segment {
 
     /// Parses the start of an IP packet from a client. IPv6 extension headers are not supported.
     pub fn from_client(packet: &[u8]) -> Option<Self> {
-        fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
-            bytes.get(at..at + N)?.try_into().ok()
-        }
         let (client, vip, tcp): (IpAddr, IpAddr, _) = match packet.first()? >> 4 {
             4 if *packet.get(9)? == TCP && u16::from_be_bytes(field(packet, 6)?) & 0x3fff == 0 => {
                 let tcp = packet.get(usize::from(packet[0] & 0x0f) * 4..)?;
@@ -79,6 +76,23 @@ impl Segment {
     }
 }
 
+/// Returns the connection that an IP packet opens, if the packet is a whole SYN without data. The
+/// data of TCP Fast Open must not be delivered twice.
+pub fn parse_bare_syn(packet: &[u8]) -> Option<Connection> {
+    let segment = Segment::from_client(packet).filter(|segment| segment.flags & (SYN | RST | ACK) == SYN)?;
+    let length_at = |at| field(packet, at).map(u16::from_be_bytes).map(usize::from);
+    let (tcp, total) = match packet.first()? {
+        first @ 0x40..0x50 => (usize::from(first & 0x0f) * 4, length_at(2)?),
+        _ => (40, 40 + length_at(4)?),
+    };
+    let headers = tcp + usize::from(packet.get(tcp + 12)? >> 4) * 4;
+    (total == headers && total <= packet.len()).then_some(segment.connection)
+}
+
+fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+    bytes.get(at..at + N)?.try_into().ok()
+}
+
 /// Returns the Internet checksum (RFC 1071) of an even number of bytes, added to `initial`.
 fn checksum(initial: u32, bytes: &[u8]) -> [u8; 2] {
     let sum = bytes.as_chunks().0.iter().fold(initial, |sum, word| sum + u32::from(u16::from_be_bytes(*word)));
@@ -87,13 +101,30 @@ fn checksum(initial: u32, bytes: &[u8]) -> [u8; 2] {
 }
 
 #[cfg(any(test, fuzzing))]
-baton_parsers::parser!("tcp_segment", |bytes| drop(Segment::from_client(bytes).map(Segment::to_client)));
+baton_parsers::parser!("tcp_segment", |bytes| {
+    drop(Segment::from_client(bytes).map(Segment::to_client));
+    parse_bare_syn(bytes);
+});
 
 #[cfg(test)]
 mod tests {
     use etherparse::PacketBuilder;
 
     use super::*;
+
+    #[test]
+    fn only_a_whole_syn_without_data_is_bare() {
+        for ip in [|| PacketBuilder::ipv4([1; 4], [2; 4], 64), || PacketBuilder::ipv6([1; 16], [2; 16], 64)] {
+            let syn = || ip().tcp(1, 80, 0, WINDOW).syn().ece().cwr().options_raw(&[2, 4, 5, 0]).unwrap();
+            let [mut bare, mut with_data, mut with_ack] = [(); 3].map(|()| Vec::new());
+            syn().write(&mut bare, &[]).unwrap();
+            syn().write(&mut with_data, b"x").unwrap();
+            syn().ack(1).write(&mut with_ack, &[]).unwrap();
+            let padded = [&bare[..], &[0; 2]].concat();
+            let packets = [&bare[..], &padded, &bare[..bare.len() - 1], &with_data, &with_ack];
+            assert_eq!(packets.map(|packet| parse_bare_syn(packet).is_some()), [true, true, false, false, false]);
+        }
+    }
 
     #[test]
     fn packets_match_an_independent_implementation_and_parse_back() {

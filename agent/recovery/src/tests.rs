@@ -35,7 +35,13 @@ pub fn connection(number: u32) -> Connection {
 }
 
 fn groups() -> Vec<Group> {
-    vec![Group { id: GroupId::new("web"), slot: 0, vips: vec![connection(0).vip], nodes: [A, B, C].map(id).into() }]
+    vec![Group {
+        id: GroupId::new("web"),
+        slot: 0,
+        vips: vec![connection(0).vip],
+        relayed: Vec::new(),
+        nodes: [A, B, C].map(id).into(),
+    }]
 }
 
 fn id(node: usize) -> VoterId {

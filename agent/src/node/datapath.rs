@@ -28,6 +28,7 @@ use baton_config::duration;
 use baton_host::clock;
 use baton_kernel::{Kernel, Tables};
 use baton_node::io::Datapath;
+use baton_recovery::Recovery;
 use baton_restart_helper::HelperConnection;
 
 pub struct KernelDatapath {
@@ -36,6 +37,7 @@ pub struct KernelDatapath {
     tables: Arc<Tables>,
     heartbeats: Arc<HeartbeatState>,
     links: Rc<RefCell<Links>>,
+    recovery: Recovery,
     quality: LinkQuality,
     /// The peers to which packets can be steered, as [`VoterId::bit`]s.
     steers: u16,
@@ -51,6 +53,7 @@ impl KernelDatapath {
     pub fn new(
         parts: &Parts,
         links: Rc<RefCell<Links>>,
+        recovery: Recovery,
         restart_helper: Option<HelperConnection>,
         started: Nanos,
     ) -> Self {
@@ -61,6 +64,7 @@ impl KernelDatapath {
             tables: parts.kernel.tables(),
             heartbeats: Arc::clone(&parts.heartbeats),
             links,
+            recovery,
             quality: LinkQuality::default(),
             steers: 0,
             peers: config.peers().map(|peer| peer.id).collect(),
@@ -186,10 +190,15 @@ impl Datapath for KernelDatapath {
     }
 
     fn set_gate(&mut self, group: &GroupId, epoch: Epoch, role: GateRole) -> Result<(), String> {
-        match self.store.active().slots.of(group) {
-            None => debug!(%group, "group is in the cluster state but not in the configuration"),
-            Some(slot) if self.tables.gates().set(slot, epoch, role) => {}
-            Some(slot) => return Err(format!("cannot set the gate of group {group}: slot {slot} does not exist")),
+        let Some(slot) = self.store.active().slots.of(group) else {
+            debug!(%group, "group is in the cluster state but not in the configuration");
+            return Ok(());
+        };
+        if role == GateRole::Closed && matches!(self.tables.gates().state(slot).1, GateRole::Owner { .. }) {
+            self.recovery.gate_closing(slot);
+        }
+        if !self.tables.gates().set(slot, epoch, role) {
+            return Err(format!("cannot set the gate of group {group}: slot {slot} does not exist"));
         }
         Ok(())
     }

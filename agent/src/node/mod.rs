@@ -147,7 +147,7 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
     }
     let (heartbeat_thread, _responder) = start_heartbeats(&parts, config)?;
     let heartbeat_event = timer::readable(heartbeat_thread.wake_fd().try_clone_to_owned()?)?;
-    let mut datapath = KernelDatapath::new(&parts, monitor.links(), restart_helper, started_at);
+    let mut datapath = KernelDatapath::new(&parts, monitor.links(), recovery.clone(), restart_helper, started_at);
     let (transport, messages) = ChannelTransport::start(&parts, config)?;
     let may_fence = FencePermission::open(&config.this.run_dir, *incarnation).is_ok_and(|file| file.is_granted());
     info!("connecting to the other members");

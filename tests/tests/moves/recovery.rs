@@ -19,6 +19,7 @@ use baton_lab::{
     topology::{CLIENT_NETWORK, Spec},
     wait,
 };
+use rustix::process::{Signal, kill_process};
 
 use super::{TIMEOUT, agents, divert_to, nat, with_haproxy, without_haproxy};
 
@@ -104,6 +105,27 @@ fn clients_recover_when_only_the_client_link_of_the_owner_fails() -> Result<()> 
     wait_for_replica(&stage, 1 - owner, CONNECTIONS)?;
     stage.lab.network_faults().link_down(&stage.lab.nodes[owner].name, CLIENT_NETWORK)?;
     assert_recovered(&mut stage, &clients)
+}
+
+/// The clients reconnect while no node serves the VIPs. They cannot retransmit a SYN, so they hang
+/// unless the old owner relays the first one.
+#[test]
+fn clients_that_reconnect_before_the_vip_has_moved_need_no_retransmission() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let slow_stop = "[[group.resource]]\nname = \"slow\"\nkind = \"process\"\n\
+        command = [\"/bin/sh\", \"-c\", \"trap 'sleep 0.3; exit' TERM; sleep 600 & wait\"]\n";
+    let baton = agents().with_haproxy("").with_resources(slow_stop);
+    let mut stage = Stage::new(Spec::standard("recovery-relay"), Box::new(baton), Proxied::BySystem)?;
+    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let behind_nat = host_behind_nat(&stage.lab, stage.lab.client()?)?;
+    let clients = [start_clients(&stage.client()?, proxy::PORT)?, start_clients(&behind_nat, proxy::PORT)?];
+    let one_syn = "table inet one_syn { set sent { typeof tcp sequence; flags dynamic; }\n\
+        chain out { type filter hook postrouting priority filter;\n\
+        tcp flags syn tcp sequence @sent drop\ntcp flags syn add @sent { tcp sequence }\n}\n}\n";
+    stage.client()?.run_with_input("nft", &["-f", "-"], one_syn)?;
+    kill_process(proxy::worker(&stage.lab, &stage.lab.nodes[owner])?, Signal::KILL)?;
+    clients.iter().try_for_each(|clients| assert_recovered(&mut stage, clients))?;
+    wait::until(TIMEOUT, "the capture to end", || Ok(stage.system.logs().contains("relayed connection attempts")))
 }
 
 #[test]

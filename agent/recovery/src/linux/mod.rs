@@ -1,5 +1,7 @@
 //! The thread and its system calls.
 
+mod capture;
+mod packet;
 mod sockets;
 mod sockops;
 mod source;

@@ -6,16 +6,17 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr},
-    os::fd::{AsFd, AsRawFd, BorrowedFd},
+    os::fd::{AsFd, BorrowedFd},
 };
 
 use baton_host::process::Process;
 use baton_netlink::{NetlinkError, sock_diag::TcpSockets, translations::Translations};
-use libc::{BPF_ABS, BPF_B, BPF_H, BPF_JEQ, BPF_JGT, BPF_JMP, BPF_LD, BPF_RET, ETH_P_IP, ETH_P_IPV6, sockaddr_ll};
+use libc::{BPF_ABS, BPF_B, BPF_H, BPF_JEQ, BPF_JGT, BPF_JMP, BPF_LD, BPF_RET, ETH_P_IP, ETH_P_IPV6};
 use rustix::net::sockopt;
-use socket2::{Domain, Protocol, SockFilter, Socket, Type};
+use socket2::{Domain, Protocol, Socket, Type};
 use tracing::{debug, warn};
 
+use super::packet::{self, instruction};
 use crate::{
     connection::{Connection, Endpoint},
     segment::Segment,
@@ -49,7 +50,6 @@ impl Family {
         };
         let raw = Socket::new(domain, Type::RAW.nonblocking(), Some(Protocol::from(libc::IPPROTO_RAW)))?;
         let packet = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), Some(i32::from(ethertype.to_be()).into()))?;
-        let instruction = |code: u32, if_true, if_false, value| SockFilter::new(code as u16, if_true, if_false, value);
         packet.attach_filter(&[
             instruction(BPF_LD | BPF_B | BPF_ABS, 0, 0, protocol),
             instruction(BPF_JMP | BPF_JEQ, 0, 3, libc::IPPROTO_TCP as u32),
@@ -74,42 +74,19 @@ impl Family {
     }
 
     fn reply(&self, segment: Segment, hop: Hop) -> io::Result<()> {
-        let (packet, address) = (segment.to_client(), self.link_address(hop));
-        let (fd, length) = (self.packet.as_raw_fd(), size_of::<sockaddr_ll>() as libc::socklen_t);
-        // SAFETY: the kernel only reads the packet and the address, which have the given lengths.
-        let sent =
-            unsafe { libc::sendto(fd, packet.as_ptr().cast(), packet.len(), 0, (&raw const address).cast(), length) };
-        if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+        packet::send(&self.packet, &segment.to_client(), self.ethertype, hop)
     }
 
     fn receive(&self, visit: &mut impl FnMut(Segment, Hop)) {
         let mut buffer = [0_u8; HEADERS_MAX as usize];
         for _ in 0..READS_MAX {
-            let (mut from, mut length) =
-                (self.link_address(Hop::default()), size_of::<sockaddr_ll>() as libc::socklen_t);
-            let (fd, to) = (self.packet.as_raw_fd(), buffer.as_mut_ptr().cast());
-            // SAFETY: the kernel writes at most the given lengths to the buffer and the address.
-            let received = unsafe { libc::recvfrom(fd, to, buffer.len(), 0, (&raw mut from).cast(), &mut length) };
-            let Ok(received) = usize::try_from(received) else { return };
+            let Ok((received, from)) = packet::receive(&self.packet, &mut buffer) else { return };
             if from.sll_pkttype == libc::PACKET_HOST
-                && let Some(segment) = Segment::from_client(&buffer[..received])
+                && let Some(segment) = Segment::from_client(received)
             {
                 let [mac @ .., _, _] = from.sll_addr;
                 visit(segment, Hop { ifindex: from.sll_ifindex as u32, mac });
             }
-        }
-    }
-
-    fn link_address(&self, hop: Hop) -> sockaddr_ll {
-        let [a, b, c, d, e, f] = hop.mac;
-        sockaddr_ll {
-            sll_family: libc::AF_PACKET as u16,
-            sll_protocol: self.ethertype.to_be(),
-            sll_ifindex: hop.ifindex as i32,
-            sll_hatype: 0,
-            sll_pkttype: 0,
-            sll_halen: 6,
-            sll_addr: [a, b, c, d, e, f, 0, 0],
         }
     }
 }

@@ -16,7 +16,11 @@ use rustix::thread::{Pid, gettid};
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
-use super::{sockets::SweepSockets, source::KernelSource};
+use super::{
+    capture::{Capture, SpareSocket},
+    sockets::SweepSockets,
+    source::KernelSource,
+};
 use crate::{Agent, Group, Settings, Status, engine::Engine, tracker::Source};
 
 /// The number of messages that may wait for the thread. Further ones are dropped, which makes their
@@ -44,6 +48,7 @@ struct Handle {
     updates: mpsc::UnboundedSender<Update>,
     status: watch::Receiver<Status>,
     wake: Arc<OwnedFd>,
+    spare: Arc<SpareSocket>,
     /// The thread, if it may be given real-time priority.
     thread: Arc<OnceLock<Pid>>,
 }
@@ -53,6 +58,7 @@ enum Update {
     Groups(Vec<Group>),
     Peers(BTreeMap<VoterId, Incarnation>),
     Announced(GroupId, Epoch),
+    GateClosing(u32),
     Stop,
 }
 
@@ -62,7 +68,9 @@ impl Recovery {
         let wake = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
         let ((messages, inbox), (updates, update_inbox)) = (mpsc::channel(INBOX_MAX), mpsc::unbounded_channel());
         let (publisher, status) = watch::channel(Status::default());
-        let worker = Worker { inbox, updates: update_inbox, status: publisher, wake: Arc::clone(&wake) };
+        let capture = Capture::default();
+        let spare = capture.spare();
+        let worker = Worker { capture, inbox, updates: update_inbox, status: publisher, wake: Arc::clone(&wake) };
         let thread = Arc::new(OnceLock::new());
         let (builder, id) =
             (std::thread::Builder::new().name("recovery".into()).stack_size(STACK_BYTES), Arc::clone(&thread));
@@ -72,7 +80,7 @@ impl Recovery {
             }
             worker.run(settings, agent);
         })?;
-        Ok(Self(Arc::new(Handle { messages, updates, status, wake, thread })))
+        Ok(Self(Arc::new(Handle { messages, updates, status, wake, spare, thread })))
     }
 
     /// Delivers a message for which [`crate::is_replication_message`] is true.
@@ -95,6 +103,13 @@ impl Recovery {
     pub fn announced(&self, group: GroupId, epoch: Epoch) {
         self.0.thread.get().into_iter().for_each(|thread| realtime::set_priority(*thread, realtime::RECOVERY_PRIORITY));
         self.0.update(Update::Announced(group, epoch));
+    }
+
+    /// Reports that an owner is about to close a row of the gate. The SYNs that the row then drops
+    /// are relayed to the next owner.
+    pub fn gate_closing(&self, slot: u32) {
+        self.0.spare.start();
+        self.0.update(Update::GateClosing(slot));
     }
 
     /// Reports that a row of the gate has changed.
@@ -127,6 +142,7 @@ impl Drop for Handle {
 }
 
 struct Worker {
+    capture: Capture,
     inbox: mpsc::Receiver<(VoterId, Bytes)>,
     updates: mpsc::UnboundedReceiver<Update>,
     status: watch::Sender<Status>,
@@ -145,6 +161,7 @@ impl Worker {
                 match update {
                     Update::Groups(groups) => {
                         source.set_vips(groups.iter().flat_map(|group| group.vips.iter().copied()).collect());
+                        self.capture.set_groups(&groups);
                         engine.set_groups(groups);
                     }
                     Update::Peers(peers) => engine.set_peers(&peers),
@@ -152,6 +169,7 @@ impl Worker {
                         engine.set_announced(&group, epoch);
                         boosted_until.get_or_insert(now + BOOST_TIME);
                     }
+                    Update::GateClosing(slot) => self.capture.begin(now, slot),
                     Update::Stop => return,
                 }
             }
@@ -160,6 +178,7 @@ impl Worker {
             }
             sockets.receive(|segment, hop| engine.receive_segment(now, segment, hop));
             let step_at = engine.step(now, &mut source, &mut sockets);
+            let capture_end = self.capture.step(now, |slot| engine.is_gate_closed(slot));
             if boosted_until.take_if(|until| now >= *until || !engine.is_in_first_round()).is_some() {
                 realtime::set_priority(gettid(), 0);
             }
@@ -177,10 +196,15 @@ impl Worker {
                 }
                 status_at = now + STATUS_INTERVAL;
             }
-            let deadlines =
-                [step_at, source.reconcile(now, engine.is_tracking()), (!is_status_due).then_some(status_at)];
+            let deadlines = [
+                step_at,
+                capture_end,
+                source.reconcile(now, engine.is_tracking()),
+                (!is_status_due).then_some(status_at),
+            ];
             let changes = source.descriptors().filter(|_| engine.awaits_changes());
-            let descriptors = changes.chain(sockets.descriptors()).chain([self.wake.as_fd()]);
+            let descriptors =
+                changes.chain(sockets.descriptors()).chain(self.capture.descriptor()).chain([self.wake.as_fd()]);
             let mut descriptors: Vec<_> = descriptors.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
             let timeout = deadlines.into_iter().flatten().min().map(|at| at.saturating_sub(clock::now()));
             let timeout = timeout.and_then(|nanos| Timespec::try_from(Duration::from_nanos(nanos)).ok());
