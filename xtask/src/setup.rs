@@ -38,17 +38,18 @@ const PACEMAKER: &[Dependency] =
 const ROUTERS: &[Dependency] = &[("bird", "bird2"), ("/usr/lib/frr/bgpd", "frr")];
 /// The tools that the cloud providers call, the linter for their scripts, and what installs moto.
 const CLOUDS: &[Dependency] = &[
-    ("aws", "awscli"),
-    ("hcloud", "hcloud-cli"),
-    ("openstack", "python3-openstackclient"),
+    // The agent runs providers with a fixed PATH, so a copy in the user's own PATH does not count.
+    ("/usr/bin/aws", "awscli"),
+    ("/usr/bin/hcloud", "hcloud-cli"),
+    ("/usr/bin/openstack", "python3-openstackclient"),
     ("shellcheck", "shellcheck"),
-    ("/usr/share/doc/python3-venv", "python3-venv"),
+    ("/usr/share/doc/python3-venv/copyright", "python3-venv"),
 ];
 /// What runs and lints the Ansible role.
 const ANSIBLE: &[Dependency] = &[
     ("ansible-playbook", "ansible-core"),
     ("ansible-lint", "ansible-lint"),
-    ("/usr/share/doc/python3-apt", "python3-apt"),
+    ("/usr/lib/python3/dist-packages/apt/__init__.py", "python3-apt"),
 ];
 /// The emulator of the AWS API, which Debian does not package, and its web server.
 const MOTO: [&str; 3] = ["moto[ec2]==5.2.7", "flask", "flask-cors"];
