@@ -107,24 +107,44 @@ fn clients_recover_when_only_the_client_link_of_the_owner_fails() -> Result<()> 
     assert_recovered(&mut stage, &clients)
 }
 
-/// The clients reconnect while no node serves the VIPs. They cannot retransmit a SYN, so they hang
+/// A resource whose stop delays the failover for as long as the file `stopping` exists.
+const HELD_STOP: &str = r#"#!/bin/sh
+cd "$(dirname "$0")"
+case $1 in
+start) touch "$BATON_NODE.up" ;;
+monitor) [ -e "$BATON_NODE.up" ] || exit 7 ;;
+stop) rm -f "$BATON_NODE.up"; mv hold stopping; while [ -e stopping ]; do sleep 0.02; done ;;
+esac
+"#;
+
+/// The clients connect while no node serves the VIPs. They cannot retransmit a SYN, so they hang
 /// unless the old owner relays the first one.
 #[test]
 fn clients_that_reconnect_before_the_vip_has_moved_need_no_retransmission() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let slow_stop = "[[group.resource]]\nname = \"slow\"\nkind = \"process\"\n\
-        command = [\"/bin/sh\", \"-c\", \"trap 'sleep 0.3; exit' TERM; sleep 600 & wait\"]\n";
-    let baton = agents().with_haproxy("").with_resources(slow_stop);
+    let resource = "[[group.resource]]\nname = \"held\"\nkind = \"script\"\ncommand = \"{lab}/held\"\n";
+    let baton = agents().with_haproxy("").with_resources(resource).with_script("held", HELD_STOP);
     let mut stage = Stage::new(Spec::standard("recovery-relay"), Box::new(baton), Proxied::BySystem)?;
     let owner = stage.wait_until_steady(TIMEOUT)?;
-    let behind_nat = host_behind_nat(&stage.lab, stage.lab.client()?)?;
-    let clients = [start_clients(&stage.client()?, proxy::PORT)?, start_clients(&behind_nat, proxy::PORT)?];
+    let hosts = [stage.client()?, host_behind_nat(&stage.lab, stage.lab.client()?)?];
+    let paths = || hosts.iter().flat_map(|host| at_vips(proxy::PORT).map(|vip| (host, vip)));
+    // These connections fill the neighbor tables.
+    paths().try_for_each(|(host, vip)| HttpSession::open(host, vip).map(drop))?;
     let one_syn = "table inet one_syn { set sent { typeof tcp sequence; flags dynamic; }\n\
         chain out { type filter hook postrouting priority filter;\n\
         tcp flags syn tcp sequence @sent drop\ntcp flags syn add @sent { tcp sequence }\n}\n}\n";
     stage.client()?.run_with_input("nft", &["-f", "-"], one_syn)?;
+
+    let stopping = stage.lab.dir().path().join("stopping");
+    fs::write(stopping.with_file_name("hold"), "")?;
     kill_process(proxy::worker(&stage.lab, &stage.lab.nodes[owner])?, Signal::KILL)?;
-    clients.iter().try_for_each(|clients| assert_recovered(&mut stage, clients))?;
+    wait::until(TIMEOUT, "the group to stop", || Ok(stopping.exists()))?;
+    let attempts = paths().map(|(host, vip)| Ok(host.run(move || mio::net::TcpStream::connect(vip))??));
+    let attempts = attempts.collect::<Result<Vec<_>>>()?;
+    let connected = || attempts.iter().filter(|stream| stream.peer_addr().is_ok()).count();
+    ensure!(connected() == 0, "a node accepted a connection during the failover");
+    fs::remove_file(stopping)?;
+    wait::until(RECOVERY_TIMEOUT, "all clients to connect", || Ok(connected() == attempts.len()))?;
     wait::until(TIMEOUT, "the capture to end", || Ok(stage.system.logs().contains("relayed connection attempts")))
 }
 
