@@ -59,7 +59,10 @@ impl Component for RunQueries {
         let Event::Peer(from, message) = event else { return };
         match &**message {
             PeerMessage::RunQuery { number, group } => {
-                context.send(*from, PeerMessage::RunReply { number: *number, run: context.runs.get(group).cloned() });
+                context.send(
+                    *from,
+                    PeerMessage::RunReply { number: *number, run: context.local_run(group).map(|local| local.run) },
+                );
             }
             PeerMessage::RunReply { number, run } => {
                 if let Some(query) = self.pending.get_mut(number)

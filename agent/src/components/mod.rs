@@ -16,6 +16,7 @@ use crate::{
     drains::LostGroup,
     executor::{Job, Ticket},
     health::weighted_checks::CheckResult,
+    lifecycle::withheld,
     node::Snapshot,
     peer_message::{PeerMessage, ProbeRequest},
     reachability::VipConflict,
@@ -93,7 +94,9 @@ impl Context<'_> {
 
     /// Returns the state of a group's resources on this node.
     pub fn local_run(&self, group: &GroupId) -> Option<NodeRun> {
-        self.runs.get(group).map(|run| NodeRun { node: self.snapshot.name(self.snapshot.me()), run: run.clone() })
+        let mut run = self.runs.get(group)?.clone();
+        run.announcement = withheld::outage(self.snapshot, group).or(run.announcement);
+        Some(NodeRun { node: self.snapshot.name(self.snapshot.me()), run })
     }
 
     pub fn send(&mut self, to: VoterId, message: PeerMessage) {

@@ -8,9 +8,10 @@ use std::net::IpAddr;
 use super::vip_history::Withheld;
 use crate::node::Snapshot;
 use baton_cluster::{
-    ids::{Role, VoterId},
+    ids::{GroupId, Role, VoterId},
     state::GroupState,
 };
+use baton_telemetry::run::AnnouncementProblem;
 
 /// The result of comparing this node's configuration with those of the other nodes.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,6 +36,17 @@ pub fn evaluate(snapshot: &Snapshot) -> Option<Release> {
     withheld.moved.clone_from(&current.moved);
     let may_serve_new = others.iter().all(|node| is_absent(snapshot, *node)) && !snapshot.configuration_differs();
     (may_serve_new && withheld != *current).then_some(Release { withheld, all_agree: false })
+}
+
+/// Returns why clients cannot reach a group, if this node owns it and withholds all of its VIPs.
+pub fn outage(snapshot: &Snapshot, group: &GroupId) -> Option<AnnouncementProblem> {
+    let vips = &snapshot.config().shared.groups.get(group)?.vips;
+    let withholds_all = !vips.is_empty() && vips.iter().all(|vip| snapshot.active.withheld.has(&vip.address));
+    (withholds_all && snapshot.owned_epoch(group).is_some()).then(|| AnnouncementProblem {
+        method: "the change of its VIPs".to_owned(),
+        was_confirmed: false,
+        error: Some("all nodes need the same configuration first".to_owned()),
+    })
 }
 
 /// Returns the names of the nodes that a withheld VIP waits for. The list is empty if it waits for
