@@ -5,7 +5,7 @@
 pub const REMOVED: &str = "[removed]";
 
 /// Substrings of keys and values that indicate a secret.
-const SECRET_KEYWORDS: [&str; 19] = [
+const SECRET_KEYWORDS: [&str; 20] = [
     "password",
     "passwd",
     "passphrase",
@@ -23,6 +23,7 @@ const SECRET_KEYWORDS: [&str; 19] = [
     "private-key",
     "authorization",
     "bearer",
+    "stats auth",
     "?key=",
     "&key=",
 ];
@@ -198,7 +199,10 @@ fn redact_keyword_values(line: &str) -> String {
         value = value[scheme.len()..].trim_start();
     }
     let between = &rest[..rest.len() - value.len()];
-    if value.is_empty() || !between.contains(['=', ':', ' ']) {
+    // In compact JSON, a comma alone also separates a value from the next key.
+    let is_argument =
+        between.contains(',') && before.rsplit(['"', '\'']).next().is_some_and(|word| word.starts_with('-'));
+    if value.is_empty() || !(is_argument || between.contains(['=', ':', ' ', '\t'])) {
         return format!("{before}{}", redact_keyword_values(rest));
     }
     let is_delimiter = |c: char| quote.map_or(c.is_whitespace() || ",;\"'".contains(c), |quote| c == quote);
@@ -236,6 +240,9 @@ mod tests {
             (r#"{"line":"password=\"a b c\" x"}"#, r#"{"line":"password=\"[removed]" x"}"#),
             ("tool --api-key=abc --x", "tool --api-key=[removed] --x"),
             (r#"["mysql", "--password", "abc", "-e"]"#, r#"["mysql", "--password", "[removed]", "-e"]"#),
+            (r#"["tool","--token","abc"]"#, r#"["tool","--token","[removed]"]"#),
+            (r#"{"error":"bad token","a":1}"#, r#"{"error":"bad token","a":1}"#),
+            ("stats auth\tadmin:abc", "stats auth\t[removed]"),
             ("GET http://x/?key=abc&a=1", "GET http://x/?key=[removed]"),
             ("curl -H 'Authorization: Bearer abc.def' http://x", "curl -H 'Authorization: Bearer [removed]' http://x"),
             ("sent Bearer abc.def to it", "sent Bearer [removed] to it"),
