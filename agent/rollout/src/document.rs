@@ -20,7 +20,10 @@ pub fn split(text: &str) -> Result<(String, String)> {
     let mut shared = parse(text)?;
     let mut local = DocumentMut::new();
     if let Some(this) = shared.remove("this") {
-        local.insert("this", this);
+        // An inline table or dotted keys would become part of the last section when they are joined.
+        let mut this = this.into_table().map_err(|_| anyhow!("`this` is not a table; run `baton check`"))?;
+        this.set_dotted(false);
+        local.insert("this", Item::Table(this));
     }
     let trim = |document: DocumentMut| format!("{}\n", document.to_string().trim());
     let local = if local.is_empty() { String::new() } else { trim(local) };
@@ -108,6 +111,14 @@ mod tests {
     const SHARED: &str = "# Top.\n[cluster]\nname = \"c\" # kept\ntwo_nodes = true\n\n[[voter]]\nname = \"a\"\n\n\
                           [[voter]]\nname = \"b\"\n\n[[group]]\nname = \"web\"\n";
     const LOCAL: &str = "# Mine.\n[this]\nname = \"a\"\n\n[[this.alert]]\nurl = \"x\"\n";
+
+    #[test]
+    fn local_settings_without_a_header_get_one() {
+        for local in ["this = { name = \"a\" }", "this.name = \"a\""] {
+            let (shared, local) = split(&format!("{local}\n{SHARED}")).unwrap();
+            assert_eq!((&*shared, &*local), (SHARED, "[this]\nname = \"a\"\n"));
+        }
+    }
 
     #[test]
     fn the_shared_part_is_the_same_wherever_the_local_section_is() {
