@@ -44,17 +44,11 @@ fn runs(resource: &ResourceState) -> bool {
     }
 }
 
-/// Returns whether `config` has the resource in the same group on this node. Resources match by
-/// what they hold, or by name if that is unknown.
+/// Returns whether `config` has the resource in the same group on this node.
 fn is_still_configured(config: &Config, group: &str, running: &ResourceState) -> bool {
     let mut groups = config.shared.groups.values().filter(|g| g.nodes.contains(&config.this.id));
     let Some(group) = groups.find(|g| &*g.id.0 == group) else { return false };
-    group.resources.iter().filter(|configured| configured.kind.name() == running.kind).any(|configured| match &running
-        .holds
-    {
-        Some(held) => configured.kind.config().releases(held),
-        None => configured.name == running.name,
-    })
+    group.can_stop(&running.kind, &running.name, running.holds.as_deref())
 }
 
 #[cfg(test)]

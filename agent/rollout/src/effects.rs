@@ -40,7 +40,33 @@ pub fn between(old: &ClusterConfig, new: &ClusterConfig) -> Vec<Effect> {
         let added = group.addresses().filter(|vip| !old.vip_addresses().any(|known| known == *vip));
         effects.extend(added.map(|vip| Effect::harmless(format!("VIP {vip} is added to {}", group.id))));
     }
+    let starts = |service| Effect::harmless(format!("{service} is added; its group is affected if it fails to start"));
+    effects.extend(added_services(old, new).into_iter().map(starts));
     effects
+}
+
+/// Returns the services of `new`, as GROUP/NAME, that an agent with `old` could not stop.
+pub fn added_services(old: &ClusterConfig, new: &ClusterConfig) -> Vec<String> {
+    let mut added = Vec::new();
+    for group in new.groups.values() {
+        for service in group.resources.iter().filter(|resource| !resource.is_health_check()) {
+            let (kind, holds) = (service.kind.name(), service.kind.properties().holds.as_deref());
+            if !old.groups.get(&group.id).is_some_and(|before| before.can_stop(kind, &service.name, holds)) {
+                added.push(format!("{}/{}", group.id, service.name));
+            }
+        }
+    }
+    added
+}
+
+/// Returns whether a change affects what a group runs, and not only where it runs.
+pub fn changes_service(old: &ClusterConfig, group: &Group, bundle: &Bundle) -> bool {
+    let is_same = |before: &Group| {
+        (&before.resources, &before.providers, before.announce) == (&group.resources, &group.providers, group.announce)
+            && before.haproxies.len() == group.haproxies.len()
+            && before.addresses().eq(group.addresses())
+    };
+    !old.groups.get(&group.id).is_some_and(is_same) || !reloaded_resources(group, bundle).is_empty()
 }
 
 fn of_group(before: &Group, after: &Group, old: &ClusterConfig, new: &ClusterConfig) -> Vec<Effect> {

@@ -82,11 +82,23 @@ pub struct MemberState {
     pub refusal: Option<String>,
     /// Whether the agent has rejoined the cluster since it started.
     pub is_ready: bool,
+    /// The digests of the configuration in the file, if that is valid, and in the running agent.
+    pub file_digest: Option<u64>,
+    pub running_digest: u64,
+    /// Whether `[this]` was edited since the last reload.
+    pub has_local_edit: bool,
     /// The keys in the file and in the running agent, with the signing key first.
     pub file_keys: Vec<u32>,
     pub running_keys: Vec<u32>,
     /// The key to which the file is being rotated.
     pub new_key: Option<u32>,
+}
+
+impl MemberState {
+    /// Returns whether the shared part of the file was edited since the last reload.
+    pub fn has_shared_edit(&self) -> bool {
+        self.file_digest != Some(self.running_digest)
+    }
 }
 
 /// Text that must not be logged.

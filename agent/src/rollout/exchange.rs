@@ -88,7 +88,10 @@ async fn wait_for_connection(node: &NodeHandle, peer: VoterId) -> Result<Arc<Sna
     let deadline = Instant::now() + QUICK_TIMEOUT;
     loop {
         let snapshot = in_time(node.snapshot()).await?;
-        ensure!(snapshot.receives_heartbeats(peer) && Instant::now() < deadline, "it is unreachable");
+        ensure!(
+            snapshot.receives_heartbeats(peer) && Instant::now() < deadline,
+            "it is unreachable; if it has just stopped, try again when `baton status` shows that"
+        );
         if snapshot.core.report_of(peer).is_some_and(|report| report.incarnation == snapshot.peer(peer).incarnation) {
             return Ok(snapshot);
         }

@@ -14,7 +14,8 @@ use baton_rollout::protocol::{KeyStep, MemberRequest, Secret};
 /// Returns the path and the contents of a configuration's key file.
 pub(super) fn read(file: &Path) -> Result<(PathBuf, ClusterKey)> {
     let text = baton_config::read(file).map_err(|error| anyhow!("{error:#}"))?;
-    let path = baton_config::key_file_of(file, &text).context("the configuration has no `key_file`")?;
+    let path = baton_config::key_file_of(file, &text)
+        .context("its configuration file is invalid; run `baton check` on that member")?;
     let key = ClusterKey::read(&path)?;
     Ok((path, key))
 }

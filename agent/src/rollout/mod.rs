@@ -140,7 +140,11 @@ impl Rollouts {
     fn inspect(&self, is_ready: bool) -> Result<MemberState> {
         let config = self.store.config();
         let (key, cluster) = (keys::read(&self.file)?.1, &config.shared.name);
+        let in_file = self.read().and_then(|text| self.parse(&text)).ok();
         Ok(MemberState {
+            file_digest: in_file.as_ref().map(|file| file.digest),
+            running_digest: config.digest,
+            has_local_edit: in_file.is_some_and(|file| file.this != config.this),
             refusal: config.this.refusal_of_changes(),
             is_ready,
             file_keys: key.fingerprints(cluster),

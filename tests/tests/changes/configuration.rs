@@ -7,7 +7,7 @@ use baton_lab::{
     baton::Baton,
     load::{proxy, stage::Stage},
     lock::Exclusive,
-    topology::{Spec, VIP4},
+    topology::{Spec, VIP4, VIP6},
     wait,
 };
 use serde_json::Value;
@@ -105,6 +105,8 @@ fn one_edit_adds_a_vip_and_a_rollback_removes_it() -> Result<()> {
         succeeds(&mut spawn(stage, 0, &["config", "apply", &trial, "--yes", "--try", "5s"])?)?;
         wait::until(TIMEOUT, "the revert", || Ok(run(stage, 0, &["config", "history"])?.contains("not confirmed")))?;
         wait_until_all(stage, &vip(78), false)?;
+        refused(stage, 0, &["config", "rollback", "--yes"], 3, "has already been reverted")?;
+        ensure!(!run(stage, 0, &["config", "history"])?.contains("(on trial)"));
         run(stage, 0, &["config", "apply", &trial, "--yes", "--try", "10m"])?;
         run(stage, ARBITER, &["config", "confirm"])?;
         wait_for_ping(stage, 78, true)
@@ -135,6 +137,55 @@ fn a_refusal_by_any_member_changes_nothing() -> Result<()> {
         configuration(&stage, 1)? == before && run(&stage, 0, &["config", "history"])?.starts_with("no configuration")
     );
     Ok(())
+}
+
+#[test]
+fn an_edit_that_was_not_applied_is_neither_activated_nor_overwritten_silently() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let (stage, owner) = start(Spec::standard("pending-edit"), agents())?;
+    let other = draft(&stage, "other.toml", |text| with_vip(text, 78))?;
+    let preview = |member| run(&stage, member, &["config", "apply", "--dry-run", &other]);
+    ensure!(!preview(0)?.contains("warning"));
+    let edited = configuration(&stage, owner)?.replace(&VIP4.to_string(), &vip(77));
+    fs::write(file(&stage, owner, "baton.toml"), edited.replace(&VIP6.to_string(), "2001:db8::77"))?;
+    for command in [&["key", "rotate"][..], &["member", "add", "lb3=10.77.0.9"], &["member", "replace", "arb"]] {
+        refused(&stage, owner, command, 3, "has an edit that is not applied")?;
+    }
+    ensure!(preview(ARBITER)?.contains(&format!("overwrites an edit on {}", member(&stage, owner).name)));
+    Baton::edit_one(&stage.lab, &member(&stage, ARBITER), "[this]\n", "[this]\nmax_concurrent_starts = 3\n")?;
+    ensure!(preview(ARBITER)?.contains("does not apply the edit of [this]"));
+
+    // Once the owner alone has loaded its edit, it serves neither the old VIPs nor the new ones.
+    run(&stage, owner, &["reload"])?;
+    (0..3).try_for_each(|position| {
+        wait::until(TIMEOUT, "the outage to be reported", || {
+            let status =
+                Baton::build_command(&stage.lab, &member(&stage, position), &["status", "--json"])?.output()?;
+            Ok(serde_json::from_slice::<Value>(&status.stdout)?["health"]["groups"][0]["state"] == "unreachable")
+        })
+    })
+}
+
+#[test]
+fn a_change_that_takes_a_group_down_fails_and_can_be_rolled_back() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let script = "#!/bin/sh\ncase $1 in start) exit 1 ;; monitor) exit 7 ;; esac\n";
+    let (mut stage, _) = start(Spec::standard("outage"), agents().with_script("broken", script))?;
+    let command = stage.lab.dir().path().join("broken");
+    let resource = format!("[[group.resource]]\nname = \"app\"\nkind = \"script\"\ncommand = {command:?}\n");
+    let new = draft(&stage, "new.toml", |text| format!("{text}\n{resource}"))?;
+    refused(
+        &stage,
+        0,
+        &["config", "apply", "--yes", &new, "--try", "1m"],
+        2,
+        "could not stop the new resource web/app",
+    )?;
+    refused(&stage, 0, &["config", "apply", "--yes", &new], 1, "not all groups are served")?;
+    for command in [["group", "stop", "web"], ["config", "rollback", "--yes"], ["group", "start", "web"]] {
+        run(&stage, 0, &command)?;
+    }
+    wait_until_all(&mut stage, "broken", false)
 }
 
 #[test]

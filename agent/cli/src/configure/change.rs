@@ -9,6 +9,7 @@ use std::{
 use serde_json::{Value, json};
 
 use super::{
+    outcome,
     preview::{self, Preview},
     session::Session,
 };
@@ -80,6 +81,7 @@ impl Options {
             "revision": session.record.history.last().map(|newest| newest.number),
             "diff": preview.map_or("", |it| &it.diff),
             "effects": preview.map_or(&[][..], |it| &it.effects),
+            "warnings": preview.map_or(&[][..], |it| &it.warnings),
             "validated_by": names(preview.map_or(&[], |it| &it.running)),
             "pending": names(&session.record.pending),
         });
@@ -95,10 +97,21 @@ pub(crate) fn apply(
     options: &Options,
 ) -> Result<Exit, CliError> {
     check_idle(session)?;
+    if session.inspect(session.status.id)?.has_local_edit {
+        options.say("warning: this command does not apply the edit of [this]; run `baton reload` on this machine");
+    }
     let Some(preview) = preview::prepare(session, &bundle)? else {
         options.say("all running members already have this configuration");
+        if !bundle.files.is_empty() {
+            options.say("nothing was reloaded; if you copied the files yourself, run `baton resource reload`");
+        }
         return options.print_result(session, "unchanged", None).map(|()| Exit::Success);
     };
+    if let Some(service) = preview.added_services.first().filter(|_| options.trial.is_some()) {
+        return Err(CliError::Usage(format!(
+            "nothing was changed, because a revert could not stop the new resource {service}; omit `--try`"
+        )));
+    }
     options.say(&describe(session, &preview));
     if options.dry_run {
         return options.print_result(session, "valid", Some(&preview)).map(|()| Exit::Success);
@@ -122,13 +135,28 @@ pub(crate) fn apply(
     };
     session.propose(RevisionEntry::Commit(Box::new(revision)))?;
     options.say(&format!("committed revision {number}; the members install it even if you interrupt this command"));
-    let last = follow(session, number, options)?;
+    let mut last = follow(session, number, options)?;
+    let outages = if last.number == number { outcome::outages(session, &preview.affected_groups)? } else { Vec::new() };
+    // A trial may have ended in the meantime.
+    session.refresh()?;
+    if session.record.history.last().is_some_and(|newest| newest.number > last.number) {
+        last = follow(session, last.number, options)?;
+    }
     let is_reverted = last.number == number + 1 && last.previous.is_none();
-    options.print_result(session, if is_reverted { "reverted" } else { "applied" }, Some(&preview))?;
     if is_reverted {
+        options.print_result(session, "reverted", Some(&preview))?;
         return Err(CliError::Failed(format!(
             "the members have returned to the previous configuration ({})",
             last.description
+        )));
+    }
+    options.print_result(session, if outages.is_empty() { "applied" } else { "outage" }, Some(&preview))?;
+    if !outages.is_empty() {
+        let stop = if preview.added_services.is_empty() { "" } else { "`baton group stop GROUP` and then " };
+        return Err(CliError::Failed(format!(
+            "revision {number} is installed, but not all groups are served\n{}\n\
+             Fix the cause, or run {stop}`baton config rollback`",
+            outages.join("\n")
         )));
     }
     if let Some(end) = last.trial_ends.filter(|_| last.number == number) {
@@ -160,10 +188,11 @@ fn describe(session: &Session, preview: &Preview) -> String {
     let is_harmless = preview.effects.iter().all(|effect| !effect.breaks_connections);
     let names: Vec<String> = preview.running.iter().map(|id| session.name(*id)).collect();
     format!(
-        "{}\nEffect:\n{}{}Valid on {}.",
+        "{}\nEffect:\n{}{}{}Valid on {}.",
         preview.diff,
         lines.collect::<String>(),
         if is_harmless { "  no connection breaks\n" } else { "" },
+        preview.warnings.iter().map(|warning| format!("warning: {warning}\n")).collect::<String>(),
         names.join(", ")
     )
 }

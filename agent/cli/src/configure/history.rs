@@ -30,8 +30,9 @@ pub(super) fn list(session: &Session, as_json: bool) -> Result<Exit, CliError> {
         writeln!(out, "no configuration was applied with `baton config apply` yet")?;
     }
     for it in history {
-        let (time, trial) =
-            (format_millis(it.time.saturating_mul(1_000_000_000)), it.trial_ends.map_or("", |_| " (on trial)"));
+        let time = format_millis(it.time.saturating_mul(1_000_000_000));
+        let trial =
+            it.trial_ends.map_or("", |_| if history.last() == Some(it) { " (on trial)" } else { " (trial ended)" });
         writeln!(out, "{:>4}  {time}  {}: {}{trial}", it.number, it.author, it.description)?;
     }
     if !pending.is_empty() {
@@ -79,6 +80,12 @@ pub(super) fn roll_back(session: &mut Session, number: Option<u64>, options: &Op
         return options
             .print_result(session, if options.dry_run { "valid" } else { "applied" }, None)
             .map(|()| Exit::Success);
+    }
+    if number.is_none() && revision.previous.is_none() {
+        let undone = revision.number.saturating_sub(1);
+        return Err(CliError::NotReady(format!(
+            "revision {undone} has already been reverted; to apply it again, run `baton config rollback {undone}`"
+        )));
     }
     if number.is_none() {
         let bundle = before(session, &revision)?;

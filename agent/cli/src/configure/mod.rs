@@ -2,6 +2,7 @@
 
 mod change;
 mod history;
+mod outcome;
 mod preview;
 pub(super) mod session;
 
@@ -33,8 +34,8 @@ pub(super) enum Command {
     /// interrupted. If one of them cannot, all return to the previous configuration. Every member
     /// needs `accept_changes = true` in [this].
     ///
-    /// Exits with code 1 if the change was declined or reverted, 2 if the file is invalid, and 3 if
-    /// a member refused it.
+    /// Exits with code 1 if the change was declined or reverted or has left a group down, 2 if the
+    /// file is invalid, and 3 if a member refused it.
     Apply(ApplyArgs),
     /// List the revisions that were applied
     History {

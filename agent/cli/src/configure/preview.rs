@@ -3,11 +3,15 @@
 use super::session::Session;
 use crate::exit::CliError;
 use baton_api::{
+    health::Health,
     plan_input::{self, ConfigSource},
     protocol::Request,
 };
-use baton_cluster::{ids::VoterId, placement::plan};
-use baton_config::ClusterConfig;
+use baton_cluster::{
+    ids::{Role, VoterId},
+    placement::plan,
+};
+use baton_config::{ClusterConfig, Config};
 use baton_rollout::{
     bundle::Bundle,
     diff,
@@ -18,6 +22,11 @@ use baton_rollout::{
 pub(super) struct Preview {
     pub diff: String,
     pub effects: Vec<Effect>,
+    pub warnings: Vec<String>,
+    /// The services that a revert could not stop.
+    pub added_services: Vec<String>,
+    /// The groups that the change could take down.
+    pub affected_groups: Vec<String>,
     /// The hashes of the new files and of those that they replace.
     pub bundle: String,
     pub previous: String,
@@ -28,14 +37,15 @@ pub(super) struct Preview {
 
 /// Returns `None` if all members already have these files.
 pub(super) fn prepare(session: &Session, new: &Bundle) -> Result<Option<Preview>, CliError> {
-    let after = session.parse(&session.record.file, &new.configuration)?.shared;
+    let Config { shared: after, digest, .. } = session.parse(&session.record.file, &new.configuration)?;
     let members: Vec<VoterId> = session.members().into_iter().filter(|id| after.voters.contains_key(id)).collect();
     let running: Vec<VoterId> = members.iter().copied().filter(|id| session.is_up(*id)).collect();
     session.check_opt_in(&running)?;
-    let mut current = vec![session.capture(session.status.id, new)?];
-    for member in running.iter().filter(|member| **member != session.status.id) {
-        current.push(session.capture(*member, new)?);
-    }
+    // The owners' files are the ones in use. An arbiter's may be long out of date.
+    let (nodes, arbiters): (Vec<VoterId>, Vec<VoterId>) =
+        running.iter().rev().partition(|id| after.voters.get(id).is_some_and(|member| member.role == Role::Node));
+    let current = nodes.iter().chain(&arbiters).map(|member| session.capture(*member, new));
+    let current = current.collect::<Result<Vec<_>, _>>()?;
     let Some(previous) = replaced(&current, new) else { return Ok(None) };
     let before = session.parse(&session.record.file, &previous.configuration)?.shared;
     check_members(session, &before, &after)?;
@@ -70,7 +80,22 @@ pub(super) fn prepare(session: &Session, new: &Bundle) -> Result<Option<Preview>
         effects
             .push(Effect::harmless(format!("{} is down, and catches up when it returns{pause}", session.name(*down))));
     }
+    let mut warnings = lost_versions(&current[..nodes.len()], new);
+    for member in running.iter().copied() {
+        let state = session.inspect(member)?;
+        if state.has_shared_edit() && state.file_digest != Some(digest) {
+            let name = session.name(member);
+            warnings
+                .push(format!("this overwrites an edit on {name} that was not applied; its file is saved as *.old"));
+        }
+    }
+    let health = Health::evaluate(&session.status);
+    let affected = after.groups.values().filter(|group| effects::changes_service(&before, group, new));
+    let affected = affected.map(|group| group.id.to_string());
     Ok(Some(Preview {
+        warnings,
+        added_services: effects::added_services(&before, &after),
+        affected_groups: affected.filter(|name| health.outages().all(|down| down.name != *name)).collect(),
         diff: diff::between(&previous, new),
         effects,
         bundle,
@@ -94,6 +119,17 @@ fn replaced(current: &[Bundle], new: &Bundle) -> Option<Bundle> {
         previous.files.extend(old.map(|old| (path.clone(), old.clone())));
     }
     differs.then_some(previous)
+}
+
+/// Returns a warning for each file of which no running node has an earlier version.
+fn lost_versions(on_nodes: &[Bundle], new: &Bundle) -> Vec<String> {
+    let lost = new.files.iter().filter(|(path, file)| {
+        on_nodes.iter().all(|node| node.files.get(*path).is_some_and(|copy| copy.text == file.text))
+    });
+    lost.map(|(path, _)| {
+        format!("all running nodes already have this {}, so a rollback may not restore what they ran", path.display())
+    })
+    .collect()
 }
 
 /// Refuses changes during which the members would lose contact, because no revert could follow.
@@ -144,6 +180,14 @@ mod tests {
     fn bundle(configuration: &str, file: Option<&str>) -> Bundle {
         let file = file.map(|text| ("/f".into(), CarriedFile { text: text.to_owned(), mode: 0o600 }));
         Bundle { configuration: configuration.to_owned(), files: file.into_iter().collect() }
+    }
+
+    #[test]
+    fn a_file_that_was_overwritten_on_all_nodes_causes_a_warning() {
+        let new = bundle("", Some("new"));
+        for (other, warnings) in [(Some("new"), 1), (Some("old"), 0), (None, 0)] {
+            assert_eq!(lost_versions(&[new.clone(), bundle("", other)], &new).len(), warnings);
+        }
     }
 
     #[test]

@@ -122,6 +122,21 @@ impl Session {
         if refusals.is_empty() { Ok(()) } else { Err(CliError::NotReady(refusals.join("\n"))) }
     }
 
+    /// Fails if a running member's file has an edit that is not in effect. A command that shows no
+    /// difference for confirmation must neither activate nor overwrite such an edit.
+    pub fn check_no_edits(&self, members: &[VoterId]) -> Result<(), CliError> {
+        for member in members.iter().copied().filter(|member| self.is_up(*member)) {
+            if self.inspect(member)?.has_shared_edit() {
+                let name = self.name(member);
+                return Err(CliError::NotReady(format!(
+                    "the configuration file on {name} has an edit that is not applied; apply or undo it first \
+                     (`baton config diff` on {name} shows it)"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     pub fn propose(&mut self, entry: RevisionEntry) -> Result<(), CliError> {
         self.client.reconnect()?.execute(&Request::Revise { entry })?;
         self.refresh()

@@ -20,6 +20,7 @@ pub(super) fn run(session: &Session) -> Result<Exit, CliError> {
         )));
     }
     session.check_opt_in(&members)?;
+    session.check_no_edits(&members)?;
     let (source, key) = new_key(session, &members)?;
     for &member in &members {
         if !session.inspect(member)?.file_keys.contains(&key) {
@@ -64,6 +65,7 @@ fn activate(session: &Session, member: VoterId, result: &str) -> Result<(), CliE
         if state.running_keys == state.file_keys {
             return Ok(());
         }
+        session.check_no_edits(&[member])?;
         session.ask(member, MemberRequest::Restart)?;
         Err(CliError::Timeout(format!("{} has not restarted yet; run `baton key rotate` again", session.name(member))))
     })?;

@@ -41,6 +41,7 @@ fn roll_out(session: &mut Session, configuration: String, description: &str) -> 
 pub(super) fn add(session: &mut Session, machine: &Machine, role: Role, args: &InviteArgs) -> Result<(), CliError> {
     let name = &machine.name;
     if session.member(name).is_none() {
+        session.check_no_edits(&session.members())?;
         let (text, config) = running(session)?;
         let free = || (1..=VoterId::MAX).map(VoterId).filter(|id| !config.voters.contains_key(id));
         let id = free().find(|id| !session.record.former.contains(id)).or_else(|| free().next());
@@ -70,7 +71,8 @@ pub(super) fn add(session: &mut Session, machine: &Machine, role: Role, args: &I
     let id = member
         .ok_or_else(|| {
             CliError::Usage(format!(
-                "{name} is already configured with another role or other addresses; choose another name"
+                "{name} is already configured with another role or other addresses; choose another name, or run \
+                 `baton member remove {name}` first"
             ))
         })?
         .id;
@@ -87,7 +89,9 @@ pub(super) fn add(session: &mut Session, machine: &Machine, role: Role, args: &I
     retry(CHANGE_TIMEOUT, || {
         let mut client = session.client.reconnect()?;
         if is_voting(&client.status()?, name) { Ok(()) } else { set_voting(&mut client, name, true) }
-    })
+    })?;
+    warn_about_files(session, id);
+    Ok(())
 }
 
 /// Gives a reinstalled machine the name, addresses and ID of a member.
@@ -98,13 +102,33 @@ pub(super) fn reinstall(session: &mut Session, name: &str, args: &InviteArgs) ->
     if is_pair && session.is_up(id) {
         return Err(CliError::NotReady(format!("{name} is running, so it cannot be replaced; stop its agent first")));
     }
+    // The new machine receives this member's file.
+    session.check_no_edits(&[session.status.id])?;
     // A node of a pair copies the log from the node that has fenced it.
     if !is_pair && (session.record.being_replaced != Some(id) || !session.is_up(id)) {
         retire(session, name, id)?;
     }
     wait_for_machine(session, name, args, |session| session.is_up(id) && session.record.being_replaced != Some(id))?;
     retry(CHANGE_TIMEOUT, || session.inspect(id))?;
+    warn_about_files(session, id);
     Ok(writeln!(io::stdout().lock(), "{name} is a voting member again")?)
+}
+
+/// Warns if a new machine's copies of the files that revisions have carried differ from this
+/// member's. They are not installed automatically, because they may have been edited since.
+fn warn_about_files(session: &Session, id: VoterId) {
+    let bundles = session.record.history.iter().filter_map(|revision| session.bundle(&revision.bundle).ok());
+    let carried = Bundle { files: bundles.flat_map(|bundle| bundle.files).collect(), ..Bundle::default() };
+    // A member that accepts no changes does not show its files.
+    let [Ok(here), Ok(there)] = [session.status.id, id].map(|member| session.capture(member, &carried)) else { return };
+    for (path, file) in &here.files {
+        if there.files.get(path).is_none_or(|copy| copy.text != file.text) {
+            let (path, name) = (path.display(), session.name(id));
+            eprintln!(
+                "baton: warning: {path} is missing or different on {name}; run `baton config apply --file {path}`"
+            );
+        }
+    }
 }
 
 /// Makes the members ignore the machine that had this ID.
@@ -152,6 +176,7 @@ pub(super) fn without(session: &Session, name: &str) -> Result<Option<String>, C
     if session.status.node == name {
         return Err(CliError::Usage(format!("run this command on a member that stays in the cluster, not on {name}")));
     }
+    session.check_no_edits(&others)?;
     document::remove_member(&running(session)?.0, name).map(Some).map_err(CliError::Agent)
 }
 

@@ -194,6 +194,13 @@ impl Group {
         self.vips.iter().map(|vip| vip.address)
     }
 
+    /// Returns whether this configuration of the group can stop a resource that another one has
+    /// started. Resources match by what they hold, or by name if that is unknown.
+    pub fn can_stop(&self, kind: &str, name: &str, holds: Option<&str>) -> bool {
+        let mut of_kind = self.resources.iter().filter(|resource| resource.kind.name() == kind);
+        of_kind.any(|resource| holds.map_or(resource.name == name, |held| resource.kind.config().releases(held)))
+    }
+
     /// Returns whether ARP and NDP alone direct the traffic, so that they also show who has the VIPs.
     pub fn is_on_one_segment(&self) -> bool {
         self.announce == Announce::Arp && self.providers.is_empty()
