@@ -47,6 +47,10 @@ fn a_package_is_installed_upgraded_removed_and_purged() -> Result<()> {
 
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let booted = Booted::of(&scene.lab, &scene.lab.nodes[owner])?;
+    // The removal deletes the maps in which the lab looks for two owners at the end. Only the maps,
+    // whose names are in uppercase, get a second link, so that the programs are detached as usual.
+    let keep_maps = "cd /sys/fs/bpf; cp -rl baton kept; find kept -type f -name '*[[:lower:]]*' -delete";
+    booted.run(&["sh", "-ec", keep_maps])?;
     booted.run(if rpm { &["rpm", "--erase", "baton"] } else { &["dpkg", "--remove", "baton"] })?;
     scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)?;
     ensure!(
@@ -62,6 +66,7 @@ fn a_package_is_installed_upgraded_removed_and_purged() -> Result<()> {
         ensure!(!exists(&booted, "var/lib/baton") && !exists(&booted, "etc/baton"), "the data was not purged");
         ensure!(output.contains("removed /etc/baton"), "the purge does not report what it removed:\n{output}");
     }
+    booted.run(&["mv", "/sys/fs/bpf/kept", "/sys/fs/bpf/baton"])?;
     // Install again, because the lab stops its agents during teardown.
     install(&booted, &next).map(drop)
 }
