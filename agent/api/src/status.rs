@@ -145,7 +145,7 @@ impl StatusReport {
 
     /// Whether this member reaches fewer members than a majority. A two-node cluster does not need
     /// one.
-    pub(crate) fn lacks_majority(&self) -> bool {
+    pub fn lacks_majority(&self) -> bool {
         self.pair.is_none() && self.online_count() < majority(self.voter_count())
     }
 

@@ -64,7 +64,11 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
     };
     let present = client.status()?.groups.into_iter().find(|g| g.name == *group);
     let is_on_target = present.as_ref().is_some_and(|g| g.owner.as_ref() == Some(node) && g.moving_to.is_none());
-    let previous_move_ns = present.and_then(|g| g.last_move).map_or(0, |m| m.began_ns);
+    let previous_move = present.and_then(|g| g.last_move);
+    let mut previous_move_ns = previous_move.as_ref().map_or(0, |m| m.began_ns);
+    // If the target's drain ends just as a move back begins, the target stops the group, and the
+    // leader aborts the move.
+    let mut may_retry = previous_move.is_some_and(|m| m.from.as_ref() == Some(node));
     let request = |dry_run| Request::Move { group: group.clone(), node: node.clone(), force: *force, dry_run };
     if let Some(for_ns) = duration_ns.filter(|_| !dry_run && !is_on_target) {
         // Do a dry run first, so that a refused move does not leave a move back scheduled.
@@ -124,6 +128,12 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
             )));
         }
         if stage == Some(MoveStage::Abandoned) && !owned && last_stage.is_some() {
+            if let Some(aborted) = newest.filter(|m| may_retry && m.prepared_ns == 0 && m.abort_reason.is_none())
+                && client.execute(&request(false)).is_ok()
+            {
+                (may_retry, previous_move_ns, last_stage) = (false, aborted.began_ns, None);
+                continue;
+            }
             let abort_reason = newest.and_then(|m| m.abort_reason.as_deref());
             let reason = failure_reason(&mut client, &request(true), node, abort_reason);
             return Err(CliError::Failed(format!("the move of {group} to {node} was aborted: {reason}")));

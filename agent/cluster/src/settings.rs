@@ -174,7 +174,7 @@ pub enum RequestRefused {
         reason: String,
         /// Whether the target temporarily refuses the group, because a resource has failed there.
         refuses: bool,
-        /// Whether the target lacks only its lease, which the next heartbeats may restore.
+        /// Whether the target may become eligible within moments, without any intervention.
         transient: bool,
     },
     /// The move would violate a constraint.

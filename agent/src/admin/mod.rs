@@ -116,6 +116,15 @@ impl AdminService {
         Ok(matches!(plan, Err(RequestRefused::AlreadyThere(..))).then(|| format!("{group} is already on {name}")))
     }
 
+    /// Whether the same request may be accepted in a moment.
+    async fn is_transient(&self, refused: &RequestRefused) -> bool {
+        match refused {
+            RequestRefused::Ineligible { transient, .. } => *transient,
+            RequestRefused::NoLeader => in_time(self.node.status()).await.is_ok_and(|status| !status.lacks_majority()),
+            _ => false,
+        }
+    }
+
     /// Returns what a request would do. It waits for transient obstacles, such as a lease that has
     /// expired in a stall, or an agent that has just started and cannot steer yet.
     async fn plan(&self, request: &AdminRequest) -> Result<Plan, RequestError> {
@@ -125,7 +134,7 @@ impl AdminService {
             let plan = Plan::for_request(&*in_time(self.node.snapshot()).await?, request);
             let is_transient = match &plan {
                 Ok(plan) => plan.breaks.is_some_and(|obstacle| !obstacle.permanent),
-                Err(refused) => matches!(refused, RequestRefused::Ineligible { transient: true, .. }),
+                Err(refused) => self.is_transient(refused).await,
             };
             if !is_transient || Instant::now() >= deadline {
                 return self.explain_refusal(plan).await;
@@ -157,10 +166,19 @@ impl AdminService {
         Err(RequestError { kind, message: format!("cannot move {group} to {name}: {reason}{next}") })
     }
 
-    /// Passes a command to the core, without the checks of [`Backend::submit`].
+    /// Passes a command to the core, without the checks of [`Backend::submit`]. It retries after a
+    /// transient refusal, for example during an election.
     pub async fn submit_unchecked(&self, request: AdminRequest) -> Result<(), RequestError> {
-        let response = in_time(self.node.request(|reply| Input::Request(request, reply))).await?;
-        self.explain_refusal(response.ok_or_else(timed_out)?).await
+        let deadline = Instant::now() + TRANSIENT_TIMEOUT;
+        loop {
+            let response = in_time(self.node.request(|reply| Input::Request(request.clone(), reply))).await?;
+            match response.ok_or_else(timed_out)? {
+                Err(refused) if Instant::now() < deadline && self.is_transient(&refused).await => {
+                    sleep(RETRY_INTERVAL).await;
+                }
+                response => return self.explain_refusal(response).await,
+            }
+        }
     }
 }
 

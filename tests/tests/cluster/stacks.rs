@@ -292,7 +292,7 @@ fn failed_start_moves_the_group_to_another_node() -> Result<()> {
     ensure!(error.contains(&format!("`baton group cleanup {GROUP}`")), "{error}");
     fs::remove_file(stack.marker("broken", 1 - owner, "right"))?;
     Baton::command(&stack.scene.lab, &machine, &["group", "cleanup", GROUP])?;
-    wait::until(TIMEOUT, "the node to accept the group again", || Ok(moved(&stack).is_ok()))?;
+    moved(&stack)?;
     Ok(())
 }
 

@@ -128,7 +128,7 @@ impl<'a> Site<'a> {
         let mut last = String::new();
         let reached = wait::until(TIMEOUT, verdict, || {
             last = self.members["lb1"].run(&["baton", "status"]).unwrap_or_else(|error| error.to_string());
-            // An owner hands over the leadership, and commands are refused during that election.
+            // An owner hands over the leadership, and `baton status` reports a slow election.
             let owner_leads = ["lb1", "lb2"]
                 .iter()
                 .any(|node| last.contains(&format!("Leader: {node}")) && last.contains(&format!("serving  {node}")));

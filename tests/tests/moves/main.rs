@@ -5,6 +5,7 @@
 //! timeouts.
 
 mod baseline;
+mod consecutive;
 mod crashes;
 mod drain_edge_cases;
 mod everywhere;

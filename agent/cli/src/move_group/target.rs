@@ -1,9 +1,14 @@
 //! Chooses the target of `baton move GROUP` when the operator names no node.
 
-use std::{cmp::Reverse, path::Path};
+use std::{
+    cmp::Reverse,
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
 
 use crate::{
-    client::{Client, ClientError},
+    client::{Client, ClientError, POLL_INTERVAL},
     exit::CliError,
     group::find,
 };
@@ -14,9 +19,12 @@ use baton_api::{
 };
 use baton_cluster::{
     ids::{GroupId, Role},
-    placement::plan,
+    placement::{Ineligibility, plan},
 };
 use baton_config as config;
+
+/// How long to wait for a node that may be about to become eligible.
+const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A standby that could take the group now.
 #[derive(Debug)]
@@ -29,7 +37,7 @@ struct Standby<'a> {
 
 /// Returns the node that would take over the group in a failover.
 pub(super) fn choose(client: &mut Client, file: &Path, name: &str) -> Result<String, CliError> {
-    let status = crate::status::after_election(|| client.status())?;
+    let status = wait_for_candidate(client, name)?;
     let group = find(&status, name)?;
     let refuse = |kind, cause: &str| -> CliError {
         ClientError::Refused { kind, message: format!("cannot move {name}: {cause}") }.into()
@@ -59,6 +67,21 @@ pub(super) fn choose(client: &mut Client, file: &Path, name: &str) -> Result<Str
     let reasons: Vec<String> = others.map(|c| format!("\n  {}: {}", c.node, c.obstacles.join(", "))).collect();
     let cause = format!("no other node is eligible; see `baton explain {name}`{}", reasons.concat());
     Err(refuse(ErrorKind::Refused, &cause))
+}
+
+/// Returns the status, after waiting briefly if the only possible targets have transient obstacles.
+fn wait_for_candidate(client: &mut Client, name: &str) -> Result<StatusReport, CliError> {
+    let deadline = Instant::now() + TRANSIENT_TIMEOUT;
+    loop {
+        let status = crate::status::after_election(|| client.status())?;
+        let group = find(&status, name)?;
+        let mut others = group.obstacles.iter().filter(|(node, _)| group.owner.as_ref() != Some(node));
+        let is_transient = others.any(|(_, reasons)| reasons.iter().all(Ineligibility::may_be_transient));
+        if !group.candidates.is_empty() || !is_transient || Instant::now() >= deadline {
+            return Ok(status);
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
 }
 
 /// Simulates the owner's failure with the placement code, which also considers the groups that move

@@ -90,7 +90,7 @@ pub(crate) fn validate_request(ctx: &Context<'_>, request: &AdminRequest) -> Res
                 node: *to,
                 reason,
                 refuses,
-                transient: reasons == [Ineligibility::NoLease],
+                transient: reasons.iter().all(Ineligibility::may_be_transient),
             })
         }
     }

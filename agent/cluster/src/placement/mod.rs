@@ -82,6 +82,14 @@ pub enum Ineligibility {
     Without,
 }
 
+impl Ineligibility {
+    /// Whether this also applies to a healthy node for a moment: after a stall, or while the node
+    /// stops a group that has moved away.
+    pub fn may_be_transient(&self) -> bool {
+        matches!(self, Self::NoLease | Self::Refuses)
+    }
+}
+
 impl fmt::Display for Ineligibility {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

@@ -151,3 +151,17 @@ fn support_bundle_is_complete_and_contains_no_secrets() {
     assert!(files.contains_key("events.jsonl") && files.contains_key("journal.txt"));
     assert_eq!(servers.baton(&arguments).status.code(), Some(1), "an existing file must not be overwritten");
 }
+
+#[test]
+fn a_move_back_that_is_aborted_during_preparation_is_retried_once() {
+    for (aborts, code) in [(1, 0), (2, 1)] {
+        let servers = Servers::start();
+        let draining = serde_json::json!({
+            "from": "lb2", "to": "lb1", "epoch": 1, "stage": "draining", "steers": true, "prepared_ns": 1, "moved_ns": 1
+        });
+        servers.backend.status.lock().unwrap().groups[0].last_move = serde_json::from_value(draining).unwrap();
+        *servers.backend.aborted_moves.lock().unwrap() = aborts;
+        let out = servers.baton(&["move", "web", "lb2"]);
+        assert_eq!(out.status.code(), Some(code), "{}", text(&out.stderr));
+    }
+}

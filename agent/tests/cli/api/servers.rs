@@ -42,6 +42,8 @@ pub struct FakeBackend {
     config: Arc<Config>,
     pub status: Mutex<StatusReport>,
     pub history: History,
+    /// The number of further moves that are aborted while the target prepares.
+    pub aborted_moves: Mutex<u32>,
     /// The cluster-wide attributes that OCF agents have set.
     attributes: Mutex<BTreeMap<String, String>>,
 }
@@ -167,6 +169,14 @@ impl Backend for FakeBackend {
             }
             AdminRequest::Move { to: VoterId(3), .. } | AdminRequest::Replace { .. } => {
                 Err(RequestError { kind: ErrorKind::Refused, message: "arbiter owns nothing".into() })
+            }
+            AdminRequest::Move { to, .. } if *self.aborted_moves.lock().unwrap() > 0 => {
+                *self.aborted_moves.lock().unwrap() -= 1;
+                let last = status.groups[0].last_move.as_mut().unwrap();
+                (last.from, last.to) = (None, self.config.shared.name_of(to).to_string());
+                (last.stage, last.prepared_ns) = (baton_api::status::MoveStage::Abandoned, 0);
+                last.began_ns += 1;
+                Ok("the move is accepted".into())
             }
             AdminRequest::Move { to, .. } => {
                 let name = self.config.shared.name_of(to).to_string();
@@ -507,6 +517,7 @@ impl Servers {
             config: Arc::new(config()),
             status: Mutex::new(report()),
             history: History::in_memory(),
+            aborted_moves: Mutex::default(),
             attributes: Mutex::default(),
         });
         let http = runtime.block_on(async {
