@@ -5,7 +5,7 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::Duration,
@@ -63,6 +63,10 @@ struct RunnerState {
 }
 
 /// Cancels a call when its future is dropped. The command is then either not started or killed.
+///
+/// A blocking task of the canceled call may still run, even after the next command has started. It
+/// must not affect that command.
+#[derive(Default)]
 struct KillOnDrop {
     dropped: Arc<AtomicBool>,
     process: Option<Arc<Process>>,
@@ -108,7 +112,7 @@ impl CommandRunner {
         known.extend(
             environment.iter().filter(|(n, v)| secrets::is_secret_name(n) && v.len() >= 4).map(|(_, v)| v.clone()),
         );
-        let mut guard = KillOnDrop { dropped: Arc::new(AtomicBool::new(false)), process: None };
+        let mut guard = KillOnDrop::default();
         let (shared, dropped) = (Arc::clone(&self.shared), Arc::clone(&guard.dropped));
         let user = self.user.clone();
         let begin = move || shared.spawn(&argv, environment, user.as_deref(), &dropped);
@@ -123,8 +127,7 @@ impl CommandRunner {
         let ended = process.exit_status().unwrap_or(ExitReason::Unknown);
         let shared = Arc::clone(&self.shared);
         let finish = move || {
-            shared.current.lock().unwrap_or_else(PoisonError::into_inner).take();
-            drop(fs::remove_file(&shared.record));
+            shared.forget(&process);
             shared.output.tail(from).map(|said| secrets::redact_values(&known, &said))
         };
         let output = tokio::task::spawn_blocking(finish).await.map_err(io::Error::other)?;
@@ -136,13 +139,27 @@ impl CommandRunner {
     /// # Errors
     /// Fails like [`Self::call`].
     pub async fn kill_leftover(&self) -> io::Result<()> {
-        let shared = Arc::clone(&self.shared);
-        let clear = move || shared.kill_leftover(&mut shared.current.lock().unwrap_or_else(PoisonError::into_inner));
+        let guard = KillOnDrop::default();
+        let (shared, dropped) = (Arc::clone(&self.shared), Arc::clone(&guard.dropped));
+        let clear = move || shared.kill_leftover(&mut *shared.lock_unless_canceled(&dropped)?);
         tokio::task::spawn_blocking(clear).await.map_err(io::Error::other)?
     }
 }
 
 impl RunnerState {
+    fn lock_unless_canceled(&self, dropped: &AtomicBool) -> io::Result<MutexGuard<'_, Option<Arc<Process>>>> {
+        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        if dropped.load(SeqCst) { Err(io::ErrorKind::Interrupted.into()) } else { Ok(current) }
+    }
+
+    /// Removes the record of a process that has exited, unless the next command has replaced it.
+    fn forget(&self, process: &Arc<Process>) {
+        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        if current.take_if(|current| Arc::ptr_eq(current, process)).is_some() {
+            drop(fs::remove_file(&self.record));
+        }
+    }
+
     fn spawn(
         &self,
         argv: &[String],
@@ -150,7 +167,7 @@ impl RunnerState {
         user: Option<&str>,
         dropped: &AtomicBool,
     ) -> io::Result<(Arc<Process>, u64)> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.lock_unless_canceled(dropped)?;
         self.kill_leftover(&mut current)?;
         if dropped.load(SeqCst) {
             return Err(io::ErrorKind::Interrupted.into());
@@ -212,4 +229,65 @@ pub(super) fn account_environment(account: &Account) -> [(String, String); 3] {
 /// Returns the end of a command's captured output for an error message.
 pub fn summarize(bytes: &[u8]) -> String {
     output::last_lines(bytes).unwrap_or_else(|| "no output".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::mpsc, thread};
+
+    use tokio::{runtime::Builder, time::timeout};
+
+    use super::*;
+
+    /// Cancels `first` while its blocking task is queued, and lets that task run during the next
+    /// command. With `has_started`, the task that is delayed is the one after the command's exit.
+    fn assert_next_command_is_undisturbed(has_started: bool, first: impl AsyncFnOnce(&CommandRunner)) {
+        let dir = tempfile::tempdir().unwrap();
+        let [record, started, finish] = ["record", "started", "finish"].map(|name| dir.path().join(name));
+        let runner = CommandRunner::new(dir.path().join("output"), record.clone());
+        let runtime = || Builder::new_current_thread().enable_all().max_blocking_threads(1).build().unwrap();
+        let (delayed, (release, held)) = (runtime(), mpsc::channel::<()>());
+        delayed.block_on(async {
+            let mut first = Box::pin(first(&runner));
+            if has_started {
+                timeout(Duration::ZERO, &mut first).await.ok();
+            }
+            tokio::task::spawn_blocking(move || held.recv());
+            timeout(Duration::from_millis(500), first).await.ok();
+        });
+        let script = format!("touch {}; until [ -e {} ]; do sleep 0.01; done", started.display(), finish.display());
+        thread::scope(|scope| {
+            let next = scope.spawn(|| runtime().block_on(runner.call(shell(&script), Vec::new())));
+            while !started.exists() && !next.is_finished() {
+                thread::sleep(Duration::from_millis(1));
+            }
+            drop(release);
+            delayed.block_on(delayed.spawn_blocking(|| ())).unwrap();
+            let is_tracked = runner.shared.current.lock().unwrap().is_some() && record.exists();
+            fs::write(&finish, "").unwrap();
+            assert_eq!(next.join().unwrap().unwrap().ended, ExitReason::Code(0));
+            assert!(is_tracked);
+        });
+    }
+
+    fn shell(script: &str) -> Vec<String> {
+        ["/bin/sh", "-c", script].map(str::to_owned).to_vec()
+    }
+
+    #[test]
+    fn a_call_that_is_canceled_before_its_start_does_not_kill_the_next() {
+        assert_next_command_is_undisturbed(false, async |runner| drop(runner.call(shell("true"), Vec::new()).await));
+    }
+
+    #[test]
+    fn a_call_that_is_canceled_after_its_exit_does_not_forget_the_next() {
+        assert_next_command_is_undisturbed(true, async |runner| {
+            drop(runner.call(shell("sleep 0.2"), Vec::new()).await)
+        });
+    }
+
+    #[test]
+    fn a_canceled_cleanup_does_not_kill_the_next_command() {
+        assert_next_command_is_undisturbed(false, async |runner| drop(runner.kill_leftover().await));
+    }
 }
