@@ -120,6 +120,8 @@ impl AdminService {
     async fn is_transient(&self, refused: &RequestRefused) -> bool {
         match refused {
             RequestRefused::Ineligible { transient, .. } => *transient,
+            // After a start or reload, a member's version is unknown until its first report arrives.
+            RequestRefused::OldVersion(_) | RequestRefused::Unsupported => true,
             RequestRefused::NoLeader => in_time(self.node.status()).await.is_ok_and(|status| !status.lacks_majority()),
             _ => false,
         }

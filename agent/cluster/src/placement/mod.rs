@@ -83,10 +83,10 @@ pub enum Ineligibility {
 }
 
 impl Ineligibility {
-    /// Whether this also applies to a healthy node for a moment: after a stall, or while the node
-    /// stops a group that has moved away.
+    /// Whether this also applies to a healthy node for a moment: after a stall or a reload, or while
+    /// the node stops a group that has moved away.
     pub fn may_be_transient(&self) -> bool {
-        matches!(self, Self::NoLease | Self::Refuses)
+        matches!(self, Self::NoLease | Self::NoReport | Self::Refuses)
     }
 }
 
