@@ -11,7 +11,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow};
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::{
+    io::retry_on_intr,
+    process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid},
+};
 
 use crate::{lab_dir::LabDir, netns::NetNs, wait};
 
@@ -107,6 +110,15 @@ impl Proc {
     /// Sends SIGSTOP.
     pub fn pause(&self) -> Result<()> {
         self.signal(Signal::STOP)
+    }
+
+    /// Sends SIGSTOP, and waits until all threads have stopped or the process has exited.
+    pub fn pause_and_wait(&self) -> Result<()> {
+        self.pause()?;
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        retry_on_intr(|| waitid(WaitId::Pid(Pid::from_child(&self.child)), options))
+            .with_context(|| format!("cannot wait for {} to stop", self.name))?;
+        Ok(())
     }
 
     /// Sends SIGCONT.

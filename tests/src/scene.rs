@@ -135,6 +135,19 @@ impl Scene {
         })
     }
 
+    /// Pauses the member on `node`, or its whole machine if that is a guest.
+    ///
+    /// Replies that have passed a guest's gate leave it when it resumes, so the wire observer
+    /// ignores them. A reply to any request that is sent after the pause still counts.
+    pub fn pause(&mut self, node: usize) -> Result<()> {
+        let Some(guests) = self.system.guests() else {
+            return self.system.pause(node);
+        };
+        guests.guest(node)?.machine().pause_and_wait()?;
+        self.wire.discard_pending_replies();
+        Ok(())
+    }
+
     /// Returns how long two nodes served concurrently in a time window.
     pub fn overlap(&mut self, from: Nanos, to: Nanos) -> Result<Overlap> {
         let mut found = Overlap::default();

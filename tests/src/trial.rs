@@ -93,15 +93,7 @@ impl Fault {
         match self {
             Self::CutOff => wires.cut_off(name, &lab.networks()),
             Self::Kill => system.kill(owner),
-            Self::Stop => {
-                system.pause(owner)?;
-                if lab.spec.guests {
-                    // The whole guest is paused, so replies that it has already sent may still be
-                    // queued in its devices.
-                    scene.wire.discard_pending_replies();
-                }
-                Ok(())
-            }
+            Self::Stop => scene.pause(owner),
             Self::ClientLinkDown => wires.link_down(name, CLIENT_NETWORK),
             Self::Backplane => wires.cut_off(name, &backplanes),
             Self::Partition => wires.cut_between(name, &lab.nodes[other].name, &backplanes),

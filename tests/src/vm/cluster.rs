@@ -4,8 +4,8 @@
 //! arbiter's agent runs on the host. An agent's files have the same paths in its guest as on the
 //! host. They are on the guest's first disk, so they survive a power failure.
 //!
-//! In the [`System`] implementation, killing a member cuts its machine's power, and pausing a
-//! member pauses its machine.
+//! In the [`System`] implementation, killing a member cuts its machine's power.
+//! [`Scene::pause`] pauses its machine.
 
 use std::{
     fs::{self, File},
@@ -348,6 +348,10 @@ impl System for Cluster {
 
     fn planned_move(&mut self, lab: &Lab, from: usize, to: usize) -> Result<()> {
         self.command(lab, from, &["move", "--no-wait", baton::GROUP, &lab.nodes[to].name]).map(drop)
+    }
+
+    fn pause(&mut self, _node: usize) -> Result<()> {
+        bail!("use `Scene::pause` for a guest, because the wire observer must know about the pause")
     }
 
     fn hang(&mut self, _lab: &Lab, _node: usize) -> Result<()> {

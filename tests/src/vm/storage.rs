@@ -54,6 +54,11 @@ mkfs.ext4 -q /dev/store/db
 /// Prints the checksums of all files.
 const SUMS: &str = "find /srv -type f | sort | xargs md5sum";
 
+/// Delays packets after they have passed the gate, and lets the queue fill. A guest that is paused
+/// next always has ARP replies left to send when it resumes, which is otherwise rare.
+const DELAY_OUTPUT: &str = "/usr/bin/tc qdisc add dev front0 root netem delay 100ms; sleep 0.1";
+const RESTORE_OUTPUT: &str = "/usr/bin/tc qdisc del dev front0 root";
+
 /// The cluster, and the number of files written to its storage.
 struct Store {
     cluster: CephCluster,
@@ -64,6 +69,7 @@ impl Store {
     fn new(kernel: &Kernel, guest: &Path) -> Result<Self> {
         let mut image = Image::new(kernel, guest)?;
         lvm::add(&mut image)?;
+        image.modules(&["sch_netem"]).program("tc")?;
         let stack = Stack { name: "storage", resources: RESOURCES, image: "store", setup: lvm::SETUP, fill: PREPARE };
         Ok(Self { cluster: CephCluster::start(image, &stack)?, written: 0 })
     }
@@ -119,7 +125,8 @@ fn owner_paused(store: &mut Store) -> Result<()> {
     let write = "while echo late >>/srv/late/file; do sync; done; echo ended";
     let writer = store.cluster.guest(owner)?.start(&["sh", "-c", write])?;
     store.cluster.guest(owner)?.shell("until [ -s /srv/late/file ]; do :; done")?;
-    store.cluster.scene.system.pause(owner)?;
+    store.cluster.guest(owner)?.shell(DELAY_OUTPUT)?;
+    store.cluster.scene.pause(owner)?;
     let new_owner = store.cluster.wait_for_other_owner(owner)?;
     let blocklist = store.cluster.ceph.blocklist()?;
     ensure!(!blocklist.is_empty(), "the paused node's Ceph client was not blocklisted");
@@ -132,11 +139,13 @@ fn owner_paused(store: &mut Store) -> Result<()> {
         Ok(!job.running || job.output.contains("ended"))
     });
     ended.with_context(|| store.cluster.hang_diagnostics(owner))?;
+    store.cluster.guest(owner)?.shell(RESTORE_OUTPUT)?;
     let refused = store.cluster.guest(owner)?.shell("dmesg | grep 'rbd.*result -108' | head -n 3")?;
     ensure!(!refused.is_empty(), "no late write was refused");
     store.cluster.wait_until_steady()?;
     let after = store.cluster.guest(new_owner)?.shell(&format!("echo 3 >/proc/sys/vm/drop_caches; {SUMS}"))?;
     crate::ensure_safe!(before == after, "the late writes changed the data:\n{before}\n{after}");
+    store.cluster.scene.check_safety()?;
     println!("  the owner's machine is paused and resumed: blocklisted, failed over, late writes rejected");
     println!("{}", indented(&last_failover(&mut store.cluster.scene, new_owner)?));
     Ok(())
