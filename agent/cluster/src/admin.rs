@@ -2,4 +2,5 @@
 //! [`crate::leader_duties`].
 
 pub(crate) mod forwarder;
+pub(crate) mod ordering;
 pub(crate) mod validation;

@@ -17,14 +17,14 @@ use std::{
 };
 
 use crate::{
-    admin::{forwarder::RequestForwarder, validation::validate_request},
+    admin::forwarder::RequestForwarder,
     command::{ClusterEvent, Command},
     entry::{DrainSummary, Entry, VotersEntry, Writer},
     failover::{detector::Detector, liveness::LivenessTracker, promises::Promises, rounds::Rounds},
     ids::{Epoch, GroupId, Index, Nanos, VoterId},
     leader_duties::{LeaderDuties, membership},
     leadership::{election::Election, handover::Handover},
-    message::{AdminRequest, Message, Report, Routing, Veto},
+    message::{Message, Report, Routing, Veto},
     mutations::Mutation,
     pair::{self, ClientProbe, ConfirmationRefused, LocalStatus, LoneStart, PairSettings, TwoNode},
     placement::{self, Explanation},
@@ -48,6 +48,7 @@ pub use super::{
     settings::{FAILURE_EXPIRES, GroupSettings, RequestRefused, Settings},
 };
 
+mod admin_requests;
 mod events;
 mod shutdown;
 #[cfg(test)]
@@ -319,34 +320,8 @@ impl Core {
                 }
             }
             Message::TakeLeadership { term } => self.handover.on_take_leadership(from, term),
-            Message::AdminRequest(request) => {
-                // A request is never forwarded a second time. Two voters that each consider the
-                // other the leader would pass it back and forth.
-                let leads = self.context(now).leads();
-                let accepted = match leads {
-                    true => validate_request(&self.context(now), &request)
-                        .and_then(|()| self.leader_duties.enqueue_request(now, request)),
-                    false => Err(RequestRefused::NoLeader),
-                };
-                if let Err(refused) = accepted {
-                    self.enqueue(Command::Record(ClusterEvent::RequestRefused(refused.to_string())));
-                }
-            }
+            Message::AdminRequest(request) => self.on_forwarded_request(now, request),
         }
-    }
-
-    /// Handles an operator's request on any voter. The request is validated here, and executed by
-    /// the leader.
-    pub fn on_request(&mut self, now: Nanos, request: AdminRequest) -> Result<(), RequestRefused> {
-        self.wake = Some(now);
-        validate_request(&self.context(now), &request)?;
-        self.view.raft.leader.ok_or(RequestRefused::NoLeader)?;
-        self.requests.enqueue(now, request)
-    }
-
-    /// Validates a request against this machine's view, without submitting it.
-    pub fn check_request(&self, now: Nanos, request: &AdminRequest) -> Result<(), RequestRefused> {
-        validate_request(&self.context(now), request)
     }
 
     /// Whether the group's open flows would survive a move to `to`. Both nodes must have reported

@@ -64,6 +64,8 @@ use baton_telemetry::{
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a request waits for a transient obstacle to pass before it is refused.
 const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a request waits to be committed. The core resends it for longer than this.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a status waits for the routing daemon.
 const SESSIONS_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -168,6 +170,24 @@ impl AdminService {
         Err(RequestError { kind, message: format!("cannot move {group} to {name}: {reason}{next}") })
     }
 
+    /// Waits until the status can show whether a submitted request has succeeded. Clients poll the
+    /// status, which proves nothing if it already matches the request.
+    async fn wait_until_observable(&self, request: &AdminRequest) -> Result<(), RequestError> {
+        let observable = async {
+            while self.node.snapshot().await.core.only_seems_applied(request) {
+                sleep(RETRY_INTERVAL).await;
+            }
+        };
+        timeout(COMMIT_TIMEOUT, observable).await.map_err(|_| RequestError {
+            kind: ErrorKind::Timeout,
+            message: format!(
+                "the cluster did not commit the command within {} s; check `baton status`, and repeat the command \
+                 when there is a quorum",
+                COMMIT_TIMEOUT.as_secs()
+            ),
+        })
+    }
+
     /// Passes a command to the core, without the checks of [`Backend::submit`]. It retries after a
     /// transient refusal, for example during an election.
     pub async fn submit_unchecked(&self, request: AdminRequest) -> Result<(), RequestError> {
@@ -263,7 +283,8 @@ impl Backend for AdminService {
             self.plan(&request).await?.ensure_lossless("")?;
         }
         let confirmation = confirmation::describe(&self.config().shared, &request);
-        self.submit_unchecked(request).await.map(|()| confirmation)
+        self.submit_unchecked(request.clone()).await?;
+        self.wait_until_observable(&request).await.map(|()| confirmation)
     }
 
     async fn dry_run(&self, request: AdminRequest) -> Result<String, RequestError> {

@@ -95,6 +95,8 @@ struct Active {
     halted: Vec<FrozenFilesystem>,
     /// The positions of the voters that do not count as healthy.
     failed: Vec<usize>,
+    /// The nodes whose `baton online` failed. Their `baton standby` may still take effect.
+    standby: Vec<Machine>,
 }
 
 struct Soak {
@@ -136,7 +138,7 @@ impl Soak {
         }
         thread::sleep(episode.first_pause);
         for (operation, choice) in &episode.operations {
-            match self.operate(*operation, *choice, &active.failed)? {
+            match self.operate(*operation, *choice, &mut active)? {
                 true => self.summary.operations += 1,
                 false => self.summary.refused += 1,
             }
@@ -198,7 +200,8 @@ impl Soak {
     }
 
     /// Performs an operation on a healthy machine. Returns whether it succeeded.
-    fn operate(&self, operation: Operation, choice: usize, failed: &[usize]) -> Result<bool> {
+    fn operate(&self, operation: Operation, choice: usize, active: &mut Active) -> Result<bool> {
+        let Active { failed, standby, .. } = active;
         let lab = &self.scene.lab;
         let healthy =
             self.voters.iter().enumerate().filter(|(voter, _)| !failed.contains(voter)).map(|(_, machine)| machine);
@@ -220,7 +223,10 @@ impl Soak {
                 };
                 thread::sleep(Duration::from_millis(200));
                 wait::until(2 * self.topology.bound(), "the client to be served", || Ok(served()))?;
-                run(&["standby", "--no-wait", &machine.name]) & run(&["online", &machine.name])
+                let accepted = run(&["standby", "--no-wait", &machine.name]);
+                let online = run(&["online", &machine.name]);
+                standby.extend((!online).then(|| machine.clone()));
+                accepted && online
             }
             Operation::Apply => {
                 let file = commands::toggled_configuration(lab, machine)?;
@@ -238,7 +244,7 @@ impl Soak {
 
     /// Ends all faults, boots the machines that are down, and waits until the cluster is healthy.
     fn repair(&mut self, active: Active) -> Result<()> {
-        let Active { periodic, halted, failed } = active;
+        let Active { periodic, halted, failed, mut standby } = active;
         drop((periodic, halted));
         let Scene { lab, system, .. } = &mut self.scene;
         lab.network_faults().heal()?;
@@ -260,17 +266,9 @@ impl Soak {
                 let pair = &status["pair"];
                 healthy &= pair.is_null()
                     || (pair["alone"].is_null() && pair["missed_ns"].is_null() && pair["fencing"] == false);
-                // The `online` of this episode may have been refused.
-                if status["voters"]
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .any(|voter| voter["me"] == true && voter["standby"] == true)
-                {
-                    healthy &= Baton::command(lab, machine, &["online", &machine.name]).is_ok();
-                }
             }
-            Ok(healthy && system.ready(lab).unwrap_or(false))
+            standby.retain(|machine| Baton::command(lab, machine, &["online", &machine.name]).is_err());
+            Ok(healthy && standby.is_empty() && system.ready(lab).unwrap_or(false))
         })
     }
 

@@ -60,6 +60,27 @@ fn a_group_is_stopped_and_started() -> Result<()> {
 }
 
 #[test]
+fn a_command_that_is_undone_during_a_partition_never_takes_effect() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = scene("undone", default_agents())?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let lab = &scene.lab;
+    // The owner is not the leader, so its requests do not reach any log.
+    let machine = &lab.nodes[owner];
+    lab.network_faults().cut_off(&machine.name, &lab.backplanes())?;
+    Baton::command(lab, machine, &["group", "stop", "--no-wait", GROUP])?;
+    assert_refused(&scene, machine, &["group", "start", "--no-wait", GROUP], "did not commit the command")?;
+    Baton::command(lab, machine, &["standby", "--force", "--no-wait"])?;
+    assert_refused(&scene, machine, &["online"], "did not commit the command")?;
+
+    lab.network_faults().heal()?;
+    wait::until(TIMEOUT, "`baton online` to succeed", || Ok(Baton::command(lab, machine, &["online"]).is_ok()))?;
+    scene.wait_until_steady(TIMEOUT)?;
+    ensure!(!scene.system.logs().contains("node put in standby mode"), "the undone command took effect");
+    Ok(())
+}
+
+#[test]
 fn a_stopped_group_stays_stopped_when_all_agents_start_again() -> Result<()> {
     let _lock = Exclusive::take()?;
     let mut scene = scene("group-stop-all", default_agents())?;

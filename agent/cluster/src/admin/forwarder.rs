@@ -1,6 +1,7 @@
 //! Forwards admin requests to the leader. A request is resent until it is in the log, because a
 //! leader that is being replaced forgets its requests.
 
+use super::ordering::supersedes;
 use crate::{
     command::Command,
     entry::{Entry, FenceProof, StorageEntry, VotersEntry},
@@ -65,14 +66,19 @@ pub(crate) fn fulfills(entry: &Entry, request: &AdminRequest) -> bool {
 }
 
 impl RequestForwarder {
-    /// Queues a validated request.
+    /// Queues a validated request, and removes those that it supersedes.
     pub(crate) fn enqueue(&mut self, now: Nanos, request: AdminRequest) -> Result<(), RequestRefused> {
-        self.0.retain(|pending| pending.request != request);
+        self.0.retain(|pending| !supersedes(&request, &pending.request));
         if self.0.len() >= PENDING_MAX {
             return Err(RequestRefused::Busy(PENDING_MAX));
         }
         self.0.push(PendingRequest { request, until: now.saturating_add(TIMEOUT), next: now });
         Ok(())
+    }
+
+    /// Whether a request, or one that has superseded it, is still being resent.
+    pub(crate) fn is_pending(&self, request: &AdminRequest) -> bool {
+        self.0.iter().any(|pending| supersedes(&pending.request, request))
     }
 
     /// Removes the requests that an applied entry fulfills.
@@ -83,7 +89,13 @@ impl RequestForwarder {
     /// Passes the requests that are due to the leader, which may be this machine.
     pub(crate) fn step(&mut self, ctx: &Context<'_>, leader_duties: &mut LeaderDuties, out: &mut StepOutput<'_>) {
         self.0.retain(|pending| pending.until > ctx.now);
+        let mut earlier: Vec<&AdminRequest> = Vec::new();
         for pending in &mut self.0 {
+            // An earlier request that clears all bans would also clear a ban that overtakes it.
+            if earlier.iter().any(|request| supersedes(request, &pending.request)) {
+                continue;
+            }
+            earlier.push(&pending.request);
             if pending.next <= ctx.now {
                 if ctx.leads() {
                     // If the leader's queue is full, the request is resent later.

@@ -6,6 +6,7 @@ use crate::{
     command::GateRole,
     entry::Cause,
     ids::{Index, MILLISECOND, Role},
+    message::AdminRequest,
     mutations::Mutations,
     settings::{GroupSettings, RequestRefused, Settings},
 };

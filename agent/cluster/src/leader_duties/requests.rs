@@ -5,7 +5,7 @@ use super::{
     moves::{propose_drained, propose_prepare},
 };
 use crate::{
-    admin::{forwarder::fulfills, validation::can_report_itself_fenced},
+    admin::{forwarder::fulfills, ordering::supersedes, validation::can_report_itself_fenced},
     entry::{Entry, FenceProof, MoveReason, StorageEntry},
     ids::{MILLISECOND, Nanos},
     message::AdminRequest,
@@ -23,11 +23,12 @@ pub(super) struct RequestQueue {
 }
 
 impl RequestQueue {
-    /// Queues an admin request that the caller has validated.
+    /// Queues an admin request that the caller has validated, and removes those that it supersedes.
     pub(super) fn enqueue(&mut self, now: Nanos, request: AdminRequest) -> Result<(), RequestRefused> {
         if self.requests.iter().any(|(waiting, _)| *waiting == request) {
             return Ok(());
         }
+        self.requests.retain(|(waiting, _)| !supersedes(&request, waiting));
         if self.requests.len() >= REQUESTS_MAX {
             return Err(RequestRefused::Busy(REQUESTS_MAX));
         }
