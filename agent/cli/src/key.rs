@@ -19,7 +19,6 @@ use clap::Subcommand;
 
 use super::{
     client::{Client, POLL_INTERVAL},
-    configure::session::Session,
     exit::{CliError, Exit},
     keygen, table,
 };
@@ -77,13 +76,13 @@ struct RotationArgs {
 pub(super) fn run(
     args: &Args,
     file: Option<&Path>,
-    connect: impl FnOnce() -> Result<Client, CliError>,
+    connect: impl Fn() -> Result<Client, CliError>,
 ) -> Result<Exit, CliError> {
     if let Action::Generate(args) = &args.action {
         return keygen::run(args);
     }
     if let Action::Rotate = args.action {
-        return rotate::run(&Session::open(connect()?)?);
+        return rotate::run(connect);
     }
     if let Action::List = args.action {
         let status = connect()?.status()?;

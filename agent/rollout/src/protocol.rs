@@ -41,8 +41,8 @@ pub enum MemberRequest {
     Validate { bundle: String },
     /// Changes the key file.
     Key(KeyStep),
-    /// Restarts the agent in place.
-    Restart,
+    /// Restarts the agent in place, unless it already runs with the keys in its key file.
+    LoadKeys,
 }
 
 /// A step of a key rotation. Keys are named by their fingerprints.

@@ -133,7 +133,14 @@ impl Rollouts {
                 Ok(MemberReply::Valid { restarts })
             }
             MemberRequest::Key(step) => keys::execute(self, step).await.map(|()| MemberReply::Done),
-            MemberRequest::Restart => Ok(reload::request(&self.reloads, RESTART).await.map(|_| MemberReply::Done)?),
+            MemberRequest::LoadKeys => {
+                // A repeated request must not restart this member while the rotation restarts the next.
+                let state = blocking(move || this.inspect(true)).await?;
+                if state.running_keys != state.file_keys {
+                    reload::request(&self.reloads, RESTART).await?;
+                }
+                Ok(MemberReply::Done)
+            }
         }
     }
 

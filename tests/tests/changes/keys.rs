@@ -1,11 +1,17 @@
 //! `baton key rotate`.
 
-use std::fs;
+use std::{
+    fs,
+    io::{BufRead as _, BufReader, Write as _},
+    os::unix::net::UnixStream,
+};
 
 use anyhow::{Result, ensure};
 use baton_lab::{lock::Exclusive, topology::Spec, wait};
 
 use super::{TIMEOUT, agents, file, run, spawn, start, with_proxy_load};
+
+const RELOADED: &str = "executing the new agent";
 
 /// The command is killed after each of its nine steps in turn, and resumed on the next member.
 #[test]
@@ -38,5 +44,34 @@ fn a_rotation_is_resumed_after_every_step() -> Result<()> {
     ensure!(new != old && new.len() == old.len() && key(&stage, 1)? == new && key(&stage, 2)? == new);
     ensure!(!stage.system.logs().contains(new.lines().last().unwrap_or_default()), "the key is in a log");
     ensure!(stage.wait_until_steady(TIMEOUT)? == owner && stage.system.failover_count(&stage.lab)? == epoch);
+    Ok(())
+}
+
+/// A needless reload could overlap with that of the next member.
+#[test]
+fn a_rotation_reloads_each_member_once_per_step() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let (mut stage, _) = start(Spec::standard("rotate-once"), agents())?;
+    // This request stands for a repeated one that arrives after the reload that it asked for.
+    let (mut socket, mut response) = (UnixStream::connect(file(&stage, 0, "run/control.sock"))?, String::new());
+    writeln!(socket, r#"{{"request":"member","member":2,"ask":"load_keys"}}"#)?;
+    BufReader::new(socket).read_line(&mut response)?;
+    ensure!(response.contains("done"), "{response}");
+    stage.wait_until_steady(TIMEOUT)?;
+    run(&stage, 0, &["key", "rotate"])?;
+    stage.wait_until_steady(TIMEOUT)?;
+    let reloads = stage.system.logs().matches(RELOADED).count();
+    ensure!(reloads == 9, "three steps on three members caused {reloads} reloads");
+    Ok(())
+}
+
+#[test]
+fn a_rotation_waits_for_an_agent_that_is_reloading() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let (mut stage, _) = start(Spec::standard("rotate-wait"), agents())?;
+    run(&stage, 0, &["restart", "--no-wait"])?;
+    wait::until(TIMEOUT, "the reload to begin", || Ok(stage.system.logs().contains(RELOADED)))?;
+    let output = run(&stage, 0, &["key", "rotate"])?;
+    ensure!(output.contains("the key is rotated"), "{output}");
     Ok(())
 }

@@ -25,7 +25,7 @@ use baton_rollout::{
 /// How long an agent may take to restart in place and rejoin.
 pub(crate) const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a member whose heartbeats arrive may take to respond.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Session {
     pub client: Client,
