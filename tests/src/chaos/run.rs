@@ -130,8 +130,8 @@ pub fn run(plan: Plan, mut done: impl FnMut(&Outcome)) -> Result<Run> {
 /// Creates the standard cluster with a spare arbiter, disks that can be filled and frozen, and IPv4
 /// and IPv6 clients. The lease is long enough to outlast the stalls of a busy machine.
 fn scene(routed: bool) -> Result<(Scene, Vec<Disk>)> {
-    // With a short `settle_time`, faults hit owners at every rank. BFD is off, so it must still be
-    // longer than a fault.
+    // With a short `settle_time`, faults hit owners at several ranks. BFD is off, so it must still
+    // be longer than a fault.
     let routing =
         routed.then_some(Routing { settle_time: Duration::from_secs(8), ..Routing::leaf_spine(Daemon::Bird) });
     let lab = Lab::new(Spec { spare: true, routing, ..Spec::standard("chaos") })?;

@@ -53,6 +53,7 @@ pub struct Outcome {
 /// Runs a step. `checked` is the time up to which earlier steps have checked for two owners.
 pub fn run(scene: &mut Scene, oracles: &crate::oracle::Oracles, step: &Step, checked: &mut Nanos) -> Result<Outcome> {
     let expected = step.case.expected;
+    wait_for_spare_ranks(scene)?;
     let step_start = clock::now();
     thread::sleep(step.delay);
     // The group may have moved if the test machine stalled for longer than the lease.
@@ -125,6 +126,21 @@ pub fn run(scene: &mut Scene, oracles: &crate::oracle::Oracles, step: &Step, che
         overlap_ns: overlap.ns(),
         stall_ns,
         excused,
+    })
+}
+
+/// On a routed network, waits until the next two owners can announce a better route than their
+/// predecessors. Without BFD, a fabric supports only five changes of owner until one has settled
+/// (docs/how-to/routed-networks.md), and a fast test machine would exceed that.
+fn wait_for_spare_ranks(scene: &mut Scene) -> Result<()> {
+    if scene.lab.fabric.is_none() {
+        return Ok(());
+    }
+    wait::until(RECOVERY_TIMEOUT, "the owner's route to settle", || {
+        let owner = scene.wait_for_single_owner(RECOVERY_TIMEOUT)?;
+        let routes = scene.lab.nodes[owner].ns.command("ip").args(["-4", "route", "show", "table", "all"]).output()?;
+        let routes = String::from_utf8(routes.stdout)?;
+        Ok((2..=5).any(|rank| routes.contains(&format!("via 169.254.212.{rank} "))))
     })
 }
 
