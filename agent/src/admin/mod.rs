@@ -124,6 +124,8 @@ impl AdminService {
             RequestRefused::Ineligible { transient, .. } => *transient,
             // After a start or reload, a member's version is unknown until its first report arrives.
             RequestRefused::OldVersion(_) | RequestRefused::Unsupported => true,
+            // A new member needs a moment to connect to the others and to copy the log.
+            RequestRefused::Admission(..) => true,
             RequestRefused::NoLeader => in_time(self.node.status()).await.is_ok_and(|status| !status.lacks_majority()),
             _ => false,
         }

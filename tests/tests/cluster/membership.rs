@@ -61,6 +61,33 @@ pub(super) fn wait_for_replication(scene: &mut Scene, new: &Machine, old: &Machi
     replicated.with_context(|| scene.system.logs())
 }
 
+/// A member that does not know the new one could not form a majority with it.
+#[test]
+fn a_node_is_not_added_until_every_running_member_has_reloaded() -> Result<()> {
+    /// The new node reports a member as unreachable only after a hold, which is about 1 s here.
+    const DETECTION_TIME: Duration = Duration::from_secs(3);
+    let _lock = Exclusive::take()?;
+    let spec = Spec { nodes: 3, ..Spec::standard("forgotten") };
+    let mut scene = Scene::new(spec, Box::new(default_agents().without("lb3")), MILLISECOND)?;
+    scene.wait_until_steady(TIMEOUT)?;
+    let (nodes, arbiter) =
+        (scene.lab.nodes.clone(), scene.lab.voters().last().context("the lab has no arbiter")?.clone());
+    let section = Baton::section(&scene.lab, &nodes[2]);
+    Baton::edit(&scene.lab, |_, text| text.replacen("\n[[group]]", &format!("{section}\n[[group]]"), 1))?;
+    reload_agents(&mut scene, &nodes[..2])?;
+    scene.system.start(&scene.lab)?;
+    wait_for_replication(&mut scene, &nodes[2], &nodes[0])?;
+    thread::sleep(DETECTION_TIME);
+
+    let add = || Baton::command(&scene.lab, &nodes[0], &["member", "add", "lb3"]);
+    let refusal = add().err().context("lb3 was added")?.to_string();
+    ensure!(refusal.contains("cannot add lb3: it receives no heartbeats from arb"), "{refusal}");
+    Baton::command(&scene.lab, &arbiter, &["reload"])?;
+    let output = add()?;
+    ensure!(output.contains("the cluster has 4 voting members"), "{output}");
+    Ok(())
+}
+
 #[test]
 fn a_dead_voter_is_replaced_and_the_lease_shortened_under_load() -> Result<()> {
     let _lock = Exclusive::take()?;

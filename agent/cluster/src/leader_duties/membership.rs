@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use crate::{
     entry::{Entry, VotersEntry},
     ids::{Index, VoterId},
+    message::Report,
     mutations::Mutation,
     pair::ThirdVote,
     protocol::Protocol,
@@ -278,14 +279,32 @@ fn check_admission(ctx: &Context<'_>, voter: VoterId) -> Result<(), RequestRefus
                      members",
         ),
         _ if !ctx.is_reachable(voter) => refuse("it is unreachable; start its agent and check the agent log"),
-        None => refuse("it has not sent a status report yet; try again shortly on another member"),
+        None if voter == ctx.me() => refuse("a machine cannot add itself; run the command on another member"),
+        // A new machine sends no reports until a majority of the members has answered it.
+        None => refuse(
+            "it has not sent a status report yet; check that every member has been reloaded with a configuration \
+             that lists it, and run `baton status` on it",
+        ),
         Some(r) if r.protocol < Protocol::RELEASED => refuse("it runs an older version of Baton; upgrade it"),
         Some(r) if !r.same_configuration => {
             refuse("its configuration differs from the other members'; use the same configuration on all members")
         }
-        Some(r) if r.applied + LAG_MAX < ctx.state.applied => {
-            refuse("it has not caught up with the Raft log yet; try again shortly")
-        }
-        Some(_) => Ok(()),
+        Some(r) => match unreached_voter(ctx, r) {
+            Some(other) => refuse(&format!(
+                "it receives no heartbeats from {0}; check that {0} has been reloaded with a configuration that \
+                 lists it, and that the backplane connects them",
+                other.name()
+            )),
+            None if r.applied + LAG_MAX < ctx.state.applied => {
+                refuse("it has not caught up with the Raft log yet; try again shortly")
+            }
+            None => Ok(()),
+        },
     }
+}
+
+/// Returns a running voter whose heartbeats do not reach the sender of the report. The two could
+/// not form a majority together, so admitting the sender would reduce the fault tolerance.
+fn unreached_voter(ctx: &Context<'_>, report: &Report) -> Option<VoterId> {
+    ctx.state.voters.keys().copied().find(|voter| ctx.is_reachable(*voter) && report.unreachable & voter.bit() != 0)
 }

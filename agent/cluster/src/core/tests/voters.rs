@@ -48,6 +48,24 @@ fn a_voter_is_removed_and_readmitted_on_request() {
 }
 
 #[test]
+fn a_member_is_admitted_only_if_it_can_reach_every_running_voter() {
+    let mut lab = four();
+    request_membership(&mut lab, 4, false).unwrap();
+    lab.until(1_000, "three vote", |l| voters(l) == [1, 2, 3] && l.state().change.open.is_none());
+    let standby = if lab.server() == Some(v(1)) { 2 } else { 1 };
+    lab.cut(standby, 4, true);
+    lab.run_ms(500);
+    let refused = request_membership(&mut lab, 4, true).unwrap_err().to_string();
+    assert!(refused.contains(&format!("it receives no heartbeats from member {standby}")), "{refused}");
+
+    lab.cut(standby, 4, false);
+    lab.until(1_000, "the repaired path allows the admission", |l| can_be_admitted(l, 4));
+    lab.power_off(v(standby));
+    lab.run_ms(1_000);
+    assert!(can_be_admitted(&lab, 4), "a voter that is down must not prevent its own replacement");
+}
+
+#[test]
 fn the_third_voter_cannot_be_removed_without_fence_devices() {
     let refused = request_membership(&mut serving(), 3, false).unwrap_err().to_string();
     assert!(refused.contains("member 1 has no fence device for member 2"), "{refused}");
