@@ -54,31 +54,26 @@ impl World {
         let state = self.checker.newest().cloned().unwrap_or_default();
         let Some(third_member) = &mut self.third_member else { return };
         let next = self.now + third_member.random.spread(hold / 4, 8 * hold);
+        let has_old_config = |machine: &Machine| {
+            machine.agent.as_ref().is_some_and(|agent| agent.node.core().settings().voters.len() < self.voters.len())
+        };
         if !std::mem::replace(&mut third_member.begun, true) {
             self.machines[third].off = false;
             self.queue.push(self.now, Event::Boot(third));
-        } else if state.pair().is_none() {
-            if faults_ended || !third_member.is_removed_again {
-                return;
-            }
-            self.submit_request(AdminRequest::Voter { voter: THIRD, on: false });
-        } else {
-            let has_old_config = |machine: &Machine| {
-                machine
-                    .agent
-                    .as_ref()
-                    .is_some_and(|agent| agent.node.core().settings().voters.len() < self.voters.len())
-            };
-            if let Some(at) = self.machines.iter().position(has_old_config) {
-                if faults_ended || third_member.random.per_mille(700) {
-                    self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Input(Input::Restart))));
-                } else {
-                    self.crash_agent(at);
-                    self.queue.push(self.now + hold / 4, Event::Start(at));
-                }
+        } else if let Some(at) = self.machines.iter().position(has_old_config) {
+            // This also covers an agent that was not reloaded before the member was admitted.
+            if faults_ended || third_member.random.per_mille(700) {
+                self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Input(Input::Restart))));
             } else {
-                self.submit_request(AdminRequest::Voter { voter: THIRD, on: true });
+                self.crash_agent(at);
+                self.queue.push(self.now + hold / 4, Event::Start(at));
             }
+        } else if state.pair().is_some() {
+            self.submit_request(AdminRequest::Voter { voter: THIRD, on: true });
+        } else if faults_ended || !third_member.is_removed_again {
+            return;
+        } else {
+            self.submit_request(AdminRequest::Voter { voter: THIRD, on: false });
         }
         self.queue.push(next, Event::ThirdMember);
     }

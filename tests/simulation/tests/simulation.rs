@@ -69,7 +69,7 @@ fn replaced_machines_that_keep_acknowledging_cause_no_second_owner() {
 #[test]
 fn two_machines_never_both_serve_and_recover() {
     let summary = first_failing(first(), (seeds(0) / 10).max(100), &Options::new(2), threads(), |_| ());
-    assert_eq!(summary.failure, None);
+    assert_eq!(summary.failure.map(|report| (report.seed, report.violation)), None);
     let (seeds, sum) = (summary.seeds, summary.statistics);
     // One node fences the other in most seeds.
     assert!(sum.conclusions > seeds / 2 && sum.takeovers > seeds / 4, "{sum:?}");
@@ -98,6 +98,14 @@ fn the_node_with_the_tie_breaker_does_not_wait_for_another_leader() {
 #[test]
 fn a_node_that_cannot_win_with_the_tie_breaker_accepts_its_partner() {
     for seed in [10_343, 15_023, 15_151] {
+        assert_eq!(run(seed, &Options::new(2)).violation, None);
+    }
+}
+
+/// In these seeds, the third member is admitted before one node has reloaded its configuration.
+#[test]
+fn a_node_that_is_reloaded_after_the_admission_replicates_to_the_third_member() {
+    for seed in [101_723, 4_460_203] {
         assert_eq!(run(seed, &Options::new(2)).violation, None);
     }
 }
