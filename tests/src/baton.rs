@@ -342,6 +342,19 @@ impl Baton {
         response.map(|response| parse_status(&response)).transpose()
     }
 
+    /// Requests the status as soon as a starting agent accepts connections, and returns the raw
+    /// response.
+    pub fn first_status_response(lab: &Lab, machine: &Machine, timeout: Duration) -> Result<String> {
+        let (socket, start) = (socket(lab, machine), std::time::Instant::now());
+        // Sleeping between the attempts would miss the first milliseconds.
+        loop {
+            let response = send_request(&socket, STATUS_REQUEST);
+            if response.is_ok() || start.elapsed() > timeout {
+                return response;
+            }
+        }
+    }
+
     /// Returns the input files of a voter's agent.
     pub(crate) fn files(&self, lab: &Lab, machine: &Machine) -> Vec<PathBuf> {
         let programs = self.scripts.iter().map(|(name, _)| lab.dir().path().join(name));

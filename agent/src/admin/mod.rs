@@ -217,19 +217,18 @@ impl Backend for AdminService {
 
     async fn ensure_formed(&self) -> Result<(), RequestError> {
         let deadline = Instant::now() + FORMATION_TIMEOUT;
-        while let Some(missing) = self.formation.waiting_for() {
-            if Instant::now() >= deadline {
-                let message = if missing.is_empty() {
-                    "this member has no cluster state and cannot join yet; see the agent log".to_owned()
-                } else {
-                    format!("cluster is not formed yet: waiting for {}", names::list(missing))
-                };
-                // Scripts recognize this situation by the exit code of a timeout.
-                return Err(RequestError { kind: ErrorKind::Timeout, message });
-            }
+        // The socket opens before the agent knows whether it has to wait for the other members.
+        while self.node.latest().is_none() && Instant::now() < deadline {
             sleep(RETRY_INTERVAL).await;
         }
-        Ok(())
+        let Some(missing) = self.formation.waiting_for() else { return Ok(()) };
+        let message = if missing.is_empty() {
+            "this member has no cluster state and cannot join yet; see the agent log".to_owned()
+        } else {
+            format!("cluster is not formed yet: waiting for {}", names::list(missing))
+        };
+        // Scripts recognize this situation by the exit code of a timeout.
+        Err(RequestError { kind: ErrorKind::Timeout, message })
     }
 
     async fn remote_events(&self) -> (Vec<Event>, Vec<MissingMember>) {

@@ -12,7 +12,7 @@ use baton_lab::{
     power,
     process::Proc,
     scene::Scene,
-    topology::Spec,
+    topology::{Machine, Spec},
     trial::Fault,
     wait,
 };
@@ -176,6 +176,39 @@ fn node_with_a_replaced_disk_replicates_the_log_from_its_peer() -> Result<()> {
     Ok(())
 }
 
+/// Adds the arbiter to the configuration files of a pair.
+fn configure_arbiter(scene: &Scene, arbiter: &Machine) -> Result<()> {
+    let section = Baton::section(&scene.lab, arbiter);
+    Baton::edit(&scene.lab, |_, text| {
+        text.replace("two_nodes = true\n", "").replacen(
+            "\n[[fence_device]]",
+            &format!("{section}\n[[fence_device]]"),
+            1,
+        )
+    })
+}
+
+#[test]
+fn an_arbiter_that_only_one_node_knows_reports_what_it_waits_for() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene =
+        Scene::new(Spec::standard("pair-reload"), Box::new(default_agents().two_nodes().without("arb")), MILLISECOND)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let arbiter = scene.lab.voters().last().context("the lab has no arbiter")?.clone();
+    let [reloaded, forgotten] = [owner, 1 - owner].map(|node| scene.lab.nodes[node].clone());
+    configure_arbiter(&scene, &arbiter)?;
+    Baton::command(&scene.lab, &reloaded, &["reload"])?;
+    scene.system.start(&scene.lab)?;
+
+    // Even a request that arrives while the agent is starting must get the explanation.
+    let response = Baton::first_status_response(&scene.lab, &arbiter, TIMEOUT)?;
+    ensure!(response.contains("not formed yet") && response.contains(&forgotten.name), "{response}");
+    let added = Baton::command(&scene.lab, &reloaded, &["member", "add", &arbiter.name]);
+    let refusal = added.err().context("the arbiter was added")?.to_string();
+    ensure!(refusal.contains("check that every member has been reloaded"), "{refusal}");
+    Ok(())
+}
+
 /// Follows "From two machines to three" in docs/how-to/two-node-cluster.md.
 #[test]
 fn adding_an_arbiter_to_a_running_pair_ends_fencing() -> Result<()> {
@@ -185,14 +218,7 @@ fn adding_an_arbiter_to_a_running_pair_ends_fencing() -> Result<()> {
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let (nodes, arbiter) =
         (scene.lab.nodes.clone(), scene.lab.voters().last().context("the lab has no arbiter")?.clone());
-    let section = Baton::section(&scene.lab, &arbiter);
-    Baton::edit(&scene.lab, |_, text| {
-        text.replace("two_nodes = true\n", "").replacen(
-            "\n[[fence_device]]",
-            &format!("{section}\n[[fence_device]]"),
-            1,
-        )
-    })?;
+    configure_arbiter(&scene, &arbiter)?;
     reload_agents(&mut scene, &nodes)?;
     ensure!(
         pair_status(&scene, owner)?["other"] == nodes[1 - owner].name.as_str(),
