@@ -110,6 +110,13 @@ fn a_node_that_is_reloaded_after_the_admission_replicates_to_the_third_member() 
     }
 }
 
+/// In this seed, the node that runs alone loses its last entries while a third member joins, so
+/// neither of the others votes for it.
+#[test]
+fn the_partner_is_elected_if_the_node_that_runs_alone_cannot_win() {
+    assert_eq!(run(208_355, &Options::new(2)).violation, None);
+}
+
 /// In this seed, an isolated node runs a database that a previous agent started. The new agent must
 /// not send watchdog keepalives as if it were idle.
 #[test]

@@ -10,6 +10,7 @@ use crate::{
     command::{ClusterEvent, Command},
     failover::rounds,
     ids::{Incarnation, Index, MILLISECOND, Nanos, Role, VoterId},
+    pair::ThirdVote,
     step::{context::Context, output::StepOutput},
 };
 
@@ -73,11 +74,7 @@ impl Election {
         }
         let starts = ctx.reports.values().fold(0, |sum: Incarnation, r| sum.wrapping_add(r.incarnation));
         let restarted = std::mem::replace(&mut self.incarnation_sum, starts) != starts;
-        // While the other node of a pair is alone, this node is a follower. A `pair` entry in the
-        // local log ends that, committed or not, because this may be the only complete log.
-        let tie_breaker = &ctx.view.tie_breaker;
-        let follows = !tie_breaker.mine && tie_breaker.alone.is_some_and(|alone| alone != ctx.me());
-        let follows = follows || ctx.waits_for_tie_breaker(ctx.me());
+        let follows = follows_partner(ctx) || ctx.waits_for_tie_breaker(ctx.me());
         if follows || !self.is_vacant(ctx, out) || ctx.reachable_voters() < ctx.majority() {
             self.vacant_since = None;
             self.attempts = 0;
@@ -172,6 +169,20 @@ impl Election {
         }
         has_leader_failed(ctx, leader, out)
     }
+}
+
+/// Whether this node leaves the leadership to the other node of its pair, which runs alone. A
+/// `pair` entry in the local log ends that, committed or not, because this may be the only complete
+/// log.
+fn follows_partner(ctx: &Context<'_>) -> bool {
+    let tie_breaker = &ctx.view.tie_breaker;
+    let Some(partner) = tie_breaker.alone.filter(|alone| !tie_breaker.mine && *alone != ctx.me()) else {
+        return false;
+    };
+    // In the joint phase, the partner needs another machine's vote. It may get none if it has lost
+    // its last entries in a power failure after it had replicated them.
+    let is_behind = ctx.peer(partner).is_some_and(|peer| peer.log_index < ctx.view.raft.log_index);
+    !(tie_breaker.third == ThirdVote::Joint && is_behind)
 }
 
 /// Whether the leader is unreachable for a majority, is hung, or has no lease. A leader without a

@@ -44,6 +44,21 @@ fn the_arbiter_campaigns_immediately_and_the_owner_one_step_later() {
 }
 
 #[test]
+fn a_fenced_node_campaigns_only_in_the_joint_phase_and_with_the_longer_log() {
+    let campaigns = |third, partner_lag| {
+        let mut bench = Bench::new(B);
+        bench.view.raft.leader = None;
+        (bench.view.tie_breaker.alone, bench.view.tie_breaker.third) = (Some(A), third);
+        bench.view.peers.values_mut().for_each(|peer| peer.leader = None);
+        bench.peer(A).log_index = bench.view.raft.log_index - partner_lag;
+        !campaign_times(&mut bench, 100).is_empty()
+    };
+    assert!(campaigns(ThirdVote::Joint, 1));
+    assert!(!campaigns(ThirdVote::Joint, 0));
+    assert!(!campaigns(ThirdVote::TieBreaker, 1));
+}
+
+#[test]
 fn a_longer_log_goes_first() {
     let mut bench = Bench::new(ARBITER);
     bench.peer(A).log_index = 6;
