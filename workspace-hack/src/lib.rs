@@ -1,0 +1,3 @@
+//! This crate has no code. `cargo hakari` manages its dependencies.
+
+#![forbid(unsafe_code)]
