@@ -6,7 +6,7 @@
 
 use std::{
     fmt, fs,
-    io::{self, Read, Write},
+    io::{self, Read},
     iter,
     os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
@@ -18,6 +18,8 @@ use blake2::{
 };
 use rand::{TryRngCore, rngs::OsRng};
 use thiserror::Error;
+
+use baton_host::files::AtomicFile;
 
 /// The first line of a key file.
 const HEADER: &str = "baton cluster key 1";
@@ -172,8 +174,13 @@ impl ClusterKey {
     /// Writes a new random key with mode 0600. Fails if the file exists.
     pub fn generate(path: &Path) -> Result<Self, KeyError> {
         let key = Self::random()?;
-        key.write_new(path)?;
-        Ok(key)
+        match AtomicFile::durable(path).mode(0o600).create_new().write(key.to_text()) {
+            Ok(()) => Ok(key),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                Err(KeyError::Exists { path: path.to_owned() })
+            }
+            Err(source) => Err(KeyError::Unwritable { path: path.to_owned(), source }),
+        }
     }
 
     /// Atomically replaces the key in an existing file with this key.
@@ -181,36 +188,7 @@ impl ClusterKey {
         let unwritable = |source| KeyError::Unwritable { path: path.to_owned(), source };
         // Resolve symbolic links, so that the target is replaced and not the link.
         let path = &fs::canonicalize(path).map_err(unwritable)?;
-        let unfinished = path.with_extension("unfinished");
-        match fs::remove_file(&unfinished) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(unwritable(error)),
-            _ => self.write_new(&unfinished)?,
-        }
-        fs::rename(&unfinished, path).map_err(unwritable)?;
-        let dir = path.parent().unwrap_or(Path::new("/"));
-        fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(unwritable)
-    }
-
-    fn write_new(&self, path: &Path) -> Result<(), KeyError> {
-        let unwritable = |source: io::Error| match source.kind() {
-            io::ErrorKind::AlreadyExists => KeyError::Exists { path: path.to_owned() },
-            _ => KeyError::Unwritable { path: path.to_owned(), source },
-        };
-        let mut file =
-            fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(unwritable)?;
-        let write = |file: &mut fs::File| {
-            // The umask narrows the mode given to open(2), so set the mode explicitly.
-            file.set_permissions(fs::Permissions::from_mode(0o600))?;
-            file.write_all(self.to_text().as_bytes())?;
-            file.sync_all()
-        };
-        if let Err(source) = write(&mut file) {
-            // A partial key file is worse than none. If the removal fails too, the error below is
-            // enough.
-            drop(fs::remove_file(path));
-            return Err(KeyError::Unwritable { path: path.to_owned(), source });
-        }
-        Ok(())
+        AtomicFile::durable(path).mode(0o600).write(self.to_text()).map_err(unwritable)
     }
 
     /// Derives the SipHash-2-4 key that signs the heartbeats of a cluster.

@@ -1,13 +1,14 @@
 //! Installs files atomically, and overwrites nothing without the operator's consent.
 
 use std::{
-    fs::{self, File},
-    io::{self, Write as _},
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _},
+    fs, io,
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
 use thiserror::Error;
+
+use baton_host::files::{AtomicFile, parent_dir};
 
 /// The result of installing a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,35 +111,15 @@ pub fn undo(path: &Path, outcome: &InstallOutcome) -> io::Result<()> {
 }
 
 fn write(path: &Path, content: &[u8], mode: u32, force: bool) -> io::Result<InstallOutcome> {
-    let dir = path.parent().filter(|f| !f.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_string_lossy();
-    // Remove any temporary file that a power failure left behind.
-    let temporary = dir.join(format!(".{name}.new"));
-    drop(fs::remove_file(&temporary));
-    let outcome = write_synced(&temporary, content, mode).and_then(|()| {
-        if force && fs::symlink_metadata(path).is_ok() {
-            let backup = backup_path(path);
-            fs::hard_link(path, &backup)?;
-            fs::rename(&temporary, path)?;
-            return Ok(InstallOutcome::Replaced(backup));
-        }
-        // Unlike a rename, a link fails if the file was created in the meantime.
-        fs::hard_link(&temporary, path)?;
-        Ok(InstallOutcome::New)
-    });
-    // After a rename, the temporary file no longer exists.
-    drop(fs::remove_file(&temporary));
-    File::open(dir)?.sync_all()?;
-    outcome
-}
-
-fn write_synced(temporary: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(temporary)?;
-    file.write_all(content)?;
-    // Set the mode explicitly, so that the umask does not affect it.
-    file.set_permissions(fs::Permissions::from_mode(mode))?;
-    file.sync_all()
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(parent_dir(path))?;
+    let file = AtomicFile::durable(path).mode(mode);
+    if force && fs::symlink_metadata(path).is_ok() {
+        let backup = backup_path(path);
+        file.backup(&backup).write(content)?;
+        return Ok(InstallOutcome::Replaced(backup));
+    }
+    file.create_new().write(content)?;
+    Ok(InstallOutcome::New)
 }
 
 /// Returns the first unused name among `baton.toml.old`, `baton.toml.old2` and so on.
@@ -153,6 +134,8 @@ fn backup_path(path: &Path) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     #[test]

@@ -6,7 +6,7 @@ use std::{
 };
 
 use baton_cluster::ids::Incarnation;
-use baton_host::files::{create_private_dir, write_atomic};
+use baton_host::files::{AtomicFile, create_private_dir};
 
 /// Heartbeats carry the incarnation in 24 bits.
 pub const INCARNATION_MAX: Incarnation = (1 << 24) - 1;
@@ -57,7 +57,7 @@ pub fn advance(dir: &Path) -> Result<Incarnation, IncarnationError> {
         return Err(IncarnationError::Exhausted);
     }
     let next = last + 1;
-    write_atomic(&path, format!("{next}\n").as_bytes()).map_err(io)?;
+    AtomicFile::durable(&path).write(format!("{next}\n")).map_err(io)?;
     Ok(next)
 }
 
@@ -75,7 +75,7 @@ pub fn reset(dir: &Path, own: Incarnation) -> io::Result<()> {
 pub fn skip_past(dir: &Path, known: Incarnation) -> io::Result<()> {
     let path = dir.join("incarnation");
     let stored = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
-    write_atomic(&path, format!("{}\n", known.max(stored)).as_bytes())
+    AtomicFile::durable(&path).write(format!("{}\n", known.max(stored)))
 }
 
 /// Marks the directory as a stale copy after a refused start, so that repeated starts cannot count
@@ -86,7 +86,7 @@ pub fn mark_stale(dir: &Path, own: Incarnation) -> io::Result<()> {
         return Ok(());
     }
     let text = format!("{STALE_MARKER}: incarnation {own} was an old copy, or another machine uses this member ID\n");
-    write_atomic(&path, text.as_bytes())
+    AtomicFile::durable(&path).write(text)
 }
 
 /// Returns whether no later start has advanced the file. An agent that has been replaced also

@@ -5,7 +5,7 @@
 //! magic [u8; 7] | version u8 | crc32c u32 | metadata length u32 | metadata JSON | state JSON
 //! ```
 
-use baton_host::files::write_atomic;
+use baton_host::files::AtomicFile;
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -98,7 +98,7 @@ impl SnapshotFile {
         }
         let stored = StoredSnapshot { meta, version, data: Arc::new(data) };
         encode(&stored)
-            .and_then(|bytes| write_atomic(&self.path, &bytes))
+            .and_then(|bytes| AtomicFile::durable(&self.path).write(bytes))
             .map_err(|source| SnapshotError::Io { path: self.path.clone(), source })?;
         *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Some(stored);
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
+    io,
     net::IpAddr,
     path::{Path, PathBuf},
     time::Duration,
@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::{HealthEvent, Operation, ResourceError, ResourceEvent, Timeouts};
 use baton_cluster::ids::{GroupId, VoterId};
 use baton_config::{self as config, ClusterConfig, Config, Group};
+use baton_host::files::AtomicFile;
 
 /// Another node of the resource's group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,10 +77,7 @@ pub struct ResourceInfo {
 /// Atomically writes state for the next agent. The file is not synced, so it may not survive a
 /// power loss.
 pub fn save_state(file: &Path, what: &impl Serialize) -> io::Result<()> {
-    let mut new = file.as_os_str().to_owned();
-    new.push(".new");
-    fs::write(&new, serde_json::to_vec(what)?)?;
-    fs::rename(new, file)
+    AtomicFile::volatile(file).write(serde_json::to_vec(what)?)
 }
 
 impl ResourceInfo {

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs,
-    io::{Read as _, Write as _},
+    io::Read as _,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     time::Duration,
@@ -12,10 +12,9 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use blake2::{Blake2s256, Digest as _};
 use serde::{Deserialize, Serialize};
-use tempfile::NamedTempFile;
 
 use baton_cluster::entry::Revision;
-use baton_host::files::{create_private_dir, sync_dir};
+use baton_host::files::{AtomicFile, create_private_dir};
 
 /// The maximum size of an encoded bundle.
 pub const BYTES_MAX: usize = 16 << 20;
@@ -82,15 +81,10 @@ impl Store {
     pub fn put_encoded(&self, encoded: &str) -> Result<String> {
         ensure!(encoded.len() <= BYTES_MAX, "the files are larger than 16 MiB together; carry fewer at a time");
         let name = hash(encoded);
-        let write = || -> Result<()> {
-            create_private_dir(&self.dir)?;
-            let mut file = NamedTempFile::new_in(&self.dir)?;
-            file.write_all(encoded.as_bytes())?;
-            file.as_file().sync_all()?;
-            file.persist(self.dir.join(&name))?;
-            Ok(sync_dir(&self.dir)?)
-        };
-        write().with_context(|| format!("cannot write to {}", self.dir.display()))?;
+        // A command and the agent may store the same bundle. `prune` removes what a crash leaves.
+        create_private_dir(&self.dir)
+            .and_then(|()| AtomicFile::concurrent(&self.dir.join(&name)).mode(0o600).write(encoded))
+            .with_context(|| format!("cannot write to {}", self.dir.display()))?;
         Ok(name)
     }
 

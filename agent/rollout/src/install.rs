@@ -1,17 +1,11 @@
 //! Writes a bundle to its places on a member.
 
-use std::{
-    fs::{self, Permissions},
-    io::Write as _,
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown},
-    path::Path,
-};
+use std::{fs, io, os::unix::fs::MetadataExt as _, path::Path};
 
 use anyhow::{Context as _, Result};
-use tempfile::NamedTempFile;
 
 use crate::{bundle::Bundle, document};
-use baton_host::files::sync_dir;
+use baton_host::files::{AtomicFile, parent_dir};
 
 /// Installs the carried files, and then the configuration with this member's `[this]` section. The
 /// replaced configuration is kept as `*.old`. Repeating the call changes nothing.
@@ -33,25 +27,22 @@ fn replace(path: &Path, text: &str, mode: u32) -> Result<()> {
     if fs::read(path).is_ok_and(|bytes| bytes == text.as_bytes()) {
         return Ok(());
     }
-    let write = || -> Result<()> {
+    let write = || -> io::Result<()> {
         let target = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        let dir = target.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        fs::create_dir_all(dir)?;
-        let (mut new, old) = (NamedTempFile::new_in(dir)?, fs::metadata(&target).ok());
-        new.write_all(text.as_bytes())?;
-        if let Some(old) = &old {
-            fchown(&new, Some(old.uid()), Some(old.gid()))?;
+        fs::create_dir_all(parent_dir(&target))?;
+        let file = AtomicFile::durable(&target);
+        match fs::metadata(&target) {
+            Ok(old) => file.owner(old.uid(), old.gid()).mode(old.mode() & 0o777).write(text),
+            Err(_) => file.mode(mode & 0o777).write(text),
         }
-        new.as_file().set_permissions(Permissions::from_mode(old.map_or(mode, |old| old.mode()) & 0o777))?;
-        new.as_file().sync_all()?;
-        new.persist(&target)?;
-        Ok(sync_dir(dir)?)
     };
     write().with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::{fs::Permissions, os::unix::fs::PermissionsExt as _};
+
     use super::*;
     use crate::bundle::CarriedFile;
 

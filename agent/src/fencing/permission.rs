@@ -10,7 +10,7 @@ use std::{
 };
 
 use baton_cluster::ids::{Incarnation, MILLISECOND, Nanos};
-use baton_host::{clock, files::write_atomic, process};
+use baton_host::{clock, files::AtomicFile, process};
 
 /// The suspended time is the difference of two clocks, which cannot be read at the same instant.
 const TOLERANCE: Nanos = 10 * MILLISECOND;
@@ -44,7 +44,7 @@ impl FencePermission {
         self.granted = false;
         if granted {
             let text = format!("{} {} {}\n", self.boot, self.suspended_ns, self.incarnation);
-            write_atomic(&self.path, text.as_bytes())?;
+            AtomicFile::durable(&self.path).write(text)?;
         } else if let Err(error) = fs::remove_file(&self.path)
             && error.kind() != io::ErrorKind::NotFound
         {

@@ -19,7 +19,7 @@ use tracing::{info, warn};
 
 use baton_cluster::ids::GroupId;
 use baton_config::Config;
-use baton_host::files::write_atomic;
+use baton_host::files::AtomicFile;
 use baton_resources::{
     Context, Operation, Resource as _,
     vip::{Vip, VipSpec},
@@ -188,7 +188,7 @@ impl VipHistory {
                 return;
             }
             let text = serde_json::to_vec(&record).map_err(io::Error::from);
-            if let Err(error) = text.and_then(|text| write_atomic(&file, &text)) {
+            if let Err(error) = text.and_then(|text| AtomicFile::durable(&file).write(text)) {
                 warn!(file = %file.display(), %error, "cannot record the current VIPs for the next start");
             }
         }

@@ -208,6 +208,8 @@ impl NotifyScripts {
                 }
             }
         }
+        // An atomic write that fails would keep the previous state, and so skip the scripts when that
+        // state returns. An empty record only repeats them.
         if let Err(error) = fs::write(&self.record, state.as_str()) {
             warn!(
                 file = %self.record.display(),

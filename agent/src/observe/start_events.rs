@@ -43,7 +43,7 @@ pub fn record_config_change(config: &Config, recorder: &Recorder) {
 fn changed_keys(path: &Path, current: &Sections) -> io::Result<Vec<String>> {
     let previous: Option<Sections> = fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
     if previous.as_ref() != Some(current) {
-        files::write_atomic(path, &serde_json::to_vec(current)?)?;
+        files::AtomicFile::durable(path).write(serde_json::to_vec(current)?)?;
     }
     Ok(previous.map_or_else(Vec::new, |previous| differences(current, &previous)))
 }

@@ -6,10 +6,9 @@ use std::{
     io::{self, Write as _},
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use baton_host::files::sync_dir;
+use baton_host::files::{AtomicFile, sync_dir};
 
 pub(super) fn path(dir: &Path, segment: u64) -> PathBuf {
     dir.join(format!("log-{segment:012}"))
@@ -45,29 +44,20 @@ pub(super) fn remove_unfinished(dir: &Path) -> io::Result<()> {
 /// Durably creates a zero-filled segment, unless it exists.
 ///
 /// The writer and its helper may create the same segment concurrently. Each fills a temporary file,
-/// and the first to link it wins. A file that has its final name is never overwritten with zeros.
+/// and the first to rename it wins. A file that has its final name is never overwritten with zeros.
 pub(super) fn create(dir: &Path, segment: u64, bytes: u64) -> io::Result<()> {
     let path = path(dir, segment);
     if path.try_exists()? {
         return Ok(());
     }
-    static TEMP_COUNTER: AtomicU64 = AtomicU64::new(0);
-    let unfinished = path.with_extension(format!("new{}", TEMP_COUNTER.fetch_add(1, Relaxed)));
-    // Unlike a rename, a link never replaces an existing file.
-    let named = write_zeros(&unfinished, bytes).and_then(|()| fs::hard_link(&unfinished, &path));
-    // Remove the file after an error too. On a full disk, it would use the space that the retry
-    // needs.
-    let removed = fs::remove_file(&unfinished);
-    match named {
-        // This error is more informative than a failure to remove the file.
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-        _ => removed.and_then(|()| sync_dir(dir)),
+    match AtomicFile::concurrent(&path).create_new().write_with(|file| write_zeros(file, bytes)) {
+        // The other thread may not have synced the directory yet.
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => sync_dir(dir),
+        result => result,
     }
 }
 
-/// Creates a file of zeros and syncs it.
-fn write_zeros(path: &Path, bytes: u64) -> io::Result<()> {
-    let mut file = File::create(path)?;
+fn write_zeros(file: &mut File, bytes: u64) -> io::Result<()> {
     // Write real zeros instead of using fallocate(2). The first write to an unwritten extent
     // requires a journal commit.
     let zeros = vec![0; 1 << 16];
@@ -77,7 +67,7 @@ fn write_zeros(path: &Path, bytes: u64) -> io::Result<()> {
         file.write_all(&zeros[..size as usize])?;
         left -= size;
     }
-    file.sync_all()
+    Ok(())
 }
 
 /// Opens a segment for writing.
@@ -129,6 +119,12 @@ mod tests {
     fn unfinished_segments_are_removed_only_on_open() {
         let dir = tempfile::tempdir().unwrap();
         create(dir.path(), 3, 1 << 10).unwrap();
+        // A segment that is being written is not listed, and counts as unfinished.
+        let count_unfinished = |_: &mut File| {
+            assert_eq!((list(dir.path())?, named(dir.path())?.len()), (vec![3], 2));
+            Err(io::ErrorKind::Interrupted.into())
+        };
+        AtomicFile::concurrent(&path(dir.path(), 4)).write_with(count_unfinished).unwrap_err();
         let unfinished = path(dir.path(), 4).with_extension("new7");
         fs::write(&unfinished, "").unwrap();
         assert_eq!(list(dir.path()).unwrap(), [3]);

@@ -9,7 +9,7 @@ use std::{fs, io, path::Path};
 use serde::{Deserialize, Serialize};
 
 use baton_cluster::ids::Index;
-use baton_host::files::write_atomic;
+use baton_host::files::AtomicFile;
 
 const FILE: &str = "replacement.json";
 
@@ -33,7 +33,7 @@ impl CatchUp {
     }
 
     pub fn write(self, dir: &Path) -> io::Result<()> {
-        write_atomic(&dir.join(FILE), &serde_json::to_vec(&self)?)
+        AtomicFile::durable(&dir.join(FILE)).write(serde_json::to_vec(&self)?)
     }
 
     pub fn check_leader(self, term: u64) -> Result<(), String> {

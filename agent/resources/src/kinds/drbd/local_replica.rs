@@ -14,7 +14,7 @@ use std::{
 
 use tracing::{error, info, warn};
 
-use baton_host::files::write_atomic;
+use baton_host::files::AtomicFile;
 use baton_netlink::drbd::{
     Drbd, DrbdError,
     state::{Connection, Disk, Peer, Replication, Resource, Role},
@@ -88,7 +88,7 @@ impl LocalReplica {
             );
         }
         let text = format!("The local disk of DRBD resource {} missed writes while it was detached.\n", self.name);
-        match write_atomic(&self.marker, text.as_bytes()) {
+        match AtomicFile::durable(&self.marker).write(text) {
             Ok(()) => self.written.store(true, SeqCst),
             Err(error) => {
                 let file = self.marker.display();

@@ -1,9 +1,7 @@
 //! The state file of a process, `RUN_DIR/GROUP@NAME.json`, from which the next agent adopts it.
 
 use std::{
-    fs::{self, OpenOptions},
-    io::{self, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -12,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::config;
 use super::scope::Scope;
-use baton_host::process::Identity;
+use baton_host::{files::AtomicFile, process::Identity};
 
 /// The contents of the state file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,11 +44,7 @@ impl Record {
     /// # Errors
     /// The file cannot be written.
     pub fn write(&self, file: &Path) -> io::Result<()> {
-        let mut new = file.as_os_str().to_owned();
-        new.push(".new");
-        let mut open = OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(&new)?;
-        open.write_all(&serde_json::to_vec(self)?)?;
-        fs::rename(new, file)
+        AtomicFile::volatile(file).mode(0o600).write(serde_json::to_vec(self)?)
     }
 
     /// Returns the scope that contains the process and its children.

@@ -1,11 +1,15 @@
 //! Durable and atomic file operations.
 
+mod atomic;
+
 use std::{
     fs::{self, File},
     io::{self, Write as _},
     os::unix::fs::DirBuilderExt as _,
     path::Path,
 };
+
+pub use atomic::AtomicFile;
 
 /// Creates a directory with mode 0700, along with missing parents. An existing directory keeps its
 /// mode.
@@ -35,14 +39,9 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Replaces a file atomically. The new contents are durable when this function returns.
-pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temp_path = path.with_extension("new");
-    let mut file = File::create(&temp_path)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&temp_path, path)?;
-    path.parent().map_or(Ok(()), sync_dir)
+/// Returns the directory that contains a file, which is `.` for a bare name.
+pub fn parent_dir(path: &Path) -> &Path {
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]
