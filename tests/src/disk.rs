@@ -242,6 +242,7 @@ fn is_claimed(device: &Path) -> bool {
     open(device, OFlags::RDONLY | OFlags::EXCL | OFlags::CLOEXEC, Mode::empty()).is_err()
 }
 
+#[expect(clippy::disallowed_methods, reason = "moves an existing file aside")]
 fn set_visible(path: &Path, visible: bool) -> io::Result<()> {
     let aside = path.with_extension("aside");
     match visible {

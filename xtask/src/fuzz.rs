@@ -55,6 +55,7 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
         ]))?;
         if arguments.minimize {
             for file in fs::read_dir(&found)?.collect::<Result<Vec<_>, _>>()? {
+                #[expect(clippy::disallowed_methods, reason = "moves existing files")]
                 fs::rename(file.path(), corpus.join(file.file_name()))?;
             }
             run(fuzz("cmin", parser).arg(&corpus))?;

@@ -130,6 +130,7 @@ mod tests {
             symlink(target, path(name)).unwrap();
             lchown(path(name), Some(1), Some(1)).unwrap();
         }
+        #[expect(clippy::disallowed_methods, reason = "the test needs a file with two names")]
         fs::hard_link(path("secret"), path("theirs/second")).unwrap();
         for name in ["theirs/log", "theirs/folder/secret", "theirs/folder/new/log", "theirs/second"] {
             for flags in [APPEND, OFlags::RDONLY, APPEND | OFlags::TRUNC] {

@@ -106,6 +106,7 @@ pub fn undo(path: &Path, outcome: &InstallOutcome) -> io::Result<()> {
     match outcome {
         InstallOutcome::New => fs::remove_file(path),
         InstallOutcome::Unchanged => Ok(()),
+        #[expect(clippy::disallowed_methods, reason = "restores a backup, which is already complete")]
         InstallOutcome::Replaced(old) => fs::rename(old, path),
     }
 }

@@ -267,6 +267,7 @@ fn append(path: &Path, event: &Event) -> io::Result<()> {
     let mut file = fs::OpenOptions::new().create(true).append(true).open(path)?;
     file.write_all(&line)?;
     if file.metadata()?.len() > FILE_BYTES_MAX {
+        #[expect(clippy::disallowed_methods, reason = "rotates a log")]
         fs::rename(path, rotated_path(path))?;
     }
     Ok(())

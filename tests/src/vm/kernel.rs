@@ -60,6 +60,7 @@ impl Kernel {
 
 /// Downloads a kernel into a directory named after its release, and atomically points `link` to it.
 /// A guest that another run is starting keeps its existing directory.
+#[expect(clippy::disallowed_methods, reason = "moves directories and a symbolic link")]
 fn fetch(cache: &Path, link: &Path, debian: &str) -> Result<()> {
     eprintln!("vm: fetching the kernel of Debian {debian}");
     let work = tempfile::Builder::new().prefix("fetch-").tempdir_in(cache)?;

@@ -86,6 +86,7 @@ fn fail_over(stage: &mut Stage, owner: usize, host: usize) -> Result<()> {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "moves a data directory")]
 fn machines_are_reinstalled_more_often_than_there_are_ids() -> Result<()> {
     let _lock = Exclusive::take()?;
     let (mut stage, owner) = start(Spec::standard("reinstall"), agents())?;

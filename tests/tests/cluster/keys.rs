@@ -63,6 +63,7 @@ fn key_rotation_does_not_interrupt_service() -> Result<()> {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "moves a data directory")]
 fn member_with_a_wrong_key_or_cluster_name_is_rejected_and_reported() -> Result<()> {
     let _lock = Exclusive::take()?;
     let mut scene = scene("strangers", default_agents())?;

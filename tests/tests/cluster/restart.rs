@@ -200,6 +200,7 @@ fn reload_with_an_invalid_configuration_leaves_the_agent_running() -> Result<()>
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "moves an existing directory")]
 fn maps_of_another_layout_are_not_adopted() -> Result<()> {
     let _lock = Exclusive::take()?;
     let mut scene = scene("restart-layout", short_lease_agents())?;

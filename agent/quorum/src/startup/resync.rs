@@ -37,6 +37,7 @@ pub fn prepare_resync(dir: &Path, known: Incarnation) -> io::Result<Option<PathB
         let name = entry.file_name();
         if name.to_string_lossy().starts_with("log-") || name == "snapshot" {
             fs::create_dir_all(&backup_dir)?;
+            #[expect(clippy::disallowed_methods, reason = "moves existing files to a backup")]
             fs::rename(entry.path(), backup_dir.join(&name))?;
             moved = true;
         }
