@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use etherparse::checksum::Sum16BitWords;
+
 use crate::connection::Connection;
 
 pub const SYN: u8 = 0x02;
@@ -33,8 +35,8 @@ impl Segment {
                 // The "don't fragment" flag is set, so the identification may be 0 (RFC 6864).
                 packet.extend([0x45, 0, 0, 20 + TCP_HEADER_BYTES, 0, 0, 0x40, 0, HOP_LIMIT, TCP, 0, 0]);
                 packet.extend(vip.octets().iter().chain(&key.client.octets()[12..]));
-                let checksum = checksum(0, &packet);
-                packet[10..12].copy_from_slice(&checksum);
+                let checksum = Sum16BitWords::new().add_slice(&packet).ones_complement();
+                packet[10..12].copy_from_slice(&checksum.to_ne_bytes());
                 12
             }
             IpAddr::V6(vip) => {
@@ -49,8 +51,9 @@ impl Segment {
         packet.extend([(TCP_HEADER_BYTES / 4) << 4, self.flags]);
         packet.extend([WINDOW, 0, 0].map(u16::to_be_bytes).as_flattened());
         // The addresses directly precede the TCP header. The rest of the pseudo-header is constant.
-        let checksum = checksum(u32::from(TCP + TCP_HEADER_BYTES), &packet[addresses..]);
-        packet[tcp + 16..tcp + 18].copy_from_slice(&checksum);
+        let constant = Sum16BitWords::new().add_4bytes([0, TCP, 0, TCP_HEADER_BYTES]);
+        let checksum = constant.add_slice(&packet[addresses..]).ones_complement();
+        packet[tcp + 16..tcp + 18].copy_from_slice(&checksum.to_ne_bytes());
         packet
     }
 
@@ -93,13 +96,6 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..at + N)?.try_into().ok()
 }
 
-/// Returns the Internet checksum (RFC 1071) of an even number of bytes, added to `initial`.
-fn checksum(initial: u32, bytes: &[u8]) -> [u8; 2] {
-    let sum = bytes.as_chunks().0.iter().fold(initial, |sum, word| sum + u32::from(u16::from_be_bytes(*word)));
-    let sum = (sum & 0xffff) + (sum >> 16);
-    (!((sum + (sum >> 16)) as u16)).to_be_bytes()
-}
-
 #[cfg(any(test, fuzzing))]
 baton_parsers::parser!("tcp_segment", |bytes| {
     drop(Segment::from_client(bytes).map(Segment::to_client));
@@ -127,9 +123,13 @@ mod tests {
     }
 
     #[test]
-    fn packets_match_an_independent_implementation_and_parse_back() {
-        let cases = [("192.0.2.1:80", "255.254.253.9:65535"), ("[2001:db8::1]:80", "[2001:db8:ffff::9]:65535")];
-        for (vip, client) in cases.map(|(vip, client)| (vip.parse().unwrap(), client.parse().unwrap())) {
+    fn packets_match_a_packet_builder_and_known_checksums_and_parse_back() {
+        let cases = [
+            ("192.0.2.1:80", "255.254.253.9:65535", [0x32, 0xfc]),
+            ("[2001:db8::1]:80", "[2001:db8:ffff::9]:65535", [0x96, 0x8a]),
+        ];
+        for (vip, client, checksum) in cases {
+            let (vip, client) = (vip.parse().unwrap(), client.parse().unwrap());
             let connection = Connection::new(vip, client);
             let segment = Segment { connection, flags: SYN | ACK, sequence: 0xfedc_ba98, acknowledgment: 7 };
             let ip = match (vip.ip(), client.ip()) {
@@ -140,6 +140,7 @@ mod tests {
             let mut expected = Vec::new();
             ip.tcp(80, 65535, segment.sequence, WINDOW).syn().ack(7).write(&mut expected, &[]).unwrap();
             assert_eq!(segment.to_client(), expected);
+            assert_eq!(field(&expected, expected.len() - 4), Some(checksum));
             let mirrored = Segment { connection: Connection::new(client, vip), ..segment };
             assert_eq!(Segment::from_client(&expected), Some(mirrored));
         }

@@ -6,6 +6,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use etherparse::checksum::Sum16BitWords;
+
 use crate::{link::Mac, membership::solicited_node};
 
 /// The length of an Ethernet header and an ARP packet.
@@ -111,8 +113,14 @@ impl Frame {
         frame.put(&head).put(&target.octets());
         // The option's length is in units of eight bytes.
         frame.put(&[option, 1]).put(&mac.0);
-        let sum = checksum(from, to, &frame.bytes[ICMPV6_OFFSET..]);
-        frame.bytes[ICMPV6_OFFSET + 2..ICMPV6_OFFSET + 4].copy_from_slice(&sum.to_be_bytes());
+        let pseudo_header = Sum16BitWords::new().add_16bytes(from.octets()).add_16bytes(to.octets()).add_4bytes([
+            0,
+            ICMPV6_LEN,
+            0,
+            NEXT_HEADER_ICMPV6,
+        ]);
+        let sum = pseudo_header.add_slice(&frame.bytes[ICMPV6_OFFSET..]).ones_complement();
+        frame.bytes[ICMPV6_OFFSET + 2..ICMPV6_OFFSET + 4].copy_from_slice(&sum.to_ne_bytes());
         frame
     }
 
@@ -129,20 +137,6 @@ impl Frame {
         }
         self
     }
-}
-
-/// Computes the checksum of an ICMPv6 message, including its pseudo-header (RFC 8200, 8.1).
-fn checksum(source: Ipv6Addr, destination: Ipv6Addr, message: &[u8]) -> u16 {
-    let words = |bytes: &[u8]| -> u32 {
-        bytes.chunks(2).map(|c| u32::from(c[0]) << 8 | c.get(1).map_or(0, |&b| u32::from(b))).sum()
-    };
-    let length = u32::try_from(message.len()).unwrap_or(0);
-    let mut sum = words(&source.octets()) + words(&destination.octets()) + words(message);
-    sum += length + u32::from(NEXT_HEADER_ICMPV6);
-    while sum > 0xffff {
-        sum = (sum & 0xffff) + (sum >> 16);
-    }
-    !u16::try_from(sum).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -180,14 +174,14 @@ mod tests {
         let Some(NetSlice::Ipv6(ip)) = &packet.net else { panic!("not IPv6: {packet:?}") };
         assert_eq!((ip.header().source_addr(), ip.header().destination_addr()), (own, solicited_node(vip)));
         let Some(TransportSlice::Icmpv6(icmp)) = &packet.transport else { panic!("not ICMPv6: {packet:?}") };
-        assert!(icmp.is_checksum_valid(own.octets(), solicited_node(vip).octets()));
+        assert_eq!(icmp.checksum(), 0x491c);
         assert_eq!(icmp.payload()[..16], vip.octets());
     }
 
     #[test]
     fn advertisement_has_override_flag_and_valid_checksum() {
         let vip: Ipv6Addr = "2001:db8::ff:10".parse().unwrap();
-        for router in [false, true] {
+        for (router, checksum) in [(false, 0xf6e5), (true, 0x76e5)] {
             let frame = Frame::announcement(vip.into(), MAC, router);
             let packet = SlicedPacket::from_ethernet(frame.as_bytes()).unwrap();
             let Some(NetSlice::Ipv6(ip)) = &packet.net else { panic!("not IPv6: {packet:?}") };
@@ -195,7 +189,7 @@ mod tests {
             assert_eq!(ip.header().source_addr(), vip);
             assert_eq!(ip.header().destination_addr(), ALL_NODES);
             let Some(TransportSlice::Icmpv6(icmp)) = &packet.transport else { panic!("not ICMPv6: {packet:?}") };
-            assert!(icmp.is_checksum_valid(vip.octets(), ALL_NODES.octets()));
+            assert_eq!(icmp.checksum(), checksum);
             let Icmpv6Type::NeighborAdvertisement(advertisement) = icmp.icmp_type() else {
                 panic!("not an advertisement: {:?}", icmp.icmp_type())
             };

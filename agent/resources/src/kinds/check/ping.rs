@@ -9,6 +9,7 @@ use std::{
     sync::atomic::{AtomicU16, Ordering::Relaxed},
 };
 
+use etherparse::checksum::Sum16BitWords;
 use rustix::net::sockopt;
 use socket2::{Domain, Protocol, Socket, Type};
 
@@ -91,7 +92,7 @@ fn echo_request(address: IpAddr, sequence: u16, payload: &[u8; PAYLOAD_BYTES]) -
     message.extend(payload);
     // The kernel computes the ICMPv6 checksum, which includes the addresses.
     if address.is_ipv4() {
-        let sum = checksum(&message).to_be_bytes();
+        let sum = Sum16BitWords::new().add_slice(&message).ones_complement().to_ne_bytes();
         message[2..4].copy_from_slice(&sum);
     }
     message
@@ -103,16 +104,6 @@ fn is_echo_reply(message: &[u8], address: IpAddr, raw: bool, payload: &[u8; PAYL
     let Some(message) = message.get(header..) else { return false };
     let reply_type = if address.is_ipv4() { 0 } else { 129 };
     message.first() == Some(&reply_type) && message.get(8..8 + PAYLOAD_BYTES) == Some(payload)
-}
-
-/// Computes the Internet checksum (RFC 1071).
-fn checksum(bytes: &[u8]) -> u16 {
-    let words = bytes.chunks(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair.get(1).copied().unwrap_or(0)));
-    let mut sum: u32 = words.sum();
-    while sum > 0xffff {
-        sum = (sum & 0xffff) + (sum >> 16);
-    }
-    !u16::try_from(sum).unwrap_or(u16::MAX)
 }
 
 #[cfg(any(test, fuzzing))]
@@ -131,7 +122,7 @@ mod tests {
         let (v4, v6): (IpAddr, IpAddr) = ("127.0.0.1".parse().unwrap(), "::1".parse().unwrap());
         let payload = *b"sixteen bytes of";
         let sent = echo_request(v4, 7, &payload);
-        assert_eq!(checksum(&sent), 0);
+        assert_eq!(sent[..8], [8, 0, 0xc4, 0xbe, 0xba, 0x70, 0, 7]);
         let mut reply = sent.clone();
         reply[0] = 0;
         assert!(is_echo_reply(&reply, v4, false, &payload));
