@@ -1,4 +1,7 @@
 //! Notifications to the service manager; see sd_notify(3).
+//!
+//! The `sd-notify` crate (0.5) cannot send to an abstract socket address, and its type for
+//! `EXTEND_TIMEOUT_USEC` ends at 71 minutes.
 
 use std::{
     env,
