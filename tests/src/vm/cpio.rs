@@ -7,6 +7,8 @@ use std::{
     path::Path,
 };
 
+use cpio::newc;
+
 const DIR: u32 = 0o040_755;
 const SYMLINK: u32 = 0o120_777;
 const FILE: u32 = 0o100_000;
@@ -49,9 +51,8 @@ impl<W: Write> Archive<W> {
     }
 
     /// Writes the trailer and flushes the archive.
-    pub fn finish(mut self) -> io::Result<()> {
-        self.entry("TRAILER!!!", 0, &[])?;
-        self.out.flush()
+    pub fn finish(self) -> io::Result<()> {
+        newc::trailer(self.out)?.flush()
     }
 
     fn parents(&mut self, path: &str) -> io::Result<()> {
@@ -65,52 +66,41 @@ impl<W: Write> Archive<W> {
         self.number += 1;
         let too_long = |_error| io::Error::other(format!("{path} is too long for an archive"));
         let size = u32::try_from(content.len()).map_err(too_long)?;
-        let name = u32::try_from(path.len() + 1).map_err(too_long)?;
-        // The fields are inode, mode, owner, group, link count, mtime, size, device (major and
-        // minor), rdev (major and minor), name length and checksum.
-        let fields = [self.number, mode, 0, 0, 1, 0, size, 0, 0, 0, 0, name, 0];
-        let mut head = "070701".to_owned();
-        fields.iter().for_each(|field| head.push_str(&format!("{field:08x}")));
-        self.out.write_all(head.as_bytes())?;
-        self.out.write_all(path.as_bytes())?;
-        self.pad(head.len() + path.len(), 1)?;
-        self.out.write_all(content)?;
-        self.pad(content.len(), 0)
-    }
-
-    /// Writes at least `min_padding` zeros, up to a multiple of four bytes.
-    fn pad(&mut self, length: usize, min_padding: usize) -> io::Result<()> {
-        let zeros = (length + min_padding).next_multiple_of(4) - length;
-        self.out.write_all(&[0; 4][..zeros])
+        let mut entry = newc::Builder::new(path).ino(self.number).mode(mode).write(&mut self.out, size);
+        entry.write_all(content)?;
+        entry.finish().map(drop)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::{
+        fs::{self, File},
+        os::unix::fs::MetadataExt as _,
+        process::Command,
+    };
+
     use super::*;
 
     #[test]
-    fn archive_lists_each_dir_once_and_aligns_headers() {
-        let mut bytes = Vec::new();
-        let mut archive = Archive::new(&mut bytes);
-        archive.file("/a/b/one", 0o755, b"12345").unwrap();
+    fn busybox_lists_each_dir_once_and_unpacks_the_archive() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        let mut archive = Archive::new(File::create(path("archive")).unwrap());
+        archive.file("/a/b/one", 0o750, b"12345").unwrap();
         archive.symlink("a/b/two", "one").unwrap();
+        archive.file("empty", 0o644, b"").unwrap();
         archive.dir("/a").unwrap();
         archive.finish().unwrap();
-        let mut names = Vec::new();
-        let mut at = 0;
-        while at < bytes.len() {
-            let field = |i: usize| {
-                let text = std::str::from_utf8(&bytes[at + 6 + 8 * i..][..8]).unwrap();
-                usize::from_str_radix(text, 16).unwrap()
-            };
-            assert_eq!(&bytes[at..at + 6], b"070701");
-            assert_eq!(at % 4, 0);
-            let (size, name) = (field(6), field(11));
-            names.push(String::from_utf8(bytes[at + 110..at + 110 + name - 1].to_vec()).unwrap());
-            at = (at + 110 + name).next_multiple_of(4);
-            at = (at + size).next_multiple_of(4);
-        }
-        assert_eq!(names, ["a", "a/b", "a/b/one", "a/b/two", "TRAILER!!!"]);
+        let cpio = |operation| {
+            let args = ["cpio", operation, "-F", "archive"];
+            let output = Command::new("busybox").args(args).current_dir(&dir).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        };
+        assert_eq!(cpio("-t"), "a\na/b\na/b/one\na/b/two\nempty\n");
+        cpio("-i");
+        assert_eq!(fs::read(path("a/b/two")).unwrap(), b"12345");
+        assert_eq!(fs::metadata(path("a/b/one")).unwrap().mode(), FILE | 0o750);
     }
 }
