@@ -1,4 +1,4 @@
-//! Enlarges a process's table of file descriptors in advance.
+//! Registers file descriptors with Tokio, and enlarges a process's table of them in advance.
 //!
 //! The kernel doubles the table whenever it is full, starting at 64 entries. In a process with
 //! several threads, each doubling waits for an RCU grace period, which takes tens of milliseconds.
@@ -11,6 +11,15 @@ use rustix::{
     io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd},
     process::{Resource, getrlimit},
 };
+use tokio::io::{Interest, unix::AsyncFd};
+
+/// Registers a file descriptor with Tokio for read readiness.
+pub fn readable(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+    // SAFETY: the AsyncFd owns the OwnedFd, which keeps the same descriptor open until it is
+    // dropped.
+    let watched = unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) };
+    Ok(watched?)
+}
 
 /// Enlarges this process's table to `count` entries, or to its limit on open files if that is lower.
 pub fn reserve(count: u16) -> io::Result<()> {

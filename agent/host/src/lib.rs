@@ -3,6 +3,7 @@
 pub mod causes;
 pub mod clock;
 pub mod descriptors;
+pub mod early_reload;
 pub mod files;
 pub mod process;
 pub mod rcu;
@@ -10,5 +11,6 @@ pub mod realtime;
 pub mod repeats;
 pub mod sanitize;
 pub mod secrets;
+pub mod signal_guard;
 pub mod trusted;
 pub mod version;

@@ -40,29 +40,6 @@ pub enum FileError {
     Io { path: PathBuf, source: io::Error },
 }
 
-/// Ignores SIGINT, SIGTERM and SIGHUP until it is dropped, so that writing the files is not
-/// interrupted.
-pub struct SignalGuard([(libc::c_int, libc::sighandler_t); 3]);
-
-impl SignalGuard {
-    pub fn ignore_termination() -> Self {
-        // SAFETY: ignoring a signal installs no handler code, and `drop` restores the previous
-        // handlers.
-        Self([libc::SIGINT, libc::SIGTERM, libc::SIGHUP].map(|s| (s, unsafe { libc::signal(s, libc::SIG_IGN) })))
-    }
-}
-
-impl Drop for SignalGuard {
-    fn drop(&mut self) {
-        for (signal, handler) in self.0 {
-            if handler != libc::SIG_ERR {
-                // SAFETY: `handler` is the value that `signal` returned for this signal.
-                unsafe { libc::signal(signal, handler) };
-            }
-        }
-    }
-}
-
 /// Returns the content of a file, or `None` if it does not exist.
 fn read_existing(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match fs::read(path) {

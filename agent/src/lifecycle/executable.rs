@@ -17,8 +17,8 @@ use anyhow::{Context as _, anyhow};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::early_reload;
 use crate::startup::preflight::{Identity, RUNNING_AGENT};
+use baton_host::early_reload;
 
 /// The number of further attempts to execute the binary, and the delay before each.
 const EXECUTE_RETRIES: u32 = 50;

@@ -3,7 +3,6 @@
 
 pub mod active_config;
 mod blocked_threads;
-pub mod early_reload;
 pub mod executable;
 pub mod reconfigure;
 pub mod reload;

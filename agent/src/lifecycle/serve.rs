@@ -10,7 +10,6 @@ use tokio::{
 };
 
 use super::{
-    early_reload,
     reload::{DEFAULT_TIMEOUT, Method, ReloadRequest, Reloader},
     sd_notify, shutdown_drain,
 };
@@ -24,7 +23,7 @@ use crate::{
 };
 use baton_api::{control::ControlSocket, http::HttpServer};
 use baton_cluster::ids::Nanos;
-use baton_host::causes::causes;
+use baton_host::{causes::causes, early_reload};
 use baton_node::{Exit, RELEASE_TIMEOUT};
 
 /// How long the core thread may take to exit after its own timeout.

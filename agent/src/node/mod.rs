@@ -65,7 +65,7 @@ use baton_cluster::{
     ids::{Incarnation, Role, VoterId},
 };
 use baton_config::Config;
-use baton_host::{clock, realtime};
+use baton_host::{clock, descriptors, realtime};
 use baton_kernel::{Kernel, interfaces::Interfaces};
 use baton_node::{
     Exit, Input, Node, Turn, Wait,
@@ -146,7 +146,7 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
         helper.on_exit(move || handle.send(Input::RestartHelperExited))?;
     }
     let (heartbeat_thread, _responder) = start_heartbeats(&parts, config)?;
-    let heartbeat_event = timer::readable(heartbeat_thread.wake_fd().try_clone_to_owned()?)?;
+    let heartbeat_event = descriptors::readable(heartbeat_thread.wake_fd().try_clone_to_owned()?)?;
     let mut datapath = KernelDatapath::new(&parts, monitor.links(), recovery.clone(), restart_helper, started_at);
     let (transport, messages) = ChannelTransport::start(&parts, config)?;
     let may_fence = FencePermission::open(&config.this.run_dir, *incarnation).is_ok_and(|file| file.is_granted());

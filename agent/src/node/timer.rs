@@ -6,9 +6,10 @@ use std::{io, os::fd::OwnedFd};
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
-use tokio::io::{Interest, unix::AsyncFd};
+use tokio::io::unix::AsyncFd;
 
 use baton_cluster::ids::Nanos;
+use baton_host::descriptors::readable;
 
 /// `CLOCK_BOOTTIME`, as the event loop's clock.
 pub struct BootClock;
@@ -50,14 +51,6 @@ impl Timer {
     pub async fn fired(&self) -> io::Result<()> {
         drain(&self.fd).await
     }
-}
-
-/// Registers a file descriptor with Tokio for read readiness.
-pub fn readable(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: the AsyncFd owns the OwnedFd, which keeps the same descriptor open until it is
-    // dropped.
-    let watched = unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) };
-    Ok(watched?)
 }
 
 /// Waits until the counter of an eventfd or a timerfd is nonzero, and resets it.

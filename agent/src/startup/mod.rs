@@ -22,7 +22,6 @@ use crate::{
     health::{local, weighted_checks},
     lifecycle::{
         active_config::{ActiveConfig, ConfigStore},
-        early_reload,
         executable::Executable,
         reconfigure::{Reconfigurer, Targets},
         reload::Reloader,
@@ -43,7 +42,7 @@ use baton_backplane::heartbeat::HeartbeatState;
 use baton_cluster::ids::Incarnation;
 use baton_config::Config;
 use baton_host::{
-    clock, rcu,
+    clock, early_reload, rcu,
     realtime::{self, PriorityBoost},
 };
 use baton_kernel::{Kernel, interfaces::Interfaces};

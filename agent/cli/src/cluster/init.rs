@@ -21,9 +21,10 @@ use super::{
 };
 use baton_cluster::ids::Nanos;
 use baton_config::{self as config, ClusterKey, Config, duration, with_local_section};
+use baton_host::signal_guard::SignalGuard;
 use baton_joining::{
     draft::{Draft, Fence, Machine, Vip},
-    files::{self, SignalGuard},
+    files,
     invitees::Invitees,
     server::{self, JoinEvent, JoinServer},
     token::{ADDRESSES_MAX, Token},

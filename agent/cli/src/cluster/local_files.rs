@@ -12,8 +12,9 @@ use super::super::{
     exit::{CliError, stderr_has_color},
 };
 use baton_config::{self as config, ClusterKey, Config};
+use baton_host::signal_guard::SignalGuard;
 use baton_joining::{
-    files::{self, InstallOutcome, SignalGuard},
+    files::{self, InstallOutcome},
     machine,
     message::{Hello, PROTOCOL},
 };

@@ -27,7 +27,6 @@ pub use fork::CgroupEntry;
 pub use launch::{Launch, PATH, launch};
 pub use run::{CommandOutput, run, run_with_input, spawn};
 pub use supervised::{set_supervisor_command, supervise};
-use tokio::io::{Interest, unix::AsyncFd};
 
 /// Identifies a process on a machine, even across restarts of the agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -257,10 +256,7 @@ impl Process {
     /// Waits asynchronously until the process exits. Requires a tokio runtime with I/O enabled.
     pub async fn exited(&self) -> io::Result<()> {
         // A descriptor can be registered only once, and other tasks may be waiting too.
-        let fd = self.fd.try_clone()?;
-        // SAFETY: The `AsyncFd` owns the `OwnedFd`, which keeps the same descriptor open until it
-        // is dropped.
-        let fd = unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) }?;
+        let fd = crate::descriptors::readable(self.fd.try_clone()?)?;
         drop(fd.readable().await?);
         Ok(())
     }
