@@ -180,6 +180,25 @@ mod tests {
     }
 
     #[test]
+    fn tokens_of_released_versions_keep_their_text() {
+        let released = [
+            (&["10.0.0.1"][..], "04eft10a00002wv9f1t6asbe41h7jx35ecg6ysk7zg"),
+            (&["10.0.0.1", "fd00::1"], "04eft10a0000247x000000000000000000000001edmqgx35cnq20rksehjq683fcrzfj"),
+        ];
+        for (addresses, text) in released {
+            let token = Token { secret: *b"sixteen bytes of", ..token(addresses) };
+            assert_eq!(token.to_string(), text);
+            assert_eq!(text.parse(), Ok(token));
+        }
+        // The last character differs only in bits that carry no data.
+        let typed = " O4EFT-IoA00\u{a0}002wv\r\n9fit6\tasbe4Lh7jx35ecg6ysk7zh\n";
+        assert_eq!(typed.parse::<Token>().unwrap().to_string(), released[0].1);
+        for stray in ['.', '=', 'é', '\u{130}'] {
+            assert_eq!(format!("{}{stray}", released[0].1).parse::<Token>(), Err(TokenError::Character(stray)));
+        }
+    }
+
+    #[test]
     fn typing_errors_are_detected() {
         let text = token(&["10.0.0.1"]).to_string();
         assert_eq!("".parse::<Token>(), Err(TokenError::Malformed));
