@@ -5,9 +5,10 @@
 //! The encoding is Crockford's base 32, which is case-insensitive, avoids similar characters and
 //! ignores dashes.
 
-use std::{fmt, net::IpAddr, str::FromStr};
+use std::{fmt, net::IpAddr, str::FromStr, sync::LazyLock};
 
 use blake2::{Blake2s256, Digest};
+use data_encoding::{Encoding, Specification};
 use rand::{TryRngCore, rngs::OsRng};
 use thiserror::Error;
 
@@ -17,7 +18,15 @@ const SECRET_BYTES: usize = 16;
 const CHECK_BYTES: usize = 2;
 /// The maximum number of backplane links of a voter.
 pub const ADDRESSES_MAX: usize = 4;
-const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
+
+static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
+    let mut specification = Specification::new();
+    specification.symbols.push_str("0123456789abcdefghjkmnpqrstvwxyz");
+    specification.translate.from.push_str("ABCDEFGHJKMNPQRSTVWXYZoOiIlL");
+    specification.translate.to.push_str("abcdefghjkmnpqrstvwxyz001111");
+    specification.check_trailing_bits = false;
+    specification.encoding().expect("the specification is constant and valid")
+});
 
 /// The reason why a token is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -114,14 +123,7 @@ impl fmt::Display for Token {
         }
         bytes.extend(self.secret);
         bytes.extend(checksum(&bytes));
-        for five in bytes.chunks(5) {
-            let word = five.iter().chain([&0; 4]).take(5).fold(0u64, |word, byte| word << 8 | u64::from(*byte));
-            for letter in 0..(five.len() * 8).div_ceil(5) {
-                let value = usize::try_from(word >> (35 - 5 * letter) & 31).unwrap_or(0);
-                write!(f, "{}", char::from(ALPHABET[value]))?;
-            }
-        }
-        Ok(())
+        f.write_str(&BASE32.encode(&bytes))
     }
 }
 
@@ -129,21 +131,13 @@ impl FromStr for Token {
     type Err = TokenError;
 
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        let (mut bytes, mut word, mut bits) = (Vec::new(), 0u32, 0);
-        for c in text.chars().filter(|c| !c.is_whitespace() && *c != '-') {
-            let value = match c.to_ascii_lowercase() {
-                'o' => Some(0),
-                'i' | 'l' => Some(1),
-                c => ALPHABET.iter().position(|a| char::from(*a) == c),
-            };
-            let value = value.and_then(|v| u32::try_from(v).ok()).ok_or(TokenError::Character(c))?;
-            word = (word << 5 | value) & 0xfff;
-            bits += 5;
-            if bits >= 8 {
-                bits -= 8;
-                bytes.push(u8::try_from(word >> bits & 0xff).unwrap_or(0));
-            }
+        let symbols: String = text.chars().filter(|c| !c.is_whitespace() && *c != '-').collect();
+        // The decoder would report a stray character as a wrong length.
+        let is_symbol = |c: &char| c.is_ascii() && BASE32.interpret_byte(*c as u8).is_symbol().is_some();
+        if let Some(stray) = symbols.chars().find(|c| !is_symbol(c)) {
+            return Err(TokenError::Character(stray));
         }
+        let bytes = BASE32.decode(symbols.as_bytes()).map_err(|_wrong_length| TokenError::Malformed)?;
         Self::decode(&bytes)
     }
 }
