@@ -1,5 +1,7 @@
 //! The Baton agent. docs/internals/architecture.md shows its components and their channels.
 
+#![forbid(unsafe_code)]
+
 mod admin;
 mod components;
 mod drains;

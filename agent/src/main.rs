@@ -1,5 +1,7 @@
 //! The `baton` binary, which connects the command line to the agent.
 
+#![forbid(unsafe_code)]
+
 use std::process::ExitCode;
 
 use baton_cli::Preflight;

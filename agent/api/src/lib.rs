@@ -1,5 +1,7 @@
 //! The agent's external interfaces: the control socket, and HTTP for metrics and the status page.
 
+#![forbid(unsafe_code)]
+
 pub mod alerts;
 pub mod backend;
 pub mod control;

@@ -1,6 +1,8 @@
 //! The command line: one file per subcommand. docs/reference/cli.md is generated from these
 //! definitions.
 
+#![forbid(unsafe_code)]
+
 mod agent;
 mod ban;
 mod bars;

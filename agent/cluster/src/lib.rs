@@ -5,6 +5,8 @@
 //! time, and returns [`command::Command`]s. The agent, the simulation and the tests all run this
 //! code.
 
+#![forbid(unsafe_code)]
+
 // The state machine, and what it exchanges with its driver and with other voters.
 pub mod command;
 pub mod core;

@@ -4,6 +4,8 @@
 //! [`load`] reads the file. An invalid file is rejected with all its errors at once, each with its
 //! line and a suggested fix.
 
+#![forbid(unsafe_code)]
+
 mod cluster;
 mod digest;
 mod group;

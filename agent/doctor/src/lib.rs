@@ -3,6 +3,8 @@
 //! Each check performs the real operation (loading the programs, syncing a file, requesting
 //! real-time priority) and cleans up afterward. The checks work with or without a running agent.
 
+#![forbid(unsafe_code)]
+
 mod budget;
 mod disk;
 mod host;

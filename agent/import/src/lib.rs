@@ -5,6 +5,8 @@
 //! an arbiter, comes from [`ImportOptions`] or is written as [`TODO`], which `baton check` rejects
 //! with its line number.
 
+#![forbid(unsafe_code)]
+
 pub mod keepalived;
 mod machines;
 mod names;

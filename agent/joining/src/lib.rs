@@ -10,6 +10,8 @@
 //! generates a configuration from options, and [`files`] installs files atomically.
 //! docs/concepts/security.md describes the threat model.
 
+#![forbid(unsafe_code)]
+
 pub mod channel;
 pub mod client;
 pub mod draft;

@@ -1,5 +1,7 @@
 //! Replicates the cluster state with openraft over the backplane, with a durable log and snapshots.
 
+#![forbid(unsafe_code)]
+
 pub mod disk;
 mod error;
 pub mod incarnation;

@@ -13,6 +13,8 @@
 //!
 //! The helper uses only the pinned maps, makes no decisions, and owns nothing but its sockets.
 
+#![forbid(unsafe_code)]
+
 mod connection;
 mod run;
 mod spawn;

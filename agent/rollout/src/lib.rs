@@ -8,6 +8,8 @@
 //!
 //! The command is in `agent/cli/src/configure/`, and the agent's part in `agent/src/rollout/`.
 
+#![forbid(unsafe_code)]
+
 pub mod bundle;
 pub mod diff;
 pub mod document;

@@ -1,5 +1,7 @@
 //! The agent's telemetry: the flight recorder, the event history, metrics and logging.
 
+#![forbid(unsafe_code)]
+
 pub mod event;
 pub mod histogram;
 pub mod history;

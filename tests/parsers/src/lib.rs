@@ -5,6 +5,8 @@
 //! through `tests/fuzz`. The tests of each crate [`replay`] the resulting corpus with random
 //! mutations. A parser may reject any input, but must not panic.
 
+#![forbid(unsafe_code)]
+
 use std::{
     collections::BTreeSet,
     fs,

@@ -23,6 +23,8 @@
 //! paused virtual machine whose clock stops may keep its lease after it resumes. That case is
 //! described in docs/internals/safety.md and is not simulated.
 
+#![forbid(unsafe_code)]
+
 mod admin_flags;
 mod agent;
 mod checker;

@@ -1,5 +1,7 @@
 //! The command line of the simulation, which `cargo xtask simulate` runs.
 
+#![forbid(unsafe_code)]
+
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
