@@ -32,7 +32,7 @@ pub mod storage_requests;
 mod transition;
 
 // Types and helpers that the components share.
-mod backoff;
+pub mod backoff;
 pub mod ids;
 pub mod mutations;
 pub mod names;

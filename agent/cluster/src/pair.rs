@@ -9,6 +9,7 @@
 //! ```
 
 use crate::{
+    backoff::Backoff,
     command::Command,
     entry::{AdminFlag, Entry, Scope, TieBreakerEntry},
     ids::{Incarnation, Index, MILLISECOND, Nanos, VoterId},
@@ -31,12 +32,10 @@ pub use self::{
 use self::{observations::Observations, turns::Evidence};
 
 /// The first and the longest pause after a failed fence.
-const RETRY_MIN: Nanos = 1_000 * MILLISECOND;
-const RETRY_MAX: Nanos = 30_000 * MILLISECOND;
+const RETRY: Backoff<Nanos> = Backoff { first: 1_000 * MILLISECOND, longest: 30_000 * MILLISECOND };
 /// How long the other node must have been healthy before the two are a pair again. The delay grows
 /// from the minimum to the maximum if that node is flapping.
-const REJOIN_DELAY_MIN: Nanos = 250 * MILLISECOND;
-const REJOIN_DELAY_MAX: Nanos = 30_000 * MILLISECOND;
+const REJOIN_DELAY: Backoff<Nanos> = Backoff { first: 250 * MILLISECOND, longest: 30_000 * MILLISECOND };
 /// A pair that lasts this long does not count as flapping.
 const STABLE_AFTER: Nanos = 600_000 * MILLISECOND;
 /// After this long without contact, the other node is powered on in case it is off. This repeats at
@@ -173,7 +172,7 @@ impl TwoNode {
     fn fail(&mut self, now: Nanos, why: String) {
         self.attempt = FenceAttempt::None;
         self.failed = Some(why);
-        self.pause = (2 * self.pause).clamp(RETRY_MIN, RETRY_MAX);
+        self.pause = RETRY.after(self.pause);
         self.retry_at = now + self.pause;
     }
 
@@ -205,7 +204,7 @@ impl TwoNode {
         if let FenceAttempt::Fenced(number, incarnation, forced) = self.attempt {
             self.may_start = true;
             (self.attempt, self.tie_breaker_deadline) =
-                (FenceAttempt::TakingTieBreaker(number, forced), ctx.now + RETRY_MIN);
+                (FenceAttempt::TakingTieBreaker(number, forced), ctx.now + RETRY.first);
             out.push(Command::Pair(PairCommand::TakeTieBreaker(number, incarnation, forced)));
             return;
         }
@@ -300,7 +299,7 @@ impl TwoNode {
 
     fn set_permission(&mut self, ctx: &Context<'_>, wanted: bool, out: &mut StepOutput<'_>) {
         if ctx.now >= self.permit_at {
-            self.permit_at = ctx.now + RETRY_MIN;
+            self.permit_at = ctx.now + RETRY.first;
             out.push(Command::Pair(PairCommand::Permit(wanted)));
         }
         out.wake_at(self.permit_at);
@@ -316,7 +315,7 @@ impl TwoNode {
             return;
         }
         let since = *self.healthy_since.get_or_insert(ctx.now);
-        let at = since + self.rejoin_delay.max(REJOIN_DELAY_MIN);
+        let at = since + self.rejoin_delay.max(REJOIN_DELAY.first);
         out.wake_at(at);
         if ctx.now >= at && ctx.view.tie_breaker.mine && out.propose(Entry::TieBreaker(TieBreakerEntry::Pair)) {
             self.paired_at = ctx.now;
@@ -368,11 +367,7 @@ impl TwoNode {
         if ctx.now >= at {
             // If the other node is flapping, it must be healthy for longer each time.
             let steady = ctx.now > self.paired_at.saturating_add(STABLE_AFTER);
-            self.rejoin_delay = if steady {
-                REJOIN_DELAY_MIN
-            } else {
-                (2 * self.rejoin_delay).clamp(REJOIN_DELAY_MIN, REJOIN_DELAY_MAX)
-            };
+            self.rejoin_delay = if steady { REJOIN_DELAY.first } else { REJOIN_DELAY.after(self.rejoin_delay) };
             self.number += 1;
             self.attempt = FenceAttempt::Fencing(self.number, tie_breaker.other_incarnation);
             out.push(Command::Pair(PairCommand::Fence(self.number)));

@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    backoff::Backoff,
+    backoff::Occurrences,
     command::{Command, Electorate, GateRole},
     entry::{Cause, DrainSummary, Writer},
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
@@ -234,7 +234,7 @@ impl Transitions {
             return false;
         };
         local.refused_until = now.saturating_add(refused_for);
-        local.failed = retries.then(|| Backoff::record(local.failed, now, refused_for));
+        local.failed = retries.then(|| Occurrences::record(local.failed, now, refused_for));
         if local.released.is_none_or(|(e, _)| e != epoch) {
             local.released = Some((epoch, Cause::Resource));
         }

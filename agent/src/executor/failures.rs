@@ -1,10 +1,13 @@
 //! Counts a resource's recent failures, computes the restart backoff, and limits repeated logging.
 
-use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_cluster::{
+    backoff::Backoff,
+    ids::{MILLISECOND, Nanos},
+};
 use baton_host::repeats::Repeats;
 
 const SECOND: Nanos = 1_000 * MILLISECOND;
-const BACKOFF_MAX: Nanos = 30 * SECOND;
+const BACKOFF: Backoff<Nanos> = Backoff { first: SECOND, longest: 30 * SECOND };
 /// The number of failures that are stored. No `migration_threshold` is higher.
 const HISTORY_MAX: usize = 1_000;
 
@@ -37,7 +40,7 @@ impl FailureHistory {
 pub(super) fn restart_backoff(failures: u32) -> Nanos {
     match failures {
         0 | 1 => 0,
-        n => SECOND.saturating_mul(1 << (n - 2).min(16)).min(BACKOFF_MAX),
+        n => BACKOFF.nth(n - 2),
     }
 }
 

@@ -14,7 +14,10 @@ use super::{
     slot::Condition,
     starting,
 };
-use baton_cluster::ids::{Index, MILLISECOND, Nanos, VoterId};
+use baton_cluster::{
+    backoff::Backoff,
+    ids::{Index, MILLISECOND, Nanos, VoterId},
+};
 use baton_config::duration;
 use baton_host::clock;
 use baton_netlink::watch::Event;
@@ -23,16 +26,15 @@ use baton_telemetry::mark::Mark;
 
 /// The bounds of the delay after a failed migration, which doubles each time. Each attempt slows
 /// down the guest.
-const BACKOFF_MIN: Nanos = 10_000 * MILLISECOND;
-const BACKOFF_MAX: Nanos = 600_000 * MILLISECOND;
+const BACKOFF: Backoff<Nanos> = Backoff { first: 10_000 * MILLISECOND, longest: 600_000 * MILLISECOND };
 
 #[derive(Debug, Default)]
 pub(super) struct Migrator {
-    backoff: Option<Backoff>,
+    backoff: Option<Pause>,
 }
 
 #[derive(Debug)]
-struct Backoff {
+struct Pause {
     until: Nanos,
     delay: Nanos,
     reason: String,
@@ -61,7 +63,7 @@ impl Migrator {
             return Some(Err(format!("{name} is unmanaged; run `baton resource manage {id} {name}`")));
         }
         let now = clock::now();
-        if let Some(Backoff { until, reason, .. }) = self.backoff.as_ref().filter(|backoff| now < backoff.until) {
+        if let Some(Pause { until, reason, .. }) = self.backoff.as_ref().filter(|backoff| now < backoff.until) {
             let remaining = duration::show((until - now).next_multiple_of(1_000 * MILLISECOND));
             return Some(Err(format!("{reason}; will retry in {remaining}, or after `baton group cleanup {id}`")));
         }
@@ -80,8 +82,8 @@ impl Migrator {
             }
             Err(error) => {
                 group.record_failure(at, &error);
-                let delay = self.backoff.take().map_or(BACKOFF_MIN, |before| BACKOFF_MAX.min(2 * before.delay));
-                self.backoff = Some(Backoff { until: clock::now() + delay, delay, reason: error.to_string() });
+                let delay = BACKOFF.after(self.backoff.take().map_or(0, |before| before.delay));
+                self.backoff = Some(Pause { until: clock::now() + delay, delay, reason: error.to_string() });
                 Some(Err(error.to_string()))
             }
         }

@@ -13,15 +13,14 @@ use tokio::{
 use tracing::{info, warn};
 
 use crate::{health::local::LocalHealth, node::NodeHandle};
-use baton_cluster::ids::VoterId;
+use baton_cluster::{backoff::Backoff, ids::VoterId};
 use baton_config::Config;
 use baton_resources::fencing::device::{Heartbeats, PowerControl};
 
 /// The interval between two checks.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The first and the longest pause after a device has failed to power a node on.
-const RETRY_MIN: Duration = Duration::from_secs(2);
-const RETRY_MAX: Duration = Duration::from_secs(30);
+const RETRY: Backoff<Duration> = Backoff { first: Duration::from_secs(2), longest: Duration::from_secs(30) };
 /// A heartbeat must arrive this long after a power-off to prove that the node is running again.
 const RUN_DOWN: Duration = Duration::from_secs(2);
 
@@ -122,7 +121,7 @@ impl PowerOn {
                     warn!(node = %name, "fabric fence stays in place; reboot the node, then run `baton fence on {name}`");
                 }
                 Err(error) => {
-                    let pause = self.retries.get(&node).map_or(RETRY_MIN, |(_, pause, _)| (*pause * 2).min(RETRY_MAX));
+                    let pause = self.retries.get(&node).map_or(RETRY.first, |(_, pause, _)| RETRY.after(*pause));
                     self.retries
                         .insert(node, (Instant::now() + pause, pause, format!("{error} (Baton keeps retrying)")));
                     return;

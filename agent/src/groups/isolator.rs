@@ -17,16 +17,15 @@ use std::{
 use tracing::{error, info, warn};
 
 use crate::executor::Stack;
-use baton_cluster::ids::GroupId;
+use baton_cluster::{backoff::Backoff, ids::GroupId};
 use baton_host::repeats::Repeats;
 use baton_netlink::guest_ports::GuestPorts;
 use baton_resources::Isolate;
 
-/// The delay after a pass that changed an interface or failed to.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// The longest interval between passes while a group is isolated. A start that was in progress may
-/// have created an interface.
-const MAX_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval between passes. It is shortest after a pass that changed an interface or failed to.
+/// Passes continue while a group is isolated, because a start that was in progress may have created
+/// an interface.
+const INTERVAL: Backoff<Duration> = Backoff { first: Duration::from_millis(500), longest: Duration::from_secs(2) };
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The stack is small because the process may lock its memory.
 const STACK_BYTES: usize = 256 << 10;
@@ -155,10 +154,10 @@ struct Worker {
 
 impl Worker {
     fn run(mut self, commands: &Receiver<IsolatorCommand>) {
-        let mut pause = RETRY_INTERVAL;
+        let mut pause = INTERVAL.first;
         loop {
             let unsettled = self.reconcile();
-            pause = if unsettled { RETRY_INTERVAL } else { (pause * 2).min(MAX_INTERVAL) };
+            pause = if unsettled { INTERVAL.first } else { INTERVAL.after(pause) };
             let first = if unsettled || self.any_disconnected || self.isolated.values().any(|isolated| *isolated) {
                 commands.recv_timeout(pause)
             } else {
@@ -169,7 +168,7 @@ impl Worker {
                 Err(RecvTimeoutError::Timeout) => continue,
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            pause = RETRY_INTERVAL;
+            pause = INTERVAL.first;
             for command in std::iter::once(first).chain(commands.try_iter()) {
                 match command {
                     IsolatorCommand::Isolate(id, isolated) => drop(self.isolated.insert(id, isolated)),

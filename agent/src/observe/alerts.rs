@@ -31,6 +31,7 @@ use baton_api::{
     Backend as _,
     alerts::{self, Alert},
 };
+use baton_cluster::backoff::Backoff;
 use baton_config::{self as config, AlertKind, AlertReceiver};
 use baton_host::process::ExitReason;
 use baton_resources::command_runner::CommandRunner;
@@ -168,7 +169,8 @@ impl AlertSender {
         let min_interval = Duration::from_nanos(self.config.min_interval_ns);
         let lifetime = 4 * min_interval.max(REPEAT);
         let mut last_delivery = Instant::now();
-        let (mut last_error, mut retry_delay) = (None, FIRST_RETRY);
+        let backoff = Backoff { first: FIRST_RETRY, longest: min_interval };
+        let (mut last_error, mut retry_delay) = (None, Duration::ZERO);
         while active.changed().await.is_ok() {
             let firing = select(&active.borrow_and_update(), &self.config.on);
             let resolved: Vec<Fired> =
@@ -185,7 +187,7 @@ impl AlertSender {
                     if changed || last_error.is_some() {
                         info!(alert = self.number, firing = firing.len(), resolved = resolved.len(), "alerts sent");
                     }
-                    (last_delivery, last_error, retry_delay) = (Instant::now(), None, FIRST_RETRY);
+                    (last_delivery, last_error, retry_delay) = (Instant::now(), None, Duration::ZERO);
                     sent = firing;
                     self.record_delivered(&sent);
                     // Changes during this time are combined into the next message.
@@ -196,8 +198,8 @@ impl AlertSender {
                         warn!(alert = self.number, error, "alert delivery failed; retrying");
                     }
                     last_error = Some(error);
-                    sleep(retry_delay.min(min_interval)).await;
-                    retry_delay = retry_delay.saturating_mul(2);
+                    retry_delay = backoff.after(retry_delay);
+                    sleep(retry_delay).await;
                 }
             }
         }

@@ -14,6 +14,7 @@ use crate::{
     peer_message::PeerMessage,
 };
 use baton_cluster::{
+    backoff::Backoff,
     command::{ClusterEvent, GateRole},
     entry::Cause,
     ids::{Epoch, GroupId, MILLISECOND, Nanos, VoterId},
@@ -30,8 +31,7 @@ use baton_telemetry::{
 };
 
 /// The owner repeats its reports soon after a change, and then at growing intervals.
-const REPEAT_MIN: Nanos = 250 * MILLISECOND;
-const REPEAT_MAX: Nanos = 10_000 * MILLISECOND;
+const REPEAT: Backoff<Nanos> = Backoff { first: 250 * MILLISECOND, longest: 10_000 * MILLISECOND };
 /// Number of characters of an error that are reported.
 const ERROR_MAX: usize = 500;
 const NO_QUORUM: &str = "no quorum";
@@ -218,9 +218,9 @@ impl ServiceWatch {
         let peers = (core.unreachable_mask(), core.disconnected_mask(), incarnations);
         let mut reports = std::mem::take(&mut self.unsent);
         if std::mem::replace(&mut self.peers, peers) != peers || !reports.is_empty() {
-            (self.repeat_at, self.repeat_interval) = (now + REPEAT_MIN, REPEAT_MIN);
+            (self.repeat_at, self.repeat_interval) = (now + REPEAT.first, REPEAT.first);
         } else if now >= self.repeat_at {
-            self.repeat_interval = (2 * self.repeat_interval).clamp(REPEAT_MIN, REPEAT_MAX);
+            self.repeat_interval = REPEAT.after(self.repeat_interval);
             self.repeat_at = now + self.repeat_interval;
             let owned = self.groups.iter().filter(|(id, known)| snapshot.owned_epoch(id) == Some(known.epoch));
             reports.extend(

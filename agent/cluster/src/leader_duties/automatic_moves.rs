@@ -4,37 +4,35 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    backoff::Backoff,
+    backoff::{Backoff, Occurrences},
     entry::MoveReason,
     ids::{GroupId, MILLISECOND, Nanos},
 };
 
 /// How long a node must have been better before a group moves a second time. The delay doubles with
 /// each further move.
-const BACKOFF_MIN: Nanos = 10_000 * MILLISECOND;
-/// The longest delay.
-const BACKOFF_MAX: Nanos = 300_000 * MILLISECOND;
+const BACKOFF: Backoff<Nanos> = Backoff { first: 10_000 * MILLISECOND, longest: 300_000 * MILLISECOND };
 /// After this long without an automatic move, the next one counts as the first.
 const BACKOFF_RESET_AFTER: Nanos = 600_000 * MILLISECOND;
 
 /// The recent automatic moves of each group.
 #[derive(Clone, Debug, Default)]
-pub(super) struct AutomaticMoves(BTreeMap<GroupId, Backoff>);
+pub(super) struct AutomaticMoves(BTreeMap<GroupId, Occurrences>);
 
 impl AutomaticMoves {
     /// Records a change of owner, if it was an automatic move.
     pub(super) fn record(&mut self, now: Nanos, group: &GroupId, reason: MoveReason) {
         if matches!(reason, MoveReason::Failback | MoveReason::Checks) {
             let before = self.0.get(group).copied();
-            self.0.insert(group.clone(), Backoff::record(before, now, BACKOFF_RESET_AFTER));
+            self.0.insert(group.clone(), Occurrences::record(before, now, BACKOFF_RESET_AFTER));
         }
     }
 
     /// Returns how long a node must have been better before the group moves to it. `first` is the
     /// delay for a group that has not moved recently.
     pub(super) fn delay(&self, now: Nanos, group: &GroupId, first: Nanos) -> Nanos {
-        let recent = self.0.get(group).and_then(|backoff| backoff.if_recent(now, BACKOFF_RESET_AFTER));
-        recent.map_or(first, |backoff| first.max(backoff.delay(BACKOFF_MIN, BACKOFF_MAX)))
+        let recent = self.0.get(group).and_then(|moves| moves.if_recent(now, BACKOFF_RESET_AFTER));
+        recent.map_or(first, |moves| first.max(moves.delay(BACKOFF)))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
+    backoff::Backoff,
     entry::{AbortReason, Entry, MoveReason},
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
     state::{GroupState, Movement},
@@ -13,9 +14,8 @@ use crate::{
 /// generous, because the owner keeps serving and the target may be busy.
 const PREPARE_TIMEOUT: Nanos = 10_000 * MILLISECOND;
 const MOVE_TIMEOUT: Nanos = 2_000 * MILLISECOND;
-/// doubles with each further abort.
-const MOVE_PAUSE: Nanos = 1_000 * MILLISECOND;
-const MOVE_PAUSE_MAX: Nanos = 16_000 * MILLISECOND;
+/// The pause after an aborted move, which doubles with each further abort.
+const MOVE_PAUSE: Backoff<Nanos> = Backoff { first: 1_000 * MILLISECOND, longest: 16_000 * MILLISECOND };
 const DRAIN_TIMEOUT: Nanos = 2_000 * MILLISECOND;
 
 #[derive(Clone, Debug, Default)]
@@ -55,7 +55,7 @@ impl MoveSupervisor {
     pub(super) fn applied(&mut self, now: Nanos, entry: &Entry) {
         if let Entry::Abandon { group, epoch, .. } = entry {
             let before = self.paused.get(group).filter(|pause| pause.epoch == *epoch);
-            let length = before.map_or(MOVE_PAUSE, |pause| MOVE_PAUSE_MAX.min(2 * pause.length));
+            let length = MOVE_PAUSE.after(before.map_or(0, |pause| pause.length));
             self.paused.insert(group.clone(), MoveBackoff { epoch: *epoch, until: now.saturating_add(length), length });
         }
     }

@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 
 use crate::{
+    backoff::Backoff,
     command::{ClusterEvent, Command},
     failover::rounds,
     ids::{Incarnation, Index, MILLISECOND, Nanos, Role, VoterId},
@@ -113,7 +114,7 @@ impl Election {
         }
         out.record(ClusterEvent::ElectionStarted);
         out.push(Command::Elect);
-        let backoff = (BACKOFF_MIN.max(3 * step) << self.attempts.min(5)).min(BACKOFF_MAX);
+        let backoff = Backoff { first: BACKOFF_MIN.max(3 * step), longest: BACKOFF_MAX }.nth(self.attempts.min(5));
         self.attempts = self.attempts.saturating_add(1);
         self.campaign_term = raft.term + 1;
         self.campaigned_at = ctx.now;

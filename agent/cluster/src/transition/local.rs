@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{retry, storage};
 use crate::{
-    backoff::Backoff,
+    backoff::Occurrences,
     command::{Command, GateRole},
     entry::{Cause, DrainSummary, Entry, StorageEntry, Tenure},
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
@@ -44,7 +44,7 @@ pub(super) struct LocalGroup {
     /// Until when this node refuses the group.
     pub(super) refused_until: Nanos,
     /// The group's recent failures here, if it may be retried before `refused_until`.
-    pub(super) failed: Option<Backoff>,
+    pub(super) failed: Option<Occurrences>,
     /// Since when the constraints have left the group without a place, although this node owns it.
     pub(super) unplaceable_since: Option<Nanos>,
     /// Since when the group has been stopping. `is_stuck` is set once that has taken too long.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use super::local::{Actions, Stage};
 use crate::{
+    backoff::Backoff,
     command::{ClusterEvent, Command},
     entry::{Entry, FenceProof, StorageEntry, Tenure, Writer},
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
@@ -16,9 +17,7 @@ use crate::{
 };
 
 /// The delay after the first failed fence, which doubles with each further failure.
-const RETRY_MIN: Nanos = 100 * MILLISECOND;
-/// The longest delay.
-const RETRY_MAX: Nanos = 30_000 * MILLISECOND;
+const RETRY: Backoff<Nanos> = Backoff { first: 100 * MILLISECOND, longest: 30_000 * MILLISECOND };
 
 /// The new owner's progress in fencing a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +60,7 @@ impl Fencing {
         match outcome {
             Ok(fences) => self.attempt = Attempt::Verified(fences),
             Err(why) => {
-                let pause = RETRY_MIN.saturating_mul(1 << self.failures.min(20)).min(RETRY_MAX);
+                let pause = RETRY.nth(self.failures);
                 self.attempt = Attempt::Failed(now.saturating_add(pause));
                 self.failures += 1;
                 self.why = Some(why);

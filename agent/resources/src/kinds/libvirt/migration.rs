@@ -26,7 +26,7 @@ use crate::{
     Health, Operation, PeerNode, PeerNodes, ResourceError,
     process::{blocking, percent_of},
 };
-use baton_cluster::ids::VoterId;
+use baton_cluster::{backoff::Backoff, ids::VoterId};
 use baton_config::Config;
 use baton_host::process::ExitReason;
 
@@ -37,8 +37,8 @@ const RESUME_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum share of the start timeout for resuming. A start that timed out would count as
 /// failed, and the guest would be stopped.
 const RESUME_PERCENT: u32 = 50;
-/// The maximum delay between attempts to resume.
-const RESUME_BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// The delay between attempts to resume.
+const RESUME_BACKOFF: Backoff<Duration> = Backoff { first: POLL_INTERVAL, longest: Duration::from_secs(1) };
 
 /// Migrates the guest to another node, where it stays paused.
 pub(super) async fn migrate_to(libvirt: &mut Libvirt, to: VoterId) -> Result<(), ResourceError> {
@@ -157,7 +157,7 @@ pub(super) async fn abort_migration_job(libvirt: &Libvirt, operation: Operation)
 /// Returns whether the guest is running, as far as is known. While QEMU is alive, a libvirt
 /// that does not respond or has lost track of the guest is not evidence of a failure.
 async fn resume(libvirt: &mut Libvirt, running: &RunningGuest) -> bool {
-    let (deadline, mut pause) = (resume_deadline(libvirt), POLL_INTERVAL);
+    let (deadline, mut pause) = (resume_deadline(libvirt), RESUME_BACKOFF.first);
     loop {
         let state = query_state(&running.guest, time_left(deadline)).await;
         if running.qemu.has_exited() {
@@ -183,7 +183,7 @@ async fn resume(libvirt: &mut Libvirt, running: &RunningGuest) -> bool {
         }
         // The copy on the other node may still hold the disk locks.
         sleep(pause).await;
-        pause = RESUME_BACKOFF_MAX.min(2 * pause);
+        pause = RESUME_BACKOFF.after(pause);
     }
 }
 
@@ -208,7 +208,7 @@ pub(super) async fn can_adopt(
         match query_state(&running.guest, time_left(deadline)).await {
             Ok(state) => return state == State::Running,
             Err(_) if Instant::now() >= deadline => return false,
-            Err(_) => sleep(RESUME_BACKOFF_MAX).await,
+            Err(_) => sleep(RESUME_BACKOFF.longest).await,
         }
     }
 }

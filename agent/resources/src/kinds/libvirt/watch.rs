@@ -16,9 +16,11 @@ use super::{
     virsh::{MIGRATED, State},
 };
 use crate::{HealthEvent, Notifier};
+use baton_cluster::backoff::Backoff;
 
-/// The maximum delay between queries while libvirt does not respond.
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// The delay between queries while libvirt does not respond. It grows because many guests may be
+/// querying the same libvirt.
+const BACKOFF: Backoff<Duration> = Backoff { first: EXIT_DETECTION_TIMEOUT, longest: Duration::from_secs(10) };
 
 /// Reports pauses and resumes of the guest, until it fails or exits unexpectedly.
 pub(super) async fn watch(watched: Arc<Domain>, notifier: Notifier) {
@@ -41,7 +43,7 @@ pub(super) async fn watch(watched: Arc<Domain>, notifier: Notifier) {
                 Err(error) => return error!(resource = watched.common.name(), %error, "cannot watch the guest"),
             },
             state = query => {
-                pause = state.is_err().then(|| next_backoff(pause));
+                pause = state.is_err().then(|| BACKOFF.after(pause.unwrap_or_default()));
                 match state {
                     Ok(State::Failed(state)) => return died(describe_state(&state)),
                     Ok(State::Paused(state)) if !suspended => {
@@ -83,12 +85,6 @@ async fn wait_for_event(notify: &Notify, pause: Option<Duration>) {
     }
 }
 
-/// Returns the backoff after another failed query. It grows because many guests may be querying the
-/// same libvirt.
-fn next_backoff(pause: Option<Duration>) -> Duration {
-    pause.map_or(EXIT_DETECTION_TIMEOUT, |pause| BACKOFF_MAX.min(2 * pause))
-}
-
 /// Returns libvirt's reason for the guest's exit, if it reports one soon. Failed queries are
 /// retried, because the guest may have migrated away.
 async fn reason(guest: &Guest) -> Option<String> {
@@ -104,15 +100,4 @@ async fn reason(guest: &Guest) -> Option<String> {
         }
     }
     None
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn queries_back_off_while_libvirt_is_unresponsive() {
-        let pauses = std::iter::successors(Some(next_backoff(None)), |pause| Some(next_backoff(Some(*pause))));
-        assert_eq!(pauses.take(6).map(|pause| pause.as_secs()).collect::<Vec<_>>(), [1, 2, 4, 8, 10, 10]);
-    }
 }

@@ -8,10 +8,12 @@ use std::{
 };
 
 use super::cgroup;
+use baton_cluster::backoff::Backoff;
 use baton_host::process::{Identity, session};
 
 /// The initial and the maximum interval between checks of whether all processes have exited.
-const POLL_INTERVAL_RANGE: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
+const POLL_INTERVAL: Backoff<Duration> =
+    Backoff { first: Duration::from_millis(2), longest: Duration::from_millis(100) };
 /// The maximum number of processes in a message.
 const LISTED_MAX: usize = 5;
 
@@ -42,7 +44,7 @@ impl Scope {
     /// Returns `TimedOut` with a list of the remaining processes, or the error of a system call.
     pub fn kill_and_wait(&self, limit: Duration) -> io::Result<()> {
         let deadline = Instant::now() + limit;
-        let mut pause = POLL_INTERVAL_RANGE.0;
+        let mut pause = POLL_INTERVAL.first;
         loop {
             let remaining = self.members()?;
             if remaining.is_empty() {
@@ -57,7 +59,7 @@ impl Scope {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, message));
             }
             std::thread::sleep(pause);
-            pause = (pause * 2).min(POLL_INTERVAL_RANGE.1);
+            pause = POLL_INTERVAL.after(pause);
         }
     }
 }

@@ -13,13 +13,12 @@ use tracing::{info, warn};
 
 use super::{Announcer, Selection};
 use crate::{ResourceError, Work};
-use baton_cluster::ids::Epoch;
+use baton_cluster::{backoff::Backoff, ids::Epoch};
 use baton_host::repeats::Repeats;
 use baton_netlink::{NetlinkError, link::Link};
 use baton_telemetry::run::AnnouncementProblem;
 
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+const RETRY: Backoff<Duration> = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(10) };
 
 /// The announcers of one group. Dropping this cancels their background work.
 #[derive(Debug)]
@@ -187,18 +186,18 @@ async fn supervise(state: SharedState, epoch: Epoch, mut attempt: Work<'static, 
         let has_changed = state.lock().record(epoch, result);
         has_changed.then(|| (on_change.0)());
     };
-    let mut backoff = RETRY_DELAY_MIN;
+    let mut backoff = RETRY.first;
     loop {
         let mut result = attempt.done().await.map(|()| true);
         record(&result);
         if result.is_err() {
             sleep(backoff).await;
-            backoff = RETRY_DELAY_MAX.min(2 * backoff);
+            backoff = RETRY.after(backoff);
         } else {
             // An error says nothing about the announcement, and repeating it would only add load.
             while result != Ok(false) {
                 let Some(interval) = state.lock().announcer.verify_interval() else { return };
-                backoff = if result.is_ok() { RETRY_DELAY_MIN } else { RETRY_DELAY_MAX.min(2 * backoff.max(interval)) };
+                backoff = if result.is_ok() { RETRY.first } else { RETRY.after(backoff.max(interval)) };
                 sleep(if result.is_ok() { interval } else { interval.max(backoff) }).await;
                 let verification = state.lock().announcer.verify(epoch);
                 result = verification.done().await;
