@@ -3,7 +3,7 @@
 use std::fmt::{Display, Write as _};
 
 use baton_cluster::ids::Nanos;
-use baton_config::duration::brief;
+use baton_config::duration::{brief, rough};
 use baton_host::sanitize;
 
 /// An HTML fragment.
@@ -79,8 +79,8 @@ impl Html {
     /// Appends a duration with two significant digits, so that continuous measurements do not
     /// update the page constantly.
     pub fn rounded_duration(&mut self, nanos: Nanos) -> &mut Self {
-        let unit = 10u64.pow(nanos.max(10).ilog10() - 1);
-        self.duration((nanos + unit / 2) / unit * unit)
+        self.0.push_str(&rough(nanos));
+        self
     }
 
     pub fn append(&mut self, other: &Self) -> &mut Self {
@@ -110,13 +110,6 @@ mod tests {
         html.raw("<b title=\"").text("\"><script>alert('1')</script>\n&").raw("\">");
         let expected = "<b title=\"&quot;&gt;&lt;script&gt;alert(&#39;1&#39;)&lt;/script&gt; &amp;\">";
         assert_eq!(html.as_str(), expected);
-    }
-
-    #[test]
-    fn rounded_durations_have_two_digits() {
-        let mut html = Html::default();
-        html.rounded_duration(25_449).raw(" ").rounded_duration(0).raw(" ").rounded_duration(999);
-        assert_eq!(html.as_str(), "25 µs 0 1 µs");
     }
 
     #[test]

@@ -5,10 +5,10 @@ use std::io::{self, Write as _};
 use super::{
     client::{APPLY_TIMEOUT, Client, NOT_APPLIED},
     exit::{CliError, Exit},
-    reload::parse_duration,
 };
 use baton_api::protocol::Request;
 use baton_cluster::ids::Nanos;
+use baton_config::duration;
 use baton_host::clock;
 use baton_telemetry::timestamp;
 
@@ -22,7 +22,7 @@ pub(super) struct Args {
     /// Node that must not run the group
     node: String,
     /// Remove the ban after this time, such as 2h [default: keep it until `baton unban`]
-    #[arg(long = "for", value_name = "TIME", value_parser = parse_duration)]
+    #[arg(long = "for", value_name = "TIME", value_parser = duration::parse_positive)]
     duration_ns: Option<Nanos>,
     /// Move the group even if that breaks open connections
     #[arg(long)]

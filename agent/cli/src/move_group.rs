@@ -13,7 +13,6 @@ use super::{
     client::{APPLY_TIMEOUT, Client, ClientError, NOT_APPLIED},
     exit::{CliError, Exit},
     group_progress,
-    reload::parse_duration,
 };
 use baton_api::{
     protocol::Request,
@@ -43,10 +42,10 @@ pub(super) struct Args {
     #[arg(long)]
     force: bool,
     /// How long to wait for the group to run on the target; the move continues after a timeout
-    #[arg(long, visible_alias = "within", value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
+    #[arg(long, visible_alias = "within", value_name = "TIME", default_value = "10m", value_parser = duration::parse_positive)]
     timeout: Nanos,
     /// Move the group back to its current owner after this time, such as 2h
-    #[arg(long = "for", value_name = "TIME", value_parser = parse_duration)]
+    #[arg(long = "for", value_name = "TIME", value_parser = duration::parse_positive)]
     duration_ns: Option<Nanos>,
 }
 
@@ -226,5 +225,5 @@ fn print_result(group: &str, current: &GroupStatus) -> Result<Exit, CliError> {
 
 /// Formats a duration, rounded to 0.1 ms.
 fn format_duration(nanos: u64) -> String {
-    duration::show((nanos + 50_000) / 100_000 * 100_000)
+    duration::show_rounded(nanos, 100_000)
 }

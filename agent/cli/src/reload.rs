@@ -20,7 +20,7 @@ use baton_config::duration;
 pub(super) struct Args {
     /// How long the restart helper sends heartbeats for the agent; if the new agent is not up by
     /// then, its groups fail over
-    #[arg(long, visible_alias = "within", value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    #[arg(long, visible_alias = "within", value_name = "TIME", default_value = "10s", value_parser = duration::parse_positive)]
     timeout: Nanos,
     /// Exit instead of replacing the process, for a process manager that restarts the agent
     #[arg(long)]
@@ -33,13 +33,6 @@ pub(super) struct Args {
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to keep waiting for the new agent after the restart helper has timed out.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
-
-/// Parses a positive duration with a unit.
-pub(super) fn parse_duration(text: &str) -> Result<Nanos, String> {
-    duration::parse(text)
-        .filter(|time| *time > 0)
-        .ok_or_else(|| "expected a positive duration with a unit, such as 10s, 500ms or 2h".to_owned())
-}
 
 /// Applies the configuration in the running agent if possible, and restarts the agent otherwise.
 pub(super) fn run(args: &Args, connect: impl Fn() -> Result<Client, CliError>) -> Result<Exit, CliError> {
@@ -97,15 +90,4 @@ pub(super) fn restart(args: &Args, connect: impl Fn() -> Result<Client, CliError
          member",
         duration::show(*timeout)
     )))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::parse_duration;
-
-    #[test]
-    fn duration_must_be_positive_and_have_a_unit() {
-        assert_eq!(parse_duration("2s"), Ok(2_000_000_000));
-        assert!(parse_duration("2").is_err() && parse_duration("0s").is_err() && parse_duration("soon").is_err());
-    }
 }

@@ -11,7 +11,8 @@ use baton_api::{
     health::{GroupHealth, GroupState, Health, Level},
     status::{GroupStatus, NodeRun, StatusReport},
 };
-use baton_cluster::ids::{Nanos, Role};
+use baton_cluster::ids::Role;
+use baton_config::duration::age;
 use baton_host::clock;
 use baton_telemetry::{record::describe_cause, run::RunState};
 
@@ -174,28 +175,5 @@ pub(super) const fn role(role: Role) -> &'static str {
     match role {
         Role::Node => "node",
         Role::Arbiter => "arbiter",
-    }
-}
-
-/// A long duration in its two largest units.
-pub(super) fn age(nanos: Nanos) -> String {
-    let seconds = nanos / 1_000_000_000;
-    match seconds {
-        0..60 => format!("{seconds}s"),
-        60..3_600 => format!("{}m {}s", seconds / 60, seconds % 60),
-        3_600..86_400 => format!("{}h {}m", seconds / 3_600, seconds / 60 % 60),
-        _ => format!("{}d {}h", seconds / 86_400, seconds / 3_600 % 24),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ages_are_readable() {
-        for (seconds, text) in [(5, "5s"), (65, "1m 5s"), (7_260, "2h 1m"), (180_000, "2d 2h")] {
-            assert_eq!(age(seconds * 1_000_000_000), text);
-        }
     }
 }

@@ -155,7 +155,7 @@ impl Notice {
             ClusterEvent::Drained { group, node, summary: Some(s), .. } => {
                 let text = format!(
                     "duration={} open={} reset={} forwarded={}",
-                    duration::show(s.lasted_ns / 1_000_000 * 1_000_000),
+                    duration::show_truncated(s.lasted_ns, 1_000_000),
                     s.kept,
                     s.reset,
                     s.forwarded

@@ -206,17 +206,13 @@ impl FailoverRecord {
     }
 }
 
+/// Rounds to whole microseconds, which is the accuracy of the timestamps.
 fn format_offset(nanos: Nanos) -> String {
-    duration::show(round_us(nanos))
+    duration::show_rounded(nanos, 1_000)
 }
 
 fn format_delta(nanos: Nanos) -> String {
-    format!("+{}", duration::show(round_us(nanos)))
-}
-
-/// Rounds to whole microseconds, which is the accuracy of the timestamps.
-const fn round_us(nanos: Nanos) -> Nanos {
-    nanos.saturating_add(500) / 1_000 * 1_000
+    format!("+{}", format_offset(nanos))
 }
 
 /// Describes a cause for operators. `reason` applies only to planned moves.

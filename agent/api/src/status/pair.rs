@@ -86,7 +86,7 @@ impl PairStatus {
     fn describe_wait(&self, me: &str, unreachable_for: Nanos) -> (String, String) {
         let Self { other, .. } = self;
         let confirm = format!("If you have verified that {other} is off, run `baton fence confirm {other}`");
-        let missing = format!("{other} has been unreachable for {}", duration::show(unreachable_for / SECOND * SECOND));
+        let missing = format!("{other} has been unreachable for {}", duration::show_truncated(unreachable_for, SECOND));
         let time_left = self.fence_in_ns.map(|left| duration::show(left.div_ceil(SECOND) * SECOND));
         match (&self.failed, self.blocked_by) {
             (_, Some(PairBlocker::VipAnswered)) => (

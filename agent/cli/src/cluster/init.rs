@@ -15,7 +15,6 @@ use super::{
     super::{
         exit::{CliError, Exit},
         fence,
-        reload::parse_duration,
     },
     local_files::{self, ClusterFiles},
 };
@@ -77,7 +76,7 @@ pub(crate) struct InviteArgs {
     #[arg(long)]
     port: Option<u16>,
     /// How long the token is valid
-    #[arg(long, visible_alias = "within", value_name = "TIME", default_value = "30m", value_parser = parse_duration)]
+    #[arg(long, visible_alias = "within", value_name = "TIME", default_value = "30m", value_parser = duration::parse_positive)]
     pub timeout: Nanos,
 }
 
@@ -194,7 +193,7 @@ pub(crate) fn invite(
     host.offer(texts.key, texts.configuration);
     while !host.invitees().pending().is_empty() && !has_arrived() {
         if Instant::now() >= deadline {
-            let timeout = format_timeout(args.timeout);
+            let timeout = duration::show_minutes(args.timeout);
             return Err(CliError::Timeout(format!(
                 "{name} did not join within {timeout}; run this command again for a new token"
             )));
@@ -352,7 +351,7 @@ fn start_server(
          join {token}{join_options}\n",
         invitation.me,
         invitation.invitees.pending().join(", "),
-        format_timeout(args.timeout)
+        duration::show_minutes(args.timeout)
     )?;
     Ok((host, events))
 }
@@ -372,17 +371,8 @@ fn print_event(events: &JoinEvent) -> io::Result<()> {
     }
 }
 
-/// Formats a timeout, in minutes where possible.
-fn format_timeout(timeout: Nanos) -> String {
-    const MINUTE: Nanos = 60_000_000_000;
-    match timeout / MINUTE {
-        minutes if minutes > 1 && timeout.is_multiple_of(MINUTE) => format!("{minutes} minutes"),
-        _ => duration::show(timeout),
-    }
-}
-
 fn timeout_error(args: &Args, offered: bool, pending: &[String]) -> CliError {
-    let (missing, timeout) = (pending.join(", "), format_timeout(args.invite.timeout));
+    let (missing, timeout) = (pending.join(", "), duration::show_minutes(args.invite.timeout));
     let next = if offered {
         let only: Vec<String> = pending.iter().map(|name| format!(" --only {name}")).collect();
         format!("the other members remain joined. Run `baton cluster init{}` to create a new token", only.concat())

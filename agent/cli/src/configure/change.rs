@@ -16,12 +16,12 @@ use super::{
 use crate::{
     client::POLL_INTERVAL,
     exit::{CliError, Exit},
-    reload::parse_duration,
 };
 use baton_cluster::{
     entry::{Revision, RevisionEntry},
     ids::{Nanos, VoterId},
 };
+use baton_config::duration;
 use baton_host::{clock, sanitize};
 use baton_rollout::bundle::Bundle;
 
@@ -40,7 +40,7 @@ pub(crate) struct Options {
     #[arg(long, short)]
     pub yes: bool,
     /// Revert the change after this time, unless `baton config confirm` is run
-    #[arg(long = "try", value_name = "TIME", value_parser = parse_duration)]
+    #[arg(long = "try", value_name = "TIME", value_parser = duration::parse_positive)]
     pub trial: Option<Nanos>,
     /// Print the result as JSON, and everything else on standard error
     #[arg(long)]

@@ -1,16 +1,13 @@
 //! The text of `baton status`.
 
 use super::grid::{self, Cell, paint};
-use crate::{
-    table::{age, role},
-    terminal::Terminal,
-};
+use crate::{table::role, terminal::Terminal};
 use baton_api::{
     health::{self, GroupHealth, GroupState, Health, Level, Problem, ResourceTable, Severity},
     status::{GroupStatus, LinkStatus, StatusReport, VoterStatus},
 };
 use baton_cluster::ids::{Nanos, Role};
-use baton_config::duration::{self, brief};
+use baton_config::duration::{self, age, brief};
 use baton_telemetry::record::describe_cause;
 
 /// The number of VIPs per group that are shown without `--verbose`.
@@ -253,5 +250,5 @@ impl View<'_> {
 /// A duration rounded down to microseconds, or to milliseconds above 10 ms.
 pub(super) fn format_rounded(nanos: Nanos) -> String {
     let grain = if nanos < 10_000_000 { 1_000 } else { 1_000_000 };
-    duration::show(nanos / grain * grain)
+    duration::show_truncated(nanos, grain)
 }

@@ -1,4 +1,5 @@
-//! Parses and formats durations that consist of a number and a unit, such as "10ms".
+//! Parses and formats durations: Baton's syntax, such as "10ms", the syntax of Pacemaker and OCF
+//! agents, and the forms that are shown to people.
 
 use baton_cluster::ids::Nanos;
 
@@ -26,6 +27,36 @@ pub fn parse(text: &str) -> Option<Nanos> {
     whole.parse::<u64>().ok()?.checked_mul(scale)?.checked_add(u64::try_from(below).ok()?)
 }
 
+/// Parses the value of a command-line option, which must be positive.
+///
+/// # Errors
+/// Returns a description of the expected syntax.
+pub fn parse_positive(text: &str) -> Result<Nanos, &'static str> {
+    parse(text).filter(|nanos| *nanos > 0).ok_or("expected a positive duration with a unit, such as 10s, 500ms or 2h")
+}
+
+/// Parses a duration of Pacemaker or an OCF agent into milliseconds. A plain number means seconds.
+/// ISO 8601 durations are supported if they have only one component, such as `PT30S`.
+pub fn parse_pacemaker_ms(text: &str) -> Option<u64> {
+    let text = text.trim();
+    let text = text.strip_prefix("PT").unwrap_or(text);
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let scale = match unit.trim().to_ascii_lowercase().as_str() {
+        "ms" | "msec" => 1,
+        "" | "s" | "sec" => 1_000,
+        "m" | "min" => 60_000,
+        "h" | "hr" => 3_600_000,
+        _ => return None,
+    };
+    number.parse::<u64>().ok()?.checked_mul(scale)
+}
+
+/// Formats milliseconds for a generated configuration, clamped to the range that the key accepts.
+pub fn setting(ms: u64, (low, high): (u64, u64)) -> String {
+    let ms = ms.clamp(low, high);
+    if ms.is_multiple_of(1_000) { format!("{}s", ms / 1_000) } else { format!("{ms}ms") }
+}
+
 /// Formats a duration in the largest suitable unit: "10ms", "1.5ms", "42us".
 pub fn show(nanos: Nanos) -> String {
     let (unit, scale) = match nanos {
@@ -44,7 +75,23 @@ pub fn show(nanos: Nanos) -> String {
 
 /// Formats a measured duration like [`show`], truncated to whole microseconds.
 pub fn show_micros(nanos: Nanos) -> String {
-    show(nanos / 1_000 * 1_000)
+    show_truncated(nanos, 1_000)
+}
+
+/// Formats a duration like [`show`], rounded down to a multiple of `step`.
+pub fn show_truncated(nanos: Nanos, step: Nanos) -> String {
+    show(nanos / step * step)
+}
+
+/// Formats a duration like [`show`], rounded to the nearest multiple of `step`.
+pub fn show_rounded(nanos: Nanos, step: Nanos) -> String {
+    show(round(nanos, step))
+}
+
+/// Formats a duration like [`show`], but whole minutes as "30 minutes".
+pub fn show_minutes(nanos: Nanos) -> String {
+    const MINUTE: Nanos = 60_000_000_000;
+    if nanos > MINUTE && nanos.is_multiple_of(MINUTE) { format!("{} minutes", nanos / MINUTE) } else { show(nanos) }
 }
 
 /// Formats a measured duration with three significant digits: "65.5 ms", "412 µs", "2 min 5 s".
@@ -67,6 +114,26 @@ pub fn brief(nanos: Nanos) -> String {
     format!("{text} {unit}")
 }
 
+/// Formats a measured duration like [`brief`], with two significant digits.
+pub fn rough(nanos: Nanos) -> String {
+    brief(round(nanos, 10u64.pow(nanos.max(10).ilog10() - 1)))
+}
+
+/// Formats a long duration in its two largest units: "1m 5s", "2d 2h".
+pub fn age(nanos: Nanos) -> String {
+    let seconds = nanos / 1_000_000_000;
+    match seconds {
+        0..60 => format!("{seconds}s"),
+        60..3_600 => format!("{}m {}s", seconds / 60, seconds % 60),
+        3_600..86_400 => format!("{}h {}m", seconds / 3_600, seconds / 60 % 60),
+        _ => format!("{}d {}h", seconds / 86_400, seconds / 3_600 % 24),
+    }
+}
+
+const fn round(nanos: Nanos, step: Nanos) -> Nanos {
+    nanos.saturating_add(step / 2) / step * step
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -84,6 +151,43 @@ mod tests {
         {
             assert_eq!(parse(bad), None, "{bad:?}");
         }
+    }
+
+    #[test]
+    fn an_option_must_be_positive_and_have_a_unit() {
+        assert_eq!(parse_positive("2s"), Ok(2_000_000_000));
+        assert!(["2", "0s", "soon"].iter().all(|text| parse_positive(text).is_err()));
+    }
+
+    #[test]
+    fn pacemaker_durations_are_parsed_in_all_units() {
+        let valid = ["20", " 30 s ", "250ms", "7msec", "3min", "1h", "2HR", "0", "PT2M"];
+        assert_eq!(
+            valid.map(parse_pacemaker_ms),
+            [20_000, 30_000, 250, 7, 180_000, 3_600_000, 7_200_000, 0, 120_000].map(Some)
+        );
+        for text in ["", "soon", "5 weeks", "-1", "1.5s", "5µs", "99999999999999999999", "18446744073709551615h"] {
+            assert_eq!(parse_pacemaker_ms(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn settings_are_clamped_and_have_no_fraction() {
+        assert_eq!([0, 1_500, 2_000, u64::MAX].map(|ms| setting(ms, (10, 60_000))), ["10ms", "1500ms", "2s", "60s"]);
+    }
+
+    #[test]
+    fn rounding_does_not_overflow() {
+        assert_eq!([25_449, 0, 999].map(rough), ["25 µs", "0", "1 µs"]);
+        assert_eq!([show_rounded(1_250_000, 100_000), show_truncated(1_250_000, 100_000)], ["1.3ms", "1.2ms"]);
+        assert_eq!([show_rounded(Nanos::MAX, 100_000), rough(Nanos::MAX)], ["18446744073.709s", "300000000 min 0 s"]);
+    }
+
+    #[test]
+    fn long_durations_use_larger_units() {
+        const SECOND: Nanos = 1_000_000_000;
+        assert_eq!([5, 65, 7_260, 180_000].map(|seconds| age(seconds * SECOND)), ["5s", "1m 5s", "2h 1m", "2d 2h"]);
+        assert_eq!([60, 90, 1_800].map(|seconds| show_minutes(seconds * SECOND)), ["60s", "90s", "30 minutes"]);
     }
 
     #[test]

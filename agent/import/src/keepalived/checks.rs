@@ -24,8 +24,7 @@ const COUNT_PROCESSES: &str = "min=$0 max=$1; shift; n=$(pgrep -c \"$@\"); [ $n 
 
 /// Formats a duration, clamped to the range that checks accept.
 pub(super) fn duration(ms: u64) -> String {
-    let ms = ms.clamp(10, 3_600_000);
-    if ms.is_multiple_of(1_000) { format!("{}s", ms / 1_000) } else { format!("{ms}ms") }
+    baton_config::duration::setting(ms, (10, 3_600_000))
 }
 
 /// Returns what a passing check adds to keepalived's priority. Baton instead subtracts the weight

@@ -1,12 +1,9 @@
 //! Translates the operations of a primitive into timeouts, a monitor interval and a failure policy.
 
+use baton_config::duration;
 use baton_joining::writer::Section;
 
-use super::{
-    document::Element,
-    resources::Primitive,
-    values::{duration, is_true, milliseconds},
-};
+use super::{document::Element, resources::Primitive, values::is_true};
 use crate::report::Outcome;
 
 /// The valid range of durations in `[[group.resource]]`, in milliseconds.
@@ -14,7 +11,7 @@ const TIMEOUT_RANGE: (u64, u64) = (100, 86_400_000);
 
 /// Parses a duration, and reports an invalid one at `element`.
 fn parse(element: Element<'_>, text: &str) -> Option<u64> {
-    let parsed = milliseconds(text);
+    let parsed = duration::parse_pacemaker_ms(text);
     if parsed.is_none() {
         element.note(Outcome::Changed, format!("invalid duration \"{text}\"; Baton's default applies"));
     }
@@ -49,7 +46,7 @@ pub(super) fn add_keys(primitive: &Primitive<'_>, section: &mut Section) {
             timeouts.extend(default_timeout);
         }
         if let Some(longest) = timeouts.into_iter().max() {
-            section.set(key, duration(longest, TIMEOUT_RANGE));
+            section.set(key, duration::setting(longest, TIMEOUT_RANGE));
         }
         for op in operations {
             if op.get("role") == Some("Stopped") {
@@ -60,7 +57,7 @@ pub(super) fn add_keys(primitive: &Primitive<'_>, section: &mut Section) {
         }
     }
     match intervals.into_iter().min() {
-        Some(shortest) => section.set("monitor_interval", duration(shortest, TIMEOUT_RANGE)),
+        Some(shortest) => section.set("monitor_interval", duration::setting(shortest, TIMEOUT_RANGE)),
         None => primitive
             .element
             .note(Outcome::Changed, "Pacemaker did not monitor this resource; Baton does, and restarts it if it fails"),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use baton_config::duration;
 use baton_joining::writer::{Group, Value};
 
 use super::{
@@ -53,9 +54,10 @@ pub(super) fn set(cluster: &Cluster<'_>, bundle: &Bundle<'_>, followers: &[&Bund
         group.settings.set("migration_threshold", i64::try_from(*lowest).unwrap_or(1));
     }
     // In Pacemaker, 0 means that failures never expire.
-    let timeout = |text: &str| values::milliseconds(text).map(|ms| if ms == 0 { FAILURE_TIMEOUT_RANGE.1 } else { ms });
+    let timeout =
+        |text: &str| duration::parse_pacemaker_ms(text).map(|ms| if ms == 0 { FAILURE_TIMEOUT_RANGE.1 } else { ms });
     if let Some(longest) = group_wide(&primitives, "failure-timeout", timeout).last() {
-        group.settings.set("failure_timeout", values::duration(*longest, FAILURE_TIMEOUT_RANGE));
+        group.settings.set("failure_timeout", duration::setting(*longest, FAILURE_TIMEOUT_RANGE));
     }
     for primitive in primitives {
         let is_off = |pair: &Nvpair<'_>| values::is_true(pair.value) == (pair.name == "maintenance");

@@ -1,5 +1,6 @@
 //! Handles cluster properties, alerts and access control lists.
 
+use baton_config::duration;
 use baton_joining::writer::{Section, Value};
 
 use super::{
@@ -96,7 +97,7 @@ impl<'c> Properties<'c> {
                 (Converted, "`stickiness` in [[group]]")
             }
             "default-action-timeout" => {
-                self.default_timeout = Some(values::milliseconds(value)?);
+                self.default_timeout = Some(duration::parse_pacemaker_ms(value)?);
                 (Converted, "the timeouts of all resources")
             }
             "have-watchdog" => {
@@ -104,7 +105,7 @@ impl<'c> Properties<'c> {
                 if_enabled(Changed, super::fencing::WATCHDOG)
             }
             "stonith-watchdog-timeout" | "fencing-watchdog-timeout" => {
-                let enabled = values::milliseconds(value) != Some(0);
+                let enabled = duration::parse_pacemaker_ms(value) != Some(0);
                 self.uses_watchdog |= enabled;
                 if enabled { (Changed, super::fencing::WATCHDOG) } else { DEFAULT }
             }

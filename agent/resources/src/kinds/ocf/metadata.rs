@@ -4,6 +4,7 @@
 use std::{io, time::Duration};
 
 use super::config::Ocf;
+use baton_config::duration;
 use baton_host::process;
 
 const METADATA_TIMEOUT: Duration = Duration::from_secs(15);
@@ -103,7 +104,7 @@ impl MetaData {
             })
         });
         let actions = named("action").filter_map(|node| {
-            let time = |name| node.attribute(name).and_then(duration);
+            let time = |name| node.attribute(name).and_then(duration::parse_pacemaker_ms).map(Duration::from_millis);
             let role = node.attribute("role").map(|role| match role.to_ascii_lowercase().as_str() {
                 "master" | "promoted" => "promoted".to_owned(),
                 "slave" | "unpromoted" => "unpromoted".to_owned(),
@@ -127,21 +128,6 @@ impl MetaData {
         let role = if promoted { "promoted" } else { "unpromoted" };
         of(Some(role)).or_else(|| of(None)).or_else(|| self.actions.iter().find(|a| a.name == name))
     }
-}
-
-/// Parses a duration such as "20s", "2m" or "500ms". A number without a unit is in seconds.
-fn duration(text: &str) -> Option<Duration> {
-    let text = text.trim();
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let number: u64 = text[..digits].parse().ok()?;
-    let milliseconds = match text[digits..].trim() {
-        "" | "s" | "sec" => 1_000,
-        "ms" | "msec" => 1,
-        "m" | "min" => 60_000,
-        "h" | "hr" => 3_600_000,
-        _ => return None,
-    };
-    number.checked_mul(milliseconds).map(Duration::from_millis)
 }
 
 #[cfg(any(test, fuzzing))]
