@@ -12,8 +12,8 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use axum::{
     Json, Router,
     body::Body,
-    extract::{DefaultBodyLimit, Path, Request, State},
-    http::{HeaderMap, StatusCode, Uri, header},
+    extract::{DefaultBodyLimit, Path, RawQuery, Request, State},
+    http::{HeaderMap, StatusCode, header},
     middleware::{self, Next},
     response::{Html, IntoResponse, Response},
     routing::get,
@@ -146,11 +146,11 @@ async fn script() -> Response {
 /// reconnects automatically passes it in `Last-Event-ID`.
 async fn live_updates<B: Backend>(
     State(page_cache): State<Arc<PageCache<B>>>,
-    uri: Uri,
+    RawQuery(query): RawQuery,
     headers: HeaderMap,
 ) -> Response {
     let last = headers.get("last-event-id").and_then(|id| id.to_str().ok());
-    let since = last.or_else(|| uri.query()?.strip_prefix("since="));
+    let since = last.or_else(|| query.as_deref()?.strip_prefix("since="));
     match page_cache.subscribe(since.and_then(|number| number.parse().ok()).unwrap_or(0)) {
         Some(chunks) => {
             let kind = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-store")];

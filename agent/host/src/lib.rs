@@ -13,4 +13,5 @@ pub mod sanitize;
 pub mod secrets;
 pub mod signal_guard;
 pub mod trusted;
+pub mod url;
 pub mod version;

@@ -1,6 +1,8 @@
 //! Redaction of secrets from logs, output and reports. A secret is recognized by the keyword or
 //! flag that precedes it.
 
+use crate::url::userinfos;
+
 /// The replacement for a secret.
 pub const REMOVED: &str = "[removed]";
 
@@ -60,12 +62,6 @@ pub fn is_secret_name(text: &str) -> bool {
     SECRET_KEYWORDS.iter().any(|word| lower.contains(word))
 }
 
-/// Returns the `user:password` part of a URL such as `https://user:password@host/`.
-pub fn url_userinfo(text: &str) -> Option<&str> {
-    let (_, rest) = text.split_once("://")?;
-    rest.split('/').next()?.rsplit_once('@').map(|(user, _)| user)
-}
-
 /// Like [`redact_text`], but also redacts every occurrence of the given secrets.
 pub fn redact_values(secrets: &[String], text: &str) -> String {
     redact_text(&secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret.as_str(), REMOVED)))
@@ -101,9 +97,7 @@ pub fn find_in_command(argv: &[String]) -> Vec<String> {
         if let Some(value) = value.filter(|_| is_secret_name(word)) {
             found.push(value.to_owned());
         }
-        if let Some(password) = url_userinfo(word).and_then(|user| user.split_once(':')) {
-            found.push(password.1.to_owned());
-        }
+        found.extend(url_passwords(word).map(str::to_owned));
         match flag(word, flags) {
             Some("") => secret_follows = true,
             Some(value) => found.push(value.to_owned()),
@@ -119,6 +113,10 @@ pub fn find_in_command(argv: &[String]) -> Vec<String> {
     found.sort_by(|a, b| b.len().cmp(&a.len()).then_with(|| a.cmp(b)));
     found.dedup();
     found
+}
+
+fn url_passwords(text: &str) -> impl Iterator<Item = &str> {
+    userinfos(text).filter_map(|userinfo| Some(userinfo.split_once(':')?.1))
 }
 
 fn secret_flags_of(word: &str) -> Option<&'static [&'static str]> {
@@ -212,9 +210,9 @@ fn redact_keyword_values(line: &str) -> String {
 
 /// Redacts the credentials in `https://user:password@host`.
 fn redact_userinfo(line: &str) -> String {
-    let cut = |word: &str| match url_userinfo(word) {
-        Some(user) => word.replacen(&format!("://{user}@"), &format!("://{REMOVED}@"), 1),
-        None => word.to_owned(),
+    let cut = |word: &str| {
+        userinfos(word)
+            .fold(word.to_owned(), |word, user| word.replace(&format!("//{user}@"), &format!("//{REMOVED}@")))
     };
     line.split(' ').map(cut).collect::<Vec<_>>().join(" ")
 }
@@ -267,6 +265,12 @@ mod tests {
         ] {
             assert_eq!(redact_text(line), expected);
         }
+    }
+
+    #[test]
+    fn credentials_are_redacted_in_every_url() {
+        assert_eq!(redact_text("ftp://jö:a?b#c@d@host/x@y z@"), "ftp://[removed]@host/x@y z@");
+        assert_eq!(redact_text("http://a/,http://joe:s3cret@b/"), "http://a/,http://[removed]@b/");
     }
 
     #[test]

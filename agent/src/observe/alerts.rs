@@ -75,7 +75,7 @@ pub async fn run(service: Arc<AdminService>) {
         let file = |ending: &str| this.run_dir.join(format!("alert-{}.{ending}", number + 1));
         let receiver = match &alert.receiver {
             AlertReceiver::Url { url, ca_file } => {
-                Receiver::Webhook(Webhook::new(url, ca_file.clone(), Proxy::try_from_env()))
+                Receiver::Webhook(Webhook::new(url.clone(), ca_file.clone(), Proxy::try_from_env()))
             }
             AlertReceiver::Command { words, user } => {
                 Receiver::Command(words.clone(), CommandRunner::new(file("log"), file("process")).as_user(user.clone()))

@@ -8,7 +8,10 @@ use std::{collections::BTreeSet, fs::File, io::Read as _, path::Path};
 
 use toml::{Table, Value};
 
-use baton_host::secrets::{REMOVED, find_in_command, is_secret_name, redact_text, url_userinfo};
+use baton_host::{
+    secrets::{REMOVED, find_in_command, is_secret_name, redact_text},
+    url::userinfos,
+};
 
 /// Shorter values, such as "yes" or "1", are redacted in place but not searched for elsewhere.
 const SECRET_LENGTH_MIN: usize = 4;
@@ -87,7 +90,7 @@ impl Secrets {
                     self.redact_value(key, value, dir, secret || is_secret_argument);
                 }
             }
-            Value::String(text) if secret || is_secret_name(text) || url_userinfo(text).is_some() => {
+            Value::String(text) if secret || is_secret_name(text) || userinfos(text).next().is_some() => {
                 self.insert_candidate(text);
                 *text = REMOVED.to_owned();
             }
@@ -141,7 +144,7 @@ impl Secrets {
         }
         let parts: Vec<&str> = text.split(['=', ',', ' ', '"', '\'']).collect();
         parts.windows(2).filter(|two| is_secret_name(two[0])).for_each(|two| self.insert(two[1]));
-        if let Some((_, password)) = url_userinfo(text).and_then(|user| user.split_once(':')) {
+        for (_, password) in userinfos(text).filter_map(|user| user.split_once(':')) {
             self.insert(password);
         }
     }

@@ -9,6 +9,7 @@ use crate::parse::{
     values::{self, absolute, account, check_duration},
 };
 use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_host::url::HttpUrl;
 
 /// Changes within this interval after a message are combined into the next message.
 const DEFAULT_MIN_INTERVAL: Nanos = 60_000 * MILLISECOND;
@@ -29,8 +30,7 @@ pub struct Alert {
 pub enum AlertReceiver {
     /// An HTTP POST in the format of Alertmanager.
     Url {
-        /// The `http` or `https` URL. It may contain secrets, so it must not be logged.
-        url: String,
+        url: HttpUrl,
         /// A PEM file with the certificates to trust instead of the system's trust store.
         ca_file: Option<PathBuf>,
     },
@@ -75,7 +75,7 @@ pub(crate) fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Aler
     let span = t.span().clone();
     let url = t.string(m, "url");
     let ca_file = t.string(m, "ca_file").map(|file| {
-        if !url.as_ref().is_some_and(|url| url.value.starts_with("https://")) {
+        if !url.as_ref().is_some_and(|url| HttpUrl::parse(&url.value).is_ok_and(|url| url.is_https())) {
             m.error(&file.span, "`ca_file` applies only to an https:// `url`", "remove `ca_file`");
         }
         absolute(&file, "ca_file", "/etc/ssl/ca.pem", m)
@@ -108,14 +108,17 @@ pub(crate) fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Aler
     Some(Alert { receiver: to, on, min_interval_ns: interval.unwrap_or(DEFAULT_MIN_INTERVAL) })
 }
 
-fn check_url(url: &Located<String>, m: &mut Diagnostics<'_>) -> Option<String> {
-    let rest = url.value.strip_prefix("http://").or_else(|| url.value.strip_prefix("https://"));
-    if rest.is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/') && !rest.contains(char::is_whitespace)) {
-        return Some(url.value.clone());
-    }
+fn check_url(given: &Located<String>, m: &mut Diagnostics<'_>) -> Option<HttpUrl> {
     let help = "use an http:// or https:// URL, such as `url = \"http://alertmanager:9093/api/v2/alerts\"`";
-    m.error(&url.span, "invalid HTTP URL", help);
-    None
+    let Ok(url) = HttpUrl::parse(&given.value) else {
+        m.error(&given.span, "invalid HTTP URL", help);
+        return None;
+    };
+    // An error would keep an agent from starting with a file that earlier releases accept.
+    if let Err(error) = url.request_uri() {
+        m.warning(&given.span, format!("the URL {error}, so no alert can be delivered"), help);
+    }
+    Some(url)
 }
 
 fn parse_kinds(words: &Located<Vec<Located<String>>>, m: &mut Diagnostics<'_>) -> BTreeSet<AlertKind> {
@@ -148,6 +151,7 @@ mod tests {
         assert_eq!(errors("url = \"https://am\"\nca_file = \"/etc/ca.pem\""), [""; 0]);
         for (keys, expected) in [
             ("url = \"https://\"", "invalid HTTP URL"),
+            ("url = \"https://am/<token>\"", "no alert can be delivered"),
             ("url = \"https://am\"\nca_file = \"ca.pem\"", "absolute path"),
             ("url = \"http://am\"\nca_file = \"/etc/ca.pem\"", "applies only to an https://"),
             ("command = [\"/bin/x\"]\nca_file = \"/etc/ca.pem\"", "applies only to an https://"),

@@ -14,6 +14,7 @@ use crate::{
     },
 };
 use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_host::url::{HttpUrl, UrlError, with_port};
 
 /// The defaults of `fall` and `rise`.
 pub(crate) const FALL: u32 = 3;
@@ -284,30 +285,26 @@ fn read_http(t: &mut Table<'_, '_>, key: &'static str, m: &mut Diagnostics<'_>) 
     Some(Http { host, status, contains: contains.map(|contains| contains.value), ..request })
 }
 
-/// Splits a URL. The key `http` accepts both schemes, and `https` only its own.
-fn parse_url(url: &str, key: &str) -> Result<Http, String> {
-    if !url.bytes().all(|b| b.is_ascii_graphic()) {
-        return Err("contains a space or another invalid character".to_owned());
+/// Parses a URL. The key `http` accepts both schemes, and `https` only its own.
+fn parse_url(text: &str, key: &str) -> Result<Http, String> {
+    // The path is sent without escaping.
+    if !text.bytes().all(|b| b.is_ascii_graphic()) {
+        return Err(UrlError::Character.to_string());
     }
-    let (rest, tls, port) = match url.split_once("://") {
-        Some(("https", rest)) => (rest, Some(Tls::SystemRoots), 443),
-        Some(("http", rest)) if key == "http" => (rest, None, 80),
-        _ => return Err(format!("does not begin with {key}://")),
+    let url = match HttpUrl::parse(text) {
+        Ok(url) if url.is_https() || key == "http" => url,
+        Ok(_) | Err(UrlError::Scheme) => return Err(format!("does not begin with {key}://")),
+        Err(error) => return Err(error.to_string()),
     };
-    let rest = rest.split('#').next().unwrap_or_default();
-    let (host, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
-    if host.contains('@') {
+    if url.credentials().is_some() {
         return Err("contains a user name, which is not supported".to_owned());
     }
-    let address = with_port(host, port).ok_or("has an invalid host or port")?;
-    Ok(Http { address, host: host.to_owned(), path, status: None, contains: None, tls })
-}
-
-/// Returns "host:port" for a valid host with an optional port.
-fn with_port(host: &str, default: u16) -> Option<String> {
-    // A colon outside of brackets begins the port.
-    let bare = host.rsplit_once(']').map_or(host, |(_, after)| after);
-    let address = if bare.contains(':') { host.to_owned() } else { format!("{host}:{default}") };
-    values::split_host_port(&address).is_some().then_some(address)
+    Ok(Http {
+        address: url.address().map_err(|error| error.to_string())?,
+        host: url.host_and_port().to_owned(),
+        path: url.path_and_query().to_owned(),
+        status: None,
+        contains: None,
+        tls: url.is_https().then_some(Tls::SystemRoots),
+    })
 }

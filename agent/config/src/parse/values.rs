@@ -212,20 +212,9 @@ fn is_command_line(text: &str) -> bool {
     Path::new(program).is_absolute() && !continues_path && !Path::new(text).is_file()
 }
 
-/// Splits "host:port". An IPv6 address must be in brackets.
-pub fn split_host_port(text: &str) -> Option<(&str, u16)> {
-    let (host, port) = text.rsplit_once(':')?;
-    let port = port.parse().ok().filter(|port| *port > 0 && text.bytes().last().is_some_and(|b| b.is_ascii_digit()))?;
-    let good = match host.strip_prefix('[').and_then(|h| h.strip_suffix(']')) {
-        Some(v6) => v6.parse::<std::net::Ipv6Addr>().is_ok(),
-        None => !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)),
-    };
-    good.then_some((host, port))
-}
-
 /// Validates a value of the form "host:port".
 pub fn host_port(given: &Located<String>, key: &str, m: &mut Diagnostics<'_>) -> Option<String> {
-    if split_host_port(&given.value).is_none() {
+    if baton_host::url::split_host_port(&given.value).is_none() {
         let message = format!("invalid host and port \"{}\" for `{key}`", given.value.escape_debug());
         m.error(&given.span, message, format!("use the form `{key} = \"127.0.0.1:5432\"` or \"[::1]:5432\""));
         return None;

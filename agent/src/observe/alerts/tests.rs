@@ -16,6 +16,7 @@ use tokio_rustls::rustls::{
 };
 
 use super::*;
+use baton_host::url::HttpUrl;
 
 const SECOND: u64 = 1_000_000_000;
 const LIFETIME: Duration = Duration::from_secs(240);
@@ -53,7 +54,7 @@ impl Server {
     }
 
     fn webhook(&self) -> Webhook {
-        Webhook::new(&format!("http://127.0.0.1:{}/alerts", self.port), None, None)
+        Webhook::new(HttpUrl::parse(&format!("http://127.0.0.1:{}/alerts", self.port)).unwrap(), None, None)
     }
 
     fn requests(&self) -> Vec<(String, String)> {
@@ -167,7 +168,11 @@ async fn timestamps_follow_the_clock_of_the_receiver() {
 async fn credentials_are_decoded_and_stay_out_of_errors() {
     let server = Server::start(&[401], None, None);
     for path in ["/s3cret?token=s3cret", "/s3cret<>`\u{7f}"] {
-        let mut webhook = Webhook::new(&format!("http://u:p%40ss@127.0.0.1:{}{path}", server.port), None, None);
+        let mut webhook = Webhook::new(
+            HttpUrl::parse(&format!("http://u:p%40ss@127.0.0.1:{}{path}", server.port)).unwrap(),
+            None,
+            None,
+        );
         let error = send(&mut webhook, wall_now()).await.unwrap_err();
         assert!(["s3cret", "p%40ss", "p@ss"].iter().all(|secret| !error.contains(secret)), "{error}");
     }
@@ -208,7 +213,7 @@ async fn https_requires_a_trusted_certificate_for_the_host() {
         let dir = tempfile::tempdir().unwrap();
         let server = tls_server(dir.path(), address);
         let url = format!("https://127.0.0.1:{}/alerts", server.port);
-        let mut webhook = Webhook::new(&url, ca_file.map(|name| dir.path().join(name)), None);
+        let mut webhook = Webhook::new(HttpUrl::parse(&url).unwrap(), ca_file.map(|name| dir.path().join(name)), None);
         match send(&mut webhook, wall_now()).await {
             Ok(()) => assert!(trusted, "{address} {ca_file:?}"),
             Err(error) => assert!(!trusted && error.contains("certificate") && error.contains("`ca_file`"), "{error}"),

@@ -10,7 +10,6 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use percent_encoding::percent_decode_str;
 use ureq::{
     Agent, Proxy,
     http::{StatusCode, header},
@@ -22,16 +21,15 @@ use ureq::{
 
 use super::{Message, SEND_TIMEOUT, nanos, tls::TlsConnector, wall_now};
 use baton_config::Tls;
+use baton_host::url::HttpUrl;
 
 /// A message whose timestamps were off by more than this is sent again with corrected ones.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
 
-/// A receiver of alerts. It does not implement `Debug`, because the URL may contain secrets.
+/// A receiver of alerts.
 pub(super) struct Webhook {
     agent: Agent,
-    /// The URL without the user name and password.
-    url: String,
-    authorization: Option<String>,
+    url: HttpUrl,
     /// The receiver's wall clock at its last response, in nanoseconds, and when that response
     /// arrived.
     receiver_clock: Option<(u64, Instant)>,
@@ -40,7 +38,7 @@ pub(super) struct Webhook {
 impl Webhook {
     /// Creates a client. Without a `ca_file`, certificates are verified against the system's trust
     /// store.
-    pub(super) fn new(url: &str, ca_file: Option<PathBuf>, proxy: Option<Proxy>) -> Self {
+    pub(super) fn new(url: HttpUrl, ca_file: Option<PathBuf>, proxy: Option<Proxy>) -> Self {
         // A redirect would turn the POST into a GET without the alerts, and the response would look
         // like a success.
         let config = Agent::config_builder()
@@ -52,8 +50,7 @@ impl Webhook {
             .build();
         let connector = DefaultConnector::new().chain(TlsConnector(ca_file.map_or(Tls::SystemRoots, Tls::CaFile)));
         let agent = Agent::with_parts(config, connector, DefaultResolver::default());
-        let (url, authorization) = split_credentials(url);
-        Self { agent, url, authorization, receiver_clock: None }
+        Self { agent, url, receiver_clock: None }
     }
 
     /// Sends a message. It counts as delivered only if the status is 2xx. Errors never contain the
@@ -76,9 +73,10 @@ impl Webhook {
     /// clock.
     async fn post(&mut self, message: &Message<'_>) -> Result<(StatusCode, Duration), String> {
         let body = message.body(self.receiver_now());
-        let mut request = self.agent.post(&self.url).content_type("application/json");
-        if let Some(authorization) = &self.authorization {
-            request = request.header(header::AUTHORIZATION, authorization);
+        let uri = self.url.request_uri().map_err(|error| format!("`url` {error}"))?;
+        let mut request = self.agent.post(uri).content_type("application/json");
+        if let Some(credentials) = self.url.credentials() {
+            request = request.header(header::AUTHORIZATION, format!("Basic {}", STANDARD.encode(credentials)));
         }
         let response = tokio::task::spawn_blocking(move || request.send(body).map(|r| r.into_parts().0))
             .await
@@ -97,19 +95,6 @@ impl Webhook {
     fn receiver_now(&self) -> u64 {
         self.receiver_clock.map_or_else(wall_now, |(date, received)| date.saturating_add(nanos(received.elapsed())))
     }
-}
-
-/// Removes `user:password@` from a URL, and returns it as an `Authorization` header with the
-/// escapes decoded.
-fn split_credentials(url: &str) -> (String, Option<String>) {
-    let split = url.split_once("://").and_then(|(scheme, rest)| {
-        let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-        let (credentials, host) = authority.rsplit_once('@')?;
-        let separator = if credentials.contains(':') { "" } else { ":" };
-        let decoded: Vec<u8> = percent_decode_str(credentials).chain(separator.bytes()).collect();
-        Some((format!("{scheme}://{host}{path}"), Some(format!("Basic {}", STANDARD.encode(decoded)))))
-    });
-    split.unwrap_or_else(|| (url.to_owned(), None))
 }
 
 fn describe(error: ureq::Error) -> String {

@@ -13,6 +13,7 @@ use baton_config::{
         values::{self, absolute, account, kill_after, memory},
     },
 };
+use baton_host::url::split_host_port;
 
 /// The upper bound of the kernel's `pid_max`.
 const PIDS_MAX: i64 = 4 << 20;
@@ -113,11 +114,11 @@ impl KindConfig for Process {
     fn is_target_of(&self, probe: &Probe) -> bool {
         let executable = self.command.first().and_then(|path| path.rsplit('/').next());
         let listens_on = |address: &str| {
-            let (Some((host, port)), Some(Ready::Tcp(ready))) = (values::split_host_port(address), &self.ready) else {
+            let (Some((host, port)), Some(Ready::Tcp(ready))) = (split_host_port(address), &self.ready) else {
                 return false;
             };
             let is_local = host == "localhost" || host == "[::1]" || host.starts_with("127.");
-            is_local && values::split_host_port(ready).is_some_and(|(_, own)| own == port)
+            is_local && split_host_port(ready).is_some_and(|(_, own)| own == port)
         };
         match probe {
             Probe::Tcp(address) => listens_on(address),
