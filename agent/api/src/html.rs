@@ -4,7 +4,7 @@ use std::fmt::{Display, Write as _};
 
 use baton_cluster::ids::Nanos;
 use baton_config::duration::{brief, rough};
-use baton_host::sanitize;
+use baton_host::secrets;
 
 /// An HTML fragment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,7 +21,7 @@ impl Html {
     /// commands is redacted, because the page is not authenticated.
     pub fn text(&mut self, text: &str) -> &mut Self {
         if text.contains('“') {
-            self.escape(&sanitize::strip_quoted_output(text))
+            self.escape(&secrets::strip_quoted_output(text))
         } else {
             self.escape(text)
         }
@@ -46,7 +46,7 @@ impl Html {
     /// Appends text in which commands are enclosed in backticks, as in warnings.
     pub fn prose(&mut self, text: &str) -> &mut Self {
         // Redact first, because the output of a command may contain backticks.
-        for (number, part) in sanitize::strip_quoted_output(text).split('`').enumerate() {
+        for (number, part) in secrets::strip_quoted_output(text).split('`').enumerate() {
             if number % 2 == 1 {
                 self.raw("<code>").escape(part);
                 self.raw("</code>");

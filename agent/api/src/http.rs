@@ -24,7 +24,7 @@ use tokio::{net::TcpListener, time::timeout};
 
 use self::{limit::LimitedListener, page_cache::PageCache};
 use crate::Backend;
-use baton_host::sanitize;
+use baton_host::secrets;
 use baton_telemetry::metrics::{self, Format};
 
 /// The maximum number of concurrent connections. Open status pages have a lower limit, which leaves
@@ -94,7 +94,7 @@ fn timeout_response() -> Response {
 fn redact<T: Serialize + DeserializeOwned>(original: &T) -> serde_json::Result<T> {
     fn redact_value(value: &mut Value) {
         match value {
-            Value::String(text) => *text = sanitize::strip_quoted_output(text),
+            Value::String(text) => *text = secrets::strip_quoted_output(text),
             Value::Array(values) => values.iter_mut().for_each(redact_value),
             Value::Object(fields) => fields.values_mut().for_each(redact_value),
             Value::Null | Value::Bool(_) | Value::Number(_) => {}

@@ -243,7 +243,14 @@ fn alert_needs_one_receiver_and_known_types() {
 
 #[test]
 fn quoted_lines_show_no_secrets() {
-    for url in ["https://user:S3cret@am/", "https://hooks.example.com/services/S3cret", "http://am?key=S3cret"] {
+    for url in [
+        "https://user:S3cret@am/",
+        "https://hooks.example.com/services/S3cret",
+        "http://am?key=S3cret",
+        "https://user:S3cret word@am/",
+        "https://user:S3cret/x@am/",
+        "https:/hooks.example.com/S3cret",
+    ] {
         let text = EXAMPLE.replacen("[[voter]]", &format!("[[this.alert]]\nurl = \"{url}\"\ntypo = 1\n[[voter]]"), 1);
         let report = check(Path::new("x.toml"), &text, None).unwrap_err().render(false);
         assert!(

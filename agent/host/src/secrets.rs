@@ -1,11 +1,27 @@
-//! Redaction of secrets from logs, output and reports. A secret is recognized by the keyword or
-//! flag that precedes it.
+//! Decides what is a secret, and removes secrets from logs, output and reports. A secret is
+//! recognized by the keyword or flag that precedes it, or by its place in a URL.
 
-use crate::url::userinfos;
+mod known;
+mod output;
+
+pub use self::{
+    known::KnownSecrets,
+    output::{quote_output, strip_quoted_output},
+};
+use crate::url::{authority_offsets, userinfos};
 
 /// The replacement for a secret.
 pub const REMOVED: &str = "[removed]";
 
+/// Shorter values, such as "yes" or "1", are redacted in place but not searched for elsewhere.
+const SECRET_LENGTH_MIN: usize = 4;
+/// The configuration keys whose values are passed on and may contain anything. The path of an
+/// alert's `url` is often a token.
+const FREE_FORM_KEYS: [&str; 3] = ["environment", "parameters", "url"];
+/// The configuration keys whose values are HTTP URLs.
+const URL_KEYS: [&str; 3] = ["url", "http", "https"];
+/// Secrets whose names do not suggest one: the IPMI v2 key and the SNMP v1 community.
+const OTHER_FENCE_SECRETS: [&str; 3] = ["hexadecimal_kg", "community", "snmp_community"];
 /// Substrings of keys and values that indicate a secret.
 const SECRET_KEYWORDS: [&str; 20] = [
     "password",
@@ -62,9 +78,66 @@ pub fn is_secret_name(text: &str) -> bool {
     SECRET_KEYWORDS.iter().any(|word| lower.contains(word))
 }
 
+/// Returns whether a parameter of a fence agent holds a secret, as opposed to the location of one.
+pub fn is_secret_fence_parameter(name: &str) -> bool {
+    let is_location = ["_script", "_file", "_path", "-script", "-file", "-path"].iter().any(|end| name.ends_with(end));
+    !is_location && (is_secret_name(name) || OTHER_FENCE_SECRETS.contains(&name))
+}
+
+/// Returns whether anything under a configuration key may be a secret.
+pub fn may_hold_secrets(key: &str) -> bool {
+    FREE_FORM_KEYS.contains(&key) || is_secret_name(key)
+}
+
+/// Returns whether a file contains a private key in PEM format.
+pub fn contains_private_key(text: &str) -> bool {
+    text.contains("PRIVATE KEY-----")
+}
+
 /// Like [`redact_text`], but also redacts every occurrence of the given secrets.
 pub fn redact_values(secrets: &[String], text: &str) -> String {
-    redact_text(&secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret.as_str(), REMOVED)))
+    redact_text(&replace_values(secrets, text))
+}
+
+/// Replaces the given secrets. All are located first, because replacing one would hide another that
+/// contains or overlaps it.
+fn replace_values<'a>(secrets: impl IntoIterator<Item = &'a String>, text: &str) -> String {
+    let secrets = secrets.into_iter().filter(|secret| !secret.is_empty());
+    let mut found: Vec<(usize, &str)> = secrets.flat_map(|secret| text.match_indices(secret.as_str())).collect();
+    found.sort_unstable();
+    let (mut out, mut copied) = (String::with_capacity(text.len()), 0);
+    for (start, secret) in found {
+        if start >= copied {
+            out.extend([&text[copied..start], REMOVED]);
+        }
+        copied = copied.max(start + secret.len());
+    }
+    out + &text[copied..]
+}
+
+/// Masks a line of a configuration from its first password, token or URL path onward. The length in
+/// bytes stays the same, so that the spans of diagnostics remain valid.
+pub fn mask_line(line: &str) -> String {
+    let cleaned = redact_text(line);
+    let secret = line.char_indices().zip(cleaned.chars()).find(|((_, old), new)| old != new).map(|((at, _), _)| at);
+    let shown = secret.into_iter().chain(url_secret_offset(line)).min().unwrap_or(line.len());
+    let end = line.trim_end().trim_end_matches(['"', '\'', ']', '}', ',', ' ']).len().max(shown);
+    format!("{}{}{}", &line[..shown], "*".repeat(end - shown), &line[end..])
+}
+
+/// Returns where the credentials or the path of a URL begin. The URL may be the invalid one that a
+/// diagnostic reports, so its scheme may be missing, and its password may contain any character.
+fn url_secret_offset(line: &str) -> Option<usize> {
+    let is_url_setting = line.split_once('=').is_some_and(|(key, _)| URL_KEYS.contains(&key.trim()));
+    let start = match authority_offsets(line).next() {
+        Some(start) => start,
+        None if is_url_setting => line.find(['"', '\''])? + 1,
+        None => return None,
+    };
+    if line[start..].contains('@') {
+        return Some(start);
+    }
+    Some(start + line[start..].find(['/', '?'])? + 1)
 }
 
 /// Redacts URL credentials and the values that follow secret keywords and flags.
@@ -104,15 +177,19 @@ pub fn find_in_command(argv: &[String]) -> Vec<String> {
             None => {}
         }
     }
-    // The password in "user:password" is a secret on its own. Sort the longest first, because one
-    // secret may contain another.
+    // The password in "user:password" is a secret on its own.
     let parts: Vec<String> = found.iter().filter_map(|w| Some(w.split_once([':', '%'])?.1.to_owned())).collect();
     found.extend(parts);
-    // Short values such as "yes" and "1" are not secrets.
-    found.retain(|word| word.len() >= 4);
-    found.sort_by(|a, b| b.len().cmp(&a.len()).then_with(|| a.cmp(b)));
+    found.retain(|word| word.len() >= SECRET_LENGTH_MIN);
+    found.sort();
     found.dedup();
     found
+}
+
+/// Returns the secrets in a command's environment, which the command may repeat in its output.
+pub fn find_in_environment(environment: &[(String, String)]) -> impl Iterator<Item = String> {
+    let secrets = environment.iter().filter(|(name, value)| is_secret_name(name) && value.len() >= SECRET_LENGTH_MIN);
+    secrets.map(|(_, value)| value.clone())
 }
 
 fn url_passwords(text: &str) -> impl Iterator<Item = &str> {
@@ -274,9 +351,29 @@ mod tests {
     }
 
     #[test]
+    fn overlapping_secrets_are_redacted_completely_in_any_order() {
+        let secrets = ["", "lion", "lion-king", "king-ä", "move"].map(str::to_owned);
+        assert_eq!(redact_values(&secrets, "a lion-king, lion-king-ä!"), "a [removed], [removed]!");
+    }
+
+    #[test]
+    fn masking_keeps_the_length_of_a_line() {
+        for (line, expected) in [
+            ("password = 'äb',", "password = '***',"),
+            ("url = 'http://am/ä'", "url = 'http://am/**'"),
+            ("url = 'http://j:a b/c@am'", "url = 'http://**********'"),
+            ("url = 'am?t'", "url = 'am?*'"),
+            ("url = '", "url = '"),
+            ("path = '/srv/a@b'", "path = '/srv/a@b'"),
+        ] {
+            assert_eq!(mask_line(line), expected);
+        }
+    }
+
+    #[test]
     fn secrets_are_found_in_command_arguments() {
         let argv = |line: &str| line.split('|').map(str::to_owned).collect::<Vec<_>>();
-        assert_eq!(find_in_command(&argv("mysql|-psword1|--host=db|--password|sword22")), ["sword22", "sword1"]);
+        assert_eq!(find_in_command(&argv("mysql|-psword1|--host=db|--password|sword22")), ["sword1", "sword22"]);
         assert_eq!(find_in_command(&argv("/bin/sh|-c|curl -u joe:s3cret http://db")), ["joe:s3cret", "s3cret"]);
         assert_eq!(find_in_command(&argv("/bin/check|--port|8080")), [""; 0]);
     }

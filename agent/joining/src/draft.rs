@@ -7,7 +7,7 @@ use super::{
     writer::{Document, Group, Section, Value},
 };
 use baton_cluster::ids::Role;
-use baton_host::secrets::is_secret_name;
+use baton_host::secrets::is_secret_fence_parameter;
 
 /// A member, written as `lb1=10.0.0.1,10.1.0.1,interface=eth0`. `front=` is the older name of
 /// `interface=`.
@@ -99,7 +99,7 @@ impl Fence {
         let section = Section::default().with("name", format!("power-{}", self.node));
         let mut section = section.with("agent", self.agent.as_str()).with("nodes", [self.node.as_str()]);
         for (key, is_secret) in [("parameters", false), ("secrets", true)] {
-            let selected = self.parameters.iter().filter(|(name, _)| is_secret_name(name) == is_secret);
+            let selected = self.parameters.iter().filter(|(name, _)| is_secret_fence_parameter(name) == is_secret);
             let table: Vec<_> = selected.map(|(name, value)| (name.clone(), value.as_str().into())).collect();
             if !table.is_empty() {
                 section.set(key, Value::Table(table));
@@ -245,6 +245,16 @@ mod tests {
         assert_eq!(shared.groups.values().map(|g| g.vips.len()).sum::<usize>(), 3);
         assert_eq!(shared.voter_named("lb1").unwrap().interfaces, ["eth0"]);
         assert_eq!((shared.voter_named("arb").unwrap().probe_interface.as_deref(), shared.port), (Some("eth2"), 7_500));
+    }
+
+    #[test]
+    fn fence_parameters_are_secret_if_the_configuration_treats_them_so() {
+        let fence =
+            |node| format!("{node}=fence_apc_snmp,community=/etc/baton/c,password_script=/bin/p").parse().unwrap();
+        let draft = Draft { arbiters: Vec::new(), fences: vec![fence("lb1"), fence("lb2")], ..draft() };
+        let text = draft.text("lb1", &draft.invitees());
+        assert!(text.contains("secrets = { community = \"/etc/baton/c\" }"), "{text}");
+        assert!(text.contains("parameters = { password_script = \"/bin/p\" }"), "{text}");
     }
 
     #[test]

@@ -20,7 +20,7 @@ use super::{
 };
 use baton_host::{
     process::{Account, ExitReason, Identity, Launch, Process, launch, wait},
-    sanitize, secrets,
+    secrets,
 };
 
 /// How long a killed command may take to exit. It can be in an uninterruptible sleep.
@@ -39,7 +39,7 @@ impl CommandResult {
     /// Describes the exit status and the last output.
     pub fn describe(&self) -> String {
         match &self.output {
-            Some(output) => format!("{}, output {}", self.ended, sanitize::quote_output(output)),
+            Some(output) => format!("{}, output {}", self.ended, secrets::quote_output(output)),
             None => format!("{}, no output", self.ended),
         }
     }
@@ -109,9 +109,7 @@ impl CommandRunner {
     /// Returns an I/O error, which is `ResourceBusy` if a previously killed command does not exit.
     pub async fn call(&self, argv: Vec<String>, environment: Vec<(String, String)>) -> io::Result<CommandResult> {
         let mut known = secrets::find_in_command(&argv);
-        known.extend(
-            environment.iter().filter(|(n, v)| secrets::is_secret_name(n) && v.len() >= 4).map(|(_, v)| v.clone()),
-        );
+        known.extend(secrets::find_in_environment(&environment));
         let mut guard = KillOnDrop::default();
         let (shared, dropped) = (Arc::clone(&self.shared), Arc::clone(&guard.dropped));
         let user = self.user.clone();

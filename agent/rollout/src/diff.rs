@@ -23,7 +23,7 @@ pub fn between(old: &Bundle, new: &Bundle) -> String {
 }
 
 fn of_file(name: &str, old: &str, new: &str) -> String {
-    if old != new && [old, new].iter().any(|text| text.contains("PRIVATE KEY-----")) {
+    if old != new && [old, new].iter().any(|text| secrets::contains_private_key(text)) {
         return format!("{name} changes; it contains a private key and is not shown\n");
     }
     let diff = TextDiff::configure().timeout(TIMEOUT).diff_lines(old, new);

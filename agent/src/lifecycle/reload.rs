@@ -32,7 +32,7 @@ use baton_cluster::{
     ids::{MILLISECOND, Nanos, Role},
     pair::FenceAttempt,
 };
-use baton_host::{files, sanitize};
+use baton_host::{files, secrets};
 use baton_restart_helper::{HelperIdentity, HelperProcess, HelperSettings};
 use baton_telemetry::{
     notice::{Notice, NoticeKind},
@@ -108,7 +108,7 @@ impl Reloader {
             // Validation errors quote the configuration file, and the status page shows events to
             // anyone.
             let text = match refused.message.split_once('\n') {
-                Some((summary, errors)) => format!("{summary} {}", sanitize::quote_output(errors)),
+                Some((summary, errors)) => format!("{summary} {}", secrets::quote_output(errors)),
                 None => refused.message.clone(),
             };
             self.recorder.notice(Notice::new(NoticeKind::ReloadFailed, text));

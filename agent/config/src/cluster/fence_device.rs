@@ -22,7 +22,7 @@ use crate::{
     },
 };
 use baton_cluster::ids::{GroupId, MILLISECOND, Nanos, Role, VoterId};
-use baton_host::secrets::is_secret_name;
+use baton_host::secrets::is_secret_fence_parameter;
 
 /// The default time limit of one attempt, which matches how long fence agents wait for the slowest
 /// machines.
@@ -41,8 +41,6 @@ const RESERVED: [(&str, &str); 5] = [
     ("plug", "set each node's plug with `plugs = { lb1 = \"3\" }`"),
     ("port", "set each node's plug with `plugs = { lb1 = \"3\" }`"),
 ];
-/// Secrets whose names do not suggest one: the IPMI v2 key and the SNMP v1 community.
-const OTHER_SECRET_PARAMETERS: [&str; 3] = ["hexadecimal_kg", "community", "snmp_community"];
 
 /// A device that powers off nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -279,7 +277,7 @@ fn check_nodes(
 fn check_parameter(name: &Located<String>, value: &Located<String>, m: &mut Diagnostics<'_>) {
     if let Some((_, help)) = RESERVED.iter().find(|(reserved, _)| *reserved == name.value) {
         m.error(&name.span, format!("`{}` is not allowed in `parameters`", name.value), *help);
-    } else if is_secret(&name.value) {
+    } else if is_secret_fence_parameter(&name.value) {
         let help = format!(
             "store it in a file that only root can read and set `secrets = {{ {} = \"/etc/baton/NAME\" }}`, or use \
              \"{CREDENTIAL_PREFIX}NAME\" for a systemd credential. Change the secret if this file was ever shared",
@@ -295,12 +293,6 @@ fn check_parameter(name: &Located<String>, value: &Located<String>, m: &mut Diag
         let message = format!("parameter `{}` contains a line break or another control character", name.value);
         m.error(&value.span, message, "put the value on one line");
     }
-}
-
-/// Returns whether a parameter holds a secret, as opposed to the location of one.
-fn is_secret(name: &str) -> bool {
-    let location = ["_script", "_file", "_path", "-script", "-file", "-path"].iter().any(|end| name.ends_with(end));
-    !location && (is_secret_name(name) || OTHER_SECRET_PARAMETERS.contains(&name))
 }
 
 fn check_secret(name: &Located<String>, location: &Located<String>, m: &mut Diagnostics<'_>) -> Option<Secret> {

@@ -127,19 +127,10 @@ impl Diagnostic for ConfigError {
     }
 }
 
-/// Masks a line from its first password, token or URL path onward, because diagnostics end up in
-/// the journal. The length in bytes stays the same, so that the spans remain valid.
+/// Masks the secrets in a line, because diagnostics end up in the journal.
 fn hide_secrets(line: &str) -> String {
-    // A file with such a line is not quoted at all.
-    if line.len() > TEXT_BYTES_MAX {
-        return line.to_owned();
-    }
-    let cleaned = secrets::redact_text(line);
-    let secret = line.char_indices().zip(cleaned.chars()).find(|((_, old), new)| old != new).map(|((at, _), _)| at);
-    let url_path = line.find("://").and_then(|at| Some(at + 4 + line[at + 3..].find(['/', '?'])?));
-    let shown = secret.into_iter().chain(url_path).min().unwrap_or(line.len());
-    let end = line.trim_end().trim_end_matches(['"', '\'', ']', '}', ',', ' ']).len().max(shown);
-    format!("{}{}{}", &line[..shown], "*".repeat(end - shown), &line[end..])
+    // A file with an overlong line is not quoted at all.
+    if line.len() > TEXT_BYTES_MAX { line.to_owned() } else { secrets::mask_line(line) }
 }
 
 fn plural(n: usize, word: &str) -> String {

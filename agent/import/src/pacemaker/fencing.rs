@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use baton_host::secrets::is_secret_name;
+use baton_host::secrets::is_secret_fence_parameter;
 use baton_joining::writer::{Section, Value};
 
 use super::{
@@ -38,8 +38,6 @@ const WATCHDOG_AGENTS: [&str; 3] = ["fence_sbd", "external/sbd", "fence_watchdog
 const OTHER_AGENTS: [&str; 4] = ["fence_kdump", "fence_scsi", "fence_mpath", "fence_heuristics_ping"];
 /// Parameters that Baton sets itself or does not support.
 const RESERVED_PARAMETERS: [&str; 7] = ["action", "option", "nodename", "plug", "port", "delay", "hostlist"];
-/// Secret parameters whose names do not suggest it.
-const OTHER_SECRETS: [&str; 3] = ["hexadecimal_kg", "community", "snmp_community"];
 /// Higher fencing levels are merged into this one.
 const LEVELS_MAX: i64 = 9;
 
@@ -132,7 +130,7 @@ fn device(
         p.element.note(Outcome::Changed, "external/ipmi was replaced with the equivalent fence_ipmilan");
         passed = passed.into_iter().filter_map(convert_cluster_glue_parameter).collect();
     }
-    let (secrets, plain): (Vec<_>, Vec<_>) = passed.into_iter().partition(|(name, _)| is_secret(name));
+    let (secrets, plain): (Vec<_>, Vec<_>) = passed.into_iter().partition(|(name, _)| is_secret_fence_parameter(name));
     if !plain.is_empty() {
         device.set("parameters", Value::Table(plain.iter().map(|(k, v)| ((*k).to_owned(), (*v).into())).collect()));
     }
@@ -162,11 +160,6 @@ fn convert_cluster_glue_parameter<'c>((name, value): (&'c str, &'c str)) -> Opti
         "interface" => ("lanplus", if value == "lanplus" { "1" } else { "0" }),
         _ => (name, value),
     })
-}
-
-fn is_secret(name: &str) -> bool {
-    let is_path = ["_script", "_file", "_path"].iter().any(|end| name.ends_with(end));
-    !is_path && (is_secret_name(name) || OTHER_SECRETS.contains(&name))
 }
 
 /// Returns the nodes that a device can fence, each with its plugs.

@@ -74,7 +74,7 @@ fn status_prints_a_table_or_json() {
 #[test]
 fn command_output_is_shown_in_the_cli_but_not_over_http() {
     let servers = Servers::start();
-    let message = format!("the check failed: {}", baton_host::sanitize::quote_output("s3cret\u{1b}[2J is wrong"));
+    let message = format!("the check failed: {}", baton_host::secrets::quote_output("s3cret\u{1b}[2J is wrong"));
     servers.backend.status.lock().unwrap().groups[0].why = message.clone();
     servers.backend.status.lock().unwrap().warnings.push(message);
     for path in ["/", "/status"] {

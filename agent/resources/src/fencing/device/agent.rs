@@ -14,7 +14,7 @@ use std::{
 use baton_config::{FenceDevice, Secret};
 use baton_host::{
     process::{CommandOutput, ExitReason, PATH, run_with_input},
-    sanitize, secrets,
+    secrets,
 };
 
 use crate::output::last_lines;
@@ -108,7 +108,7 @@ async fn call(
         let secrets = read_secrets(&device)?;
         let input = input(&device, &secrets, &action, &node, plug.as_deref());
         let done = run_with_input::<&str>(&program, &[], input.as_bytes(), limit, cancelled.as_fd());
-        let known: Vec<String> = secrets.into_iter().map(|(_, secret)| secret).filter(|s| !s.is_empty()).collect();
+        let known: Vec<String> = secrets.into_iter().map(|(_, secret)| secret).collect();
         done.map(|done| CommandOutput { output: secrets::redact_values(&known, &done.output), ..done }).map_err(
             |error| match error.kind() {
                 io::ErrorKind::TimedOut => AgentError::new(
@@ -200,7 +200,7 @@ fn error_summary(output: &str) -> String {
     let errors = output.lines().filter_map(|input_line| Some(input_line.split_once("ERROR: ")?.1.trim()));
     let errors: Vec<&str> = errors.filter(|e| !e.is_empty() && !e.starts_with("Please use '-h'")).collect();
     let text = if errors.is_empty() { output.to_owned() } else { errors.join("\n") };
-    last_lines(text.as_bytes()).map_or_else(|| "no output".to_owned(), |message| sanitize::quote_output(&message))
+    last_lines(text.as_bytes()).map_or_else(|| "no output".to_owned(), |message| secrets::quote_output(&message))
 }
 
 #[cfg(test)]
@@ -217,7 +217,7 @@ mod tests {
     fn error_lines_are_extracted_from_agent_output() {
         let output = "/usr/sbin/x:5: DeprecationWarning: 'pipes' is deprecated\n  from pipes import quote\n\
             2026-12-22 21:00:00,001 ERROR: Failed: no plug\n\n\n2026-12-22 21:00:00,001 ERROR: Please use '-h' for usage\n";
-        assert_eq!(error_summary(output), sanitize::quote_output("Failed: no plug"));
+        assert_eq!(error_summary(output), secrets::quote_output("Failed: no plug"));
         assert_eq!(error_summary(""), "no output");
     }
 }

@@ -33,7 +33,7 @@ use crate::{
     command_runner::{CommandResult, CommandRunner},
 };
 use baton_cluster::ids::Epoch;
-use baton_host::sanitize;
+use baton_host::secrets;
 
 /// An action is killed this long before the operation's timeout, so that the error can name the
 /// action.
@@ -180,9 +180,9 @@ impl Ocf {
         let (meaning, remedy) = code.describe();
         let output = outcome.output.as_deref().unwrap_or_default();
         let cause = match reason(output) {
-            Some(reason) => format!("`{action}` returned {meaning}, reason {}", sanitize::quote_output(reason)),
+            Some(reason) => format!("`{action}` returned {meaning}, reason {}", secrets::quote_output(reason)),
             None if output.is_empty() => format!("`{action}` returned {meaning}, no output"),
-            None => format!("`{action}` returned {meaning}, output {}", sanitize::quote_output(output)),
+            None => format!("`{action}` returned {meaning}, output {}", secrets::quote_output(output)),
         };
         self.failed(operation, cause, format!("{remedy} ({})", self.caller.output().display()))
     }
@@ -283,7 +283,7 @@ impl Ocf {
             }
             (code, outcome) => {
                 let (meaning, _) = code.describe();
-                let output = sanitize::quote_output(&outcome.output.unwrap_or_default());
+                let output = secrets::quote_output(&outcome.output.unwrap_or_default());
                 let cause = format!("`stop` succeeded, but `monitor` then returned {meaning}, output {output}");
                 Err(self.failed(stop, cause, "stop it manually; the resource agent may be faulty"))
             }
@@ -337,7 +337,7 @@ impl Ocf {
             (Code::FailedPromoted | Code::Error(_), _) => {
                 let output = outcome.output.as_deref().unwrap_or_default();
                 let (meaning, remedy) = code.describe();
-                let detail = sanitize::quote_output(reason(output).unwrap_or(output));
+                let detail = secrets::quote_output(reason(output).unwrap_or(output));
                 Health::Failed(format!("`monitor` returned {meaning}, output {detail}; {remedy}"))
             }
         }

@@ -35,7 +35,7 @@ use crate::{
     Capabilities, Context, Health, HealthEvent, Notifier, Operation, ReloadStep, Reloadable, Resource, ResourceError,
     ResourceInfo, Timeouts, Work, command_runner::CommandRunner,
 };
-use baton_host::{sanitize, secrets};
+use baton_host::secrets;
 
 /// The share of an operation's timeout after which the resource gives up itself, so that it can
 /// report what it was waiting for.
@@ -156,7 +156,7 @@ impl Process {
         match self.unit.output.tail(from) {
             Some(lines) => {
                 let lines = secrets::redact_values(&secrets::find_in_command(&self.unit.spec.command), &lines);
-                format!("{status}, output {}", sanitize::quote_output(&lines))
+                format!("{status}, output {}", secrets::quote_output(&lines))
             }
             None => status.to_owned(),
         }
