@@ -42,43 +42,10 @@ impl Terminal {
         format!("{style}{text}{style:#}")
     }
 
-    /// Wraps a text and indents its continuation lines. A command in backticks stays on one line if
-    /// it fits.
+    /// Wraps a text to the terminal's width, and indents its continuation lines.
     pub fn wrap(self, text: &str, indent: usize) -> String {
-        let (mut out, mut at) = (String::with_capacity(text.len()), 0);
-        for word in words(text, self.width.saturating_sub(indent)) {
-            let length = word.chars().count();
-            if at > indent && at + 1 + length > self.width {
-                out.push('\n');
-                out.extend(std::iter::repeat_n(' ', indent));
-                at = indent;
-            } else if at > 0 {
-                out.push(' ');
-                at += 1;
-            }
-            out.push_str(word);
-            at += length;
-        }
-        out
+        baton_host::wrap::wrap(text, self.width, indent)
     }
-}
-
-/// Splits a text at spaces, except inside a pair of backticks that spans at most `width` columns.
-fn words(text: &str, width: usize) -> Vec<&str> {
-    let (mut words, mut start, mut in_command) = (Vec::new(), 0, false);
-    for (at, character) in text.char_indices().chain([(text.len(), ' ')]) {
-        in_command ^= character == '`';
-        if character == ' ' && (!in_command || at == text.len()) {
-            let word = &text[start..at];
-            if word.chars().count() <= width {
-                words.push(word)
-            } else {
-                words.extend(word.split(' '))
-            }
-            start = at + 1;
-        }
-    }
-    words
 }
 
 /// Returns whether the terminal lacks cursor control.
@@ -103,17 +70,6 @@ pub(super) fn table() -> Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn wrapped_lines_fit_and_continuations_are_indented() {
-        let terminal = Terminal { width: 16, color: false };
-        let text = "warning: lb2 is silent, and a_word_that_is_too_long stands alone";
-        let expected = "warning: lb2 is\n  silent, and\n  a_word_that_is_too_long\n  stands alone";
-        assert_eq!(terminal.wrap(text, 2), expected);
-        assert_eq!(terminal.wrap("short", 2), "short");
-        assert_eq!(terminal.wrap("now run `baton top`", 2), "now run\n  `baton top`");
-        assert_eq!(terminal.wrap("run `baton group show web`", 2), "run `baton group\n  show web`");
-    }
 
     #[test]
     fn text_is_unchanged_without_color() {

@@ -15,3 +15,4 @@ pub mod signal_guard;
 pub mod trusted;
 pub mod url;
 pub mod version;
+pub mod wrap;

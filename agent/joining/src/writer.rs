@@ -2,6 +2,8 @@
 
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table};
 
+use baton_host::wrap::wrap;
+
 /// A group with more VIPs, routes or rules than this lists them in an array, one per line.
 const SECTIONS_MAX: usize = 2;
 /// The maximum length of a comment line.
@@ -139,16 +141,11 @@ impl Section {
 fn comment_lines(paragraphs: &[impl AsRef<str>]) -> String {
     let mut text = String::new();
     for paragraph in paragraphs {
-        let mut line = String::from("#");
-        for word in paragraph.as_ref().split_whitespace() {
-            if line.chars().count() + word.chars().count() >= WIDTH && line.len() > 3 {
-                text.extend([&line, "\n"]);
-                line = String::from("#  ");
-            }
-            line.push(' ');
-            line.extend(word.chars().filter(|c| !c.is_control()));
+        let words: Vec<String> =
+            paragraph.as_ref().split_whitespace().map(|word| word.replace(char::is_control, "")).collect();
+        for line in wrap(&words.join(" "), WIDTH - "# ".len(), 2).split('\n') {
+            text.extend([format!("# {line}").trim_end(), "\n"]);
         }
-        text.extend([&line, "\n"]);
     }
     text
 }

@@ -54,7 +54,7 @@ fn section(command: &Command, parent: &str) -> String {
     let mut text = format!("\n{} {path}\n", "#".repeat(path.split(' ').count() + 1));
     let aliases = command.get_visible_aliases().map(|alias| format!("Alias: `{parent} {alias}`"));
     for paragraph in description(command).into_iter().chain(aliases) {
-        text += &format!("\n{}\n", wrap(&sentence(&paragraph), WIDTH).join("\n"));
+        text += &format!("\n{}\n", wrap(&sentence(&paragraph), WIDTH, 0));
     }
     if command.has_subcommands() {
         text.extend(visible(command).map(|sub| section(sub, &path)));
@@ -78,7 +78,7 @@ fn argument(arg: &Arg) -> String {
     let aliases = arg.get_visible_aliases().unwrap_or_default();
     let aliases: Vec<String> = aliases.iter().map(|alias| format!(" (alias: `--{alias}`)")).collect();
     let item = format!("{short}`{}`{}: {}", synopsis(arg), aliases.concat(), sentence(&explanation(arg)));
-    format!("- {}\n", wrap(&item, WIDTH - 2).join("\n  "))
+    format!("- {}\n", wrap(&item, WIDTH - 2, 0).replace('\n', "\n  "))
 }
 
 /// Adds the final period, which clap omits.

@@ -9,6 +9,7 @@ mod tests;
 use clap::{Arg, Command, builder::StyledStr};
 
 use crate::exit;
+use baton_host::wrap::wrap;
 
 /// The heading of the options that every command accepts.
 pub(super) const GLOBAL_OPTIONS: &str = "Global options";
@@ -55,7 +56,8 @@ pub(super) fn for_terminal(root: Command) -> Command {
     for (heading, commands) in sections(&root) {
         template += &format!("\n{style}{heading}:{style:#}\n");
         for command in commands {
-            let summary = wrap(&summary(command), WIDTH - column - 4).join(&format!("\n{}", " ".repeat(column + 4)));
+            let summary =
+                wrap(&summary(command), WIDTH - column - 4, 0).replace('\n', &format!("\n{}", " ".repeat(column + 4)));
             template += &format!("  {:column$}  {summary}\n", command.get_name());
         }
     }
@@ -70,7 +72,7 @@ fn wrapped(command: Command) -> Command {
     // long as this one.
     let longest = command.get_arguments().map(|arg| synopsis(arg).len()).fold("--config <FILE>".len(), usize::max);
     let width = WIDTH - longest - "  -x,   ".len();
-    let paragraphs: Vec<String> = description(&command).iter().map(|text| wrap(text, WIDTH).join("\n")).collect();
+    let paragraphs: Vec<String> = description(&command).iter().map(|text| wrap(text, WIDTH, 0)).collect();
     let template = format!("{}\n\n{{usage-heading}} {{usage}}\n\n{{all-args}}{{after-help}}", paragraphs.join("\n\n"));
     command.long_about(None).help_template(template).mut_subcommands(wrapped).mut_args(|arg| {
         // A global option also appears beside the longer options of subcommands.
@@ -78,9 +80,9 @@ fn wrapped(command: Command) -> Command {
         // clap appends the aliases to the last line.
         let aliases = arg.get_visible_aliases().unwrap_or_default();
         let reserved: usize = aliases.iter().map(|alias| " [aliases: --]".len() + alias.len()).sum();
-        let lines = wrap(&explanation(&arg), width - reserved);
+        let text = wrap(&explanation(&arg), width - reserved, 0);
         let takes_values = arg.get_action().takes_values();
-        arg.help(lines.join("\n")).long_help(None).hide_default_value(takes_values).hide_possible_values(takes_values)
+        arg.help(text).long_help(None).hide_default_value(takes_values).hide_possible_values(takes_values)
     })
 }
 
@@ -138,21 +140,4 @@ fn explanation(arg: &Arg) -> String {
 
 fn plain(text: Option<&StyledStr>) -> String {
     text.map(ToString::to_string).unwrap_or_default()
-}
-
-/// Breaks text into lines of at most `width` characters. Text between backticks stays on one line.
-fn wrap(text: &str, width: usize) -> Vec<String> {
-    let mut quoted = false;
-    let words = text.split(|c: char| {
-        quoted ^= c == '`';
-        c.is_whitespace() && !quoted
-    });
-    let mut lines: Vec<String> = Vec::new();
-    for word in words.filter(|word| !word.is_empty()) {
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + 1 + word.chars().count() <= width => line.extend([" ", word]),
-            _ => lines.push(word.to_owned()),
-        }
-    }
-    lines
 }

@@ -7,6 +7,7 @@ use clap::builder::styling::AnsiColor;
 
 use crate::terminal::Terminal;
 use baton_api::health::Level;
+use baton_host::wrap::wrap;
 
 /// The space between two columns.
 const GAP: usize = 2;
@@ -48,7 +49,7 @@ pub(super) fn render(titles: &[&str], rows: &[Vec<Cell>], terminal: Terminal) ->
     for row in std::iter::once(&header).chain(rows) {
         let (mut line, mut indent) = (String::new(), 0);
         for (Cell(text, level), width) in row.iter().zip(&widths) {
-            let wrapped = Terminal { width: *width, ..terminal }.wrap(text, 0);
+            let wrapped = wrap(text, *width, 0);
             let wrapped = wrapped.replace('\n', &format!("\n{:indent$}", ""));
             line += &paint(terminal, &wrapped, *level);
             line += &" ".repeat((width + GAP).saturating_sub(length(text)));
@@ -57,8 +58,8 @@ pub(super) fn render(titles: &[&str], rows: &[Vec<Cell>], terminal: Terminal) ->
         lines.push(line.trim_end().to_owned());
         let overflow = titles.iter().zip(row).skip(widths.len()).filter(|(_, cell)| !cell.0.is_empty());
         for (title, Cell(text, _)) in overflow {
-            let narrower = Terminal { width: terminal.width.saturating_sub(GAP), ..terminal };
-            lines.extend(narrower.wrap(&format!("{title}: {text}"), GAP).lines().map(|line| format!("  {line}")));
+            let wrapped = wrap(&format!("{title}: {text}"), terminal.width.saturating_sub(GAP), GAP);
+            lines.extend(wrapped.lines().map(|line| format!("  {line}")));
         }
     }
     lines.join("\n")

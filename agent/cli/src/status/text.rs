@@ -8,6 +8,7 @@ use baton_api::{
 };
 use baton_cluster::ids::{Nanos, Role};
 use baton_config::duration::{self, age, brief};
+use baton_host::wrap;
 use baton_telemetry::record::describe_cause;
 
 /// The number of VIPs per group that are shown without `--verbose`.
@@ -70,15 +71,10 @@ impl View<'_> {
             let length = if status.lease.held { brief(status.lease_ns) } else { "none".to_owned() };
             fields.push(format!("Lease: {length} ({enforced})"));
         }
-        let mut lines: Vec<String> = Vec::new();
-        for field in fields {
-            match lines.last_mut().filter(|line| line.len() + 3 + field.len() <= self.terminal.width) {
-                Some(line) => *line = format!("{line}   {field}"),
-                None => lines.push(field),
-            }
-        }
-        lines.push(self.terminal.wrap(&health.summary, 0));
-        self.highlight(&lines.join("\n"), health.level().as_str(), health.level())
+        fields.iter_mut().for_each(|field| field.push_str("   "));
+        let fields = wrap::fill(fields.iter().map(String::as_str), self.terminal.width, 0);
+        let text = format!("{fields}\n{}", self.terminal.wrap(&health.summary, 0));
+        self.highlight(&text, health.level().as_str(), health.level())
     }
 
     /// Colors the first occurrence of a word. This comes last, because escape sequences have no
