@@ -11,4 +11,5 @@ mod join;
 mod manual;
 mod manual_toml;
 mod plan;
+mod shared_mechanisms;
 mod shipped;

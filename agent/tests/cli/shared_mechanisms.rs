@@ -1,0 +1,124 @@
+//! Finds copies of shared mechanisms in the agent's source, where clippy has no function to ban.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+struct Mechanism {
+    /// The path of the implementation below `agent/`, or the beginning of that path.
+    home: &'static str,
+    helper: &'static str,
+    is_copy: fn(&str) -> bool,
+    /// Lines that must be reported.
+    examples: &'static [&'static str],
+}
+
+const MECHANISMS: [Mechanism; 5] = [
+    Mechanism {
+        home: "cluster/src/backoff.rs",
+        helper: "baton_cluster::backoff::Backoff",
+        is_copy: doubles_a_delay,
+        examples: &[
+            "MAX.min(2 * before.delay)",
+            "(*pause * 2).min(MAX)",
+            "wait *= 2;",
+            "self.gap = MAX.min(2 * self.gap);",
+            "MIN << self.attempts",
+        ],
+    },
+    Mechanism {
+        home: "config/src/parse/duration.rs",
+        helper: "baton_config::duration",
+        is_copy: |line| contains_any(line, &["\"ms\" =>", "\"ms\" |", "suffix(\"ms\")", "}ms\"", "}m {", "} min {"]),
+        examples: &["\"ms\" | \"msec\" => 1,", "format!(\"{ms}ms\")"],
+    },
+    Mechanism {
+        home: "host/src/url.rs",
+        helper: "baton_host::url",
+        is_copy: |line| contains_any(line, &["\"://\"", "\"http://\"", "\"https://\""]),
+        examples: &["url.split_once(\"://\")", "url.starts_with(\"https://\")"],
+    },
+    Mechanism {
+        home: "host/src/secrets",
+        helper: "baton_host::secrets",
+        is_copy: |line| {
+            contains_any(
+                line,
+                &["\"[removed]\"", "[redacted]", "\"***", "\"*\".repeat", "contains(\"pass", "PRIVATE KEY"],
+            )
+        },
+        examples: &["text.replace(secret, \"[removed]\")", "name.contains(\"password\")"],
+    },
+    Mechanism {
+        home: "host/src/wrap.rs",
+        helper: "baton_host::wrap",
+        is_copy: |line| {
+            contains_any(line, &["line.len() + ", "line.chars().count() + "]) && line.to_lowercase().contains("width")
+        },
+        examples: &["if line.len() + 1 + word.len() > WIDTH {"],
+    },
+];
+
+fn contains_any(line: &str, patterns: &[&str]) -> bool {
+    patterns.iter().any(|pattern| line.contains(pattern))
+}
+
+/// Returns whether a line doubles something that is named like a delay, assigns twice a variable to
+/// that variable, or shifts by a number of failures.
+fn doubles_a_delay(line: &str) -> bool {
+    let line = line.replace(".saturating_mul(2)", " * 2").replace(" *= 2", " * 2");
+    let is_separator = |c: char| !c.is_alphanumeric() && !"_.*=".contains(c);
+    let tokens: Vec<&str> = line.split(is_separator).filter(|token| !token.is_empty()).collect();
+    let is_doubled = |three: &[&str]| match *three {
+        ["2", "*", name] | [name, "*", "2"] => {
+            contains_any(name, &["delay", "pause", "backoff", "retry", "wait"]) || tokens.starts_with(&[name, "="])
+        }
+        _ => false,
+    };
+    let exponent =
+        line.split_once(" << ").or_else(|| line.split_once(".pow(")).and_then(|(_, rest)| rest.split(' ').next());
+    let is_shifted = exponent.is_some_and(|name| contains_any(name, &["attempts", "failures", "retries"]));
+    is_shifted || tokens.windows(3).any(is_doubled)
+}
+
+/// Returns the Rust files below a directory, except those of tests.
+fn source_files(dir: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.ends_with("tests") || path.ends_with("tests.rs") {
+            continue;
+        }
+        if path.is_dir() {
+            files.extend(source_files(&path));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            files.push(path);
+        }
+    }
+    files
+}
+
+#[test]
+fn shared_mechanisms_are_not_copied() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut copies = Vec::new();
+    for path in source_files(root) {
+        let name = path.strip_prefix(root).unwrap().to_str().unwrap();
+        let text = fs::read_to_string(&path).unwrap();
+        let code = text.lines().take_while(|line| *line != "mod tests {").zip(1..);
+        for (line, number) in code.filter(|(line, _)| !line.trim_start().starts_with("//")) {
+            let copied = MECHANISMS.iter().filter(|m| !name.starts_with(m.home) && (m.is_copy)(line));
+            copies
+                .extend(copied.map(|m| format!("agent/{name}:{number}: use {} instead of: {}", m.helper, line.trim())));
+        }
+    }
+    assert!(copies.is_empty(), "\n{}", copies.join("\n"));
+}
+
+#[test]
+fn typical_copies_are_recognized() {
+    for mechanism in MECHANISMS {
+        mechanism.examples.iter().for_each(|line| assert!((mechanism.is_copy)(line), "{line}"));
+    }
+}
