@@ -57,6 +57,11 @@ impl Disk {
         Ok(self.durable.log.last().0)
     }
 
+    /// Drops the pending writes, which is the worst outcome of a crash.
+    pub fn lose_pending_writes(&mut self) {
+        self.pending.clear();
+    }
+
     /// Simulates a crash of the writer: a random prefix of the pending writes becomes durable, and
     /// the rest is lost.
     pub fn crash(&mut self, random: &mut Random) {

@@ -31,7 +31,12 @@ impl ThirdMember {
     /// it.
     pub fn of(seed: u64, mutation: Option<Mutation>) -> Option<Self> {
         let grows = seed % 4 == 3 || mutation.is_some_and(Mutation::concerns_third_member);
-        grows.then(|| Self { random: Random::new(seed, 13), begun: false, is_removed_again: seed % 8 == 7 })
+        grows.then(|| Self { is_removed_again: seed % 8 == 7, ..Self::permanent(seed) })
+    }
+
+    /// Returns a third member that stays once it has been added.
+    pub fn permanent(seed: u64) -> Self {
+        Self { random: Random::new(seed, 13), begun: false, is_removed_again: false }
     }
 
     /// Returns whether the member arrives before the first fault, which leaves time to remove it
@@ -48,18 +53,26 @@ impl World {
         self.voters.iter().filter(|(voter, _)| all || *voter != THIRD).copied().collect()
     }
 
+    /// Boots the third machine, and lists it in the configuration of every agent that starts later.
+    pub fn install_third_member(&mut self) {
+        let Some(third_member) = &mut self.third_member else { return };
+        third_member.begun = true;
+        let third = Self::position(THIRD);
+        self.machines[third].off = false;
+        self.queue.push(self.now, Event::Boot(third));
+    }
+
     /// Takes the next step in adding or removing the third member.
     pub fn advance_third_member(&mut self) {
-        let (faults_ended, hold, third) = (self.faults_ended, self.timing.hold_ns(), Self::position(THIRD));
+        let (faults_ended, hold) = (self.faults_ended, self.timing.hold_ns());
         let state = self.checker.newest().cloned().unwrap_or_default();
         let Some(third_member) = &mut self.third_member else { return };
         let next = self.now + third_member.random.spread(hold / 4, 8 * hold);
         let has_old_config = |machine: &Machine| {
             machine.agent.as_ref().is_some_and(|agent| agent.node.core().settings().voters.len() < self.voters.len())
         };
-        if !std::mem::replace(&mut third_member.begun, true) {
-            self.machines[third].off = false;
-            self.queue.push(self.now, Event::Boot(third));
+        if !third_member.begun {
+            self.install_third_member();
         } else if let Some(at) = self.machines.iter().position(has_old_config) {
             // This also covers an agent that was not reloaded before the member was admitted.
             if faults_ended || third_member.random.per_mille(700) {

@@ -3,6 +3,7 @@
 //! The seed decides everything: clock drift up to the bound, a network that delays, loses,
 //! duplicates, reorders and partitions, slow and hanging disks, paused processes, stalled machines,
 //! crashes, restarts, reloads and operator requests. The same seed always produces the same run.
+//! A [`script`] chooses the faults itself, to reach one particular state.
 //!
 //! The cluster core ([`baton_cluster`]) and the event loop ([`baton_node`]) are the production
 //! code. The BPF programs ([`kernel`], with the arithmetic of `baton_ebpf`), Raft ([`raft`], which
@@ -49,6 +50,7 @@ mod recovery;
 mod replacements;
 mod restarts;
 mod runner;
+pub mod script;
 mod setup;
 mod storage;
 mod targeted_faults;
@@ -63,9 +65,6 @@ pub use runner::{Summary, first_failing, main_loop};
 pub use trace::LEGEND;
 
 use world::World;
-
-/// The most events in one run. More indicate a bug in the simulation.
-const EVENTS_MAX: u64 = 20_000_000;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
@@ -117,12 +116,7 @@ pub fn run_once(seed: u64, options: &Options, trace: bool) -> Report {
         && world.checker.violation.is_none()
         && let Some((at, event)) = world.queue.pop()
     {
-        world.now = at;
-        world.checker.statistics.events += 1;
-        world.dispatch(event);
-        if world.checker.statistics.events > EVENTS_MAX {
-            world.checker.record_stall(at, "the simulation does not terminate".to_owned());
-        }
+        world.advance(at, event);
     }
     if let Some(violation) = world.checker.violation.clone() {
         world.trace_line(None, || format!("VIOLATION {}", violation.description));

@@ -211,7 +211,7 @@ fn network_conditions(random: &mut Random) -> Conditions {
     }
 }
 
-fn machine(id: VoterId, role: Role, preempted: u64, random: &mut Random) -> Machine {
+pub fn machine(id: VoterId, role: Role, preempted: u64, random: &mut Random) -> Machine {
     let rate_ppm = match random.below(4) {
         0 => MILLION - DRIFT_PPM_MAX,
         1 => MILLION + DRIFT_PPM_MAX,

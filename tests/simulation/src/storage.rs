@@ -5,6 +5,8 @@
 //! ends only when its machine crashes or the executor stops it. Fences take time and may fail.
 
 mod replicas;
+#[cfg(test)]
+mod tests;
 mod watchdogs;
 
 use baton_node::{GroupEvent, Input};
@@ -93,15 +95,24 @@ impl Storage {
     /// Returns the storage of a seed, if it has one. Only an exclusive group can have storage.
     pub fn of(seed: u64, machines: usize, groups: &mut [GroupSettings]) -> Option<Self> {
         let group = groups.get_mut(SLOT).filter(|g| seed % 4 == 1 && g.exclusive_stop_timeout.is_some())?;
-        group.storage = true;
-        group.disown_after = Some(YIELDS_AFTER);
         let mut random = Random::new(seed, 6);
         let kind = match [Kind::Plain, Kind::Named, Kind::Replicated, Kind::Replicated][random.index(4)] {
             // A pair has no quorum lease to control its watchdogs.
             Kind::Plain | Kind::Named if seed % 8 == 1 && machines > 2 => Kind::Watched,
             kind => kind,
         };
-        Some(Self {
+        Some(Self::new(kind, random, machines, group))
+    }
+
+    /// Gives a group a shared disk that is protected only by the machines' watchdogs.
+    pub fn watched(seed: u64, machines: usize, group: &mut GroupSettings) -> Self {
+        Self::new(Kind::Watched, Random::new(seed, 6), machines, group)
+    }
+
+    fn new(kind: Kind, random: Random, machines: usize, group: &mut GroupSettings) -> Self {
+        group.storage = true;
+        group.disown_after = Some(YIELDS_AFTER);
+        Self {
             kind,
             random,
             writers: BTreeMap::new(),
@@ -110,10 +121,11 @@ impl Storage {
             replicas: replicas::Replicas::new(machines),
             watchdogs: watchdogs::Watchdogs::default(),
             disowned: BTreeSet::new(),
-        })
+        }
     }
 
-    fn writes(&self, at: usize) -> bool {
+    /// Returns whether the writes of the machine at a position reach the storage.
+    pub fn writes(&self, at: usize) -> bool {
         self.writers.get(&at).is_some_and(|client| !self.blocklisted.contains(&client.number))
     }
 }

@@ -32,6 +32,9 @@ use super::{
 
 mod heartbeats;
 
+/// The most events in one run. More indicate a bug in the simulation.
+const EVENTS_MAX: u64 = 20_000_000;
+
 /// A message on the channel between two agents.
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "a box would allocate for each simulated report")]
@@ -319,7 +322,17 @@ impl World {
         }
     }
 
-    pub fn dispatch(&mut self, event: Event) {
+    /// Moves the time forward to an event, and handles it.
+    pub fn advance(&mut self, at: Instant, event: Event) {
+        self.now = at;
+        self.checker.statistics.events += 1;
+        self.dispatch(event);
+        if self.checker.statistics.events > EVENTS_MAX {
+            self.checker.record_stall(at, "the simulation does not terminate".to_owned());
+        }
+    }
+
+    fn dispatch(&mut self, event: Event) {
         match event {
             Event::Egress(to, ..)
             | Event::Heartbeat(to, ..)
