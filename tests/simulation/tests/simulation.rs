@@ -2,6 +2,8 @@
 //!
 //! Each mutation has a number of seeds within which it must be detected, which includes a margin.
 
+mod regressions;
+
 use std::{env, thread};
 
 use baton_cluster::mutations::Mutations;
@@ -85,57 +87,6 @@ fn under_lasting_faults_clusters_serve_and_recover() {
         assert_eq!(summary.failure.map(|report| (report.seed, report.violation)), None, "{voters} voters");
         assert!(summary.statistics.faults > seeds / 2 && summary.statistics.takeovers > 0, "{:?}", summary.statistics);
     }
-}
-
-/// In this seed, the fenced node reboots and becomes the leader before the fence device responds.
-#[test]
-fn the_node_with_the_tie_breaker_does_not_wait_for_another_leader() {
-    assert_eq!(run(14_766, &Options::new(2)).violation, None);
-}
-
-/// In these seeds, a node takes the tie-breaker while a third member with a longer log joins or
-/// leaves. It must not keep ignoring its partner.
-#[test]
-fn a_node_that_cannot_win_with_the_tie_breaker_accepts_its_partner() {
-    for seed in [10_343, 15_023, 15_151] {
-        assert_eq!(run(seed, &Options::new(2)).violation, None);
-    }
-}
-
-/// In these seeds, the third member is admitted before one node has reloaded its configuration.
-#[test]
-fn a_node_that_is_reloaded_after_the_admission_replicates_to_the_third_member() {
-    for seed in [101_723, 4_460_203] {
-        assert_eq!(run(seed, &Options::new(2)).violation, None);
-    }
-}
-
-/// In this seed, the node that runs alone loses its last entries while a third member joins, so
-/// neither of the others votes for it.
-#[test]
-fn the_partner_is_elected_if_the_node_that_runs_alone_cannot_win() {
-    assert_eq!(run(208_355, &Options::new(2)).violation, None);
-}
-
-/// In this seed, an isolated node runs a database that a previous agent started. The new agent must
-/// not send watchdog keepalives as if it were idle.
-#[test]
-fn an_agent_that_has_just_started_does_not_keep_a_lost_node_alive() {
-    assert_eq!(run(4_441_569, &Options::new(3)).violation, None);
-}
-
-/// In this seed, only the partner has the last entries of the node that ran alone, so it must not
-/// wait for that node to lead.
-#[test]
-fn the_node_with_the_complete_log_of_a_pair_becomes_leader() {
-    assert_eq!(run(1_420, &Options::new(2)).violation, None);
-}
-
-/// In this seed, the completion of an earlier start could be mistaken for the current one, which
-/// would leave the storage unopened.
-#[test]
-fn the_end_of_an_earlier_start_does_no_harm() {
-    assert_eq!(run(32_489, &Options::new(3)).violation, None);
 }
 
 #[test]
