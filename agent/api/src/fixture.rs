@@ -154,6 +154,7 @@ pub fn healthy() -> StatusReport {
             checks: Vec::new(),
             flapping: BTreeMap::new(),
             probe: None,
+            spare_ranks: None,
             vips: vec![VipStatus {
                 address: "192.0.2.10/24".into(),
                 device: "eth0".into(),

@@ -16,7 +16,8 @@ use baton_cluster::{
     placement::Ineligibility,
     state::StayReason,
 };
-use baton_config::{Group, Vip};
+use baton_config::{Announce, Group, Vip};
+use baton_resources::bgp::rank;
 
 pub(super) fn report(components: &Components, context: &Context<'_>, group: &Group) -> GroupStatus {
     let (snapshot, id) = (&**context.snapshot, &group.id);
@@ -80,6 +81,7 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
         flapping: reported(snapshot, id, |report| &report.flapping),
         probe: components.probes.status(snapshot, id),
         vips: group.vips.iter().map(vip).collect(),
+        spare_ranks: if group.announce == Announce::Bgp { rank::spare(cluster, id) } else { None },
         candidates: eligible.iter().filter(|node| Some(node.node) != owner).map(|node| name(node.node)).collect(),
         obstacles: ineligible.into_iter().map(|node| (name(node.node), node.ineligible)).collect(),
         unready: reported(snapshot, id, |report| &report.unready),

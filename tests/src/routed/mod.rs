@@ -4,6 +4,7 @@
 //! The first client is behind the topmost router, and reaches a VIP only through a BGP route.
 
 mod daemons;
+pub mod ranks;
 
 use std::{fmt::Write as _, path::PathBuf, time::Duration};
 

@@ -15,7 +15,7 @@ use baton_lab::{
     lock::Exclusive,
     netns::NetNs,
     probe::Probe,
-    routed::{Daemon, Fabric, Routing},
+    routed::{Daemon, Fabric, Routing, ranks},
     scene::Scene,
     topology::{Lab, Spec, VIP4, VIP6},
     trial::Fault,
@@ -128,6 +128,29 @@ fn routes_of_a_hung_or_killed_agent_are_gone_before_the_owner_settles() -> Resul
         owner = scene.wait_until_steady(TIMEOUT)?;
     }
     Ok(())
+}
+
+#[test]
+fn every_member_warns_from_the_last_rank_until_the_owner_has_settled() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let routing = Routing { settle_time: Duration::from_secs(10), ..Routing::leaf_spine(Daemon::Bird) };
+    let (mut scene, mut owner) = start(lab(routing, Spec::standard("routed-ranks"))?, agents().with_drain_timeout(1))?;
+    let (lab, members) = (&scene.lab, scene.lab.voters().cloned().collect::<Vec<_>>());
+    ensure!(!ranks::warns(lab, &lab.nodes[owner])?, "the first owner has no spare rank");
+    for _ in 0..5 {
+        Baton::command(lab, &lab.nodes[owner], &["move", "--no-drain", GROUP, &lab.nodes[1 - owner].name])?;
+        owner = 1 - owner;
+    }
+    ensure!(ranks::check_warning(lab, &lab.nodes[owner], &members)?, "five moves left a spare rank");
+    let text = String::from_utf8(Baton::build_command(lab, &members[2], &["status"])?.output()?.stdout)?;
+    let expected = ["DEGRADED", "web has no spare route rank", "settle_time", "BFD"];
+    ensure!(expected.iter().all(|part| text.contains(part)), "{text}");
+
+    for member in &members {
+        wait::until(TIMEOUT, "the warning to end", || Ok(!ranks::warns(lab, member)?))?;
+    }
+    Fault::CutOff.apply(&mut scene, owner)?;
+    wait_for_other(&scene, owner, &[]).map(drop)
 }
 
 fn follows_the_sessions(daemon: Daemon) -> Result<()> {

@@ -149,6 +149,7 @@ pub(super) fn problems(status: &StatusReport, group: &GroupStatus) -> Vec<Proble
     }
     let explained = stalled || found.iter().any(|problem| problem.severity == Severity::Critical);
     found.extend(service(status, group, state).map(|problem| problem.redundant_if(explained)));
+    found.extend(exhausted_ranks(group));
     found.extend(readiness(status, group));
     found.extend(operator_requests(group));
     found
@@ -222,6 +223,21 @@ fn failures(group: &GroupStatus, outage: bool) -> Vec<Problem> {
         found.push(group_problem(group, ProblemKind::CheckFailed, cause).next(next).critical_if(critical(node)));
     }
     found
+}
+
+/// Baton knows neither the routers' topology nor whether they use BFD, so it assumes the worst.
+fn exhausted_ranks(group: &GroupStatus) -> Option<Problem> {
+    // Without an owner there is no route, and no rank can be regained.
+    if group.spare_ranks != Some(0) || group.owner.is_none() {
+        return None;
+    }
+    let cause = format!(
+        "{} has no spare route rank after frequent changes of owner, so in a BGP fabric some clients keep reaching \
+         a failed owner until the routers' hold time expires",
+        group.name
+    );
+    let next = "Wait for `settle_time` without moving the group or reloading its owner, or enable BFD";
+    Some(group_problem(group, ProblemKind::NoSpareRank, cause).next(next))
 }
 
 /// Problems that make a node a worse choice for the group.

@@ -109,6 +109,8 @@ pub enum ProblemKind {
     Vip,
     /// A route or a provider's assignment is not confirmed, or cannot be verified.
     Announcement,
+    /// The next owner of a routed group could not announce a better route than the current one.
+    NoSpareRank,
     /// One more failure would stop or degrade a group.
     AtRisk,
     /// Any other warning of the agent. Its cause includes the next step.

@@ -294,3 +294,13 @@ fn a_withheld_vip_asks_for_a_reload_and_is_not_reported_as_missing() {
     assert_eq!(found.warnings.len(), 1, "{:?}", found.warnings);
     assert!(found.warnings[0].ends_with("Run `systemctl reload baton` on v1"));
 }
+
+#[test]
+fn a_routed_group_is_degraded_while_it_has_an_owner_and_no_spare_rank() {
+    assert_eq!(health(|r| r.groups[0].spare_ranks = Some(1)).level(), Level::Ok);
+    let exhausted = health(|r| r.groups[0].spare_ranks = Some(0));
+    assert_eq!((exhausted.level(), exhausted.groups[0].state), (Level::Degraded, GroupState::Serving));
+    assert_eq!(exhausted.problems.iter().map(|problem| problem.kind).collect::<Vec<_>>(), [ProblemKind::NoSpareRank]);
+    let ownerless = health(|r| (r.groups[0].spare_ranks, r.groups[0].owner) = (Some(0), None));
+    assert!(ownerless.problems.iter().all(|problem| problem.kind != ProblemKind::NoSpareRank));
+}

@@ -82,6 +82,10 @@ pub struct GroupStatus {
     #[serde(rename = "seen")]
     pub probe: Option<ProbeStatus>,
     pub vips: Vec<VipStatus>,
+    /// For a group that is announced over BGP, the number of further changes of owner for which the
+    /// new owner's route has a shorter AS path than the previous one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spare_ranks: Option<u8>,
     /// The eligible nodes other than the owner.
     pub candidates: Vec<String>,
     /// The reasons why each of the other members is not eligible.

@@ -1,6 +1,7 @@
 //! Cooperation with the routing daemon on a node. The announcer itself is in the `vip` kind.
 
 pub mod guard;
+pub mod rank;
 mod sessions;
 
 pub use sessions::{check_sessions, sessions};

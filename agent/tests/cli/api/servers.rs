@@ -457,6 +457,7 @@ pub fn report() -> StatusReport {
             weighted_checks: Vec::new(),
             flapping: std::collections::BTreeMap::new(),
             probe: None,
+            spare_ranks: None,
             vips: vec![VipStatus {
                 address: "192.0.2.10/24".into(),
                 device: "eth0".into(),

@@ -5,7 +5,7 @@
 //! has a rank that falls with each epoch, which the daemon turns into AS path prepends.
 //!
 //! Once an owner has lasted for `settle_time`, older routes are gone. It then returns to
-//! [`RANK_AT_REST`], and records its epoch in the log as the one from which the next owners count.
+//! [`rank::AT_REST`], and records its epoch in the log as the one from which the next owners count.
 //!
 //! When the agent dies or hangs, the [route guard](crate::bgp::guard) removes its routes.
 
@@ -17,7 +17,7 @@ use std::{
 };
 
 use super::{Announcer, Selection};
-use crate::{Operation, ResourceError, Work, ocf::peers::AttributeStore, vip::VipSpec};
+use crate::{Operation, ResourceError, Work, bgp::rank, ocf::peers::AttributeStore, vip::VipSpec};
 use baton_cluster::{
     entry::Attribute,
     ids::{Epoch, GroupId},
@@ -29,7 +29,6 @@ use baton_netlink::{
     route::Route,
 };
 
-const RANK_AT_REST: u8 = 5;
 /// FRR takes the top byte of a metric as the administrative distance.
 const METRIC_MAX: u32 = 0x00ff_ffff;
 const VERIFY_INTERVAL: Duration = Duration::from_millis(500);
@@ -45,12 +44,10 @@ struct Preference {
 
 impl Preference {
     fn of(epoch: Epoch, settled: Epoch) -> Self {
-        // A later epoch was recorded for an earlier group of the same name.
-        let changes = epoch.checked_sub(settled).unwrap_or(epoch);
         Self {
             // The kernel would replace an IPv6 metric of 0 by its default.
             metric: METRIC_MAX.saturating_sub(u32::try_from(epoch).unwrap_or(u32::MAX)).max(1),
-            rank: RANK_AT_REST.saturating_sub(u8::try_from(changes).unwrap_or(u8::MAX)),
+            rank: rank::of(epoch, settled),
         }
     }
 }
@@ -87,7 +84,7 @@ impl BgpAnnouncer {
             indexes: vips.iter().map(|vip| (Arc::clone(&vip.interface), 0)).collect(),
             vips,
             attributes,
-            settled_attribute: format!("baton-settled-{group}"),
+            settled_attribute: rank::settled_attribute(group),
             tenure: None,
             published: None,
             next_to_verify: 0,
@@ -104,7 +101,7 @@ impl BgpAnnouncer {
 
     fn recorded_settled_epoch(&self) -> Epoch {
         let value = self.attributes.as_ref().and_then(|store| store.latest(&self.settled_attribute));
-        value.and_then(|value| value.parse().ok()).unwrap_or(0)
+        rank::settled_epoch(value.as_deref())
     }
 
     fn has_settled(&self) -> bool {
@@ -202,7 +199,7 @@ mod tests {
 
     #[test]
     fn every_owner_since_the_last_settled_one_is_preferred_to_its_predecessor() {
-        assert_eq!(Preference::of(40, 40).rank, RANK_AT_REST);
+        assert_eq!(Preference::of(40, 40).rank, rank::AT_REST);
         for epoch in 41..=45 {
             let (new, old) = (Preference::of(epoch, 40), Preference::of(epoch - 1, 40));
             assert!(new.metric < old.metric && new.rank < old.rank, "{epoch}");
