@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context as _, Result};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::disk::FrozenFilesystem;
+use crate::{disk::FrozenFilesystem, realtime};
 
 /// A fault that occurs once in every period.
 #[derive(Debug)]
@@ -23,6 +23,10 @@ impl Periodic {
     fn start(pause: Duration, mut fault: impl FnMut() + Send + 'static) -> Self {
         let (stop, stopped) = channel();
         let thread = thread::spawn(move || {
+            // On a busy machine, a normal thread would prolong a short fault into a failure.
+            if let Err(error) = realtime::enter(realtime::PROBE) {
+                eprintln!("baton-lab: {error:#}");
+            }
             while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 fault();
             }
