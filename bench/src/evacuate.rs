@@ -42,8 +42,9 @@ pub struct Arguments {
 /// trial.
 fn measure(groups: usize, trials: usize) -> Result<Vec<u64>> {
     let vips = groups * VIPS_PER_GROUP;
-    let baton = many_groups::configure(Baton::new(Profile::named("default")?, gates::INSPECT), groups, vips);
-    let mut scene = Scene::in_lab(Lab::new(Spec::standard("evacuate"))?, Box::new(baton), PROBE_INTERVAL_NS)?;
+    let baton = many_groups::configure(Baton::new(Profile::named("default")?), groups, vips);
+    let mut scene =
+        Scene::builder(Spec::standard("evacuate"))?.probe_every(PROBE_INTERVAL_NS).start(Box::new(baton))?;
     scene.wait_until_steady(TIMEOUT)?;
     let mut times = Vec::new();
     for trial in 0..=trials {

@@ -13,6 +13,7 @@ use baton_lab::{
     gates,
     lock::Exclusive,
     process::Proc,
+    scene::Scene,
     system::System,
     topology::{Lab, Spec},
     wait,
@@ -46,26 +47,24 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     if cfg!(debug_assertions) {
         eprintln!("the benchmark and the agent were built without optimizations; use `cargo xtask bench`");
     }
-    let lab = Lab::new(Spec::standard("idle"))?;
-    let mut baton = Baton::new(Profile::named(&arguments.profile)?, gates::INSPECT);
-    baton.start(&lab)?;
-    wait::until(TIMEOUT, "the cluster to become ready", || baton.ready(&lab))?;
-    let owner = baton.owner(&lab)?;
+    let baton = Baton::new(Profile::named(&arguments.profile)?);
+    let mut scene = Scene::builder(Spec::standard("idle"))?.without_probe().start(Box::new(baton))?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let began = clock::now();
-    let before = usages(&mut baton, &lab)?;
+    let before = usages(&mut scene)?;
     eprintln!("measuring {} for {} s", program.display(), arguments.seconds);
     thread::sleep(Duration::from_secs(arguments.seconds));
-    let after = usages(&mut baton, &lab)?;
+    let after = usages(&mut scene)?;
     let span = (clock::now() - began) as f64;
 
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED);
     table.set_header(["machine", "role", "CPU, % of one core", "resident, MiB"]);
     let mut rows = Vec::new();
-    for (n, machine) in lab.voters().enumerate() {
+    for (n, machine) in scene.lab.voters().enumerate() {
         let role = match machine.client_addresses {
             None => "arbiter",
-            Some(_) if Some(n) == owner => "owner",
+            Some(_) if n == owner => "owner",
             Some(_) => "standby",
         };
         let cpu = (after[n].0 - before[n].0) as f64 / span * 100.0;
@@ -87,11 +86,13 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         let all = json!({ "profile": arguments.profile, "rows": rows, "targets": targets });
         writeln!(std::io::stdout(), "{all}")?;
     }
-    baton.stop()
+    Ok(())
 }
 
 /// Returns the CPU time in nanoseconds and the resident memory in bytes of each voter's agent.
-fn usages(baton: &mut Baton, lab: &Lab) -> Result<Vec<(u64, u64)>> {
-    let agents = 0..lab.voters().count();
-    agents.map(|n| baton.process(n).map(|agent: &mut Proc| agent.usage()).context("an agent is missing")?).collect()
+fn usages(scene: &mut Scene) -> Result<Vec<(u64, u64)>> {
+    let agents = 0..scene.lab.voters().count();
+    agents
+        .map(|n| scene.system.process(n).map(|agent: &mut Proc| agent.usage()).context("an agent is missing")?)
+        .collect()
 }

@@ -61,8 +61,7 @@ impl Contender {
 
     /// Creates a new instance of the system.
     pub fn system(self) -> Result<Box<dyn System>> {
-        let baton =
-            |name| -> Result<Box<dyn System>> { Ok(Box::new(Baton::new(Profile::named(name)?, gates::INSPECT))) };
+        let baton = |name| -> Result<Box<dyn System>> { Ok(Box::new(Baton::new(Profile::named(name)?))) };
         match self {
             Self::Routed(Routing { by_address: true, .. }) => Ok(Box::new(Keepalived::fastest_realtime())),
             Self::BatonDefault | Self::Routed(_) => baton("default"),

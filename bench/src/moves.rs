@@ -12,14 +12,15 @@ use baton_lab::{
     gates,
     keepalived::Keepalived,
     load::{
+        Proxied,
         http::{self, Load},
         proxy,
         record::Kind,
         report::Report,
-        stage::{Proxied, Stage},
     },
     lock::Exclusive,
     pacemaker::{Method, Pacemaker},
+    scene::Scene,
     system::System,
     topology::{Spec, VIP4},
     wait,
@@ -108,8 +109,8 @@ impl Row {
 
     fn system(self, profile: &Profile) -> Box<dyn System> {
         match self {
-            Self::Baton => Box::new(Baton::new(profile.clone(), gates::INSPECT).with_haproxy("")),
-            Self::BatonLeave => Box::new(Baton::new(profile.clone(), gates::INSPECT).with_haproxy("drain = \"leave\"")),
+            Self::Baton => Box::new(Baton::new(profile.clone()).with_haproxy("")),
+            Self::BatonLeave => Box::new(Baton::new(profile.clone()).with_haproxy("drain = \"leave\"")),
             Self::KeepalivedStop => Box::new(Keepalived::fastest_realtime()),
             Self::KeepalivedPriority => Box::new(Keepalived::fastest_realtime().moved_by_priority()),
             Self::KeepalivedDefault => Box::new(Keepalived::default_setting()),
@@ -196,12 +197,12 @@ pub fn first_lines(error: &Error) -> String {
 fn trial(row: Row, profile: &Profile, arguments: &Arguments) -> Result<Sample> {
     let is_baton = matches!(row, Row::Baton | Row::BatonLeave);
     let spec = Spec { arbiter: is_baton, ..Spec::standard("move") };
-    let proxied = if is_baton { Proxied::BySystem } else { Proxied::ByStage };
-    let mut stage = Stage::new(spec, row.system(profile), proxied)?;
-    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let proxied = if is_baton { Proxied::BySystem } else { Proxied::ByLab };
+    let mut scene = Scene::builder(spec)?.with_load(proxied).start(row.system(profile))?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let usual = http::Spec::standard((VIP4, proxy::PORT).into());
     let spec = http::Spec { persistent: arguments.kept, new_per_second: arguments.new, ..usual };
-    let load = Load::start(&stage.client()?, spec.clone())?;
+    let load = Load::start(&scene.client()?, spec.clone())?;
     load.ready(&spec, TIMEOUT)?;
     thread::sleep(SETTLE);
 
@@ -209,12 +210,12 @@ fn trial(row: Row, profile: &Profile, arguments: &Arguments) -> Result<Sample> {
     let begin = clock::now();
     thread::sleep(span);
     let requested = clock::now();
-    stage.system.planned_move(&stage.lab, owner, 1 - owner)?;
+    scene.system.planned_move(&scene.lab, owner, 1 - owner)?;
     thread::sleep(span);
     let moved = |report: &Report| report.nodes(Kind::New).contains(&(1 - owner));
     // Extend the measurement until a slow switchover has completed.
     let end =
-        wait::until_some(stage.system.failover_timeout(), "new connections to be answered by the other node", || {
+        wait::until_some(scene.system.failover_timeout(), "new connections to be answered by the other node", || {
             let now = clock::now();
             let has_moved = moved(&load.report(now.saturating_sub(1_000_000_000), now)?);
             if !has_moved {
@@ -227,7 +228,7 @@ fn trial(row: Row, profile: &Profile, arguments: &Arguments) -> Result<Sample> {
         connections: spec.persistent,
         baseline: load.report(begin, requested)?,
         moved: load.report(requested, end)?,
-        stall_ns: stage.stall.worst(requested, end),
+        stall_ns: scene.stall.worst(requested, end),
     })
 }
 

@@ -13,9 +13,10 @@ use baton_lab::{
         http::{self, Load},
         proxy,
         record::Kind,
-        stage::{Proxied, Stage, at_vips},
+        {Proxied, at_vips},
     },
     realtime, records,
+    scene::Scene,
     topology::{Lab, Spec},
     wait,
 };
@@ -49,11 +50,11 @@ const DENSE_CONNECTIONS_PER_SECOND: u32 = 1_000;
 /// Kills HAProxy on the current owner `trials` times, in one cluster.
 pub fn trials(profile: &Profile, trials: u32, kept: usize, new: u32) -> Result<KilledRow> {
     // Raise the restart limit, so that the repeated kills do not mark HAProxy as failed.
-    let agents = Baton::new(profile.clone(), gates::INSPECT).with_haproxy("restarts = 1000\nrestart_window = \"10s\"");
-    let mut stage = Stage::new(Spec::standard("killed"), Box::new(agents), Proxied::BySystem)?;
+    let agents = Baton::new(profile.clone()).with_haproxy("restarts = 1000\nrestart_window = \"10s\"");
+    let mut scene = Scene::builder(Spec::standard("killed"))?.with_load(Proxied::BySystem).start(Box::new(agents))?;
     let mut row = KilledRow { connections: kept, killed: Vec::new(), failed: 0 };
     for trial in 1..=trials {
-        match run_trial(&mut stage, kept, new) {
+        match run_trial(&mut scene, kept, new) {
             Ok(killed) => {
                 let ms = killed.took_ns as f64 / 1e6;
                 eprintln!(
@@ -71,9 +72,9 @@ pub fn trials(profile: &Profile, trials: u32, kept: usize, new: u32) -> Result<K
     Ok(row)
 }
 
-fn run_trial(stage: &mut Stage, kept: usize, new: u32) -> Result<KillSample> {
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    let client = stage.client()?;
+fn run_trial(scene: &mut Scene, kept: usize, new: u32) -> Result<KillSample> {
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let client = scene.client()?;
     let usual = http::Spec::standard(at_vips(proxy::PORT)[0]);
     let spec = http::Spec { persistent: kept, new_per_second: new, ..usual.clone() };
     let load = Load::start(&client, spec.clone())?;
@@ -84,7 +85,7 @@ fn run_trial(stage: &mut Stage, kept: usize, new: u32) -> Result<KillSample> {
         http::Spec { persistent: 0, new_per_second: DENSE_CONNECTIONS_PER_SECOND, ramp, ..usual },
     )?;
     thread::sleep(Duration::from_secs(1));
-    let worker = proxy::worker(&stage.lab, &stage.lab.nodes[owner])?;
+    let worker = proxy::worker(&scene.lab, &scene.lab.nodes[owner])?;
     realtime::reset_priority(worker)?;
     let killed = clock::now();
     kill_process(worker, Signal::KILL).context("cannot kill HAProxy")?;
@@ -95,10 +96,10 @@ fn run_trial(stage: &mut Stage, kept: usize, new: u32) -> Result<KillSample> {
     drop(dense);
     thread::sleep(OBSERVATION_TIME);
     let report = load.report(killed, clock::now())?;
-    eprintln!("after the kill, in ms: {}", format_phases(&stage.lab, killed));
+    eprintln!("after the kill, in ms: {}", format_phases(&scene.lab, killed));
     // Without a cleanup, the node that released the group would refuse it for 30 s.
-    let arbiter = stage.lab.arbiter.as_ref().context("the lab has no arbiter")?;
-    Baton::command(&stage.lab, arbiter, &["group", "cleanup", GROUP])?;
+    let arbiter = scene.lab.arbiter.as_ref().context("the lab has no arbiter")?;
+    Baton::command(&scene.lab, arbiter, &["group", "cleanup", GROUP])?;
     Ok(KillSample { took_ns: first.saturating_sub(killed), report })
 }
 

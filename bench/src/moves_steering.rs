@@ -24,8 +24,9 @@ use baton_lab::{
     load::{
         server,
         session::HttpSession,
-        stage::{Proxied, Stage, at_vips},
+        {Proxied, at_vips},
     },
+    scene::Scene,
     topology::{Machine, Spec},
 };
 
@@ -54,15 +55,15 @@ pub struct Steering {
 
 /// Measures `rounds` requests and `uploads` uploads on each connection.
 pub fn measure(profile: &Profile, rounds: usize, uploads: usize) -> Result<Steering> {
-    let agents = Baton::new(profile.clone(), gates::INSPECT);
-    let mut stage = Stage::new(Spec::standard("steering"), Box::new(agents), Proxied::No)?;
-    let old = stage.wait_until_steady(TIMEOUT)?;
-    let (client, target) = (stage.client()?, at_vips(server::PORT)[0]);
+    let agents = Baton::new(profile.clone());
+    let mut scene = Scene::builder(Spec::standard("steering"))?.with_load(Proxied::No).start(Box::new(agents))?;
+    let old = scene.wait_until_steady(TIMEOUT)?;
+    let (client, target) = (scene.client()?, at_vips(server::PORT)[0]);
     let mut steered = HttpSession::open(&client, target)?;
     ensure!(steered.request()?.by == old, "the response did not come from the owner");
-    let (owner, standby) = (&stage.lab.nodes[old], &stage.lab.nodes[1 - old]);
-    let arbiter = stage.lab.arbiter.as_ref().context("the lab has no arbiter")?;
-    Baton::command(&stage.lab, arbiter, &["move", "--no-drain", GROUP, &standby.name])?;
+    let (owner, standby) = (&scene.lab.nodes[old], &scene.lab.nodes[1 - old]);
+    let arbiter = scene.lab.arbiter.as_ref().context("the lab has no arbiter")?;
+    Baton::command(&scene.lab, arbiter, &["move", "--no-drain", GROUP, &standby.name])?;
     let mut direct = HttpSession::open(&client, target)?;
     ensure!(
         direct.request()?.by == 1 - old && steered.request()?.by == old,
@@ -72,7 +73,7 @@ pub fn measure(profile: &Profile, rounds: usize, uploads: usize) -> Result<Steer
     let echo = EchoServer::start(owner)?;
     let backplane = echo.connect(standby)?;
     let mut results = Steering::default();
-    let before = gates::counters(&stage.lab, 1 - old)?.steered;
+    let before = gates::counters(&scene.lab, 1 - old)?.steered;
     for round in 0..rounds + WARM_UP {
         let took = [direct.request()?.took_ns, steered.request()?.took_ns, round_trip(&backplane)?];
         if round >= WARM_UP {
@@ -85,7 +86,7 @@ pub fn measure(profile: &Profile, rounds: usize, uploads: usize) -> Result<Steer
         results.upload_direct.push(direct.upload(UPLOAD_BYTES)?);
         results.upload_steered.push(steered.upload(UPLOAD_BYTES)?);
     }
-    let passed = gates::counters(&stage.lab, 1 - old)?.steered - before;
+    let passed = gates::counters(&scene.lab, 1 - old)?.steered - before;
     ensure!(passed >= rounds as u64, "only {passed} packets were forwarded");
     ensure!(steered.request()?.by == old, "the forwarded connection left the old owner");
     Ok(results)

@@ -17,6 +17,7 @@ use baton_lab::{
     gates,
     lock::Exclusive,
     metrics,
+    scene::Scene,
     system::System,
     topology::{Lab, Machine, Spec},
     wait,
@@ -57,15 +58,15 @@ pub struct Arguments {
 /// Runs the benchmark.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec::standard("page"))?;
     let groups = (1..arguments.groups).map(|n| {
         let (high, low) = (n / 200, n % 200 + 1);
         format!("[[group]]\nname = \"site-{n:03}\"\n\n[[group.vip]]\naddress = \"198.18.{high}.{low}/32\"\ndevice = \"front0\"\n\n")
     });
     let profile = Profile::named("default")?;
-    let mut baton = Baton::new(profile, gates::INSPECT).with_groups(&groups.collect::<String>());
-    baton.start(&lab)?;
-    wait_until_ready(&mut baton, &lab)?;
+    let agents = Baton::new(profile).with_groups(&groups.collect::<String>());
+    let mut scene = Scene::builder(Spec::standard("page"))?.without_probe().start(Box::new(agents))?;
+    let (baton, lab) = (scene.system.as_mut(), &scene.lab);
+    wait_until_ready(baton, lab)?;
     // Load the page from the arbiter, which is never killed.
     let arbiter = lab.arbiter.clone().context("the lab has no arbiter")?;
     let mut browser = Browser::start(lab.dir(), &arbiter.ns)?;
@@ -73,23 +74,23 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     found["bytes"] = page_size(&arbiter)?.into();
     let [answer, measure_first_paint] = measure_first_paint(&mut browser, arguments.trials)?;
     (found["answer_ms"], found["first_paint_ms"]) = (answer.into(), measure_first_paint.into());
-    found["failover_visible_ms"] = measure_failover_delay(&mut baton, &lab, &mut browser, arguments.trials)?.into();
+    found["failover_visible_ms"] = measure_failover_delay(baton, lab, &mut browser, arguments.trials)?.into();
     if arguments.pages > 0 {
-        found["followers"] = measure_open_pages(&mut baton, &lab, arguments)?;
+        found["followers"] = measure_open_pages(baton, lab, arguments)?;
     }
     if let Some(dir) = &arguments.pictures {
         drop(browser);
-        save_screenshots(&mut baton, &lab, dir)?;
+        save_screenshots(baton, lab, dir)?;
     }
     eprintln!("{found:#}");
     if arguments.json {
         writeln!(std::io::stdout(), "{found}")?;
     }
-    baton.stop()
+    Ok(())
 }
 
 /// Waits until every group has an owner and a standby.
-fn wait_until_ready(baton: &mut Baton, lab: &Lab) -> Result<()> {
+fn wait_until_ready(baton: &mut dyn System, lab: &Lab) -> Result<()> {
     wait::until(TIMEOUT, "the cluster to become ready", || {
         // An agent that is starting hundreds of groups may be too busy to report its status.
         let status = |machine| Baton::status(lab, machine).ok().flatten();
@@ -132,7 +133,7 @@ fn measure_first_paint(browser: &mut Browser, trials: u32) -> Result<[f64; 2]> {
 
 /// Returns the longest time in milliseconds from the commit of a failover until the page shows no
 /// group on the old owner.
-fn measure_failover_delay(baton: &mut Baton, lab: &Lab, browser: &mut Browser, trials: u32) -> Result<f64> {
+fn measure_failover_delay(baton: &mut dyn System, lab: &Lab, browser: &mut Browser, trials: u32) -> Result<f64> {
     let arbiter = lab.arbiter.as_ref().context("the lab has no arbiter")?;
     let mut found = Vec::new();
     for _ in 0..trials {
@@ -173,7 +174,7 @@ fn commit_time_ms(record: &str, from: &str) -> Option<f64> {
 
 /// Measures the agent's CPU usage with and without open pages, and counts the leases that expire
 /// meanwhile. An open page is simulated by a connection that reads the stream of updates.
-fn measure_open_pages(baton: &mut Baton, lab: &Lab, arguments: &Arguments) -> Result<Value> {
+fn measure_open_pages(baton: &mut dyn System, lab: &Lab, arguments: &Arguments) -> Result<Value> {
     let owner = baton.owner(lab)?.context("the group has no owner")?;
     let machine = lab.nodes[owner].clone();
     let lapsed = || -> Result<Value> {
@@ -203,7 +204,7 @@ fn read_stream(path: &str) -> Result<()> {
     Ok(())
 }
 
-fn cpu_percent(baton: &mut Baton, node: usize, seconds: u64) -> Result<f64> {
+fn cpu_percent(baton: &mut dyn System, node: usize, seconds: u64) -> Result<f64> {
     let mut usage = || -> Result<u64> { Ok(baton.process(node).context("the agent is not running")?.usage()?.0) };
     let (before, began) = (usage()?, clock::now());
     thread::sleep(Duration::from_secs(seconds));
@@ -212,7 +213,7 @@ fn cpu_percent(baton: &mut Baton, node: usize, seconds: u64) -> Result<f64> {
 
 /// Saves light and dark screenshots of a node's page in three states: healthy, without the standby,
 /// and without both the standby and the arbiter.
-fn save_screenshots(baton: &mut Baton, lab: &Lab, dir: &Path) -> Result<()> {
+fn save_screenshots(baton: &mut dyn System, lab: &Lab, dir: &Path) -> Result<()> {
     fs::create_dir_all(dir)?;
     let mut browser = Browser::start(lab.dir(), &lab.nodes[0].ns)?;
     for state in ["well", "degraded", "broken"] {

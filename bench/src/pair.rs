@@ -57,11 +57,16 @@ struct FencedPair {
 
 impl FencedPair {
     fn new(factory: SystemFactory) -> Result<Self> {
-        let lab = Lab::new(Spec { arbiter: false, backends: 1, ..Spec::standard("pair") })?;
-        let bmcs = lab.nodes.iter().zip(0..).map(|(node, n)| Bmc::start(lab.dir(), &lab.backends[0], &node.name, n));
+        let builder = Scene::builder(Spec { arbiter: false, backends: 1, ..Spec::standard("pair") })?;
+        let bmcs = builder
+            .lab
+            .nodes
+            .iter()
+            .zip(0..)
+            .map(|(node, n)| Bmc::start(builder.lab.dir(), &builder.lab.backends[0], &node.name, n));
         let bmcs = bmcs.collect::<Result<Vec<_>>>()?;
-        let system = factory(&lab, &bmcs)?;
-        let mut scene = Scene::in_lab(lab, system, MILLISECOND)?;
+        let system = factory(&builder.lab, &bmcs)?;
+        let mut scene = builder.start(system)?;
         let owner = scene.wait_until_steady(TIMEOUT)?;
         thread::sleep(SETTLE);
         Ok(Self { bmcs, scene, owner })
@@ -117,7 +122,7 @@ fn baton(lab: &Lab, bmcs: &[Bmc]) -> Result<Box<dyn System>> {
             bmc.fence_device_config(&password)
         )
     });
-    Ok(Box::new(Baton::new(Profile::named("default")?, gates::INSPECT).two_nodes_with(sections.collect())))
+    Ok(Box::new(Baton::new(Profile::named("default")?).two_nodes_with(sections.collect())))
 }
 
 fn pacemaker(lab: &Lab, bmcs: &[Bmc]) -> Result<Box<dyn System>> {

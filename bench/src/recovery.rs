@@ -13,11 +13,10 @@ use baton_lab::{
     gates,
     keepalived::Keepalived,
     load::{
-        self,
+        self, at_vips,
         proxy::{self, Proxies},
         reconnect::{Activity, Clients, host_behind_nat},
         server::Server,
-        stage::at_vips,
     },
     lock::Exclusive,
     pacemaker::{Method, Pacemaker},
@@ -135,7 +134,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 }
 
 pub fn baton() -> Result<Baton> {
-    Ok(Baton::new(Profile::named("default")?, gates::INSPECT))
+    Ok(Baton::new(Profile::named("default")?))
 }
 
 fn trial(row: Row, arguments: &Arguments, samples: &mut Samples) -> Result<()> {
@@ -145,12 +144,15 @@ fn trial(row: Row, arguments: &Arguments, samples: &mut Samples) -> Result<()> {
         Row::Pacemaker => Box::new(Pacemaker::new(Method::Move).with_portblock(proxy::PORT)),
         _ => Box::new(baton()?.with_haproxy("")),
     };
-    let lab = Lab::new(Spec { arbiter: is_baton, clients: 2, ..Spec::standard("bench-recovery") })?;
-    lab.nodes.iter().try_for_each(proxy::prepare)?;
-    let servers = lab.nodes.iter().zip(0..).map(|(node, index)| Server::start(&node.ns, index));
+    let builder = Scene::builder(Spec { arbiter: is_baton, clients: 2, ..Spec::standard("bench-recovery") })?;
+    builder.lab.nodes.iter().try_for_each(proxy::prepare)?;
+    let servers = builder.lab.nodes.iter().zip(0..).map(|(node, index)| Server::start(&node.ns, index));
     let _servers = servers.collect::<Result<Vec<_>>>()?;
-    let paths = [("direct", lab.clients[0].ns.clone()), ("NAT", host_behind_nat(&lab, &lab.clients[1])?)];
-    let mut scene = Scene::in_lab(lab, system, MILLISECOND)?;
+    let paths = [
+        ("direct", builder.lab.clients[0].ns.clone()),
+        ("NAT", host_behind_nat(&builder.lab, &builder.lab.clients[1])?),
+    ];
+    let mut scene = builder.start(system)?;
     let _proxies = (!is_baton).then(|| Proxies::start(&scene.lab)).transpose()?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     proxy::raise_priority(&scene.lab)?;

@@ -79,7 +79,7 @@ fn resident_bytes(scene: &mut Scene, node: usize) -> Result<u64> {
 
 /// Measures the agents' memory for `count` connections, and how fast a failover resets them.
 pub fn reset_all(count: usize) -> Result<Value> {
-    let mut scene = Scene::new(Spec { clients: 2, ..Spec::standard("bench-scale") }, Box::new(baton()?), MILLISECOND)?;
+    let mut scene = Scene::new(Spec { clients: 2, ..Spec::standard("bench-scale") }, Box::new(baton()?))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let (old, new) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].clone());
     let (newcomer, client) = (scene.lab.clients[0].ns.clone(), scene.lab.clients[1].ns.clone());
@@ -136,7 +136,8 @@ pub fn connection_rate(trials: u32) -> Result<Value> {
     for trial in 0..2 * trials as usize {
         let is_tracked = trial % 2 == 1;
         let agents = baton()?.with_group_settings(&format!("reset_connections = {is_tracked}"));
-        let mut scene = Scene::new(Spec::standard("bench-rate"), Box::new(agents), 10 * MILLISECOND)?;
+        let mut scene =
+            Scene::builder(Spec::standard("bench-rate"))?.probe_every(10 * MILLISECOND).start(Box::new(agents))?;
         let owner = scene.wait_until_steady(TIMEOUT)?;
         let (server, client) = (scene.lab.nodes[owner].ns.clone(), scene.lab.client()?.ns.clone());
         let took = scene.lab.client()?.ns.run(move || {

@@ -8,6 +8,7 @@ use baton_cluster::ids::Nanos;
 use baton_lab::{
     baton::{Baton, Profile},
     gates,
+    scene::Scene,
     system::System,
     topology::{Lab, Spec},
     wait,
@@ -58,19 +59,18 @@ pub fn run(groups: u16, count: u32) -> Result<Vec<Failover>> {
          command = \"{{lab}}/service\"\nmonitor_interval = \"1h\"\n",
         names.join(", ")
     );
-    let lab = Lab::new(Spec::standard("stack"))?;
-    let agents = Baton::new(Profile::named("default")?, gates::INSPECT);
-    let mut agents = agents.with_groups(&sections).with_script("service", SERVICE);
-    agents.start(&lab)?;
+    let agents = Baton::new(Profile::named("default")?).with_groups(&sections).with_script("service", SERVICE);
+    let mut scene = Scene::builder(Spec::standard("stack"))?.without_probe().start(Box::new(agents))?;
+    let Scene { system: agents, lab, .. } = &mut scene;
     let starts = lab.dir().path().join("starts");
     let groups = usize::from(groups);
     let mut owner = 0;
     wait::until(TIMEOUT, "all groups to run on one node", || {
-        Ok(read_start_times(&starts, &lab.nodes[owner].name).len() == groups && agents.ready(&lab)?)
+        Ok(read_start_times(&starts, &lab.nodes[owner].name).len() == groups && agents.ready(lab)?)
     })?;
     let mut failovers = Vec::new();
     for _ in 0..count {
-        wait::until(TIMEOUT, "the other node to be ready for all groups", || all_groups_have_standby(&lab, groups))?;
+        wait::until(TIMEOUT, "the other node to be ready for all groups", || all_groups_have_standby(lab, groups))?;
         fs::write(&starts, "")?;
         let killed = now()?;
         agents.kill(owner)?;
@@ -88,10 +88,9 @@ pub fn run(groups: u16, count: u32) -> Result<Vec<Failover>> {
             slowest,
             batches: groups.div_ceil(MAX_CONCURRENT_STARTS.into()) as u64,
         });
-        agents.start(&lab)?;
-        wait::until(TIMEOUT, "the killed agent to restart", || agents.ready(&lab))?;
+        agents.start(lab)?;
+        wait::until(TIMEOUT, "the killed agent to restart", || agents.ready(lab))?;
     }
-    agents.stop()?;
     Ok(failovers)
 }
 

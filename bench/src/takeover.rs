@@ -108,9 +108,12 @@ fn run_rows(vips: u16, faults: &[Fault], trials: u32, profile: &Profile, cells: 
             let stage = match &mut scene {
                 Some(stage) => stage,
                 None => {
-                    let baton = Baton::new(profile.clone(), gates::INSPECT).with_vips(addresses(vips));
-                    let stage =
-                        scene.insert(Scene::new(Spec::standard("takeover"), Box::new(baton), PROBE_INTERVAL_NS)?);
+                    let baton = Baton::new(profile.clone()).with_vips(addresses(vips));
+                    let stage = scene.insert(
+                        Scene::builder(Spec::standard("takeover"))?
+                            .probe_every(PROBE_INTERVAL_NS)
+                            .start(Box::new(baton))?,
+                    );
                     // This benchmark does not use the address events.
                     stage.addresses.stop();
                     stage

@@ -33,7 +33,6 @@ pub use self::{control::socket, profile::Profile};
 use crate::{
     freeze::FrozenThreads,
     load::proxy,
-    overlap::Tenure,
     power,
     process::Proc,
     topology::{Lab, Machine},
@@ -52,15 +51,11 @@ const NOT_READY_MESSAGES: [&str; 4] =
     ["a resource is not ready", "is still stopping", "is not ready there", "is still being stopped"];
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Reads the tenures that the nodes' gates have recorded for the lab's group.
-pub type Inspect = fn(&Lab) -> Result<Vec<Tenure>>;
-
 /// The agents of a lab.
 pub struct Baton {
     profile: Profile,
     members: Vec<Option<Proc>>,
     frozen: Option<FrozenThreads>,
-    inspect: Option<Inspect>,
     prepared: bool,
     vips: Vec<IpAddr>,
     /// Machines that are missing from the initial configuration.
@@ -98,13 +93,12 @@ pub struct Baton {
 }
 
 impl Baton {
-    /// Creates agents that manage the lab's standard VIPs. `inspect` reads the gates' records.
-    pub fn new(profile: Profile, inspect: Option<Inspect>) -> Self {
+    /// Creates agents that manage the lab's standard VIPs.
+    pub fn new(profile: Profile) -> Self {
         Self {
             profile,
             members: Vec::new(),
             frozen: None,
-            inspect,
             prepared: false,
             vips: Lab::vips().to_vec(),
             unconfigured: BTreeSet::new(),

@@ -3,19 +3,18 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
+use baton_cluster::command::GateRole;
+use baton_host::clock;
 use baton_kernel::{GateCounters, inspect::Inspector};
 
 use crate::{
-    baton::{Baton, CLUSTER, Inspect},
+    baton::{Baton, CLUSTER},
     overlap::Tenure,
     topology::Lab,
 };
 
 /// The slot of the lab's main group in the gate map.
 pub const SLOT: u32 = 0;
-
-/// Reads the tenures of the lab's group from all nodes.
-pub const INSPECT: Option<Inspect> = Some(tenures);
 
 /// Returns a node's gate counters for the lab's group.
 pub fn counters(lab: &Lab, node: usize) -> Result<GateCounters> {
@@ -29,7 +28,14 @@ fn inspector(lab: &Lab, node: usize) -> Result<Inspector> {
         .with_context(|| format!("the gate of {} cannot be read", machine.name))
 }
 
-fn tenures(lab: &Lab) -> Result<Vec<Tenure>> {
+/// Returns whether a node's gate must block every VIP at this moment.
+pub(crate) fn is_closed(lab: &Lab, node: usize) -> bool {
+    let Ok(inspector) = inspector(lab, node) else { return false };
+    inspector.lease_end() < clock::now() || inspector.gates().iter().all(|(_, gate)| gate.role == GateRole::Closed)
+}
+
+/// Reads the tenures of the lab's group from all nodes.
+pub(crate) fn tenures(lab: &Lab) -> Result<Vec<Tenure>> {
     Ok(by_slot(lab)?.remove(&SLOT).unwrap_or_default())
 }
 
@@ -38,7 +44,11 @@ fn tenures(lab: &Lab) -> Result<Vec<Tenure>> {
 /// passed.
 pub fn by_slot(lab: &Lab) -> Result<BTreeMap<u32, Vec<Tenure>>> {
     let mut found: BTreeMap<u32, Vec<Tenure>> = BTreeMap::new();
-    for holder in 0..lab.nodes.len() {
+    for (holder, machine) in lab.nodes.iter().enumerate() {
+        // A node whose agent has never started has no maps.
+        if !Baton::bpffs(lab, machine).join("baton").exists() {
+            continue;
+        }
         for (slot, _, t) in inspector(lab, holder)?.tenures() {
             let firsts = [t.first_answer, t.first_flow];
             let Some(first) = firsts.into_iter().filter(|instant| *instant != 0).min() else { continue };

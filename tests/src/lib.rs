@@ -1,7 +1,8 @@
 //! The lab: clusters of network namespaces for tests, the demo and benchmarks.
 //!
-//! [`topology::Lab::new`] creates the networks, machines and clients of a cluster, and dropping the
-//! lab removes them. Faults ([`topology::Lab::network_faults`], [`process::Proc`]) and observers
+//! [`scene::Scene::builder`] creates the networks, machines and clients of a cluster, and starts a
+//! system in it. Dropping the scene checks the safety invariants and removes everything. Faults
+//! ([`topology::Lab::network_faults`], [`process::Proc`]) and observers
 //! ([`probe`], [`wire`], [`addresses`], [`stall`]) work with any [`system::System`], so Baton,
 //! keepalived and Pacemaker get the same faults and the same measurements.
 
@@ -26,6 +27,7 @@ pub mod lab_dir;
 pub mod load;
 pub mod lock;
 pub mod managed;
+pub mod manual;
 pub mod many_groups;
 pub mod metrics;
 pub mod netns;

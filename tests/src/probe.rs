@@ -53,7 +53,7 @@ pub struct Probe {
     thread: Option<JoinHandle<()>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct ProbeState {
     stop: AtomicBool,
     interval_ns: Nanos,
@@ -124,6 +124,16 @@ impl Probe {
             Ok(move || thread_state.run(target, &answered))
         })?;
         Ok(Self { shared, thread: Some(thread) })
+    }
+
+    /// Returns a probe that sends nothing. Querying it panics, because an empty report would satisfy
+    /// most assertions.
+    pub(crate) fn disabled() -> Self {
+        Self { shared: Arc::default(), thread: None }
+    }
+
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.thread.is_some()
     }
 
     /// Reports on the probes sent in a time window, which should end early enough for all its
@@ -203,6 +213,7 @@ impl Probe {
 
     /// Returns the send time and the response of each probe in a time window, oldest first.
     fn window(&self, from: Nanos, to: Nanos) -> Vec<(Nanos, Option<ProbeResponse>)> {
+        assert!(self.is_enabled(), "this scene was built without a probe");
         let next = self.shared.next.load(Ordering::Acquire);
         let oldest = next.saturating_sub(HISTORY as u64).max(1);
         let mut found = Vec::new();

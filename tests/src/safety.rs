@@ -3,20 +3,24 @@
 //! A violation makes the process exit with [`VIOLATION`], whatever the test returns. The test
 //! runner recognizes that exit code and never retries the test.
 
-use std::{fmt::Display, sync::Once};
+use std::{fmt::Display, sync::Once, thread, time::Duration};
 
 use anyhow::{Result, anyhow};
+use baton_cluster::ids::Nanos;
+use baton_host::clock;
 
 use crate::{
+    gates,
     overlap::{self, Tenure},
     system::System,
-    topology::Lab,
+    topology::{Lab, VIP4},
     wire::WireObserver,
 };
-use baton_cluster::ids::Nanos;
 
 /// The exit code of a process that has seen two owners, two writers or lost data.
 pub const VIOLATION: i32 = 86;
+/// The wire observer sends ten requests in this time.
+const GATE_CHECK_TIME: Duration = Duration::from_millis(20);
 
 extern "C" fn exit_with_violation() {
     // SAFETY: _exit(2) takes no pointers, and may be called from an exit handler.
@@ -78,7 +82,7 @@ pub(crate) fn ensure_one_owner(
     if claimants == Claimants::Any || system.lease().is_none() {
         return Ok(());
     }
-    for vip in Lab::vips() {
+    for &vip in wire.vips() {
         let mut tenures = wire.tenures(vip, from, Nanos::MAX);
         tenures.retain(|tenure| claimants == Claimants::One || tenure.holder < lab.nodes.len());
         ensure_one_holder(format_args!("answered for {vip}"), &tenures)?;
@@ -87,7 +91,26 @@ pub(crate) fn ensure_one_owner(
     ensure_one_holder("had an open gate", &overlap::within(&recorded, from, Nanos::MAX))
 }
 
-/// The teardown of every fixture: stops the system, then checks the invariants.
+/// Checks that the closed gates block a VIP, by adding it to their nodes. This detects a gate that
+/// does not work even in a scenario that has no fault.
+fn ensure_gates_block(system: &mut dyn System, lab: &Lab, wire: &WireObserver) -> Result<()> {
+    if system.tenures(lab)?.is_none() {
+        return Ok(());
+    }
+    let mut closed: Vec<usize> = (0..lab.nodes.len()).filter(|node| gates::is_closed(lab, *node)).collect();
+    // The test may have removed a node's interface, which leaves nothing to check there.
+    closed.retain(|node| lab.nodes[*node].ns.ip(&format!("address replace {VIP4}/32 dev front0")).is_ok());
+    let added = clock::now();
+    thread::sleep(GATE_CHECK_TIME);
+    let answered = wire.tenures(VIP4.into(), added, Nanos::MAX);
+    for node in closed {
+        let name = &lab.nodes[node].name;
+        ensure_safe!(answered.iter().all(|tenure| tenure.holder != node), "{name} answered through its closed gate");
+    }
+    Ok(())
+}
+
+/// The teardown of a scene: stops the system, then checks the invariants.
 pub(crate) fn teardown(system: &mut dyn System, lab: &Lab, wire: &WireObserver, claimants: Claimants, from: Nanos) {
     // nextest shows this only if the test has failed.
     if std::env::var_os("NEXTEST").is_some() {
@@ -96,9 +119,13 @@ pub(crate) fn teardown(system: &mut dyn System, lab: &Lab, wire: &WireObserver, 
     if let Err(error) = system.stop() {
         eprintln!("baton-lab: {error:#}");
     }
+    let mut checked = ensure_one_owner(system, lab, wire, claimants, from);
+    if claimants != Claimants::Any {
+        checked = checked.and_then(|()| ensure_gates_block(system, lab, wire));
+    }
     // A check that could not be completed has not passed.
-    if let Err(error) = ensure_one_owner(system, lab, wire, claimants, from)
-        && !std::thread::panicking()
+    if let Err(error) = checked
+        && !thread::panicking()
     {
         panic!("{error:#}");
     }

@@ -110,13 +110,15 @@ pub struct Lab {
     pub backends: Vec<Machine>,
     /// The machine on the client network from which [`crate::wire`] observes.
     pub observer: Machine,
+    /// Whether a scene checks the safety invariants. Agents start only in such a lab.
+    pub(crate) is_observed: bool,
     network_faults: NetworkFaults,
     dir: LabDir,
 }
 
 impl Lab {
     /// Creates the namespaces, networks and addresses of `spec`.
-    pub fn new(spec: Spec) -> Result<Self> {
+    pub(crate) fn new(spec: Spec) -> Result<Self> {
         let lab_dir = LabDir::new(&spec.name)?;
         let wire = NetNs::new(lab_dir.path().join("wire.net"))?;
         wire.sysctl("net/ipv6/conf/all/disable_ipv6", "1")?;
@@ -158,7 +160,19 @@ impl Lab {
         };
         let fabric = spec.routing.map(start_fabric).transpose()?;
         let network_faults = NetworkFaults::new(wire);
-        Ok(Self { spec, fabric, nodes, arbiter, spare, clients, backends, observer, network_faults, dir: lab_dir })
+        Ok(Self {
+            spec,
+            fabric,
+            nodes,
+            arbiter,
+            spare,
+            clients,
+            backends,
+            observer,
+            is_observed: false,
+            network_faults,
+            dir: lab_dir,
+        })
     }
 
     /// Returns the directory with the lab's logs, configurations and sockets.

@@ -83,6 +83,11 @@ impl WireObserver {
         self.shared.round.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Returns the addresses that the observer queries.
+    pub fn vips(&self) -> &[IpAddr] {
+        &self.shared.vips
+    }
+
     /// Returns the claims in a time window, oldest first.
     pub fn claims(&self, from: Nanos, to: Nanos) -> Vec<(Nanos, Claim)> {
         let claims = self.shared.claims.lock().unwrap_or_else(PoisonError::into_inner);

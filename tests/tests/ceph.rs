@@ -18,6 +18,7 @@ use baton_lab::{
     ceph::{Ceph, USER},
     lock::Exclusive,
     process::Proc,
+    scene::Scene,
     topology::{Lab, Machine, Spec},
     wait,
 };
@@ -60,7 +61,7 @@ fn lock_holder(ceph: &Ceph) -> Result<Option<String>> {
 #[test]
 fn hung_client_is_blocklisted_before_its_lock_is_released() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec { backends: 1, ..Spec::standard("ceph") })?;
+    let lab = Scene::builder(Spec { backends: 1, ..Spec::standard("ceph") })?.lab;
     let (server, node) = (&lab.backends[0], &lab.nodes[1]);
     let mut ceph = Ceph::start(lab.dir(), server, "")?;
     ceph.run("rbd", &["create", "--size", "256", IMAGE])?;

@@ -32,9 +32,8 @@ fn scene(name: &str) -> Result<Scene> {
 
 fn scene_with(name: &str, lease: Duration) -> Result<Scene> {
     let profile = Profile::custom(Duration::from_millis(20), lease);
-    let baton = Baton::new(profile, gates::INSPECT).with_drain_timeout(2);
-    let mut scene = Scene::new(Spec::standard(name), Box::new(baton), MILLISECOND)?;
-    scene.probe6 = Some(Probe::start(&scene.lab.client()?.ns, VIP6.into(), MILLISECOND)?);
+    let baton = Baton::new(profile).with_drain_timeout(2);
+    let mut scene = Scene::builder(Spec::standard(name))?.dual_stack().start(Box::new(baton))?;
     Ok(scene)
 }
 

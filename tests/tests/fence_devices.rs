@@ -21,6 +21,7 @@ use baton_lab::{
     ipmi::{Bmc, PASSWORD},
     lock::Exclusive,
     redfish::Controller,
+    scene::Scene,
     topology::{Lab, Spec},
 };
 use baton_resources::fencing::{
@@ -40,7 +41,7 @@ struct Site {
 
 impl Site {
     fn new(name: &str, controllers: u16) -> Result<Self> {
-        let lab = Lab::new(Spec { backends: 1, ..Spec::standard(name) })?;
+        let lab = Scene::builder(Spec { backends: 1, ..Spec::standard(name) })?.lab;
         let bmc = |n| Bmc::start(lab.dir(), &lab.backends[0], &format!("lb1-{n}"), n);
         let bmcs = (0..controllers).map(bmc).collect::<Result<_>>()?;
         fs::write(lab.dir().path().join("password"), format!("{PASSWORD}\n"))?;

@@ -16,7 +16,7 @@ const MILLISECOND: u64 = 1_000_000;
 
 fn scene() -> Result<Scene> {
     let spec = Spec { arbiter: false, ..Spec::standard("keepalived") };
-    Scene::new(spec, Box::new(Keepalived::fastest_realtime()), MILLISECOND)
+    Scene::new(spec, Box::new(Keepalived::fastest_realtime()))
 }
 
 #[test]

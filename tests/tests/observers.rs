@@ -10,6 +10,7 @@ use baton_lab::{
     overlap::{conflicts, overlap_ns},
     probe::Probe,
     responder::Responder,
+    scene::Scene,
     stall::StallMeter,
     topology::{Lab, Spec, VIP4, VIP6},
     wait,
@@ -22,7 +23,7 @@ const MILLISECOND: u64 = 1_000_000;
 #[test]
 fn two_nodes_that_are_forced_to_answer_are_seen() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec { arbiter: false, ..Spec::standard("two-owners") })?;
+    let lab = Scene::builder(Spec { arbiter: false, ..Spec::standard("two-owners") })?.lab;
     let recorder = AddressRecorder::start(&lab)?;
     let wire = WireObserver::start(&lab, &Lab::vips())?;
     let start = clock::now();
@@ -57,7 +58,7 @@ fn two_nodes_that_are_forced_to_answer_are_seen() -> Result<()> {
 #[test]
 fn probe_counts_losses_and_identifies_the_responder() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec { arbiter: false, ..Spec::standard("probe") })?;
+    let lab = Scene::builder(Spec { arbiter: false, ..Spec::standard("probe") })?.lab;
     let vip = IpAddr::V4(VIP4);
     let _responders = [Responder::start(&lab.nodes[0].ns, vip, 0)?, Responder::start(&lab.nodes[1].ns, vip, 1)?];
     let meter = StallMeter::start()?;
@@ -80,7 +81,7 @@ fn probe_counts_losses_and_identifies_the_responder() -> Result<()> {
 #[test]
 fn an_answer_that_the_probe_has_not_collected_yet_is_not_lost() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec { arbiter: false, ..Spec::standard("probe-slow") })?;
+    let lab = Scene::builder(Spec { arbiter: false, ..Spec::standard("probe-slow") })?.lab;
     let vip = IpAddr::V4(VIP4);
     let _responder = Responder::start(&lab.nodes[0].ns, vip, 0)?;
     lab.nodes[0].ns.ip(&format!("address add {VIP4}/24 dev front0"))?;

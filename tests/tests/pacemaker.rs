@@ -17,7 +17,7 @@ fn group_moves_in_both_directions_without_failback() -> Result<()> {
     let _lock = Exclusive::take()?;
     for method in [Method::Move, Method::Standby] {
         let spec = Spec { arbiter: false, ..Spec::standard("pacemaker") };
-        let mut scene = Scene::new(spec, Box::new(Pacemaker::new(method)), 1_000_000)?;
+        let mut scene = Scene::new(spec, Box::new(Pacemaker::new(method)))?;
         let mut last = None;
         for _ in 0..2 {
             let watch = TrialOptions { steady_timeout: Duration::from_secs(90), ..TrialOptions::default() };

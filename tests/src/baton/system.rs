@@ -2,11 +2,11 @@
 
 use std::{process::Command, time::Duration};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::{Baton, GROUP, configuration_file, control::group, is_converged, newest_epoch, newest_owner};
-use crate::{freeze::FrozenThreads, overlap::Tenure, power, process::Proc, system::System, topology::Lab};
+use crate::{freeze::FrozenThreads, gates, overlap::Tenure, power, process::Proc, system::System, topology::Lab};
 
 /// Threads whose name contains this string keep running when the rest of an agent is frozen.
 const HEARTBEAT_THREAD: &str = "heartbeat";
@@ -34,6 +34,7 @@ impl System for Baton {
     }
 
     fn start(&mut self, lab: &Lab) -> Result<()> {
+        ensure!(lab.is_observed, "agents need the safety checks of a scene; start them with `Builder::start`");
         self.prepare(lab)?;
         self.frozen = None;
         self.members.resize_with(lab.voters().count(), || None);
@@ -107,7 +108,12 @@ impl System for Baton {
     }
 
     fn tenures(&mut self, lab: &Lab) -> Result<Option<Vec<Tenure>>> {
-        self.inspect.map(|inspect| inspect(lab)).transpose()
+        // The maps of another version cannot be read, and a node without BPF has none.
+        let has_bare_node = lab.nodes.iter().any(|node| self.no_bpffs.contains(&node.name));
+        if self.initial_binary.is_some() || has_bare_node {
+            return Ok(None);
+        }
+        gates::tenures(lab).map(Some)
     }
 
     fn logs(&mut self) -> String {

@@ -19,7 +19,7 @@ use baton_lab::{
         proxy,
         reconnect::{Activity, Clients},
         report::Report,
-        stage::{Proxied, Stage, at_vips},
+        {Proxied, at_vips},
     },
     lock::Exclusive,
     scene::Scene,
@@ -103,9 +103,9 @@ fn run(profile: Profile, progress: &Progress) -> Result<Vec<Step>> {
     progress.print("Creating a test cluster in network namespaces:");
     progress.print("  nodes lb1 and lb2 and arbiter arb, connected by two backplane (heartbeat) links");
     progress.print("  web servers web1 and web2, and a client");
-    let baton = Baton::new(profile, gates::INSPECT);
+    let baton = Baton::new(profile);
     let spec = Spec { backends: 2, ..Spec::standard("demo") };
-    let mut scene = Scene::new(spec, Box::new(baton), MILLISECOND)?;
+    let mut scene = Scene::new(spec, Box::new(baton))?;
     let back_ends = scene.lab.backends.iter().map(|m| Backend::start(&m.ns, &m.name)).collect::<Result<Vec<_>>>()?;
     let proxies = Proxies::start(&scene.lab)?;
     let http_client = HttpClient::start(&scene.lab.client()?.ns, VIP4.into())?;
@@ -140,15 +140,16 @@ fn run(profile: Profile, progress: &Progress) -> Result<Vec<Step>> {
 fn waiting_clients(profile: Profile, progress: &Progress) -> Result<u64> {
     let _lock = Exclusive::take()?;
     progress.begin("Failover with waiting TCP clients");
-    let baton = Baton::new(profile, gates::INSPECT).with_haproxy("");
-    let mut stage = Stage::new(Spec::standard("demo-waiting"), Box::new(baton), Proxied::BySystem)?;
-    stage.wait_until_steady(TIMEOUT)?;
-    let clients = Clients::start(&stage.client()?, [(at_vips(proxy::PORT)[0], Activity::Waiting); WAITING_CLIENTS])?;
+    let baton = Baton::new(profile).with_haproxy("");
+    let mut scene =
+        Scene::builder(Spec::standard("demo-waiting"))?.with_load(Proxied::BySystem).start(Box::new(baton))?;
+    scene.wait_until_steady(TIMEOUT)?;
+    let clients = Clients::start(&scene.client()?, [(at_vips(proxy::PORT)[0], Activity::Waiting); WAITING_CLIENTS])?;
     // The requests must have been acknowledged, or the clients would not be silent.
     std::thread::sleep(Duration::from_millis(500));
-    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let injected_at = clock::now();
-    stage.lab.network_faults().cut_off(&stage.lab.nodes[owner].name, &stage.lab.networks())?;
+    scene.lab.network_faults().cut_off(&scene.lab.nodes[owner].name, &scene.lab.networks())?;
     clients.wait_until_recovered(TIMEOUT)?;
     let recovered_at = clients.recoveries().filter_map(|(_, at)| at).max().unwrap_or(injected_at);
     progress.end("The new owner has reset the lost connections, and all clients have reconnected.\n");
@@ -162,18 +163,19 @@ fn planned_moves(progress: &Progress) -> Result<Report> {
     // This part shows switchovers, not failure detection, so use a lease that outlasts the stalls
     // of a small machine.
     let profile = Profile::custom(Duration::from_millis(20), Duration::from_millis(100));
-    let baton = Baton::new(profile, gates::INSPECT).with_haproxy("");
-    let mut stage = Stage::new(Spec::standard("demo-moves"), Box::new(baton), Proxied::BySystem)?;
-    let mut owner = stage.wait_until_steady(TIMEOUT)?;
+    let baton = Baton::new(profile).with_haproxy("");
+    let mut scene =
+        Scene::builder(Spec::standard("demo-moves"))?.with_load(Proxied::BySystem).start(Box::new(baton))?;
+    let mut owner = scene.wait_until_steady(TIMEOUT)?;
     let spec = LoadSpec::standard(at_vips(proxy::PORT)[0]).scaled(LOAD_FRACTION);
     let from = clock::now();
-    let load = Load::start(&stage.client()?, spec.clone())?;
+    let load = Load::start(&scene.client()?, spec.clone())?;
     load.ready(&spec, TIMEOUT)?;
-    let arbiter = stage.lab.arbiter.as_ref().context("the demo cluster has no arbiter")?;
+    let arbiter = scene.lab.arbiter.as_ref().context("the demo cluster has no arbiter")?;
     for _ in 0..MOVES {
         let to = 1 - owner;
-        let name = &stage.lab.nodes[to].name;
-        let output = Baton::command(&stage.lab, arbiter, &["move", GROUP, name])?;
+        let name = &scene.lab.nodes[to].name;
+        let output = Baton::command(&scene.lab, arbiter, &["move", GROUP, name])?;
         progress.print(&format!("$ baton move {GROUP} {name}\n  {}", output.trim_end().replace('\n', "\n  ")));
         owner = to;
     }

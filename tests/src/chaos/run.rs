@@ -134,12 +134,11 @@ fn scene(routed: bool) -> Result<(Scene, Vec<Disk>)> {
     // be longer than a fault.
     let routing =
         routed.then_some(Routing { settle_time: Duration::from_secs(8), ..Routing::leaf_spine(Daemon::Bird) });
-    let lab = Lab::new(Spec { spare: true, routing, ..Spec::standard("chaos") })?;
-    let disks = Disk::for_raft_logs(&lab)?;
+    let builder = Scene::builder(Spec { spare: true, routing, ..Spec::standard("chaos") })?;
+    let disks = Disk::for_raft_logs(&builder.lab)?;
     let profile = Profile::custom(Duration::from_millis(20), Duration::from_millis(100));
     let mut scene =
-        Scene::in_lab(lab, Box::new(Baton::new(profile, gates::INSPECT).accepting_changes()), PROBE_INTERVAL_NS)?;
-    scene.probe6 = Some(Probe::start(&scene.lab.client()?.ns, VIP6.into(), PROBE_INTERVAL_NS)?);
+        builder.probe_every(PROBE_INTERVAL_NS).dual_stack().start(Box::new(Baton::new(profile).accepting_changes()))?;
     Ok((scene, disks))
 }
 

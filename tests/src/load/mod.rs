@@ -7,7 +7,7 @@
 //! - [`reconnect`] measures how long clients take to notice a failover and reconnect.
 //! - [`udp`] sends requests over flows of one socket each.
 //! - [`server`] responds with the index of its node, and [`proxy`] puts HAProxy in front of it.
-//! - [`stage`] combines the servers and proxies with a cluster.
+//! - [`Servers`] runs these on every node of a [`crate::scene::Scene`].
 //!
 //! The HTTP client logs [`record::Record`]s, from which a [`report::Report`] is computed for any
 //! time window.
@@ -24,8 +24,49 @@ pub mod record;
 pub mod report;
 pub mod server;
 pub mod session;
-pub mod stage;
 pub mod udp;
+
+use std::net::SocketAddr;
+
+use crate::topology::Lab;
+
+/// Which component starts HAProxy on the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Proxied {
+    /// The lab starts HAProxy, independently of the system under test.
+    ByLab,
+    /// The system under test starts HAProxy, with the files that [`proxy::configuration`] writes.
+    BySystem,
+    /// There is no proxy, and clients connect to the servers directly.
+    No,
+}
+
+/// The servers of all nodes, which run until they are dropped.
+pub struct Servers {
+    _proxies: Option<proxy::Proxies>,
+    _tcp: Vec<server::Server>,
+    _udp: Vec<udp::Server>,
+}
+
+impl Servers {
+    pub(crate) fn start(lab: &Lab, proxied: Proxied) -> anyhow::Result<Self> {
+        let (mut tcp, mut udp) = (Vec::new(), Vec::new());
+        for (machine, node) in lab.nodes.iter().zip(0..) {
+            proxy::prepare(machine)?;
+            tcp.push(server::Server::start(&machine.ns, node)?);
+            for vip in Lab::vips() {
+                udp.push(udp::Server::start(&machine.ns, vip, node)?);
+            }
+        }
+        let proxies = (proxied == Proxied::ByLab).then(|| proxy::Proxies::start(lab)).transpose()?;
+        Ok(Self { _proxies: proxies, _tcp: tcp, _udp: udp })
+    }
+}
+
+/// Returns the socket addresses for `port` on the IPv4 and IPv6 VIPs.
+pub fn at_vips(port: u16) -> [SocketAddr; 2] {
+    Lab::vips().map(|vip| SocketAddr::new(vip, port))
+}
 
 /// Reads from a stream and retries on EINTR, which the kernel may return for a read with a timeout.
 fn receive(stream: &mut impl std::io::Read, buffer: &mut [u8]) -> std::io::Result<usize> {

@@ -111,18 +111,18 @@ struct Soak {
 impl Soak {
     fn start(Plan { topology, seed, .. }: Plan) -> Result<Self> {
         let usual = Spec::standard("soak");
-        let baton = Baton::new(Profile::named("default")?, gates::INSPECT).with_drain_timeout(1).accepting_changes();
+        let baton = Baton::new(Profile::named("default")?).with_drain_timeout(1).accepting_changes();
         let (spec, baton) = match topology {
             Topology::Three => (usual, baton),
             Topology::Five => (Spec { nodes: 3, spare: true, ..usual }, baton),
             Topology::Pair => (Spec { arbiter: false, ..usual }, baton.two_nodes()),
         };
-        let lab = Lab::new(spec)?;
+        let builder = Scene::builder(spec)?;
         if topology == Topology::Pair && seed % 2 == 1 {
-            lab.add_gateway()?;
+            builder.lab.add_gateway()?;
         }
-        let disks = Disk::for_raft_logs(&lab)?;
-        let mut scene = Scene::in_lab(lab, Box::new(baton), 10 * MILLISECOND)?;
+        let disks = Disk::for_raft_logs(&builder.lab)?;
+        let mut scene = builder.probe_every(10 * MILLISECOND).start(Box::new(baton))?;
         scene.wait_until_steady(RECOVERY)?;
         let (oracles, voters) = (Oracles::start(&scene.lab)?, scene.lab.voters().cloned().collect());
         Ok(Self { oracles, scene, _disks: disks, voters, topology, summary: Summary::default() })

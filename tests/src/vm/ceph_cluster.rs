@@ -65,10 +65,10 @@ pub struct CephCluster {
 impl CephCluster {
     /// Starts Ceph, boots both guests, creates and populates the image, and starts the agents.
     pub fn start(mut image: Image, stack: &Stack<'_>) -> Result<Self> {
-        let lab = Lab::new(Spec { guests: true, backends: 1, backplanes: 1, ..Spec::standard(stack.name) })?;
-        let server = lab.backends[0].clone();
+        let builder = Scene::builder(Spec { guests: true, backends: 1, backplanes: 1, ..Spec::standard(stack.name) })?;
+        let server = builder.lab.backends[0].clone();
         let (address, _) = server.client_addresses.context("the monitor is not on the client network")?;
-        let ceph = Ceph::start(lab.dir(), &server, "")?;
+        let ceph = Ceph::start(builder.lab.dir(), &server, "")?;
         ceph.run("rbd", &["create", "--size", "64", &format!("rbd/{}", stack.image)])?;
         image.modules(&MODULES);
         for program in ["/sbin/mkfs.ext4", "/sbin/e2fsck"] {
@@ -78,7 +78,7 @@ impl CephCluster {
         let user = format!("user = \"{USER}\"");
         ensure!(stack.resources.contains(&user), "the resources do not use the Ceph user {USER}");
         let resources = stack.resources.replace(&user, &format!("{user}\nkeyring = \"{{lab}}/ceph.keyring\""));
-        let baton = Baton::new(cluster::profile(), None)
+        let baton = Baton::new(cluster::profile())
             .with_group_settings("fence = [\"rbd\"]\nfailure_timeout = \"10s\"\n")
             .with_resources(&resources.replace("@M", &address.to_string()))
             .with_script("ceph.keyring", &ceph.keyring()?);
@@ -88,7 +88,7 @@ impl CephCluster {
             stack.setup
         );
         let mut cluster = Cluster::new(baton, image)?.with_memory(640).with_setup_script(&setup);
-        cluster.boot(&lab)?;
+        cluster.boot(&builder.lab)?;
         let key = ceph.run("ceph", &["auth", "get-key", &format!("client.{USER}")])?;
         let manual_map = MANUAL_MAP_SCRIPT.replace("@M", &address.to_string()).replace("@KEY", key.trim());
         let manual_map = manual_map.replace("@IMAGE", stack.image);
@@ -101,7 +101,7 @@ impl CephCluster {
             done.stdout,
             done.stderr
         );
-        Ok(Self { scene: Scene::in_lab(lab, Box::new(cluster), PROBE_NS)?, ceph, manual_map })
+        Ok(Self { scene: builder.probe_every(PROBE_NS).start(Box::new(cluster))?, ceph, manual_map })
     }
 
     /// Waits until the cluster is steady, and returns the owner.

@@ -35,8 +35,10 @@ pub fn run(kernel: &Kernel, guest: &Path) -> Result<()> {
     let mut image = Image::new(kernel, guest)?;
     image.modules(&MODULES).program("bridge")?.program("teamd")?;
     let setup = format!("cat >/devices.sh <<'END'\n{SHELL}END\n. /devices.sh\n{COMPOSED}");
-    let cluster = Cluster::new(Baton::new(cluster::profile(), None), image)?.with_setup_script(&setup);
-    let mut scene = Scene::new(Spec { guests: true, ..Spec::standard("devices") }, Box::new(cluster), PROBE_NS)?;
+    let cluster = Cluster::new(Baton::new(cluster::profile()), image)?.with_setup_script(&setup);
+    let mut scene = Scene::builder(Spec { guests: true, ..Spec::standard("devices") })?
+        .probe_every(PROBE_NS)
+        .start(Box::new(cluster))?;
     let done = members_fail(&mut scene)
         .and_then(|()| client_interfaces_change(&mut scene))
         .and_then(|()| backplanes_are_recreated(&mut scene));

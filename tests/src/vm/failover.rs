@@ -27,8 +27,10 @@ pub const FAULTS: [Fault; 4] = [Fault::Kill, Fault::Stop, Fault::CutOff, Fault::
 /// Injects the faults in order. After each, another node must serve, and two nodes must never serve
 /// concurrently.
 pub fn run(kernel: &Kernel, guest: &Path, faults: &[Fault]) -> Result<()> {
-    let cluster = Cluster::new(Baton::new(cluster::profile(), None), Image::new(kernel, guest)?)?;
-    let mut scene = Scene::new(Spec { guests: true, ..Spec::standard("guests") }, Box::new(cluster), PROBE_NS)?;
+    let cluster = Cluster::new(Baton::new(cluster::profile()), Image::new(kernel, guest)?)?;
+    let mut scene = Scene::builder(Spec { guests: true, ..Spec::standard("guests") })?
+        .probe_every(PROBE_NS)
+        .start(Box::new(cluster))?;
     for fault in faults {
         let watch = TrialOptions { steady_timeout: STEADY_TIMEOUT, ..TrialOptions::default() };
         let outcome = trial::run(&mut scene, *fault, watch);

@@ -31,9 +31,9 @@ pub fn run(kernel: &Kernel, guest: &Path) -> Result<()> {
     let mut image = Image::new(kernel, guest)?;
     image.modules(&["softdog"]);
     let agents =
-        Baton::new(cluster::profile(), None).with_group_settings("fence = [\"watchdog\"]\n").with_resources(RESOURCES);
+        Baton::new(cluster::profile()).with_group_settings("fence = [\"watchdog\"]\n").with_resources(RESOURCES);
     let spec = Spec { guests: true, ..Spec::standard("watchdog") };
-    let mut scene = Scene::new(spec, Box::new(Cluster::new(agents, image)?), PROBE_NS)?;
+    let mut scene = Scene::builder(spec)?.probe_every(PROBE_NS).start(Box::new(Cluster::new(agents, image)?))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     scene.system.guests().context("the nodes are not guests")?.guest(owner)?.shell("kill -STOP $(pidof baton)")?;
     let stopped = clock::now();

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use baton_lab::{
     baton::{Baton, GROUP},
     lock::Exclusive,
-    scene::Scene,
+    scene::{Builder, Scene},
     topology::{Lab, Machine, Spec},
     trial::Fault,
     wait,
@@ -52,8 +52,8 @@ fn create_vpc(ec2: &Ec2) -> Result<(String, [String; 2])> {
     Ok((vpc, [ec2.call(&query, "networkInterfaceId")?, ec2.call(&query, "networkInterfaceId")?]))
 }
 
-fn start(lab: Lab, section: &str) -> Result<(Scene, usize)> {
-    let mut scene = Scene::in_lab(lab, Box::new(agents().with_resources(section)), PROBE_INTERVAL_NS)?;
+fn start(builder: Builder, section: &str) -> Result<(Scene, usize)> {
+    let mut scene = builder.probe_every(PROBE_INTERVAL_NS).start(Box::new(agents().with_resources(section)))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     wait_for_state(&scene, owner, "serving")?;
     Ok((scene, owner))
@@ -70,12 +70,12 @@ fn wait_for_state(scene: &Scene, node: usize, state: &str) -> Result<()> {
 
 /// Fails the owner over, and checks that the provider names the owner whenever it is `serving`.
 fn follows_a_failover(
-    lab: Lab,
+    builder: Builder,
     section: &str,
     location: impl Fn() -> Result<String>,
     targets: [&str; 2],
 ) -> Result<()> {
-    let (mut scene, old) = start(lab, section)?;
+    let (mut scene, old) = start(builder, section)?;
     ensure!(location()? == targets[old], "the address is at {}", location()?);
     Fault::Kill.apply(&mut scene, old)?;
     scene.wait_for_other_owner(old, 20_000_000, TIMEOUT)?;
@@ -87,15 +87,15 @@ fn follows_a_failover(
 #[test]
 fn aws_route_survives_a_late_call_and_throttling() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec::standard("aws-route"))?;
-    let ec2 = Ec2::start(&lab)?;
+    let builder = Scene::builder(Spec::standard("aws-route"))?;
+    let ec2 = Ec2::start(&builder.lab)?;
     let (vpc, targets) = create_vpc(&ec2)?;
     let table = ec2.call(&format!("Action=CreateRouteTable&VpcId={vpc}"), "routeTableId")?;
     let route = format!("RouteTableId={table}&DestinationCidrBlock=192.0.2.10/32&NetworkInterfaceId={}", targets[1]);
     ec2.call(&format!("Action=CreateRoute&{route}"), "return")?;
     let location = || ec2.call(&format!("Action=DescribeRouteTables&RouteTableId.1={table}"), "networkInterfaceId");
     let names = [("rtb-0123", &*table), ("eni-0aaa", &targets[0]), ("eni-0bbb", &targets[1])];
-    let (mut scene, first) = start(lab, &example("aws-route", &names, &aws_environment())?)?;
+    let (mut scene, first) = start(builder, &example("aws-route", &names, &aws_environment())?)?;
     let (second, faults) = (1 - first, || ec2.faults.lock().unwrap());
     ensure!(location()? == targets[first]);
 
@@ -144,12 +144,12 @@ fn aws_route_survives_a_late_call_and_throttling() -> Result<()> {
 #[test]
 fn aws_elastic_ip_follows_the_owner() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec::standard("aws-eip"))?;
-    let ec2 = Ec2::start(&lab)?;
+    let builder = Scene::builder(Spec::standard("aws-eip"))?;
+    let ec2 = Ec2::start(&builder.lab)?;
     let ((_, [a, b]), address) = (create_vpc(&ec2)?, ec2.call("Action=AllocateAddress&Domain=vpc", "allocationId")?);
     let names = [("eipalloc-0123", &*address), ("eni-0aaa", &a), ("eni-0bbb", &b)];
     let location = || ec2.call(&format!("Action=DescribeAddresses&AllocationId.1={address}"), "networkInterfaceId");
-    follows_a_failover(lab, &example("aws-elastic-ip", &names, &aws_environment())?, location, [&a, &b])
+    follows_a_failover(builder, &example("aws-elastic-ip", &names, &aws_environment())?, location, [&a, &b])
 }
 
 /// Serves a mock whose only state is the location of one address.
@@ -183,11 +183,11 @@ fn neutron(request: &Request, port: &mut Value) -> Option<Value> {
 #[test]
 fn openstack_floating_ip_follows_the_owner() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec::standard("openstack"))?;
-    let location = mock(&lab, neutron)?;
+    let builder = Scene::builder(Spec::standard("openstack"))?;
+    let location = mock(&builder.lab, neutron)?;
     let section =
         example("openstack-floating-ip", &[], &format!("OS_AUTH_TYPE = \"none\", OS_ENDPOINT = \"{ENDPOINT}\""))?;
-    follows_a_failover(lab, &section, location, ["PORT-ID-1", "PORT-ID-2"])
+    follows_a_failover(builder, &section, location, ["PORT-ID-1", "PORT-ID-2"])
 }
 
 /// The floating IP, server and action resources of the Hetzner Cloud API v1.
@@ -211,17 +211,18 @@ fn hetzner(request: &Request, server: &mut Value) -> Option<Value> {
 #[test]
 fn hetzner_floating_ip_follows_the_owner() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec::standard("hetzner"))?;
-    let location = mock(&lab, hetzner)?;
+    let builder = Scene::builder(Spec::standard("hetzner"))?;
+    let location = mock(&builder.lab, hetzner)?;
     let environment = format!("HCLOUD_TOKEN = \"testing\", HCLOUD_ENDPOINT = \"{ENDPOINT}/v1\"");
-    follows_a_failover(lab, &example("hetzner-floating-ip", &[], &environment)?, location, ["101", "102"])
+    follows_a_failover(builder, &example("hetzner-floating-ip", &[], &environment)?, location, ["101", "102"])
 }
 
 #[test]
 fn only_the_owner_with_a_lease_passes_a_load_balancers_probe() -> Result<()> {
     let _lock = Exclusive::take()?;
     let agents = agents().with_group_settings("announce = \"none\"");
-    let mut scene = Scene::new(Spec::standard("owner-path"), Box::new(agents), PROBE_INTERVAL_NS)?;
+    let mut scene =
+        Scene::builder(Spec::standard("owner-path"))?.probe_every(PROBE_INTERVAL_NS).start(Box::new(agents))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let code = |machine: &Machine, group: &str| -> Result<String> {
         let mut curl = machine.ns.command("curl");

@@ -22,7 +22,7 @@ const PROBE_INTERVAL_NS: u64 = 5_000_000;
 
 /// Returns agents whose lease outlasts the stalls of a busy machine.
 fn agents() -> Baton {
-    Baton::new(Profile::custom(Duration::from_millis(50), Duration::from_millis(400)), gates::INSPECT)
+    Baton::new(Profile::custom(Duration::from_millis(50), Duration::from_millis(400)))
 }
 
 /// Returns the status as `baton status --json` shows it.

@@ -16,7 +16,7 @@ use baton_lab::{
     netns::NetNs,
     probe::Probe,
     routed::{Daemon, Fabric, Routing, ranks},
-    scene::Scene,
+    scene::{Builder, Scene},
     topology::{Lab, Spec, VIP4, VIP6},
     trial::Fault,
     wait,
@@ -29,13 +29,12 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
 /// This spans 60 flows, so that half of an ECMP route cannot pass for the whole.
 const SERVED_NS: u64 = 300_000_000;
 
-fn lab(routing: Routing, spec: Spec) -> Result<Lab> {
-    Lab::new(Spec { routing: Some(routing), ..spec })
+fn routed(routing: Routing, spec: Spec) -> Result<Builder> {
+    Scene::builder(Spec { routing: Some(routing), ..spec })
 }
 
-fn start(lab: Lab, agents: Baton) -> Result<(Scene, usize)> {
-    let mut scene = Scene::in_lab(lab, Box::new(agents), PROBE_INTERVAL_NS)?;
-    scene.probe6 = Some(Probe::start(&scene.lab.client()?.ns, VIP6.into(), PROBE_INTERVAL_NS)?);
+fn start(builder: Builder, agents: Baton) -> Result<(Scene, usize)> {
+    let mut scene = builder.probe_every(PROBE_INTERVAL_NS).dual_stack().start(Box::new(agents))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     Ok((scene, owner))
 }
@@ -65,7 +64,7 @@ fn exported(ns: &NetNs) -> Result<String> {
 fn fails_over_repeatedly(routing: Routing) -> Result<()> {
     let _lock = Exclusive::take()?;
     let spec = Spec { nodes: 3, spare: true, backplanes: 1, ..Spec::standard("routed") };
-    let (mut scene, mut owner) = start(lab(routing, spec)?, agents())?;
+    let (mut scene, mut owner) = start(routed(routing, spec)?, agents())?;
     // A client at the first owner's own router is the last to prefer another route.
     let leaves = &fabric(&scene.lab)?.leaves;
     let near = [Probe::start(&leaves[owner % leaves.len()].ns, VIP4.into(), PROBE_INTERVAL_NS)?];
@@ -108,7 +107,7 @@ fn frr_fails_over_repeatedly_in_a_fabric() -> Result<()> {
 fn routes_of_a_hung_or_killed_agent_are_gone_before_the_owner_settles() -> Result<()> {
     let _lock = Exclusive::take()?;
     let routing = Routing { settle_time: Duration::from_secs(6), ..Routing::leaf_spine(Daemon::Bird) };
-    let (mut scene, mut owner) = start(lab(routing, Spec::standard("routed-guard"))?, agents())?;
+    let (mut scene, mut owner) = start(routed(routing, Spec::standard("routed-guard"))?, agents())?;
     let has_rank = |scene: &Scene, node: usize, rank: u8| {
         let routes = exported(&scene.lab.nodes[node].ns)?;
         Ok(routes.contains(&format!("via 169.254.212.{rank} ")) && routes.contains(&format!("via fe80::212:{rank} ")))
@@ -134,7 +133,8 @@ fn routes_of_a_hung_or_killed_agent_are_gone_before_the_owner_settles() -> Resul
 fn every_member_warns_from_the_last_rank_until_the_owner_has_settled() -> Result<()> {
     let _lock = Exclusive::take()?;
     let routing = Routing { settle_time: Duration::from_secs(10), ..Routing::leaf_spine(Daemon::Bird) };
-    let (mut scene, mut owner) = start(lab(routing, Spec::standard("routed-ranks"))?, agents().with_drain_timeout(1))?;
+    let (mut scene, mut owner) =
+        start(routed(routing, Spec::standard("routed-ranks"))?, agents().with_drain_timeout(1))?;
     let (lab, members) = (&scene.lab, scene.lab.voters().cloned().collect::<Vec<_>>());
     ensure!(!ranks::warns(lab, &lab.nodes[owner])?, "the first owner has no spare rank");
     for _ in 0..5 {
@@ -155,7 +155,7 @@ fn every_member_warns_from_the_last_rank_until_the_owner_has_settled() -> Result
 
 fn follows_the_sessions(daemon: Daemon) -> Result<()> {
     let _lock = Exclusive::take()?;
-    let (mut scene, old) = start(lab(Routing::one_router(daemon), Spec::standard("routed-sessions"))?, agents())?;
+    let (mut scene, old) = start(routed(Routing::one_router(daemon), Spec::standard("routed-sessions"))?, agents())?;
     let (old_node, new_node) = (scene.lab.nodes[old].clone(), scene.lab.nodes[1 - old].clone());
     let probed = wait::until_some(TIMEOUT, "a reachability probe", || {
         Ok(Some(status(&scene.lab, &old_node)?).filter(|status| !status["groups"][0]["seen"].is_null()))
@@ -214,9 +214,9 @@ fn echo(mut stream: &TcpStream) -> Result<()> {
 
 fn keeps_connections(daemon: Daemon) -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = lab(Routing::leaf_spine(daemon), Spec { backplanes: 1, ..Spec::standard("routed-move") })?;
-    tunnel_the_backplane(&lab)?;
-    for node in &lab.nodes {
+    let builder = routed(Routing::leaf_spine(daemon), Spec { backplanes: 1, ..Spec::standard("routed-move") })?;
+    tunnel_the_backplane(&builder.lab)?;
+    for node in &builder.lab.nodes {
         let listener = node.ns.run(|| TcpListener::bind("[::]:80"))??;
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
@@ -224,7 +224,7 @@ fn keeps_connections(daemon: Daemon) -> Result<()> {
             }
         });
     }
-    let (mut scene, old) = start(lab, agents())?;
+    let (mut scene, old) = start(builder, agents())?;
     let client = scene.lab.client()?.ns.clone();
     let vips = [IpAddr::from(VIP4), VIP6.into()].into_iter().cycle().take(20);
     let open = vips.map(|vip| Ok(client.run(move || TcpStream::connect((vip, 80)))??)).collect::<Result<Vec<_>>>()?;

@@ -5,6 +5,7 @@ use std::{
     os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    time::Duration,
 };
 
 use anyhow::{Result, ensure};
@@ -12,11 +13,14 @@ use baton_host::clock;
 use baton_lab::{
     baton::Baton,
     booted::Booted,
+    load::Proxied,
     load::{
         http::{self, Load},
         server::{self, Server},
     },
     lock::Exclusive,
+    manual::Manual,
+    scene::Scene,
     topology::{Lab, Spec, VIP4},
     wait,
 };
@@ -72,13 +76,13 @@ fn play(dir: &Path, package: &Path) -> Result<String> {
 #[test]
 fn the_role_installs_changes_and_upgrades_a_cluster() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec::standard("ansible"))?;
+    let agents = Manual { lease: Duration::from_millis(1_500) };
+    let scene = Scene::builder(Spec::standard("ansible"))?.with_load(Proxied::No).start(Box::new(agents))?;
+    let lab = &scene.lab;
     let dir = lab.dir().path();
-    let boot = |machine| Booted::boot(&lab, machine, Path::new("/"), "mount -t bpf bpf sys/fs/bpf\n");
+    let boot = |machine| Booted::boot(lab, machine, Path::new("/"), "mount -t bpf bpf sys/fs/bpf\n");
     let (_processes, machines): (Vec<_>, Vec<Booted>) =
         lab.voters().map(boot).collect::<Result<Vec<_>>>()?.into_iter().unzip();
-    let _servers =
-        lab.nodes.iter().zip(0..).map(|(node, at)| Server::start(&node.ns, at)).collect::<Result<Vec<_>>>()?;
     let host = |(machine, booted): (&baton_lab::topology::Machine, &Booted)| {
         (
             machine.name.clone(),
@@ -102,7 +106,7 @@ fn the_role_installs_changes_and_upgrades_a_cluster() -> Result<()> {
             .status
             .success()
     );
-    let voters: String = lab.voters().map(|machine| Baton::section(&lab, machine)).collect();
+    let voters: String = lab.voters().map(|machine| Baton::section(lab, machine)).collect();
     let configuration = format!(
         "[cluster]\nname = \"lab\"\nkey_file = \"/etc/baton/cluster.key\"\ninterval = \"50ms\"\nlease = \"1500ms\"\n\
          {voters}[[group]]\nname = \"web\"\n[[group.vip]]\naddress = \"{VIP4}/24\"\n"

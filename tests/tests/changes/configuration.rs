@@ -5,8 +5,9 @@ use std::{fs, process::Command};
 use anyhow::{Context as _, Result, ensure};
 use baton_lab::{
     baton::Baton,
-    load::{proxy, stage::Stage},
+    load::{ proxy},
     lock::Exclusive,
+    scene::Scene,
     topology::{Spec, VIP4, VIP6},
     wait,
 };
@@ -30,111 +31,111 @@ fn with_vip(text: &str, host: u8) -> String {
 }
 
 /// Writes a changed copy of the first node's file, and returns its path.
-fn draft(stage: &Stage, name: &str, change: impl Fn(&str) -> String) -> Result<String> {
-    let path = stage.lab.dir().path().join(name);
-    fs::write(&path, change(&configuration(stage, 0)?))?;
+fn draft(scene: &Scene, name: &str, change: impl Fn(&str) -> String) -> Result<String> {
+    let path = scene.lab.dir().path().join(name);
+    fs::write(&path, change(&configuration(scene, 0)?))?;
     Ok(path.display().to_string())
 }
 
-fn with_lease(stage: &Stage, milliseconds: u32) -> Result<String> {
+fn with_lease(scene: &Scene, milliseconds: u32) -> Result<String> {
     let is_other = |line: &str| !line.starts_with("lease = ");
     let lease = format!("lease = \"{milliseconds}ms\"");
-    draft(stage, &format!("{milliseconds}.toml"), |text| {
+    draft(scene, &format!("{milliseconds}.toml"), |text| {
         text.lines().map(|line| format!("{}\n", if is_other(line) { line } else { &lease })).collect()
     })
 }
 
 /// Waits until all agents run the same configuration, and all files have or lack a text.
-fn wait_until_all(stage: &mut Stage, text: &str, expected: bool) -> Result<()> {
+fn wait_until_all(scene: &mut Scene, text: &str, expected: bool) -> Result<()> {
     wait::until(TIMEOUT, &format!("`{text}` to be {expected} everywhere"), || {
-        let Ok(history) = run(stage, 0, &["config", "history"]) else { return Ok(false) };
-        let files = (0..3).map(|member| configuration(stage, member)).collect::<Result<Vec<_>>>()?;
+        let Ok(history) = run(scene, 0, &["config", "history"]) else { return Ok(false) };
+        let files = (0..3).map(|member| configuration(scene, member)).collect::<Result<Vec<_>>>()?;
         Ok(files.iter().all(|file| file.contains(text) == expected) && !history.contains("not installed"))
     })?;
-    stage.wait_until_steady(TIMEOUT).map(drop)
+    scene.wait_until_steady(TIMEOUT).map(drop)
 }
 
-fn wait_for_ping(stage: &Stage, host: u8, expected: bool) -> Result<()> {
+fn wait_for_ping(scene: &Scene, host: u8, expected: bool) -> Result<()> {
     wait::until(TIMEOUT, "the VIP to come or go", || {
-        Ok(stage.client()?.command("ping").args(["-c1", "-W1", &vip(host)]).output()?.status.success() == expected)
+        Ok(scene.client()?.command("ping").args(["-c1", "-W1", &vip(host)]).output()?.status.success() == expected)
     })
 }
 
 #[test]
 fn one_edit_adds_a_vip_and_a_rollback_removes_it() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let (mut stage, _) = start(Spec::standard("apply"), agents())?;
-    with_proxy_load(&mut stage, |stage| {
+    let (mut scene, _) = start(Spec::standard("apply"), agents())?;
+    with_proxy_load(&mut scene, |scene| {
         // The arbiter keeps its local section in a file of its own.
-        let text = configuration(stage, ARBITER)?;
+        let text = configuration(scene, ARBITER)?;
         let (this, end) = (text.find("[this]").context("no [this]")?, text.find("[[voter]]").context("no [[voter]]")?);
-        fs::write(file(stage, ARBITER, "baton.local.toml"), &text[this..end])?;
-        fs::write(file(stage, ARBITER, "baton.toml"), text.replace(&text[this..end], ""))?;
+        fs::write(file(scene, ARBITER, "baton.local.toml"), &text[this..end])?;
+        fs::write(file(scene, ARBITER, "baton.toml"), text.replace(&text[this..end], ""))?;
 
-        fs::write(file(stage, 0, "baton.toml"), with_vip(&configuration(stage, 0)?, 77))?;
-        ensure!(run(stage, 0, &["config", "diff"])?.contains(&format!("+address = \"{}/24\"", vip(77))));
-        let preview: Value = serde_json::from_str(&run(stage, 0, &["config", "apply", "--dry-run", "--json"])?)?;
+        fs::write(file(scene, 0, "baton.toml"), with_vip(&configuration(scene, 0)?, 77))?;
+        ensure!(run(scene, 0, &["config", "diff"])?.contains(&format!("+address = \"{}/24\"", vip(77))));
+        let preview: Value = serde_json::from_str(&run(scene, 0, &["config", "apply", "--dry-run", "--json"])?)?;
         ensure!(
             preview["effects"][0]["breaks_connections"] == false && preview["validated_by"][2].is_string(),
             "{preview}"
         );
-        refused(stage, 0, &["config", "apply"], 2, "--yes")?;
-        ensure!(!configuration(stage, 1)?.contains(&vip(77)), "a preview has changed a file");
+        refused(scene, 0, &["config", "apply"], 2, "--yes")?;
+        ensure!(!configuration(scene, 1)?.contains(&vip(77)), "a preview has changed a file");
 
-        let output = run(stage, 0, &["config", "apply", "--yes", "-m", "a second address"])?;
+        let output = run(scene, 0, &["config", "apply", "--yes", "-m", "a second address"])?;
         ensure!(output.contains("no connection breaks") && output.matches("is in effect").count() == 3, "{output}");
-        wait_for_ping(stage, 77, true)?;
+        wait_for_ping(scene, 77, true)?;
         ensure!(
-            configuration(stage, 1)?.contains("[this]\nname = \"lb2\"")
-                && !configuration(stage, ARBITER)?.contains("[this]")
+            configuration(scene, 1)?.contains("[this]\nname = \"lb2\"")
+                && !configuration(scene, ARBITER)?.contains("[this]")
         );
-        ensure!(run(stage, 1, &["config", "apply", "--yes"])?.contains("already have"));
-        ensure!(run(stage, ARBITER, &["config", "history"])?.contains("on lb1: a second address"));
-        ensure!(run(stage, ARBITER, &["config", "diff", "1"])?.contains(&vip(77)));
+        ensure!(run(scene, 1, &["config", "apply", "--yes"])?.contains("already have"));
+        ensure!(run(scene, ARBITER, &["config", "history"])?.contains("on lb1: a second address"));
+        ensure!(run(scene, ARBITER, &["config", "diff", "1"])?.contains(&vip(77)));
 
-        let output = run(stage, 1, &["config", "rollback", "--yes"])?;
+        let output = run(scene, 1, &["config", "rollback", "--yes"])?;
         ensure!(output.contains("is removed from web (connections break)"), "{output}");
-        wait_for_ping(stage, 77, false)?;
-        wait_until_all(stage, &vip(77), false)?;
+        wait_for_ping(scene, 77, false)?;
+        wait_until_all(scene, &vip(77), false)?;
 
-        let trial = draft(stage, "trial.toml", |text| with_vip(text, 78))?;
-        run(stage, 0, &["config", "apply", &trial, "--yes", "--try", "10m"])?;
-        refused(stage, 1, &["config", "rollback", "1", "--yes"], 3, "is on trial")?;
-        run(stage, 1, &["config", "rollback", "--yes"])?;
-        wait_until_all(stage, &vip(78), false)?;
-        succeeds(&mut spawn(stage, 0, &["config", "apply", &trial, "--yes", "--try", "5s"])?)?;
-        wait::until(TIMEOUT, "the revert", || Ok(run(stage, 0, &["config", "history"])?.contains("not confirmed")))?;
-        wait_until_all(stage, &vip(78), false)?;
-        refused(stage, 0, &["config", "rollback", "--yes"], 3, "has already been reverted")?;
-        ensure!(!run(stage, 0, &["config", "history"])?.contains("(on trial)"));
-        run(stage, 0, &["config", "apply", &trial, "--yes", "--try", "10m"])?;
-        run(stage, ARBITER, &["config", "confirm"])?;
-        wait_for_ping(stage, 78, true)
+        let trial = draft(scene, "trial.toml", |text| with_vip(text, 78))?;
+        run(scene, 0, &["config", "apply", &trial, "--yes", "--try", "10m"])?;
+        refused(scene, 1, &["config", "rollback", "1", "--yes"], 3, "is on trial")?;
+        run(scene, 1, &["config", "rollback", "--yes"])?;
+        wait_until_all(scene, &vip(78), false)?;
+        succeeds(&mut spawn(scene, 0, &["config", "apply", &trial, "--yes", "--try", "5s"])?)?;
+        wait::until(TIMEOUT, "the revert", || Ok(run(scene, 0, &["config", "history"])?.contains("not confirmed")))?;
+        wait_until_all(scene, &vip(78), false)?;
+        refused(scene, 0, &["config", "rollback", "--yes"], 3, "has already been reverted")?;
+        ensure!(!run(scene, 0, &["config", "history"])?.contains("(on trial)"));
+        run(scene, 0, &["config", "apply", &trial, "--yes", "--try", "10m"])?;
+        run(scene, ARBITER, &["config", "confirm"])?;
+        wait_for_ping(scene, 78, true)
     })
 }
 
 #[test]
 fn a_refusal_by_any_member_changes_nothing() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let (stage, _) = start(Spec::standard("refusals"), agents())?;
-    let before = configuration(&stage, 1)?;
+    let (scene, _) = start(Spec::standard("refusals"), agents())?;
+    let before = configuration(&scene, 1)?;
     let apply = |change: &dyn Fn(&str) -> String, code, message| {
-        refused(&stage, 0, &["config", "apply", "--yes", &draft(&stage, "draft.toml", change)?], code, message)
+        refused(&scene, 0, &["config", "apply", "--yes", &draft(&scene, "draft.toml", change)?], code, message)
     };
     apply(&|text| text.replace("[[group]]", "[[group]]\nstickyness = 1"), 2, "stickiness")?;
     apply(&|text| text.replace("port = 7420", "port = 7430"), 3, "a reload cannot change `port`")?;
     // Only the first node has this interface.
-    member(&stage, 0).ns.ip("link add extra0 type veth peer name extra1\n")?;
+    member(&scene, 0).ns.ip("link add extra0 type veth peer name extra1\n")?;
     apply(&|text| text.replace("[\"front0\"]", "[\"front0\", \"extra0\"]"), 3, "lb2: ")?;
     for (setting, message) in [("", "arb: it does not accept changes"), ("managed_by = \"Salt\"", "managed by Salt")] {
-        let text = configuration(&stage, ARBITER)?.replace("accept_changes = true\n", "");
-        fs::write(file(&stage, ARBITER, "baton.toml"), text.replace("[this]\n", &format!("[this]\n{setting}\n")))?;
-        run(&stage, ARBITER, &["reload"])?;
+        let text = configuration(&scene, ARBITER)?.replace("accept_changes = true\n", "");
+        fs::write(file(&scene, ARBITER, "baton.toml"), text.replace("[this]\n", &format!("[this]\n{setting}\n")))?;
+        run(&scene, ARBITER, &["reload"])?;
         apply(&|text| with_vip(text, 77), 3, message)?;
-        refused(&stage, 0, &["key", "rotate"], 3, message)?;
+        refused(&scene, 0, &["key", "rotate"], 3, message)?;
     }
     ensure!(
-        configuration(&stage, 1)? == before && run(&stage, 0, &["config", "history"])?.starts_with("no configuration")
+        configuration(&scene, 1)? == before && run(&scene, 0, &["config", "history"])?.starts_with("no configuration")
     );
     Ok(())
 }
@@ -142,25 +143,25 @@ fn a_refusal_by_any_member_changes_nothing() -> Result<()> {
 #[test]
 fn an_edit_that_was_not_applied_is_neither_activated_nor_overwritten_silently() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let (stage, owner) = start(Spec::standard("pending-edit"), agents())?;
-    let other = draft(&stage, "other.toml", |text| with_vip(text, 78))?;
-    let preview = |member| run(&stage, member, &["config", "apply", "--dry-run", &other]);
+    let (scene, owner) = start(Spec::standard("pending-edit"), agents())?;
+    let other = draft(&scene, "other.toml", |text| with_vip(text, 78))?;
+    let preview = |member| run(&scene, member, &["config", "apply", "--dry-run", &other]);
     ensure!(!preview(0)?.contains("warning"));
-    let edited = configuration(&stage, owner)?.replace(&VIP4.to_string(), &vip(77));
-    fs::write(file(&stage, owner, "baton.toml"), edited.replace(&VIP6.to_string(), "2001:db8::77"))?;
+    let edited = configuration(&scene, owner)?.replace(&VIP4.to_string(), &vip(77));
+    fs::write(file(&scene, owner, "baton.toml"), edited.replace(&VIP6.to_string(), "2001:db8::77"))?;
     for command in [&["key", "rotate"][..], &["member", "add", "lb3=10.77.0.9"], &["member", "replace", "arb"]] {
-        refused(&stage, owner, command, 3, "has an edit that is not applied")?;
+        refused(&scene, owner, command, 3, "has an edit that is not applied")?;
     }
-    ensure!(preview(ARBITER)?.contains(&format!("overwrites an edit on {}", member(&stage, owner).name)));
-    Baton::edit_one(&stage.lab, &member(&stage, ARBITER), "[this]\n", "[this]\nmax_concurrent_starts = 3\n")?;
+    ensure!(preview(ARBITER)?.contains(&format!("overwrites an edit on {}", member(&scene, owner).name)));
+    Baton::edit_one(&scene.lab, &member(&scene, ARBITER), "[this]\n", "[this]\nmax_concurrent_starts = 3\n")?;
     ensure!(preview(ARBITER)?.contains("does not apply the edit of [this]"));
 
     // Once the owner alone has loaded its edit, it serves neither the old VIPs nor the new ones.
-    run(&stage, owner, &["reload"])?;
+    run(&scene, owner, &["reload"])?;
     (0..3).try_for_each(|position| {
         wait::until(TIMEOUT, "the outage to be reported", || {
             let status =
-                Baton::build_command(&stage.lab, &member(&stage, position), &["status", "--json"])?.output()?;
+                Baton::build_command(&scene.lab, &member(&scene, position), &["status", "--json"])?.output()?;
             Ok(serde_json::from_slice::<Value>(&status.stdout)?["health"]["groups"][0]["state"] == "unreachable")
         })
     })
@@ -170,48 +171,48 @@ fn an_edit_that_was_not_applied_is_neither_activated_nor_overwritten_silently() 
 fn a_change_that_takes_a_group_down_fails_and_can_be_rolled_back() -> Result<()> {
     let _lock = Exclusive::take()?;
     let script = "#!/bin/sh\ncase $1 in start) exit 1 ;; monitor) exit 7 ;; esac\n";
-    let (mut stage, _) = start(Spec::standard("outage"), agents().with_script("broken", script))?;
-    let command = stage.lab.dir().path().join("broken");
+    let (mut scene, _) = start(Spec::standard("outage"), agents().with_script("broken", script))?;
+    let command = scene.lab.dir().path().join("broken");
     let resource = format!("[[group.resource]]\nname = \"app\"\nkind = \"script\"\ncommand = {command:?}\n");
-    let new = draft(&stage, "new.toml", |text| format!("{text}\n{resource}"))?;
+    let new = draft(&scene, "new.toml", |text| format!("{text}\n{resource}"))?;
     refused(
-        &stage,
+        &scene,
         0,
         &["config", "apply", "--yes", &new, "--try", "1m"],
         2,
         "could not stop the new resource web/app",
     )?;
-    refused(&stage, 0, &["config", "apply", "--yes", &new], 1, "not all groups are served")?;
+    refused(&scene, 0, &["config", "apply", "--yes", &new], 1, "not all groups are served")?;
     for command in [["group", "stop", "web"], ["config", "rollback", "--yes"], ["group", "start", "web"]] {
-        run(&stage, 0, &command)?;
+        run(&scene, 0, &command)?;
     }
-    wait_until_all(&mut stage, "broken", false)
+    wait_until_all(&mut scene, "broken", false)
 }
 
 #[test]
 fn carried_files_are_validated_installed_and_reloaded() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let (mut stage, _) = start(Spec::standard("carry"), agents())?;
+    let (mut scene, _) = start(Spec::standard("carry"), agents())?;
     // The lab's machines share a file system, so each proxy has its own path.
-    let carry = |stage: &Stage, addition: &str| {
+    let carry = |scene: &Scene, addition: &str| {
         let argument = |node: usize| {
-            let (path, source) = (proxy::file(&stage.lab, &member(stage, node)), file(stage, node, "haproxy.new"));
+            let (path, source) = (proxy::file(&scene.lab, &member(scene, node)), file(scene, node, "haproxy.new"));
             fs::write(&source, fs::read_to_string(&path)? + addition)?;
             anyhow::Ok(format!("--file={}={}", path.display(), source.display()))
         };
         anyhow::Ok([argument(0)?, argument(1)?])
     };
     let workers =
-        |stage: &Stage| stage.lab.nodes.iter().map(|node| proxy::worker(&stage.lab, node)).collect::<Result<Vec<_>>>();
-    let [a, b] = carry(&stage, "\nnonsense here\n")?;
-    refused(&stage, 0, &["config", "apply", "--yes", &a, &b], 3, "HAProxy rejects")?;
-    let ([a, b], before) = (carry(&stage, "\n# carried\n")?, workers(&stage)?);
-    with_proxy_load(&mut stage, |stage| {
-        let output = run(stage, 0, &["config", "apply", "--yes", &a, &b])?;
+        |scene: &Scene| scene.lab.nodes.iter().map(|node| proxy::worker(&scene.lab, node)).collect::<Result<Vec<_>>>();
+    let [a, b] = carry(&scene, "\nnonsense here\n")?;
+    refused(&scene, 0, &["config", "apply", "--yes", &a, &b], 3, "HAProxy rejects")?;
+    let ([a, b], before) = (carry(&scene, "\n# carried\n")?, workers(&scene)?);
+    with_proxy_load(&mut scene, |scene| {
+        let output = run(scene, 0, &["config", "apply", "--yes", &a, &b])?;
         ensure!(output.contains("+# carried") && output.contains("web/haproxy is reloaded"), "{output}");
-        ensure!(workers(stage)?.iter().all(|worker| !before.contains(worker)), "a proxy was not reloaded");
-        run(stage, 1, &["config", "rollback", "--yes"])?;
-        ensure!(!fs::read_to_string(proxy::file(&stage.lab, &member(stage, 1)))?.contains("carried"));
+        ensure!(workers(scene)?.iter().all(|worker| !before.contains(worker)), "a proxy was not reloaded");
+        run(scene, 1, &["config", "rollback", "--yes"])?;
+        ensure!(!fs::read_to_string(proxy::file(&scene.lab, &member(scene, 1)))?.contains("carried"));
         Ok(())
     })
 }
@@ -220,94 +221,94 @@ fn carried_files_are_validated_installed_and_reloaded() -> Result<()> {
 #[test]
 fn the_members_finish_without_the_command_and_concurrent_commands_do_not_mix() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let (mut stage, _) = start(Spec::standard("interrupted"), agents())?;
-    with_proxy_load(&mut stage, |stage| {
+    let (mut scene, _) = start(Spec::standard("interrupted"), agents())?;
+    with_proxy_load(&mut scene, |scene| {
         for (lease, step) in [(1_600, "committed"), (1_700, "is in effect")] {
-            let mut command = spawn(stage, 0, &["config", "apply", "--yes", &with_lease(stage, lease)?])?;
+            let mut command = spawn(scene, 0, &["config", "apply", "--yes", &with_lease(scene, lease)?])?;
             wait_for_output(&mut command, step)?;
             command.kill()?;
-            wait_until_all(stage, &format!("{lease}ms"), true)?;
+            wait_until_all(scene, &format!("{lease}ms"), true)?;
         }
-        let drafts = [77, 78].map(|host| draft(stage, &format!("{host}.toml"), |text| with_vip(text, host)));
+        let drafts = [77, 78].map(|host| draft(scene, &format!("{host}.toml"), |text| with_vip(text, host)));
         let mut commands = Vec::new();
         for (member, draft) in drafts.into_iter().enumerate() {
-            commands.push(spawn(stage, member, &["config", "apply", "--yes", &draft?])?);
+            commands.push(spawn(scene, member, &["config", "apply", "--yes", &draft?])?);
         }
         ensure!(commands.iter_mut().map(succeeds).collect::<Result<Vec<_>>>()?.contains(&true));
-        let has_first = configuration(stage, 0)?.contains(&vip(77));
-        wait_until_all(stage, &vip(77), has_first)?;
-        wait_until_all(stage, &vip(78), !has_first)
+        let has_first = configuration(scene, 0)?.contains(&vip(77));
+        wait_until_all(scene, &vip(77), has_first)?;
+        wait_until_all(scene, &vip(78), !has_first)
     })
 }
 
 #[test]
 fn a_member_that_was_down_catches_up_unless_the_files_were_edited_since() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let (mut stage, owner) = start(Spec::standard("catch-up"), agents())?;
-    let (standby, carried) = (1 - owner, stage.lab.dir().path().join("carried"));
-    with_proxy_load(&mut stage, |stage| {
-        stage.system.kill(standby)?;
-        let apply = |stage: &Stage, host, extra: &[&str]| {
+    let (mut scene, owner) = start(Spec::standard("catch-up"), agents())?;
+    let (standby, carried) = (1 - owner, scene.lab.dir().path().join("carried"));
+    with_proxy_load(&mut scene, |scene| {
+        scene.system.kill(standby)?;
+        let apply = |scene: &Scene, host, extra: &[&str]| {
             wait::until(TIMEOUT, "the member to be down", || {
-                Ok(run(stage, owner, &["member", "list"])?.contains("unreachable"))
+                Ok(run(scene, owner, &["member", "list"])?.contains("unreachable"))
             })?;
-            fs::write(file(stage, owner, "baton.toml"), with_vip(&configuration(stage, owner)?, host))?;
-            run(stage, owner, &[&["config", "apply", "--yes"], extra].concat())
+            fs::write(file(scene, owner, "baton.toml"), with_vip(&configuration(scene, owner)?, host))?;
+            run(scene, owner, &[&["config", "apply", "--yes"], extra].concat())
         };
-        fs::write(file(stage, owner, "source"), "text")?;
+        fs::write(file(scene, owner, "source"), "text")?;
         let output = apply(
-            stage,
+            scene,
             77,
-            &["--file", &format!("{}={}", carried.display(), file(stage, owner, "source").display())],
+            &["--file", &format!("{}={}", carried.display(), file(scene, owner, "source").display())],
         )?;
         ensure!(output.contains("catches up when it returns"), "{output}");
-        apply(stage, 78, &[])?;
+        apply(scene, 78, &[])?;
         // Only the returning member can write the file again, from the older revision.
         fs::remove_file(&carried)?;
-        stage.system.start(&stage.lab)?;
-        wait_until_all(stage, &vip(78), true)?;
+        scene.system.start(&scene.lab)?;
+        wait_until_all(scene, &vip(78), true)?;
         ensure!(fs::read_to_string(&carried)? == "text");
 
-        stage.system.kill(standby)?;
-        apply(stage, 79, &[])?;
+        scene.system.kill(standby)?;
+        apply(scene, 79, &[])?;
         let edited = format!("address = \"{}/24\"", vip(80));
-        Baton::edit(&stage.lab, |_, text| match text.contains(&vip(79)) {
+        Baton::edit(&scene.lab, |_, text| match text.contains(&vip(79)) {
             true => text.replace(&vip(79), &vip(80)),
             false => with_vip(text, 80),
         })?;
-        [ARBITER, owner].iter().try_for_each(|member| run(stage, *member, &["reload"]).map(drop))?;
-        stage.system.start(&stage.lab)?;
-        wait_until_all(stage, &edited, true)
+        [ARBITER, owner].iter().try_for_each(|member| run(scene, *member, &["reload"]).map(drop))?;
+        scene.system.start(&scene.lab)?;
+        wait_until_all(scene, &edited, true)
     })
 }
 
 #[test]
 fn all_return_to_the_old_configuration_if_a_member_dies_or_cannot_write() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let (mut stage, owner) = start(Spec::standard("revert"), agents())?;
-    with_proxy_load(&mut stage, |stage| {
+    let (mut scene, owner) = start(Spec::standard("revert"), agents())?;
+    with_proxy_load(&mut scene, |scene| {
         // The owner is the last to install, and cannot save the file that it replaces.
-        let backup = file(stage, owner, "baton.toml.old");
+        let backup = file(scene, owner, "baton.toml.old");
         fs::create_dir(&backup)?;
-        let new = draft(stage, "new.toml", |text| with_vip(text, 77))?;
-        refused(stage, ARBITER, &["config", "apply", "--yes", &new], 1, "returned to the previous configuration")?;
-        wait_until_all(stage, &vip(77), false)?;
+        let new = draft(scene, "new.toml", |text| with_vip(text, 77))?;
+        refused(scene, ARBITER, &["config", "apply", "--yes", &new], 1, "returned to the previous configuration")?;
+        wait_until_all(scene, &vip(77), false)?;
         fs::remove_dir(&backup)?;
 
         // The standby is the first to install. It blocks on a FIFO, and is killed there.
-        let fifo = file(stage, 1 - owner, "baton.toml.old");
+        let fifo = file(scene, 1 - owner, "baton.toml.old");
         fs::remove_file(&fifo)?;
         ensure!(Command::new("mkfifo").arg(&fifo).status()?.success());
-        let mut command = spawn(stage, ARBITER, &["config", "apply", "--yes", &with_lease(stage, 1_600)?])?;
+        let mut command = spawn(scene, ARBITER, &["config", "apply", "--yes", &with_lease(scene, 1_600)?])?;
         wait_for_output(&mut command, "committed")?;
-        stage.system.kill(1 - owner)?;
+        scene.system.kill(1 - owner)?;
         ensure!(
             !succeeds(&mut command)? && command.output().contains("did not install it in time"),
             "{}",
             command.output()
         );
         fs::remove_file(&fifo)?;
-        stage.system.start(&stage.lab)?;
-        wait_until_all(stage, LEASE, true)
+        scene.system.start(&scene.lab)?;
+        wait_until_all(scene, LEASE, true)
     })
 }

@@ -17,12 +17,12 @@ const RELOADED: &str = "executing the new agent";
 #[test]
 fn a_rotation_is_resumed_after_every_step() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let (mut stage, owner) = start(Spec::standard("rotate"), agents().without_bpf("arb"))?;
-    let key = |stage: &_, member| fs::read_to_string(file(stage, member, "cluster.key"));
-    let (old, epoch) = (key(&stage, 0)?, stage.system.failover_count(&stage.lab)?);
-    with_proxy_load(&mut stage, |stage| {
+    let (mut scene, owner) = start(Spec::standard("rotate"), agents().without_bpf("arb"))?;
+    let key = |scene: &_, member| fs::read_to_string(file(scene, member, "cluster.key"));
+    let (old, epoch) = (key(&scene, 0)?, scene.system.failover_count(&scene.lab)?);
+    with_proxy_load(&mut scene, |scene| {
         for step in 1..9 {
-            let mut command = spawn(stage, step % 3, &["key", "rotate"])?;
+            let mut command = spawn(scene, step % 3, &["key", "rotate"])?;
             let mut has_ended = false;
             wait::until(TIMEOUT, "the next step", || {
                 has_ended = !command.is_running();
@@ -36,14 +36,14 @@ fn a_rotation_is_resumed_after_every_step() -> Result<()> {
                 break;
             }
         }
-        let output = run(stage, 0, &["key", "rotate"])?;
+        let output = run(scene, 0, &["key", "rotate"])?;
         ensure!(output.contains("the key is rotated"), "{output}");
         Ok(())
     })?;
-    let new = key(&stage, 0)?;
-    ensure!(new != old && new.len() == old.len() && key(&stage, 1)? == new && key(&stage, 2)? == new);
-    ensure!(!stage.system.logs().contains(new.lines().last().unwrap_or_default()), "the key is in a log");
-    ensure!(stage.wait_until_steady(TIMEOUT)? == owner && stage.system.failover_count(&stage.lab)? == epoch);
+    let new = key(&scene, 0)?;
+    ensure!(new != old && new.len() == old.len() && key(&scene, 1)? == new && key(&scene, 2)? == new);
+    ensure!(!scene.system.logs().contains(new.lines().last().unwrap_or_default()), "the key is in a log");
+    ensure!(scene.wait_until_steady(TIMEOUT)? == owner && scene.system.failover_count(&scene.lab)? == epoch);
     Ok(())
 }
 
@@ -51,16 +51,16 @@ fn a_rotation_is_resumed_after_every_step() -> Result<()> {
 #[test]
 fn a_rotation_reloads_each_member_once_per_step() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let (mut stage, _) = start(Spec::standard("rotate-once"), agents())?;
+    let (mut scene, _) = start(Spec::standard("rotate-once"), agents())?;
     // This request stands for a repeated one that arrives after the reload that it asked for.
-    let (mut socket, mut response) = (UnixStream::connect(file(&stage, 0, "run/control.sock"))?, String::new());
+    let (mut socket, mut response) = (UnixStream::connect(file(&scene, 0, "run/control.sock"))?, String::new());
     writeln!(socket, r#"{{"request":"member","member":2,"ask":"load_keys"}}"#)?;
     BufReader::new(socket).read_line(&mut response)?;
     ensure!(response.contains("done"), "{response}");
-    stage.wait_until_steady(TIMEOUT)?;
-    run(&stage, 0, &["key", "rotate"])?;
-    stage.wait_until_steady(TIMEOUT)?;
-    let reloads = stage.system.logs().matches(RELOADED).count();
+    scene.wait_until_steady(TIMEOUT)?;
+    run(&scene, 0, &["key", "rotate"])?;
+    scene.wait_until_steady(TIMEOUT)?;
+    let reloads = scene.system.logs().matches(RELOADED).count();
     ensure!(reloads == 9, "three steps on three members caused {reloads} reloads");
     Ok(())
 }
@@ -68,10 +68,10 @@ fn a_rotation_reloads_each_member_once_per_step() -> Result<()> {
 #[test]
 fn a_rotation_waits_for_an_agent_that_is_reloading() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let (mut stage, _) = start(Spec::standard("rotate-wait"), agents())?;
-    run(&stage, 0, &["restart", "--no-wait"])?;
-    wait::until(TIMEOUT, "the reload to begin", || Ok(stage.system.logs().contains(RELOADED)))?;
-    let output = run(&stage, 0, &["key", "rotate"])?;
+    let (mut scene, _) = start(Spec::standard("rotate-wait"), agents())?;
+    run(&scene, 0, &["restart", "--no-wait"])?;
+    wait::until(TIMEOUT, "the reload to begin", || Ok(scene.system.logs().contains(RELOADED)))?;
+    let output = run(&scene, 0, &["key", "rotate"])?;
     ensure!(output.contains("the key is rotated"), "{output}");
     Ok(())
 }

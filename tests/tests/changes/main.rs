@@ -14,10 +14,10 @@ use baton_lab::{
     gates,
     load::{
         http::{self, Load},
-        proxy,
-        stage::{Proxied, Stage, at_vips},
+        proxy, {Proxied, at_vips},
     },
     process::Proc,
+    scene::Scene,
     topology::{Machine, Spec},
     wait,
 };
@@ -27,62 +27,62 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 /// Returns agents whose lease outlasts the stalls of a busy machine, each with its own key file.
 fn agents() -> Baton {
     let profile = Profile::custom(Duration::from_millis(50), Duration::from_millis(1_500));
-    Baton::new(profile, gates::INSPECT).accepting_changes().with_own_key_files()
+    Baton::new(profile).accepting_changes().with_own_key_files()
 }
 
 /// Starts a cluster with HAProxy, and returns it with its owner.
-fn start(spec: Spec, agents: Baton) -> Result<(Stage, usize)> {
-    let mut stage = Stage::new(spec, Box::new(agents.with_haproxy("")), Proxied::BySystem)?;
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    Ok((stage, owner))
+fn start(spec: Spec, agents: Baton) -> Result<(Scene, usize)> {
+    let mut scene = Scene::builder(spec)?.with_load(Proxied::BySystem).start(Box::new(agents.with_haproxy("")))?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    Ok((scene, owner))
 }
 
 /// Runs `change` under load, and checks that no request fails.
-fn under_load(stage: &mut Stage, port: u16, change: impl FnOnce(&mut Stage) -> Result<()>) -> Result<()> {
+fn under_load(scene: &mut Scene, port: u16, change: impl FnOnce(&mut Scene) -> Result<()>) -> Result<()> {
     let spec = http::Spec::standard(at_vips(port)[0]).scaled(0.02);
-    let load = Load::start(&stage.client()?, spec.clone())?;
+    let load = Load::start(&scene.client()?, spec.clone())?;
     load.ready(&spec, TIMEOUT)?;
-    let (from, counters) = (clock::now(), stage.counters()?);
-    // The stage's own checks would hide this error if they failed too.
-    change(stage).inspect_err(|error| eprintln!("{error:#}"))?;
+    let (from, counters) = (clock::now(), scene.counters()?);
+    // The scene's own checks would hide this error if they failed too.
+    change(scene).inspect_err(|error| eprintln!("{error:#}"))?;
     let report = load.finish(from)?;
     ensure!(report.requests() > 0, "the clients sent no request");
-    stage.ensure_no_loss(&report, &counters)
+    scene.ensure_no_loss(&report, &counters)
 }
 
-fn with_proxy_load(stage: &mut Stage, change: impl FnOnce(&mut Stage) -> Result<()>) -> Result<()> {
-    under_load(stage, proxy::PORT, change)
+fn with_proxy_load(scene: &mut Scene, change: impl FnOnce(&mut Scene) -> Result<()>) -> Result<()> {
+    under_load(scene, proxy::PORT, change)
 }
 
 /// Returns a member by its position: the nodes, then the arbiter.
-fn member(stage: &Stage, position: usize) -> Machine {
-    stage.lab.voters().cloned().collect::<Vec<_>>().swap_remove(position)
+fn member(scene: &Scene, position: usize) -> Machine {
+    scene.lab.voters().cloned().collect::<Vec<_>>().swap_remove(position)
 }
 
-fn file(stage: &Stage, position: usize, name: &str) -> PathBuf {
-    Baton::dir(&stage.lab, &member(stage, position)).join(name)
+fn file(scene: &Scene, position: usize, name: &str) -> PathBuf {
+    Baton::dir(&scene.lab, &member(scene, position)).join(name)
 }
 
-fn configuration(stage: &Stage, position: usize) -> Result<String> {
-    Ok(fs::read_to_string(file(stage, position, "baton.toml"))?)
+fn configuration(scene: &Scene, position: usize) -> Result<String> {
+    Ok(fs::read_to_string(file(scene, position, "baton.toml"))?)
 }
 
-fn run(stage: &Stage, position: usize, arguments: &[&str]) -> Result<String> {
-    Baton::command(&stage.lab, &member(stage, position), arguments)
+fn run(scene: &Scene, position: usize, arguments: &[&str]) -> Result<String> {
+    Baton::command(&scene.lab, &member(scene, position), arguments)
 }
 
 /// Runs a command that must fail with this exit code and message.
-fn refused(stage: &Stage, position: usize, arguments: &[&str], code: i32, message: &str) -> Result<()> {
-    let output = Baton::build_command(&stage.lab, &member(stage, position), arguments)?.output()?;
+fn refused(scene: &Scene, position: usize, arguments: &[&str], code: i32, message: &str) -> Result<()> {
+    let output = Baton::build_command(&scene.lab, &member(scene, position), arguments)?.output()?;
     let is_expected = output.status.code() == Some(code) && String::from_utf8_lossy(&output.stderr).contains(message);
     ensure!(is_expected, "expected {code} and `{message}`: {output:?}");
     Ok(())
 }
 
-fn spawn(stage: &Stage, position: usize, arguments: &[&str]) -> Result<Proc> {
+fn spawn(scene: &Scene, position: usize, arguments: &[&str]) -> Result<Proc> {
     let mut command = Command::new(Baton::binary()?);
-    command.arg("--config").arg(file(stage, position, "baton.toml")).args(arguments);
-    Proc::spawn(stage.lab.dir(), &member(stage, position).ns, &format!("command-{}", clock::now()), command)
+    command.arg("--config").arg(file(scene, position, "baton.toml")).args(arguments);
+    Proc::spawn(scene.lab.dir(), &member(scene, position).ns, &format!("command-{}", clock::now()), command)
 }
 
 /// Waits until a command has printed a text, and returns the rest of that line.

@@ -69,7 +69,7 @@ fn mac(machine: &Machine) -> String {
 fn routes_and_rules_move_with_the_group() -> Result<()> {
     let _lock = Exclusive::take()?;
     let agents = default_agents().with_resources(ROUTES);
-    let mut scene = Scene::new(Spec::standard("routes"), Box::new(agents), MILLISECOND)?;
+    let mut scene = Scene::new(Spec::standard("routes"), Box::new(agents))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let nodes = scene.lab.nodes.clone();
     ensure!(has_routes(&nodes[owner])? == Some(true) && has_routes(&nodes[1 - owner])? == Some(false));
@@ -88,7 +88,7 @@ fn routes_and_rules_move_with_the_group() -> Result<()> {
 #[test]
 fn another_member_probes_the_vips_after_a_move() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut scene = Scene::new(Spec::standard("seen"), Box::new(default_agents()), MILLISECOND)?;
+    let mut scene = Scene::new(Spec::standard("seen"), Box::new(default_agents()))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let (old_owner, new_owner) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].clone());
     let is_reachable = |seen: &Value, by: &str| seen["by"] == by && seen["wrong"].as_array().is_some_and(Vec::is_empty);
@@ -126,7 +126,7 @@ fn another_member_probes_the_vips_after_a_move() -> Result<()> {
 fn arbiter_probes_the_vips_when_no_other_node_is_left() -> Result<()> {
     let _lock = Exclusive::take()?;
     let spec = Spec { arbiter_probes: true, ..Spec::standard("arbiter-asks") };
-    let mut scene = Scene::new(spec, Box::new(default_agents()), MILLISECOND)?;
+    let mut scene = Scene::new(spec, Box::new(default_agents()))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     scene.system.kill(owner)?;
     let next = scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)?;
@@ -140,7 +140,7 @@ fn arbiter_probes_the_vips_when_no_other_node_is_left() -> Result<()> {
 fn address_conflict_is_reported_and_defended() -> Result<()> {
     let _lock = Exclusive::take()?;
     let spec = Spec { clients: 2, backends: 1, ..Spec::standard("defended") };
-    let mut scene = Scene::new(spec, Box::new(default_agents()), MILLISECOND)?;
+    let mut scene = Scene::new(spec, Box::new(default_agents()))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let (node, client, other_host) =
         (scene.lab.nodes[owner].clone(), scene.lab.clients[1].clone(), scene.lab.backends[0].clone());
@@ -168,7 +168,7 @@ fn address_conflict_releases_the_group_under_the_release_policy() -> Result<()> 
     let _lock = Exclusive::take()?;
     let spec = Spec { backends: 1, ..Spec::standard("released") };
     let agents = default_agents().with_group_settings("on_conflict = \"release\"\n");
-    let mut scene = Scene::new(spec, Box::new(agents), MILLISECOND)?;
+    let mut scene = Scene::new(spec, Box::new(agents))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let epoch = scene.system.failover_count(&scene.lab)?;
     let other_host = scene.lab.backends[0].clone();
@@ -185,9 +185,8 @@ fn virtual_mac_works_with_static_neighbor_entries() -> Result<()> {
     const MAC: &str = "00:00:5e:00:01:33";
     let _lock = Exclusive::take()?;
     let agents = default_agents().with_group_settings(&format!("virtual_mac = \"{MAC}\"\n"));
-    let mut scene = Scene::new(Spec::standard("virtual-mac"), Box::new(agents), MILLISECOND)?;
+    let mut scene = Scene::builder(Spec::standard("virtual-mac"))?.dual_stack().start(Box::new(agents))?;
     let client = scene.lab.client()?.clone();
-    scene.probe6 = Some(Probe::start(&client.ns, VIP6.into(), MILLISECOND)?);
     // The wire observer identifies nodes by MAC address, which they share here. Use the probes
     // instead.
     let served = |scene: &mut Scene, before: Option<usize>| {

@@ -47,11 +47,11 @@ struct Hosts {
 impl Hosts {
     fn new() -> Result<Self> {
         let (groups, names) = reduced_example()?;
-        let lab = Lab::new(Spec::standard("containers"))?;
-        let dir = lab.dir().path().join("lxc");
+        let builder = Scene::builder(Spec::standard("containers"))?;
+        let dir = builder.lab.dir().path().join("lxc");
         let made = Command::new(FIXTURE_SCRIPT).arg(&dir).args(&names).status()?;
         ensure!(made.success(), "cannot create the containers; `cargo xtask setup --vm` installs busybox");
-        let scene = Scene::in_lab(lab, Box::new(default_agents().with_groups(&groups)), MILLISECOND)?;
+        let scene = builder.start(Box::new(default_agents().with_groups(&groups)))?;
         Ok(Self { scene, dir, names })
     }
 

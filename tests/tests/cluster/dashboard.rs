@@ -37,7 +37,8 @@ fn queries() -> Result<Vec<String>> {
 #[test]
 fn prometheus_answers_each_query_of_the_dashboard() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut scene = Scene::new(Spec::standard("dashboard"), Box::new(default_agents()), 5 * MILLISECOND)?;
+    let mut scene =
+        Scene::builder(Spec::standard("dashboard"))?.probe_every(5 * MILLISECOND).start(Box::new(default_agents()))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let (lab, ns) = (&scene.lab, &scene.lab.nodes[owner].ns);
     let (file, data) = (lab.dir().path().join("prometheus.yml"), lab.dir().path().join("prometheus"));

@@ -29,9 +29,9 @@ use super::{
 
 /// Starts a cluster in which each member has its data directory on a separate disk.
 fn scene(name: &str) -> Result<(Scene, Vec<Disk>)> {
-    let lab = Lab::new(Spec::standard(name))?;
-    let disks = Disk::for_raft_logs(&lab)?;
-    Ok((Scene::in_lab(lab, Box::new(default_agents()), MILLISECOND)?, disks))
+    let builder = Scene::builder(Spec::standard(name))?;
+    let disks = Disk::for_raft_logs(&builder.lab)?;
+    Ok((builder.start(Box::new(default_agents()))?, disks))
 }
 
 /// Fills a member's disk. Removing the returned file frees the space.
@@ -80,9 +80,9 @@ fn owner_with_a_hung_disk_keeps_serving_and_fails_over_when_cut_off() -> Result<
 #[test]
 fn a_group_does_not_stay_with_a_new_owner_whose_disk_hangs() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec { nodes: 3, spare: true, ..Spec::standard("disk-heir") })?;
-    let _disks = Disk::for_raft_logs(&lab)?;
-    let mut scene = Scene::in_lab(lab, Box::new(default_agents()), MILLISECOND)?;
+    let builder = Scene::builder(Spec { nodes: 3, spare: true, ..Spec::standard("disk-heir") })?;
+    let _disks = Disk::for_raft_logs(&builder.lab)?;
+    let mut scene = builder.start(Box::new(default_agents()))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     // Among equal nodes, the one with the lowest ID takes over. Its idle log has not detected the
     // hung disk yet.

@@ -14,7 +14,7 @@ use baton_lab::{
 use super::{
     MILLISECOND, QUIET_PERIOD, TIMEOUT, default_agents,
     owners::VipObservers,
-    restart::{assert_hitless_restart, reload_in_place, with_ipv6_probe},
+    restart::{assert_hitless_restart, reload_in_place},
     wait_for_warning,
 };
 
@@ -71,9 +71,9 @@ fn reload_all(scene: &mut Scene, owner: usize) -> Result<()> {
 #[test]
 fn adding_and_removing_vips_and_groups_does_not_affect_other_clients() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec::standard("regrouped"))?;
-    let observers = VipObservers::start(&lab, &["192.0.2.20", "192.0.2.21"])?;
-    let mut scene = with_ipv6_probe(Scene::in_lab(lab, Box::new(default_agents()), MILLISECOND)?)?;
+    let builder = Scene::builder(Spec::standard("regrouped"))?;
+    let observers = VipObservers::start(&builder.lab, &["192.0.2.20", "192.0.2.21"])?;
+    let mut scene = builder.dual_stack().start(Box::new(default_agents()))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     Baton::edit(&scene.lab, |_, text| text.to_owned() + ADDED_VIP_AND_GROUP)?;
     reload_all(&mut scene, owner)?;
@@ -108,10 +108,10 @@ fn adding_and_removing_vips_and_groups_does_not_affect_other_clients() -> Result
 #[test]
 fn a_vip_that_changes_its_group_is_never_served_twice() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec::standard("regrouped-vip"))?;
-    let observers = VipObservers::start(&lab, &["192.0.2.20", "192.0.2.21", "192.0.2.22"])?;
+    let builder = Scene::builder(Spec::standard("regrouped-vip"))?;
+    let observers = VipObservers::start(&builder.lab, &["192.0.2.20", "192.0.2.21", "192.0.2.22"])?;
     let agents = default_agents().with_groups(&PAIR.replace("@MOVES", MOVING_VIP));
-    let mut scene = Scene::in_lab(lab, Box::new(agents), MILLISECOND)?;
+    let mut scene = builder.start(Box::new(agents))?;
     scene.wait_until_steady(TIMEOUT)?;
     observers.await_owners("each node to serve its own VIPs", |owners| owners == [0, 1, 0])?;
 

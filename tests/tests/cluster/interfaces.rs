@@ -100,11 +100,11 @@ fn wait_for_gate(scene: &Scene, node: &Machine, interface: &'static str) -> Resu
 #[test]
 fn a_former_owner_accepts_no_connection_through_a_tunnel() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec::standard("tunnels"))?;
-    let node = lab.nodes[0].clone();
+    let builder = Scene::builder(Spec::standard("tunnels"))?;
+    let node = builder.lab.nodes[0].clone();
     let _server = node.ns.run(|| TcpListener::bind(("::", PORT)))??;
     let early = Tunnel::create(&node, 1)?;
-    let mut scene = Scene::in_lab(lab, Box::new(default_agents().with_drain_timeout(30)), MILLISECOND)?;
+    let mut scene = builder.start(Box::new(default_agents().with_drain_timeout(30)))?;
     if scene.wait_until_steady(TIMEOUT)? != 0 {
         Baton::move_group(&scene.lab, &node, &["--no-drain", GROUP, &node.name])?;
     }

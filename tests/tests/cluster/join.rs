@@ -14,7 +14,7 @@ use super::{TIMEOUT, scene};
 #[test]
 fn machines_that_joined_by_a_token_form_a_cluster_and_serve() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut scene = scene("joined", Baton::new(Profile::named("default")?, gates::INSPECT).joined())?;
+    let mut scene = scene("joined", Baton::new(Profile::named("default")?).joined())?;
     scene.wait_until_steady(TIMEOUT)?;
     let mut keys = Vec::new();
     for machine in scene.lab.voters() {

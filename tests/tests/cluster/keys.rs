@@ -4,12 +4,12 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use baton_lab::{baton::Baton, lock::Exclusive, scene::Scene, topology::Machine, wait};
+use baton_lab::{baton::Baton, lock::Exclusive, scene::Scene, topology::Machine, topology::Spec, wait};
 use rustix::process::Signal;
 
 use super::{
     TIMEOUT, default_agents,
-    restart::{assert_hitless_restart, incarnation, wait_for_new_agent, with_ipv6_probe},
+    restart::{assert_hitless_restart, incarnation, wait_for_new_agent},
     scene, wait_for_warning, wait_until_serving,
 };
 
@@ -24,7 +24,7 @@ fn keys(scene: &Scene, of: &Machine) -> Result<Vec<String>> {
 #[test]
 fn key_rotation_does_not_interrupt_service() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut scene = with_ipv6_probe(scene("keys", default_agents())?)?;
+    let mut scene = Scene::builder(Spec::standard("keys"))?.dual_stack().start(Box::new(default_agents()))?;
     scene.wait_until_steady(TIMEOUT)?;
     let machines: Vec<Machine> = scene.lab.voters().cloned().collect();
     let first = &machines[0];

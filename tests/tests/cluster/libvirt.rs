@@ -73,8 +73,8 @@ impl Hosts {
         if migrates {
             resource += "migrate = \"qemu+tcp://{address}/system\"\n";
         }
-        let lab = Lab::new(Spec::standard("libvirt"))?;
-        let disk = migrates.then(|| serve_disk(&lab, dir.path())).transpose()?;
+        let builder = Scene::builder(Spec::standard("libvirt"))?;
+        let disk = migrates.then(|| serve_disk(&builder.lab, dir.path())).transpose()?;
         let agents = Managed::new(
             default_agents().with_group_settings(&format!("fence = [\"{fence}\"]")).with_resources(&resource),
         )
@@ -82,7 +82,7 @@ impl Hosts {
         .with_enabled("libvirtd-tcp.socket")
         .with_enabled("libvirtd")
         .with_additions(&format!("{TCP_LISTENER_SETUP}{TUN_SETUP}mkdir -p .{path}\nmount --bind {path} .{path}\n"));
-        let scene = Scene::in_lab(lab, Box::new(agents), MILLISECOND)?;
+        let scene = builder.start(Box::new(agents))?;
         Ok(Self { scene, dir, _disk: disk })
     }
 

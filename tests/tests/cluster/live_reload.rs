@@ -45,9 +45,9 @@ fn apply(scene: &mut Scene, last: usize, change: impl Fn(&str) -> String) -> Res
 #[test]
 fn vips_and_groups_are_added_removed_and_added_again() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec::standard("live-groups"))?;
-    let observers = VipObservers::start(&lab, &["192.0.2.20", "192.0.2.21"])?;
-    let mut scene = Scene::in_lab(lab, Box::new(default_agents()), MILLISECOND)?;
+    let builder = Scene::builder(Spec::standard("live-groups"))?;
+    let observers = VipObservers::start(&builder.lab, &["192.0.2.20", "192.0.2.21"])?;
+    let mut scene = builder.start(Box::new(default_agents()))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     for _ in 0..2 {
         apply(&mut scene, owner, |text| text.to_owned() + ADDED_VIP_AND_GROUP)?;
@@ -72,10 +72,10 @@ fn vips_and_groups_are_added_removed_and_added_again() -> Result<()> {
 #[test]
 fn a_vip_that_changes_its_group_is_never_served_twice() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec::standard("live-vip"))?;
-    let observers = VipObservers::start(&lab, &["192.0.2.20", "192.0.2.21", "192.0.2.22"])?;
+    let builder = Scene::builder(Spec::standard("live-vip"))?;
+    let observers = VipObservers::start(&builder.lab, &["192.0.2.20", "192.0.2.21", "192.0.2.22"])?;
     let agents = default_agents().with_groups(&PAIR.replace("@MOVES", MOVING_VIP));
-    let mut scene = Scene::in_lab(lab, Box::new(agents), MILLISECOND)?;
+    let mut scene = builder.start(Box::new(agents))?;
     scene.wait_until_steady(TIMEOUT)?;
     observers.await_owners("each node to serve its own VIPs", |owners| owners == [0, 1, 0])?;
 

@@ -45,9 +45,9 @@ fn a_voter_that_stalls_regularly_does_not_block_the_failover_of_a_hung_owner() -
 #[test]
 fn dead_machines_do_not_starve_the_heartbeats_to_living_ones() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let baton = Baton::new(Profile::custom(Duration::from_millis(5), Duration::from_millis(600)), gates::INSPECT);
+    let baton = Baton::new(Profile::custom(Duration::from_millis(5), Duration::from_millis(600)));
     let spec = Spec { nodes: 3, spare: true, backplanes: 1, ..Spec::standard("dead-peers") };
-    let mut scene = Scene::new(spec, Box::new(baton), 5 * MILLISECOND)?;
+    let mut scene = Scene::builder(spec)?.probe_every(5 * MILLISECOND).start(Box::new(baton))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let oracles = Oracles::start(&scene.lab)?;
     let voters: Vec<Machine> = scene.lab.voters().cloned().collect();
@@ -116,9 +116,9 @@ fn a_node_whose_configuration_differs_takes_over_the_vips_that_all_agree_on() ->
 #[test]
 fn a_full_data_directory_is_reported_until_there_is_space() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec::standard("disk-space"))?;
-    let _disks = Disk::for_raft_logs(&lab)?;
-    let mut scene = Scene::in_lab(lab, Box::new(default_agents()), MILLISECOND)?;
+    let builder = Scene::builder(Spec::standard("disk-space"))?;
+    let _disks = Disk::for_raft_logs(&builder.lab)?;
+    let mut scene = builder.start(Box::new(default_agents()))?;
     let standby = scene.lab.nodes.clone().swap_remove(1 - scene.wait_until_steady(TIMEOUT)?);
     let filler = disk::fill(&Baton::data_dir(&scene.lab, &standby))?;
     wait_for_warning(&scene, &standby, "free disk space")?;

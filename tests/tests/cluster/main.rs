@@ -54,7 +54,7 @@ use std::{fs, path::Path, thread, time::Duration};
 use anyhow::{Context, Result, ensure};
 use baton_host::clock;
 use baton_lab::{
-    baton::{Baton, Inspect, Profile},
+    baton::{Baton, Profile},
     gates,
     scene::Scene,
     topology::{Machine, Spec},
@@ -72,21 +72,17 @@ const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
 /// Returns agents whose lease outlasts the stalls of a busy machine. With a shorter lease, a
 /// stalled CPU would cause a legitimate failover, and most tests assert exactly what moves.
-fn agents(inspect: Option<Inspect>) -> Baton {
-    Baton::new(Profile::custom(Duration::from_millis(20), Duration::from_secs(1)), inspect).with_drain_timeout(2)
-}
-
 fn default_agents() -> Baton {
-    agents(gates::INSPECT)
+    Baton::new(Profile::custom(Duration::from_millis(20), Duration::from_secs(1))).with_drain_timeout(2)
 }
 
 /// Returns agents whose lease expires before a killed agent is restarted.
 fn short_lease_agents() -> Baton {
-    Baton::new(Profile::custom(Duration::from_millis(20), Duration::from_millis(100)), gates::INSPECT)
+    Baton::new(Profile::custom(Duration::from_millis(20), Duration::from_millis(100)))
 }
 
 fn scene(name: &str, baton: Baton) -> Result<Scene> {
-    Scene::new(Spec::standard(name), Box::new(baton), MILLISECOND)
+    Scene::new(Spec::standard(name), Box::new(baton))
 }
 
 /// A longer stall of the test machine delays clients whatever the agents do, so lost probes are

@@ -68,7 +68,7 @@ fn a_node_is_not_added_until_every_running_member_has_reloaded() -> Result<()> {
     const DETECTION_TIME: Duration = Duration::from_secs(3);
     let _lock = Exclusive::take()?;
     let spec = Spec { nodes: 3, ..Spec::standard("forgotten") };
-    let mut scene = Scene::new(spec, Box::new(default_agents().without("lb3")), MILLISECOND)?;
+    let mut scene = Scene::new(spec, Box::new(default_agents().without("lb3")))?;
     scene.wait_until_steady(TIMEOUT)?;
     let (nodes, arbiter) =
         (scene.lab.nodes.clone(), scene.lab.voters().last().context("the lab has no arbiter")?.clone());
@@ -92,7 +92,7 @@ fn a_node_is_not_added_until_every_running_member_has_reloaded() -> Result<()> {
 fn a_dead_voter_is_replaced_and_the_lease_shortened_under_load() -> Result<()> {
     let _lock = Exclusive::take()?;
     let spec = Spec { nodes: 3, ..Spec::standard("voters") };
-    let mut scene = Scene::new(spec, Box::new(default_agents().without("lb3")), MILLISECOND)?;
+    let mut scene = Scene::new(spec, Box::new(default_agents().without("lb3")))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let epoch = scene.system.failover_count(&scene.lab)?;
     let (nodes, arbiter) =
@@ -151,7 +151,7 @@ fn member_with_a_wiped_disk_rejoins_under_a_new_id() -> Result<()> {
     // With one member missing, the lease depends on a single peer. It must outlast that peer's
     // reload on a busy machine.
     let long_lease = Profile::custom(Duration::from_millis(20), Duration::from_secs(3));
-    let mut scene = scene("wiped", Baton::new(long_lease, gates::INSPECT))?;
+    let mut scene = scene("wiped", Baton::new(long_lease))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let (survivor, wiped) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].clone());
     let arbiter = scene.lab.voters().last().context("the lab has no arbiter")?.clone();

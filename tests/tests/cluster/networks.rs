@@ -54,7 +54,7 @@ fn assert_owner_keeps_serving(scene: &mut Scene, owner: usize, epoch: u64) -> Re
 #[test]
 fn saturated_backplane_does_not_expire_the_lease() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let agents = Baton::new(Profile::custom(Duration::from_millis(20), LEASE), gates::INSPECT);
+    let agents = Baton::new(Profile::custom(Duration::from_millis(20), LEASE));
     let mut scene = scene("saturated", agents)?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let epoch = scene.system.failover_count(&scene.lab)?;
@@ -73,12 +73,12 @@ fn saturated_backplane_does_not_expire_the_lease() -> Result<()> {
 #[test]
 fn heartbeats_on_the_client_network_survive_a_backplane_failure() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut lab = Lab::new(Spec { arbiter_probes: true, ..Spec::standard("front-beats") })?;
-    for machine in lab.nodes.iter_mut().chain(&mut lab.arbiter) {
+    let mut builder = Scene::builder(Spec { arbiter_probes: true, ..Spec::standard("front-beats") })?;
+    for machine in builder.lab.nodes.iter_mut().chain(&mut builder.lab.arbiter) {
         let (front, _) = machine.client_addresses.context("a member has no client interface")?;
         machine.backplane.push(front);
     }
-    let mut scene = Scene::in_lab(lab, Box::new(default_agents()), MILLISECOND)?;
+    let mut scene = builder.start(Box::new(default_agents()))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let epoch = scene.system.failover_count(&scene.lab)?;
     for machine in scene.lab.voters() {

@@ -59,7 +59,7 @@ impl Fixture {
 fn each_node_notifies_of_each_state_once() -> Result<()> {
     let _lock = Exclusive::take()?;
     let agents = default_agents().with_resources(NOTIFY).with_script("changed", SCRIPT);
-    let mut scene = Scene::new(Spec::standard("notified"), Box::new(agents), MILLISECOND)?;
+    let mut scene = Scene::new(Spec::standard("notified"), Box::new(agents))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let other = 1 - owner;
     let log = scene.lab.dir().path().join("log");

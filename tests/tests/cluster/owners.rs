@@ -75,9 +75,9 @@ fn active_active_pair_fails_over_and_fails_back() -> Result<()> {
     let shipped = include_str!("../../../config/active-active.toml");
     let (_, groups) = shipped.split_once("\n[[group]]\n").context("the example has no groups")?;
     let groups = format!("[[group]]\n{groups}").replace("eth0", "front0");
-    let lab = Lab::new(Spec::standard("active-active"))?;
-    let observers = VipObservers::start(&lab, &["192.0.2.10", "192.0.2.11"])?;
-    let mut scene = Scene::in_lab(lab, Box::new(default_agents().with_groups(&groups)), MILLISECOND)?;
+    let builder = Scene::builder(Spec::standard("active-active"))?;
+    let observers = VipObservers::start(&builder.lab, &["192.0.2.10", "192.0.2.11"])?;
+    let mut scene = builder.start(Box::new(default_agents().with_groups(&groups)))?;
     scene.wait_until_steady(TIMEOUT)?;
     observers.await_owners("each node to serve its own VIPs", |owners| owners == [0, 1])?;
 
@@ -97,13 +97,13 @@ fn five_members_tolerate_two_simultaneous_failures() -> Result<()> {
             "[[group]]\nname = \"g{n}\"\n\n[[group.vip]]\naddress = \"192.0.2.1{n}/24\"\ndevice = \"front0\"\n\n"
         )
     });
-    let lab = Lab::new(Spec { nodes: 4, ..Spec::standard("five-voters") })?;
-    let observers = VipObservers::start(&lab, &["192.0.2.11", "192.0.2.12", "192.0.2.13"])?;
+    let builder = Scene::builder(Spec { nodes: 4, ..Spec::standard("five-voters") })?;
+    let observers = VipObservers::start(&builder.lab, &["192.0.2.11", "192.0.2.12", "192.0.2.13"])?;
     // Five agents share two CPUs, and a group that fails over because of a stall would not move
     // back.
     let profile = Profile::custom(Duration::from_millis(40), Duration::from_secs(1));
-    let agents = Baton::new(profile, gates::INSPECT).with_groups(&groups);
-    let mut scene = Scene::in_lab(lab, Box::new(agents), 2 * MILLISECOND)?;
+    let agents = Baton::new(profile).with_groups(&groups);
+    let mut scene = builder.probe_every(2 * MILLISECOND).start(Box::new(agents))?;
     scene.wait_until_steady(TIMEOUT)?;
     for (node, group) in [GROUP, "g1", "g2", "g3"].into_iter().enumerate() {
         let arguments = ["move", "--no-wait", group, &scene.lab.nodes[node].name];

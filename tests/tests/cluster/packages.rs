@@ -11,10 +11,7 @@ use baton_lab::{
     topology::Spec,
 };
 
-use super::{
-    MILLISECOND, STEADY_WINDOW, TIMEOUT, default_agents,
-    restart::{assert_hitless_restart, with_ipv6_probe},
-};
+use super::{MILLISECOND, STEADY_WINDOW, TIMEOUT, default_agents, restart::assert_hitless_restart};
 
 /// Reads a path that `cargo xtask package --test` provides.
 fn path_from_env(variable: &str) -> Result<PathBuf> {
@@ -33,7 +30,7 @@ fn a_package_is_installed_upgraded_removed_and_purged() -> Result<()> {
     let rpm = is_rpm(&next);
     let _lock = Exclusive::take()?;
     let machines = Managed::new(default_agents()).installed_by(package);
-    let mut scene = with_ipv6_probe(Scene::new(Spec::standard("packages"), Box::new(machines), MILLISECOND)?)?;
+    let mut scene = Scene::builder(Spec::standard("packages"))?.dual_stack().start(Box::new(machines))?;
 
     let version: &[&str] = if rpm { &["rpm", "--query", "baton"] } else { &["dpkg-query", "--show", "baton"] };
     for machine in scene.lab.nodes.clone() {

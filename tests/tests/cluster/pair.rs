@@ -26,10 +26,10 @@ use super::{
 };
 
 fn pair(name: &str) -> Result<Scene> {
-    let baton = Baton::new(Profile::named("default")?, gates::INSPECT).two_nodes();
-    let lab = baton_lab::topology::Lab::new(Spec { arbiter: false, ..Spec::standard(name) })?;
-    lab.add_gateway()?;
-    Scene::in_lab(lab, Box::new(baton), MILLISECOND)
+    let baton = Baton::new(Profile::named("default")?).two_nodes();
+    let builder = Scene::builder(Spec { arbiter: false, ..Spec::standard(name) })?;
+    builder.lab.add_gateway()?;
+    builder.start(Box::new(baton))
 }
 
 /// Returns the `pair` section of an agent's status.
@@ -191,8 +191,7 @@ fn configure_arbiter(scene: &Scene, arbiter: &Machine) -> Result<()> {
 #[test]
 fn an_arbiter_that_only_one_node_knows_reports_what_it_waits_for() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut scene =
-        Scene::new(Spec::standard("pair-reload"), Box::new(default_agents().two_nodes().without("arb")), MILLISECOND)?;
+    let mut scene = Scene::new(Spec::standard("pair-reload"), Box::new(default_agents().two_nodes().without("arb")))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let arbiter = scene.lab.voters().last().context("the lab has no arbiter")?.clone();
     let [reloaded, forgotten] = [owner, 1 - owner].map(|node| scene.lab.nodes[node].clone());
@@ -213,8 +212,7 @@ fn an_arbiter_that_only_one_node_knows_reports_what_it_waits_for() -> Result<()>
 #[test]
 fn adding_an_arbiter_to_a_running_pair_ends_fencing() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut scene =
-        Scene::new(Spec::standard("pair-grows"), Box::new(default_agents().two_nodes().without("arb")), MILLISECOND)?;
+    let mut scene = Scene::new(Spec::standard("pair-grows"), Box::new(default_agents().two_nodes().without("arb")))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let (nodes, arbiter) =
         (scene.lab.nodes.clone(), scene.lab.voters().last().context("the lab has no arbiter")?.clone());
@@ -292,8 +290,7 @@ fn kill_owner_and_expect_fence(scene: &mut Scene, owner: usize) -> Result<()> {
 #[test]
 fn removing_the_arbiter_from_a_running_cluster_enables_fencing() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut scene =
-        Scene::new(Spec::standard("pair-shrinks"), Box::new(default_agents().with_power_switch()), MILLISECOND)?;
+    let mut scene = Scene::new(Spec::standard("pair-shrinks"), Box::new(default_agents().with_power_switch()))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let (nodes, arbiter) =
         (scene.lab.nodes.clone(), scene.lab.voters().last().context("the lab has no arbiter")?.clone());
@@ -318,8 +315,7 @@ fn removing_the_arbiter_from_a_running_cluster_enables_fencing() -> Result<()> {
 #[test]
 fn two_nodes_whose_arbiter_is_dead_become_a_pair_without_a_restart() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut scene =
-        Scene::new(Spec::standard("pair-left"), Box::new(default_agents().with_power_switch()), MILLISECOND)?;
+    let mut scene = Scene::new(Spec::standard("pair-left"), Box::new(default_agents().with_power_switch()))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     scene.system.arbiter_process().context("the agent is not running")?.kill()?;
     wait_until_standby_leads(&scene, owner)?;

@@ -30,11 +30,11 @@ struct Pair {
 
 impl Pair {
     fn start(name: &str, gateway: bool, baton: Baton) -> Result<Self> {
-        let lab = Lab::new(Spec { arbiter: false, ..Spec::standard(name) })?;
+        let builder = Scene::builder(Spec { arbiter: false, ..Spec::standard(name) })?;
         if gateway {
-            lab.add_gateway()?;
+            builder.lab.add_gateway()?;
         }
-        let mut scene = Scene::in_lab(lab, Box::new(baton.two_nodes()), MILLISECOND)?;
+        let mut scene = builder.start(Box::new(baton.two_nodes()))?;
         let owner = scene.wait_until_steady(TIMEOUT)?;
         wait_until_paired(&scene)?;
         if gateway {
@@ -47,7 +47,7 @@ impl Pair {
     }
 
     fn with_defaults(name: &str, gateway: bool) -> Result<Self> {
-        Self::start(name, gateway, Baton::new(Profile::named("default")?, gates::INSPECT))
+        Self::start(name, gateway, Baton::new(Profile::named("default")?))
     }
 
     fn run(&self, machine: &Machine, arguments: &[&str]) -> Result<String> {
@@ -136,7 +136,7 @@ fn assert_one_node_survives(
     let _lock = Exclusive::take()?;
     let device =
         "\n[[fence_device]]\nname = \"power\"\nagent = \"{lab}/fence_lab\"\nplugs = { lb1 = \"lb1\", lb2 = \"lb2\" }\n";
-    let baton = Baton::new(Profile::named("default")?, gates::INSPECT).with_fence_devices(device);
+    let baton = Baton::new(Profile::named("default")?).with_fence_devices(device);
     let pair = Pair::start(name, gateway, baton)?;
     power::set_delay(&pair.scene.lab, Duration::from_millis(9_500))?;
     fault(&pair)?;
@@ -201,8 +201,7 @@ fn a_reload_of_the_standby_does_not_postpone_the_fence() -> Result<()> {
 fn a_group_without_a_vip_fails_over() -> Result<()> {
     let _lock = Exclusive::take()?;
     let group = "[[group]]\nname = \"guest\"\nfence = [\"device\"]\n[[group.resource]]\nname = \"up\"\nkind = \"check\"\ncommand = [\"/bin/true\"]\n";
-    let mut pair =
-        Pair::start("pair-no-vip", true, Baton::new(Profile::named("default")?, gates::INSPECT).with_groups(group))?;
+    let mut pair = Pair::start("pair-no-vip", true, Baton::new(Profile::named("default")?).with_groups(group))?;
     let (standby, survivor) = (pair.standby.clone(), pair.owner.clone());
     let owner_of_guest = |scene: &Scene| -> Result<_> {
         let status = Baton::status(&scene.lab, &survivor.1)?.context("the agent does not respond")?;
@@ -261,9 +260,9 @@ fn an_owner_keeps_serving_and_may_still_fence_after_reloads_with_a_dead_peer() -
 #[test]
 fn an_owner_keeps_serving_after_a_reload_while_the_disk_of_its_peer_hangs() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec { arbiter: false, ..Spec::standard("pair-hung-disk") })?;
-    let _disks = Disk::for_raft_logs(&lab)?;
-    let mut scene = Scene::in_lab(lab, Box::new(super::default_agents().two_nodes()), MILLISECOND)?;
+    let builder = Scene::builder(Spec { arbiter: false, ..Spec::standard("pair-hung-disk") })?;
+    let _disks = Disk::for_raft_logs(&builder.lab)?;
+    let mut scene = builder.start(Box::new(super::default_agents().two_nodes()))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     wait_until_paired(&scene)?;
     let halted = FrozenFilesystem::new(&Baton::data_dir(&scene.lab, &scene.lab.nodes[1 - owner]))?;

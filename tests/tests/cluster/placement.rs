@@ -85,7 +85,7 @@ fn failed_weighted_check_moves_the_group_without_failback() -> Result<()> {
         .with_group_settings("prefer = { lb1 = 1000 }\n")
         .with_resources(CHECK)
         .with_script("uplink", SCRIPT);
-    let mut scene = Scene::new(Spec::standard("weighed"), Box::new(agents), MILLISECOND)?;
+    let mut scene = Scene::new(Spec::standard("weighed"), Box::new(agents))?;
     move_to_preferred(&mut scene)?;
     let node = scene.lab.nodes[PREFERRED].clone();
     let failure_marker = scene.lab.dir().path().join(format!("ill-{}", node.name));

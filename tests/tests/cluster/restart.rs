@@ -10,6 +10,7 @@ use baton_lab::{
     lock::Exclusive,
     probe::Probe,
     scene::Scene,
+    topology::Spec,
     topology::{Machine, VIP6},
     wait,
 };
@@ -21,13 +22,7 @@ use super::{MILLISECOND, STALL_THRESHOLD, STEADY_WINDOW, TIMEOUT, default_agents
 pub(super) const IN_FLIGHT_TIME: Duration = Duration::from_millis(30);
 
 fn dual_stack_scene(name: &str) -> Result<Scene> {
-    with_ipv6_probe(scene(name, default_agents())?)
-}
-
-/// Adds an IPv6 probe to a scene.
-pub(super) fn with_ipv6_probe(mut scene: Scene) -> Result<Scene> {
-    scene.probe6 = Some(Probe::start(&scene.lab.client()?.ns, VIP6.into(), MILLISECOND)?);
-    Ok(scene)
+    Scene::builder(Spec::standard(name))?.dual_stack().start(Box::new(default_agents()))
 }
 
 pub(super) fn incarnation(scene: &Scene, machine: &Machine) -> Result<u64> {

@@ -78,7 +78,7 @@ impl Pair {
 fn a_replica_waits_on_the_other_node_and_is_promoted_with_the_group() -> Result<()> {
     let _lock = Exclusive::take()?;
     let agents = default_agents().with_resources(PAIR).with_script("ocf/resource.d/test/Pair", AGENT);
-    let scene = Scene::new(Spec::standard("roles"), Box::new(agents), MILLISECOND)?;
+    let scene = Scene::new(Spec::standard("roles"), Box::new(agents))?;
     let dir = scene.lab.dir().path().to_owned();
     let mut pair = Pair { scene, dir };
     let owner = pair.scene.wait_until_steady(TIMEOUT)?;

@@ -88,7 +88,7 @@ fn a_stack_runs_under_the_shipped_unit() -> Result<()> {
         .with_additions(&disks.additions)
         .with_file("/etc/systemd/system/shop.service", SHOP)
         .with_file("/etc/systemd/system/baton.service.d/haste.conf", SHORT_STOP_TIMEOUT);
-    let mut scene = Scene::new(Spec::standard("unit-stack"), Box::new(agents), MILLISECOND)?;
+    let mut scene = Scene::new(Spec::standard("unit-stack"), Box::new(agents))?;
     let nodes: Vec<(Machine, Booted)> =
         scene.lab.nodes.iter().map(|m| Ok((m.clone(), Booted::of(&scene.lab, m)?))).collect::<Result<_>>()?;
 
@@ -150,7 +150,7 @@ fn at_shutdown_the_groups_stop_first_and_in_order() -> Result<()> {
         .with_file("/etc/systemd/system/layer@.service", LAYER)
         .with_file("/etc/systemd/system/down.target", DOWN)
         .with_enabled("layer@daemon");
-    let mut scene = Scene::new(Spec::standard("unit-shutdown"), Box::new(agents), MILLISECOND)?;
+    let mut scene = Scene::new(Spec::standard("unit-shutdown"), Box::new(agents))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let booted = Booted::of(&scene.lab, &scene.lab.nodes[owner])?;
     booted.run(&["test", "-e", "/tmp/exported"]).context("the script has a private /tmp")?;

@@ -67,7 +67,7 @@ impl Stack {
             .with_group_settings("migration_threshold = 2\n")
             .with_resources(STACK)
             .with_script("service", SCRIPT);
-        let scene = Scene::new(Spec::standard(name), Box::new(agents), MILLISECOND)?;
+        let scene = Scene::new(Spec::standard(name), Box::new(agents))?;
         let dir = scene.lab.dir().path().to_owned();
         Ok(Self { scene, dir })
     }

@@ -134,12 +134,12 @@ fn power_off_script(machine: &Machine) -> String {
 
 /// Starts a cluster whose nodes have IPMI fence devices, and returns it once the owner is writing.
 fn cluster_with_fence_devices(name: &str, stop_timeout: &str) -> Result<(Scene, usize, Vec<Bmc>)> {
-    let lab = Lab::new(Spec::standard(name))?;
-    let password = lab.dir().path().join("password");
+    let builder = Scene::builder(Spec::standard(name))?;
+    let password = builder.lab.dir().path().join("password");
     fs::write(&password, PASSWORD)?;
     let (mut bmcs, mut devices) = (Vec::new(), String::new());
-    for (number, node) in (0..).zip(&lab.nodes) {
-        let bmc = Bmc::start(lab.dir(), lab.client()?, &node.name, number)?;
+    for (number, node) in (0..).zip(&builder.lab.nodes) {
+        let bmc = Bmc::start(builder.lab.dir(), builder.lab.client()?, &node.name, number)?;
         bmc.on_power_change(&power_off_script(node))?;
         let keys = bmc.fence_device_config(&password);
         devices.push_str(&format!("\n[[fence_device]]\nname = \"ipmi-{0}\"\nnodes = [\"{0}\"]\n{keys}", node.name));
@@ -150,7 +150,7 @@ fn cluster_with_fence_devices(name: &str, stop_timeout: &str) -> Result<(Scene, 
         .with_group_settings("fence = [\"device\"]\n")
         .with_resources(&resource)
         .with_script("writer", WRITER);
-    let mut scene = Scene::in_lab(lab, Box::new(agents.with_groups(&devices)), MILLISECOND)?;
+    let mut scene = builder.start(Box::new(agents.with_groups(&devices)))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     wait::until(TIMEOUT, "the owner to write", || Ok(writers(&scene).is_ok_and(|turns| turns.len() == 1)))?;
     Ok((scene, owner, bmcs))

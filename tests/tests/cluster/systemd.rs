@@ -18,13 +18,12 @@ use baton_lab::{
 };
 
 use super::{
-    MILLISECOND, STALL_THRESHOLD, STEADY_WINDOW, TIMEOUT, default_agents,
-    restart::{assert_hitless_restart, with_ipv6_probe},
+    MILLISECOND, STALL_THRESHOLD, STEADY_WINDOW, TIMEOUT, default_agents, restart::assert_hitless_restart,
     short_lease_agents,
 };
 
 fn installed(name: &str, agents: Baton) -> Result<Scene> {
-    with_ipv6_probe(Scene::new(Spec::standard(name), Box::new(Managed::new(agents)), MILLISECOND)?)
+    Scene::builder(Spec::standard(name))?.dual_stack().start(Box::new(Managed::new(agents)))
 }
 
 /// Returns the owner's index, its machine, and a handle for running commands on it.

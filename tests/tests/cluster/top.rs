@@ -25,7 +25,7 @@ const ESCAPE_SEQUENCE_SCRIPT: &str = "#!/bin/sh\nprintf '\\033[2J\\033]0;owned\\
 fn top_shows_the_cluster_and_moves_a_group_in_a_real_terminal() -> Result<()> {
     let _lock = Exclusive::take()?;
     let agents = default_agents().with_resources(CHECK).with_script("rude", ESCAPE_SEQUENCE_SCRIPT);
-    let mut scene = Scene::new(Spec::standard("watched"), Box::new(agents), MILLISECOND)?;
+    let mut scene = Scene::new(Spec::standard("watched"), Box::new(agents))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let (owner_machine, other) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].clone());
     let terminal = Terminal::open(scene.lab.dir(), &other.ns, 110, 40)?;

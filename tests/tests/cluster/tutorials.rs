@@ -1,7 +1,7 @@
 //! Runs the commands of the quick start and the HAProxy tutorial as they are printed, on machines
 //! with systemd.
 
-use std::{collections::BTreeMap, fs, path::Path, process::Command};
+use std::{collections::BTreeMap, fs, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
@@ -9,7 +9,9 @@ use baton_lab::{
     booted::Booted,
     lock::Exclusive,
     managed::UNIT,
+    manual::Manual,
     process::Proc,
+    scene::Scene,
     topology::{Lab, Machine, Spec},
     wait,
 };
@@ -40,12 +42,16 @@ struct Site<'a> {
     members: BTreeMap<String, Booted>,
     processes: Vec<Proc>,
     token: String,
-    lab: Lab,
+    scene: Scene,
 }
 
 impl<'a> Site<'a> {
     fn new(name: &str, page: &'a str) -> Result<Self> {
-        let lab = Lab::new(Spec { arbiter_probes: true, backplanes: 1, backends: 1, ..Spec::standard(name) })?;
+        let builder =
+            Scene::builder(Spec { arbiter_probes: true, backplanes: 1, backends: 1, ..Spec::standard(name) })?;
+        let scene =
+            builder.without_probe().watching(VIP.parse()?).start(Box::new(Manual { lease: Duration::from_secs(1) }))?;
+        let lab = &scene.lab;
         let assign = |machine: &Machine, interface: &str, address: &str| {
             machine.ns.ip(&format!("address flush dev {interface} scope global\naddress add {address} dev {interface}"))
         };
@@ -55,14 +61,14 @@ impl<'a> Site<'a> {
         for machine in lab.voters() {
             assign(machine, "front0", &format!("192.0.2.1{}/24", machine.id))?;
             assign(machine, "bp0", &format!("10.0.0.{}/24", machine.id))?;
-            let (process, booted) = Booted::boot(&lab, machine, Path::new("/"), "mount -t bpf bpf sys/fs/bpf\n")?;
+            let (process, booted) = Booted::boot(lab, machine, Path::new("/"), "mount -t bpf bpf sys/fs/bpf\n")?;
             booted.write("/usr/bin/baton", 0o755, fs::read(Baton::binary()?)?)?;
             booted.write("/etc/systemd/system/baton.service", 0o644, UNIT)?;
             booted.run(&["systemctl", "daemon-reload"])?;
             members.insert(machine.name.clone(), booted);
             processes.push(process);
         }
-        Ok(Self { remaining: blocks(page)?.into_iter(), members, processes, token: String::new(), lab })
+        Ok(Self { remaining: blocks(page)?.into_iter(), members, processes, token: String::new(), scene })
     }
 
     /// Runs the page's blocks up to the next one that contains `command`, and returns the output of
@@ -91,8 +97,8 @@ impl<'a> Site<'a> {
         }
         if machine == "web1" {
             let mut server = Command::new("sh");
-            server.args(["-c", &format!("exec {script}")]).env("TMPDIR", self.lab.dir().path());
-            self.processes.push(Proc::spawn(self.lab.dir(), &self.lab.backends[0].ns, "web1", server)?);
+            server.args(["-c", &format!("exec {script}")]).env("TMPDIR", self.scene.lab.dir().path());
+            self.processes.push(Proc::spawn(self.scene.lab.dir(), &self.scene.lab.backends[0].ns, "web1", server)?);
             return Ok(String::new());
         }
         let member = self.members.get(machine).with_context(|| format!("unknown machine {machine}"))?;
@@ -119,7 +125,7 @@ impl<'a> Site<'a> {
     }
 
     fn on_client(&self, script: &str) -> Result<String> {
-        let output = self.lab.client()?.ns.command("sh").args(["-ec", script]).env("no_proxy", "*").output()?;
+        let output = self.scene.lab.client()?.ns.command("sh").args(["-ec", script]).env("no_proxy", "*").output()?;
         ensure!(output.status.success(), "`{script}` failed: {output:?}");
         Ok(String::from_utf8(output.stdout)?)
     }
@@ -142,7 +148,7 @@ impl<'a> Site<'a> {
         wait::until_some(TIMEOUT, "a response to ping", || {
             let neighbor = self.on_client(&format!("ping -c1 -W1 {VIP} && ip neighbor show {VIP}")).unwrap_or_default();
             let mac = |node: &Machine| node.client_mac.map(|byte| format!("{byte:02x}")).join(":");
-            Ok(self.lab.nodes.iter().position(|node| neighbor.contains(&mac(node))))
+            Ok(self.scene.lab.nodes.iter().position(|node| neighbor.contains(&mac(node))))
         })
     }
 
@@ -175,8 +181,8 @@ fn the_quick_start_works_as_printed() -> Result<()> {
     site.run_until("baton move")?;
     ensure!(site.pinged_node()? != first, "the VIP did not move");
 
-    let owner = site.lab.nodes[1 - first].name.clone();
-    site.lab.network_faults().cut_off(&owner, &site.lab.networks())?;
+    let owner = site.scene.lab.nodes[1 - first].name.clone();
+    site.scene.lab.network_faults().cut_off(&owner, &site.scene.lab.networks())?;
     ensure!(site.pinged_node()? == first, "the VIP did not fail over");
     site.finish_with_failover_from(&owner)
 }
@@ -202,7 +208,7 @@ fn the_haproxy_tutorial_works_as_printed() -> Result<()> {
     site.wait_for_health("OK")?;
     site.wait_for_http_from("lb2")?;
 
-    site.lab.network_faults().cut_off("lb2", &site.lab.networks())?;
+    site.scene.lab.network_faults().cut_off("lb2", &site.scene.lab.networks())?;
     site.wait_for_http_from("lb1")?;
     site.finish_with_failover_from("lb2")
 }

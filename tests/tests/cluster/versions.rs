@@ -13,7 +13,7 @@ use baton_lab::{
 };
 
 use super::{
-    STEADY_WINDOW, TIMEOUT, agents, fail_over,
+    STEADY_WINDOW, TIMEOUT, default_agents, fail_over,
     restart::{assert_hitless_restart, reload_in_place},
     scene,
 };
@@ -88,7 +88,7 @@ fn a_cluster_is_upgraded_machine_by_machine() -> Result<()> {
     let earlier = env::var_os(EARLIER).map_or_else(Baton::binary, |path| Ok(PathBuf::from(path)))?;
     let _lock = Exclusive::take()?;
     // The maps of another version cannot be read, so only the wire observer identifies the owner.
-    let mut scene = scene("versions", agents(None).with_initial_binary(earlier))?;
+    let mut scene = scene("versions", default_agents().with_initial_binary(earlier))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.arbiter.clone().context("the lab has no arbiter")?);
     upgrade(&mut scene, &arbiter)?;

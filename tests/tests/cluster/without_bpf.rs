@@ -10,7 +10,7 @@ use baton_lab::{
     trial::Fault,
 };
 
-use super::{STEADY_WINDOW, TIMEOUT, agents, default_agents, fail_over, scene};
+use super::{STEADY_WINDOW, TIMEOUT, default_agents, fail_over, scene};
 
 fn is_lease_enforced(lab: &Lab, machine: &Machine) -> Result<bool> {
     let status = Baton::status(lab, machine)?.context("the agent does not respond")?;
@@ -40,7 +40,7 @@ fn an_arbiter_without_bpf_promises_and_acknowledges() -> Result<()> {
 fn node_without_bpf_serves_if_allowed_and_warns() -> Result<()> {
     let _lock = Exclusive::take()?;
     // A node without BPF has no gate records, so only the wire observer checks for two owners.
-    let mut scene = scene("bare-node", agents(None).without_bpf("lb1"))?;
+    let mut scene = scene("bare-node", default_agents().without_bpf("lb1"))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let node_without_bpf = scene.lab.nodes[0].clone();
     if owner != 0 {

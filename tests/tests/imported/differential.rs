@@ -14,7 +14,10 @@ use anyhow::{Context as _, Result, ensure};
 use baton_lab::{
     baton::Baton,
     lock::Exclusive,
+    manual::Manual,
     process::Proc,
+    safety::Claimants,
+    scene::Scene,
     topology::{Lab, Machine, Spec},
     wait,
 };
@@ -48,14 +51,16 @@ type Observation = BTreeSet<String>;
 struct Pair {
     // The daemons must be stopped before their lab is removed.
     daemons: Vec<Proc>,
-    lab: Lab,
+    scene: Scene,
 }
 
 impl Pair {
     /// Creates a lab with the keepalived.conf of each node. `{node}`, `{id}`, `{priority}` and `{dir}`
     /// are replaced in `template`.
     fn new(template: &str) -> Result<Self> {
-        let lab = Lab::new(Spec { backplanes: 1, clients: 0, ..Spec::standard("imported") })?;
+        let builder = Scene::builder(Spec { backplanes: 1, clients: 0, ..Spec::standard("imported") })?;
+        let scene = builder.without_probe().start(Box::new(Manual { lease: Duration::from_secs(1) }))?;
+        let lab = &scene.lab;
         let dir = lab.dir().path();
         let expand = |text: &str| text.replace("{dir}", &dir.display().to_string());
         fs::create_dir(dir.join("calls"))?;
@@ -68,16 +73,23 @@ impl Pair {
             let text = format!("global_defs {{\n vrrp_version 3\n script_user root\n}}\n{text}");
             fs::write(dir.join(format!("{}.conf", node.name)), expand(&text.replace("{priority}", priority)))?;
         }
-        Ok(Self { daemons: Vec::new(), lab })
+        Ok(Self { daemons: Vec::new(), scene })
     }
 
     fn start_keepalived(&mut self) -> Result<()> {
-        for node in &self.lab.nodes {
-            let path = |suffix: &str| format!("{}/{}.{suffix}", self.lab.dir().path().display(), node.name);
+        // keepalived does not guarantee a single owner.
+        self.scene.claimants = Claimants::Any;
+        for node in &self.scene.lab.nodes {
+            let path = |suffix: &str| format!("{}/{}.{suffix}", self.scene.lab.dir().path().display(), node.name);
             let mut command = Command::new("keepalived");
             command.args(["--dont-fork", "--vrrp", "--log-console", "--no-syslog", "--use-file", &path("conf")]);
             command.args(["--pid", &path("pid"), "--vrrp_pid", &path("vrrp.pid")]);
-            self.daemons.push(Proc::spawn(self.lab.dir(), &node.ns, &format!("keepalived-{}", node.name), command)?);
+            self.daemons.push(Proc::spawn(
+                self.scene.lab.dir(),
+                &node.ns,
+                &format!("keepalived-{}", node.name),
+                command,
+            )?);
             // Without preemption, the node that starts first becomes the master.
             wait::until(TIMEOUT, "the first master", || Ok(self.observe()?.contains("lb1 has 192.0.2.100")))?;
         }
@@ -86,13 +98,14 @@ impl Pair {
 
     /// Writes the imported configuration of every member.
     fn import(&self) -> Result<()> {
-        let key = self.lab.dir().path().join("cluster.key");
+        let key = self.scene.lab.dir().path().join("cluster.key");
         ensure!(Command::new(Baton::binary()?).arg("keygen").arg(&key).output()?.status.success(), "keygen failed");
         // A long lease keeps a busy host from causing a failover.
         let cluster = format!("key_file = \"{}\"\ninterval = \"50ms\"\nlease = \"1s\"", key.display());
-        let imported = super::import(&self.lab, self.lab.dir().path())?.replace("key_file = \"cluster.key\"", &cluster);
-        for machine in self.lab.voters() {
-            let dir = Baton::dir(&self.lab, machine);
+        let imported = super::import(&self.scene.lab, self.scene.lab.dir().path())?
+            .replace("key_file = \"cluster.key\"", &cluster);
+        for machine in self.scene.lab.voters() {
+            let dir = Baton::dir(&self.scene.lab, machine);
             fs::create_dir_all(dir.join("bpf"))?;
             let this = format!(
                 "[this]\nname = \"{}\"\ndata_dir = \"{1}/data\"\nrun_dir = \"{1}/run\"\nbpffs = \"{1}/bpf\"\n",
@@ -106,23 +119,28 @@ impl Pair {
 
     fn start_baton(&mut self) -> Result<()> {
         self.import()?;
-        for machine in self.lab.voters() {
+        for machine in self.scene.lab.voters() {
             let mut command = Command::new(Baton::binary()?);
-            command.arg("--config").arg(Baton::dir(&self.lab, machine).join("baton.toml")).arg("agent");
-            self.daemons.push(Proc::spawn(self.lab.dir(), &machine.ns, &format!("baton-{}", machine.name), command)?);
+            command.arg("--config").arg(Baton::dir(&self.scene.lab, machine).join("baton.toml")).arg("agent");
+            self.daemons.push(Proc::spawn(
+                self.scene.lab.dir(),
+                &machine.ns,
+                &format!("baton-{}", machine.name),
+                command,
+            )?);
         }
         Ok(())
     }
 
     fn apply(&mut self, step: Step) -> Result<()> {
-        let failing = self.lab.dir().path().join("failing.lb1");
+        let failing = self.scene.lab.dir().path().join("failing.lb1");
         match step {
             Step::Start => {}
-            Step::Write(number) => fs::write(self.lab.dir().path().join("score.lb1"), format!("{number}\n"))?,
+            Step::Write(number) => fs::write(self.scene.lab.dir().path().join("score.lb1"), format!("{number}\n"))?,
             Step::FailCheck => fs::write(failing, "")?,
             Step::PassCheck => fs::remove_file(failing)?,
-            Step::LinkDown => self.lab.nodes[0].ns.ip("link set front0 down\n")?,
-            Step::LinkUp => self.lab.nodes[0].ns.ip("link set front0 up\n")?,
+            Step::LinkDown => self.scene.lab.nodes[0].ns.ip("link set front0 down\n")?,
+            Step::LinkUp => self.scene.lab.nodes[0].ns.ip("link set front0 up\n")?,
             Step::StopDaemon => drop(self.daemons[0].terminate(TIMEOUT)?),
         }
         Ok(())
@@ -133,7 +151,7 @@ impl Pair {
             Ok(String::from_utf8(node.ns.command("ip").args(arguments.split(' ')).output()?.stdout)?)
         };
         let mut seen = Observation::new();
-        for node in &self.lab.nodes {
+        for node in &self.scene.lab.nodes {
             // The prefix lengths differ, because Baton adds VIPs as host addresses.
             let addresses = ip(node, "-brief -4 address show dev front0")?;
             let vips = addresses.split([' ', '/']).filter(|word| ["192.0.2.100", "192.0.2.101"].contains(word));
@@ -150,7 +168,7 @@ impl Pair {
                 ));
             }
         }
-        for entry in fs::read_dir(self.lab.dir().path().join("calls"))? {
+        for entry in fs::read_dir(self.scene.lab.dir().path().join("calls"))? {
             let entry = entry?;
             seen.insert(format!("{}: {}", entry.file_name().display(), fs::read_to_string(entry.path())?.trim()));
         }
@@ -284,7 +302,8 @@ fn verify_compares_the_import_with_the_running_keepalived() -> Result<()> {
     pair.start_keepalived()?;
     pair.import()?;
     let verify = |pair: &Pair, node: usize, code: i32, expected: &str| -> Result<()> {
-        let output = Baton::build_command(&pair.lab, &pair.lab.nodes[node], &["import", "verify"])?.output()?;
+        let output =
+            Baton::build_command(&pair.scene.lab, &pair.scene.lab.nodes[node], &["import", "verify"])?.output()?;
         let text = String::from_utf8_lossy(&output.stdout);
         ensure!(output.status.code() == Some(code) && text.contains(expected), "expected \"{expected}\": {output:?}");
         Ok(())
@@ -296,9 +315,9 @@ fn verify_compares_the_import_with_the_running_keepalived() -> Result<()> {
     pair.settle(KEEPALIVED_SETTLED)?;
     pair.apply(Step::PassCheck)?;
     verify(&pair, 1, 1, "this node has the VIPs, but lb1 would be the owner")?;
-    fs::remove_file(pair.lab.dir().path().join("notify"))?;
+    fs::remove_file(pair.scene.lab.dir().path().join("notify"))?;
     verify(&pair, 1, 1, "FAIL  web/notify-2: ")?;
-    Baton::edit(&pair.lab, |_, text| text.replace("192.0.2.254", "198.51.100.1"))?;
+    Baton::edit(&pair.scene.lab, |_, text| text.replace("192.0.2.254", "198.51.100.1"))?;
     verify(&pair, 0, 1, "the gateway is not on a connected network")?;
     pair.stop()
 }

@@ -13,6 +13,7 @@ use anyhow::{Context as _, Result};
 use baton_lab::{
     baton::{Baton, GROUP},
     lock::Exclusive,
+    scene::Scene,
     system::System as _,
     topology::{Lab, Spec, VIP4},
     vm::{
@@ -81,50 +82,48 @@ fn echo(mut stream: &TcpStream) -> io::Result<()> {
 }
 
 /// Waits until each virtual server accepts a new connection, and returns the connections.
-fn connect(lab: &Lab, cluster: &mut Cluster) -> Result<Vec<TcpStream>> {
+fn connect(scene: &mut Scene) -> Result<Vec<TcpStream>> {
+    let client = scene.client()?;
     let connect = |port| {
         let address = SocketAddr::from((VIP4, port));
         wait::until_some(TIMEOUT, &format!("a reply from {address}"), || {
-            let stream = lab.client()?.ns.run(move || TcpStream::connect_timeout(&address, REPLY_TIMEOUT))?;
+            let stream = client.run(move || TcpStream::connect_timeout(&address, REPLY_TIMEOUT))?;
             Ok(stream.ok().filter(|stream| echo(stream).is_ok()))
         })
     };
-    PORTS.into_iter().map(connect).collect::<Result<_>>().with_context(|| cluster.logs())
+    PORTS.into_iter().map(connect).collect::<Result<_>>().with_context(|| scene.system.logs())
 }
 
 #[test]
 fn virtual_servers_accept_connections_after_a_switchover_and_a_failover() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let lab = Lab::new(Spec { guests: true, backends: 2, ..Spec::standard("ipvs") })?;
+    let builder = Scene::builder(Spec { guests: true, backends: 2, ..Spec::standard("ipvs") })?;
+    let lab = &builder.lab;
     let dir = lab.dir().path();
     lab.nodes.iter().try_for_each(|node| fs::write(dir.join(format!("{}.conf", node.name)), CONFIGURATION))?;
-    let imported = super::import(&lab, dir)?;
+    let imported = super::import(lab, dir)?;
     let resource = &imported[imported.find("[[group.resource]]").context("the import has no resource")?..];
-    start_real_servers(&lab)?;
+    start_real_servers(lab)?;
 
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().context("CARGO_TARGET_TMPDIR has no parent")?;
     let kernel = Kernel::get(&target.join("vm"), "6.1", false)?;
     let mut image = Image::new(&kernel, Path::new(env!("CARGO_BIN_EXE_baton-guest")))?;
     image.modules(&["ip_vs", "ip_vs_rr"]).binary("/usr/sbin/keepalived", Path::new("/usr/sbin/keepalived"))?;
     image.file("/etc/keepalived/keepalived.conf", &dir.join("lb1.conf"), 0o644);
-    let baton = Baton::new(cluster::profile(), None).with_resources(resource);
-    let mut cluster = Cluster::new(baton, image)?.with_setup_script(SETUP);
-    cluster.start(&lab)?;
-    wait::until(TIMEOUT, "the cluster to be ready", || cluster.ready(&lab)).with_context(|| cluster.logs())?;
-    let first = cluster.owner(&lab)?.context("the group has no owner")?;
-    let open = connect(&lab, &mut cluster)?;
+    let baton = Baton::new(cluster::profile()).with_resources(resource);
+    let mut scene = builder.without_probe().start(Box::new(Cluster::new(baton, image)?.with_setup_script(SETUP)))?;
+    let first = scene.wait_until_steady(TIMEOUT)?;
+    let open = connect(&mut scene)?;
 
     let second = 1 - first;
-    wait::until(TIMEOUT, "the switchover", || {
-        Ok(cluster.command(&lab, first, &["move", GROUP, &lab.nodes[second].name]).is_ok())
-    })?;
-    connect(&lab, &mut cluster)?;
+    let guests = scene.system.guests().context("the nodes are not guests")?;
+    guests.command(&scene.lab, first, &["move", GROUP, &scene.lab.nodes[second].name])?;
+    connect(&mut scene)?;
     for (stream, port) in open.iter().zip(PORTS) {
         println!("the connection to port {port} from before the switchover: {:?}", echo(stream));
     }
 
-    wait::until(TIMEOUT, "the cluster to be ready", || cluster.ready(&lab))?;
-    cluster.kill(second)?;
-    connect(&lab, &mut cluster)?;
-    cluster.stop()
+    scene.wait_until_steady(TIMEOUT)?;
+    scene.system.kill(second)?;
+    connect(&mut scene).map(drop)
 }

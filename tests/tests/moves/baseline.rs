@@ -14,10 +14,10 @@ use baton_lab::{
         idle::IdleConnections,
         proxy,
         record::Kind,
-        stage::{Proxied, Stage, at_vips},
-        udp,
+        udp, {Proxied, at_vips},
     },
     lock::Exclusive,
+    scene::Scene,
     topology::{Spec, VIP4},
     wait,
 };
@@ -26,17 +26,17 @@ use super::{TIMEOUT, dual_stack_load};
 
 /// Starts keepalived with its default timing. With 10 ms advertisements, a short stall would cause
 /// a failover.
-fn keepalived() -> Result<Stage> {
+fn keepalived() -> Result<Scene> {
     let spec = Spec { arbiter: false, ..Spec::standard("load") };
-    Stage::new(spec, Box::new(Keepalived::default_setting()), Proxied::ByStage)
+    Scene::builder(spec)?.with_load(Proxied::ByLab).start(Box::new(Keepalived::default_setting()))
 }
 
 #[test]
 fn without_a_move_nothing_is_lost() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut stage = keepalived()?;
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    let client = stage.client()?;
+    let mut scene = keepalived()?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let client = scene.client()?;
 
     let mut idle = IdleConnections::open(&client, at_vips(proxy::PORT)[0], 20)?;
     let flows = udp::Flows::start(&client, (VIP4, udp::PORT).into(), 20, Duration::from_millis(50))?;
@@ -76,9 +76,9 @@ fn without_a_move_nothing_is_lost() -> Result<()> {
 #[test]
 fn load_detects_connections_broken_by_a_keepalived_move() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut stage = keepalived()?;
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    let client = stage.client()?;
+    let mut scene = keepalived()?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let client = scene.client()?;
     let mut idle = IdleConnections::open(&client, at_vips(proxy::PORT)[0], 5)?;
     let spec = dual_stack_load()[0].clone().scaled(0.2);
     let from = clock::now();
@@ -93,7 +93,7 @@ fn load_detects_connections_broken_by_a_keepalived_move() -> Result<()> {
     let transfer = Transfer::start(&client, transfer)?;
     wait::until(TIMEOUT, "the upload to be under way", || Ok(transfer.moved() > 1 << 20))?;
     let requested_at = clock::now();
-    stage.system.planned_move(&stage.lab, owner, 1 - owner)?;
+    scene.system.planned_move(&scene.lab, owner, 1 - owner)?;
     wait::until(TIMEOUT, "new connections to be answered by the other node", || {
         Ok(load.first_response(requested_at, Kind::New, 1 - owner).is_some())
     })?;

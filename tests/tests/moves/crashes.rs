@@ -9,13 +9,10 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
     ensure_safe,
-    load::{
-        server,
-        session::HttpSession,
-        stage::{Stage, at_vips},
-    },
+    load::{at_vips, server, session::HttpSession},
     lock::Exclusive,
     netns::NetNs,
+    scene::Scene,
     wait,
 };
 
@@ -59,23 +56,23 @@ fn assert_reset(lines: &mut [HttpSession]) -> Result<()> {
     Ok(())
 }
 
-/// Starts a drain. Returns the stage, the old owner, and connections to the old and the new owner.
-fn start_drain(name: &str) -> Result<(Stage, usize, Vec<HttpSession>, Vec<HttpSession>)> {
-    let mut stage = without_haproxy(name, 20)?;
-    let old = stage.wait_until_steady(TIMEOUT)?;
-    let client = stage.client()?;
+/// Starts a drain. Returns the scene, the old owner, and connections to the old and the new owner.
+fn start_drain(name: &str) -> Result<(Scene, usize, Vec<HttpSession>, Vec<HttpSession>)> {
+    let mut scene = without_haproxy(name, 20)?;
+    let old = scene.wait_until_steady(TIMEOUT)?;
+    let client = scene.client()?;
     let mut on_old = open_connections(&client, old)?;
-    divert_to(&stage, 1 - old)?;
+    divert_to(&scene, 1 - old)?;
     let mut on_new = open_connections(&client, 1 - old)?;
     assert_served_by(&mut on_old, old)?;
     assert_served_by(&mut on_new, 1 - old)?;
-    ensure!(draining_on(&stage)? == Some(old), "no node is draining");
-    Ok((stage, old, on_old, on_new))
+    ensure!(draining_on(&scene)? == Some(old), "no node is draining");
+    Ok((scene, old, on_old, on_new))
 }
 
 /// Waits until `node` serves new connections.
-fn wait_until_served_by(stage: &Stage, node: usize) -> Result<()> {
-    let client = stage.client()?;
+fn wait_until_served_by(scene: &Scene, node: usize) -> Result<()> {
+    let client = scene.client()?;
     let responder = || -> Result<usize> { Ok(HttpSession::open(&client, targets()[0])?.request()?.by) };
     wait::until(TIMEOUT, "new connections to be answered", || Ok(responder().is_ok_and(|by| by == node)))
 }
@@ -83,16 +80,16 @@ fn wait_until_served_by(stage: &Stage, node: usize) -> Result<()> {
 #[test]
 fn crash_of_the_old_owner_resets_its_connections() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let (mut stage, old, mut on_old, mut on_new) = start_drain("old-dies")?;
-    let epoch = stage.system.failover_count(&stage.lab)?;
-    stage.lab.network_faults().cut_off(&stage.lab.nodes[old].name, &stage.lab.networks())?;
+    let (mut scene, old, mut on_old, mut on_new) = start_drain("old-dies")?;
+    let epoch = scene.system.failover_count(&scene.lab)?;
+    scene.lab.network_faults().cut_off(&scene.lab.nodes[old].name, &scene.lab.networks())?;
     assert_reset(&mut on_old)?;
     assert_served_by(&mut on_new, 1 - old)?;
-    wait_until_served_by(&stage, 1 - old)?;
-    ensure!(stage.system.failover_count(&stage.lab)? == epoch, "the group changed its owner");
-    stage.lab.network_faults().heal()?;
+    wait_until_served_by(&scene, 1 - old)?;
+    ensure!(scene.system.failover_count(&scene.lab)? == epoch, "the group changed its owner");
+    scene.lab.network_faults().heal()?;
     // The old owner returns as a standby, and the drain is over.
-    ensure!(stage.wait_until_steady(TIMEOUT)? == 1 - old);
+    ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - old);
     assert_served_by(&mut on_new, 1 - old)?;
     Ok(())
 }
@@ -100,14 +97,14 @@ fn crash_of_the_old_owner_resets_its_connections() -> Result<()> {
 #[test]
 fn crash_of_the_new_owner_keeps_the_draining_connections() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let (mut stage, old, mut on_old, on_new) = start_drain("new-dies")?;
-    stage.lab.network_faults().cut_off(&stage.lab.nodes[1 - old].name, &stage.lab.networks())?;
-    wait_until_served_by(&stage, old)?;
+    let (mut scene, old, mut on_old, on_new) = start_drain("new-dies")?;
+    scene.lab.network_faults().cut_off(&scene.lab.nodes[1 - old].name, &scene.lab.networks())?;
+    wait_until_served_by(&scene, old)?;
     // The connections to the old owner continue. Those to the new owner are lost with it.
     assert_served_by(&mut on_old, old)?;
     drop(on_new);
-    stage.lab.network_faults().heal()?;
-    ensure!(stage.wait_until_steady(TIMEOUT)? == old);
+    scene.lab.network_faults().heal()?;
+    ensure!(scene.wait_until_steady(TIMEOUT)? == old);
     assert_served_by(&mut on_old, old)?;
     Ok(())
 }
@@ -115,16 +112,16 @@ fn crash_of_the_new_owner_keeps_the_draining_connections() -> Result<()> {
 #[test]
 fn gate_blocks_the_new_owner_after_its_agent_is_killed() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut stage = without_haproxy("new-killed", 2)?;
-    let old = stage.wait_until_steady(TIMEOUT)?;
-    move_to(&stage, 1 - old)?;
-    wait_until_served_by(&stage, 1 - old)?;
-    stage.system.kill(1 - old)?;
-    wait_until_served_by(&stage, old)?;
+    let mut scene = without_haproxy("new-killed", 2)?;
+    let old = scene.wait_until_steady(TIMEOUT)?;
+    move_to(&scene, 1 - old)?;
+    wait_until_served_by(&scene, 1 - old)?;
+    scene.system.kill(1 - old)?;
+    wait_until_served_by(&scene, old)?;
     // That machine still has the VIPs and its servers, so only the gate keeps it from serving.
-    pin_neighbor_entries(&stage, Some(1 - old))?;
+    pin_neighbor_entries(&scene, Some(1 - old))?;
     for target in targets() {
-        let connected = stage.client()?.run(move || TcpStream::connect_timeout(&target, Duration::from_millis(500)))?;
+        let connected = scene.client()?.run(move || TcpStream::connect_timeout(&target, Duration::from_millis(500)))?;
         ensure_safe!(connected.is_err(), "a node without a lease accepted a connection to {target}");
     }
     Ok(())
@@ -133,16 +130,16 @@ fn gate_blocks_the_new_owner_after_its_agent_is_killed() -> Result<()> {
 #[test]
 fn backplane_failure_during_a_drain_keeps_the_new_owner() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let (mut stage, old, on_old, mut on_new) = start_drain("backplane-dies")?;
-    let names = [stage.lab.nodes[0].name.clone(), stage.lab.nodes[1].name.clone()];
-    stage.lab.network_faults().cut_between(&names[0], &names[1], &stage.lab.backplanes())?;
+    let (mut scene, old, on_old, mut on_new) = start_drain("backplane-dies")?;
+    let names = [scene.lab.nodes[0].name.clone(), scene.lab.nodes[1].name.clone()];
+    scene.lab.network_faults().cut_between(&names[0], &names[1], &scene.lab.backplanes())?;
     // Both nodes still reach the arbiter, so the new owner keeps the group. The connections to the
     // old owner are unreachable.
     std::thread::sleep(Duration::from_secs(4));
-    wait_until_served_by(&stage, 1 - old)?;
+    wait_until_served_by(&scene, 1 - old)?;
     assert_served_by(&mut on_new, 1 - old)?;
     drop(on_old);
-    stage.lab.network_faults().heal()?;
-    ensure!(stage.wait_until_steady(TIMEOUT)? == 1 - old);
+    scene.lab.network_faults().heal()?;
+    ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - old);
     Ok(())
 }

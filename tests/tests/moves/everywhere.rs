@@ -3,11 +3,9 @@
 
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
-    load::{
-        proxy,
-        stage::{Proxied, Stage},
-    },
+    load::{Proxied, proxy},
     lock::Exclusive,
+    scene::Scene,
     topology::{Lab, Spec},
     wait,
 };
@@ -52,17 +50,17 @@ fn proxy_on(lab: &Lab, node: usize, before: Option<Pid>) -> Result<Pid> {
 fn service_running_everywhere_keeps_its_connections_during_a_move() -> Result<()> {
     let _lock = Exclusive::take()?;
     let agents = agents().with_resources(RESOURCES).with_script("proxy", SCRIPT);
-    let mut stage = Stage::new(Spec::standard("everywhere"), Box::new(agents), Proxied::No)?;
-    for machine in &stage.lab.nodes {
-        proxy::configuration(&stage.lab, machine)?;
+    let mut scene = Scene::builder(Spec::standard("everywhere"))?.with_load(Proxied::No).start(Box::new(agents))?;
+    for machine in &scene.lab.nodes {
+        proxy::configuration(&scene.lab, machine)?;
     }
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    let (on_owner, killed) = (proxy_on(&stage.lab, owner, None)?, proxy_on(&stage.lab, 1 - owner, None)?);
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let (on_owner, killed) = (proxy_on(&scene.lab, owner, None)?, proxy_on(&scene.lab, 1 - owner, None)?);
     kill_process(killed, Signal::KILL)?;
-    let on_standby = proxy_on(&stage.lab, 1 - owner, Some(killed))?;
+    let on_standby = proxy_on(&scene.lab, 1 - owner, Some(killed))?;
 
-    assert_idle_connections_survive_move(&mut stage, proxy::PORT)?;
-    let now = (proxy_on(&stage.lab, owner, None)?, proxy_on(&stage.lab, 1 - owner, None)?);
-    ensure!(now == (on_owner, on_standby), "the move has restarted a proxy:\n{}", stage.system.logs());
+    assert_idle_connections_survive_move(&mut scene, proxy::PORT)?;
+    let now = (proxy_on(&scene.lab, owner, None)?, proxy_on(&scene.lab, 1 - owner, None)?);
+    ensure!(now == (on_owner, on_standby), "the move has restarted a proxy:\n{}", scene.system.logs());
     Ok(())
 }

@@ -6,10 +6,12 @@ use std::{thread, time::Duration};
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
     load::{
-        stage::{CounterSnapshot, Stage, at_vips},
+        at_vips,
         udp::{self, Flows, Report},
     },
     lock::Exclusive,
+    scene::CounterSnapshot,
+    scene::Scene,
 };
 
 use super::{TIMEOUT, divert_to, wait_until_drained, without_haproxy};
@@ -25,34 +27,34 @@ fn assert_served_only_by(report: &Report, node: usize) -> Result<()> {
 }
 
 /// Returns the drop counters and the logs, for a failure message.
-fn diagnostics(stage: &mut Stage, before: &CounterSnapshot) -> String {
-    let lost = stage.describe_losses_since(before).unwrap_or_else(|error| format!("{error:#}\n"));
-    format!("{lost}the members' logs:\n{}", stage.system.logs())
+fn diagnostics(scene: &mut Scene, before: &CounterSnapshot) -> String {
+    let lost = scene.describe_losses_since(before).unwrap_or_else(|error| format!("{error:#}\n"));
+    format!("{lost}the members' logs:\n{}", scene.system.logs())
 }
 
 #[test]
 fn udp_flows_stay_on_their_original_node() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut stage = without_haproxy("flows", 15)?;
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    let (client, before) = (stage.client()?, stage.counters()?);
+    let mut scene = without_haproxy("flows", 15)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let (client, before) = (scene.client()?, scene.counters()?);
     let start = || at_vips(udp::PORT).map(|target| Flows::start(&client, target, COUNT, SEND_INTERVAL));
     let old = start();
     thread::sleep(Duration::from_secs(1));
-    divert_to(&stage, 1 - owner)?;
+    divert_to(&scene, 1 - owner)?;
     let new = start();
     thread::sleep(Duration::from_secs(3));
     for flows in new {
-        assert_served_only_by(&flows?.finish()?, 1 - owner).with_context(|| diagnostics(&mut stage, &before))?;
+        assert_served_only_by(&flows?.finish()?, 1 - owner).with_context(|| diagnostics(&mut scene, &before))?;
     }
     for flows in old {
-        assert_served_only_by(&flows?.finish()?, owner).with_context(|| diagnostics(&mut stage, &before))?;
+        assert_served_only_by(&flows?.finish()?, owner).with_context(|| diagnostics(&mut scene, &before))?;
     }
-    wait_until_drained(&stage)?;
+    wait_until_drained(&scene)?;
     let after = start();
     thread::sleep(Duration::from_secs(1));
     for flows in after {
-        assert_served_only_by(&flows?.finish()?, 1 - owner).with_context(|| diagnostics(&mut stage, &before))?;
+        assert_served_only_by(&flows?.finish()?, 1 - owner).with_context(|| diagnostics(&mut scene, &before))?;
     }
     Ok(())
 }

@@ -11,9 +11,10 @@ use baton_lab::{
         proxy,
         record::Kind,
         session::HttpSession,
-        stage::{Proxied, Stage, at_vips},
+        {Proxied, at_vips},
     },
     lock::Exclusive,
+    scene::Scene,
     topology::{Lab, Spec},
     wait,
 };
@@ -28,13 +29,13 @@ const PORTS: std::ops::Range<u16> = 20_000..20_020;
 #[test]
 fn a_killed_haproxy_makes_the_other_node_serve() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut stage = with_haproxy("haproxy-dies")?;
-    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let mut scene = with_haproxy("haproxy-dies")?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let spec = http::Spec::standard(at_vips(proxy::PORT)[0]).scaled(0.2);
-    let load = Load::start(&stage.client()?, spec.clone())?;
+    let load = Load::start(&scene.client()?, spec.clone())?;
     load.ready(&spec, TIMEOUT)?;
     let killed = clock::now();
-    kill_process(proxy::worker(&stage.lab, &stage.lab.nodes[owner])?, Signal::KILL)?;
+    kill_process(proxy::worker(&scene.lab, &scene.lab.nodes[owner])?, Signal::KILL)?;
     wait::until(TIMEOUT, "the other node to answer", || {
         thread::sleep(Duration::from_millis(20));
         Ok(load.report(killed, clock::now())?.nodes(Kind::New).contains(&(1 - owner)))
@@ -49,33 +50,33 @@ fn a_killed_haproxy_makes_the_other_node_serve() -> Result<()> {
     let report = load.report(killed, clock::now())?;
     eprintln!("{report}");
     ensure!(report.lost() >= spec.persistent as u64, "connections to the dead process survived: {report}");
-    clear_failures(&stage)?;
+    clear_failures(&scene)?;
     // HAProxy was restarted on the old owner, which is ready to take over again.
-    ensure!(stage.wait_until_steady(TIMEOUT)? == 1 - owner);
+    ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner);
     Ok(())
 }
 
 /// Kills the owner's HAProxy, and waits until the group has failed over and the old connections are
 /// gone.
-fn kill(stage: &mut Stage) -> Result<()> {
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    kill_process(proxy::worker(&stage.lab, &stage.lab.nodes[owner])?, Signal::KILL)?;
+fn kill(scene: &mut Scene) -> Result<()> {
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    kill_process(proxy::worker(&scene.lab, &scene.lab.nodes[owner])?, Signal::KILL)?;
     wait::until(TIMEOUT, "the other node to own the group", || {
         thread::sleep(Duration::from_millis(20));
-        Ok(stage.system.owner(&stage.lab)? == Some(1 - owner))
+        Ok(scene.system.owner(&scene.lab)? == Some(1 - owner))
     })?;
-    let ns = stage.lab.nodes[owner].ns.clone();
+    let ns = scene.lab.nodes[owner].ns.clone();
     wait::until(TIMEOUT, "the connections of the dead process to be gone", || {
         thread::sleep(Duration::from_millis(20));
         let vips: BTreeSet<_> = Lab::vips().into_iter().collect();
         Ok(ns.run(move || TcpSockets::open()?.count_connections(&vips))?? == 0)
     })?;
-    clear_failures(stage)
+    clear_failures(scene)
 }
 
 /// Clears the failure. Otherwise the old owner would refuse the group for 30 s.
-fn clear_failures(stage: &Stage) -> Result<()> {
-    Baton::command(&stage.lab, admin_host(stage)?, &["group", "cleanup", GROUP]).map(drop)
+fn clear_failures(scene: &Scene) -> Result<()> {
+    Baton::command(&scene.lab, admin_host(scene)?, &["group", "cleanup", GROUP]).map(drop)
 }
 
 /// The gate drops the packets that the kernel sends for a dead process, so its sockets linger for
@@ -85,10 +86,11 @@ fn clear_failures(stage: &Stage) -> Result<()> {
 fn clients_that_reuse_a_port_are_also_reset() -> Result<()> {
     let _lock = Exclusive::take()?;
     let agents = agents().with_haproxy("restarts = 1000\nrestart_window = \"10s\"");
-    let mut stage = Stage::new(Spec::standard("haproxy-again"), Box::new(agents), Proxied::BySystem)?;
-    let client = stage.client()?;
+    let mut scene =
+        Scene::builder(Spec::standard("haproxy-again"))?.with_load(Proxied::BySystem).start(Box::new(agents))?;
+    let client = scene.client()?;
     for crash in 1..=3 {
-        stage.wait_until_steady(TIMEOUT)?;
+        scene.wait_until_steady(TIMEOUT)?;
         let mut lines = Vec::new();
         for target in at_vips(proxy::PORT) {
             for port in PORTS {
@@ -97,7 +99,7 @@ fn clients_that_reuse_a_port_are_also_reset() -> Result<()> {
                 lines.push(line);
             }
         }
-        kill(&mut stage).with_context(|| format!("crash {crash}"))?;
+        kill(&mut scene).with_context(|| format!("crash {crash}"))?;
         for line in &mut lines {
             let error = line.request().err().context("a connection to the dead process still works")?;
             let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);

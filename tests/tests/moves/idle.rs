@@ -4,12 +4,9 @@ use std::{thread, time::Duration};
 
 use anyhow::{Result, ensure};
 use baton_lab::{
-    load::{
-        idle::IdleConnections,
-        proxy,
-        stage::{Stage, at_vips},
-    },
+    load::{at_vips, idle::IdleConnections, proxy},
     lock::Exclusive,
+    scene::Scene,
 };
 
 use super::{TIMEOUT, divert_to, draining_on, wait_until_drained, with_haproxy};
@@ -24,24 +21,24 @@ fn idle_upgraded_connections_survive_a_move() -> Result<()> {
 
 /// Checks that connections to `port` survive a move while they are idle for longer than the minimum
 /// drain time.
-pub(super) fn assert_idle_connections_survive_move(stage: &mut Stage, port: u16) -> Result<()> {
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    let client = stage.client()?;
+pub(super) fn assert_idle_connections_survive_move(scene: &mut Scene, port: u16) -> Result<()> {
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let client = scene.client()?;
     let mut idle = Vec::new();
     for target in at_vips(port) {
         idle.push(IdleConnections::open(&client, target, COUNT / 2)?);
     }
-    divert_to(stage, 1 - owner)?;
+    divert_to(scene, 1 - owner)?;
     // Wait long enough for neighbor entries to expire, and for a proxy to close idle connections if
     // it does that.
     thread::sleep(Duration::from_secs(5));
-    ensure!(draining_on(stage)? == Some(owner), "the drain ended with {COUNT} connections open");
+    ensure!(draining_on(scene)? == Some(owner), "the drain ended with {COUNT} connections open");
     for connections in &mut idle {
         let failed = connections.exchange("still there?");
         ensure!(failed.is_empty(), "idle connections broke: {failed:?}");
     }
     drop(idle);
-    wait_until_drained(stage)?;
-    ensure!(stage.wait_until_steady(TIMEOUT)? == 1 - owner);
+    wait_until_drained(scene)?;
+    ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner);
     Ok(())
 }

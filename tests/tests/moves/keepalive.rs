@@ -7,12 +7,13 @@ use anyhow::{Context, Result, ensure};
 use baton_host::clock;
 use baton_lab::{
     load::{
+        at_vips,
         http::{self, Load},
         proxy,
         record::Kind,
-        stage::{Stage, at_vips},
     },
     lock::Exclusive,
+    scene::Scene,
     wait,
 };
 
@@ -29,15 +30,15 @@ fn moves(name: &str, target: SocketAddr) -> Result<()> {
 }
 
 /// Runs `moves` moves under the standard load, and checks that no client is affected.
-pub(super) fn move_back_and_forth(stage: &mut Stage, target: SocketAddr, moves: usize) -> Result<()> {
-    let mut owner = stage.wait_until_steady(TIMEOUT)?;
+pub(super) fn move_back_and_forth(scene: &mut Scene, target: SocketAddr, moves: usize) -> Result<()> {
+    let mut owner = scene.wait_until_steady(TIMEOUT)?;
     let spec = http::Spec::standard(target);
     let from = clock::now();
-    let load = Load::start(&stage.client()?, spec.clone())?;
+    let load = Load::start(&scene.client()?, spec.clone())?;
     load.ready(&spec, TIMEOUT)?;
     for n in 1..=moves {
-        let (requested_at, to, before) = (clock::now(), 1 - owner, stage.counters()?);
-        let output = move_to(stage, to).with_context(|| match load.report(from, clock::now()) {
+        let (requested_at, to, before) = (clock::now(), 1 - owner, scene.counters()?);
+        let output = move_to(scene, to).with_context(|| match load.report(from, clock::now()) {
             Ok(report) => format!("move {n}; so far the clients saw: {report}"),
             Err(error) => format!("move {n}; {error}"),
         })?;
@@ -53,7 +54,7 @@ pub(super) fn move_back_and_forth(stage: &mut Stage, target: SocketAddr, moves: 
         .with_context(|| format!("move {n}: {output}"))?;
         let seen = load.report(requested_at, clock::now())?;
         eprintln!("move {n}: {}; {seen}", output.trim_end().replace('\n', "; "));
-        stage.ensure_no_loss(&seen, &before).with_context(|| format!("move {n}: {output}"))?;
+        scene.ensure_no_loss(&seen, &before).with_context(|| format!("move {n}: {output}"))?;
         owner = to;
     }
     let report = load.finish(from)?;

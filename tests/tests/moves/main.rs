@@ -30,9 +30,9 @@ use baton_lab::{
     baton::{Baton, GROUP, Profile},
     gates,
     load::{
-        http, proxy,
-        stage::{Proxied, Stage, at_vips},
+        http, proxy, {Proxied, at_vips},
     },
+    scene::Scene,
     topology::{Machine, Spec},
     wait,
 };
@@ -42,12 +42,12 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Returns agents whose lease is much longer than the stalls of a busy machine. A node that stalls
 /// for longer than its lease has to drop packets.
 fn agents() -> Baton {
-    Baton::new(Profile::custom(Duration::from_millis(50), Duration::from_millis(1_500)), gates::INSPECT)
+    Baton::new(Profile::custom(Duration::from_millis(50), Duration::from_millis(1_500)))
 }
 
 /// Starts a cluster whose group runs HAProxy.
-fn with_haproxy(name: &str) -> Result<Stage> {
-    Stage::new(Spec::standard(name), Box::new(agents().with_haproxy("")), Proxied::BySystem)
+fn with_haproxy(name: &str) -> Result<Scene> {
+    Scene::builder(Spec::standard(name))?.with_load(Proxied::BySystem).start(Box::new(agents().with_haproxy("")))
 }
 
 /// Returns the standard load, split equally between IPv4 and IPv6.
@@ -56,33 +56,35 @@ fn dual_stack_load() -> [http::Spec; 2] {
 }
 
 /// Starts a cluster without a proxy, in which flows end at the servers' own sockets.
-fn without_haproxy(name: &str, drain_seconds: u32) -> Result<Stage> {
-    Stage::new(Spec::standard(name), Box::new(agents().with_drain_timeout(drain_seconds)), Proxied::No)
+fn without_haproxy(name: &str, drain_seconds: u32) -> Result<Scene> {
+    Scene::builder(Spec::standard(name))?
+        .with_load(Proxied::No)
+        .start(Box::new(agents().with_drain_timeout(drain_seconds)))
 }
 
 /// Returns the machine that runs commands. This is the arbiter, which node failures do not affect.
-fn admin_host(stage: &Stage) -> Result<&Machine> {
-    stage.lab.arbiter.as_ref().context("this lab has no arbiter")
+fn admin_host(scene: &Scene) -> Result<&Machine> {
+    scene.lab.arbiter.as_ref().context("this lab has no arbiter")
 }
 
 /// Moves the group and waits for the drain. Returns the output of `baton move`.
-fn move_to(stage: &Stage, to: usize) -> Result<String> {
-    Baton::move_group(&stage.lab, admin_host(stage)?, &[GROUP, &stage.lab.nodes[to].name])
+fn move_to(scene: &Scene, to: usize) -> Result<String> {
+    Baton::move_group(&scene.lab, admin_host(scene)?, &[GROUP, &scene.lab.nodes[to].name])
 }
 
 /// Moves the group without waiting for the drain.
-fn divert_to(stage: &Stage, to: usize) -> Result<String> {
-    Baton::move_group(&stage.lab, admin_host(stage)?, &["--no-drain", GROUP, &stage.lab.nodes[to].name])
+fn divert_to(scene: &Scene, to: usize) -> Result<String> {
+    Baton::move_group(&scene.lab, admin_host(scene)?, &["--no-drain", GROUP, &scene.lab.nodes[to].name])
 }
 
 /// Returns the node that is draining, according to the arbiter's status.
-fn draining_on(stage: &Stage) -> Result<Option<usize>> {
-    let status = Baton::status(&stage.lab, admin_host(stage)?)?.context("the arbiter's agent does not respond")?;
+fn draining_on(scene: &Scene) -> Result<Option<usize>> {
+    let status = Baton::status(&scene.lab, admin_host(scene)?)?.context("the arbiter's agent does not respond")?;
     let groups = status["groups"].as_array().context("the status has no groups")?;
     let group = groups.iter().find(|g| g["name"] == GROUP).context("the group is missing from the status")?;
-    Ok(group["draining_on"].as_str().and_then(|name| stage.lab.node(name)))
+    Ok(group["draining_on"].as_str().and_then(|name| scene.lab.node(name)))
 }
 
-fn wait_until_drained(stage: &Stage) -> Result<()> {
-    wait::until(TIMEOUT, "the drain to end", || Ok(draining_on(stage)?.is_none()))
+fn wait_until_drained(scene: &Scene) -> Result<()> {
+    wait::until(TIMEOUT, "the drain to end", || Ok(draining_on(scene)?.is_none()))
 }

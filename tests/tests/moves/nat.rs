@@ -7,13 +7,14 @@ use anyhow::{Result, ensure};
 use baton_host::clock;
 use baton_lab::{
     load::{
+        at_vips,
         http::{self, Load},
         record::Kind,
         server::{self, Server},
-        stage::{Stage, at_vips},
     },
     lock::Exclusive,
     netns::NetNs,
+    scene::Scene,
 };
 
 use super::{TIMEOUT, divert_to, idle::assert_idle_connections_survive_move, wait_until_drained, without_haproxy};
@@ -28,9 +29,9 @@ pub struct Container {
     _ns: NetNs,
 }
 
-pub fn container(stage: &Stage, node: usize) -> Result<Container> {
-    let machine = &stage.lab.nodes[node];
-    let path = stage.lab.dir().path().join(format!("{}-container.net", machine.name));
+pub fn container(scene: &Scene, node: usize) -> Result<Container> {
+    let machine = &scene.lab.nodes[node];
+    let path = scene.lab.dir().path().join(format!("{}-container.net", machine.name));
     let ns = NetNs::new(path.clone())?;
     machine.ns.ip(&format!(
         "link add name inner0 type veth peer name eth0 netns {}\nlink set inner0 up\naddress add 10.99.0.1/24 dev inner0\n\
@@ -56,10 +57,10 @@ pub fn container(stage: &Stage, node: usize) -> Result<Container> {
 #[test]
 fn flows_into_containers_survive_a_move() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut stage = without_haproxy("nat", 20)?;
-    let containers = [container(&stage, 0)?, container(&stage, 1)?];
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    let client = stage.client()?;
+    let mut scene = without_haproxy("nat", 20)?;
+    let containers = [container(&scene, 0)?, container(&scene, 1)?];
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let client = scene.client()?;
     let specs = at_vips(PORT).map(|target| http::Spec::standard(target).scaled(0.1));
     let mut loads = Vec::new();
     let from = clock::now();
@@ -69,7 +70,7 @@ fn flows_into_containers_survive_a_move() -> Result<()> {
     for (load, spec) in loads.iter().zip(&specs) {
         load.ready(spec, TIMEOUT)?;
     }
-    divert_to(&stage, 1 - owner)?;
+    divert_to(&scene, 1 - owner)?;
     let moved = clock::now();
     thread::sleep(Duration::from_secs(4));
     for load in loads {
@@ -83,7 +84,7 @@ fn flows_into_containers_survive_a_move() -> Result<()> {
         eprintln!("{report}");
         report.ensure_no_loss()?;
     }
-    wait_until_drained(&stage)?;
+    wait_until_drained(&scene)?;
     drop(containers);
     Ok(())
 }
@@ -92,7 +93,7 @@ fn flows_into_containers_survive_a_move() -> Result<()> {
 #[test]
 fn idle_connections_into_a_container_survive_a_move() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut stage = without_haproxy("nat-idle", 60)?;
-    let _containers = [container(&stage, 0)?, container(&stage, 1)?];
-    assert_idle_connections_survive_move(&mut stage, PORT)
+    let mut scene = without_haproxy("nat-idle", 60)?;
+    let _containers = [container(&scene, 0)?, container(&scene, 1)?];
+    assert_idle_connections_survive_move(&mut scene, PORT)
 }

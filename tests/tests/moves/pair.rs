@@ -10,10 +10,11 @@ use baton_lab::{
         http::{self, Load},
         proxy,
         record::Kind,
-        stage::{Proxied, Stage, at_vips},
+        {Proxied, at_vips},
     },
     lock::Exclusive,
     power,
+    scene::Scene,
     topology::Spec,
     wait,
 };
@@ -32,25 +33,25 @@ fn pair_moves_without_loss_and_recovers_from_an_owner_crash() -> Result<()> {
     let _lock = Exclusive::take()?;
     let baton = agents().with_haproxy(&shipped()?).two_nodes();
     let spec = Spec { arbiter: false, ..Spec::standard("haproxy-pair") };
-    let mut stage = Stage::new(spec, Box::new(baton), Proxied::BySystem)?;
-    let (first, spec) = (stage.wait_until_steady(TIMEOUT)?, http::Spec::standard(at_vips(proxy::PORT)[0]).scaled(0.2));
+    let mut scene = Scene::builder(spec)?.with_load(Proxied::BySystem).start(Box::new(baton))?;
+    let (first, spec) = (scene.wait_until_steady(TIMEOUT)?, http::Spec::standard(at_vips(proxy::PORT)[0]).scaled(0.2));
     let owner = 1 - first;
-    let load = Load::start(&stage.client()?, spec.clone())?;
+    let load = Load::start(&scene.client()?, spec.clone())?;
     load.ready(&spec, TIMEOUT)?;
 
     let from = clock::now();
-    Baton::move_group(&stage.lab, &stage.lab.nodes[first], &[GROUP, &stage.lab.nodes[owner].name])?;
-    ensure!(stage.wait_until_steady(TIMEOUT)? == owner);
+    Baton::move_group(&scene.lab, &scene.lab.nodes[first], &[GROUP, &scene.lab.nodes[owner].name])?;
+    ensure!(scene.wait_until_steady(TIMEOUT)? == owner);
     let moved = load.report(from, clock::now())?;
     ensure!(moved.lost() == 0 && moved.failed == 0, "the move broke something: {moved}");
 
-    stage.system.kill(owner)?;
+    scene.system.kill(owner)?;
     wait::until(TIMEOUT, "the clients to be served without a failure", || {
         thread::sleep(Duration::from_secs(1));
         let now = clock::now();
         let recent = load.report(now - 1_000_000_000, now)?;
         Ok(recent.failed == 0 && recent.nodes(Kind::Persistent).into_iter().eq([first]))
     })?;
-    ensure!(power::fenced_nodes(&stage.lab)? == [stage.lab.nodes[owner].name.clone()]);
+    ensure!(power::fenced_nodes(&scene.lab)? == [scene.lab.nodes[owner].name.clone()]);
     Ok(())
 }

@@ -11,11 +11,12 @@ use baton_lab::{
         reconnect::{Activity, Clients, host_behind_nat},
         server,
         session::HttpSession,
-        stage::{Proxied, Stage, at_vips},
+        {Proxied, at_vips},
     },
     lock::Exclusive,
     metrics::Scrape,
     netns::NetNs,
+    scene::Scene,
     topology::{CLIENT_NETWORK, Spec},
     wait,
 };
@@ -34,42 +35,42 @@ fn start_clients(ns: &NetNs, port: u16) -> Result<Clients> {
     Clients::start(ns, activities.flat_map(|activity| at_vips(port).map(|target| (target, activity))))
 }
 
-fn metric(stage: &Stage, node: usize, family: &str, label: &str) -> Result<usize> {
-    Ok(Scrape::of(&stage.lab.nodes[node])?.sum(family, label) as usize)
+fn metric(scene: &Scene, node: usize, family: &str, label: &str) -> Result<usize> {
+    Ok(Scrape::of(&scene.lab.nodes[node])?.sum(family, label) as usize)
 }
 
-fn wait_for_replica(stage: &Stage, node: usize, connections: usize) -> Result<()> {
+fn wait_for_replica(scene: &Scene, node: usize, connections: usize) -> Result<()> {
     wait::until(TIMEOUT, &format!("{connections} replicated connections"), || {
-        Ok(metric(stage, node, "baton_connections_replicated", "").is_ok_and(|count| count == connections))
+        Ok(metric(scene, node, "baton_connections_replicated", "").is_ok_and(|count| count == connections))
     })
 }
 
-fn cut_off(stage: &Stage, node: usize) -> Result<()> {
-    stage.lab.network_faults().cut_off(&stage.lab.nodes[node].name, &stage.lab.networks())
+fn cut_off(scene: &Scene, node: usize) -> Result<()> {
+    scene.lab.network_faults().cut_off(&scene.lab.nodes[node].name, &scene.lab.networks())
 }
 
-fn assert_recovered(stage: &mut Stage, clients: &Clients) -> Result<()> {
-    clients.wait_until_recovered(RECOVERY_TIMEOUT).with_context(|| stage.system.logs())
+fn assert_recovered(scene: &mut Scene, clients: &Clients) -> Result<()> {
+    clients.wait_until_recovered(RECOVERY_TIMEOUT).with_context(|| scene.system.logs())
 }
 
 #[test]
 fn clients_of_haproxy_recover_directly_and_behind_nat() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut stage = with_haproxy("recovery")?;
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    let behind_nat = host_behind_nat(&stage.lab, stage.lab.client()?)?;
-    let clients = [start_clients(&stage.client()?, proxy::PORT)?, start_clients(&behind_nat, proxy::PORT)?];
-    wait_for_replica(&stage, 1 - owner, 2 * CONNECTIONS)?;
+    let mut scene = with_haproxy("recovery")?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let behind_nat = host_behind_nat(&scene.lab, scene.lab.client()?)?;
+    let clients = [start_clients(&scene.client()?, proxy::PORT)?, start_clients(&behind_nat, proxy::PORT)?];
+    wait_for_replica(&scene, 1 - owner, 2 * CONNECTIONS)?;
     wait::until(TIMEOUT, "the owner's count of connections", || {
-        Ok(metric(&stage, owner, "baton_connections_tracked", "")? == 2 * CONNECTIONS)
+        Ok(metric(&scene, owner, "baton_connections_tracked", "")? == 2 * CONNECTIONS)
     })?;
-    ensure!(metric(&stage, owner, "baton_connections_polled", "")? == 0, "the sockops program is not attached");
-    cut_off(&stage, owner)?;
-    clients.iter().try_for_each(|clients| assert_recovered(&mut stage, clients))?;
+    ensure!(metric(&scene, owner, "baton_connections_polled", "")? == 0, "the sockops program is not attached");
+    cut_off(&scene, owner)?;
+    clients.iter().try_for_each(|clients| assert_recovered(&mut scene, clients))?;
     wait::until(TIMEOUT, "the resets to be counted", || {
-        Ok(metric(&stage, 1 - owner, "baton_failover_connections_total", "result=\"reset\"")? == 2 * CONNECTIONS)
+        Ok(metric(&scene, 1 - owner, "baton_failover_connections_total", "result=\"reset\"")? == 2 * CONNECTIONS)
     })?;
-    let events = Baton::command(&stage.lab, &stage.lab.nodes[1 - owner], &["events"])?;
+    let events = Baton::command(&scene.lab, &scene.lab.nodes[1 - owner], &["events"])?;
     ensure!(events.contains("reset 32 connections"), "{events}");
     Ok(())
 }
@@ -77,34 +78,34 @@ fn clients_of_haproxy_recover_directly_and_behind_nat() -> Result<()> {
 #[test]
 fn clients_recover_through_a_firewall_and_packet_loss_on_the_new_owner() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut stage = without_haproxy("recovery-firewall", 20)?;
-    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let mut scene = without_haproxy("recovery-firewall", 20)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let rules = "table inet firewall { chain input { type filter hook input priority filter; iifname \"front0\" jump clients; }\n\
         chain clients { meta l4proto tcp ct state invalid drop; tcp flags != syn ct state new drop; }\n}\n";
-    stage.lab.nodes[1 - owner].ns.run_with_input("nft", &["-f", "-"], rules)?;
-    let clients = start_clients(&stage.client()?, server::PORT)?;
-    wait_for_replica(&stage, 1 - owner, CONNECTIONS)?;
+    scene.lab.nodes[1 - owner].ns.run_with_input("nft", &["-f", "-"], rules)?;
+    let clients = start_clients(&scene.client()?, server::PORT)?;
+    wait_for_replica(&scene, 1 - owner, CONNECTIONS)?;
     // The first RST on each connection is lost, and so is the first tickle over IPv4.
     let lossy = "table inet lossy { set seen { type inet_service . inet_service; flags dynamic; }\n\
         set tickled { type inet_service . inet_service; flags dynamic; }\n\
         chain in { type filter hook prerouting priority raw;\n\
         tcp flags rst tcp sport . tcp dport != @seen add @seen { tcp sport . tcp dport } drop\n\
         meta nfproto ipv4 tcp sequence 0 tcp sport . tcp dport != @tickled add @tickled { tcp sport . tcp dport } drop\n}\n}\n";
-    stage.client()?.run_with_input("nft", &["-f", "-"], lossy)?;
-    cut_off(&stage, owner)?;
-    assert_recovered(&mut stage, &clients)
+    scene.client()?.run_with_input("nft", &["-f", "-"], lossy)?;
+    cut_off(&scene, owner)?;
+    assert_recovered(&mut scene, &clients)
 }
 
 /// The old owner resets its sockets and can still report that, but its RSTs reach no client.
 #[test]
 fn clients_recover_when_only_the_client_link_of_the_owner_fails() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut stage = without_haproxy("recovery-link", 20)?;
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    let clients = start_clients(&stage.client()?, server::PORT)?;
-    wait_for_replica(&stage, 1 - owner, CONNECTIONS)?;
-    stage.lab.network_faults().link_down(&stage.lab.nodes[owner].name, CLIENT_NETWORK)?;
-    assert_recovered(&mut stage, &clients)
+    let mut scene = without_haproxy("recovery-link", 20)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let clients = start_clients(&scene.client()?, server::PORT)?;
+    wait_for_replica(&scene, 1 - owner, CONNECTIONS)?;
+    scene.lab.network_faults().link_down(&scene.lab.nodes[owner].name, CLIENT_NETWORK)?;
+    assert_recovered(&mut scene, &clients)
 }
 
 /// A resource whose stop delays the failover for as long as the file `stopping` exists.
@@ -124,20 +125,21 @@ fn clients_that_reconnect_before_the_vip_has_moved_need_no_retransmission() -> R
     let _lock = Exclusive::take()?;
     let resource = "[[group.resource]]\nname = \"held\"\nkind = \"script\"\ncommand = \"{lab}/held\"\n";
     let baton = agents().with_haproxy("").with_resources(resource).with_script("held", HELD_STOP);
-    let mut stage = Stage::new(Spec::standard("recovery-relay"), Box::new(baton), Proxied::BySystem)?;
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    let hosts = [stage.client()?, host_behind_nat(&stage.lab, stage.lab.client()?)?];
+    let mut scene =
+        Scene::builder(Spec::standard("recovery-relay"))?.with_load(Proxied::BySystem).start(Box::new(baton))?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let hosts = [scene.client()?, host_behind_nat(&scene.lab, scene.lab.client()?)?];
     let paths = || hosts.iter().flat_map(|host| at_vips(proxy::PORT).map(|vip| (host, vip)));
     // These connections fill the neighbor tables.
     paths().try_for_each(|(host, vip)| HttpSession::open(host, vip).map(drop))?;
     let one_syn = "table inet one_syn { set sent { typeof tcp sequence; flags dynamic; }\n\
         chain out { type filter hook postrouting priority filter;\n\
         tcp flags syn tcp sequence @sent drop\ntcp flags syn add @sent { tcp sequence }\n}\n}\n";
-    stage.client()?.run_with_input("nft", &["-f", "-"], one_syn)?;
+    scene.client()?.run_with_input("nft", &["-f", "-"], one_syn)?;
 
-    let stopping = stage.lab.dir().path().join("stopping");
+    let stopping = scene.lab.dir().path().join("stopping");
     fs::write(stopping.with_file_name("hold"), "")?;
-    kill_process(proxy::worker(&stage.lab, &stage.lab.nodes[owner])?, Signal::KILL)?;
+    kill_process(proxy::worker(&scene.lab, &scene.lab.nodes[owner])?, Signal::KILL)?;
     wait::until(TIMEOUT, "the group to stop", || Ok(stopping.exists()))?;
     let attempts = paths().map(|(host, vip)| Ok(host.run(move || mio::net::TcpStream::connect(vip))??));
     let attempts = attempts.collect::<Result<Vec<_>>>()?;
@@ -145,55 +147,55 @@ fn clients_that_reconnect_before_the_vip_has_moved_need_no_retransmission() -> R
     ensure!(connected() == 0, "a node accepted a connection during the failover");
     fs::remove_file(stopping)?;
     wait::until(RECOVERY_TIMEOUT, "all clients to connect", || Ok(connected() == attempts.len()))?;
-    wait::until(TIMEOUT, "the capture to end", || Ok(stage.system.logs().contains("relayed connection attempts")))
+    wait::until(TIMEOUT, "the capture to end", || Ok(scene.system.logs().contains("relayed connection attempts")))
 }
 
 #[test]
 fn clients_of_a_container_recover() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut stage = without_haproxy("recovery-dnat", 20)?;
-    let _containers = [nat::container(&stage, 0)?, nat::container(&stage, 1)?];
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    let clients = start_clients(&stage.client()?, nat::PORT)?;
-    wait_for_replica(&stage, 1 - owner, CONNECTIONS)?;
-    let closed_later = start_clients(&stage.client()?, nat::PORT)?;
-    wait_for_replica(&stage, 1 - owner, 2 * CONNECTIONS)?;
+    let mut scene = without_haproxy("recovery-dnat", 20)?;
+    let _containers = [nat::container(&scene, 0)?, nat::container(&scene, 1)?];
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let clients = start_clients(&scene.client()?, nat::PORT)?;
+    wait_for_replica(&scene, 1 - owner, CONNECTIONS)?;
+    let closed_later = start_clients(&scene.client()?, nat::PORT)?;
+    wait_for_replica(&scene, 1 - owner, 2 * CONNECTIONS)?;
     drop(closed_later);
-    wait_for_replica(&stage, 1 - owner, CONNECTIONS)?;
-    cut_off(&stage, owner)?;
-    assert_recovered(&mut stage, &clients)
+    wait_for_replica(&scene, 1 - owner, CONNECTIONS)?;
+    cut_off(&scene, owner)?;
+    assert_recovered(&mut scene, &clients)
 }
 
 #[test]
 fn clients_of_a_pair_recover_after_both_agents_have_reloaded() -> Result<()> {
     let _lock = Exclusive::take()?;
     let spec = Spec { arbiter: false, ..Spec::standard("recovery-pair") };
-    let mut stage = Stage::new(spec, Box::new(agents().two_nodes()), Proxied::No)?;
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    let clients = start_clients(&stage.client()?, server::PORT)?;
+    let mut scene = Scene::builder(spec)?.with_load(Proxied::No).start(Box::new(agents().two_nodes()))?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let clients = start_clients(&scene.client()?, server::PORT)?;
     for node in [owner, 1 - owner] {
-        Baton::command(&stage.lab, &stage.lab.nodes[node], &["reload"])?;
-        ensure!(stage.wait_until_steady(TIMEOUT)? == owner);
+        Baton::command(&scene.lab, &scene.lab.nodes[node], &["reload"])?;
+        ensure!(scene.wait_until_steady(TIMEOUT)? == owner);
     }
-    wait_for_replica(&stage, 1 - owner, CONNECTIONS)?;
+    wait_for_replica(&scene, 1 - owner, CONNECTIONS)?;
     ensure!(clients.broken() == 0, "a reload broke connections");
-    cut_off(&stage, owner)?;
-    assert_recovered(&mut stage, &clients)
+    cut_off(&scene, owner)?;
+    assert_recovered(&mut scene, &clients)
 }
 
 #[test]
 fn a_drain_is_not_disturbed_and_its_clients_recover_when_the_old_owner_fails() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut stage = without_haproxy("recovery-drain", 600)?;
-    let old = stage.wait_until_steady(TIMEOUT)?;
-    let draining = start_clients(&stage.client()?, server::PORT)?;
-    wait_for_replica(&stage, 1 - old, CONNECTIONS)?;
-    divert_to(&stage, 1 - old)?;
-    let mut on_new = HttpSession::open(&stage.client()?, at_vips(server::PORT)[0])?;
+    let mut scene = without_haproxy("recovery-drain", 600)?;
+    let old = scene.wait_until_steady(TIMEOUT)?;
+    let draining = start_clients(&scene.client()?, server::PORT)?;
+    wait_for_replica(&scene, 1 - old, CONNECTIONS)?;
+    divert_to(&scene, 1 - old)?;
+    let mut on_new = HttpSession::open(&scene.client()?, at_vips(server::PORT)[0])?;
     thread::sleep(Duration::from_secs(2));
     ensure!(draining.broken() == 0, "the drain was disturbed");
-    cut_off(&stage, old)?;
-    assert_recovered(&mut stage, &draining)?;
+    cut_off(&scene, old)?;
+    assert_recovered(&mut scene, &draining)?;
     ensure!(on_new.request()?.by == 1 - old);
     Ok(())
 }
@@ -201,14 +203,14 @@ fn a_drain_is_not_disturbed_and_its_clients_recover_when_the_old_owner_fails() -
 #[test]
 fn a_draining_node_keeps_its_connections_when_it_takes_the_group_back() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut stage = without_haproxy("recovery-back", 600)?;
-    let old = stage.wait_until_steady(TIMEOUT)?;
-    let draining = start_clients(&stage.client()?, server::PORT)?;
-    divert_to(&stage, 1 - old)?;
-    let on_new = start_clients(&stage.client()?, server::PORT)?;
-    wait_for_replica(&stage, old, CONNECTIONS)?;
-    cut_off(&stage, 1 - old)?;
-    assert_recovered(&mut stage, &on_new)?;
+    let mut scene = without_haproxy("recovery-back", 600)?;
+    let old = scene.wait_until_steady(TIMEOUT)?;
+    let draining = start_clients(&scene.client()?, server::PORT)?;
+    divert_to(&scene, 1 - old)?;
+    let on_new = start_clients(&scene.client()?, server::PORT)?;
+    wait_for_replica(&scene, old, CONNECTIONS)?;
+    cut_off(&scene, 1 - old)?;
+    assert_recovered(&mut scene, &on_new)?;
     thread::sleep(Duration::from_secs(1));
     ensure!(draining.broken() == 0, "connections that were alive have been reset");
     Ok(())
@@ -219,15 +221,15 @@ fn a_draining_node_keeps_its_connections_when_it_takes_the_group_back() -> Resul
 fn silent_clients_hang_if_the_group_disables_resets() -> Result<()> {
     let _lock = Exclusive::take()?;
     let baton = agents().with_group_settings("reset_connections = false");
-    let mut stage = Stage::new(Spec::standard("recovery-off"), Box::new(baton), Proxied::No)?;
-    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let mut scene = Scene::builder(Spec::standard("recovery-off"))?.with_load(Proxied::No).start(Box::new(baton))?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let silent = [Activity::Waiting, Activity::Idle].map(|activity| (at_vips(server::PORT)[0], activity));
-    let clients = Clients::start(&stage.client()?, silent)?;
+    let clients = Clients::start(&scene.client()?, silent)?;
     // Delayed ACKs must have arrived, or the clients would retransmit.
     thread::sleep(Duration::from_millis(500));
-    cut_off(&stage, owner)?;
+    cut_off(&scene, owner)?;
     wait::until(TIMEOUT, &format!("{GROUP} to fail over"), || {
-        Ok(stage.wire.answering(at_vips(0)[0].ip(), 60_000_000) == [1 - owner])
+        Ok(scene.wire.answering(at_vips(0)[0].ip(), 60_000_000) == [1 - owner])
     })?;
     thread::sleep(Duration::from_secs(2));
     ensure!(clients.broken() == 0);
@@ -238,16 +240,16 @@ fn silent_clients_hang_if_the_group_disables_resets() -> Result<()> {
 fn a_reload_enables_resets_for_connections_that_are_already_open() -> Result<()> {
     let _lock = Exclusive::take()?;
     let baton = agents().with_group_settings("reset_connections = false");
-    let mut stage = Stage::new(Spec::standard("recovery-on"), Box::new(baton), Proxied::No)?;
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    let clients = start_clients(&stage.client()?, server::PORT)?;
-    Baton::edit(&stage.lab, |_, text| text.replace("reset_connections = false", ""))?;
-    stage.lab.voters().try_for_each(|machine| Baton::command(&stage.lab, machine, &["reload"]).map(drop))?;
-    ensure!(stage.wait_until_steady(TIMEOUT)? == owner);
-    wait_for_replica(&stage, 1 - owner, CONNECTIONS)?;
+    let mut scene = Scene::builder(Spec::standard("recovery-on"))?.with_load(Proxied::No).start(Box::new(baton))?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let clients = start_clients(&scene.client()?, server::PORT)?;
+    Baton::edit(&scene.lab, |_, text| text.replace("reset_connections = false", ""))?;
+    scene.lab.voters().try_for_each(|machine| Baton::command(&scene.lab, machine, &["reload"]).map(drop))?;
+    ensure!(scene.wait_until_steady(TIMEOUT)? == owner);
+    wait_for_replica(&scene, 1 - owner, CONNECTIONS)?;
     ensure!(clients.broken() == 0, "a reload broke connections");
-    cut_off(&stage, owner)?;
-    assert_recovered(&mut stage, &clients)
+    cut_off(&scene, owner)?;
+    assert_recovered(&mut scene, &clients)
 }
 
 /// Without `BATON_EARLIER_BIN`, this upgrades from the current binary.
@@ -255,23 +257,23 @@ fn a_reload_enables_resets_for_connections_that_are_already_open() -> Result<()>
 fn connections_from_before_an_upgrade_are_reset_and_older_agents_get_no_updates() -> Result<()> {
     let earlier = env::var_os("BATON_EARLIER_BIN").map_or_else(Baton::binary, |path| Ok(path.into()))?;
     let _lock = Exclusive::take()?;
-    // The gate of another version may not be readable.
     let profile = Profile::custom(Duration::from_millis(50), Duration::from_millis(1_500));
-    let baton = Baton::new(profile, None).with_initial_binary(earlier);
-    let mut stage = Stage::new(Spec::standard("recovery-upgrade"), Box::new(baton), Proxied::No)?;
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    let clients = start_clients(&stage.client()?, server::PORT)?;
+    let baton = Baton::new(profile).with_initial_binary(earlier);
+    let mut scene =
+        Scene::builder(Spec::standard("recovery-upgrade"))?.with_load(Proxied::No).start(Box::new(baton))?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let clients = start_clients(&scene.client()?, server::PORT)?;
     for node in [owner, 1 - owner] {
-        let link = Baton::binary_link(&stage.lab, &stage.lab.nodes[node]);
+        let link = Baton::binary_link(&scene.lab, &scene.lab.nodes[node]);
         fs::remove_file(&link)?;
         symlink(Baton::binary()?, &link)?;
-        Baton::command(&stage.lab, &stage.lab.nodes[node], &["reload"])?;
-        ensure!(stage.wait_until_steady(TIMEOUT)? == owner);
+        Baton::command(&scene.lab, &scene.lab.nodes[node], &["reload"])?;
+        ensure!(scene.wait_until_steady(TIMEOUT)? == owner);
         thread::sleep(Duration::from_secs(1));
     }
-    let logs = stage.system.logs();
+    let logs = scene.system.logs();
     ensure!(!logs.contains("cannot decode") && clients.broken() == 0, "{logs}");
-    wait_for_replica(&stage, 1 - owner, CONNECTIONS)?;
-    cut_off(&stage, owner)?;
-    assert_recovered(&mut stage, &clients)
+    wait_for_replica(&scene, 1 - owner, CONNECTIONS)?;
+    cut_off(&scene, owner)?;
+    assert_recovered(&mut scene, &clients)
 }

@@ -7,11 +7,11 @@ use anyhow::{Result, ensure};
 use baton_lab::{
     booted::Booted,
     load::{
-        proxy, server,
-        stage::{Proxied, Stage, at_vips},
+        proxy, server, {Proxied, at_vips},
     },
     lock::Exclusive,
     managed::Managed,
+    scene::Scene,
     topology::{Spec, VIP4, VIP6},
     wait,
 };
@@ -50,24 +50,24 @@ fn assert_moves_and_fails_over(name: &str, managed: &str) -> Result<()> {
     if managed == "systemd" {
         machines = machines.with_enabled("haproxy");
     }
-    let mut stage = Stage::new(Spec::standard(name), Box::new(machines), Proxied::BySystem)?;
-    let other = 1 - stage.wait_until_steady(TIMEOUT)?;
+    let mut scene = Scene::builder(Spec::standard(name))?.with_load(Proxied::BySystem).start(Box::new(machines))?;
+    let other = 1 - scene.wait_until_steady(TIMEOUT)?;
     // Two HAProxy instances that have just started need time to synchronize their stick tables. The
     // move is refused and retried until then.
-    move_to(&stage, other)?;
-    stage.wait_until_steady(TIMEOUT)?;
-    move_back_and_forth(&mut stage, at_vips(proxy::PORT)[0], 2)?;
+    move_to(&scene, other)?;
+    scene.wait_until_steady(TIMEOUT)?;
+    move_back_and_forth(&mut scene, at_vips(proxy::PORT)[0], 2)?;
 
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    let booted = Booted::of(&stage.lab, &stage.lab.nodes[owner])?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let booted = Booted::of(&scene.lab, &scene.lab.nodes[owner])?;
     let worker = proxy::worker_at(&booted.root().join("run/haproxy/admin.sock"))?;
     booted.run(&["kill", "-KILL", &worker.as_raw_nonzero().to_string()])?;
     wait::until(TIMEOUT, "the other node to own the group", || {
         std::thread::sleep(Duration::from_millis(20));
-        Ok(stage.system.owner(&stage.lab)? == Some(1 - owner))
+        Ok(scene.system.owner(&scene.lab)? == Some(1 - owner))
     })?;
     // HAProxy was restarted, so the old owner could take the group back.
-    ensure!(stage.wait_until_steady(TIMEOUT)? == 1 - owner);
+    ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner);
     Ok(())
 }
 

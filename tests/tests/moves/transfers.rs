@@ -4,9 +4,9 @@ use anyhow::{Result, ensure};
 use baton_lab::{
     gates,
     load::{
+        at_vips,
         bulk::{DEFAULT_BYTES, Direction, Spec, Transfer},
         proxy,
-        stage::at_vips,
     },
     lock::Exclusive,
     wait,
@@ -22,9 +22,9 @@ const PACKET_MAX: u64 = 64 << 10;
 #[test]
 fn transfers_in_progress_complete_intact() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut stage = with_haproxy("transfers")?;
-    let owner = stage.wait_until_steady(TIMEOUT)?;
-    let client = stage.client()?;
+    let mut scene = with_haproxy("transfers")?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let client = scene.client()?;
     let mut transfers = Vec::new();
     for target in at_vips(proxy::PORT) {
         for way in [Direction::Upload, Direction::Download] {
@@ -37,22 +37,22 @@ fn transfers_in_progress_complete_intact() -> Result<()> {
     wait::until(TIMEOUT, "all transfers to be under way", || {
         Ok(transfers.iter().all(|t| t.moved() > BYTES_PER_SECOND / 4))
     })?;
-    let before = gates::counters(&stage.lab, 1 - owner)?;
-    divert_to(&stage, 1 - owner)?;
+    let before = gates::counters(&scene.lab, 1 - owner)?;
+    divert_to(&scene, 1 - owner)?;
     for transfer in &transfers {
         ensure!(!transfer.is_finished() && transfer.moved() < DEFAULT_BYTES / 2, "a transfer finished before the move");
     }
-    ensure!(draining_on(&stage)? == Some(owner), "no node is draining despite four active transfers");
+    ensure!(draining_on(&scene)? == Some(owner), "no node is draining despite four active transfers");
     let moved: Vec<u64> = transfers.iter().map(Transfer::moved).collect();
     for transfer in transfers {
         let done = transfer.finish()?;
         eprintln!("{:.1} MiB/s", done.rate / f64::from(1 << 20));
     }
     // The rest of both uploads went through the new owner.
-    let steered = gates::counters(&stage.lab, 1 - owner)?.steered - before.steered;
+    let steered = gates::counters(&scene.lab, 1 - owner)?.steered - before.steered;
     let rest: u64 = [0, 2].iter().map(|n| DEFAULT_BYTES - moved[*n]).sum();
     ensure!(steered >= rest / PACKET_MAX, "only {steered} packets were steered for {rest} bytes");
-    wait_until_drained(&stage)?;
-    ensure!(stage.wait_until_steady(TIMEOUT)? == 1 - owner);
+    wait_until_drained(&scene)?;
+    ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner);
     Ok(())
 }

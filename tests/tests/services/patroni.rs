@@ -75,20 +75,19 @@ fn the_vip_follows_a_switchover_and_a_crash() -> Result<()> {
     let _lock = Exclusive::take()?;
     let directory = tempfile::tempdir()?;
     fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o777))?;
-    let lab = Lab::new(Spec::standard("patroni"))?;
-    let url = format!("http://{}:2379", address(lab.client()?)?);
+    let builder = Scene::builder(Spec::standard("patroni"))?;
+    let url = format!("http://{}:2379", address(builder.lab.client()?)?);
     let mut etcd = Command::new("etcd");
     etcd.args(["--listen-client-urls", &url, "--advertise-client-urls", &url, "--data-dir"])
         .arg(directory.path().join("etcd"));
-    let _etcd = Proc::spawn(lab.dir(), &lab.client()?.ns, "etcd", etcd)?;
-    let nodes = lab.nodes.clone();
-    let _first = patroni(&lab, &nodes[0], directory.path())?;
+    let _etcd = Proc::spawn(builder.lab.dir(), &builder.lab.client()?.ns, "etcd", etcd)?;
+    let nodes = builder.lab.nodes.clone();
+    let _first = patroni(&builder.lab, &nodes[0], directory.path())?;
     wait::until(TIMEOUT, "the first primary", || request(&nodes[0], "primary", &[]))?;
-    let mut second = patroni(&lab, &nodes[1], directory.path())?;
+    let mut second = patroni(&builder.lab, &nodes[1], directory.path())?;
 
     let profile = Profile::custom(Duration::from_millis(20), Duration::from_secs(1));
-    let mut scene =
-        Scene::in_lab(lab, Box::new(Baton::new(profile, gates::INSPECT).with_resources(CHECK)), MILLISECOND)?;
+    let mut scene = builder.start(Box::new(Baton::new(profile).with_resources(CHECK)))?;
     wait_for_vip_on_primary(&scene, 0)?;
     wait::until(TIMEOUT, "the replica", || request(&nodes[1], "replica", &[]))?;
     let status = Baton::status(&scene.lab, &nodes[1])?.context("the agent does not respond")?;

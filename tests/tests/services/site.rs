@@ -50,11 +50,11 @@ impl Site {
         // The lease outlasts the stalls of a busy machine, and expires before a killed agent
         // restarts.
         let profile = Profile::custom(Duration::from_millis(50), Duration::from_millis(1_500));
-        let agents = Baton::new(profile, gates::INSPECT);
+        let agents = Baton::new(profile);
         let plugged = disk.map(|(disk, path)| disk.device_node_script(path)).unwrap_or_default();
         let agents = Managed::new(example::agents(file, agents)?).with_file(RESTART_DELAY_FILE, RESTART_DELAY);
         let agents = install(agents.with_additions(&plugged));
-        let scene = Scene::new(spec, Box::new(agents), PROBE_INTERVAL_NS)?;
+        let scene = Scene::builder(spec)?.probe_every(PROBE_INTERVAL_NS).start(Box::new(agents))?;
         let reservation = disk.map(|(disk, path)| disk.reserve(&scene.lab, path)).transpose()?;
         Ok(Self { scene, _reservation: reservation })
     }

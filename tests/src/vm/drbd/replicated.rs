@@ -49,14 +49,13 @@ pub struct Replicated {
 /// Boots both guests, creates and populates the replicated disk, and starts the agents.
 pub fn start(mut image: Image, stack: &Stack<'_>) -> Result<Replicated> {
     pair::add_drbd(&mut image)?;
-    let lab = Lab::new(Spec { guests: true, arbiter: !stack.two_nodes, ..Spec::standard(stack.name) })?;
-    let mut agents = Baton::new(cluster::profile(), None)
-        .with_group_settings("fence = [\"drbd\"]\n")
-        .with_resources(stack.resources);
+    let builder = Scene::builder(Spec { guests: true, arbiter: !stack.two_nodes, ..Spec::standard(stack.name) })?;
+    let mut agents =
+        Baton::new(cluster::profile()).with_group_settings("fence = [\"drbd\"]\n").with_resources(stack.resources);
     let (mut controllers, mut secret) = (Vec::new(), String::new());
     if stack.two_nodes {
-        secret = power::add(&mut image, &lab)?;
-        let (started, sections) = power::start(&lab)?;
+        secret = power::add(&mut image, &builder.lab)?;
+        let (started, sections) = power::start(&builder.lab)?;
         agents = agents.two_nodes_with(sections).with_script(power::AGENT, power::TEXT);
         controllers = started;
     }
@@ -78,7 +77,7 @@ pub fn start(mut image: Image, stack: &Stack<'_>) -> Result<Replicated> {
     );
     let cluster = Cluster::new(agents, image)?.with_disks(&[stack.disk_mib]).with_memory(stack.memory_mib);
     let mut cluster = cluster.with_setup_script(&setup);
-    cluster.boot(&lab)?;
+    cluster.boot(&builder.lab)?;
     for node in 0..2 {
         cluster.guest(node)?.run_checked(&["drbdadm", "up", NAME])?;
     }
@@ -95,7 +94,7 @@ pub fn start(mut image: Image, stack: &Stack<'_>) -> Result<Replicated> {
     );
     let done = first.run_for(&["sh", "-e", "-c", &lines], "", TIMEOUT)?;
     ensure!(done.success(), "cannot populate the disk ({}):\n{}{}", done.describe_exit(), done.stdout, done.stderr);
-    let scene = Scene::in_lab(lab, Box::new(cluster), PROBE_NS)?;
+    let scene = builder.probe_every(PROBE_NS).start(Box::new(cluster))?;
     Ok(Replicated { scene, controllers })
 }
 

@@ -1,20 +1,26 @@
-//! The main test fixture: a lab, a system under test, and all observers.
+//! The fixture of the tests, the benchmarks, the chaos and soak runs, and the demo: a lab, a system
+//! under test, and all observers.
 
-use std::{net::IpAddr, thread, time::Duration};
+mod builder;
+mod losses;
+
+use std::{thread, time::Duration};
 
 use anyhow::{Context, Result};
 use baton_cluster::ids::Nanos;
-use baton_host::clock;
 
+pub use self::{builder::Builder, losses::CounterSnapshot};
 use crate::{
     addresses::AddressRecorder,
+    load::{Servers, proxy},
+    netns::NetNs,
     overlap::{self, Tenure},
     probe::Probe,
     responder::Responder,
     safety::{self, Claimants},
     stall::StallMeter,
     system::System,
-    topology::{Lab, Spec, VIP4},
+    topology::{Lab, Spec, VIP4, VIP6},
     wait,
     wire::WireObserver,
 };
@@ -30,7 +36,7 @@ pub struct Scene {
     pub system: Box<dyn System>,
     /// The client's probe of the IPv4 VIP.
     pub probe: Probe,
-    /// The client's probe of the IPv6 VIP, if the test has started one.
+    /// The client's probe of the IPv6 VIP, with [`Builder::dual_stack`].
     pub probe6: Option<Probe>,
     /// Records which nodes answer ARP and neighbor discovery.
     pub wire: WireObserver,
@@ -38,6 +44,7 @@ pub struct Scene {
     pub addresses: AddressRecorder,
     /// Records the stalls of the test machine.
     pub stall: StallMeter,
+    servers: Option<Servers>,
     _responders: Vec<Responder>,
     pub lab: Lab,
     /// Who may answer for a VIP at the same time. The teardown checks this, however the test ends.
@@ -64,39 +71,19 @@ impl Overlap {
 }
 
 impl Scene {
-    /// Creates the lab, and starts the observers and then the system. Call
-    /// [`Scene::wait_until_steady`] to wait until the system serves.
-    pub fn new(spec: Spec, system: Box<dyn System>, probe_interval_ns: Nanos) -> Result<Self> {
-        Self::in_lab(Lab::new(spec)?, system, probe_interval_ns)
+    /// Creates a lab, in which [`Builder::start`] starts a system.
+    pub fn builder(spec: Spec) -> Result<Builder> {
+        Builder::new(spec)
     }
 
-    /// Starts the observers and then the system in an existing lab.
-    pub fn in_lab(lab: Lab, mut system: Box<dyn System>, probe_interval_ns: Nanos) -> Result<Self> {
-        let began = clock::now();
-        let stall = StallMeter::start()?;
-        let addresses = AddressRecorder::start(&lab)?;
-        let mut responders = Vec::new();
-        // A guest runs its own responder.
-        for (node, machine) in lab.nodes.iter().enumerate().filter(|_| !lab.spec.guests) {
-            for vip in Lab::vips() {
-                responders.push(Responder::start(&machine.ns, vip, u8::try_from(node)?)?);
-            }
-        }
-        let wire = WireObserver::start(&lab, &Lab::vips())?;
-        system.start(&lab)?;
-        let probe = Probe::start(&lab.client()?.ns, IpAddr::V4(VIP4), probe_interval_ns)?;
-        Ok(Self {
-            system,
-            probe,
-            probe6: None,
-            wire,
-            addresses,
-            stall,
-            _responders: responders,
-            lab,
-            claimants: Claimants::One,
-            began,
-        })
+    /// Starts a system with the builder's defaults.
+    pub fn new(spec: Spec, system: Box<dyn System>) -> Result<Self> {
+        Self::builder(spec)?.start(system)
+    }
+
+    /// Returns the namespace of the first client.
+    pub fn client(&self) -> Result<NetNs> {
+        Ok(self.lab.client()?.ns.clone())
     }
 
     /// Waits until exactly one node serves and the system is ready for a fault. Returns that node.
@@ -108,22 +95,42 @@ impl Scene {
 
     /// Like [`Scene::wait_until_steady`], but does not add the logs to an error.
     pub fn wait_for_single_owner(&mut self, timeout: Duration) -> Result<usize> {
-        let Self { system, probe, probe6, wire, lab, .. } = self;
-        wait::until_some(timeout, "a cluster that serves from one node and is ready", || {
-            let Some(owner) = probe.steady_owner(STEADY_NS) else {
-                return Ok(None);
-            };
-            // On a routed network, the owner need not answer ARP.
-            let single_claimant =
-                lab.fabric.is_some() || wire.answering(VIP4.into(), STEADY_NS) == [usize::from(owner)];
-            let ipv6_agrees = probe6.as_ref().is_none_or(|p| p.steady_owner(STEADY_NS) == Some(owner));
-            let found = (single_claimant && ipv6_agrees && system.ready(lab)?).then_some(usize::from(owner));
-            if found.is_none() {
-                // Querying the members uses the CPU time that they need to become ready.
-                thread::sleep(POLL_INTERVAL);
+        let owner = wait::until_some(timeout, "a cluster that serves from one node and is ready", || {
+            let Some(owner) = self.observed_owner() else { return Ok(None) };
+            if self.is_ready(owner)? {
+                return Ok(Some(owner));
             }
-            Ok(found)
-        })
+            // Querying the members uses the CPU time that they need to become ready.
+            thread::sleep(POLL_INTERVAL);
+            Ok(None)
+        })?;
+        if self.servers.is_some() {
+            proxy::raise_priority(&self.lab)?;
+        }
+        Ok(owner)
+    }
+
+    /// Returns the node on which the probes and the wire observer agree.
+    fn observed_owner(&self) -> Option<usize> {
+        let answering = self.wire.answering(VIP4.into(), STEADY_NS);
+        if !self.probe.is_enabled() {
+            let &[owner] = answering.as_slice() else { return None };
+            return (self.wire.answering(VIP6.into(), STEADY_NS) == [owner]).then_some(owner);
+        }
+        let owner = self.probe.steady_owner(STEADY_NS)?;
+        // On a routed network, the owner need not answer ARP.
+        let is_only_claimant = self.lab.fabric.is_some() || answering == [usize::from(owner)];
+        let ipv6_agrees = self.probe6.as_ref().is_none_or(|probe| probe.steady_owner(STEADY_NS) == Some(owner));
+        (is_only_claimant && ipv6_agrees).then_some(usize::from(owner))
+    }
+
+    /// Returns whether the system is ready for a fault. Without a probe, whose flows keep a drain
+    /// open, the last switchover must also have finished.
+    fn is_ready(&mut self, owner: usize) -> Result<bool> {
+        if self.probe.is_enabled() {
+            return self.system.ready(&self.lab);
+        }
+        Ok(self.system.settled(&self.lab)? && self.system.owner(&self.lab)? == Some(owner))
     }
 
     /// Waits until a node other than `excluded` has served the client for `span_ns`, and returns
