@@ -90,6 +90,8 @@ pub struct Report {
     pub sent: u64,
     /// The number of probes without a response.
     pub lost: u64,
+    /// The time at which the first of these was sent.
+    pub first_lost_at: Option<Nanos>,
     /// The longest time without a response, including the start and end of the window.
     pub gap_ns: Nanos,
     /// The highest latency of an answered probe.
@@ -151,6 +153,7 @@ impl Probe {
                 }
                 None => {
                     report.lost += 1;
+                    report.first_lost_at.get_or_insert(sent);
                     debug_assert!(sent >= from);
                 }
             }

@@ -7,6 +7,7 @@ use std::{
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     sync::{OnceLock, mpsc},
+    thread,
     time::Duration,
 };
 
@@ -16,7 +17,7 @@ use rustix::{
     process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid},
 };
 
-use crate::{lab_dir::LabDir, netns::NetNs, wait};
+use crate::{lab_dir::LabDir, netns::NetNs, realtime, wait};
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -119,6 +120,18 @@ impl Proc {
         retry_on_intr(|| waitid(WaitId::Pid(Pid::from_child(&self.child)), options))
             .with_context(|| format!("cannot wait for {} to stop", self.name))?;
         Ok(())
+    }
+
+    /// Pauses the process for an exact time. A thread with normal priority could oversleep by
+    /// hundreds of milliseconds on a busy machine.
+    pub fn pause_for(&self, duration: Duration) -> Result<()> {
+        let pause = || {
+            realtime::enter(realtime::PROBE)?;
+            self.pause()?;
+            thread::sleep(duration);
+            self.resume()
+        };
+        thread::scope(|scope| scope.spawn(pause).join()).map_err(|_panic| anyhow!("the pausing thread panicked"))?
     }
 
     /// Sends SIGCONT.

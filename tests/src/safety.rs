@@ -1,7 +1,6 @@
 //! The safety invariants, and how a test reports that one is broken.
 //!
-//! A violation makes the process exit with [`VIOLATION`], whatever the test returns. The test
-//! runner recognizes that exit code and never retries the test.
+//! A violation makes the process exit with [`VIOLATION`], whatever the test returns.
 
 use std::{fmt::Display, sync::Once, thread, time::Duration};
 
@@ -22,6 +21,8 @@ pub const VIOLATION: i32 = 86;
 /// The wire observer sends ten requests in this time.
 const GATE_CHECK_TIME: Duration = Duration::from_millis(20);
 
+static RECORDED: Once = Once::new();
+
 extern "C" fn exit_with_violation() {
     // SAFETY: _exit(2) takes no pointers, and may be called from an exit handler.
     unsafe { libc::_exit(VIOLATION) }
@@ -29,7 +30,6 @@ extern "C" fn exit_with_violation() {
 
 /// Records a violation, and returns it as an error so that the caller can stop.
 pub fn violation(what: impl Display) -> anyhow::Error {
-    static RECORDED: Once = Once::new();
     eprintln!("SAFETY VIOLATION: {what}");
     RECORDED.call_once(|| {
         // SAFETY: the handler is a plain function that stays loaded until the process exits.
@@ -38,6 +38,11 @@ pub fn violation(what: impl Display) -> anyhow::Error {
         }
     });
     anyhow!("safety violation: {what}")
+}
+
+/// Returns whether this process has recorded a violation.
+pub(crate) fn was_violated() -> bool {
+    RECORDED.is_completed()
 }
 
 /// Like `anyhow::ensure!`, for a condition whose failure is a safety violation.

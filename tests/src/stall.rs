@@ -1,6 +1,7 @@
-//! The stall meter, which measures the scheduling stalls of the test machine during a trial.
+//! Measures the scheduling stalls of the test machine, and repeats a scenario that one has spoiled.
 
 use std::{
+    fmt,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -9,16 +10,45 @@ use std::{
 };
 
 use anyhow::Result;
-use baton_cluster::ids::Nanos;
+use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-use crate::realtime;
+use crate::{realtime, safety};
 
 const TICK_NS: Nanos = 1_000_000;
 /// Shorter delays are not recorded.
 const THRESHOLD_NS: Nanos = 200_000;
 const RECORDS_MAX: usize = 1 << 20;
+/// How often [`repeat_if_stalled`] runs a scenario at most.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// The context of an error that a measured stall explains.
+#[derive(Debug)]
+struct Stalled {
+    stall_ns: Nanos,
+    limit_ns: Nanos,
+}
+
+impl fmt::Display for Stalled {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (stall, limit) = (self.stall_ns / MILLISECOND, self.limit_ns / MILLISECOND);
+        write!(f, "the test machine stalled for {stall} ms, and the scenario tolerates {limit} ms")
+    }
+}
+
+/// Runs a scenario, and repeats it only if [`StallMeter::explain`] has attributed its failure to a
+/// stall. Only a run without a failure passes, and a safety violation is never repeated.
+pub fn repeat_if_stalled(mut scenario: impl FnMut() -> Result<()>) -> Result<()> {
+    for _ in 1..ATTEMPTS_MAX {
+        let Err(error) = scenario() else { return Ok(()) };
+        match error.downcast_ref::<Stalled>() {
+            Some(stalled) if !safety::was_violated() => eprintln!("REPEATED: {stalled}"),
+            _ => return Err(error),
+        }
+    }
+    scenario()
+}
 
 /// Runs a pinned `SCHED_FIFO` thread on each CPU that wakes every millisecond and records its own
 /// delay. One CPU can stall while the others run.
@@ -59,6 +89,13 @@ impl StallMeter {
         late.iter().filter(|(due, woke)| *due < to && *woke > from).map(|(due, woke)| woke - due).max().unwrap_or(0)
     }
 
+    /// Attributes a failure to the test machine, if that stalled for longer than `limit_ns` within
+    /// the window.
+    pub fn explain<T>(&self, (from, to): (Nanos, Nanos), limit_ns: Nanos, result: Result<T>) -> Result<T> {
+        let stall_ns = self.worst(from, to);
+        result.map_err(|error| if stall_ns > limit_ns { error.context(Stalled { stall_ns, limit_ns }) } else { error })
+    }
+
     /// Discards the stalls that ended before an instant, to free space for later ones.
     pub fn forget(&self, before: Nanos) {
         self.shared.late.lock().unwrap_or_else(PoisonError::into_inner).retain(|(_, woke)| *woke >= before);
@@ -89,5 +126,45 @@ impl Drop for StallMeter {
         for thread in self.threads.drain(..) {
             drop(thread.join());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use anyhow::{Context as _, anyhow};
+
+    use super::*;
+
+    const LIMIT_NS: Nanos = 200 * MILLISECOND;
+
+    /// Returns a meter that has recorded one stall, from 1 s to 1.3 s.
+    fn stalled_meter() -> StallMeter {
+        let late = Mutex::new(vec![(1_000 * MILLISECOND, 1_300 * MILLISECOND)]);
+        StallMeter { shared: Arc::new(MeterState { stop: AtomicBool::new(false), late }), threads: Vec::new() }
+    }
+
+    /// Returns whether a scenario passes, and how often it ran, if its first runs fail in a window.
+    fn run(failures: u32, window_ms: (u64, u64), limit_ns: Nanos) -> (bool, u32) {
+        let (meter, mut runs) = (stalled_meter(), 0);
+        let result = repeat_if_stalled(|| {
+            runs += 1;
+            let result = if runs <= failures { Err(anyhow!("lost probes")) } else { Ok(()) };
+            let window = (window_ms.0 * MILLISECOND, window_ms.1 * MILLISECOND);
+            meter.explain(window, limit_ns, result).context("in a reload")
+        });
+        (result.is_ok(), runs)
+    }
+
+    #[test]
+    fn only_a_long_stall_during_the_failure_repeats_a_scenario() {
+        assert_eq!(run(1, (1_200, 2_000), LIMIT_NS), (true, 2));
+        assert_eq!(run(1, (1_400, 2_000), LIMIT_NS), (false, 1), "the stall was over");
+        assert_eq!(run(1, (1_200, 2_000), 2 * LIMIT_NS), (false, 1), "the stall was too short");
+        assert_eq!(run(0, (1_200, 2_000), LIMIT_NS), (true, 1));
+    }
+
+    #[test]
+    fn a_scenario_that_is_always_stalled_fails() {
+        assert_eq!(run(u32::MAX, (1_200, 2_000), LIMIT_NS), (false, ATTEMPTS_MAX));
     }
 }

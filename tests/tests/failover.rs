@@ -7,7 +7,8 @@
 
 use std::{thread, time::Duration};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
+use baton_host::clock;
 use baton_lab::{
     baton::{Baton, GROUP, Profile},
     burn::Burners,
@@ -15,6 +16,7 @@ use baton_lab::{
     lock::Exclusive,
     probe::Probe,
     scene::Scene,
+    stall::repeat_if_stalled,
     topology::{CLIENT_NETWORK, Spec, VIP4, VIP6},
     trial::{self, Expectation, Fault, Outcome, TrialOptions},
     wait,
@@ -246,16 +248,21 @@ fn deleted_address_is_restored() -> Result<()> {
 
 #[test]
 fn cpu_saturated() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut scene = scene("saturated")?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    let before = scene.system.failover_count(&scene.lab)?;
-    let burners = Burners::start(scene.lab.dir(), &scene.lab.observer.ns, 8)?;
-    thread::sleep(Duration::from_secs(10));
-    ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "{GROUP} moved under load without a fault");
-    ensure!(scene.system.failover_count(&scene.lab)? == before, "{GROUP} moved under load without a fault");
-    survive(&mut scene, Fault::CutOff)?;
-    drop(burners);
-    scene.wait_until_steady(TIMEOUT)?;
-    Ok(())
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = scene("saturated")?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let before = scene.system.failover_count(&scene.lab)?;
+        let burners = Burners::start(scene.lab.dir(), &scene.lab.observer.ns, 8)?;
+        let from = clock::now();
+        thread::sleep(Duration::from_secs(10));
+        let has_moved =
+            scene.wait_until_steady(TIMEOUT)? != owner || scene.system.failover_count(&scene.lab)? != before;
+        let stayed = if has_moved { Err(anyhow!("{GROUP} moved under load without a fault")) } else { Ok(()) };
+        scene.stall.explain((from, clock::now()), scene.harmless_stall_ns(), stayed)?;
+        survive(&mut scene, Fault::CutOff)?;
+        drop(burners);
+        scene.wait_until_steady(TIMEOUT)?;
+        Ok(())
+    })
 }

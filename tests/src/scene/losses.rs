@@ -1,8 +1,9 @@
-//! Explains lost requests with the kernel's counters.
+//! Checks that clients have lost nothing, and explains a loss with the kernel's counters and the
+//! stalls of the test machine.
 
 use std::collections::BTreeMap;
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
 use baton_kernel::GateCounters;
@@ -13,6 +14,9 @@ use crate::{
     load::{netstat::reasons, report::Report},
 };
 
+/// A probe's socket is closed soon after this time, so a response that is delayed for longer is lost.
+const PROBE_PATIENCE_NS: Nanos = 200 * MILLISECOND;
+
 /// A timestamped snapshot of each machine's kernel counters that can explain packet loss.
 #[derive(Clone, Debug)]
 pub struct CounterSnapshot {
@@ -21,6 +25,26 @@ pub struct CounterSnapshot {
 }
 
 impl Scene {
+    /// Returns the longest stall that cannot make a lease expire. The last acknowledged heartbeat
+    /// may be one interval old, and another interval is the margin.
+    pub fn harmless_stall_ns(&self) -> Nanos {
+        let lease = self.system.lease().unwrap_or_default();
+        u64::try_from(lease.saturating_sub(2 * self.system.period()).as_nanos()).unwrap_or(Nanos::MAX)
+    }
+
+    /// Fails if a probe that was sent in the window got no response. If the test machine stalled
+    /// just then, [`crate::stall::repeat_if_stalled`] repeats the scenario.
+    pub fn ensure_no_probe_lost(&self, what: &str, from: Nanos, to: Nanos) -> Result<()> {
+        for probe in [Some(&self.probe), self.probe6.as_ref()].into_iter().flatten() {
+            let report = probe.report(from, to);
+            let Some(lost_at) = report.first_lost_at else { continue };
+            let limit_ns = self.harmless_stall_ns().min(PROBE_PATIENCE_NS);
+            let window = (lost_at.saturating_sub(limit_ns), lost_at + limit_ns);
+            return self.stall.explain(window, limit_ns, Err(anyhow!("a client noticed {what}: {report:?}")));
+        }
+        Ok(())
+    }
+
     /// Reads the kernel counters of the client and the nodes.
     pub fn counters(&self) -> Result<CounterSnapshot> {
         let mut machines = vec![("client".to_owned(), reasons(&self.client()?)?, None)];

@@ -17,6 +17,7 @@ use baton_lab::{
     probe::Probe,
     routed::{Daemon, Fabric, Routing, ranks},
     scene::{Builder, Scene},
+    stall::repeat_if_stalled,
     topology::{Lab, Spec, VIP4, VIP6},
     trial::Fault,
     wait,
@@ -236,8 +237,7 @@ fn keeps_connections(daemon: Daemon) -> Result<()> {
     // By now the routers send these connections to the new owner too.
     thread::sleep(Duration::from_secs(1));
     open.iter().try_for_each(echo).context("a connection broke")?;
-    let report = scene.probe.report(began, clock::now() - SERVED_NS);
-    ensure!(report.lost == 0 || scene.stall.worst(began, clock::now()) > 100_000_000, "{report:?}");
+    scene.ensure_no_probe_lost("the move", began, clock::now() - SERVED_NS)?;
 
     let node = &scene.lab.nodes[1 - old];
     let doctor = || -> Result<String> {
@@ -251,10 +251,10 @@ fn keeps_connections(daemon: Daemon) -> Result<()> {
 
 #[test]
 fn a_move_with_bird_keeps_its_connections_over_vxlan() -> Result<()> {
-    keeps_connections(Daemon::Bird)
+    repeat_if_stalled(|| keeps_connections(Daemon::Bird))
 }
 
 #[test]
 fn a_move_with_frr_keeps_its_connections_over_vxlan() -> Result<()> {
-    keeps_connections(Daemon::Frr)
+    repeat_if_stalled(|| keeps_connections(Daemon::Frr))
 }

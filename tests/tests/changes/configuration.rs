@@ -5,7 +5,7 @@ use std::{fs, process::Command};
 use anyhow::{Context as _, Result, ensure};
 use baton_lab::{
     baton::Baton,
-    load::{ proxy},
+    load::proxy,
     lock::Exclusive,
     scene::Scene,
     topology::{Spec, VIP4, VIP6},

@@ -11,6 +11,7 @@ use baton_lab::{
     probe::Probe,
     records,
     scene::Scene,
+    stall::repeat_if_stalled,
     topology::{Lab, Machine, Spec, VIP4, VIP6},
     trial::Fault,
     wait,
@@ -182,45 +183,42 @@ fn address_conflict_releases_the_group_under_the_release_policy() -> Result<()> 
 
 #[test]
 fn virtual_mac_works_with_static_neighbor_entries() -> Result<()> {
-    const MAC: &str = "00:00:5e:00:01:33";
-    let _lock = Exclusive::take()?;
-    let agents = default_agents().with_group_settings(&format!("virtual_mac = \"{MAC}\"\n"));
-    let mut scene = Scene::builder(Spec::standard("virtual-mac"))?.dual_stack().start(Box::new(agents))?;
-    let client = scene.lab.client()?.clone();
-    // The wire observer identifies nodes by MAC address, which they share here. Use the probes
-    // instead.
-    let served = |scene: &mut Scene, before: Option<usize>| {
-        wait::until_some(TIMEOUT, "one node to serve both families, and the other to be ready", || {
-            let owner = scene.probe.steady_owner(STEADY_WINDOW);
-            let six = scene.probe6.as_ref().and_then(|probe| probe.steady_owner(STEADY_WINDOW));
-            let owner = owner.filter(|_| six == owner).map(usize::from).filter(|owner| Some(*owner) != before);
-            Ok(owner.filter(|_| scene.system.ready(&scene.lab).unwrap_or(false)))
-        })
-    };
-    let first = served(&mut scene, None)?;
-    for vip in Lab::vips() {
-        let known = ip(&client, &format!("neigh show {vip} dev front0"))?;
-        ensure!(known.contains(MAC), "the client has learned another MAC address: {known}");
-        client.ns.ip(&format!("neigh replace {vip} lladdr {MAC} dev front0 nud permanent"))?;
-    }
+    repeat_if_stalled(|| {
+        const MAC: &str = "00:00:5e:00:01:33";
+        let _lock = Exclusive::take()?;
+        let agents = default_agents().with_group_settings(&format!("virtual_mac = \"{MAC}\"\n"));
+        let mut scene = Scene::builder(Spec::standard("virtual-mac"))?.dual_stack().start(Box::new(agents))?;
+        let client = scene.lab.client()?.clone();
+        // The wire observer identifies nodes by MAC address, which they share here. Use the probes
+        // instead.
+        let served = |scene: &mut Scene, before: Option<usize>| {
+            wait::until_some(TIMEOUT, "one node to serve both families, and the other to be ready", || {
+                let owner = scene.probe.steady_owner(STEADY_WINDOW);
+                let six = scene.probe6.as_ref().and_then(|probe| probe.steady_owner(STEADY_WINDOW));
+                let owner = owner.filter(|_| six == owner).map(usize::from).filter(|owner| Some(*owner) != before);
+                Ok(owner.filter(|_| scene.system.ready(&scene.lab).unwrap_or(false)))
+            })
+        };
+        let first = served(&mut scene, None)?;
+        for vip in Lab::vips() {
+            let known = ip(&client, &format!("neigh show {vip} dev front0"))?;
+            ensure!(known.contains(MAC), "the client has learned another MAC address: {known}");
+            client.ns.ip(&format!("neigh replace {vip} lladdr {MAC} dev front0 nud permanent"))?;
+        }
 
-    scene.system.kill(first)?;
-    scene.wait_for_other_owner(first, STEADY_WINDOW, TIMEOUT)?;
-    scene.system.start(&scene.lab)?;
-    let second = served(&mut scene, Some(first))?;
-    let (from, nodes) = (clock::now(), scene.lab.nodes.clone());
-    Baton::command(&scene.lab, &nodes[second], &["move", GROUP, &nodes[first].name])?;
-    served(&mut scene, Some(second))?;
-    let to = clock::now();
-    let report = scene.probe.report(from, to - STEADY_WINDOW);
-    ensure!(
-        report.lost == 0 || scene.stall.worst(from, to) > super::STALL_THRESHOLD,
-        "the move lost probes: {report:?}"
-    );
+        scene.system.kill(first)?;
+        scene.wait_for_other_owner(first, STEADY_WINDOW, TIMEOUT)?;
+        scene.system.start(&scene.lab)?;
+        let second = served(&mut scene, Some(first))?;
+        let (from, nodes) = (clock::now(), scene.lab.nodes.clone());
+        Baton::command(&scene.lab, &nodes[second], &["move", GROUP, &nodes[first].name])?;
+        served(&mut scene, Some(second))?;
+        scene.ensure_no_probe_lost("the move", from, clock::now() - STEADY_WINDOW)?;
 
-    wait::until(TIMEOUT, "another member to probe the VIPs", || {
-        let seen = &group_status(&scene, first)?["seen"];
-        Ok(seen["by"] == nodes[second].name.as_str() && seen["wrong"].as_array().is_some_and(Vec::is_empty))
-    })?;
-    Ok(())
+        wait::until(TIMEOUT, "another member to probe the VIPs", || {
+            let seen = &group_status(&scene, first)?["seen"];
+            Ok(seen["by"] == nodes[second].name.as_str() && seen["wrong"].as_array().is_some_and(Vec::is_empty))
+        })?;
+        Ok(())
+    })
 }

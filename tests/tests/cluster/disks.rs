@@ -16,6 +16,7 @@ use baton_lab::{
     disk::{self, Disk, FrozenFilesystem},
     lock::Exclusive,
     scene::Scene,
+    stall::repeat_if_stalled,
     topology::{Lab, Machine, Spec},
     torn_write,
     trial::Fault,
@@ -23,8 +24,7 @@ use baton_lab::{
 };
 
 use super::{
-    MILLISECOND, QUIET_PERIOD, STALL_THRESHOLD, STEADY_WINDOW, TIMEOUT, default_agents, fail_over, wait_for_warning,
-    wait_until_serving,
+    MILLISECOND, QUIET_PERIOD, STEADY_WINDOW, TIMEOUT, default_agents, fail_over, wait_for_warning, wait_until_serving,
 };
 
 /// Starts a cluster in which each member has its data directory on a separate disk.
@@ -48,33 +48,33 @@ fn fill(dir: &Path) -> Result<PathBuf> {
 
 #[test]
 fn owner_with_a_hung_disk_keeps_serving_and_fails_over_when_cut_off() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let (mut scene, _disks) = scene("disk-hangs")?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    let machine = scene.lab.nodes[owner].clone();
-    let halted = FrozenFilesystem::new(&Baton::data_dir(&scene.lab, &machine))?;
-    // Cause a write to the Raft log.
-    let other = scene.lab.nodes[1 - owner].clone();
-    let from = clock::now();
-    Baton::command(&scene.lab, &other, &["maintenance", "on", "--node", &other.name])?;
-    wait_for_warning(&scene, &machine, "has not responded for")?;
-    // A reload is refused, because the new agent could not start until the disk responds.
-    let refused = Baton::command(&scene.lab, &machine, &["restart"])
-        .err()
-        .context("the reload was accepted despite the hung disk")?;
-    ensure!(format!("{refused:#}").contains("is blocked on disk I/O"), "{refused:#}");
-    thread::sleep(QUIET_PERIOD);
-    let report = scene.probe.report(from, clock::now() - STEADY_WINDOW);
-    let stall = scene.stall.worst(from, clock::now());
-    ensure!(report.lost == 0 || stall > STALL_THRESHOLD, "the hung disk affected a client: {report:?}");
-    Baton::command(&scene.lab, &other, &["maintenance", "off", "--node", &other.name])?;
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let (mut scene, _disks) = scene("disk-hangs")?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let machine = scene.lab.nodes[owner].clone();
+        let halted = FrozenFilesystem::new(&Baton::data_dir(&scene.lab, &machine))?;
+        // Cause a write to the Raft log.
+        let other = scene.lab.nodes[1 - owner].clone();
+        let from = clock::now();
+        Baton::command(&scene.lab, &other, &["maintenance", "on", "--node", &other.name])?;
+        wait_for_warning(&scene, &machine, "has not responded for")?;
+        // A reload is refused, because the new agent could not start until the disk responds.
+        let refused = Baton::command(&scene.lab, &machine, &["restart"])
+            .err()
+            .context("the reload was accepted despite the hung disk")?;
+        ensure!(format!("{refused:#}").contains("is blocked on disk I/O"), "{refused:#}");
+        thread::sleep(QUIET_PERIOD);
+        scene.ensure_no_probe_lost("the hung disk", from, clock::now() - STEADY_WINDOW)?;
+        Baton::command(&scene.lab, &other, &["maintenance", "off", "--node", &other.name])?;
 
-    scene.lab.network_faults().cut_off(&machine.name, &scene.lab.networks())?;
-    scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT).with_context(|| scene.system.logs())?;
-    drop(halted);
-    scene.lab.network_faults().heal()?;
-    ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner, "the old owner has not applied the failover");
-    Ok(())
+        scene.lab.network_faults().cut_off(&machine.name, &scene.lab.networks())?;
+        scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT).with_context(|| scene.system.logs())?;
+        drop(halted);
+        scene.lab.network_faults().heal()?;
+        ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner, "the old owner has not applied the failover");
+        Ok(())
+    })
 }
 
 #[test]

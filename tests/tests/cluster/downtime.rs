@@ -16,12 +16,11 @@ use baton_lab::{
 use baton_telemetry::{event::Event, notice::NoticeKind, record::FailoverRecord};
 
 use super::{
-    MILLISECOND, STALL_THRESHOLD, STEADY_WINDOW, TIMEOUT, assert_not_served, default_agents, scene, wait_for_events,
-    wait_until_serving,
+    MILLISECOND, STEADY_WINDOW, TIMEOUT, assert_not_served, default_agents, scene, wait_for_events, wait_until_serving,
 };
 
 /// The allowed difference between a reported downtime and the client's longest gap.
-const TOLERANCE: u64 = 2 * STALL_THRESHOLD;
+const TOLERANCE: u64 = 400 * MILLISECOND;
 
 /// Fails on a node that has an interface named `sick`.
 const CHECK: &str = r#"

@@ -8,6 +8,7 @@ use baton_lab::{
     baton::Baton,
     lock::Exclusive,
     scene::Scene,
+    stall::repeat_if_stalled,
     topology::{Lab, Spec},
 };
 
@@ -70,39 +71,41 @@ fn reload_all(scene: &mut Scene, owner: usize) -> Result<()> {
 
 #[test]
 fn adding_and_removing_vips_and_groups_does_not_affect_other_clients() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let builder = Scene::builder(Spec::standard("regrouped"))?;
-    let observers = VipObservers::start(&builder.lab, &["192.0.2.20", "192.0.2.21"])?;
-    let mut scene = builder.dual_stack().start(Box::new(default_agents()))?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    Baton::edit(&scene.lab, |_, text| text.to_owned() + ADDED_VIP_AND_GROUP)?;
-    reload_all(&mut scene, owner)?;
-    observers.await_owners("the new VIPs to be served", |owners| owners == [owner, 1 - owner])?;
-    // Otherwise an owner would be the leader while the arbiter's configuration differs from that of
-    // both nodes.
-    Baton::command(&scene.lab, &scene.lab.nodes[owner], &["move", "also", &scene.lab.nodes[owner].name])?;
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let builder = Scene::builder(Spec::standard("regrouped"))?;
+        let observers = VipObservers::start(&builder.lab, &["192.0.2.20", "192.0.2.21"])?;
+        let mut scene = builder.dual_stack().start(Box::new(default_agents()))?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        Baton::edit(&scene.lab, |_, text| text.to_owned() + ADDED_VIP_AND_GROUP)?;
+        reload_all(&mut scene, owner)?;
+        observers.await_owners("the new VIPs to be served", |owners| owners == [owner, 1 - owner])?;
+        // Otherwise an owner would be the leader while the arbiter's configuration differs from that of
+        // both nodes.
+        Baton::command(&scene.lab, &scene.lab.nodes[owner], &["move", "also", &scene.lab.nodes[owner].name])?;
 
-    Baton::edit(&scene.lab, |_, text| text.replace(ADDED_VIP_AND_GROUP, ""))?;
-    reload_all(&mut scene, owner)?;
-    // An address that is no longer configured must be removed, because no gate protects it.
-    for node in &scene.lab.nodes {
-        let remaining = node.ns.command("ip").args(["-o", "address"]).output()?;
-        let remaining = String::from_utf8_lossy(&remaining.stdout);
-        ensure!(
-            !remaining.contains("192.0.2.20/") && !remaining.contains("192.0.2.21/"),
-            "{} has addresses that are no longer configured: {remaining}",
-            node.name
-        );
-    }
+        Baton::edit(&scene.lab, |_, text| text.replace(ADDED_VIP_AND_GROUP, ""))?;
+        reload_all(&mut scene, owner)?;
+        // An address that is no longer configured must be removed, because no gate protects it.
+        for node in &scene.lab.nodes {
+            let remaining = node.ns.command("ip").args(["-o", "address"]).output()?;
+            let remaining = String::from_utf8_lossy(&remaining.stdout);
+            ensure!(
+                !remaining.contains("192.0.2.20/") && !remaining.contains("192.0.2.21/"),
+                "{} has addresses that are no longer configured: {remaining}",
+                node.name
+            );
+        }
 
-    // A dead node does not delay new VIPs.
-    scene.system.kill(1 - owner)?;
-    Baton::edit(&scene.lab, |_, text| text.to_owned() + ADDED_VIP_AND_GROUP)?;
-    for machine in [scene.lab.arbiter.as_ref().context("the lab has no arbiter")?, &scene.lab.nodes[owner]] {
-        Baton::command(&scene.lab, machine, &["restart"])?;
-    }
-    observers.await_owners("the new VIPs to be served despite a dead node", |owners| owners == [owner; 2])?;
-    observers.assert_single_owners(&scene.lab)
+        // A dead node does not delay new VIPs.
+        scene.system.kill(1 - owner)?;
+        Baton::edit(&scene.lab, |_, text| text.to_owned() + ADDED_VIP_AND_GROUP)?;
+        for machine in [scene.lab.arbiter.as_ref().context("the lab has no arbiter")?, &scene.lab.nodes[owner]] {
+            Baton::command(&scene.lab, machine, &["restart"])?;
+        }
+        observers.await_owners("the new VIPs to be served despite a dead node", |owners| owners == [owner; 2])?;
+        observers.assert_single_owners(&scene.lab)
+    })
 }
 
 #[test]

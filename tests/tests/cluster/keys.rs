@@ -4,7 +4,9 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use baton_lab::{baton::Baton, lock::Exclusive, scene::Scene, topology::Machine, topology::Spec, wait};
+use baton_lab::{
+    baton::Baton, lock::Exclusive, scene::Scene, stall::repeat_if_stalled, topology::Machine, topology::Spec, wait,
+};
 use rustix::process::Signal;
 
 use super::{
@@ -23,43 +25,45 @@ fn keys(scene: &Scene, of: &Machine) -> Result<Vec<String>> {
 
 #[test]
 fn key_rotation_does_not_interrupt_service() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut scene = Scene::builder(Spec::standard("keys"))?.dual_stack().start(Box::new(default_agents()))?;
-    scene.wait_until_steady(TIMEOUT)?;
-    let machines: Vec<Machine> = scene.lab.voters().cloned().collect();
-    let first = &machines[0];
-    let old = keys(&scene, first)?;
-    ensure!(old.len() == 1, "{old:?}");
-    // All members share one key file, and each reads it when it is reloaded.
-    for (step, then, early) in [("add", "switch", true), ("switch", "retire", true), ("retire", "add", false)] {
-        Baton::command(&scene.lab, first, &["key", step])?;
-        for (voter, machine) in machines.iter().enumerate() {
-            if early {
-                let refused = Baton::command(&scene.lab, first, &["key", then]);
-                let message = refused.err().map(|error| format!("{error:#}")).unwrap_or_default();
-                ensure!(
-                    message.contains("key list"),
-                    "`key {then}` was not refused before {} applied `key {step}`: {message:?}",
-                    machine.name
-                );
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = Scene::builder(Spec::standard("keys"))?.dual_stack().start(Box::new(default_agents()))?;
+        scene.wait_until_steady(TIMEOUT)?;
+        let machines: Vec<Machine> = scene.lab.voters().cloned().collect();
+        let first = &machines[0];
+        let old = keys(&scene, first)?;
+        ensure!(old.len() == 1, "{old:?}");
+        // All members share one key file, and each reads it when it is reloaded.
+        for (step, then, early) in [("add", "switch", true), ("switch", "retire", true), ("retire", "add", false)] {
+            Baton::command(&scene.lab, first, &["key", step])?;
+            for (voter, machine) in machines.iter().enumerate() {
+                if early {
+                    let refused = Baton::command(&scene.lab, first, &["key", then]);
+                    let message = refused.err().map(|error| format!("{error:#}")).unwrap_or_default();
+                    ensure!(
+                        message.contains("key list"),
+                        "`key {then}` was not refused before {} applied `key {step}`: {message:?}",
+                        machine.name
+                    );
+                }
+                assert_hitless_restart(&mut scene, machine, |scene| {
+                    let before = incarnation(scene, machine)?;
+                    scene.system.process(voter).expect("the agent is not running").signal(Signal::HUP)?;
+                    wait_for_new_agent(scene, machine, before)
+                })?;
             }
-            assert_hitless_restart(&mut scene, machine, |scene| {
-                let before = incarnation(scene, machine)?;
-                scene.system.process(voter).expect("the agent is not running").signal(Signal::HUP)?;
-                wait_for_new_agent(scene, machine, before)
+            // The other members report their keys with their next reports.
+            let count = if early { 2 } else { 1 };
+            wait::until(TIMEOUT, "all members to report the same keys", || {
+                let table = Baton::command(&scene.lab, first, &["key", "list"])?;
+                let same = machines.iter().map(|m| keys(&scene, m)).collect::<Result<Vec<_>>>()?;
+                Ok(!table.contains("different") && same.iter().all(|k| k.len() == count && *k == same[0]))
             })?;
         }
-        // The other members report their keys with their next reports.
-        let count = if early { 2 } else { 1 };
-        wait::until(TIMEOUT, "all members to report the same keys", || {
-            let table = Baton::command(&scene.lab, first, &["key", "list"])?;
-            let same = machines.iter().map(|m| keys(&scene, m)).collect::<Result<Vec<_>>>()?;
-            Ok(!table.contains("different") && same.iter().all(|k| k.len() == count && *k == same[0]))
-        })?;
-    }
-    let new = keys(&scene, first)?;
-    ensure!(new.len() == 1 && new != old, "{old:?}, {new:?}");
-    Ok(())
+        let new = keys(&scene, first)?;
+        ensure!(new.len() == 1 && new != old, "{old:?}, {new:?}");
+        Ok(())
+    })
 }
 
 #[test]

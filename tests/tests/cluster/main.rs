@@ -85,10 +85,6 @@ fn scene(name: &str, baton: Baton) -> Result<Scene> {
     Scene::new(Spec::standard(name), Box::new(baton))
 }
 
-/// A longer stall of the test machine delays clients whatever the agents do, so lost probes are
-/// tolerated.
-const STALL_THRESHOLD: u64 = 200 * MILLISECOND;
-
 /// Injects a fault and checks that another node serves afterward, without overlap.
 fn fail_over(scene: &mut Scene, fault: Fault) -> Result<Outcome> {
     let outcome = trial::run(scene, fault, TrialOptions { steady_timeout: TIMEOUT, ..TrialOptions::default() })?;

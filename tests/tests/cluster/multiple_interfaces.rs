@@ -5,6 +5,7 @@ use baton_lab::{
     baton::{Baton, GROUP},
     lock::Exclusive,
     scene::Scene,
+    stall::repeat_if_stalled,
     trial::Fault,
     wait,
 };
@@ -24,29 +25,31 @@ fn owner_of_inner(scene: &Scene) -> Result<Option<usize>> {
 
 #[test]
 fn failure_of_an_unused_interface_does_not_affect_a_group() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut scene = scene("fronts", default_agents().with_group_settings("fronts = \"own\""))?;
-    scene.wait_until_steady(TIMEOUT)?;
-    scene.system.stop()?;
-    let nodes = scene.lab.nodes.clone();
-    for node in &nodes {
-        node.ns.ip("link add front1 type veth peer name cable\nlink set front1 up\nlink set cable up\n")?;
-    }
-    Baton::edit(&scene.lab, |_, text| text.replace("[\"front0\"]", "[\"front0\", \"front1\"]") + INNER)?;
-    scene.system.start(&scene.lab)?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    wait::until_some(TIMEOUT, "an owner of the inner group", || owner_of_inner(&scene))?;
-    let epoch = scene.system.failover_count(&scene.lab)?;
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = scene("fronts", default_agents().with_group_settings("fronts = \"own\""))?;
+        scene.wait_until_steady(TIMEOUT)?;
+        scene.system.stop()?;
+        let nodes = scene.lab.nodes.clone();
+        for node in &nodes {
+            node.ns.ip("link add front1 type veth peer name cable\nlink set front1 up\nlink set cable up\n")?;
+        }
+        Baton::edit(&scene.lab, |_, text| text.replace("[\"front0\"]", "[\"front0\", \"front1\"]") + INNER)?;
+        scene.system.start(&scene.lab)?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        wait::until_some(TIMEOUT, "an owner of the inner group", || owner_of_inner(&scene))?;
+        let epoch = scene.system.failover_count(&scene.lab)?;
 
-    assert_hitless(&mut scene, "the failure of the second interface", |scene| {
-        nodes.iter().try_for_each(|node| node.ns.ip("link set cable down\n"))?;
-        nodes.iter().try_for_each(|node| wait_for_warning(scene, node, "interface front1 is down"))?;
-        wait::until(TIMEOUT, "the inner group to have no owner", || Ok(owner_of_inner(scene)?.is_none()))
-    })?;
-    ensure!(scene.system.failover_count(&scene.lab)? == epoch, "the owner changed");
-    Baton::move_group(&scene.lab, &nodes[owner], &[GROUP, &nodes[1 - owner].name, "--no-wait"])?;
-    wait_until_serving(&scene, 1 - owner)?;
+        assert_hitless(&mut scene, "the failure of the second interface", |scene| {
+            nodes.iter().try_for_each(|node| node.ns.ip("link set cable down\n"))?;
+            nodes.iter().try_for_each(|node| wait_for_warning(scene, node, "interface front1 is down"))?;
+            wait::until(TIMEOUT, "the inner group to have no owner", || Ok(owner_of_inner(scene)?.is_none()))
+        })?;
+        ensure!(scene.system.failover_count(&scene.lab)? == epoch, "the owner changed");
+        Baton::move_group(&scene.lab, &nodes[owner], &[GROUP, &nodes[1 - owner].name, "--no-wait"])?;
+        wait_until_serving(&scene, 1 - owner)?;
 
-    nodes.iter().try_for_each(|node| node.ns.ip("link set cable up\n"))?;
-    fail_over(&mut scene, Fault::ClientLinkDown).map(drop)
+        nodes.iter().try_for_each(|node| node.ns.ip("link set cable up\n"))?;
+        fail_over(&mut scene, Fault::ClientLinkDown).map(drop)
+    })
 }

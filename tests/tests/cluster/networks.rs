@@ -14,6 +14,7 @@ use baton_lab::{
     netns::NetNs,
     saturation::Saturated,
     scene::Scene,
+    stall::repeat_if_stalled,
     topology::{Lab, Machine, Spec},
     trial::Fault,
     wait,
@@ -53,40 +54,44 @@ fn assert_owner_keeps_serving(scene: &mut Scene, owner: usize, epoch: u64) -> Re
 
 #[test]
 fn saturated_backplane_does_not_expire_the_lease() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let agents = Baton::new(Profile::custom(Duration::from_millis(20), LEASE));
-    let mut scene = scene("saturated", agents)?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    let epoch = scene.system.failover_count(&scene.lab)?;
-    let machines: Vec<Machine> = scene.lab.voters().cloned().collect();
-    let storage = Saturated::start(&scene.lab)?;
-    wait::until(TIMEOUT, "queues longer than a lease", || {
-        Ok(delay(&machines[0], &machines[1])?.is_none_or(|d| d > LEASE))
-    })?;
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let agents = Baton::new(Profile::custom(Duration::from_millis(20), LEASE));
+        let mut scene = scene("saturated", agents)?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let epoch = scene.system.failover_count(&scene.lab)?;
+        let machines: Vec<Machine> = scene.lab.voters().cloned().collect();
+        let storage = Saturated::start(&scene.lab)?;
+        wait::until(TIMEOUT, "queues longer than a lease", || {
+            Ok(delay(&machines[0], &machines[1])?.is_none_or(|d| d > LEASE))
+        })?;
 
-    assert_owner_keeps_serving(&mut scene, owner, epoch)?;
-    fail_over(&mut scene, Fault::Kill)?;
-    drop(storage);
-    Ok(())
+        assert_owner_keeps_serving(&mut scene, owner, epoch)?;
+        fail_over(&mut scene, Fault::Kill)?;
+        drop(storage);
+        Ok(())
+    })
 }
 
 #[test]
 fn heartbeats_on_the_client_network_survive_a_backplane_failure() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut builder = Scene::builder(Spec { arbiter_probes: true, ..Spec::standard("front-beats") })?;
-    for machine in builder.lab.nodes.iter_mut().chain(&mut builder.lab.arbiter) {
-        let (front, _) = machine.client_addresses.context("a member has no client interface")?;
-        machine.backplane.push(front);
-    }
-    let mut scene = builder.start(Box::new(default_agents()))?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    let epoch = scene.system.failover_count(&scene.lab)?;
-    for machine in scene.lab.voters() {
-        scene.lab.network_faults().cut_off(&machine.name, &scene.lab.backplanes())?;
-    }
-    assert_owner_keeps_serving(&mut scene, owner, epoch)?;
-    fail_over(&mut scene, Fault::Kill)?;
-    Ok(())
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut builder = Scene::builder(Spec { arbiter_probes: true, ..Spec::standard("front-beats") })?;
+        for machine in builder.lab.nodes.iter_mut().chain(&mut builder.lab.arbiter) {
+            let (front, _) = machine.client_addresses.context("a member has no client interface")?;
+            machine.backplane.push(front);
+        }
+        let mut scene = builder.start(Box::new(default_agents()))?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let epoch = scene.system.failover_count(&scene.lab)?;
+        for machine in scene.lab.voters() {
+            scene.lab.network_faults().cut_off(&machine.name, &scene.lab.backplanes())?;
+        }
+        assert_owner_keeps_serving(&mut scene, owner, epoch)?;
+        fail_over(&mut scene, Fault::Kill)?;
+        Ok(())
+    })
 }
 
 #[test]
@@ -129,26 +134,32 @@ fn lossy_link_is_reported_and_steering_uses_another_link() -> Result<()> {
 
 #[test]
 fn a_backplane_interface_that_is_recreated_is_used_without_a_restart() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut scene = scene("replugged", default_agents())?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    let epoch = scene.system.failover_count(&scene.lab)?;
-    let (node, other) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].clone());
-    // Re-create one link after the other, so that in the end only new interfaces carry heartbeats.
-    for (machine, backplane) in [(&node, 0), (&node, 1), (&other, 0), (&other, 1)] {
-        scene.lab.network_faults().recreate_interface(machine, backplane)?;
-        // The link counts as up for another hold after it has been removed.
-        std::thread::sleep(Duration::from_millis(1_500));
-        wait::until(TIMEOUT, "all links to be up", || {
-            let status = Baton::status(&scene.lab, machine)?.context("the agent has exited")?;
-            let mut links =
-                status["voters"].as_array().into_iter().flatten().flat_map(|voter| voter["links"].as_array()).flatten();
-            Ok(links.all(|link| link["up"] == true))
-        })?;
-    }
-    assert_owner_keeps_serving(&mut scene, owner, epoch)?;
-    let moved = Baton::move_group(&scene.lab, &node, &[baton_lab::baton::GROUP, &other.name])?;
-    ensure!(!moved.contains("without draining"), "packets are not steered over the new interfaces: {moved}");
-    fail_over(&mut scene, Fault::Kill)?;
-    Ok(())
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = scene("replugged", default_agents())?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let epoch = scene.system.failover_count(&scene.lab)?;
+        let (node, other) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].clone());
+        // Re-create one link after the other, so that in the end only new interfaces carry heartbeats.
+        for (machine, backplane) in [(&node, 0), (&node, 1), (&other, 0), (&other, 1)] {
+            scene.lab.network_faults().recreate_interface(machine, backplane)?;
+            // The link counts as up for another hold after it has been removed.
+            std::thread::sleep(Duration::from_millis(1_500));
+            wait::until(TIMEOUT, "all links to be up", || {
+                let status = Baton::status(&scene.lab, machine)?.context("the agent has exited")?;
+                let mut links = status["voters"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .flat_map(|voter| voter["links"].as_array())
+                    .flatten();
+                Ok(links.all(|link| link["up"] == true))
+            })?;
+        }
+        assert_owner_keeps_serving(&mut scene, owner, epoch)?;
+        let moved = Baton::move_group(&scene.lab, &node, &[baton_lab::baton::GROUP, &other.name])?;
+        ensure!(!moved.contains("without draining"), "packets are not steered over the new interfaces: {moved}");
+        fail_over(&mut scene, Fault::Kill)?;
+        Ok(())
+    })
 }

@@ -12,6 +12,7 @@ use baton_lab::{
     power,
     process::Proc,
     scene::Scene,
+    stall::repeat_if_stalled,
     topology::{Machine, Spec},
     trial::Fault,
     wait,
@@ -82,55 +83,61 @@ fn standby_takes_over_after_fencing_the_dead_owner() -> Result<()> {
 
 #[test]
 fn standby_crash_does_not_affect_clients() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut scene = pair("pair-standby")?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    assert_hitless(&mut scene, "the crash of the standby", |scene| {
-        scene.system.kill(1 - owner)?;
-        wait_until_alone(scene, owner)
-    })?;
-    assert_hitless(&mut scene, "the member's return", |scene| restart_and_rejoin(scene, owner))?;
-    Ok(())
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = pair("pair-standby")?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        assert_hitless(&mut scene, "the crash of the standby", |scene| {
+            scene.system.kill(1 - owner)?;
+            wait_until_alone(scene, owner)
+        })?;
+        assert_hitless(&mut scene, "the member's return", |scene| restart_and_rejoin(scene, owner))?;
+        Ok(())
+    })
 }
 
 #[test]
 fn backplane_failure_fences_only_the_standby() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut scene = pair("pair-link")?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    let (name, other) = (scene.lab.nodes[owner].name.clone(), scene.lab.nodes[1 - owner].name.clone());
-    assert_hitless(&mut scene, "a broken backplane", |scene| {
-        scene.lab.network_faults().cut_between(&name, &other, &scene.lab.backplanes())?;
-        wait_until_alone(scene, owner)
-    })?;
-    // The fenced node boots while the link is still down. It must not fence the survivor.
-    scene.system.start(&scene.lab)?;
-    thread::sleep(QUIET_PERIOD);
-    ensure!(power::fenced_nodes(&scene.lab)? == [other], "{:?}", power::fenced_nodes(&scene.lab)?);
-    scene.lab.network_faults().heal()?;
-    restart_and_rejoin(&mut scene, owner)?;
-    Ok(())
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = pair("pair-link")?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let (name, other) = (scene.lab.nodes[owner].name.clone(), scene.lab.nodes[1 - owner].name.clone());
+        assert_hitless(&mut scene, "a broken backplane", |scene| {
+            scene.lab.network_faults().cut_between(&name, &other, &scene.lab.backplanes())?;
+            wait_until_alone(scene, owner)
+        })?;
+        // The fenced node boots while the link is still down. It must not fence the survivor.
+        scene.system.start(&scene.lab)?;
+        thread::sleep(QUIET_PERIOD);
+        ensure!(power::fenced_nodes(&scene.lab)? == [other], "{:?}", power::fenced_nodes(&scene.lab)?);
+        scene.lab.network_faults().heal()?;
+        restart_and_rejoin(&mut scene, owner)?;
+        Ok(())
+    })
 }
 
 #[test]
 fn graceful_stop_of_either_node_causes_no_fence() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut scene = pair("pair-leaves")?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    assert_hitless(&mut scene, "the stop of the standby", |scene| {
-        let standby = scene.system.process(1 - owner).context("the agent is not running")?;
-        standby.terminate(TIMEOUT)?;
-        wait_until_alone(scene, owner)
-    })?;
-    ensure!(power::fenced_nodes(&scene.lab)?.is_empty() && pair_status(&scene, owner)?["left"] == true);
-    restart_and_rejoin(&mut scene, owner)?;
-    // When the owner stops, it moves its groups away first.
-    let owner_process = scene.system.process(owner).context("the agent is not running")?;
-    owner_process.terminate(TIMEOUT)?;
-    ensure!(scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)? == 1 - owner);
-    wait_until_alone(&scene, 1 - owner)?;
-    ensure!(power::fenced_nodes(&scene.lab)?.is_empty(), "{:?}", power::fenced_nodes(&scene.lab)?);
-    Ok(())
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = pair("pair-leaves")?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        assert_hitless(&mut scene, "the stop of the standby", |scene| {
+            let standby = scene.system.process(1 - owner).context("the agent is not running")?;
+            standby.terminate(TIMEOUT)?;
+            wait_until_alone(scene, owner)
+        })?;
+        ensure!(power::fenced_nodes(&scene.lab)?.is_empty() && pair_status(&scene, owner)?["left"] == true);
+        restart_and_rejoin(&mut scene, owner)?;
+        // When the owner stops, it moves its groups away first.
+        let owner_process = scene.system.process(owner).context("the agent is not running")?;
+        owner_process.terminate(TIMEOUT)?;
+        ensure!(scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)? == 1 - owner);
+        wait_until_alone(&scene, 1 - owner)?;
+        ensure!(power::fenced_nodes(&scene.lab)?.is_empty(), "{:?}", power::fenced_nodes(&scene.lab)?);
+        Ok(())
+    })
 }
 
 #[test]
@@ -156,24 +163,26 @@ fn failed_fence_device_blocks_failover_until_manual_confirmation() -> Result<()>
 
 #[test]
 fn node_with_a_replaced_disk_replicates_the_log_from_its_peer() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut scene = pair("pair-disk")?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    assert_hitless(&mut scene, "a new disk in the standby", |scene| {
-        scene.system.kill(1 - owner)?;
-        wait_until_alone(scene, owner)?;
-        let data = Baton::data_dir(&scene.lab, &scene.lab.nodes[1 - owner]);
-        fs::remove_dir_all(&data)?;
-        fs::create_dir(&data)?;
-        scene.system.start(&scene.lab)?;
-        // The first start adopts the incarnation that the peer knows, and exits. systemd would
-        // restart it.
-        wait::until(TIMEOUT, "the first start to exit", || {
-            Ok(!scene.system.process(1 - owner).context("the agent was not started")?.is_running())
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = pair("pair-disk")?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        assert_hitless(&mut scene, "a new disk in the standby", |scene| {
+            scene.system.kill(1 - owner)?;
+            wait_until_alone(scene, owner)?;
+            let data = Baton::data_dir(&scene.lab, &scene.lab.nodes[1 - owner]);
+            fs::remove_dir_all(&data)?;
+            fs::create_dir(&data)?;
+            scene.system.start(&scene.lab)?;
+            // The first start adopts the incarnation that the peer knows, and exits. systemd would
+            // restart it.
+            wait::until(TIMEOUT, "the first start to exit", || {
+                Ok(!scene.system.process(1 - owner).context("the agent was not started")?.is_running())
+            })?;
+            restart_and_rejoin(scene, owner)
         })?;
-        restart_and_rejoin(scene, owner)
-    })?;
-    Ok(())
+        Ok(())
+    })
 }
 
 /// Adds the arbiter to the configuration files of a pair.
@@ -211,45 +220,48 @@ fn an_arbiter_that_only_one_node_knows_reports_what_it_waits_for() -> Result<()>
 /// Follows "From two machines to three" in docs/how-to/two-node-cluster.md.
 #[test]
 fn adding_an_arbiter_to_a_running_pair_ends_fencing() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut scene = Scene::new(Spec::standard("pair-grows"), Box::new(default_agents().two_nodes().without("arb")))?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    let (nodes, arbiter) =
-        (scene.lab.nodes.clone(), scene.lab.voters().last().context("the lab has no arbiter")?.clone());
-    configure_arbiter(&scene, &arbiter)?;
-    reload_agents(&mut scene, &nodes)?;
-    ensure!(
-        pair_status(&scene, owner)?["other"] == nodes[1 - owner].name.as_str(),
-        "the nodes must remain a pair until the arbiter votes"
-    );
-    scene.system.start(&scene.lab)?;
-    wait_for_replication(&mut scene, &arbiter, &nodes[owner])?;
-    assert_hitless(&mut scene, "the addition of the arbiter", |scene| {
-        let status = Baton::command(&scene.lab, &nodes[owner], &["voter", "add", &arbiter.name])?;
-        ensure!(status.contains("the cluster has 3 voting members"), "{status}");
-        Ok(())
-    })?;
-    for node in [0, 1] {
-        wait::until(TIMEOUT, "two-node mode to end", || Ok(pair_status(&scene, node)?.is_null()))?;
-    }
-    ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "the owner changed");
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene =
+            Scene::new(Spec::standard("pair-grows"), Box::new(default_agents().two_nodes().without("arb")))?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let (nodes, arbiter) =
+            (scene.lab.nodes.clone(), scene.lab.voters().last().context("the lab has no arbiter")?.clone());
+        configure_arbiter(&scene, &arbiter)?;
+        reload_agents(&mut scene, &nodes)?;
+        ensure!(
+            pair_status(&scene, owner)?["other"] == nodes[1 - owner].name.as_str(),
+            "the nodes must remain a pair until the arbiter votes"
+        );
+        scene.system.start(&scene.lab)?;
+        wait_for_replication(&mut scene, &arbiter, &nodes[owner])?;
+        assert_hitless(&mut scene, "the addition of the arbiter", |scene| {
+            let status = Baton::command(&scene.lab, &nodes[owner], &["voter", "add", &arbiter.name])?;
+            ensure!(status.contains("the cluster has 3 voting members"), "{status}");
+            Ok(())
+        })?;
+        for node in [0, 1] {
+            wait::until(TIMEOUT, "two-node mode to end", || Ok(pair_status(&scene, node)?.is_null()))?;
+        }
+        ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "the owner changed");
 
-    assert_hitless(&mut scene, "the crash of the arbiter", |scene| {
-        scene.system.arbiter_process().context("the agent is not running")?.kill()?;
-        thread::sleep(QUIET_PERIOD);
-        scene.system.start(&scene.lab)
-    })?;
-    scene.wait_until_steady(TIMEOUT)?;
-    assert_hitless(&mut scene, "the crash of the standby", |scene| {
-        scene.system.kill(1 - owner)?;
-        thread::sleep(QUIET_PERIOD);
-        scene.system.start(&scene.lab)
-    })?;
-    scene.wait_until_steady(TIMEOUT)?;
-    fail_over(&mut scene, Fault::Kill)?;
-    fail_over(&mut scene, Fault::CutOff)?;
-    ensure!(power::fenced_nodes(&scene.lab)?.is_empty(), "{:?}", power::fenced_nodes(&scene.lab)?);
-    Ok(())
+        assert_hitless(&mut scene, "the crash of the arbiter", |scene| {
+            scene.system.arbiter_process().context("the agent is not running")?.kill()?;
+            thread::sleep(QUIET_PERIOD);
+            scene.system.start(&scene.lab)
+        })?;
+        scene.wait_until_steady(TIMEOUT)?;
+        assert_hitless(&mut scene, "the crash of the standby", |scene| {
+            scene.system.kill(1 - owner)?;
+            thread::sleep(QUIET_PERIOD);
+            scene.system.start(&scene.lab)
+        })?;
+        scene.wait_until_steady(TIMEOUT)?;
+        fail_over(&mut scene, Fault::Kill)?;
+        fail_over(&mut scene, Fault::CutOff)?;
+        ensure!(power::fenced_nodes(&scene.lab)?.is_empty(), "{:?}", power::fenced_nodes(&scene.lab)?);
+        Ok(())
+    })
 }
 
 /// Waits until the standby is the leader. No further election is due then, during which a request
@@ -289,44 +301,50 @@ fn kill_owner_and_expect_fence(scene: &mut Scene, owner: usize) -> Result<()> {
 /// Follows "From three machines to two" in docs/how-to/two-node-cluster.md.
 #[test]
 fn removing_the_arbiter_from_a_running_cluster_enables_fencing() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut scene = Scene::new(Spec::standard("pair-shrinks"), Box::new(default_agents().with_power_switch()))?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    let (nodes, arbiter) =
-        (scene.lab.nodes.clone(), scene.lab.voters().last().context("the lab has no arbiter")?.clone());
-    remove_arbiter(&mut scene)?;
-    wait_until_standby_leads(&scene, owner)?;
-    assert_hitless(&mut scene, "the member's return", |scene| {
-        Baton::command(&scene.lab, &nodes[0], &["voter", "add", &arbiter.name]).map(drop)
-    })?;
-    scene.wait_until_steady(TIMEOUT)?;
-    remove_arbiter(&mut scene)?;
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = Scene::new(Spec::standard("pair-shrinks"), Box::new(default_agents().with_power_switch()))?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let (nodes, arbiter) =
+            (scene.lab.nodes.clone(), scene.lab.voters().last().context("the lab has no arbiter")?.clone());
+        remove_arbiter(&mut scene)?;
+        wait_until_standby_leads(&scene, owner)?;
+        assert_hitless(&mut scene, "the member's return", |scene| {
+            Baton::command(&scene.lab, &nodes[0], &["voter", "add", &arbiter.name]).map(drop)
+        })?;
+        scene.wait_until_steady(TIMEOUT)?;
+        remove_arbiter(&mut scene)?;
 
-    scene.system.arbiter_process().context("the agent is not running")?.terminate(TIMEOUT)?;
-    let section = Baton::section(&scene.lab, &arbiter);
-    Baton::edit(&scene.lab, |_, text| text.replace(&section, "").replacen("port =", "two_nodes = true\nport =", 1))?;
-    reload_agents(&mut scene, &nodes)?;
-    restart_and_rejoin(&mut scene, owner)?;
-    kill_owner_and_expect_fence(&mut scene, owner)?;
-    restart_and_rejoin(&mut scene, 1 - owner)?;
-    Ok(())
+        scene.system.arbiter_process().context("the agent is not running")?.terminate(TIMEOUT)?;
+        let section = Baton::section(&scene.lab, &arbiter);
+        Baton::edit(&scene.lab, |_, text| {
+            text.replace(&section, "").replacen("port =", "two_nodes = true\nport =", 1)
+        })?;
+        reload_agents(&mut scene, &nodes)?;
+        restart_and_rejoin(&mut scene, owner)?;
+        kill_owner_and_expect_fence(&mut scene, owner)?;
+        restart_and_rejoin(&mut scene, 1 - owner)?;
+        Ok(())
+    })
 }
 
 #[test]
 fn two_nodes_whose_arbiter_is_dead_become_a_pair_without_a_restart() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut scene = Scene::new(Spec::standard("pair-left"), Box::new(default_agents().with_power_switch()))?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    scene.system.arbiter_process().context("the agent is not running")?.kill()?;
-    wait_until_standby_leads(&scene, owner)?;
-    remove_arbiter(&mut scene)?;
-    kill_owner_and_expect_fence(&mut scene, owner)?;
-    // The arbiter also returns, with a Raft log in which it still votes.
-    assert_hitless(&mut scene, "the return of both", |scene| {
-        scene.system.start(&scene.lab)?;
-        wait_until_paired(scene)
-    })?;
-    Ok(())
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = Scene::new(Spec::standard("pair-left"), Box::new(default_agents().with_power_switch()))?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        scene.system.arbiter_process().context("the agent is not running")?.kill()?;
+        wait_until_standby_leads(&scene, owner)?;
+        remove_arbiter(&mut scene)?;
+        kill_owner_and_expect_fence(&mut scene, owner)?;
+        // The arbiter also returns, with a Raft log in which it still votes.
+        assert_hitless(&mut scene, "the return of both", |scene| {
+            scene.system.start(&scene.lab)?;
+            wait_until_paired(scene)
+        })?;
+        Ok(())
+    })
 }
 
 /// Injects a random sequence of faults, and lets the pair recover after each one.

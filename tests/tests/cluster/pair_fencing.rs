@@ -2,7 +2,8 @@
 
 use std::{fs, thread, time::Duration};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
+use baton_host::clock;
 use baton_lab::{
     baton::{Baton, Profile},
     disk::{Disk, FrozenFilesystem},
@@ -10,6 +11,7 @@ use baton_lab::{
     lock::Exclusive,
     power,
     scene::Scene,
+    stall::repeat_if_stalled,
     topology::{Lab, Machine, Spec},
     wait,
 };
@@ -216,16 +218,20 @@ fn a_group_without_a_vip_fails_over() -> Result<()> {
 
 #[test]
 fn one_second_stall_causes_no_fence() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut pair = Pair::with_defaults("pair-stall", true)?;
-    for node in [pair.owner.0, pair.standby.0] {
-        pair.scene.system.pause(node)?;
-        thread::sleep(Duration::from_secs(1));
-        pair.scene.system.resume(node)?;
-        thread::sleep(QUIET_PERIOD);
-    }
-    ensure!(pair.cuts()?.is_empty(), "{:?}", pair.cuts()?);
-    wait_until_serving(&pair.scene, pair.owner.0)
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut pair = Pair::with_defaults("pair-stall", true)?;
+        for node in [pair.owner.0, pair.standby.0] {
+            let from = clock::now();
+            pair.scene.system.process(node).context("the agent is not running")?.pause_for(Duration::from_secs(1))?;
+            thread::sleep(QUIET_PERIOD);
+            let cuts = pair.cuts()?;
+            let unfenced = if cuts.is_empty() { Ok(()) } else { Err(anyhow!("fenced: {cuts:?}")) };
+            // A stall at either end of the pause makes it longer.
+            pair.scene.stall.explain((from, from + 1_200 * MILLISECOND), 100 * MILLISECOND, unfenced)?;
+        }
+        wait_until_serving(&pair.scene, pair.owner.0)
+    })
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::{fs, net::TcpListener};
 
 use anyhow::{Result, ensure};
-use baton_lab::{baton::Baton, lock::Exclusive, metrics::Scrape, wait};
+use baton_lab::{baton::Baton, lock::Exclusive, metrics::Scrape, stall::repeat_if_stalled, wait};
 
 use super::{
     TIMEOUT, default_agents, membership::assert_hitless, restart::incarnation, scene, wait_for_warning,
@@ -38,15 +38,17 @@ fn a_reload_is_refused_for_anything_that_would_fail_the_start() -> Result<()> {
 
 #[test]
 fn a_metrics_port_that_is_in_use_is_reported_and_opened_later() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut scene = scene("metrics-port", default_agents())?;
-    let node = scene.lab.nodes.clone().swap_remove(scene.wait_until_steady(TIMEOUT)?);
-    Baton::edit_one(&scene.lab, &node, "127.0.0.1:9420", "127.0.0.1:9421")?;
-    Baton::command(&scene.lab, &node, &["restart"])?;
-    let taken = node.ns.run(|| TcpListener::bind("127.0.0.1:9420"))??;
-    Baton::edit_one(&scene.lab, &node, "127.0.0.1:9421", "127.0.0.1:9420")?;
-    assert_hitless(&mut scene, "the reload", |scene| Baton::command(&scene.lab, &node, &["restart"]).map(drop))?;
-    wait_for_warning(&scene, &node, "cannot serve metrics on 127.0.0.1:9420")?;
-    drop(taken);
-    wait::until(TIMEOUT, "the metrics", || Ok(Scrape::of(&node).is_ok()))
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = scene("metrics-port", default_agents())?;
+        let node = scene.lab.nodes.clone().swap_remove(scene.wait_until_steady(TIMEOUT)?);
+        Baton::edit_one(&scene.lab, &node, "127.0.0.1:9420", "127.0.0.1:9421")?;
+        Baton::command(&scene.lab, &node, &["restart"])?;
+        let taken = node.ns.run(|| TcpListener::bind("127.0.0.1:9420"))??;
+        Baton::edit_one(&scene.lab, &node, "127.0.0.1:9421", "127.0.0.1:9420")?;
+        assert_hitless(&mut scene, "the reload", |scene| Baton::command(&scene.lab, &node, &["restart"]).map(drop))?;
+        wait_for_warning(&scene, &node, "cannot serve metrics on 127.0.0.1:9420")?;
+        drop(taken);
+        wait::until(TIMEOUT, "the metrics", || Ok(Scrape::of(&node).is_ok()))
+    })
 }

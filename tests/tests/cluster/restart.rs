@@ -10,13 +10,14 @@ use baton_lab::{
     lock::Exclusive,
     probe::Probe,
     scene::Scene,
+    stall::repeat_if_stalled,
     topology::Spec,
     topology::{Machine, VIP6},
     wait,
 };
 use rustix::process::Signal;
 
-use super::{MILLISECOND, STALL_THRESHOLD, STEADY_WINDOW, TIMEOUT, default_agents, scene, short_lease_agents};
+use super::{MILLISECOND, STEADY_WINDOW, TIMEOUT, default_agents, scene, short_lease_agents};
 
 /// The time during which the latest responses may still be in flight.
 pub(super) const IN_FLIGHT_TIME: Duration = Duration::from_millis(30);
@@ -43,11 +44,7 @@ pub(super) fn assert_hitless_restart(
     ensure!(incarnation(scene, machine)? == before + 1, "the incarnation did not increase by one");
     thread::sleep(IN_FLIGHT_TIME);
     let to = clock::now() - u64::try_from(IN_FLIGHT_TIME.as_nanos())?;
-    for probe in [Some(&scene.probe), scene.probe6.as_ref()].into_iter().flatten() {
-        let report = probe.report(from, to);
-        let excused = scene.stall.worst(from, to) > STALL_THRESHOLD;
-        ensure!(report.lost == 0 || excused, "a client noticed: {report:?}\n{}", scene.system.logs());
-    }
+    scene.ensure_no_probe_lost("the restart", from, to).with_context(|| scene.system.logs())?;
     ensure!(
         scene.wait_until_steady(TIMEOUT)? == owner && scene.system.failover_count(&scene.lab)? == epoch,
         "the owner changed"
@@ -65,39 +62,43 @@ pub(super) fn reload_in_place(machine: &Machine) -> impl FnOnce(&mut Scene) -> R
 
 #[test]
 fn reload_of_the_owner_is_hitless() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut scene = dual_stack_scene("restart-owner")?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    let machine = scene.lab.nodes[owner].clone();
-    let pid = scene.system.process(owner).context("the owner's agent is not running")?.pid();
-    for _ in 0..10 {
-        assert_hitless_restart(&mut scene, &machine, reload_in_place(&machine))?;
-    }
-    assert_hitless_restart(&mut scene, &machine, |scene| {
-        let before = incarnation(scene, &machine)?;
-        scene.system.process(owner).context("the owner's agent is not running")?.signal(Signal::HUP)?;
-        wait_for_new_agent(scene, &machine, before)
-    })?;
-    let agent = scene.system.process(owner).context("the owner's agent is not running")?;
-    let adopted = agent.output().matches("reload complete").count();
-    ensure!(adopted == 11, "{adopted} reloads completed:\n{}", agent.output());
-    ensure!(agent.pid() == pid && agent.is_running(), "the agent's process was replaced");
-    wait::until(TIMEOUT, "the last restart helper to exit", || {
-        Ok(fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?.trim().is_empty())
-    })?;
-    Ok(())
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = dual_stack_scene("restart-owner")?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let machine = scene.lab.nodes[owner].clone();
+        let pid = scene.system.process(owner).context("the owner's agent is not running")?.pid();
+        for _ in 0..10 {
+            assert_hitless_restart(&mut scene, &machine, reload_in_place(&machine))?;
+        }
+        assert_hitless_restart(&mut scene, &machine, |scene| {
+            let before = incarnation(scene, &machine)?;
+            scene.system.process(owner).context("the owner's agent is not running")?.signal(Signal::HUP)?;
+            wait_for_new_agent(scene, &machine, before)
+        })?;
+        let agent = scene.system.process(owner).context("the owner's agent is not running")?;
+        let adopted = agent.output().matches("reload complete").count();
+        ensure!(adopted == 11, "{adopted} reloads completed:\n{}", agent.output());
+        ensure!(agent.pid() == pid && agent.is_running(), "the agent's process was replaced");
+        wait::until(TIMEOUT, "the last restart helper to exit", || {
+            Ok(fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?.trim().is_empty())
+        })?;
+        Ok(())
+    })
 }
 
 #[test]
 fn reload_of_the_owner_by_exit_and_restart_is_hitless() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut scene = dual_stack_scene("restart-exit")?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    let machine = scene.lab.nodes[owner].clone();
-    for _ in 0..3 {
-        assert_hitless_restart(&mut scene, &machine, |scene| exit_and_restart(scene, owner, |_| Ok(())))?;
-    }
-    Ok(())
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = dual_stack_scene("restart-exit")?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let machine = scene.lab.nodes[owner].clone();
+        for _ in 0..3 {
+            assert_hitless_restart(&mut scene, &machine, |scene| exit_and_restart(scene, owner, |_| Ok(())))?;
+        }
+        Ok(())
+    })
 }
 
 /// Runs `baton restart --exit`, with the lab acting as the process manager.
@@ -126,14 +127,16 @@ pub(super) fn wait_for_new_agent(scene: &Scene, machine: &Machine, before: u64) 
 
 #[test]
 fn reload_of_the_standby_and_the_arbiter_is_hitless() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut scene = dual_stack_scene("restart-others")?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    let arbiter = scene.lab.arbiter.clone().context("the lab has no arbiter")?;
-    for machine in [scene.lab.nodes[1 - owner].clone(), arbiter.clone(), arbiter] {
-        assert_hitless_restart(&mut scene, &machine, reload_in_place(&machine))?;
-    }
-    Ok(())
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = dual_stack_scene("restart-others")?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let arbiter = scene.lab.arbiter.clone().context("the lab has no arbiter")?;
+        for machine in [scene.lab.nodes[1 - owner].clone(), arbiter.clone(), arbiter] {
+            assert_hitless_restart(&mut scene, &machine, reload_in_place(&machine))?;
+        }
+        Ok(())
+    })
 }
 
 #[test]
@@ -175,23 +178,28 @@ fn group_fails_over_if_the_new_agent_does_not_start_in_time() -> Result<()> {
 
 #[test]
 fn reload_with_an_invalid_configuration_leaves_the_agent_running() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut scene = scene("restart-invalid", default_agents())?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    let machine = scene.lab.nodes[owner].clone();
-    let before = incarnation(&scene, &machine)?;
-    let file = Baton::dir(&scene.lab, &machine).join("baton.toml");
-    let text = fs::read_to_string(&file)?;
-    fs::write(&file, text.replace("[this]", "[this]\nno_such_key = 1"))?;
-    let refused = Baton::command(&scene.lab, &machine, &["restart"]);
-    ensure!(refused.is_err_and(|e| e.to_string().contains("no_such_key")), "the error does not name the invalid key");
-    ensure!(
-        incarnation(&scene, &machine)? == before && scene.wait_until_steady(TIMEOUT)? == owner,
-        "a refused reload replaced the agent or moved the group"
-    );
-    fs::write(&file, text)?;
-    assert_hitless_restart(&mut scene, &machine, reload_in_place(&machine))?;
-    Ok(())
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = scene("restart-invalid", default_agents())?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let machine = scene.lab.nodes[owner].clone();
+        let before = incarnation(&scene, &machine)?;
+        let file = Baton::dir(&scene.lab, &machine).join("baton.toml");
+        let text = fs::read_to_string(&file)?;
+        fs::write(&file, text.replace("[this]", "[this]\nno_such_key = 1"))?;
+        let refused = Baton::command(&scene.lab, &machine, &["restart"]);
+        ensure!(
+            refused.is_err_and(|e| e.to_string().contains("no_such_key")),
+            "the error does not name the invalid key"
+        );
+        ensure!(
+            incarnation(&scene, &machine)? == before && scene.wait_until_steady(TIMEOUT)? == owner,
+            "a refused reload replaced the agent or moved the group"
+        );
+        fs::write(&file, text)?;
+        assert_hitless_restart(&mut scene, &machine, reload_in_place(&machine))?;
+        Ok(())
+    })
 }
 
 #[test]

@@ -10,6 +10,7 @@ use baton_lab::{
     lock::Exclusive,
     managed::Managed,
     scene::Scene,
+    stall::repeat_if_stalled,
     topology::{Machine, Spec},
     wait,
 };
@@ -81,43 +82,45 @@ fn instance_ids(booted: &Booted) -> Result<(String, String)> {
 
 #[test]
 fn a_stack_runs_under_the_shipped_unit() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let disks = Disks::new(&["lb1", "lb2"])?;
-    let agents = default_agents().with_group_settings("fence = [\"local\"]\n").with_resources(STACK);
-    let agents = Managed::new(agents)
-        .with_additions(&disks.additions)
-        .with_file("/etc/systemd/system/shop.service", SHOP)
-        .with_file("/etc/systemd/system/baton.service.d/haste.conf", SHORT_STOP_TIMEOUT);
-    let mut scene = Scene::new(Spec::standard("unit-stack"), Box::new(agents))?;
-    let nodes: Vec<(Machine, Booted)> =
-        scene.lab.nodes.iter().map(|m| Ok((m.clone(), Booted::of(&scene.lab, m)?))).collect::<Result<_>>()?;
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let disks = Disks::new(&["lb1", "lb2"])?;
+        let agents = default_agents().with_group_settings("fence = [\"local\"]\n").with_resources(STACK);
+        let agents = Managed::new(agents)
+            .with_additions(&disks.additions)
+            .with_file("/etc/systemd/system/shop.service", SHOP)
+            .with_file("/etc/systemd/system/baton.service.d/haste.conf", SHORT_STOP_TIMEOUT);
+        let mut scene = Scene::new(Spec::standard("unit-stack"), Box::new(agents))?;
+        let nodes: Vec<(Machine, Booted)> =
+            scene.lab.nodes.iter().map(|m| Ok((m.clone(), Booted::of(&scene.lab, m)?))).collect::<Result<_>>()?;
 
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    let (machine, booted) = &nodes[owner];
-    ensure!(booted.run(&["findmnt", "--noheadings", "--output=FSTYPE", "/srv/data"])?.trim() == "ext4");
-    let before = instance_ids(booted)?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let (machine, booted) = &nodes[owner];
+        ensure!(booted.run(&["findmnt", "--noheadings", "--output=FSTYPE", "/srv/data"])?.trim() == "ext4");
+        let before = instance_ids(booted)?;
 
-    // Neither kind of reload restarts the resources.
-    assert_hitless_restart(&mut scene, machine, |_| booted.run(&["systemctl", "reload", "baton"]).map(drop))?;
-    assert_hitless_restart(&mut scene, machine, |_| booted.run(&["baton", "restart", "--exit"]).map(drop))?;
-    ensure!(instance_ids(booted)? == before, "something was started again:\n{}", booted.journal("baton"));
+        // Neither kind of reload restarts the resources.
+        assert_hitless_restart(&mut scene, machine, |_| booted.run(&["systemctl", "reload", "baton"]).map(drop))?;
+        assert_hitless_restart(&mut scene, machine, |_| booted.run(&["baton", "restart", "--exit"]).map(drop))?;
+        ensure!(instance_ids(booted)? == before, "something was started again:\n{}", booted.journal("baton"));
 
-    // A stop waits for the resources beyond systemd's timeout, and works without D-Bus.
-    booted.run(&["systemctl", "stop", "dbus.socket", "dbus.service"])?;
-    booted.run(&["systemctl", "stop", "baton"])?;
-    ensure!(booted.property("baton", "Result")? == "success", "{}", booted.journal("baton"));
-    ensure!(booted.property("shop", "ActiveState")? == "inactive");
-    ensure!(booted.run(&["findmnt", "/srv/data"]).is_err(), "the filesystem is still mounted");
-    scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)?;
-    ensure!(nodes[1 - owner].1.property("shop", "ActiveState")? == "active");
+        // A stop waits for the resources beyond systemd's timeout, and works without D-Bus.
+        booted.run(&["systemctl", "stop", "dbus.socket", "dbus.service"])?;
+        booted.run(&["systemctl", "stop", "baton"])?;
+        ensure!(booted.property("baton", "Result")? == "success", "{}", booted.journal("baton"));
+        ensure!(booted.property("shop", "ActiveState")? == "inactive");
+        ensure!(booted.run(&["findmnt", "/srv/data"]).is_err(), "the filesystem is still mounted");
+        scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)?;
+        ensure!(nodes[1 - owner].1.property("shop", "ActiveState")? == "active");
 
-    booted.run(&["systemctl", "start", "dbus.socket", "baton"])?;
-    ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner);
-    Baton::move_group(&scene.lab, machine, &[GROUP, &machine.name])?;
-    wait::until(TIMEOUT, "the stack to be back", || {
-        Ok(scene.probe.steady_owner(STEADY_WINDOW).map(usize::from) == Some(owner))
-    })?;
-    Ok(())
+        booted.run(&["systemctl", "start", "dbus.socket", "baton"])?;
+        ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner);
+        Baton::move_group(&scene.lab, machine, &[GROUP, &machine.name])?;
+        wait::until(TIMEOUT, "the stack to be back", || {
+            Ok(scene.probe.steady_owner(STEADY_WINDOW).map(usize::from) == Some(owner))
+        })?;
+        Ok(())
+    })
 }
 
 /// A script that depends on a daemon outside the group and stops a unit itself, followed by two

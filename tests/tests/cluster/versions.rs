@@ -7,6 +7,7 @@ use baton_lab::{
     baton::{Baton, GROUP},
     lock::Exclusive,
     scene::Scene,
+    stall::repeat_if_stalled,
     topology::Machine,
     trial::Fault,
     wait,
@@ -85,20 +86,22 @@ fn assert_every_node_can_serve(scene: &mut Scene, state: &str) -> Result<()> {
 /// Without an earlier binary, this upgrades from the current one and so tests only the procedure.
 #[test]
 fn a_cluster_is_upgraded_machine_by_machine() -> Result<()> {
-    let earlier = env::var_os(EARLIER).map_or_else(Baton::binary, |path| Ok(PathBuf::from(path)))?;
-    let _lock = Exclusive::take()?;
-    // The maps of another version cannot be read, so only the wire observer identifies the owner.
-    let mut scene = scene("versions", default_agents().with_initial_binary(earlier))?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
-    let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.arbiter.clone().context("the lab has no arbiter")?);
-    upgrade(&mut scene, &arbiter)?;
-    assert_every_node_can_serve(&mut scene, "a new arbiter")?;
-    upgrade(&mut scene, &nodes[1 - owner])?;
-    assert_every_node_can_serve(&mut scene, "one new node")?;
-    if scene.wait_until_steady(TIMEOUT)? != owner {
-        retry_command(&scene, &nodes[owner], &["move", GROUP, &nodes[owner].name])?;
-    }
-    upgrade_in_place(&mut scene, &nodes[owner])?;
-    assert_every_node_can_serve(&mut scene, "only new agents")?;
-    Ok(())
+    repeat_if_stalled(|| {
+        let earlier = env::var_os(EARLIER).map_or_else(Baton::binary, |path| Ok(PathBuf::from(path)))?;
+        let _lock = Exclusive::take()?;
+        // The maps of another version cannot be read, so only the wire observer identifies the owner.
+        let mut scene = scene("versions", default_agents().with_initial_binary(earlier))?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.arbiter.clone().context("the lab has no arbiter")?);
+        upgrade(&mut scene, &arbiter)?;
+        assert_every_node_can_serve(&mut scene, "a new arbiter")?;
+        upgrade(&mut scene, &nodes[1 - owner])?;
+        assert_every_node_can_serve(&mut scene, "one new node")?;
+        if scene.wait_until_steady(TIMEOUT)? != owner {
+            retry_command(&scene, &nodes[owner], &["move", GROUP, &nodes[owner].name])?;
+        }
+        upgrade_in_place(&mut scene, &nodes[owner])?;
+        assert_every_node_can_serve(&mut scene, "only new agents")?;
+        Ok(())
+    })
 }

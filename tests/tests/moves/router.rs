@@ -10,7 +10,6 @@ use anyhow::{Context, Result, ensure};
 use baton_lab::{
     baton::{Baton, GROUP},
     load::{
-        
         server::{self, Server},
         session::HttpSession,
     },
