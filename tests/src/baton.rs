@@ -4,6 +4,7 @@
 mod configuration;
 mod control;
 mod joined;
+mod preconditions;
 mod profile;
 mod system;
 
@@ -43,13 +44,6 @@ use crate::{
 pub const CLUSTER: &str = "lab";
 /// The group that holds the lab's VIPs.
 pub const GROUP: &str = "web";
-
-/// The errors of `baton move` for a target that will be ready soon. Either the target has reported
-/// why it is not ready, or an earlier move was aborted while it was preparing. The last two are the
-/// wording of agents older than 0.2.0.
-const NOT_READY_MESSAGES: [&str; 4] =
-    ["a resource is not ready", "is still stopping", "is not ready there", "is still being stopped"];
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The agents of a lab.
 pub struct Baton {
@@ -306,18 +300,6 @@ impl Baton {
             String::from_utf8_lossy(&output.stderr).trim_end()
         );
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-    }
-
-    /// Runs `baton move` with these arguments. Like an operator, it retries while the target's
-    /// resources are not ready yet.
-    pub fn move_group(lab: &Lab, machine: &Machine, arguments: &[&str]) -> Result<String> {
-        let args = [&["move"], arguments].concat();
-        wait::until_some(READY_TIMEOUT, "the target to be ready", || match Self::command(lab, machine, &args) {
-            Err(refused) if NOT_READY_MESSAGES.iter().any(|message| format!("{refused:#}").contains(message)) => {
-                Ok(None)
-            }
-            done => done.map(Some),
-        })
     }
 
     /// Sends one request to an agent's control socket and returns the response.

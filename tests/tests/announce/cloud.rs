@@ -104,7 +104,7 @@ fn aws_route_survives_a_late_call_and_throttling() -> Result<()> {
     let first_node = scene.lab.nodes[first].clone();
     // Without the probe's flows, only the missing confirmation can keep the drain open.
     scene.probe = baton_lab::probe::Probe::start(&scene.lab.client()?.ns, [192, 0, 2, 99].into(), 100_000_000)?;
-    Baton::move_group(&scene.lab, &first_node, &["--no-wait", GROUP])?;
+    Baton::command(&scene.lab, &first_node, &["move", "--no-wait", GROUP])?;
     wait::until(TIMEOUT, "the second node's call", || Ok(!faults().delayed.is_empty()))?;
     thread::sleep(Duration::from_secs(3));
     for node in &scene.lab.nodes {

@@ -232,7 +232,7 @@ fn keeps_connections(daemon: Daemon) -> Result<()> {
     open.iter().try_for_each(echo)?;
 
     let began = clock::now();
-    Baton::move_group(&scene.lab, &scene.lab.nodes[old], &["--no-wait", GROUP])?;
+    Baton::command(&scene.lab, &scene.lab.nodes[old], &["move", "--no-wait", GROUP])?;
     wait_for_other(&scene, old, &[])?;
     // By now the routers send these connections to the new owner too.
     thread::sleep(Duration::from_secs(1));

@@ -145,9 +145,7 @@ fn the_role_installs_changes_and_upgrades_a_cluster() -> Result<()> {
         printf 'data_dir = \"/var/lib/baton-one\"\\nrun_dir = \"/run/baton-one\"\\n' >>one/baton.local.toml; systemctl start baton@one";
     machines[2].run(&["sh", "-ec", script])?;
     wait_until_ok()?;
-    wait::until(TIMEOUT, "a reload of the instance", || {
-        Ok(machines[2].run(&["systemctl", "reload", "baton@one"]).is_ok())
-    })?;
+    machines[2].run(&["systemctl", "reload", "baton@one"])?;
     replace_the_instance(&machines[0], &machines[2])?;
     wait_until_ok()?;
     load.finish(from)?.ensure_no_loss()
@@ -156,14 +154,10 @@ fn the_role_installs_changes_and_upgrades_a_cluster() -> Result<()> {
 /// Replaces the arbiter's instance by a new one, which `baton cluster join --start` has to start.
 fn replace_the_instance(node: &Booted, arbiter: &Booted) -> Result<()> {
     arbiter.run(&["systemctl", "stop", "baton@one"])?;
-    // The command is refused until the arbiter counts as down.
-    node.run(&[
-        "systemd-run",
-        "--unit=replace",
-        "sh",
-        "-c",
-        "until baton member replace arb; do sleep 1; done >/run/replace",
-    ])?;
+    wait::until(TIMEOUT, "the arbiter to be down", || {
+        Ok(node.run(&["baton", "member", "list"])?.contains("unreachable"))
+    })?;
+    node.run(&["systemd-run", "--unit=replace", "sh", "-c", "baton member replace arb >/run/replace"])?;
     let join = wait::until_some(TIMEOUT, "the join command", || {
         let output = fs::read_to_string(node.root().join("run/replace")).unwrap_or_default();
         Ok(output.lines().find(|line| line.ends_with("--start")).map(str::to_owned))

@@ -128,7 +128,7 @@ fn a_node_is_added_and_removed_more_often_than_there_are_ids() -> Result<()> {
         add(scene, owner, 2)?;
         remove(scene, owner, 3)
     })?;
-    Baton::move_group(&scene.lab, &member(&scene, 2), &["--no-drain", GROUP, "lb3"])?;
+    Baton::move_group(&scene.lab, &member(&scene, 2), GROUP, "lb3", &["--no-drain"])?;
     fail_over(&mut scene, 2, owner)
 }
 

@@ -74,7 +74,8 @@ fn a_command_that_is_undone_during_a_partition_never_takes_effect() -> Result<()
     assert_refused(&scene, machine, &["online"], "did not commit the command")?;
 
     lab.network_faults().heal()?;
-    wait::until(TIMEOUT, "`baton online` to succeed", || Ok(Baton::command(lab, machine, &["online"]).is_ok()))?;
+    scene.wait_until_steady(TIMEOUT)?;
+    Baton::command(&scene.lab, &scene.lab.nodes[owner], &["online"])?;
     scene.wait_until_steady(TIMEOUT)?;
     ensure!(!scene.system.logs().contains("node put in standby mode"), "the undone command took effect");
     Ok(())

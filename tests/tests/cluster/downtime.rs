@@ -69,7 +69,7 @@ fn a_move_has_no_downtime_and_one_identity_on_all_members() -> Result<()> {
     let mut scene = scene("downtime-move", default_agents())?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let (node, target, from) = (&scene.lab.nodes[owner], 1 - owner, clock::now());
-    Baton::move_group(&scene.lab, node, &[GROUP, &scene.lab.nodes[target].name])?;
+    Baton::move_group(&scene.lab, node, GROUP, &scene.lab.nodes[target].name, &[])?;
     wait_until_serving(&scene, target)?;
     matches_client(Some(0), gap_since(&scene, from))?;
 

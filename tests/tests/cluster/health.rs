@@ -35,9 +35,7 @@ fn fails_over_and_recovers(scope: &str) -> Result<()> {
 
     // No `group cleanup` is needed.
     node.ns.ip("link delete sick\n")?;
-    wait::until(TIMEOUT, "the node to be eligible", || {
-        Ok(Baton::command(&scene.lab, &node, &["move", GROUP, &node.name]).is_ok())
-    })?;
+    Baton::move_group(&scene.lab, &node, GROUP, &node.name, &[])?;
     wait_until_serving(&scene, owner)
 }
 

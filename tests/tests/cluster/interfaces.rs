@@ -106,7 +106,7 @@ fn a_former_owner_accepts_no_connection_through_a_tunnel() -> Result<()> {
     let early = Tunnel::create(&node, 1)?;
     let mut scene = builder.start(Box::new(default_agents().with_drain_timeout(30)))?;
     if scene.wait_until_steady(TIMEOUT)? != 0 {
-        Baton::move_group(&scene.lab, &node, &["--no-drain", GROUP, &node.name])?;
+        Baton::move_group(&scene.lab, &node, GROUP, &node.name, &["--no-drain"])?;
     }
     let mut tunnels = [early, Tunnel::create(&node, 2)?];
     wait_for_gate(&scene, &node, "vpn2")?;
@@ -118,10 +118,10 @@ fn a_former_owner_accepts_no_connection_through_a_tunnel() -> Result<()> {
 
     // The probe's flow keeps the drain open, and the VIP stays on the old owner's loopback
     // interface.
-    Baton::move_group(&scene.lab, &node, &["--no-drain", GROUP, &scene.lab.nodes[1].name])?;
+    Baton::move_group(&scene.lab, &node, GROUP, &scene.lab.nodes[1].name, &["--no-drain"])?;
     let seen = accepted()?;
     ensure_safe!(seen == [false; 4], "a draining node accepted new connections: {seen:?}");
-    Baton::move_group(&scene.lab, &node, &["--no-drain", GROUP, &node.name])?;
+    Baton::move_group(&scene.lab, &node, GROUP, &node.name, &["--no-drain"])?;
     wait::until(TIMEOUT, "the owner to serve its tunnels again", || Ok(accepted()? == [true; 4]))?;
 
     // The probe's flow still drains on the other node, so its answers do not show that the failover

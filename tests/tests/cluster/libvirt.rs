@@ -119,7 +119,7 @@ impl Hosts {
 
     fn move_to(&self, node: &str) -> Result<()> {
         let lab = &self.scene.lab;
-        Baton::move_group(lab, lab.arbiter.as_ref().context("the lab has no arbiter")?, &[GROUP, node]).map(drop)
+        Baton::move_group(lab, lab.arbiter.as_ref().context("the lab has no arbiter")?, GROUP, node, &[]).map(drop)
     }
 }
 
@@ -215,9 +215,8 @@ fn guest_runs_on_one_node_through_crashes_and_moves() -> Result<()> {
     let (dead, lab) = (1 - owner, &hosts.scene.lab);
     lab.network_faults().cut_off(&name, &lab.networks())?;
     hosts.scene.system.process(dead).context("the machine is not running")?.kill()?;
-    wait::until(TIMEOUT, "the fence confirmation to be accepted", || {
-        Ok(hosts.command(&["fence", "confirm", &name, "--group", GROUP]).is_ok())
-    })?;
+    let lab = &hosts.scene.lab;
+    Baton::confirm_fence(lab, lab.arbiter.as_ref().context("the lab has no arbiter")?, &name)?;
     hosts.wait_for_log(&["start 1", "start 2", "halt", "start 3", "halt", "start 4", "start 5"])?;
     ensure!(hosts.qemu_pid(owner)?.is_some());
     Ok(())

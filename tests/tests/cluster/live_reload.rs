@@ -109,9 +109,7 @@ fn check_is_added_and_removed(name: &str, section: &str, settings: &str) -> Resu
     wait_until_serving(&scene, 1 - owner)?;
 
     apply(&mut scene, 1 - owner, |text| text.replace(&check, ""))?;
-    wait::until(TIMEOUT, "the node to be eligible", || {
-        Ok(Baton::command(&scene.lab, &node, &["move", GROUP, &node.name]).is_ok())
-    })?;
+    Baton::move_group(&scene.lab, &node, GROUP, &node.name, &[])?;
     thread::sleep(QUIET_PERIOD);
     wait_until_serving(&scene, owner)
 }

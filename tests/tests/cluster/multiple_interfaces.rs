@@ -46,7 +46,7 @@ fn failure_of_an_unused_interface_does_not_affect_a_group() -> Result<()> {
             wait::until(TIMEOUT, "the inner group to have no owner", || Ok(owner_of_inner(scene)?.is_none()))
         })?;
         ensure!(scene.system.failover_count(&scene.lab)? == epoch, "the owner changed");
-        Baton::move_group(&scene.lab, &nodes[owner], &[GROUP, &nodes[1 - owner].name, "--no-wait"])?;
+        Baton::move_group(&scene.lab, &nodes[owner], GROUP, &nodes[1 - owner].name, &["--no-wait"])?;
         wait_until_serving(&scene, 1 - owner)?;
 
         nodes.iter().try_for_each(|node| node.ns.ip("link set cable up\n"))?;

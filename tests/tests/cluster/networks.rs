@@ -157,7 +157,7 @@ fn a_backplane_interface_that_is_recreated_is_used_without_a_restart() -> Result
             })?;
         }
         assert_owner_keeps_serving(&mut scene, owner, epoch)?;
-        let moved = Baton::move_group(&scene.lab, &node, &[baton_lab::baton::GROUP, &other.name])?;
+        let moved = Baton::move_group(&scene.lab, &node, baton_lab::baton::GROUP, &other.name, &[])?;
         ensure!(!moved.contains("without draining"), "packets are not steered over the new interfaces: {moved}");
         fail_over(&mut scene, Fault::Kill)?;
         Ok(())

@@ -66,7 +66,7 @@ fn each_node_notifies_of_each_state_once() -> Result<()> {
     let mut fixture = Fixture { scene, log };
     fixture.expect_notifications(&[(owner, "MASTER", "owner", "start"), (other, "BACKUP", "standby", "stop")])?;
     let machine = &fixture.scene.lab.nodes[owner];
-    Baton::move_group(&fixture.scene.lab, machine, &[GROUP, fixture.node(other)])?;
+    Baton::move_group(&fixture.scene.lab, machine, GROUP, fixture.node(other), &[])?;
     fixture.expect_notifications(&[(other, "MASTER", "owner", "start"), (owner, "BACKUP", "standby", "stop")])?;
     // The link-local VIP moves with the group.
     for (node, there) in [(owner, false), (other, true)] {

@@ -106,16 +106,7 @@ fn five_members_tolerate_two_simultaneous_failures() -> Result<()> {
     let mut scene = builder.probe_every(2 * MILLISECOND).start(Box::new(agents))?;
     scene.wait_until_steady(TIMEOUT)?;
     for (node, group) in [GROUP, "g1", "g2", "g3"].into_iter().enumerate() {
-        let arguments = ["move", "--no-wait", group, &scene.lab.nodes[node].name];
-        let mut refused = String::new();
-        let accepted = wait::until(TIMEOUT, "the request to be accepted", || {
-            let moved = Baton::command(&scene.lab, &scene.lab.nodes[0], &arguments);
-            refused = moved.err().map(|error| format!("{error:#}")).unwrap_or_default();
-            // Retry while the target has just started and is not eligible yet. It may also own the
-            // group already.
-            Ok(refused.is_empty() || refused.contains("nothing to do"))
-        });
-        accepted.context(refused)?;
+        Baton::move_group(&scene.lab, &scene.lab.nodes[0], group, &scene.lab.nodes[node].name, &["--no-wait"])?;
     }
     observers.await_owners("each node to serve one group", |owners| owners == [1, 2, 3])?;
     ensure!(scene.wait_until_steady(TIMEOUT)? == 0);

@@ -210,7 +210,7 @@ fn a_group_without_a_vip_fails_over() -> Result<()> {
         Ok(status["groups"][0]["owner"].as_str().map(str::to_owned))
     };
     if owner_of_guest(&pair.scene)?.as_ref() != Some(&standby.1.name) {
-        Baton::move_group(&pair.scene.lab, &standby.1, &["guest", &standby.1.name])?;
+        Baton::move_group(&pair.scene.lab, &standby.1, "guest", &standby.1.name, &[])?;
     }
     pair.scene.system.kill(standby.0)?;
     wait::until(TIMEOUT, "the failover", || Ok(owner_of_guest(&pair.scene)?.as_ref() == Some(&survivor.1.name)))

@@ -88,7 +88,7 @@ fn a_replica_waits_on_the_other_node_and_is_promoted_with_the_group() -> Result<
 
     // The old owner is demoted before the new owner is promoted, and neither instance is stopped.
     let (old_owner, new_owner) = (pair.scene.lab.nodes[owner].clone(), pair.scene.lab.nodes[successor].clone());
-    Baton::move_group(&pair.scene.lab, &old_owner, &[GROUP, &new_owner.name])?;
+    Baton::move_group(&pair.scene.lab, &old_owner, GROUP, &new_owner.name, &[])?;
     ensure!(
         pair.role(successor) == "active" && pair.role(owner) == "passive",
         "the move returned before the roles changed"

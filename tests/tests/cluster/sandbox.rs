@@ -115,7 +115,7 @@ fn a_stack_runs_under_the_shipped_unit() -> Result<()> {
 
         booted.run(&["systemctl", "start", "dbus.socket", "baton"])?;
         ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner);
-        Baton::move_group(&scene.lab, machine, &[GROUP, &machine.name])?;
+        Baton::move_group(&scene.lab, machine, GROUP, &machine.name, &[])?;
         wait::until(TIMEOUT, "the stack to be back", || {
             Ok(scene.probe.steady_owner(STEADY_WINDOW).map(usize::from) == Some(owner))
         })?;

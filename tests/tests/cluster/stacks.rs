@@ -133,7 +133,7 @@ fn a_stack_moves_in_order_and_never_runs_twice() -> Result<()> {
     ensure!(is_complete_sequence(&stack.log()?, "start", &stack.node(owner)));
     for _ in 0..3 {
         let (from, to) = (stack.node(owner), stack.node(1 - owner));
-        let output = Baton::move_group(&stack.scene.lab, &stack.scene.lab.nodes[owner], &[GROUP, &to])?;
+        let output = Baton::move_group(&stack.scene.lab, &stack.scene.lab.nodes[owner], GROUP, &to, &[])?;
         owner = 1 - owner;
         // The command returns only when all resources run on the target.
         let log = stack.log()?;
@@ -210,7 +210,7 @@ fn a_group_that_cannot_be_stopped_is_blocked_and_started_nowhere_else() -> Resul
     stack.log()?;
     stack.set("stuck", owner, "data")?;
     let machine = stack.scene.lab.nodes[owner].clone();
-    Baton::move_group(&stack.scene.lab, &machine, &["--no-wait", GROUP, &there])?;
+    Baton::move_group(&stack.scene.lab, &machine, GROUP, &there, &["--no-wait"])?;
     wait::until(TIMEOUT, "the group to be blocked", || {
         Ok(stack.resource_status(owner, "")?["blocked"]
             .as_str()

@@ -35,7 +35,7 @@ fn a_single_public_address_works_with_its_gateway() -> Result<()> {
     let own_routes = output(&nodes[1 - owner], "ip route")?;
 
     for node in [owner, 1 - owner, owner] {
-        Baton::move_group(&scene.lab, &nodes[node], &[GROUP, &nodes[node].name])?;
+        Baton::move_group(&scene.lab, &nodes[node], GROUP, &nodes[node].name, &[])?;
         wait_until_reachable(&client, "203.0.113.2")?;
         let route = output(&nodes[node], "ip route get 198.51.100.7")?;
         ensure!(route.contains("via 203.0.113.1") && route.contains("src 203.0.113.2"), "{route}");

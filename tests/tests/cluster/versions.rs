@@ -12,6 +12,7 @@ use baton_lab::{
     trial::Fault,
     wait,
 };
+use serde_json::Value;
 
 use super::{
     STEADY_WINDOW, TIMEOUT, default_agents, fail_over,
@@ -24,18 +25,20 @@ use super::{
 const EARLIER: &str = "BATON_EARLIER_BIN";
 
 /// Runs a command with the machine's own binary, because a newer CLI may send requests that its
-/// agent does not understand. Retries until the request is accepted, since there may be no leader
-/// or no steering while agents start.
-fn retry_command(scene: &Scene, machine: &Machine, arguments: &[&str]) -> Result<()> {
-    let file = Baton::dir(&scene.lab, machine).join("baton.toml");
-    let mut refused = String::new();
-    let accepted = wait::until(TIMEOUT, "the request to be accepted", || {
-        let mut command = machine.ns.command(Baton::binary_link(&scene.lab, machine));
-        let output = command.arg("--config").arg(&file).args(arguments).output()?;
-        refused = String::from_utf8_lossy(&output.stderr).into_owned();
-        Ok(output.status.success())
-    });
-    accepted.with_context(|| format!("`baton {}` on {}: {refused}", arguments.join(" "), machine.name))
+/// agent does not understand.
+fn run_own_binary(scene: &Scene, machine: &Machine, arguments: &[&str]) -> Result<()> {
+    let mut command = machine.ns.command(Baton::binary_link(&scene.lab, machine));
+    let output =
+        command.arg("--config").arg(Baton::dir(&scene.lab, machine).join("baton.toml")).args(arguments).output()?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "`baton {}` on {} failed: {errors}", arguments.join(" "), machine.name);
+    Ok(())
+}
+
+/// Moves the group to a node, with a command on that node.
+fn move_to(scene: &Scene, node: &Machine) -> Result<()> {
+    Baton::wait_until_eligible(&scene.lab, node, GROUP, &node.name)?;
+    run_own_binary(scene, node, &["move", GROUP, &node.name])
 }
 
 /// Installs the current binary on a machine.
@@ -55,7 +58,7 @@ fn upgrade_in_place(scene: &mut Scene, machine: &Machine) -> Result<()> {
 fn upgrade(scene: &mut Scene, machine: &Machine) -> Result<()> {
     let position = scene.lab.voters().position(|m| m.name == machine.name).context("the machine is not a member")?;
     if scene.lab.is_node(machine) {
-        retry_command(scene, machine, &["standby", &machine.name])?;
+        run_own_binary(scene, machine, &["standby", &machine.name])?;
         let other = |owner: u8| usize::from(owner) != position;
         wait::until(TIMEOUT, "the node to be empty", || {
             Ok(scene.probe.steady_owner(STEADY_WINDOW).is_some_and(other))
@@ -64,9 +67,10 @@ fn upgrade(scene: &mut Scene, machine: &Machine) -> Result<()> {
     scene.system.process(position).context("the agent is not running")?.terminate(TIMEOUT)?;
     install(scene, machine)?;
     scene.system.start(&scene.lab)?;
-    wait::until(TIMEOUT, "the new agent", || Ok(Baton::status(&scene.lab, machine)?.is_some()))?;
+    let has_rejoined = |status: &Value| status["quorum"] == true && status["leader"].is_string();
+    Baton::wait_for_status(&scene.lab, machine, "the new agent to rejoin", has_rejoined)?;
     if scene.lab.is_node(machine) {
-        retry_command(scene, machine, &["online", &machine.name])?;
+        run_own_binary(scene, machine, &["online", &machine.name])?;
     }
     scene.wait_until_steady(TIMEOUT).map(drop)
 }
@@ -77,7 +81,7 @@ fn assert_every_node_can_serve(scene: &mut Scene, state: &str) -> Result<()> {
         fail_over(scene, Fault::Kill).with_context(|| format!("a failover with {state}"))?;
         let owner = scene.wait_until_steady(TIMEOUT)?;
         let to = scene.lab.nodes[1 - owner].clone();
-        retry_command(scene, &to, &["move", GROUP, &to.name]).with_context(|| format!("with {state}"))?;
+        move_to(scene, &to).with_context(|| format!("with {state}"))?;
         ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner, "nothing moved with {state}");
     }
     Ok(())
@@ -98,7 +102,7 @@ fn a_cluster_is_upgraded_machine_by_machine() -> Result<()> {
         upgrade(&mut scene, &nodes[1 - owner])?;
         assert_every_node_can_serve(&mut scene, "one new node")?;
         if scene.wait_until_steady(TIMEOUT)? != owner {
-            retry_command(&scene, &nodes[owner], &["move", GROUP, &nodes[owner].name])?;
+            move_to(&scene, &nodes[owner])?;
         }
         upgrade_in_place(&mut scene, &nodes[owner])?;
         assert_every_node_can_serve(&mut scene, "only new agents")?;

@@ -69,12 +69,12 @@ fn admin_host(scene: &Scene) -> Result<&Machine> {
 
 /// Moves the group and waits for the drain. Returns the output of `baton move`.
 fn move_to(scene: &Scene, to: usize) -> Result<String> {
-    Baton::move_group(&scene.lab, admin_host(scene)?, &[GROUP, &scene.lab.nodes[to].name])
+    Baton::move_group(&scene.lab, admin_host(scene)?, GROUP, &scene.lab.nodes[to].name, &[])
 }
 
 /// Moves the group without waiting for the drain.
 fn divert_to(scene: &Scene, to: usize) -> Result<String> {
-    Baton::move_group(&scene.lab, admin_host(scene)?, &["--no-drain", GROUP, &scene.lab.nodes[to].name])
+    Baton::move_group(&scene.lab, admin_host(scene)?, GROUP, &scene.lab.nodes[to].name, &["--no-drain"])
 }
 
 /// Returns the node that is draining, according to the arbiter's status.

@@ -40,7 +40,7 @@ fn pair_moves_without_loss_and_recovers_from_an_owner_crash() -> Result<()> {
     load.ready(&spec, TIMEOUT)?;
 
     let from = clock::now();
-    Baton::move_group(&scene.lab, &scene.lab.nodes[first], &[GROUP, &scene.lab.nodes[owner].name])?;
+    Baton::move_group(&scene.lab, &scene.lab.nodes[first], GROUP, &scene.lab.nodes[owner].name, &[])?;
     ensure!(scene.wait_until_steady(TIMEOUT)? == owner);
     let moved = load.report(from, clock::now())?;
     ensure!(moved.lost() == 0 && moved.failed == 0, "the move broke something: {moved}");

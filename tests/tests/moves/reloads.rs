@@ -36,7 +36,7 @@ fn a_running_haproxy_is_adopted_without_an_interruption() -> Result<()> {
     let section = format!("[[group.haproxy]]\nconfig = {{ {} }}\n", files.collect::<Vec<_>>().join(", "));
     Baton::edit(&scene.lab, |_, text| format!("{text}{section}"))?;
     for member in scene.lab.voters() {
-        wait::until(TIMEOUT, "the reload", || Ok(Baton::command(&scene.lab, member, &["restart"]).is_ok()))?;
+        Baton::command(&scene.lab, member, &["restart"])?;
     }
     ensure!(scene.wait_until_steady(TIMEOUT)? == owner && scene.system.failover_count(&scene.lab)? == takeovers);
     ensure!(workers(&scene)? == before?, "HAProxy was replaced");

@@ -117,7 +117,7 @@ impl Site {
     /// Moves the group to `target` and waits until it serves.
     pub fn move_to(&mut self, target: usize) -> Result<()> {
         let name = self.name(target).to_owned();
-        let moved = Baton::move_group(&self.scene.lab, self.admin_host()?, &[GROUP, &name]);
+        let moved = Baton::move_group(&self.scene.lab, self.admin_host()?, GROUP, &name, &[]);
         moved.with_context(|| self.scene.system.logs())?;
         ensure!(self.owner()? == target, "the group failed back automatically");
         Ok(())
@@ -153,14 +153,9 @@ impl Site {
         self.scene.system.process(node).context("the machine is not running")?.kill()
     }
 
-    /// Confirms manually that a node is off. Retries, because the confirmation is refused while the
-    /// node is still reachable.
-    pub fn confirm_off(&mut self, node: usize) -> Result<()> {
-        let name = self.name(node).to_owned();
-        wait::until(TIMEOUT, "the fence confirmation to be accepted", || {
-            let arguments = ["fence", "confirm", &name, "--group", GROUP];
-            Ok(Baton::command(&self.scene.lab, self.admin_host()?, &arguments).is_ok())
-        })
+    /// Confirms manually that a node is off.
+    pub fn confirm_off(&self, node: usize) -> Result<()> {
+        Baton::confirm_fence(&self.scene.lab, self.admin_host()?, self.name(node))
     }
 
     /// Checks the order in which the owner started the resources, using its flight recorder.

@@ -219,14 +219,15 @@ impl Service {
         Ok(())
     }
 
-    /// Runs `baton group accept-loss`, which is refused until the Raft log records the owner as
-    /// lost.
+    /// Waits until the Raft log records the owner as lost, and runs `baton group accept-loss`.
     fn accept_loss(&mut self, node: usize) -> Result<()> {
         let Scene { system, lab, .. } = &mut self.scene;
-        let args = ["group", "accept-loss", GROUP, &lab.nodes[node].name];
-        wait::until(TIMEOUT, "the loss to be accepted", || {
-            Ok(system.guests().context("the nodes are not guests")?.command(lab, node, &args).is_ok())
-        })
+        let guests = system.guests().context("the nodes are not guests")?;
+        wait::until(TIMEOUT, "the group to have no owner", || {
+            let status: serde_json::Value = serde_json::from_str(&guests.command(lab, node, &["status", "--json"])?)?;
+            Ok(status["groups"][0]["owner"].is_null())
+        })?;
+        guests.command(lab, node, &["group", "accept-loss", GROUP, &lab.nodes[node].name]).map(drop)
     }
 
     /// Cuts the owner off while a local client writes. DRBD must suspend the writes, so that
