@@ -19,16 +19,16 @@ pub struct Executable {
 }
 
 /// Runs cargo and returns the executables that it built.
-pub fn build(arguments: &[&str]) -> Result<Vec<Executable>> {
-    eprintln!("+ cargo {}", arguments.join(" "));
-    let output = cargo()
+pub fn build(subcommand: &str, arguments: &[&str]) -> Result<Vec<Executable>> {
+    eprintln!("+ cargo {subcommand} {}", arguments.join(" "));
+    let output = cargo(subcommand)
         .args(arguments)
         .arg("--message-format=json-render-diagnostics")
         .stderr(Stdio::inherit())
         .output()
         .context("cannot run cargo")?;
     if !output.status.success() {
-        bail!("cargo {} failed ({})", arguments.join(" "), output.status);
+        bail!("cargo {subcommand} {} failed ({})", arguments.join(" "), output.status);
     }
     let messages = String::from_utf8_lossy(&output.stdout).into_owned();
     Ok(messages.lines().filter_map(parse_artifact).collect())

@@ -41,13 +41,13 @@ impl Drop for TemporaryEdit {
 
 pub fn execute() -> Result<()> {
     setup::ensure()?;
-    let tests = ["test", "--package", "baton-netlink", "--lib"];
-    let build = ["build", "--package", "baton"];
-    run(cargo().args(tests))?;
-    run(cargo().args(build))?;
+    let tests = "test --package baton-netlink --lib";
+    let build = "build --package baton";
+    run(&mut cargo(tests))?;
+    run(&mut cargo(build))?;
     let edit = TemporaryEdit::new(&root().join(EDITED_FILE))?;
-    let until_tested = timed(&tests)?;
-    let until_built = timed(&build)?;
+    let until_tested = timed(tests)?;
+    let until_built = timed(build)?;
     drop(edit);
     println!("one line changed in {EDITED_FILE}");
     println!("  run the crate's unit tests: {:5.1} s", until_tested.as_secs_f64());
@@ -55,8 +55,8 @@ pub fn execute() -> Result<()> {
     Ok(())
 }
 
-fn timed(arguments: &[&str]) -> Result<Duration> {
+fn timed(arguments: &str) -> Result<Duration> {
     let begin = Instant::now();
-    run(cargo().args(arguments))?;
+    run(&mut cargo(arguments))?;
     Ok(begin.elapsed())
 }

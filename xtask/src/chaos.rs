@@ -21,7 +21,7 @@ pub struct Arguments {
 /// Builds and runs `program`.
 pub fn execute(program: &str, arguments: &Arguments) -> Result<()> {
     setup::ensure_for_chaos()?;
-    run(cargo().args(["build", "--release", "--package", "baton", "--package", "baton-lab", "--bins"]))?;
+    run(cargo("build").args(["--release", "--package", "baton", "--package", "baton-lab", "--bins"]))?;
     let mut command = Command::new(release_dir().join(program));
     command.env("BATON_BIN", release_dir().join("baton")).args(&arguments.arguments);
     exec(&mut command)

@@ -20,12 +20,12 @@ pub struct Arguments {
 pub fn execute(arguments: &Arguments) -> Result<()> {
     setup::ensure_for_demo()?;
     let mut build_arguments =
-        vec!["build", "--package", "baton", "--package", "baton-lab", "--bin", "baton", "--bin", "baton-demo"];
+        vec!["--package", "baton", "--package", "baton-lab", "--bin", "baton", "--bin", "baton-demo"];
     // A release build takes several times as long, and the default timing does not need it.
     if arguments.profile.as_deref().is_some_and(|profile| profile != "default") {
         build_arguments.push("--release");
     }
-    let programs = build(&build_arguments)?;
+    let programs = build("build", &build_arguments)?;
     let file = |name: &str| {
         let found = programs.iter().find(|program| program.name == name).map(|program| &program.file);
         found.with_context(|| format!("cargo did not build {name}"))

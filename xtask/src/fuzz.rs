@@ -5,7 +5,7 @@ use std::{fs, process::Command};
 use anyhow::{Context, Result, bail};
 
 use crate::{
-    run::{cargo, find, root, run},
+    run::{cargo_tool, find, root, run},
     setup,
 };
 
@@ -33,9 +33,7 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
     if find("c++").is_none() {
         bail!("libFuzzer needs a C++ compiler, but `c++` was not found; install g++ or clang");
     }
-    if find("cargo-fuzz").is_none() {
-        run(cargo().args(["install", "cargo-fuzz", "--locked"]))?;
-    }
+    setup::ensure_cargo_tool("cargo-fuzz", "~0.13")?;
     let all = parser_names()?;
     if let Some(unknown) = arguments.parsers.iter().find(|name| !all.contains(name)) {
         bail!("unknown parser \"{unknown}\"; expected one of: {}", all.join(", "));
@@ -67,8 +65,8 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
 /// Creates a cargo-fuzz command for one parser. The parsers have no unsafe code, so no sanitizer is
 /// used and stable Rust is enough.
 fn fuzz(subcommand: &str, parser: &str) -> Command {
-    let mut command = cargo();
-    command.args(["fuzz", subcommand, "--fuzz-dir", "tests/fuzz", "--sanitizer", "none", parser]);
+    let mut command = cargo_tool("fuzz");
+    command.args([subcommand, "--fuzz-dir", "tests/fuzz", "--sanitizer", "none", parser]);
     command
 }
 

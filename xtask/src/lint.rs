@@ -1,25 +1,34 @@
-//! `lint`: the format check, clippy, and the check that the BPF object matches its sources.
+//! `lint`: the format check, clippy, and the checks that generated files match their sources.
 
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
 use crate::{
     bpf,
-    run::{cargo, cargo_low_priority, root, run, spawn_background, target_dir},
+    run::{cargo_low_priority, cargo_tool, root, run, spawn_background, target_dir},
     setup,
 };
 
 pub fn execute() -> Result<()> {
     setup::ensure_for_tests()?;
+    run_all()
+}
+
+/// Runs every lint, and stops at the first that fails.
+pub fn run_all() -> Result<()> {
     format()?;
+    run(cargo_tool("hakari generate").arg("--diff"))
+        .context("workspace-hack is outdated; run `cargo hakari generate`")?;
+    run(cargo_tool("hakari manage-deps").arg("--dry-run"))
+        .context("a crate does not depend on workspace-hack; run `cargo hakari manage-deps`")?;
     clippy()?;
     bpf::check()
 }
 
 /// Checks the formatting, and the shell scripts and the Ansible role that are shipped.
-pub fn format() -> Result<()> {
-    run(cargo().args(["fmt", "--all", "--check"]))?;
+fn format() -> Result<()> {
+    run(cargo_tool("fmt").args(["--all", "--check"]))?;
     let providers = std::fs::read_dir(root().join("config/providers"))?.map(|entry| Ok(entry?.path()));
     run(Command::new("shellcheck").args(providers.collect::<Result<Vec<_>>>()?))?;
     let mut lint = Command::new("ansible-lint");
@@ -29,9 +38,9 @@ pub fn format() -> Result<()> {
 
 /// Runs clippy at low priority. With its own directory, it does not block the cargo that runs the
 /// tests.
-pub fn clippy() -> Result<()> {
-    let mut clippy = cargo_low_priority();
-    clippy.args(["clippy", "--workspace", "--all-targets", "--target-dir"]).arg(target_dir().join("clippy"));
+fn clippy() -> Result<()> {
+    let mut clippy = cargo_low_priority("clippy");
+    clippy.args(["--workspace", "--all-targets", "--target-dir"]).arg(target_dir().join("clippy"));
     clippy.args(["--", "--deny", "warnings"]);
     spawn_background(&mut clippy, target_dir().join("clippy.log"))?.wait()
 }

@@ -3,6 +3,8 @@
 //! This crate depends on none of the project's crates, so that `setup` can run before they can be
 //! built.
 
+#![forbid(unsafe_code)]
+
 mod artifacts;
 mod bench;
 mod bpf;
@@ -39,9 +41,9 @@ enum Task {
     Setup(setup::Arguments),
     /// Run a cluster on this machine and demonstrate failovers.
     Demo(demo::Arguments),
-    /// Build and run the default test set. `--since` and `--all` add the lints and the slow suites.
+    /// Run the lints and the default tests, or other shards of the tests.
     Test(test::Arguments),
-    /// Run rustfmt, clippy and the BPF object check.
+    /// Run rustfmt, clippy, and the checks of generated files.
     Lint,
     /// Run benchmarks, including comparisons with keepalived and Pacemaker.
     Bench(bench::Arguments),

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
 
 use crate::{
-    run::{cargo, find, first_line, run, target_dir},
+    run::{cargo, cargo_tool, first_line, run, target_dir},
     setup,
 };
 
@@ -22,9 +22,8 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The glibc version that the binary is linked against and the packages depend on. This is the
 /// version of RHEL 8; Debian 11 has 2.31.
 const GLIBC: (u32, u32) = (2, 28);
-/// The names and version requirements of the packaging tools, for `cargo install`.
-const CARGO_DEB: [&str; 2] = ["cargo-deb", "~3.8"];
-const CARGO_GENERATE_RPM: [&str; 2] = ["cargo-generate-rpm", "~0.21"];
+/// The Cargo profile of the packaged binary.
+pub const PROFILE: &str = "dist";
 /// Zig can link against any glibc version. Both tools are installed from PyPI.
 const ZIG: [&str; 2] = ["cargo-zigbuild~=0.24", "ziglang~=0.17"];
 /// The Debian releases on which the packages are tested.
@@ -91,12 +90,18 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
     } else {
         setup::ensure_for_packages()?;
     }
-    let built = target_dir().join(target).join("release");
+    let built = target_dir().join(target).join(PROFILE);
     build(target)?;
     check_glibc_version(&built.join("baton"))?;
-    let mut reference = cargo();
-    reference.args(["run", "--package", "baton-cli", "--example", "reference"]).arg(built.join("reference"));
-    run(&mut reference)?;
+    // A binary for another architecture cannot run here.
+    let mut baton = if arch == Arch::default() {
+        Command::new(built.join("baton"))
+    } else {
+        let mut native = cargo("run");
+        native.args(["--package", "baton", "--"]);
+        native
+    };
+    run(baton.arg("package-files").arg(built.join("reference")))?;
 
     fs::create_dir_all(package_dir()).with_context(|| format!("cannot create {}", package_dir().display()))?;
     let first = [deb(arch, "1")?, rpm(arch, "1")?];
@@ -121,13 +126,13 @@ fn build(target: &str) -> Result<()> {
         run(Command::new("rustup").args(["target", "add", target]))?;
     }
     let (major, minor) = GLIBC;
-    let mut build = cargo();
+    let mut build = cargo("zigbuild");
     // cargo-zigbuild must be invoked as a cargo subcommand, so add it to `PATH`.
     let path = std::env::join_paths(
         [tools.join("bin")].into_iter().chain(std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())),
     )?;
     build.env("PATH", path).env("CARGO_ZIGBUILD_ZIG_PATH", tools.join("ziglang/zig"));
-    build.args(["zigbuild", "--release", "--package", "baton", "--bin", "baton"]);
+    build.args(["--profile", PROFILE, "--package", "baton", "--bin", "baton"]);
     run(build.args(["--target", &format!("{target}.{major}.{minor}")]))
 }
 
@@ -158,11 +163,22 @@ fn newest_glibc(program: &[u8]) -> Option<(u32, u32)> {
 /// Builds the .deb. `revision` distinguishes packages of the same version.
 fn deb(arch: Arch, revision: &str) -> Result<PathBuf> {
     let target = arch.target();
-    install(CARGO_DEB)?;
+    setup::ensure_cargo_tool("cargo-deb", "~3.8")?;
     let file = package_dir().join(arch.deb_name(revision));
-    let mut deb = cargo();
+    let mut deb = cargo("deb");
     // Cargo has already stripped the debug information. Keep the symbols for backtraces.
-    deb.args(["deb", "--no-build", "--no-strip", "--package", "baton", "--target", target, "--deb-revision", revision]);
+    deb.args([
+        "--no-build",
+        "--profile",
+        PROFILE,
+        "--no-strip",
+        "--package",
+        "baton",
+        "--target",
+        target,
+        "--deb-revision",
+        revision,
+    ]);
     run(deb.arg("--output").arg(&file))?;
     Ok(file)
 }
@@ -170,27 +186,19 @@ fn deb(arch: Arch, revision: &str) -> Result<PathBuf> {
 /// Builds the .rpm. `revision` distinguishes packages of the same version.
 fn rpm(arch: Arch, revision: &str) -> Result<PathBuf> {
     let target = arch.target();
-    install(CARGO_GENERATE_RPM)?;
+    setup::ensure_cargo_tool("cargo-generate-rpm", "~0.21")?;
     let file = package_dir().join(arch.rpm_name(revision));
-    let mut rpm = cargo();
+    let mut rpm = cargo_tool("generate-rpm");
     // Every version of rpm in RHEL 8 can read gzip.
-    rpm.args(["generate-rpm", "--package", "agent", "--target", target, "--payload-compress", "gzip"]);
+    rpm.args(["--profile", PROFILE, "--package", "agent", "--target", target, "--payload-compress", "gzip"]);
     rpm.args(["--set-metadata", &format!("release = \"{revision}\"")]).arg("--target-dir").arg(target_dir());
     run(rpm.arg("--output").arg(&file))?;
     Ok(file)
 }
 
-/// Installs a cargo subcommand if it is missing.
-fn install([program, version]: [&str; 2]) -> Result<()> {
-    if find(program).is_some() {
-        return Ok(());
-    }
-    run(cargo().args(["install", "--locked", program, "--version", version]))
-}
-
 /// Installs `first` and upgrades to `next` in a clean root of each Debian release.
 fn test(first: &[PathBuf], next: &[PathBuf]) -> Result<()> {
-    run(cargo().args(["build", "--package", "baton"]))?;
+    run(cargo("build").args(["--package", "baton"]))?;
     for debian in DEBIAN_RELEASES {
         let base = package_dir().join("roots").join(debian);
         // debootstrap removes its working directory last, so a root that still has it is
@@ -201,8 +209,8 @@ fn test(first: &[PathBuf], next: &[PathBuf]) -> Result<()> {
             run(Command::new("debootstrap").args(["--variant=minbase", packages, debian]).arg(&base))?;
         }
         for (first, next) in first.iter().zip(next) {
-            let mut test = cargo();
-            test.args(["test", "--package", "baton-lab", "--test", "cluster", "packages::", "--", "--ignored"]);
+            let mut test = cargo("test");
+            test.args(["--package", "baton-lab", "--test", "cluster", "packages::", "--", "--ignored"]);
             test.env("BATON_PACKAGE", first).env("BATON_NEXT_PACKAGE", next).env("BATON_PACKAGE_ROOT", &base);
             run(&mut test).with_context(|| format!("the test of {} failed on Debian {debian}", first.display()))?;
         }

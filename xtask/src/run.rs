@@ -30,15 +30,25 @@ pub fn release_dir() -> PathBuf {
     target_dir().join("release")
 }
 
-/// Creates a command for the cargo that runs this task.
-pub fn cargo() -> Command {
-    without_outer_cargo_env(Command::new(cargo_program()))
+/// Creates a cargo command, such as `build` or `nextest run`, that uses exactly the versions in
+/// Cargo.lock.
+pub fn cargo(subcommand: &str) -> Command {
+    let mut cargo = cargo_tool(subcommand);
+    cargo.arg("--locked");
+    cargo
+}
+
+/// Creates a cargo command that has no `--locked` option.
+pub fn cargo_tool(subcommand: &str) -> Command {
+    let mut cargo = without_outer_cargo_env(Command::new(cargo_program()));
+    cargo.args(subcommand.split(' '));
+    cargo
 }
 
 /// Like [`cargo`], but with the lowest CPU priority.
-pub fn cargo_low_priority() -> Command {
+pub fn cargo_low_priority(subcommand: &str) -> Command {
     let mut nice = Command::new("nice");
-    nice.args(["-n", "19"]).arg(cargo_program());
+    nice.args(["-n", "19"]).arg(cargo_program()).args([subcommand, "--locked"]);
     without_outer_cargo_env(nice)
 }
 

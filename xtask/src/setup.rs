@@ -223,8 +223,7 @@ fn set_up(check: bool, toolchain: Toolchain, requirements: Requirements) -> Resu
 pub fn execute(arguments: &Arguments) -> Result<()> {
     set_up(arguments.check, arguments.toolchain, if arguments.vm { TESTS } else { DEMO })?;
     if arguments.vm && !arguments.check {
-        ensure_moto()?;
-        ensure_nextest()?;
+        ensure_test_tools()?;
     }
     Ok(())
 }
@@ -271,16 +270,28 @@ pub fn ensure_for_bench(name: &str) -> Result<()> {
 /// Installs the dependencies of the tests and guests.
 pub fn ensure_for_tests() -> Result<()> {
     set_up(false, Toolchain::Auto, TESTS)?;
-    ensure_moto()?;
-    ensure_nextest()
+    ensure_test_tools()
 }
 
-fn ensure_nextest() -> Result<()> {
-    if find("cargo-nextest").is_some() {
+fn ensure_test_tools() -> Result<()> {
+    ensure_moto()?;
+    ensure_cargo_tool("cargo-nextest", "~0.9")?;
+    // Versions differ in the text that they generate.
+    ensure_cargo_tool("cargo-hakari", "=0.9.39")
+}
+
+/// Installs a cargo subcommand if it is missing. These tools run for seconds, so optimizing them
+/// would cost minutes and save nothing.
+pub fn ensure_cargo_tool(program: &str, version: &str) -> Result<()> {
+    if find(program).is_some() {
         return Ok(());
     }
-    eprintln!("setup: building cargo-nextest, which takes several minutes");
-    run(cargo().args(["install", "cargo-nextest", "--locked", "--debug"])).context("cannot build cargo-nextest")
+    eprintln!("setup: building {program}, which takes a few minutes");
+    let mut install = cargo("install");
+    install.args([program, "--version", version, "--debug", "--config", "profile.dev.debug=false"]);
+    // The tools share many dependencies.
+    install.arg("--target-dir").arg(crate::run::target_dir().join("tools"));
+    run(&mut install).with_context(|| format!("cannot build {program}"))
 }
 
 /// Installs the dependencies for building packages.
@@ -392,8 +403,8 @@ fn apt() -> Command {
 
 fn install_linker(toolchain: Toolchain) -> Result<()> {
     eprintln!("setup: building bpf-linker, which takes a minute or two");
-    let mut command = cargo();
-    command.args(["install", "bpf-linker", "--version", BPF_LINKER, "--locked"]);
+    let mut command = cargo("install");
+    command.args(["bpf-linker", "--version", BPF_LINKER]);
     if toolchain == Toolchain::Debian {
         command.env("LLVM_PREFIX", LLVM).env("LLVM_SYS_221_PREFIX", LLVM);
         command.args(["--no-default-features", "--features", "llvm-22"]);

@@ -36,7 +36,7 @@ pub struct Arguments {
 
 pub fn execute(arguments: &Arguments) -> Result<()> {
     setup::ensure()?;
-    run(cargo().args(["build", "--release", "--package", "baton-simulation"]))?;
+    run(cargo("build").args(["--release", "--package", "baton-simulation"]))?;
     let mut command = Command::new(release_dir().join("baton-simulate"));
     for (name, value) in
         [("--seeds", arguments.seeds), ("--from", arguments.from), ("--voters", arguments.voters.into())]

@@ -4,13 +4,10 @@ use std::{path::PathBuf, process::Command};
 
 use anyhow::{Context, Result};
 
-use crate::{
-    run::{cargo, root, run, succeeds, target_dir},
-    setup,
-};
+use crate::run::{cargo, cargo_low_priority, root, run, succeeds, target_dir};
 
 /// The released revisions, whose agents must interoperate with the current one.
-pub const RELEASED: [&str; 2] = ["3be3170", "26f9da7f"];
+pub const RELEASED: [&str; 3] = ["3be3170", "26f9da7f", "c16890e2"];
 
 /// Options of `versions`.
 #[derive(clap::Args)]
@@ -21,22 +18,17 @@ pub struct Arguments {
 }
 
 pub fn execute(arguments: &Arguments) -> Result<()> {
-    setup::ensure_for_tests()?;
-    let mut results = crate::test::Results::default();
-    for revision in &arguments.revisions {
-        results.upgrade_from(revision, &build(revision)?)?;
-    }
-    results.finish()
+    crate::test::upgrade_from(&arguments.revisions)
 }
 
 /// Returns whether this clone contains a revision. A shallow clone, as used in CI, may not.
-pub fn has_revision(revision: &str) -> bool {
+fn has_revision(revision: &str) -> bool {
     succeeds(git().args(["cat-file", "-e", &format!("{revision}^{{commit}}")]))
 }
 
 /// Builds the agent of an earlier version at low priority, and returns its path.
 pub fn build(revision: &str) -> Result<PathBuf> {
-    let mut build = crate::run::cargo_low_priority();
+    let mut build = cargo_low_priority("build");
     build.args(BUILD).arg(check_out(revision)?.join("Cargo.toml"));
     // All revisions share one target directory, so that common dependencies are built once.
     build.arg("--target-dir").arg(work_dir().join("built")).env("CARGO_INCREMENTAL", "0");
@@ -59,13 +51,13 @@ fn file_name(revision: &str) -> String {
 /// Builds the agent of an earlier version with the release profile, and returns its path.
 pub fn build_optimized(revision: &str) -> Result<PathBuf> {
     let built = work_dir().join("built");
-    let mut build = cargo();
+    let mut build = cargo("build");
     build.args(BUILD).arg(check_out(revision)?.join("Cargo.toml"));
     run(build.arg("--release").arg("--target-dir").arg(&built))?;
     Ok(built.join("release/baton"))
 }
 
-const BUILD: [&str; 6] = ["build", "--package", "baton", "--bin", "baton", "--manifest-path"];
+const BUILD: [&str; 5] = ["--package", "baton", "--bin", "baton", "--manifest-path"];
 
 /// Checks out a revision in a separate worktree.
 fn check_out(revision: &str) -> Result<PathBuf> {

@@ -32,10 +32,10 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
     let test_name = arguments.words.iter().find(|word| !word.starts_with('-')).map_or("", String::as_str);
     let needs_agent = WITH_AGENT.contains(&test_name);
     let programs = if needs_agent {
-        build(&["build", "--release", "--package", "baton", "--package", "baton-lab", "--bins"])?
+        build("build", &["--release", "--package", "baton", "--package", "baton-lab", "--bins"])?
     } else {
         // Build with the workspace's features, so that the artifacts of the test build are reused.
-        build(&["build", "--workspace", "--bin", "baton-vm", "--bin", "baton-guest", "--bin", "baton-gate"])?
+        build("build", &["--workspace", "--bin", "baton-vm", "--bin", "baton-guest", "--bin", "baton-gate"])?
     };
     let file = |name: &str| {
         let found = programs.iter().find(|program| program.name == name).map(|program| &program.file);
@@ -49,7 +49,7 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
     } else if test_name == "steer" {
         command.arg("--gate").arg(file("baton-gate")?);
     } else if test_name == "kernels" {
-        let mut tests = build(&["test", "--workspace", "--test", TESTS[0], "--test", TESTS[1], "--no-run"])?;
+        let mut tests = build("test", &["--workspace", "--test", TESTS[0], "--test", TESTS[1], "--no-run"])?;
         tests.retain(|test| TESTS.contains(&test.name.as_str()));
         if tests.len() != TESTS.len() {
             bail!("cargo did not build the tests {}", TESTS.join(" and "));

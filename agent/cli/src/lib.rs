@@ -28,6 +28,7 @@ mod member;
 mod move_group;
 mod online;
 mod pacemaker;
+mod package_files;
 mod plan;
 mod reload;
 mod report;
@@ -225,6 +226,9 @@ enum Command {
     /// Make systemd stop the agent first at shutdown
     #[command(hide = true)]
     ShutdownOrder(shutdown_order::Args),
+    /// Write the man pages and shell completions for a package
+    #[command(hide = true)]
+    PackageFiles(package_files::Args),
 }
 
 /// The version with the commit. clap needs a static string.
@@ -297,6 +301,9 @@ fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, CliError> {
         Command::RouteGuard(args) => route_guard::run(args),
         Command::Supervise(args) => supervise::run(args),
         Command::ShutdownOrder(args) => shutdown_order::run(args),
+        Command::PackageFiles(args) => {
+            package_files::run(args).map(|()| Exit::Success).map_err(|error| CliError::Failed(format!("{error:#}")))
+        }
         Command::Plan(args) => plan::run(args, file, cli.socket.as_deref()),
         Command::Doctor(args) => doctor::run(args, cli.config.as_deref()),
         Command::Report(args) => report::run(args, cli.config.as_deref(), client()),

@@ -7,7 +7,8 @@ use std::{num::NonZeroU32, process::Command};
 use anyhow::{Context, Result};
 
 use crate::{
-    run::{cargo, exec, release_dir, run},
+    package,
+    run::{cargo, exec, release_dir, run, target_dir},
     setup,
 };
 
@@ -47,13 +48,20 @@ fn split_arguments(arguments: &Arguments) -> Result<(Option<String>, u32, Vec<St
 
 pub fn execute(arguments: &Arguments) -> Result<()> {
     let (against, rounds, bench_arguments) = split_arguments(arguments)?;
-    setup::ensure_for_bench(bench_arguments.first().map_or("", String::as_str))?;
-    run(cargo().args(["build", "--release", "--package", "baton", "--package", "baton-bench", "--bins"]))?;
+    let name = bench_arguments.first().map_or("", String::as_str);
+    setup::ensure_for_bench(name)?;
+    run(cargo("build").args(["--release", "--package", "baton", "--package", "baton-bench", "--bins"]))?;
     if let Some(revision) = &against {
         return against::run(revision, rounds, &bench_arguments);
     }
+    let mut agent = release_dir().join("baton");
+    // The packages' profile changes the memory usage, but not the times.
+    if name == "idle" {
+        run(cargo("build").args(["--profile", package::PROFILE, "--package", "baton"]))?;
+        agent = target_dir().join(package::PROFILE).join("baton");
+    }
     let mut command = Command::new(release_dir().join("baton-bench"));
-    command.env("BATON_BIN", release_dir().join("baton")).args(&bench_arguments);
+    command.env("BATON_BIN", agent).args(&bench_arguments);
     exec(&mut command)
 }
 

@@ -1,10 +1,10 @@
 //! Runs cargo-nextest and reads its JUnit report.
 
-use std::{ffi::OsStr, fs};
+use std::{collections::BTreeMap, ffi::OsStr, fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::run::{cargo, root, run};
+use crate::run::{cargo, root};
 
 /// How a test ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,14 +17,16 @@ pub enum Verdict {
     Violation,
     /// The test timed out or crashed, so its teardown may not have run.
     Aborted,
+    /// The test was selected, but nextest reported no result for it.
+    NotRun,
 }
 
 /// The exit codes of libtest after a failed assertion, and of `baton_lab::safety::VIOLATION`.
 const EXIT_FAILED: i32 = 101;
-const EXIT_VIOLATION: i32 = 86;
+pub const EXIT_VIOLATION: i32 = 86;
 
 /// The identity of a test.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TestId {
     /// The id of the test binary, such as `baton-lab::cluster`.
     pub binary: String,
@@ -37,11 +39,6 @@ impl TestId {
     pub fn name(&self) -> String {
         format!("{}::{}", self.binary.trim_start_matches("baton-lab::"), self.test)
     }
-
-    /// The filterset that selects only this test.
-    pub fn filter(&self) -> String {
-        format!("binary_id(={}) & test(={})", self.binary, self.test)
-    }
 }
 
 /// One run of one test.
@@ -50,15 +47,18 @@ pub struct TestRun {
     pub id: TestId,
     pub verdict: Verdict,
     pub seconds: f64,
-    /// The output of the test, unless it passed.
+    /// The standard output and standard error of the test.
     pub output: String,
 }
 
-/// Lists the tests that match a filterset.
-pub fn list(filter: &str) -> Result<Vec<TestId>> {
-    let mut nextest = cargo();
-    nextest.args(["nextest", "list", "--workspace", "--color", "never", "--message-format", "oneline"]);
-    let output = nextest.args(["--filterset", filter]).output().context("cannot run cargo-nextest")?;
+/// Variables that are set for the tests.
+pub type Environment<'a> = &'a [(&'a str, &'a OsStr)];
+
+/// Lists all tests that are not ignored.
+pub fn list() -> Result<Vec<TestId>> {
+    let mut nextest = cargo("nextest list");
+    nextest.args(["--workspace", "--color", "never", "--message-format", "oneline"]);
+    let output = nextest.output().context("cannot run cargo-nextest")?;
     ensure!(output.status.success(), "cannot list the tests: {}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8_lossy(&output.stdout);
     let tests = text.lines().map(|line| {
@@ -68,21 +68,56 @@ pub fn list(filter: &str) -> Result<Vec<TestId>> {
     tests.collect()
 }
 
-/// Runs the tests that match a filterset. Fails only if nextest itself could not run them.
-pub fn run_tests(filter: &str, environment: &[(&str, &OsStr)]) -> Result<Vec<TestRun>> {
+/// Runs each test once, and returns a result for every one of them.
+pub fn run_tests(tests: &[TestId], environment: Environment<'_>) -> Result<Vec<TestRun>> {
+    run_with(cargo("nextest run"), tests, environment)
+}
+
+/// Like [`run_tests`], but does not print the output of tests that fail.
+pub fn run_quietly(tests: &[TestId], environment: Environment<'_>) -> Result<Vec<TestRun>> {
+    let mut nextest = cargo("nextest run");
+    nextest.args(["--failure-output", "never", "--status-level", "none", "--final-status-level", "none"]);
+    run_with(nextest, tests, environment)
+}
+
+fn run_with(mut nextest: Command, tests: &[TestId], environment: Environment<'_>) -> Result<Vec<TestRun>> {
+    ensure!(!tests.is_empty(), "no test is selected");
     // nextest keeps its reports here even if CARGO_TARGET_DIR is set.
     let report = root().join("target/nextest/default/junit.xml");
     ensure!(fs::remove_file(&report).is_ok() || !report.exists(), "cannot remove {}", report.display());
-    let mut nextest = cargo();
-    nextest.args(["nextest", "run", "--workspace", "--profile", "default", "--retries", "0", "--filterset", filter]);
+    nextest.args(["--workspace", "--profile", "default", "--retries", "0"]);
+    for filterset in filtersets(tests) {
+        nextest.args(["--filterset", &filterset]);
+    }
     // Errors name their subject, and a backtrace would only bury the message.
     nextest.env("RUST_LIB_BACKTRACE", "0").envs(environment.iter().copied());
-    let exit = run(&mut nextest);
-    let runs = fs::read_to_string(&report).context("nextest wrote no report").and_then(|text| parse(&text));
-    match runs {
-        Ok(runs) if runs.iter().any(|run| run.verdict != Verdict::Passed) => Ok(runs),
-        runs => exit.and(runs),
+    eprintln!("+ cargo nextest run ({} tests)", tests.len());
+    let status = nextest.status().context("cannot run cargo-nextest")?;
+    let report = fs::read_to_string(&report).with_context(|| format!("nextest wrote no report ({status})"))?;
+    let runs = account_for(tests, parse(&report)?);
+    ensure!(status.success() || runs.iter().any(|run| run.verdict != Verdict::Passed), "nextest failed ({status})");
+    Ok(runs)
+}
+
+/// Returns one filterset per binary. Together, they select exactly these tests.
+fn filtersets(tests: &[TestId]) -> Vec<String> {
+    let mut by_binary: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for test in tests {
+        by_binary.entry(&test.binary).or_default().push(&test.test);
     }
+    // The name of a test is a Rust path, which has no special characters.
+    by_binary.iter().map(|(binary, tests)| format!("binary_id(={binary}) & test(/^({})$/)", tests.join("|"))).collect()
+}
+
+/// Adds a failure for each selected test that has no result.
+fn account_for(selected: &[TestId], mut runs: Vec<TestRun>) -> Vec<TestRun> {
+    for id in selected {
+        if !runs.iter().any(|run| run.id == *id) {
+            let output = "the test was selected, but did not run".to_owned();
+            runs.push(TestRun { id: id.clone(), verdict: Verdict::NotRun, seconds: 0.0, output });
+        }
+    }
+    runs
 }
 
 fn parse(report: &str) -> Result<Vec<TestRun>> {
@@ -115,6 +150,20 @@ fn parse(report: &str) -> Result<Vec<TestRun>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_selected_test_that_is_skipped_or_missing_has_not_passed() {
+        let report = r#"<testsuites><testsuite>
+<testcase name="ran" classname="x"/>
+<testcase name="skipped" classname="x"><skipped/></testcase>
+<testcase name="missing" classname="another"/>
+</testsuite></testsuites>"#;
+        let selected =
+            ["ran", "skipped", "missing"].map(|test| TestId { binary: "x".to_owned(), test: test.to_owned() });
+        let runs = account_for(&selected, parse(report).unwrap());
+        let verdicts = selected.map(|id| runs.iter().find(|run| run.id == id).unwrap().verdict);
+        assert_eq!(verdicts, [Verdict::Passed, Verdict::NotRun, Verdict::NotRun]);
+    }
 
     #[test]
     fn the_verdict_comes_from_the_exit_code_and_not_from_the_output() {

@@ -1,23 +1,14 @@
-//! Collects the results of a test run, and decides which failures get a second attempt.
+//! Collects the results of a test run, and prints its summary.
 
-use std::{ffi::OsStr, fs, path::Path};
+use std::fs;
 
 use anyhow::{Context, Result, ensure};
 
-use super::nextest::{self, TestRun, Verdict};
+use super::nextest::{self, Environment, TestId, TestRun, Verdict};
 use crate::run::target_dir;
 
-/// The only tests that are retried. Each asserts that clients notice nothing, or that nothing
-/// moves, which a stall of the whole test machine can make false.
-const TIMING_SENSITIVE: &[&str] = &[
-    "failover::cpu_saturated",
-    "cluster::pair::graceful_stop_of_either_node_causes_no_fence",
-    "cluster::pair::standby_crash_does_not_affect_clients",
-    "cluster::pair::backplane_failure_fences_only_the_standby",
-    "cluster::pair_fencing::one_second_stall_causes_no_fence",
-];
-/// The test that upgrades a cluster.
-pub(super) const UPGRADE: &str = "binary_id(=baton-lab::cluster) & test(/^versions::/)";
+/// What the lab prints when it repeats a scenario after a measured stall (tests/src/stall.rs).
+const REPEATED: &str = "REPEATED: ";
 /// The number of slowest tests that the summary lists.
 const SLOWEST_COUNT: usize = 15;
 /// The number of characters of a failure's reason that the summary shows.
@@ -26,41 +17,22 @@ const REASON_LENGTH_MAX: usize = 400;
 /// The results so far.
 #[derive(Debug, Default)]
 pub struct Results {
-    pub(super) runs: Vec<TestRun>,
-    /// The first attempts of tests that passed when they were retried.
-    flaky: Vec<TestRun>,
+    runs: Vec<TestRun>,
     /// The errors of steps other than tests.
     errors: Vec<String>,
 }
 
-fn may_retry(run: &TestRun) -> bool {
-    run.verdict == Verdict::Failed && TIMING_SENSITIVE.contains(&run.id.name().as_str())
-}
-
 impl Results {
-    /// Runs the tests that match a filterset. A test has failed unless its retry runs and passes.
-    pub fn run(&mut self, filter: &str, environment: &[(&str, &OsStr)]) -> Result<()> {
-        for first in nextest::run_tests(filter, environment)? {
-            keep_log(&first, "")?;
-            let second =
-                if may_retry(&first) { nextest::run_tests(&first.id.filter(), environment).ok() } else { None };
-            match second.and_then(|mut runs| runs.pop()) {
-                Some(second) => {
-                    keep_log(&second, ".retry")?;
-                    self.flaky.extend((second.verdict == Verdict::Passed).then_some(first));
-                    self.runs.push(second);
-                }
-                None => self.runs.push(first),
-            }
-        }
-        Ok(())
+    /// Runs each of these tests once.
+    pub fn run(&mut self, tests: &[TestId], environment: Environment<'_>) -> Result<()> {
+        self.run_as("", tests, environment)
     }
 
-    /// Runs the upgrade test with the agent of an earlier revision.
-    pub fn upgrade_from(&mut self, revision: &str, agent: &Path) -> Result<()> {
-        for mut run in nextest::run_tests(UPGRADE, &[("BATON_EARLIER_BIN", agent.as_os_str())])? {
-            run.id.test = format!("{}_from_{}", run.id.test, revision.replace('/', "_"));
-            keep_log(&run, "")?;
+    /// Like [`Results::run`], with a suffix that distinguishes this run of the tests from others.
+    pub fn run_as(&mut self, suffix: &str, tests: &[TestId], environment: Environment<'_>) -> Result<()> {
+        for mut run in nextest::run_tests(tests, environment)? {
+            run.id.test.push_str(suffix);
+            keep_log(&run)?;
             self.runs.push(run);
         }
         Ok(())
@@ -78,16 +50,16 @@ impl Results {
         for run in self.runs.iter().take(SLOWEST_COUNT) {
             println!("{:6.1} s  {}", run.seconds, run.id.name());
         }
-        for run in &self.flaky {
-            println!("\nFLAKY, passed only when retried: {}: {}", run.id.name(), reason(run));
+        for run in &self.runs {
+            for stall in run.output.lines().filter_map(|line| line.strip_prefix(REPEATED)) {
+                println!("\n{} repeated its scenario: {stall}", run.id.name());
+            }
         }
         let failed: Vec<&TestRun> = self.runs.iter().filter(|run| run.verdict != Verdict::Passed).collect();
-        println!(
-            "\n{} passed, {} failed; logs are in {}",
-            self.runs.len() - failed.len(),
-            failed.len(),
-            logs().display()
-        );
+        if !failed.is_empty() {
+            println!("\nThe logs of the failed tests are in {}.", logs().display());
+        }
+        println!("\n{} passed, {} failed", self.runs.len() - failed.len(), failed.len());
         let failed = failed.iter().map(|run| format!("{} ({:?}): {}", run.id.name(), run.verdict, reason(run)));
         self.errors.extend(failed);
         ensure!(self.errors.is_empty(), "{}", self.errors.join("\n"));
@@ -99,11 +71,11 @@ fn logs() -> std::path::PathBuf {
     target_dir().join("test-logs")
 }
 
-fn keep_log(run: &TestRun, suffix: &str) -> Result<()> {
+fn keep_log(run: &TestRun) -> Result<()> {
     if run.verdict == Verdict::Passed {
         return Ok(());
     }
-    let file = logs().join(format!("{}{suffix}.log", run.id.name().replace("::", "-").replace('/', "-")));
+    let file = logs().join(format!("{}.log", run.id.name().replace("::", "-").replace('/', "-")));
     fs::create_dir_all(logs())
         .and_then(|()| fs::write(&file, &run.output))
         .with_context(|| format!("cannot write {}", file.display()))
@@ -120,23 +92,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_ordinary_failure_of_a_listed_test_is_retried() {
-        let run = |test: &str, verdict| {
-            let id = nextest::TestId { binary: "baton-lab::failover".to_owned(), test: test.to_owned() };
-            TestRun { id, verdict, seconds: 0.0, output: String::new() }
+    fn a_run_fails_unless_every_test_has_passed() {
+        let finish = |verdict| {
+            let id = TestId { binary: "baton-lab::chaos".to_owned(), test: "long".to_owned() };
+            let runs = vec![TestRun { id, verdict, seconds: 0.0, output: String::new() }];
+            Results { runs, errors: Vec::new() }.finish().map_err(|error| error.to_string())
         };
-        assert!(may_retry(&run("cpu_saturated", Verdict::Failed)));
-        assert!(!may_retry(&run("cpu_saturated", Verdict::Violation)));
-        assert!(!may_retry(&run("cpu_saturated", Verdict::Aborted)));
-        assert!(!may_retry(&run("agent_killed", Verdict::Failed)));
-    }
-
-    #[test]
-    fn every_listed_test_exists() {
-        for name in TIMING_SENSITIVE {
-            let (module, test) = name.rsplit_once("::").unwrap();
-            let file = crate::run::root().join(format!("tests/tests/{}.rs", module.replace("::", "/")));
-            assert!(fs::read_to_string(file).unwrap().contains(&format!("fn {test}(")), "{name}");
+        assert_eq!(finish(Verdict::Passed), Ok(()));
+        for verdict in [Verdict::Failed, Verdict::Violation, Verdict::Aborted, Verdict::NotRun] {
+            assert!(finish(verdict).is_err_and(|error| error.contains("chaos::long")), "{verdict:?}");
         }
     }
 }
