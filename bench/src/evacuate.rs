@@ -9,11 +9,10 @@ use std::{
 use anyhow::Result;
 use baton_lab::{
     baton::{Baton, Profile},
-    gates,
     lock::Exclusive,
     many_groups,
     scene::Scene,
-    topology::{Lab, Spec},
+    topology::Spec,
 };
 use comfy_table::{Table, presets::UTF8_FULL_CONDENSED};
 use serde_json::json;

@@ -10,13 +10,10 @@ use anyhow::{Context, Result};
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, Profile},
-    gates,
     lock::Exclusive,
     process::Proc,
     scene::Scene,
-    system::System,
-    topology::{Lab, Spec},
-    wait,
+    topology::Spec,
 };
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use serde_json::json;

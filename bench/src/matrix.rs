@@ -5,7 +5,6 @@ use std::{fmt, str::FromStr};
 use anyhow::{Error, Result, anyhow};
 use baton_lab::{
     baton::{Baton, Profile},
-    gates,
     keepalived::Keepalived,
     routed::{Daemon, Routing},
     system::System,

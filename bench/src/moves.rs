@@ -9,7 +9,6 @@ use anyhow::{Context, Error, Result, anyhow, ensure};
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, Profile},
-    gates,
     keepalived::Keepalived,
     load::{
         Proxied,

@@ -8,12 +8,11 @@ use baton_cluster::ids::Nanos;
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, GROUP, Profile},
-    gates,
     load::{
+        Proxied, at_vips,
         http::{self, Load},
         proxy,
         record::Kind,
-        {Proxied, at_vips},
     },
     realtime, records,
     scene::Scene,

@@ -21,11 +21,7 @@ use baton_host::clock;
 use baton_lab::{
     baton::{Baton, GROUP, Profile},
     gates,
-    load::{
-        server,
-        session::HttpSession,
-        {Proxied, at_vips},
-    },
+    load::{Proxied, at_vips, server, session::HttpSession},
     scene::Scene,
     topology::{Machine, Spec},
 };

@@ -14,7 +14,6 @@ use anyhow::{Context, Result, ensure};
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, Profile},
-    gates,
     lock::Exclusive,
     metrics,
     scene::Scene,

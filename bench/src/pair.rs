@@ -9,7 +9,6 @@ use baton_host::clock;
 use baton_lab::{
     baton::{Baton, Profile},
     burn::Burners,
-    gates,
     ipmi::{Bmc, PASSWORD},
     lock::Exclusive,
     pacemaker::{Method, Pacemaker},
@@ -58,14 +57,10 @@ struct FencedPair {
 impl FencedPair {
     fn new(factory: SystemFactory) -> Result<Self> {
         let builder = Scene::builder(Spec { arbiter: false, backends: 1, ..Spec::standard("pair") })?;
-        let bmcs = builder
-            .lab
-            .nodes
-            .iter()
-            .zip(0..)
-            .map(|(node, n)| Bmc::start(builder.lab.dir(), &builder.lab.backends[0], &node.name, n));
+        let lab = &builder.lab;
+        let bmcs = lab.nodes.iter().zip(0..).map(|(node, n)| Bmc::start(lab.dir(), &lab.backends[0], &node.name, n));
         let bmcs = bmcs.collect::<Result<Vec<_>>>()?;
-        let system = factory(&builder.lab, &bmcs)?;
+        let system = factory(lab, &bmcs)?;
         let mut scene = builder.start(system)?;
         let owner = scene.wait_until_steady(TIMEOUT)?;
         thread::sleep(SETTLE);

@@ -10,19 +10,16 @@ use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, Profile},
-    gates,
     keepalived::Keepalived,
     load::{
-        self, at_vips,
-        proxy::{self, Proxies},
+        self, Proxied, at_vips, proxy,
         reconnect::{Activity, Clients, host_behind_nat},
-        server::Server,
     },
     lock::Exclusive,
     pacemaker::{Method, Pacemaker},
     scene::Scene,
     system::System,
-    topology::{Lab, Spec},
+    topology::Spec,
     trial::Fault,
 };
 use clap::ValueEnum;
@@ -145,17 +142,11 @@ fn trial(row: Row, arguments: &Arguments, samples: &mut Samples) -> Result<()> {
         _ => Box::new(baton()?.with_haproxy("")),
     };
     let builder = Scene::builder(Spec { arbiter: is_baton, clients: 2, ..Spec::standard("bench-recovery") })?;
-    builder.lab.nodes.iter().try_for_each(proxy::prepare)?;
-    let servers = builder.lab.nodes.iter().zip(0..).map(|(node, index)| Server::start(&node.ns, index));
-    let _servers = servers.collect::<Result<Vec<_>>>()?;
-    let paths = [
-        ("direct", builder.lab.clients[0].ns.clone()),
-        ("NAT", host_behind_nat(&builder.lab, &builder.lab.clients[1])?),
-    ];
-    let mut scene = builder.start(system)?;
-    let _proxies = (!is_baton).then(|| Proxies::start(&scene.lab)).transpose()?;
+    let clients = &builder.lab.clients;
+    let paths = [("direct", clients[0].ns.clone()), ("NAT", host_behind_nat(&builder.lab, &clients[1])?)];
+    let proxied = if is_baton { Proxied::BySystem } else { Proxied::ByLab };
+    let mut scene = builder.with_load(proxied).probe_every(MILLISECOND).start(system)?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
-    proxy::raise_priority(&scene.lab)?;
 
     // portblock supports only IPv4.
     let [target, _] = at_vips(proxy::PORT);

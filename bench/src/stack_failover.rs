@@ -7,9 +7,7 @@ use anyhow::{Context, Result, ensure};
 use baton_cluster::ids::Nanos;
 use baton_lab::{
     baton::{Baton, Profile},
-    gates,
     scene::Scene,
-    system::System,
     topology::{Lab, Spec},
     wait,
 };

@@ -11,7 +11,6 @@ use baton_cluster::ids::Nanos;
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, Profile},
-    gates,
     lock::Exclusive,
     probe::Probe,
     realtime, records,

@@ -37,7 +37,6 @@ use crate::{
     power,
     process::Proc,
     topology::{Lab, Machine},
-    wait,
 };
 
 /// The cluster's name in the configuration.

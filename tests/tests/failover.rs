@@ -12,9 +12,7 @@ use baton_host::clock;
 use baton_lab::{
     baton::{Baton, GROUP, Profile},
     burn::Burners,
-    gates,
     lock::Exclusive,
-    probe::Probe,
     scene::Scene,
     stall::repeat_if_stalled,
     topology::{CLIENT_NETWORK, Spec, VIP4, VIP6},
@@ -35,7 +33,7 @@ fn scene(name: &str) -> Result<Scene> {
 fn scene_with(name: &str, lease: Duration) -> Result<Scene> {
     let profile = Profile::custom(Duration::from_millis(20), lease);
     let baton = Baton::new(profile).with_drain_timeout(2);
-    let mut scene = Scene::builder(Spec::standard(name))?.dual_stack().start(Box::new(baton))?;
+    let scene = Scene::builder(Spec::standard(name))?.dual_stack().start(Box::new(baton))?;
     Ok(scene)
 }
 

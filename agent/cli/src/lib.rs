@@ -239,7 +239,7 @@ fn full_version() -> &'static str {
 
 /// The command line with its examples, from which the man pages and shell completions are
 /// generated.
-pub fn definition() -> clap::Command {
+fn definition() -> clap::Command {
     help::with_examples(Cli::command())
 }
 

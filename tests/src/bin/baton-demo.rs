@@ -11,15 +11,14 @@ use anyhow::{Context, Result};
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, GROUP, Profile},
-    gates,
     haproxy::Proxies,
     http::{Backend, HttpClient, RequestCounts},
     load::{
+        Proxied, at_vips,
         http::{Load, Spec as LoadSpec},
         proxy,
         reconnect::{Activity, Clients},
         report::Report,
-        {Proxied, at_vips},
     },
     lock::Exclusive,
     scene::Scene,
@@ -32,7 +31,6 @@ use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
-const MILLISECOND: u64 = 1_000_000;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The faults to inject on the owner, in order, and their titles.

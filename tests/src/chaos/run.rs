@@ -15,12 +15,10 @@ use super::{
 use crate::{
     baton::{Baton, Profile},
     disk::Disk,
-    gates,
     lock::Exclusive,
-    probe::Probe,
     routed::{Daemon, Routing},
     scene::Scene,
-    topology::{Lab, Spec, VIP6},
+    topology::Spec,
 };
 
 /// Two clients that probe every millisecond would use half the CPU time of a small machine.
@@ -137,7 +135,7 @@ fn scene(routed: bool) -> Result<(Scene, Vec<Disk>)> {
     let builder = Scene::builder(Spec { spare: true, routing, ..Spec::standard("chaos") })?;
     let disks = Disk::for_raft_logs(&builder.lab)?;
     let profile = Profile::custom(Duration::from_millis(20), Duration::from_millis(100));
-    let mut scene =
+    let scene =
         builder.probe_every(PROBE_INTERVAL_NS).dual_stack().start(Box::new(Baton::new(profile).accepting_changes()))?;
     Ok((scene, disks))
 }

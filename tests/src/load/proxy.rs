@@ -26,34 +26,14 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// HAProxy processes that run until they are dropped.
 #[derive(Debug)]
-pub struct Proxies {
-    /// One process per node, or `None` after [`Proxies::kill`].
-    processes: Vec<Option<Proc>>,
+pub(super) struct Proxies {
+    _processes: Vec<Proc>,
 }
 
 impl Proxies {
     /// Starts a proxy on each node.
     pub fn start(lab: &Lab) -> Result<Self> {
-        let processes = lab.nodes.iter().map(|machine| start(lab, machine).map(Some)).collect::<Result<_>>()?;
-        Ok(Self { processes })
-    }
-
-    /// Sends SIGKILL to the proxy of a node.
-    pub fn kill(&mut self, node: usize) -> Result<()> {
-        let mut process =
-            self.processes.get_mut(node).and_then(Option::take).context("no proxy is running on that node")?;
-        process.kill()
-    }
-
-    /// Starts the proxies that are not running.
-    pub fn repair(&mut self, lab: &Lab) -> Result<()> {
-        for (process, machine) in self.processes.iter_mut().zip(&lab.nodes) {
-            if process.as_mut().is_none_or(|p| !p.is_running()) {
-                *process = None;
-                *process = Some(start(lab, machine)?);
-            }
-        }
-        Ok(())
+        Ok(Self { _processes: lab.nodes.iter().map(|machine| start(lab, machine)).collect::<Result<_>>()? })
     }
 }
 

@@ -57,7 +57,7 @@ impl Builder {
     }
 
     /// Runs the servers of [`crate::load`] on every node. This disables the probe, whose flows
-    /// would keep a drain from finishing.
+    /// would keep a drain from finishing. A later [`Builder::probe_every`] enables it again.
     #[must_use]
     pub fn with_load(mut self, proxied: Proxied) -> Self {
         self.load = Some(proxied);

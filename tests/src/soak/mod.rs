@@ -20,12 +20,11 @@ use crate::{
     baton::{Baton, GROUP, Profile},
     chaos::commands,
     disk::{Disk, FrozenFilesystem},
-    gates,
     oracle::Oracles,
     periodic::Periodic,
     power,
     scene::Scene,
-    topology::{Lab, Machine, Spec},
+    topology::{Machine, Spec},
     wait,
 };
 

@@ -13,7 +13,7 @@ use crate::{
     baton::Baton,
     ceph::{Ceph, USER},
     scene::Scene,
-    topology::{Lab, Spec},
+    topology::Spec,
 };
 
 /// The timeout for any operation in an emulated guest on a loaded host.

@@ -12,7 +12,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use baton_lab::{
     baton::{Baton, Profile},
-    gates,
     topology::{Lab, Machine},
 };
 use serde_json::Value;

@@ -16,12 +16,12 @@ use baton_lab::{
     load::Proxied,
     load::{
         http::{self, Load},
-        server::{self, Server},
+        server::{self},
     },
     lock::Exclusive,
     manual::Manual,
     scene::Scene,
-    topology::{Lab, Spec, VIP4},
+    topology::{Spec, VIP4},
     wait,
 };
 use serde_json::json;

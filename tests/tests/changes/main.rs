@@ -11,10 +11,10 @@ use anyhow::{Context as _, Result, ensure};
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, Profile},
-    gates,
     load::{
+        Proxied, at_vips,
         http::{self, Load},
-        proxy, {Proxied, at_vips},
+        proxy,
     },
     process::Proc,
     scene::Scene,

@@ -8,17 +8,16 @@ use baton_lab::{
     address_conflict::{claim, claim_repeatedly},
     baton::{Baton, GROUP},
     lock::Exclusive,
-    probe::Probe,
     records,
     scene::Scene,
     stall::repeat_if_stalled,
-    topology::{Lab, Machine, Spec, VIP4, VIP6},
+    topology::{Lab, Machine, Spec, VIP4},
     trial::Fault,
     wait,
 };
 use serde_json::Value;
 
-use super::{MILLISECOND, STEADY_WINDOW, TIMEOUT, default_agents, fail_over};
+use super::{STEADY_WINDOW, TIMEOUT, default_agents, fail_over};
 
 const ROUTES: &str = r#"
 [[group.route]]

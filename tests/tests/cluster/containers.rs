@@ -6,15 +6,9 @@
 use std::{fs, path::PathBuf, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use baton_lab::{
-    baton::Baton,
-    lock::Exclusive,
-    scene::Scene,
-    topology::{Lab, Spec},
-    wait,
-};
+use baton_lab::{baton::Baton, lock::Exclusive, scene::Scene, topology::Spec, wait};
 
-use super::{MILLISECOND, TIMEOUT, default_agents};
+use super::{TIMEOUT, default_agents};
 
 const EXAMPLE: &str = include_str!("../../../config/lxc-hosts.toml");
 const FIXTURE_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/containers");

@@ -17,15 +17,13 @@ use baton_lab::{
     lock::Exclusive,
     scene::Scene,
     stall::repeat_if_stalled,
-    topology::{Lab, Machine, Spec},
+    topology::{Machine, Spec},
     torn_write,
     trial::Fault,
     wait,
 };
 
-use super::{
-    MILLISECOND, QUIET_PERIOD, STEADY_WINDOW, TIMEOUT, default_agents, fail_over, wait_for_warning, wait_until_serving,
-};
+use super::{QUIET_PERIOD, STEADY_WINDOW, TIMEOUT, default_agents, fail_over, wait_for_warning, wait_until_serving};
 
 /// Starts a cluster in which each member has its data directory on a separate disk.
 fn scene(name: &str) -> Result<(Scene, Vec<Disk>)> {

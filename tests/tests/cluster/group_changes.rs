@@ -4,16 +4,10 @@
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
-use baton_lab::{
-    baton::Baton,
-    lock::Exclusive,
-    scene::Scene,
-    stall::repeat_if_stalled,
-    topology::{Lab, Spec},
-};
+use baton_lab::{baton::Baton, lock::Exclusive, scene::Scene, stall::repeat_if_stalled, topology::Spec};
 
 use super::{
-    MILLISECOND, QUIET_PERIOD, TIMEOUT, default_agents,
+    QUIET_PERIOD, TIMEOUT, default_agents,
     owners::VipObservers,
     restart::{assert_hitless_restart, reload_in_place},
     wait_for_warning,

@@ -5,7 +5,6 @@ use anyhow::{Result, ensure};
 use baton_lab::{
     baton::{Baton, GROUP},
     lock::Exclusive,
-    wait,
 };
 
 use super::{TIMEOUT, default_agents, scene, wait_until_serving};

@@ -11,7 +11,7 @@ use baton_lab::{
 };
 use serde_json::{Value, json};
 
-use super::{MILLISECOND, TIMEOUT, scene, short_lease_agents};
+use super::{TIMEOUT, scene, short_lease_agents};
 
 /// This is longer than a hold, so the heartbeats that the core last saw are outdated afterward.
 const IDLE_TIME: Duration = Duration::from_millis(170);

@@ -14,13 +14,13 @@ use baton_lab::{
     ensure_safe,
     lock::Exclusive,
     scene::Scene,
-    topology::{Lab, Machine, Spec, VIP4, VIP6},
+    topology::{Machine, Spec, VIP4, VIP6},
     wait,
 };
 use etherparse::{PacketBuilder, SlicedPacket, TransportSlice};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::{MILLISECOND, TIMEOUT, default_agents};
+use super::{TIMEOUT, default_agents};
 
 const PORT: u16 = 7012;
 

@@ -5,7 +5,6 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
     baton::{Baton, Profile},
-    gates,
     lock::Exclusive,
 };
 

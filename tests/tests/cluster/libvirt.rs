@@ -18,7 +18,7 @@ use baton_lab::{
     wait,
 };
 
-use super::{MILLISECOND, TIMEOUT, default_agents};
+use super::{TIMEOUT, default_agents};
 
 const FIXTURE_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/guests");
 const GUEST: &str = "guest1";

@@ -8,12 +8,11 @@ use baton_lab::{
     lock::Exclusive,
     scene::Scene,
     stall::repeat_if_stalled,
-    topology::{Lab, Machine, Spec},
-    wait,
+    topology::{Machine, Spec},
 };
 
 use super::{
-    MILLISECOND, QUIET_PERIOD, TIMEOUT, default_agents,
+    QUIET_PERIOD, TIMEOUT, default_agents,
     group_changes::{ADDED_VIP_AND_GROUP, MOVING_VIP, PAIR},
     membership::assert_hitless,
     owners::VipObservers,

@@ -7,13 +7,12 @@ use baton_host::clock;
 use baton_lab::{
     baton::{Baton, Profile},
     disk::{self, Disk},
-    gates,
     lock::Exclusive,
     metrics::Scrape,
     oracle::Oracles,
     periodic::Periodic,
     scene::Scene,
-    topology::{Lab, Machine, Spec},
+    topology::{Machine, Spec},
     wait,
 };
 

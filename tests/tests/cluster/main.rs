@@ -55,7 +55,6 @@ use anyhow::{Context, Result, ensure};
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, Profile},
-    gates,
     scene::Scene,
     topology::{Machine, Spec},
     trial::{self, Fault, Outcome, TrialOptions},

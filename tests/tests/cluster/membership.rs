@@ -6,7 +6,6 @@ use anyhow::{Context, Result, ensure};
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, GROUP, Profile},
-    gates,
     lock::Exclusive,
     scene::Scene,
     stall::repeat_if_stalled,

@@ -9,18 +9,17 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
     baton::{Baton, Profile},
-    gates,
     lock::Exclusive,
     netns::NetNs,
     saturation::Saturated,
     scene::Scene,
     stall::repeat_if_stalled,
-    topology::{Lab, Machine, Spec},
+    topology::{Machine, Spec},
     trial::Fault,
     wait,
 };
 
-use super::{MILLISECOND, TIMEOUT, default_agents, fail_over, membership::assert_hitless, scene};
+use super::{TIMEOUT, default_agents, fail_over, membership::assert_hitless, scene};
 
 /// The lease is longer than the stalls of a busy machine, and shorter than the queuing delay of a
 /// saturated link.

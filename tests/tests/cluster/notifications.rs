@@ -12,7 +12,7 @@ use baton_lab::{
     wait,
 };
 
-use super::{MILLISECOND, TIMEOUT, default_agents, take_log};
+use super::{TIMEOUT, default_agents, take_log};
 
 const SCRIPT: &str = "#!/bin/sh\necho \"$BATON_NODE: $*, $BATON_STATE, $CRM_alert_task\" >>\"$(dirname \"$0\")/log\"\n";
 

@@ -12,7 +12,7 @@ use baton_lab::{
     topology::Spec,
 };
 
-use super::{MILLISECOND, STEADY_WINDOW, TIMEOUT, default_agents, restart::assert_hitless_restart};
+use super::{STEADY_WINDOW, TIMEOUT, default_agents, restart::assert_hitless_restart};
 
 /// Reads a path that `cargo xtask package --test` provides.
 fn path_from_env(variable: &str) -> Result<PathBuf> {

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, Profile},
-    ensure_safe, gates,
+    ensure_safe,
     lock::Exclusive,
     power,
     process::Proc,

@@ -7,12 +7,11 @@ use baton_host::clock;
 use baton_lab::{
     baton::{Baton, Profile},
     disk::{Disk, FrozenFilesystem},
-    gates,
     lock::Exclusive,
     power,
     scene::Scene,
     stall::repeat_if_stalled,
-    topology::{Lab, Machine, Spec},
+    topology::{Machine, Spec},
     wait,
 };
 

@@ -11,7 +11,7 @@ use baton_lab::{
     wait,
 };
 
-use super::{MILLISECOND, STEADY_WINDOW, TIMEOUT, default_agents, scene};
+use super::{STEADY_WINDOW, TIMEOUT, default_agents, scene};
 
 /// The index of lb1, which [`PREFER`] strongly prefers.
 const PREFERRED: usize = 0;

@@ -8,11 +8,10 @@ use baton_host::clock;
 use baton_lab::{
     baton::{Baton, CLUSTER},
     lock::Exclusive,
-    probe::Probe,
     scene::Scene,
     stall::repeat_if_stalled,
+    topology::Machine,
     topology::Spec,
-    topology::{Machine, VIP6},
     wait,
 };
 use rustix::process::Signal;

@@ -12,7 +12,7 @@ use baton_lab::{
     wait,
 };
 
-use super::{MILLISECOND, STEADY_WINDOW, TIMEOUT, default_agents, fail_over, take_log, wait_for_events};
+use super::{STEADY_WINDOW, TIMEOUT, default_agents, fail_over, take_log, wait_for_events};
 
 /// The file `pair-NODE` holds the role on that node, and `log` records the actions of all nodes.
 const AGENT: &str = r#"#!/bin/sh

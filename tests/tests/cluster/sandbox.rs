@@ -15,7 +15,7 @@ use baton_lab::{
     wait,
 };
 
-use super::{MILLISECOND, STEADY_WINDOW, TIMEOUT, default_agents, restart::assert_hitless_restart};
+use super::{STEADY_WINDOW, TIMEOUT, default_agents, restart::assert_hitless_restart};
 
 /// A filesystem, a process of another user that works in it, and a systemd unit that needs it.
 const STACK: &str = r#"

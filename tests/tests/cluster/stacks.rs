@@ -16,8 +16,7 @@ use baton_lab::{
 use serde_json::Value;
 
 use super::{
-    MILLISECOND, QUIET_PERIOD, STEADY_WINDOW, TIMEOUT, default_agents, fail_over, take_log, wait_for_events,
-    wait_until_serving,
+    QUIET_PERIOD, STEADY_WINDOW, TIMEOUT, default_agents, fail_over, take_log, wait_for_events, wait_until_serving,
 };
 
 /// `$D/run-NODE-RESOURCE` exists while the resource runs. The marker `ill-…` makes its monitor

@@ -9,12 +9,12 @@ use baton_lab::{
     ipmi::{Bmc, PASSWORD},
     lock::Exclusive,
     scene::Scene,
-    topology::{Lab, Machine, Spec},
+    topology::{Machine, Spec},
     wait,
 };
 use serde_json::Value;
 
-use super::{MILLISECOND, QUIET_PERIOD, TIMEOUT, default_agents, scene, wait_for_events, wait_until_serving};
+use super::{QUIET_PERIOD, TIMEOUT, default_agents, scene, wait_for_events, wait_until_serving};
 
 /// Appends the node's name to `data` in a loop, until it is stopped or the directory is removed.
 const WRITER: &str = r#"#!/bin/sh

@@ -10,7 +10,7 @@ use baton_lab::{
 };
 use rustix::process::Signal;
 
-use super::{MILLISECOND, TIMEOUT, default_agents};
+use super::{TIMEOUT, default_agents};
 
 const CHECK: &str = r#"
 [[group.track]]

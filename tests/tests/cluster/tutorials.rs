@@ -12,7 +12,7 @@ use baton_lab::{
     manual::Manual,
     process::Proc,
     scene::Scene,
-    topology::{Lab, Machine, Spec},
+    topology::{Machine, Spec},
     wait,
 };
 

@@ -18,7 +18,7 @@ use baton_lab::{
     process::Proc,
     safety::Claimants,
     scene::Scene,
-    topology::{Lab, Machine, Spec},
+    topology::{Machine, Spec},
     wait,
 };
 

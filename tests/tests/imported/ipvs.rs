@@ -14,7 +14,6 @@ use baton_lab::{
     baton::{Baton, GROUP},
     lock::Exclusive,
     scene::Scene,
-    system::System as _,
     topology::{Lab, Spec, VIP4},
     vm::{
         cluster::{self, Cluster},

@@ -8,13 +8,13 @@ use baton_host::clock;
 use baton_lab::{
     keepalived::Keepalived,
     load::{
-        bulk,
+        Proxied, at_vips, bulk,
         bulk::{DEFAULT_BYTES, Direction, Transfer},
         http::Load,
         idle::IdleConnections,
         proxy,
         record::Kind,
-        udp, {Proxied, at_vips},
+        udp,
     },
     lock::Exclusive,
     scene::Scene,

@@ -7,11 +7,11 @@ use baton_host::clock;
 use baton_lab::{
     baton::{Baton, GROUP},
     load::{
+        Proxied, at_vips,
         http::{self, Load},
         proxy,
         record::Kind,
         session::HttpSession,
-        {Proxied, at_vips},
     },
     lock::Exclusive,
     scene::Scene,

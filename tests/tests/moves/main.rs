@@ -28,10 +28,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use baton_lab::{
     baton::{Baton, GROUP, Profile},
-    gates,
-    load::{
-        http, proxy, {Proxied, at_vips},
-    },
+    load::{Proxied, at_vips, http, proxy},
     scene::Scene,
     topology::{Machine, Spec},
     wait,

@@ -7,10 +7,10 @@ use baton_host::clock;
 use baton_lab::{
     baton::{Baton, GROUP},
     load::{
+        Proxied, at_vips,
         http::{self, Load},
         proxy,
         record::Kind,
-        {Proxied, at_vips},
     },
     lock::Exclusive,
     power,

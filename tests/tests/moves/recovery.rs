@@ -7,11 +7,10 @@ use anyhow::{Context, Result, ensure};
 use baton_lab::{
     baton::{Baton, GROUP, Profile},
     load::{
-        proxy,
+        Proxied, at_vips, proxy,
         reconnect::{Activity, Clients, host_behind_nat},
         server,
         session::HttpSession,
-        {Proxied, at_vips},
     },
     lock::Exclusive,
     metrics::Scrape,

@@ -5,11 +5,7 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
     baton::{Baton, GROUP},
-    load::{
-        proxy,
-        session::HttpSession,
-        {Proxied, at_vips},
-    },
+    load::{Proxied, at_vips, proxy, session::HttpSession},
     lock::Exclusive,
     scene::Scene,
     topology::Spec,

@@ -6,9 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use baton_lab::{
     booted::Booted,
-    load::{
-        proxy, server, {Proxied, at_vips},
-    },
+    load::{Proxied, at_vips, proxy, server},
     lock::Exclusive,
     managed::Managed,
     scene::Scene,

@@ -12,7 +12,6 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
     baton::{Baton, Profile},
-    gates,
     lock::Exclusive,
     process::Proc,
     scene::Scene,

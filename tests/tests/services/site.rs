@@ -8,7 +8,6 @@ use baton_lab::{
     baton::{Baton, GROUP, Profile},
     booted::Booted,
     disk::{Disk, Reservation},
-    gates,
     managed::Managed,
     records,
     scene::Scene,

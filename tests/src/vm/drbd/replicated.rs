@@ -9,7 +9,7 @@ use crate::{
     baton::{self, Baton, GROUP, STATUS_REQUEST},
     ipmi::Bmc,
     scene::Scene,
-    topology::{Lab, Spec},
+    topology::Spec,
     vm::{
         cluster::{self, Cluster},
         image::Image,
