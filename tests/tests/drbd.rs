@@ -22,7 +22,6 @@ fn kernel() -> Result<Kernel> {
 }
 
 #[test]
-#[ignore = "a busy device is not always reported in time; run `cargo xtask vm drbd`"]
 fn roles_change_and_outdated_split_brain_and_dead_peers_are_distinguished() -> Result<()> {
     let _lock = Exclusive::take()?;
     drbd::run(&kernel()?, Path::new(env!("CARGO_BIN_EXE_baton-guest")))
