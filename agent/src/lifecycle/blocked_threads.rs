@@ -5,7 +5,10 @@
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
-use tokio::time::{Instant, sleep};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout},
+};
 
 /// Ordinary disk I/O completes within this time.
 const BLOCKED_AFTER: Duration = Duration::from_secs(1);
@@ -14,6 +17,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const CHECKS_MIN: u32 = 50;
 /// The suffix of kernel wait functions that a fatal signal interrupts, such as those of NFS.
 const KILLABLE: &str = "_killable";
+
+/// How long a command waits for a write to the data directory.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs `write` off the calling thread, and stops waiting if the disk does not respond. An idle
+/// member writes nothing to its Raft log, so a command may be the first to notice a hung disk.
+///
+/// After a timeout, the write still completes when the disk responds again.
+pub async fn write_in_time<T: Send + 'static>(write: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
+    match timeout(WRITE_TIMEOUT, spawn_blocking(write)).await {
+        Ok(joined) => joined.map_err(|error| error.to_string()),
+        Err(_elapsed) => Err(format!(
+            "the disk with the data directory has not responded for {} s; check `dmesg`, and try again when it responds",
+            WRITE_TIMEOUT.as_secs()
+        )),
+    }
+}
 
 /// The number of voluntary context switches, by thread ID.
 type BlockedThreads = BTreeMap<String, String>;

@@ -2,7 +2,7 @@
 //! stop.
 
 pub mod active_config;
-mod blocked_threads;
+pub mod blocked_threads;
 pub mod executable;
 pub mod reconfigure;
 pub mod reload;

@@ -157,7 +157,7 @@ impl Reloader {
     async fn validate(&self) -> Result<(), String> {
         let config = self.store.config();
         self.executable.validate(&Identity::of(&config), CHECK_TIMEOUT).await?;
-        spawn_blocking(move || check_space(&config.this.data_dir)).await.map_err(|error| error.to_string())?
+        blocked_threads::write_in_time(move || check_space(&config.this.data_dir)).await?
     }
 
     /// Checks that the next agent can start, and starts the restart helper unless one is running.

@@ -20,6 +20,7 @@ use crate::{
     admin::in_time,
     lifecycle::{
         active_config::ConfigStore,
+        blocked_threads::write_in_time,
         executable::Executable,
         reload::{self, DEFAULT_TIMEOUT, Method, ReloadRequest},
     },
@@ -121,7 +122,9 @@ impl Rollouts {
                 let is_ready = self.node.latest().is_some_and(|snapshot| is_ready(&snapshot));
                 blocking(move || this.inspect(is_ready).map(MemberReply::State)).await
             }
-            MemberRequest::Capture { files } => blocking(move || this.capture(files).map(MemberReply::Bundle)).await,
+            MemberRequest::Capture { files } => {
+                write_in_time(move || this.capture(files)).await.map_err(anyhow::Error::msg)?.map(MemberReply::Bundle)
+            }
             MemberRequest::Fetch { bundle } => self.fetch(&bundle).await.map(|_| MemberReply::Done),
             MemberRequest::Read { bundle, offset } => {
                 let encoded = blocking(move || bundles.get_encoded(&bundle)).await?;
@@ -206,7 +209,7 @@ impl Rollouts {
         for peer in peers {
             if let Ok(encoded) = self.download(peer, name).await {
                 let bundles = self.bundles();
-                blocking(move || bundles.put_encoded(&encoded)).await?;
+                write_in_time(move || bundles.put_encoded(&encoded)).await.map_err(anyhow::Error::msg)??;
                 return get().await;
             }
         }

@@ -21,6 +21,7 @@ pub(super) fn run(connect: impl Fn() -> Result<Client, CliError>) -> Result<Exit
     let members = session.members();
     session.check_opt_in(&members)?;
     session.check_no_edits(&members)?;
+    check_disks(session, &members)?;
     let (source, key) = new_key(session, &members)?;
     for &member in &members {
         if !session.inspect(member)?.file_keys.contains(&key) {
@@ -57,6 +58,15 @@ fn may_be_reloading(error: &CliError) -> bool {
         CliError::Client(ClientError::Unreachable { source, .. }) => source.kind() != io::ErrorKind::PermissionDenied,
         other => matches!(other, CliError::Client(_) | CliError::NotReady(_)),
     }
+}
+
+/// Fails unless every member can write to its data directory, which each restart needs. Storing the
+/// running configuration is a harmless write that every version supports.
+fn check_disks(session: &Session, members: &[VoterId]) -> Result<(), CliError> {
+    for &member in members {
+        retry(CONNECT_TIMEOUT, || session.ask(member, MemberRequest::Capture { files: Vec::new() }))?;
+    }
+    Ok(())
 }
 
 /// Performs a step on a member. Every step is idempotent.
