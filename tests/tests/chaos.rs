@@ -7,6 +7,7 @@ use baton_lab::chaos::{
     cases::kinds,
     report,
     run::{Plan, run},
+    step::Ranks,
 };
 
 #[test]
@@ -23,9 +24,12 @@ fn run_every_kind(routed: bool) -> Result<()> {
     // The number of steps ends the run, so that a slow machine has enough time.
     let plan = Plan { seed: 1, from: 1, steps: kinds().len(), time: Duration::from_secs(3_600), routed };
     let run = run(plan, |outcome| eprintln!("{}", report::line(outcome)))?;
+    eprintln!("{}", report::totals(plan, &run));
     if let Some(failure) = &run.failure {
         anyhow::bail!(report::failure(plan, failure));
     }
     ensure!(run.outcomes.len() == kinds().len(), "{} steps ran", run.outcomes.len());
+    let exceeded_ranks = run.outcomes.iter().any(|step| step.ranks != Ranks::Spare && step.owners.0 != step.owners.1);
+    ensure!(exceeded_ranks || !routed, "the owner never changed while no rank was left");
     Ok(())
 }

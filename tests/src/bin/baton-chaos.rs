@@ -60,7 +60,7 @@ fn main() -> Result<ExitCode> {
         writeln!(out, "{}", report::json(plan, &run)?)?;
     } else {
         let faults: Vec<_> = earlier.into_iter().chain(run.outcomes.iter().map(FaultRecord::from)).collect();
-        writeln!(out, "\n{}\n{}", report::table(&faults), report::footprints(&run))?;
+        writeln!(out, "\n{}\n{}\n{}", report::table(&faults), report::totals(plan, &run), report::footprints(&run))?;
     }
     Ok(match &run.failure {
         Some(failure) => {

@@ -25,19 +25,22 @@ struct Arguments {
     /// The first episode, to repeat one that failed
     #[arg(long, default_value_t = 1)]
     from: usize,
+    /// The maximum number of episodes
+    #[arg(long, default_value_t = usize::MAX)]
+    episodes: usize,
     /// The length of the longest faults, in seconds
     #[arg(long, default_value_t = 150)]
     longest_fault: u64,
 }
 
 fn main() -> Result<()> {
-    let Arguments { minutes, topology, seed, from, longest_fault } = Arguments::parse();
+    let Arguments { minutes, topology, seed, from, episodes, longest_fault } = Arguments::parse();
     let _machine = Exclusive::take()?;
     let (time, longest_fault) = (Duration::from_secs(minutes.saturating_mul(60)), Duration::from_secs(longest_fault));
     let run = move |topology| {
-        let outcome = soak::run(Plan { topology, seed, from, time, longest_fault });
+        let outcome = soak::run(Plan { topology, seed, from, episodes, time, longest_fault });
         match &outcome {
-            Ok(summary) => println!("{topology:?} passed: {summary:.2?}"),
+            Ok(summary) => println!("{topology:?} passed: {summary}"),
             Err(error) => println!("{topology:?} FAILED: {error:#}"),
         }
         outcome.is_ok()

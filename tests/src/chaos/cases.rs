@@ -11,6 +11,10 @@ pub enum FaultKind {
     Kill,
     /// The agent is paused with SIGSTOP until the repair.
     Stop,
+    /// The whole machine is paused until the repair.
+    Pause,
+    /// The whole machine is paused for so short a time that it may resume during the failover.
+    BriefPause,
     /// The agent hangs, except for its heartbeat thread.
     Hang,
     /// The agent is killed and its kernel state is removed, as after a reboot.
@@ -43,6 +47,8 @@ pub enum FaultKind {
     DiskHang,
     /// An operator moves the group to the other node.
     Move,
+    /// An operator moves the group back and forth, more often than a route has ranks.
+    Rehearsal,
     /// The agent performs a planned restart.
     Restart,
     /// The agent receives SIGHUP 200 times within a few seconds.
@@ -129,6 +135,10 @@ pub const CASES: &[Case] = &[
     case(&[(Stop, Owner)], Moves),
     case(&[(Stop, Standby)], Stays),
     case(&[(Stop, Arbiter)], Stays),
+    case(&[(Pause, Owner)], Moves),
+    case(&[(Pause, Standby)], Stays),
+    case(&[(Pause, Arbiter)], Stays),
+    case(&[(BriefPause, Owner)], Serves),
     case(&[(Hang, Owner)], Moves),
     case(&[(Hang, Standby)], Stays),
     case(&[(Reboot, Owner)], Moves),
@@ -162,6 +172,7 @@ pub const CASES: &[Case] = &[
     case(&[(DiskHang, Standby)], Stays),
     case(&[(DiskHang, Arbiter)], Stays),
     case(&[(Move, Owner)], Moves),
+    case(&[(Rehearsal, Owner), (CutOff, Owner)], Moves),
     case(&[(Restart, All)], Stays),
     case(&[(Reloads, Owner)], Stays),
     case(&[(Reloads, Standby)], Stays),
@@ -209,6 +220,8 @@ impl FaultKind {
             CutOff => "cut-off",
             Kill => "sigkill",
             Stop => "sigstop",
+            Pause => "pause",
+            BriefPause => "brief-pause",
             Hang => "wedge",
             Reboot => "reboot",
             Backplane => "backplane",
@@ -225,6 +238,7 @@ impl FaultKind {
             DiskFull => "disk-full",
             DiskHang => "disk-hang",
             Move => "move",
+            Rehearsal => "rehearsal",
             Restart => "restart",
             Reloads => "reloads",
             Lossy => "lossy",
@@ -294,7 +308,7 @@ impl Case {
     /// Returns the category in the summary: the name of the fault, or `two-faults`.
     pub fn kind(&self) -> &'static str {
         match self.faults {
-            [(fault, _)] => fault.name(),
+            [(fault, _)] | [(fault @ Rehearsal, _), _] => fault.name(),
             _ => "two-faults",
         }
     }
@@ -324,7 +338,10 @@ mod tests {
 
     /// Returns whether a fault stops a voter from communicating with both others.
     fn makes_unreachable(fault: FaultKind) -> bool {
-        matches!(fault, CutOff | Backplane | DropInbound | DropOutbound | Kill | Stop | Reboot | Hang | TornWrite)
+        matches!(
+            fault,
+            CutOff | Backplane | DropInbound | DropOutbound | Kill | Stop | Pause | Reboot | Hang | TornWrite
+        )
     }
 
     /// Returns the victims of the faults that match `by`. The owner is voter 0.

@@ -1,82 +1,87 @@
-//! The commands that change all members from one machine. Each is killed at some step, and then
-//! run again.
+//! The commands that change all members from one machine, for the chaos test and the soak test.
 
-use std::{fs, process::Command, time::Duration};
+use std::{fs, time::Duration};
 
 use anyhow::{Context as _, Result};
-use baton_host::clock;
 
-use super::inject::run_command;
+use super::inject::machine;
 use crate::{
     baton::{Baton, GROUP, configuration_file},
-    process::Proc,
+    oracle::{
+        operator::{Command, Ending, Operator, Reaction},
+        preconditions::{self, Condition, Operation, Situation},
+    },
     scene::Scene,
     topology::{Lab, Machine},
-    wait,
 };
 
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-fn spawn(lab: &Lab, machine: &Machine, arguments: &[&str]) -> Result<Proc> {
-    let mut command = Command::new(Baton::binary()?);
-    command.arg("--config").arg(configuration_file(lab, machine)).args(arguments);
-    Proc::spawn(lab.dir(), &machine.ns, &format!("command-{}", clock::now()), command)
+/// Toggles one setting with `baton config apply`. `choice` selects the step at which the first
+/// command is killed, if any.
+pub fn apply(
+    scene: &mut Scene,
+    operator: &mut Operator,
+    situation: &Situation,
+    host: &Machine,
+    choice: usize,
+) -> Result<Ending> {
+    let file = toggled_configuration(&scene.lab, host)?;
+    let command = Command { operation: Operation::Apply, host, arguments: &["config", "apply", "--yes", &file] };
+    // It prints up to five lines, and then one per member.
+    operator.interrupt_and_resume(scene, situation, command, choice % (6 + situation.members.len()))
 }
 
-/// Runs a command, and kills it after some of its lines or after `limit`. Returns whether it had
-/// succeeded by then.
-pub fn interrupt(lab: &Lab, machine: &Machine, arguments: &[&str], lines: usize, limit: Duration) -> Result<bool> {
-    let mut command = spawn(lab, machine, arguments)?;
-    let printed =
-        |command: &Proc| command.output().lines().filter(|line| !line.starts_with([' ', '+', '-', '@'])).count();
-    wait::until(limit, "the command", || Ok(!command.is_running() || printed(&command) >= lines)).ok();
-    if command.is_running() {
-        return command.kill().map(|()| false);
+/// Runs `baton key rotate`. `choice` selects the step at which the first command is killed, if any.
+pub fn rotate(
+    scene: &mut Scene,
+    operator: &mut Operator,
+    situation: &Situation,
+    host: &Machine,
+    choice: usize,
+) -> Result<Ending> {
+    let command = Command { operation: Operation::Rotate, host, arguments: &["key", "rotate"] };
+    // It prints three lines per member, and then the result.
+    operator.interrupt_and_resume(scene, situation, command, choice % (3 * situation.members.len() + 2))
+}
+
+/// Kills the agent of a member that is not the owner, empties its data directory, and gives the
+/// machine its ID back with `baton member replace`. The member must count as down within `bound`.
+pub fn reinstall(
+    scene: &mut Scene,
+    operator: &mut Operator,
+    owner: usize,
+    member: usize,
+    bound: Duration,
+) -> Result<Ending> {
+    let (host, victim) = (machine(&scene.lab, owner)?, machine(&scene.lab, member)?);
+    let (operation, mut situation) = (Operation::Reinstall { member }, Situation::healthy(&scene.lab, owner));
+    // The new machine keeps the old one's configuration, which must therefore be the current one.
+    preconditions::wait_until_due(&scene.lab, &situation, operation, &host)?;
+    scene.system.kill(member)?;
+    for entry in fs::read_dir(Baton::data_dir(&scene.lab, &victim))? {
+        let path = entry?.path();
+        if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
     }
-    Ok(command.terminate(Duration::ZERO)?.success())
+    situation.members[member] = Condition::Down;
+    situation.owner = Some(preconditions::wait_for_failover(scene, &situation, &host, bound)?);
+
+    let arguments = &["member", "replace", &victim.name];
+    let mut is_started = false;
+    operator.run_watching(scene, &situation, Command { operation, host: &host, arguments }, |scene, output| {
+        // The machine still has its key and configuration, so it needs no token. The new agent of a
+        // pair exits once, and relies on its supervisor.
+        if output.contains("baton cluster join") && (!is_started || situation.is_pair()) {
+            scene.system.start(&scene.lab)?;
+            is_started = true;
+        }
+        Ok(Reaction::Wait)
+    })
 }
 
 /// Writes a copy of a machine's configuration in which one setting is toggled, and returns its path.
-pub fn toggled_configuration(lab: &Lab, machine: &Machine) -> Result<String> {
+fn toggled_configuration(lab: &Lab, machine: &Machine) -> Result<String> {
     let (text, path) = (fs::read_to_string(configuration_file(lab, machine))?, lab.dir().path().join("toggled.toml"));
     let without = format!("name = \"{GROUP}\"\n");
     let with = format!("{without}migration_threshold = 4\n");
     fs::write(&path, if text.contains(&with) { text.replace(&with, &without) } else { text.replace(&without, &with) })?;
-    Ok(path.display().to_string())
-}
-
-/// Runs a command that prints `lines` lines, kills it after any of them, and repeats it.
-fn interrupt_and_repeat(scene: &Scene, arguments: &[&str], lines: u64) -> Result<()> {
-    let lines = usize::try_from(clock::now() / 1_000 % (lines + 1))?;
-    interrupt(&scene.lab, &scene.lab.nodes[1], arguments, lines, TIMEOUT)?;
-    run_command(scene, arguments)
-}
-
-pub(super) fn apply(scene: &Scene) -> Result<()> {
-    let file = toggled_configuration(&scene.lab, &scene.lab.nodes[0])?;
-    interrupt_and_repeat(scene, &["config", "apply", "--yes", &file], 8)
-}
-
-pub(super) fn rotate(scene: &Scene) -> Result<()> {
-    interrupt_and_repeat(scene, &["key", "rotate"], 12)
-}
-
-/// Empties the arbiter's data directory, and gives the machine its ID back.
-pub(super) fn reinstall(scene: &mut Scene) -> Result<()> {
-    scene.system.arbiter_process().context("the arbiter is not running")?.kill()?;
-    let lab = &scene.lab;
-    for entry in fs::read_dir(Baton::data_dir(lab, lab.arbiter.as_ref().context("the lab has no arbiter")?))? {
-        let path = entry?.path();
-        if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
-    }
-    // The command is refused until the arbiter counts as down, and is not needed once it has
-    // printed its token: the machine still has its key and configuration.
-    wait::until(TIMEOUT, "the arbiter's machine to be retired", || {
-        let mut command = spawn(lab, &lab.nodes[0], &["member", "replace", "arb"])?;
-        let has_token = |command: &Proc| command.output().contains("baton cluster join");
-        wait::until(TIMEOUT, "a token", || Ok(!command.is_running() || has_token(&command)))?;
-        command.kill()?;
-        Ok(has_token(&command))
-    })?;
-    scene.system.start(lab)
+    path.to_str().map(str::to_owned).context("the lab's directory is not valid UTF-8")
 }

@@ -1,6 +1,6 @@
 //! Injects and repairs the faults of a case.
 
-use std::{fs, path::PathBuf, thread, time::Duration};
+use std::{fs, mem, path::PathBuf, thread, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use baton_ebpf::wire;
@@ -10,7 +10,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::{
     cases::{FaultKind, Victim},
     commands,
-    step::SERVED_NS,
+    pause::PausedMachine,
+    schedule::Step,
+    step::FAILOVER_TIMEOUT,
 };
 use crate::{
     address_conflict,
@@ -18,6 +20,10 @@ use crate::{
     burn::Burners,
     disk::{self, FrozenFilesystem},
     garbage,
+    oracle::{
+        operator::{Command, Operator},
+        preconditions::{Operation, Situation},
+    },
     replay::Tap,
     saturation::Saturated,
     scene::Scene,
@@ -43,8 +49,11 @@ const REPLAYS: usize = 10;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The share of frames that a lossy link drops.
 const LOSSY_PERCENT: u8 = 10;
-/// A switchover that takes longer than this is assumed to have been aborted.
-const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of moves in a rehearsal. It exceeds the number of ranks, and is even so that the group
+/// ends where it began.
+const REHEARSED_MOVES: usize = 6;
+/// The arbiter's position among the voters.
+const ARBITER: usize = 2;
 /// The configuration lines between which [`FaultKind::LeaseChange`] alternates.
 const LEASES: [&str; 2] = ["lease = \"100ms\"", "lease = \"120ms\""];
 /// The replacement that makes one machine's configuration differ from the others.
@@ -52,8 +61,13 @@ const DIFFERENCE: (&str, &str) = ("[[group]]\n", "[[group]]\nstickiness = 77\n")
 
 /// The injected faults that need a repair. After a failure the whole lab is removed, so dropping
 /// this does not repair the cluster.
-#[derive(Debug, Default)]
-pub struct ActiveFaults {
+#[derive(Debug)]
+pub struct ActiveFaults<'a> {
+    step: &'a Step,
+    /// The node that served before the case.
+    owner: usize,
+    operator: &'a mut Operator,
+    paused: Option<PausedMachine>,
     stopped: Vec<usize>,
     hung: Vec<usize>,
     filled: Vec<PathBuf>,
@@ -66,16 +80,34 @@ pub struct ActiveFaults {
     undo_commands: Vec<Vec<String>>,
 }
 
-impl ActiveFaults {
-    /// Injects a fault on each victim in quick succession. `owner` is the node that served before
-    /// the case.
-    pub fn inject(&mut self, scene: &mut Scene, fault: FaultKind, victim: Victim, owner: usize) -> Result<()> {
+impl<'a> ActiveFaults<'a> {
+    /// Begins a step on a healthy cluster in which `owner` serves.
+    pub const fn new(step: &'a Step, owner: usize, operator: &'a mut Operator) -> Self {
+        Self {
+            step,
+            owner,
+            operator,
+            paused: None,
+            stopped: Vec::new(),
+            hung: Vec::new(),
+            filled: Vec::new(),
+            frozen: Vec::new(),
+            read_only: Vec::new(),
+            mismatched: Vec::new(),
+            burners: None,
+            saturated: None,
+            undo_commands: Vec::new(),
+        }
+    }
+
+    /// Injects a fault on each victim in quick succession.
+    pub fn inject(&mut self, scene: &mut Scene, fault: FaultKind, victim: Victim) -> Result<()> {
+        let owner = self.owner;
         if self.inject_cluster_wide(scene, fault)? {
             return Ok(());
         }
         for voter in victim.voters(owner) {
-            self.inject_on_voter(scene, fault, voter, owner)
-                .with_context(|| format!("cannot inject `{}`", fault.name()))?;
+            self.inject_on_voter(scene, fault, voter).with_context(|| format!("cannot inject `{}`", fault.name()))?;
         }
         if fault == FaultKind::Reboot {
             // Clear the state only after all victims are down, so that none sees a peer still
@@ -89,6 +121,7 @@ impl ActiveFaults {
 
     /// Injects a fault that affects the whole cluster. Returns `false` for any other fault.
     fn inject_cluster_wide(&mut self, scene: &mut Scene, fault: FaultKind) -> Result<bool> {
+        let (situation, host) = (Situation::healthy(&scene.lab, self.owner), machine(&scene.lab, 1)?);
         match fault {
             FaultKind::Load => self.burners = Some(Burners::start(scene.lab.dir(), &scene.lab.observer.ns, BURNERS)?),
             FaultKind::Saturated => self.saturated = Some(Saturated::start(&scene.lab)?),
@@ -98,24 +131,30 @@ impl ActiveFaults {
                     true => text.replace(LEASES[0], LEASES[1]),
                     false => text.replace(LEASES[1], LEASES[0]),
                 })?;
-                restart_all(scene)?;
+                self.restart_all(scene)?;
             }
             FaultKind::KeyRotation => {
                 for step in ["add", "switch", "retire"] {
-                    run_command(scene, &["key", step])?;
-                    restart_all(scene)?;
+                    self.run(scene, Operation::Rotate, 0, &["key", step])?;
+                    self.restart_all(scene)?;
                 }
             }
             FaultKind::ReplaceVoter => {
                 for [old, new] in [["arb", "spare"], ["spare", "arb"]] {
-                    run_command(scene, &["voter", "replace", old, new])?;
+                    self.run(scene, Operation::ChangeMembers, 0, &["voter", "replace", old, new])?;
                 }
             }
-            FaultKind::Apply => commands::apply(scene)?,
-            FaultKind::Rotate => commands::rotate(scene)?,
-            FaultKind::Reinstall => commands::reinstall(scene)?,
+            FaultKind::Apply => {
+                commands::apply(scene, self.operator, &situation, &host, self.step.choice)?;
+            }
+            FaultKind::Rotate => {
+                commands::rotate(scene, self.operator, &situation, &host, self.step.choice)?;
+            }
+            FaultKind::Reinstall => {
+                commands::reinstall(scene, self.operator, self.owner, ARBITER, FAILOVER_TIMEOUT)?;
+            }
             FaultKind::ClusterStop => {
-                run_command(scene, &["cluster", "stop", "--no-wait"])?;
+                self.run(scene, Operation::Setting, 0, &["cluster", "stop", "--no-wait"])?;
                 self.undo_commands.push(to_strings(&["cluster", "start", "--no-wait"]));
             }
             _ => return Ok(false),
@@ -123,7 +162,7 @@ impl ActiveFaults {
         Ok(true)
     }
 
-    fn inject_on_voter(&mut self, scene: &mut Scene, fault: FaultKind, voter: usize, owner: usize) -> Result<()> {
+    fn inject_on_voter(&mut self, scene: &mut Scene, fault: FaultKind, voter: usize) -> Result<()> {
         let victim = machine(&scene.lab, voter)?;
         let (lab, system) = (&scene.lab, &mut scene.system);
         let (name, wires, backplanes) = (victim.name.as_str(), lab.network_faults(), lab.backplanes());
@@ -132,7 +171,7 @@ impl ActiveFaults {
             FaultKind::Backplane => wires.cut_off(name, &backplanes)?,
             FaultKind::OneLink => wires.cut_off(name, &backplanes[..1])?,
             FaultKind::LinkDown => wires.link_down(name, &backplanes[0])?,
-            FaultKind::Partition => wires.cut_between(name, &lab.nodes[1 - owner].name, &backplanes)?,
+            FaultKind::Partition => wires.cut_between(name, &lab.nodes[1 - self.owner].name, &backplanes)?,
             FaultKind::DropInbound => wires.drop_inbound(name, &backplanes)?,
             FaultKind::DropOutbound => wires.drop_outbound(name, &backplanes)?,
             FaultKind::ClientLinkDown => wires.link_down(name, CLIENT_NETWORK)?,
@@ -140,6 +179,12 @@ impl ActiveFaults {
             FaultKind::Stop => {
                 system.pause(voter)?;
                 self.stopped.push(voter);
+            }
+            FaultKind::Pause => self.paused = Some(PausedMachine::new(lab, &victim)?),
+            FaultKind::BriefPause => {
+                let paused = PausedMachine::new(lab, &victim)?;
+                thread::sleep(self.step.brief_pause());
+                paused.resume(lab)?;
             }
             FaultKind::Hang => {
                 system.hang(lab, voter)?;
@@ -152,20 +197,14 @@ impl ActiveFaults {
             FaultKind::Forged => replay(&victim, &lab.nodes[1 - voter])?,
             FaultKind::DiskFull => self.filled.push(disk::fill(&Baton::data_dir(lab, &victim))?),
             FaultKind::DiskHang => self.frozen.push(FrozenFilesystem::new(&Baton::data_dir(lab, &victim))?),
-            FaultKind::Move => {
-                let (probe, to) = (&scene.probe, 1 - voter);
-                let moved = || probe.steady_owner(SERVED_NS).map(usize::from) == Some(to);
-                // A move is aborted if its target is briefly unreachable, so retry it.
-                retry("a move", || {
-                    if !moved() {
-                        system.planned_move(lab, voter, to)?;
-                        wait::until(MOVE_TIMEOUT, "the other node to serve", || Ok(moved()))?;
-                    }
-                    Ok(())
-                })?;
+            FaultKind::Move => self.move_from(scene, voter)?,
+            FaultKind::Rehearsal => {
+                for from in [voter, 1 - voter].into_iter().cycle().take(REHEARSED_MOVES) {
+                    self.move_from(scene, from)?;
+                }
             }
             FaultKind::Restart => {
-                restart(lab, &victim)?;
+                self.restart(scene, voter)?;
                 scene.wait_for_single_owner(RECOVERY_TIMEOUT)?;
             }
             FaultKind::Reloads => {
@@ -190,9 +229,9 @@ impl ActiveFaults {
                 disk::fail(&Baton::data_dir(lab, &victim))?;
                 self.read_only.push(voter);
                 // The agent notices the error only when it writes the next log entry.
-                let other = &lab.nodes[1 - voter];
+                let other = lab.nodes[1 - voter].name.clone();
                 for state in ["on", "off"] {
-                    run_command_on(lab, other, &["maintenance", state, "--node", &other.name])?;
+                    self.run(scene, Operation::Setting, 1 - voter, &["maintenance", state, "--node", &other])?;
                 }
             }
             FaultKind::TornWrite => {
@@ -201,14 +240,14 @@ impl ActiveFaults {
             }
             FaultKind::ConfigMismatch => {
                 self.mismatched.push(voter);
-                reconfigure(lab, &victim, DIFFERENCE)?;
+                self.reconfigure(scene, voter, DIFFERENCE)?;
             }
             FaultKind::SetStandby => {
-                run_command_on(lab, &victim, &["standby", "--no-wait", name])?;
+                self.run(scene, Operation::Setting, voter, &["standby", "--no-wait", name])?;
                 self.undo_commands.push(to_strings(&["online", name]));
             }
             FaultKind::Ban => {
-                run_command_on(lab, &victim, &["ban", GROUP, name])?;
+                self.run(scene, Operation::Setting, voter, &["ban", GROUP, name])?;
                 self.undo_commands.push(to_strings(&["clear", GROUP]));
             }
             // `inject_cluster_wide` handles these faults.
@@ -228,73 +267,71 @@ impl ActiveFaults {
 
     /// Repairs the networks and disks, starts the agents that are not running, and reverts the
     /// operator's commands.
-    pub fn heal(self, scene: &mut Scene) -> Result<()> {
+    pub fn heal(mut self, scene: &mut Scene) -> Result<()> {
+        if let Some(paused) = self.paused.take() {
+            paused.resume(&scene.lab)?;
+        }
         scene.lab.network_faults().heal()?;
-        drop((self.burners, self.frozen, self.saturated));
-        for file in self.filled {
-            fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))?;
+        (self.burners, self.saturated) = (None, None);
+        self.frozen.clear();
+        for file in &self.filled {
+            fs::remove_file(file).with_context(|| format!("cannot remove {}", file.display()))?;
         }
-        for voter in self.stopped {
-            scene.system.resume(voter)?;
+        for voter in &self.stopped {
+            scene.system.resume(*voter)?;
         }
-        for voter in self.hung {
+        for voter in &self.hung {
             // A hung agent does not recover, so restart it as its supervisor would.
-            scene.system.kill(voter)?;
+            scene.system.kill(*voter)?;
         }
-        for voter in self.read_only {
-            scene.system.kill(voter)?;
-            disk::remount(&Baton::data_dir(&scene.lab, &machine(&scene.lab, voter)?))?;
+        for voter in &self.read_only {
+            scene.system.kill(*voter)?;
+            disk::remount(&Baton::data_dir(&scene.lab, &machine(&scene.lab, *voter)?))?;
         }
         scene.system.start(&scene.lab)?;
-        for voter in self.mismatched {
+        for voter in mem::take(&mut self.mismatched) {
             let (as_before, differing) = DIFFERENCE;
-            reconfigure(&scene.lab, &machine(&scene.lab, voter)?, (differing, as_before))?;
+            self.reconfigure(scene, voter, (differing, as_before))?;
         }
-        self.undo_commands
-            .iter()
-            .try_for_each(|args| run_command(scene, &args.iter().map(String::as_str).collect::<Vec<_>>()))
+        for arguments in mem::take(&mut self.undo_commands) {
+            self.run(scene, Operation::Setting, 0, &arguments.iter().map(String::as_str).collect::<Vec<_>>())?;
+        }
+        Ok(())
+    }
+
+    /// Issues a command on a voter. No case combines a command with a fault that would justify its
+    /// refusal, so it must succeed.
+    fn run(&mut self, scene: &mut Scene, operation: Operation, voter: usize, arguments: &[&str]) -> Result<()> {
+        let (situation, host) = (Situation::healthy(&scene.lab, self.owner), machine(&scene.lab, voter)?);
+        self.operator.run(scene, &situation, Command { operation, host: &host, arguments }).map(drop)
+    }
+
+    fn move_from(&mut self, scene: &mut Scene, from: usize) -> Result<()> {
+        let target = 1 - from;
+        let name = machine(&scene.lab, target)?.name;
+        self.run(scene, Operation::Move { target }, from, &["move", "--no-drain", GROUP, &name])
+    }
+
+    /// Replaces a string in a voter's configuration and restarts its agent.
+    fn reconfigure(&mut self, scene: &mut Scene, voter: usize, (before, after): (&str, &str)) -> Result<()> {
+        Baton::edit_one(&scene.lab, &machine(&scene.lab, voter)?, before, after)?;
+        self.restart(scene, voter)
+    }
+
+    /// Restarts an agent, with a timeout that allows for saturated CPUs.
+    fn restart(&mut self, scene: &mut Scene, voter: usize) -> Result<()> {
+        self.run(scene, Operation::Reload { member: voter }, voter, &["restart", "--within", "60s"])
+    }
+
+    /// Restarts the agents one by one. The cluster converges once the last has the new configuration.
+    fn restart_all(&mut self, scene: &mut Scene) -> Result<()> {
+        (0..scene.lab.voters().count()).try_for_each(|voter| self.restart(scene, voter))?;
+        scene.wait_for_single_owner(RECOVERY_TIMEOUT).map(drop)
     }
 }
 
 fn to_strings(args: &[&str]) -> Vec<String> {
     args.iter().map(|word| (*word).to_owned()).collect()
-}
-
-/// Runs a `baton` command on the first node.
-pub fn run_command(scene: &Scene, args: &[&str]) -> Result<()> {
-    run_command_on(&scene.lab, &scene.lab.nodes[0], args)
-}
-
-/// Runs a `baton` command and retries until it succeeds. It can fail while an agent has just
-/// started, or while a slow disk delays the Raft log.
-fn run_command_on(lab: &Lab, machine: &Machine, args: &[&str]) -> Result<()> {
-    retry("a command to succeed", || Baton::command(lab, machine, args).map(drop))
-}
-
-fn retry(what: &str, mut attempt: impl FnMut() -> Result<()>) -> Result<()> {
-    let mut refused = None;
-    let result = wait::until(RECOVERY_TIMEOUT, what, || {
-        refused = attempt().err();
-        Ok(refused.is_none())
-    });
-    result.with_context(|| refused.map_or_else(String::new, |error| format!("{error:#}")))
-}
-
-/// Replaces a string in a machine's configuration and restarts its agent.
-fn reconfigure(lab: &Lab, victim: &Machine, (before, after): (&str, &str)) -> Result<()> {
-    Baton::edit_one(lab, victim, before, after)?;
-    restart(lab, victim)
-}
-
-/// Restarts an agent, with a timeout that allows for saturated CPUs.
-fn restart(lab: &Lab, machine: &Machine) -> Result<()> {
-    run_command_on(lab, machine, &["restart", "--within", "60s"])
-}
-
-/// Restarts the agents one by one. The cluster converges once the last has the new configuration.
-fn restart_all(scene: &mut Scene) -> Result<()> {
-    scene.lab.voters().try_for_each(|machine| restart(&scene.lab, machine))?;
-    scene.wait_for_single_owner(RECOVERY_TIMEOUT).map(drop)
 }
 
 /// Returns the voter with this index. The nodes come first, then the arbiter.

@@ -11,6 +11,7 @@ pub mod cases;
 pub mod commands;
 pub mod inject;
 pub mod leaks;
+pub mod pause;
 pub mod report;
 pub mod run;
 pub mod schedule;

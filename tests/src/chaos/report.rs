@@ -10,9 +10,12 @@ use super::{
     cases::{Expected, kinds},
     run::{Failure, Plan, Run},
     schedule::Step,
-    step::{FAILOVER_TIMEOUT, Outcome, REPAIR_TIMEOUT},
+    step::{FAILOVER_TIMEOUT, Outcome, REPAIR_TIMEOUT, Ranks},
 };
-use crate::spread::{Spread, ms};
+use crate::{
+    oracle::operator::Tally,
+    spread::{Spread, ms},
+};
 
 /// Returns the description and the header of the columns that [`line`] prints.
 pub fn legend() -> String {
@@ -23,7 +26,8 @@ pub fn legend() -> String {
          hold     duration of the fault after it has taken effect, ms\n\
          expect   moves: failover; stays: no failover; serves: either node serves; stops: no node serves\n\
          owner    owner before the fault and after the repair\n\
-         fault    client's longest gap before the repair, ms; – if no node was expected to serve\n\
+         fault    client's longest gap before the repair, ms; – if no node was expected to serve;\n\
+         \x20        no rank: some flows were misrouted, after a warning that no route rank is left\n\
          repair   client's longest gap after the repair, ms\n\
          split    time during which two nodes served the VIP, ms\n\
          stall    longest stall of the test machine, ms; * marks a tolerated failover that it caused\n\n\
@@ -36,6 +40,7 @@ pub fn legend() -> String {
 pub fn line(outcome: &Outcome) -> String {
     let Outcome { step, owners: (before, after), .. } = outcome;
     let apart = if step.case.faults.len() > 1 { step.spacing.as_millis().to_string() } else { "–".to_owned() };
+    let unserved = if outcome.ranks == Ranks::Misrouted { "no rank" } else { "–" };
     format!(
         "{:>4}  {:<36} {:>4} {apart:>5} {:>5}  {:<6} {:<9} {:>8} {:>8} {:>5} {:>6}{}",
         step.number,
@@ -44,7 +49,7 @@ pub fn line(outcome: &Outcome) -> String {
         step.hold.as_millis(),
         step.case.expected.name(),
         format!("lb{} lb{}", before + 1, after + 1),
-        outcome.fault_ns.map_or_else(|| "–".to_owned(), format_ms),
+        outcome.fault_ns.map_or_else(|| unserved.to_owned(), format_ms),
         format_ms(outcome.repair_ns),
         format_ms(outcome.overlap_ns),
         format_ms(outcome.stall_ns),
@@ -141,6 +146,16 @@ pub fn table(faults: &[FaultRecord]) -> String {
     )
 }
 
+/// Describes the results of the commands, and how often the route ranks ran out.
+pub fn totals(plan: Plan, run: &Run) -> String {
+    if !plan.routed {
+        return run.commands.to_string();
+    }
+    let count = |ranks: Ranks| run.outcomes.iter().filter(|outcome| outcome.ranks == ranks).count();
+    let (exhausted, misrouted) = (count(Ranks::Exhausted) + count(Ranks::Misrouted), count(Ranks::Misrouted));
+    format!("{}\n{exhausted} faults hit a group without a spare rank; {misrouted} misrouted flows", run.commands)
+}
+
 /// Describes the agents' initial and peak resource usage.
 pub fn footprints(run: &Run) -> String {
     let Some((first, peak)) = run.footprints else { return String::new() };
@@ -199,6 +214,7 @@ struct Json {
     seed: u64,
     steps: Vec<JsonStep>,
     kinds: Vec<Row>,
+    commands: Tally,
     failure: Option<JsonFailure>,
 }
 
@@ -245,7 +261,13 @@ pub fn json(plan: Plan, run: &Run) -> serde_json::Result<String> {
     });
     let steps = run.outcomes.iter().map(step).collect();
     let faults: Vec<FaultRecord> = run.outcomes.iter().map(FaultRecord::from).collect();
-    serde_json::to_string(&Json { seed: plan.seed, steps, kinds: rows(&faults), failure })
+    serde_json::to_string(&Json {
+        seed: plan.seed,
+        steps,
+        kinds: rows(&faults),
+        commands: run.commands.clone(),
+        failure,
+    })
 }
 
 fn format_ms(ns: Nanos) -> String {
@@ -261,7 +283,16 @@ mod tests {
 
     fn outcome(step: Step, fault: Nanos) -> Outcome {
         let fault_ns = (step.case.expected != Expected::Stops).then_some(fault);
-        Outcome { step, owners: (0, 1), fault_ns, repair_ns: 1_000_000, overlap_ns: 0, stall_ns: 0, excused: false }
+        Outcome {
+            step,
+            owners: (0, 1),
+            fault_ns,
+            repair_ns: 1_000_000,
+            overlap_ns: 0,
+            stall_ns: 0,
+            excused: false,
+            ranks: Ranks::Spare,
+        }
     }
 
     #[test]

@@ -7,7 +7,6 @@ use anyhow::Result;
 use baton_cluster::ids::Nanos;
 
 use super::{
-    inject,
     leaks::{self, Footprint},
     schedule::{Schedule, Step},
     step::{self, Outcome},
@@ -16,6 +15,11 @@ use crate::{
     baton::{Baton, Profile},
     disk::Disk,
     lock::Exclusive,
+    oracle::{
+        Oracles,
+        operator::{Command, Operator, Tally},
+        preconditions::{Operation, Situation},
+    },
     routed::{Daemon, Routing},
     scene::Scene,
     topology::Spec,
@@ -60,6 +64,8 @@ pub struct Failure {
 pub struct Run {
     /// The steps that passed.
     pub outcomes: Vec<Outcome>,
+    /// The results of the operator's commands in those steps.
+    pub commands: Tally,
     /// The agents' initial and peak resource usage.
     pub footprints: Option<(Footprint, Footprint)>,
     /// The failure that ended the run, if any.
@@ -74,16 +80,22 @@ pub fn run(plan: Plan, mut done: impl FnMut(&Outcome)) -> Result<Run> {
     let _lock = Exclusive::take()?;
     let began = Instant::now();
     let (mut scene, _disks) = scene(plan.routed)?;
-    let mut run = Run::default();
+    let (mut run, mut operator) = (Run::default(), Operator::default());
     let failed = |scene: &mut Scene, step: Option<Step>, error: &anyhow::Error| Failure {
         step,
         error: summarize_error(error),
         logs: last_lines(scene),
     };
 
-    let first = scene.wait_for_single_owner(FIRST_START_TIMEOUT).and_then(|_| {
+    let first = scene.wait_for_single_owner(FIRST_START_TIMEOUT).and_then(|owner| {
         // At the first start, every configured machine becomes a voter.
-        inject::run_command(&scene, &["voter", "remove", "spare", "--keep-config"])?;
+        let (situation, host) = (Situation::healthy(&scene.lab, owner), scene.lab.nodes[0].clone());
+        let arguments = &["voter", "remove", "spare", "--keep-config"];
+        operator.run(
+            &mut scene,
+            &situation,
+            Command { operation: Operation::ChangeMembers, host: &host, arguments },
+        )?;
         Footprint::measure(&mut scene)
     });
     let first = match first {
@@ -93,14 +105,15 @@ pub fn run(plan: Plan, mut done: impl FnMut(&Outcome)) -> Result<Run> {
             return Ok(run);
         }
     };
-    let oracles = crate::oracle::Oracles::start(&scene.lab)?;
+    let oracles = Oracles::start(&scene.lab)?;
     let mut peak = first;
     let mut checked = scene.began();
     for step in Schedule::new(plan.seed).skip(plan.from.saturating_sub(1)).take(plan.steps) {
         if began.elapsed() >= plan.time {
             break;
         }
-        let outcome = step::run(&mut scene, &oracles, &step, &mut checked);
+        let outcome = step::run(&mut scene, &oracles, &mut operator, &step, &mut checked);
+        run.commands.clone_from(&operator.tally);
         let footprint = outcome.and_then(|outcome| Ok((outcome, Footprint::measure(&mut scene)?)));
         let result = footprint.and_then(|(outcome, footprint)| {
             peak = peak.max_with(footprint);
@@ -135,8 +148,12 @@ fn scene(routed: bool) -> Result<(Scene, Vec<Disk>)> {
     let builder = Scene::builder(Spec { spare: true, routing, ..Spec::standard("chaos") })?;
     let disks = Disk::for_raft_logs(&builder.lab)?;
     let profile = Profile::custom(Duration::from_millis(20), Duration::from_millis(100));
-    let scene =
-        builder.probe_every(PROBE_INTERVAL_NS).dual_stack().start(Box::new(Baton::new(profile).accepting_changes()))?;
+    let mut agents = Baton::new(profile).accepting_changes();
+    if routed {
+        // As with the defaults, a drain ends before the new owner gives up its better rank.
+        agents = agents.with_drain_timeout(4);
+    }
+    let scene = builder.probe_every(PROBE_INTERVAL_NS).dual_stack().start(Box::new(agents))?;
     Ok((scene, disks))
 }
 

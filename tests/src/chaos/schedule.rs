@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use rand::{Rng, SeedableRng, rngs::SmallRng, seq::SliceRandom};
 
-use super::cases::{CASES, Case, kinds};
+use super::cases::{CASES, Case, FaultKind, kinds};
+
+const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 
 /// A case and its timing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +20,15 @@ pub struct Step {
     pub spacing: Duration,
     /// How long the fault lasts after it has taken effect.
     pub hold: Duration,
+    /// A random number for the details of a fault, such as the step at which a command is killed.
+    pub choice: usize,
+}
+
+impl Step {
+    /// The length of a [`FaultKind::BriefPause`]: between one and four leases.
+    pub fn brief_pause(&self) -> Duration {
+        SHORTEST_PAUSE + self.spacing
+    }
 }
 
 /// The endless schedule of a seed. Every kind of fault occurs once before any repeats.
@@ -47,8 +58,9 @@ impl Iterator for Schedule {
         let case = cases[self.random.random_range(0..cases.len())];
         let mut within = |milliseconds: u64| Duration::from_micros(self.random.random_range(0..milliseconds * 1_000));
         let (delay, spacing, hold) = (within(400), within(300), within(1_500));
+        let hold = if matches!(case.faults, [(FaultKind::Pause, _)]) { SHORTEST_PAUSE + 2 * hold } else { hold };
         self.number += 1;
-        Some(Step { number: self.number, case, delay, spacing, hold })
+        Some(Step { number: self.number, case, delay, spacing, hold, choice: self.random.random_range(0..10_000) })
     }
 }
 

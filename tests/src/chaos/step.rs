@@ -1,15 +1,30 @@
 //! One chaos step: injects a fault into a healthy cluster, checks what the client and the wire
 //! observer see, repairs the fault, and waits for recovery.
 
-use std::{thread, time::Duration};
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result, ensure};
 use baton_cluster::ids::Nanos;
 use baton_host::clock;
 use baton_kernel::GateCounters;
 
-use super::{cases::Expected, inject::ActiveFaults, schedule::Step};
-use crate::{baton::Baton, gates, probe::Report, scene::Scene, system, wait};
+use super::{
+    cases::{Expected, FaultKind},
+    inject::ActiveFaults,
+    schedule::Step,
+};
+use crate::{
+    baton::Baton,
+    gates,
+    oracle::{Oracles, operator::Operator},
+    probe::Report,
+    routed::ranks,
+    scene::Scene,
+    system, wait,
+};
 
 /// The time within which the group must be served again after a fault that leaves a majority and an
 /// eligible node.
@@ -29,6 +44,8 @@ const IN_FLIGHT_NS: Nanos = 30_000_000;
 const STALL_WINDOW_NS: Nanos = 1_000_000_000;
 /// Without a failover, a longer gap means that the lease expired or a packet was wrongly dropped.
 const SUSPICIOUS_GAP_NS: Nanos = 50_000_000;
+/// How long the routers may take to pass a new owner's route on.
+const PROPAGATION_TIME: Duration = Duration::from_secs(1);
 /// How long before the fault the measurement window begins.
 const LEAD_NS: Nanos = 10_000_000;
 
@@ -38,7 +55,7 @@ pub struct Outcome {
     pub step: Step,
     /// The owners before the fault and after the repair.
     pub owners: (usize, usize),
-    /// The client's longest gap before the repair, or `None` if no node was expected to serve.
+    /// The client's longest gap before the repair, or `None` if it was not expected to be served.
     pub fault_ns: Option<Nanos>,
     /// The client's longest gap after the repair began.
     pub repair_ns: Nanos,
@@ -48,12 +65,29 @@ pub struct Outcome {
     pub stall_ns: Nanos,
     /// Whether an unnecessary failover happened, which a long stall of the test machine explains.
     pub excused: bool,
+    pub ranks: Ranks,
+}
+
+/// How the limited number of route ranks affected a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ranks {
+    /// The network is not routed, or a rank was left before the fault.
+    Spare,
+    /// All members warned before the fault that no rank is left, but the client was served.
+    Exhausted,
+    /// All members warned, and some of the client's flows did not reach the owner until the repair.
+    Misrouted,
 }
 
 /// Runs a step. `checked` is the time up to which earlier steps have checked for two owners.
-pub fn run(scene: &mut Scene, oracles: &crate::oracle::Oracles, step: &Step, checked: &mut Nanos) -> Result<Outcome> {
+pub fn run(
+    scene: &mut Scene,
+    oracles: &Oracles,
+    operator: &mut Operator,
+    step: &Step,
+    checked: &mut Nanos,
+) -> Result<Outcome> {
     let expected = step.case.expected;
-    wait_for_spare_ranks(scene)?;
     let step_start = clock::now();
     thread::sleep(step.delay);
     // The group may have moved if the test machine stalled for longer than the lease.
@@ -62,13 +96,23 @@ pub fn run(scene: &mut Scene, oracles: &crate::oracle::Oracles, step: &Step, che
     let failovers = scene.system.failover_count(&scene.lab)?;
 
     let gate = GateSnapshot::capture(scene, before);
+    let mut ranks = check_ranks(scene, before)?;
     let start = clock::now();
-    let mut active_faults = ActiveFaults::default();
+    let mut active_faults = ActiveFaults::new(step, before, operator);
     for (n, (fault, victim)) in step.case.faults.iter().enumerate() {
         thread::sleep(if n == 0 { Duration::ZERO } else { step.spacing });
-        active_faults.inject(scene, *fault, *victim, before)?;
+        active_faults.inject(scene, *fault, *victim)?;
+        if *fault == FaultKind::Rehearsal {
+            ranks = check_ranks(scene, before)?;
+            ensure!(ranks == Ranks::Exhausted || scene.lab.fabric.is_none(), "the moves did not use up the ranks");
+        }
     }
-    let outage_start = await_effect(scene, expected, before)?;
+    let outage_start = if ranks == Ranks::Exhausted && expected != Expected::Stops {
+        ranks = await_effect_without_rank(scene, expected, before)?;
+        None
+    } else {
+        await_effect(scene, expected, before)?
+    };
     thread::sleep(step.hold);
     let fault_ns = match outage_start {
         Some(from) => {
@@ -76,6 +120,7 @@ pub fn run(scene: &mut Scene, oracles: &crate::oracle::Oracles, step: &Step, che
             ensure!(!seen.answered, "a node served again before the repair");
             None
         }
+        None if ranks == Ranks::Misrouted => None,
         None => {
             let now = clock::now();
             let gap_ns = longest_gap(scene, start - LEAD_NS, now).gap_ns;
@@ -97,10 +142,13 @@ pub fn run(scene: &mut Scene, oracles: &crate::oracle::Oracles, step: &Step, che
 
     let overlap = scene.overlap(*checked, now)?;
     scene.check_safety()?;
-    oracles.check_honesty(step_start)?;
-    // Without a majority the client has to wait for the repair.
-    let (served_from, bound) =
-        if expected == Expected::Stops { (repair, REPAIR_TIMEOUT) } else { (start, FAILOVER_TIMEOUT) };
+    // An owner cannot know which flows the routers send elsewhere.
+    oracles.check_honesty(if ranks == Ranks::Misrouted { repair } else { step_start })?;
+    let (served_from, bound) = if expected == Expected::Stops || ranks == Ranks::Misrouted {
+        (repair, REPAIR_TIMEOUT)
+    } else {
+        (start, FAILOVER_TIMEOUT)
+    };
     oracles.check_liveness(served_from, bound)?;
     oracles.forget(start);
     // Discard older observations, which would fill the memory in a long run.
@@ -126,21 +174,40 @@ pub fn run(scene: &mut Scene, oracles: &crate::oracle::Oracles, step: &Step, che
         overlap_ns: overlap.ns(),
         stall_ns,
         excused,
+        ranks,
     })
 }
 
-/// On a routed network, waits until the next two owners can announce a better route than their
-/// predecessors. Without BFD, a fabric supports only five changes of owner until one has settled
-/// (docs/how-to/routed-networks.md), and a fast test machine would exceed that.
-fn wait_for_spare_ranks(scene: &mut Scene) -> Result<()> {
-    if scene.lab.fabric.is_none() {
-        return Ok(());
-    }
-    wait::until(RECOVERY_TIMEOUT, "the owner's route to settle", || {
-        let owner = scene.wait_for_single_owner(RECOVERY_TIMEOUT)?;
-        let routes = scene.lab.nodes[owner].ns.command("ip").args(["-4", "route", "show", "table", "all"]).output()?;
-        let routes = String::from_utf8(routes.stdout)?;
-        Ok((2..=5).any(|rank| routes.contains(&format!("via 169.254.212.{rank} "))))
+/// Checks that all members warn if the owner's route has the last rank.
+fn check_ranks(scene: &Scene, owner: usize) -> Result<Ranks> {
+    let lab = &scene.lab;
+    // The spare machine has no vote, so it does not follow the cluster state.
+    let members: Vec<_> = lab.nodes.iter().chain(&lab.arbiter).cloned().collect();
+    let is_exhausted = lab.fabric.is_some() && ranks::check_warning(lab, &lab.nodes[owner], &members)?;
+    Ok(if is_exhausted { Ranks::Exhausted } else { Ranks::Spare })
+}
+
+/// Waits until the expected node serves, although the routers may send some flows to the other one.
+/// Only the routing is excused: the cluster itself must still fail over in time.
+fn await_effect_without_rank(scene: &Scene, expected: Expected, before: usize) -> Result<Ranks> {
+    let candidates = match expected {
+        Expected::Moves => vec![1 - before],
+        Expected::Stays => vec![before],
+        Expected::Serves | Expected::Stops => vec![before, 1 - before],
+    };
+    let mut serving_since = None;
+    wait::until_some(FAILOVER_TIMEOUT, "the expected node to serve", || {
+        if serving(scene).is_some_and(|node| candidates.contains(&node)) {
+            return Ok(Some(Ranks::Exhausted));
+        }
+        for node in &candidates {
+            let status = Baton::status(&scene.lab, &scene.lab.nodes[*node])?.unwrap_or_default();
+            if status["groups"][0]["serving_here"] == true {
+                let since = serving_since.get_or_insert_with(Instant::now);
+                return Ok((since.elapsed() >= PROPAGATION_TIME).then_some(Ranks::Misrouted));
+            }
+        }
+        Ok(None)
     })
 }
 

@@ -4,8 +4,12 @@
 //!   bound.
 //! - **Honesty:** within two seconds, a node's status and metrics report "serving" if and only if
 //!   it serves the client.
+//!
+//! A third one, the [`operator`], judges the results of commands.
 
 mod client;
+pub mod operator;
+pub mod preconditions;
 
 use std::{
     sync::{

@@ -2,11 +2,11 @@
 //! ordinary operations, judged by the safety invariants and by [`crate::oracle`].
 
 mod schedule;
+mod tasks;
 
 use std::{
-    fs,
-    os::unix::fs::symlink,
-    thread,
+    collections::BTreeMap,
+    fmt, thread,
     time::{Duration, Instant},
 };
 
@@ -14,13 +14,17 @@ use anyhow::{Context as _, Result, ensure};
 use baton_cluster::ids::MILLISECOND;
 use baton_host::clock;
 
-pub use self::schedule::Topology;
-use self::schedule::{Episode, Fault, Operation};
+use self::schedule::{Episode, Fault};
+pub use self::schedule::{ROUND, TASKS, Task, Topology};
 use crate::{
-    baton::{Baton, GROUP, Profile},
-    chaos::commands,
+    baton::{Baton, Profile},
+    chaos::pause::PausedMachine,
     disk::{Disk, FrozenFilesystem},
-    oracle::Oracles,
+    oracle::{
+        Oracles,
+        operator::{Operator, Tally},
+        preconditions::Condition,
+    },
     periodic::Periodic,
     power,
     scene::Scene,
@@ -30,8 +34,6 @@ use crate::{
 
 /// How long the cluster may take to become healthy again after an episode.
 const RECOVERY: Duration = Duration::from_secs(90);
-/// How long a command may wait for a member with a fault before it is killed.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of lines of each agent's log that a failure shows.
 const LOG_LINES: usize = 60;
 
@@ -44,6 +46,8 @@ pub struct Plan {
     pub seed: u64,
     /// The first episode to run, from 1.
     pub from: usize,
+    /// The maximum number of episodes.
+    pub episodes: usize,
     /// No episode begins after this time.
     pub time: Duration,
     /// The length of the longest faults.
@@ -51,26 +55,35 @@ pub struct Plan {
 }
 
 /// The totals of a run without a failure.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Summary {
     /// The number of episodes.
     pub episodes: usize,
-    /// The number of operations that succeeded.
-    pub operations: usize,
-    /// The number of operations that were refused or timed out, which a fault may justify.
-    pub refused: usize,
+    /// The results of the operator's commands.
+    pub commands: Tally,
+    /// How often each task ran to its successful end.
+    pub completed: BTreeMap<Task, usize>,
     /// The longest time for which the client was not served.
     pub longest_outage: Duration,
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { episodes, commands, completed, longest_outage } = self;
+        write!(f, "{episodes} episodes, longest outage {longest_outage:.2?}\ncompleted: {completed:?}\n{commands}")
+    }
 }
 
 /// Runs episodes until the time is up or one fails.
 pub fn run(plan: Plan) -> Result<Summary> {
     let mut soak = Soak::start(plan)?;
     let began = Instant::now();
-    for episode in schedule::episodes(plan.topology, plan.seed, plan.longest_fault).skip(plan.from.saturating_sub(1)) {
+    let episodes = schedule::episodes(plan.topology, plan.seed, plan.longest_fault);
+    for episode in episodes.skip(plan.from.saturating_sub(1)).take(plan.episodes) {
         if began.elapsed() >= plan.time {
             break;
         }
+        let start = Instant::now();
         let outage = soak.episode(&episode).map_err(|error| {
             eprintln!("{}", soak.logs());
             // The cause comes first, because summaries show only the start of an error.
@@ -79,23 +92,27 @@ pub fn run(plan: Plan) -> Result<Summary> {
         })?;
         eprintln!(
             "{:?} {:3}: outage {outage:5.2?} in {:.0?} of {:?}",
-            plan.topology, episode.number, episode.length, episode.faults
+            plan.topology,
+            episode.number,
+            start.elapsed(),
+            episode.faults
         );
         soak.summary.episodes += 1;
         soak.summary.longest_outage = soak.summary.longest_outage.max(outage);
     }
-    Ok(soak.summary)
+    Ok(Summary { commands: soak.operator.tally, ..soak.summary })
 }
 
-/// The faults that end when they are dropped.
-#[derive(Default)]
+/// The faults of an episode. The periodic ones and the hung disks end when they are dropped.
 struct Active {
     periodic: Vec<Periodic>,
     halted: Vec<FrozenFilesystem>,
-    /// The positions of the voters that do not count as healthy.
-    failed: Vec<usize>,
-    /// The nodes whose `baton online` failed. Their `baton standby` may still take effect.
-    standby: Vec<Machine>,
+    /// The effect of the faults on each voter.
+    members: Vec<Condition>,
+    /// The number of fences before the episode.
+    earlier_fences: usize,
+    /// Whether both nodes of a pair are running and have lost contact, so that either may be fenced.
+    is_split: bool,
 }
 
 struct Soak {
@@ -104,13 +121,17 @@ struct Soak {
     _disks: Vec<Disk>,
     voters: Vec<Machine>,
     topology: Topology,
+    operator: Operator,
+    /// The nodes on which `baton standby` or `baton online` failed as expected.
+    maybe_standby: Vec<Machine>,
     summary: Summary,
 }
 
 impl Soak {
     fn start(Plan { topology, seed, .. }: Plan) -> Result<Self> {
         let usual = Spec::standard("soak");
-        let baton = Baton::new(Profile::named("default")?).with_drain_timeout(1).accepting_changes();
+        let baton =
+            Baton::new(Profile::named("default")?).with_drain_timeout(1).accepting_changes().with_own_key_files();
         let (spec, baton) = match topology {
             Topology::Three => (usual, baton),
             Topology::Five => (Spec { nodes: 3, spare: true, ..usual }, baton),
@@ -124,23 +145,39 @@ impl Soak {
         let mut scene = builder.probe_every(10 * MILLISECOND).start(Box::new(baton))?;
         scene.wait_until_steady(RECOVERY)?;
         let (oracles, voters) = (Oracles::start(&scene.lab)?, scene.lab.voters().cloned().collect());
-        Ok(Self { oracles, scene, _disks: disks, voters, topology, summary: Summary::default() })
+        Ok(Self {
+            oracles,
+            scene,
+            _disks: disks,
+            voters,
+            topology,
+            operator: Operator::default(),
+            maybe_standby: Vec::new(),
+            summary: Summary::default(),
+        })
     }
 
     /// Runs one episode, and returns its longest outage.
     fn episode(&mut self, episode: &Episode) -> Result<Duration> {
         let owner = self.scene.wait_for_single_owner(RECOVERY)?;
         let (from, began) = (clock::now(), Instant::now());
-        let mut active = Active::default();
+        let mut active = Active {
+            periodic: Vec::new(),
+            halted: Vec::new(),
+            members: vec![Condition::Healthy; self.voters.len()],
+            earlier_fences: power::fenced_nodes(&self.scene.lab)?.len(),
+            is_split: false,
+        };
         for (fault, offset) in &episode.faults {
             self.inject(*fault, (owner + offset) % self.voters.len(), &mut active)?;
         }
-        thread::sleep(episode.first_pause);
-        for (operation, choice) in &episode.operations {
-            match self.operate(*operation, *choice, &mut active)? {
-                true => self.summary.operations += 1,
-                false => self.summary.refused += 1,
+        for (position, (task, choice)) in episode.during.iter().enumerate() {
+            let races = episode.races && position == 0;
+            if !races {
+                self.wait_for_fence(&mut active)?;
             }
+            self.perform(*task, *choice, &active.members, races)
+                .with_context(|| format!("{task:?} during the faults"))?;
             thread::sleep(episode.length / 4);
         }
         thread::sleep(episode.length.saturating_sub(began.elapsed()));
@@ -151,6 +188,11 @@ impl Soak {
         };
         wait::until(2 * bound, "the client to be served during the fault", || Ok(served()))?;
         self.repair(active)?;
+        for (task, choice) in &episode.after {
+            let healthy = vec![Condition::Healthy; self.voters.len()];
+            self.perform(*task, *choice, &healthy, false).with_context(|| format!("{task:?} after the repair"))?;
+            self.scene.wait_for_single_owner(RECOVERY)?;
+        }
 
         let now = clock::now();
         self.scene.check_safety()?;
@@ -180,6 +222,11 @@ impl Soak {
             Fault::DropOutbound => wires.drop_outbound(&machine.name, &backplanes)?,
             Fault::DropInbound => wires.drop_inbound(&machine.name, &backplanes)?,
             Fault::DiskHangs => active.halted.push(FrozenFilesystem::new(&Baton::data_dir(lab, machine))?),
+            Fault::MachinePaused(length) => {
+                let paused = PausedMachine::new(lab, machine)?;
+                thread::sleep(length);
+                paused.resume(lab)?;
+            }
             Fault::Stalls => {
                 let pid = system.process(voter).context("no agent is running on that machine")?.pid();
                 active.periodic.push(Periodic::stall(pid, milliseconds(20), milliseconds(70))?);
@@ -192,82 +239,68 @@ impl Soak {
                 ));
             }
         }
-        if !matches!(fault, Fault::Stalls | Fault::SlowDisk) {
-            active.failed.push(voter);
-        }
+        active.members[voter] = match fault {
+            Fault::Dead | Fault::Killed | Fault::Paused | Fault::Isolated | Fault::DropOutbound => Condition::Down,
+            Fault::DropInbound => Condition::Deaf,
+            Fault::DiskHangs => Condition::DiskHangs,
+            Fault::MachinePaused(_) | Fault::Stalls | Fault::SlowDisk => Condition::Healthy,
+        };
+        let cuts_backplane = matches!(fault, Fault::Isolated | Fault::DropOutbound | Fault::DropInbound);
+        active.is_split |= cuts_backplane && self.topology == Topology::Pair;
         Ok(())
     }
 
-    /// Performs an operation on a healthy machine. Returns whether it succeeded.
-    fn operate(&self, operation: Operation, choice: usize, active: &mut Active) -> Result<bool> {
-        let Active { failed, standby, .. } = active;
+    /// Waits until one node of a split pair is fenced. The other one then runs alone, even if it is
+    /// the one with the fault.
+    fn wait_for_fence(&self, active: &mut Active) -> Result<()> {
+        if !active.is_split {
+            return Ok(());
+        }
         let lab = &self.scene.lab;
-        let healthy =
-            self.voters.iter().enumerate().filter(|(voter, _)| !failed.contains(voter)).map(|(_, machine)| machine);
-        let needs_node = matches!(operation, Operation::Standby | Operation::Move);
-        let candidates: Vec<&Machine> = healthy.filter(|machine| !needs_node || lab.is_node(machine)).collect();
-        let machine = candidates[choice % candidates.len()];
-        let run = |arguments: &[&str]| Baton::command(lab, machine, arguments).is_ok();
-        Ok(match operation {
-            Operation::Reload => run(&["restart"]),
-            Operation::Move => run(&["move", "--no-drain", GROUP, &machine.name]),
-            // A node on standby is not eligible, so this waits until the failover is over.
-            Operation::Standby => {
-                let served = || {
-                    self.oracles
-                        .client
-                        .attempts(clock::now() - 100 * MILLISECOND, u64::MAX)
-                        .iter()
-                        .all(|(_, by)| by.is_some())
-                };
-                thread::sleep(Duration::from_millis(200));
-                wait::until(2 * self.topology.bound(), "the client to be served", || Ok(served()))?;
-                let accepted = run(&["standby", "--no-wait", &machine.name]);
-                let online = run(&["online", &machine.name]);
-                standby.extend((!online).then(|| machine.clone()));
-                accepted && online
-            }
-            Operation::Apply => {
-                let file = commands::toggled_configuration(lab, machine)?;
-                commands::interrupt(lab, machine, &["config", "apply", "--yes", &file], choice % 15, COMMAND_TIMEOUT)?
-            }
-            Operation::Rotate => commands::interrupt(lab, machine, &["key", "rotate"], choice % 20, COMMAND_TIMEOUT)?,
-            Operation::Upgrade => {
-                let link = Baton::binary_link(lab, machine);
-                fs::remove_file(&link)?;
-                symlink(Baton::binary()?, &link)?;
-                run(&["restart"])
-            }
-        })
+        let fenced = wait::until_some(self.topology.bound(), "one node of the pair to be fenced", || {
+            Ok(power::fenced_nodes(lab)?.get(active.earlier_fences).and_then(|name| lab.node(name)))
+        })?;
+        active.members.fill(Condition::Healthy);
+        active.members[fenced] = Condition::Down;
+        active.is_split = false;
+        Ok(())
     }
 
     /// Ends all faults, boots the machines that are down, and waits until the cluster is healthy.
     fn repair(&mut self, active: Active) -> Result<()> {
-        let Active { periodic, halted, failed, mut standby } = active;
+        let Active { periodic, halted, members, earlier_fences, .. } = active;
         drop((periodic, halted));
         let Scene { lab, system, .. } = &mut self.scene;
         lab.network_faults().heal()?;
         for (voter, machine) in self.voters.iter().enumerate() {
             let running = system.process(voter).is_some_and(|agent| agent.is_running());
-            let fenced = self.topology == Topology::Pair && power::fenced_nodes(lab)?.last() == Some(&machine.name);
-            ensure!(running || fenced || failed.contains(&voter), "the agent on {} has exited", machine.name);
+            let fenced = power::fenced_nodes(lab)?[earlier_fences..].contains(&machine.name);
+            ensure!(
+                running || fenced || members[voter] != Condition::Healthy,
+                "the agent on {} has exited",
+                machine.name
+            );
             if running {
                 system.resume(voter)?;
             }
         }
         wait::until(RECOVERY, "the cluster to become healthy", || {
+            let Scene { lab, system, .. } = &mut self.scene;
             // A fence that was already requested may still power a node off.
             system.start(lab)?;
             thread::sleep(Duration::from_millis(200));
-            let mut healthy = true;
             for machine in &self.voters {
                 let Some(status) = Baton::status(lab, machine)? else { return Ok(false) };
                 let pair = &status["pair"];
-                healthy &= pair.is_null()
-                    || (pair["alone"].is_null() && pair["missed_ns"].is_null() && pair["fencing"] == false);
+                let is_paired = pair["alone"].is_null() && pair["missed_ns"].is_null() && pair["fencing"] == false;
+                if !pair.is_null() && !is_paired {
+                    return Ok(false);
+                }
             }
-            standby.retain(|machine| Baton::command(lab, machine, &["online", &machine.name]).is_err());
-            Ok(healthy && standby.is_empty() && system.ready(lab).unwrap_or(false))
+            let Some(owner) = system.owner(lab)? else { return Ok(false) };
+            self.end_standby_mode(owner)?;
+            // An agent that has just been fenced is an error here, and starts at the next attempt.
+            Ok(self.scene.system.ready(&self.scene.lab).unwrap_or(false))
         })
     }
 
