@@ -23,7 +23,7 @@ use crate::{
     probe::Report,
     routed::ranks,
     scene::Scene,
-    system, wait,
+    wait,
 };
 
 /// The time within which the group must be served again after a fault that leaves a majority and an
@@ -161,7 +161,7 @@ pub fn run(
         let at = scene.probe.first_response_from_other(start, before).unwrap_or(now);
         let stall_ns = scene.stall.worst(at - STALL_WINDOW_NS, at);
         ensure!(
-            stall_ns > system::stall_limit_ns(scene.system.as_ref()),
+            stall_ns > scene.harmless_stall_ns(),
             "unnecessary failover; the test machine's longest stall in the preceding second was {:.1} ms",
             stall_ns as f64 / 1e6
         );

@@ -19,7 +19,6 @@ use crate::{
     power,
     process::Proc,
     scene::Scene,
-    system,
     topology::Machine,
 };
 
@@ -223,7 +222,7 @@ fn is_refusal(status: ExitStatus, output: &str) -> bool {
 /// indistinguishable from a fault.
 fn excusing_stall(scene: &Scene, from: Nanos) -> Option<Duration> {
     let stall = scene.stall.worst(from, clock::now());
-    (stall > system::stall_limit_ns(scene.system.as_ref())).then(|| Duration::from_nanos(stall))
+    (stall > scene.harmless_stall_ns()).then(|| Duration::from_nanos(stall))
 }
 
 fn last_line(output: &str) -> &str {
