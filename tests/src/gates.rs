@@ -1,6 +1,6 @@
 //! Reads the records of the nodes' gates from their pinned maps, which outlive the agents.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fs};
 
 use anyhow::{Context, Result};
 use baton_cluster::command::GateRole;
@@ -8,9 +8,9 @@ use baton_host::clock;
 use baton_kernel::{GateCounters, inspect::Inspector};
 
 use crate::{
-    baton::{Baton, CLUSTER},
+    baton::{Baton, CLUSTER, configuration_file},
     overlap::Tenure,
-    topology::Lab,
+    topology::{Lab, VIP4},
 };
 
 /// The slot of the lab's main group in the gate map.
@@ -28,8 +28,13 @@ fn inspector(lab: &Lab, node: usize) -> Result<Inspector> {
         .with_context(|| format!("the gate of {} cannot be read", machine.name))
 }
 
-/// Returns whether a node's gate must block every VIP at this moment.
-pub(crate) fn is_closed(lab: &Lab, node: usize) -> bool {
+/// Returns whether a node's gate must block [`VIP4`] at this moment. A gate ignores an address that
+/// the test has removed from the configuration.
+pub(crate) fn must_block(lab: &Lab, node: usize) -> bool {
+    let configuration = fs::read_to_string(configuration_file(lab, &lab.nodes[node])).unwrap_or_default();
+    if !configuration.contains(&format!("{VIP4}/")) {
+        return false;
+    }
     let Ok(inspector) = inspector(lab, node) else { return false };
     inspector.lease_end() < clock::now() || inspector.gates().iter().all(|(_, gate)| gate.role == GateRole::Closed)
 }

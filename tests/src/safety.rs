@@ -102,7 +102,7 @@ fn ensure_gates_block(system: &mut dyn System, lab: &Lab, wire: &WireObserver) -
     if system.tenures(lab)?.is_none() {
         return Ok(());
     }
-    let mut closed: Vec<usize> = (0..lab.nodes.len()).filter(|node| gates::is_closed(lab, *node)).collect();
+    let mut closed: Vec<usize> = (0..lab.nodes.len()).filter(|node| gates::must_block(lab, *node)).collect();
     // The test may have removed a node's interface, which leaves nothing to check there.
     closed.retain(|node| lab.nodes[*node].ns.ip(&format!("address replace {VIP4}/32 dev front0")).is_ok());
     let added = clock::now();
