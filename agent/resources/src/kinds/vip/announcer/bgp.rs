@@ -177,7 +177,8 @@ impl Announcer for BgpAnnouncer {
         if exported::restore(&mut self.requests, &routes) != Ok(0) {
             return Work::ok(false);
         }
-        let is_unrecorded = self.has_settled() && self.recorded_settled_epoch() != epoch;
+        // The settling time may have ended during this call, while the routes still have a lower rank.
+        let is_unrecorded = preference.rank == rank::AT_REST && self.recorded_settled_epoch() != epoch;
         let Some(store) = self.attributes.clone().filter(|_| is_unrecorded) else { return Work::ok(true) };
         let (name, value) = (self.settled_attribute.clone(), Some(epoch.to_string()));
         Work::pending(async move {
@@ -195,7 +196,48 @@ impl Announcer for BgpAnnouncer {
 
 #[cfg(test)]
 mod tests {
+    use std::{
+        future::ready,
+        sync::atomic::{AtomicBool, Ordering::Relaxed},
+    };
+
     use super::*;
+
+    /// The next owner counts from the recorded epoch. Its route would lose against one that still has
+    /// the rank from before.
+    #[tokio::test]
+    async fn an_epoch_is_recorded_only_after_its_route_has_returned_to_rest() {
+        const SETTLE_TIME: Duration = Duration::from_millis(200);
+        static IS_SLOW: AtomicBool = AtomicBool::new(false);
+        static IS_RECORDED: AtomicBool = AtomicBool::new(false);
+        let write = |_| {
+            IS_RECORDED.store(true, Relaxed);
+            Box::pin(ready(Ok(()))) as _
+        };
+        // The settling time ends in the middle of a verification.
+        let latest = |_: &str| {
+            if IS_SLOW.swap(false, Relaxed) {
+                std::thread::sleep(SETTLE_TIME);
+            }
+            None
+        };
+        let store = AttributeStore::new(|| Box::pin(ready(None)), write).with_latest(latest);
+        let settings = BgpSettings {
+            daemon: baton_config::RoutingDaemon::Bird,
+            socket: "bird.ctl".into(),
+            table: 212,
+            sessions: Vec::new(),
+            settle_time_ns: SETTLE_TIME.as_nanos().try_into().unwrap(),
+        };
+        let mut announcer = BgpAnnouncer::new(&GroupId::new("web"), Vec::new(), &settings, Some(store)).unwrap();
+        announcer.announce(3, Selection::All).done().await.unwrap();
+        IS_SLOW.store(true, Relaxed);
+        for _ in 0..3 {
+            assert!(announcer.verify(3).done().await.unwrap());
+            assert!(!IS_RECORDED.load(Relaxed) || announcer.published.unwrap().rank == rank::AT_REST);
+        }
+        assert!(IS_RECORDED.load(Relaxed));
+    }
 
     #[test]
     fn every_owner_since_the_last_settled_one_is_preferred_to_its_predecessor() {
