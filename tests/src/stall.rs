@@ -39,11 +39,16 @@ impl fmt::Display for Stalled {
 
 /// Runs a scenario, and repeats it only if [`StallMeter::explain`] has attributed its failure to a
 /// stall. Only a run without a failure passes, and a safety violation is never repeated.
-pub fn repeat_if_stalled(mut scenario: impl FnMut() -> Result<()>) -> Result<()> {
+pub fn repeat_if_stalled(scenario: impl FnMut() -> Result<()>) -> Result<()> {
+    // `cargo xtask test` lists these lines in its summary.
+    repeat(scenario, |stalled| eprintln!("REPEATED: {stalled}"))
+}
+
+fn repeat(mut scenario: impl FnMut() -> Result<()>, report: fn(&Stalled)) -> Result<()> {
     for _ in 1..ATTEMPTS_MAX {
         let Err(error) = scenario() else { return Ok(()) };
         match error.downcast_ref::<Stalled>() {
-            Some(stalled) if !safety::was_violated() => eprintln!("REPEATED: {stalled}"),
+            Some(stalled) if !safety::was_violated() => report(stalled),
             _ => return Err(error),
         }
     }
@@ -146,13 +151,13 @@ mod tests {
     /// Returns whether a scenario passes, and how often it ran, if its first runs fail in a window.
     fn run(failures: u32, window_ms: (u64, u64), limit_ns: Nanos) -> (bool, u32) {
         let (meter, mut runs) = (stalled_meter(), 0);
-        let result = repeat_if_stalled(|| {
+        let scenario = || {
             runs += 1;
             let result = if runs <= failures { Err(anyhow!("lost probes")) } else { Ok(()) };
             let window = (window_ms.0 * MILLISECOND, window_ms.1 * MILLISECOND);
             meter.explain(window, limit_ns, result).context("in a reload")
-        });
-        (result.is_ok(), runs)
+        };
+        (repeat(scenario, |_| ()).is_ok(), runs)
     }
 
     #[test]
