@@ -47,13 +47,19 @@ pub fn worker(lab: &Lab, machine: &Machine) -> Result<Pid> {
     worker_at(&socket(lab, machine))
 }
 
-/// Returns the PID that HAProxy reports on a stats socket.
-pub fn worker_at(socket: &Path) -> Result<Pid> {
+/// Sends a command to a stats socket, and returns HAProxy's response.
+pub fn query(socket: &Path, command: &str) -> Result<String> {
     let mut stream = UnixStream::connect(socket).context("cannot connect to HAProxy's stats socket")?;
     stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.write_all(b"show info\n")?;
-    let mut info = String::new();
-    stream.read_to_string(&mut info)?;
+    stream.write_all(format!("{command}\n").as_bytes())?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
+}
+
+/// Returns the PID that HAProxy reports on a stats socket.
+pub fn worker_at(socket: &Path) -> Result<Pid> {
+    let info = query(socket, "show info")?;
     let pid = info.lines().find_map(|line| line.strip_prefix("Pid: "));
     pid.and_then(|pid| Pid::from_raw(pid.trim().parse().ok()?))
         .with_context(|| format!("HAProxy reported no PID: {info}"))

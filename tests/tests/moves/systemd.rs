@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use baton_lab::{
     booted::Booted,
     load::{Proxied, at_vips, proxy, server},
@@ -39,6 +39,22 @@ fn configuration() -> Result<String> {
     Ok(text)
 }
 
+/// Waits until both HAProxy instances have finished their initial synchronization, which a move
+/// requires.
+fn wait_for_stick_tables(scene: &Scene) -> Result<()> {
+    /// The flags of a `peers` section for the local and the remote synchronization.
+    const FINISHED: u32 = 0x3;
+    for node in &scene.lab.nodes {
+        let socket = Booted::of(&scene.lab, node)?.root().join("run/haproxy/admin.sock");
+        wait::until(TIMEOUT, "the stick tables to be synchronized", || {
+            let peers = proxy::query(&socket, "show peers")?;
+            let flags = peers.split_whitespace().find_map(|field| field.strip_prefix("flags=0x"));
+            Ok(u32::from_str_radix(flags.context("HAProxy has no peers")?, 16)? & FINISHED == FINISHED)
+        })?;
+    }
+    Ok(())
+}
+
 /// Checks that moves lose nothing, and that the group fails over when HAProxy is killed.
 fn assert_moves_and_fails_over(name: &str, managed: &str) -> Result<()> {
     let _lock = Exclusive::take()?;
@@ -50,8 +66,7 @@ fn assert_moves_and_fails_over(name: &str, managed: &str) -> Result<()> {
     }
     let mut scene = Scene::builder(Spec::standard(name))?.with_load(Proxied::BySystem).start(Box::new(machines))?;
     let other = 1 - scene.wait_until_steady(TIMEOUT)?;
-    // Two HAProxy instances that have just started need time to synchronize their stick tables. The
-    // move is refused and retried until then.
+    wait_for_stick_tables(&scene)?;
     move_to(&scene, other)?;
     scene.wait_until_steady(TIMEOUT)?;
     move_back_and_forth(&mut scene, at_vips(proxy::PORT)[0], 2)?;
