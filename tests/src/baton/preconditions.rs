@@ -40,6 +40,15 @@ impl Baton {
         Self::command(lab, machine, &[&["move"], options, &[group, target]].concat())
     }
 
+    /// Waits until `machine` lists the same keys for all members, which the next step of a manual
+    /// rotation requires.
+    pub fn wait_for_same_keys(lab: &Lab, machine: &Machine) -> Result<()> {
+        Self::wait_for_status(lab, machine, "all members to report the same keys", |status| {
+            let own = &named(&status["voters"], &machine.name)["keys"];
+            status["voters"].as_array().is_some_and(|members| members.iter().all(|member| member["keys"] == *own))
+        })
+    }
+
     /// Waits until the lab's group needs a fence of `node`, and then runs `baton fence confirm` on
     /// `machine`.
     pub fn confirm_fence(lab: &Lab, machine: &Machine, node: &str) -> Result<()> {

@@ -137,6 +137,7 @@ impl<'a> ActiveFaults<'a> {
                 for step in ["add", "switch", "retire"] {
                     self.run(scene, Operation::Rotate, 0, &["key", step])?;
                     self.restart_all(scene)?;
+                    Baton::wait_for_same_keys(&scene.lab, &scene.lab.nodes[0])?;
                 }
             }
             FaultKind::ReplaceVoter => {
