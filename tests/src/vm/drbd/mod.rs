@@ -175,8 +175,11 @@ fn killed(pair: &mut Pair) -> Result<()> {
     );
     pair.b.guest.shell("echo more >>/mnt/text; sync")?;
     pair.boot_a()?;
-    let message = pair.a.expect_error("fence")?;
-    ensure!(message.contains("not up on this node"), "{message}");
+    // A fence brings the resource up, and keeps it disconnected until the group has moved away.
+    pair.a.command("fence")?;
+    let state = pair.a.command("state")?;
+    ensure!(state.starts_with("Secondary") && !state.contains("Connect"), "{state}");
+    pair.a.command("stop")?;
     pair.a.command("attend")?;
     pair.a.wait_for_state("Secondary UpToDate; peer 10.0.0.2 Connected Primary UpToDate")?;
     println!("  the former primary returns as a secondary");
