@@ -1,5 +1,7 @@
 //! Runs a seeded schedule of faults against a real cluster. `cargo xtask chaos` calls this binary.
 
+#![forbid(unsafe_code)]
+
 use std::{
     fs::{self, File},
     io::Write as _,

@@ -2,6 +2,8 @@
 //! in several ways while a client sends 1,000 probes per second. A failover with waiting TCP
 //! clients follows, and then switchovers under load, which must not lose any request.
 
+#![forbid(unsafe_code)]
+
 use std::{
     io::{IsTerminal, Write},
     time::Duration,

@@ -1,5 +1,7 @@
 //! Runs the gate or an echo server without an agent, in the guests of `cargo xtask vm steer`.
 
+#![forbid(unsafe_code)]
+
 use std::net::Ipv4Addr;
 
 use anyhow::Result;

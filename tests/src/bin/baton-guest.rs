@@ -1,6 +1,8 @@
 //! The lab's binary inside a guest. It acts as init with the control server, as the probe
 //! responder, as the ledger service or its client, or as a resource without an agent.
 
+#![forbid(unsafe_code)]
+
 use std::{net::IpAddr, path::Path};
 
 use anyhow::{Context as _, Result};

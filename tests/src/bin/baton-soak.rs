@@ -1,5 +1,7 @@
 //! Runs the soak test (docs/internals/soak.md).
 
+#![forbid(unsafe_code)]
+
 use std::{thread, time::Duration};
 
 use anyhow::{Result, anyhow, ensure};

@@ -1,6 +1,8 @@
 //! Runs the scenarios that need QEMU guests. `cargo xtask vm` builds the binaries and calls this
 //! one.
 
+#![forbid(unsafe_code)]
+
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
