@@ -30,13 +30,18 @@ impl Prober {
         Self { common, spec, caller }
     }
 
-    /// Probes once, within the check's timeout.
+    /// Probes once, within the check's timeout. A probe that times out is repeated if it alone would fail
+    /// the check, because a busy service or a paused machine also responds late.
     ///
     /// # Errors
     /// The reason for the failure.
     pub async fn probe(&self) -> Result<(), String> {
         let limit = Duration::from_nanos(self.spec.timeout_ns);
-        timeout(limit, self.run()).await.unwrap_or_else(|_| Err(format!("no response within {limit:?}")))
+        let mut outcome = timeout(limit, self.run()).await;
+        if outcome.is_err() && self.spec.fall == 1 {
+            outcome = timeout(limit, self.run()).await;
+        }
+        outcome.unwrap_or_else(|_| Err(format!("no response within {limit:?}")))
     }
 
     /// Describes consecutive failures. Command arguments and URL paths are omitted, because they
