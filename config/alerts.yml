@@ -360,3 +360,15 @@ groups:
             There were more than 6 failovers or switchovers in 15 minutes. Run `baton events` to see the cause of
             each.
           runbook_url: docs/troubleshooting/alerts.md#batonflapping
+
+      - alert: BatonFalseAlarms
+        expr: |
+          (baton_false_alarms >= 3)
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
+        labels: {severity: warning}
+        annotations:
+          summary: "Pauses cause repeated failovers in cluster {{ $labels.cluster_name }}"
+          description: >-
+            In {{ $value }} failovers of the last 24 hours, the owner was only paused or disconnected. `baton status`
+            names the pauses, and the lease that would ride them out.
+          runbook_url: docs/troubleshooting/alerts.md#batonfalsealarms

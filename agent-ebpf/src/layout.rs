@@ -1,11 +1,13 @@
 //! The rows of the shared maps. Every field is a [`Word`], which the BPF programs and user space
 //! both access without a system call.
 //!
-//! Any change to these structures must increase [`LAYOUT_VERSION`]. Pinned maps of another version
-//! are never adopted. All timestamps are nanoseconds on `CLOCK_BOOTTIME`.
+//! Any change to these structures must increase [`LAYOUT_VERSION`], unless it only puts padding to a
+//! use in which 0 means the earlier behavior. Pinned maps of another version are never adopted.
+//! All timestamps are nanoseconds on `CLOCK_BOOTTIME`.
 
 use crate::{
     histogram::Histogram,
+    index::masked,
     steering::PathWords,
     wire::{LINKS_MAX, VOTERS_MAX},
     word::Word,
@@ -74,8 +76,10 @@ pub struct Control {
     /// which disables the cache. This field shares a cache line with the lease, because they are
     /// read together.
     pub flows_changed: Word,
+    /// One bit for each group's slot. See [`Control::drains_only_tcp`].
+    pub only_tcp: [Word; SLOTS / 64],
     /// Padding to the end of the lease's cache line.
-    pub reserved_lease: [Word; 6],
+    pub reserved_lease: [Word; 2],
     /// For each voter, the newest of this voter's send timestamps that it has acknowledged.
     pub acked: [Word; PEERS],
     /// The second key that is accepted during a key rotation, or zeros if there is none.
@@ -84,6 +88,16 @@ pub struct Control {
     /// One bit for each VIP, at [`crate::vips::vip_bit`]. An address whose bit is clear is not a
     /// VIP.
     pub vip_filter: [Word; VIP_FILTER_WORDS],
+}
+
+impl Control {
+    /// Whether the group's old owner keeps only its TCP connections. This is so after a failover,
+    /// because the new owner has taken the connectionless flows while the old one was away.
+    #[inline(always)]
+    pub fn drains_only_tcp(&self, slot: u32) -> bool {
+        let word = self.only_tcp.get(masked(slot as usize / 64, SLOTS / 64 - 1));
+        word.is_some_and(|word| word.load() >> (slot % 64) & 1 != 0)
+    }
 }
 
 /// The state of one peer on one backplane link.

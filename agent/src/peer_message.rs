@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use crate::{
-    observe::{downtime::ServiceReport, event_exchange::EventMessage},
+    observe::{absences::Return, downtime::ServiceReport, event_exchange::EventMessage},
     rollout::exchange::RolloutMessage,
 };
 use baton_api::resource_request::ResourceRequest;
@@ -106,6 +106,8 @@ pub enum PeerMessage {
     Events(EventMessage),
     /// A step in changing the configuration or the key of all members.
     Rollout(RolloutMessage),
+    /// Tells a node that has returned how long it was away, because its own clock may have been paused.
+    Returned(Return),
 }
 
 /// An owner's request to probe its VIPs on the receiver's client network.

@@ -1,6 +1,10 @@
 //! Connects [`baton_recovery`], which resets a failed owner's TCP connections, to the rest of the agent.
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+};
 
 use tokio::sync::mpsc;
 
@@ -37,7 +41,7 @@ impl Outbox {
     pub async fn relay(mut self, channel: Arc<Channel>) {
         while let Some((peer, message)) = self.0.recv().await {
             // The stream detects a lost message.
-            drop(channel.send(peer, &message));
+            drop(channel.send_bulk(peer, &message));
         }
     }
 }
@@ -104,12 +108,20 @@ pub struct ConnectionRecovery {
     /// The nodes that share a tracked group with this one, as [`VoterId::bit`]s.
     nodes: u16,
     peers: BTreeMap<VoterId, Incarnation>,
+    offline: BTreeSet<GroupId>,
     totals: BTreeMap<GroupId, ResetTotals>,
 }
 
 impl ConnectionRecovery {
     pub fn new(recovery: Recovery) -> Self {
-        Self { recovery, active: None, nodes: 0, peers: BTreeMap::new(), totals: BTreeMap::new() }
+        Self {
+            recovery,
+            active: None,
+            nodes: 0,
+            peers: BTreeMap::new(),
+            offline: BTreeSet::new(),
+            totals: BTreeMap::new(),
+        }
     }
 
     pub fn metrics(&self) -> ConnectionMetrics {
@@ -159,6 +171,12 @@ impl Component for ConnectionRecovery {
             let groups = tracked_groups(&snapshot.active);
             self.nodes = groups.iter().flat_map(|group| &group.nodes).fold(0, |nodes, node| nodes | node.bit());
             self.recovery.set_groups(groups);
+        }
+        let is_offline = |id: &&GroupId| !snapshot.view.interfaces_up && !snapshot.view.unaffected_groups.contains(id);
+        let offline = snapshot.config().shared.groups.keys().filter(is_offline).cloned().collect();
+        if offline != self.offline {
+            self.offline = offline;
+            self.recovery.set_offline(self.offline.clone());
         }
         let can_receive = |peer: &VoterId| {
             self.nodes & peer.bit() != 0

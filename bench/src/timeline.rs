@@ -134,6 +134,7 @@ mod tests {
             error: None,
             operator: None,
             phases: phases.iter().map(phase).collect(),
+            old_owner: None,
         }
     }
 

@@ -267,7 +267,7 @@ pub fn keep_or_claim(key: &FlowKey, slot: u32, theirs: u32, ours: u32, now: u64)
         let alive = now.saturating_sub((*state).last_seen) < FLOW_AGE_NS;
         let flow_owner = (*state).flow_owner;
         if alive && flow_owner == theirs {
-            (*state).last_seen = now;
+            (*state).record_packet(slot, theirs, now);
             return KEPT;
         }
         (*state).record_packet(slot, ours, now);

@@ -251,6 +251,13 @@ pub fn redirect_egress(ifindex: u32) -> i32 {
     unsafe { bpf_redirect(ifindex, 0) as i32 }
 }
 
+/// Drops an outgoing packet without an error for its sender. No interface has the index 0.
+/// `TC_ACT_STOLEN` cannot be used, because TCX passes a packet with that action.
+#[inline(always)]
+pub fn discard() -> i32 {
+    redirect_egress(0)
+}
+
 /// Redirects the packet to the ingress of an interface, as if it had arrived there.
 #[inline(always)]
 pub fn redirect_ingress(ifindex: u32) -> i32 {

@@ -8,20 +8,25 @@
 
 use aya_ebpf::{helpers::generated::bpf_ktime_get_boot_ns, macros::classifier, programs::TcContext};
 use baton_ebpf::{
-    layout::{GateGroup, ROLE_CLOSED, ROLE_OWNER, gate_epoch, gate_peer, gate_role, tenure_row},
+    layout::{GateGroup, ROLE_CLOSED, ROLE_DRAIN, ROLE_OWNER, gate_epoch, gate_peer, gate_role, tenure_row},
     steering::is_steering_mark,
 };
 
 use super::{
     fast_path::{self, UNDECIDED},
     flow,
-    frame::{Frame, TCP, mark},
+    frame::{Frame, TCP, discard, mark},
     maps::{CONTROL, GATE, TENURES},
     origin::only_forwarded,
     policy,
     tcp_close::is_bare_fin_or_rst,
     vip::{NO_VIP, VipPacket, WHOLE, find},
 };
+
+/// For this long after the lease has expired, TCP learns that the gate drops its segments. It then
+/// retries without backing off, and so resumes quickly. It also gives the connection up after about
+/// 7 s of such errors, so later segments are lost silently, as on a broken cable.
+const REPORTED_DROPS_NS: u64 = 2_000_000_000;
 
 /// The direction and the kind of interface.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,15 +63,21 @@ fn gate(frame: &TcContext, side: Side) -> i32 {
     let word = group.word.load();
     // SAFETY: the helper takes no arguments.
     let now = unsafe { bpf_ktime_get_boot_ns() };
-    if gate_role(word) == ROLE_CLOSED || now >= control.lease_end.load() {
-        return if !ingress && ends_connection(frame, &parsed) {
-            frame.pass()
-        } else {
-            block(frame, group, side, &parsed)
-        };
+    let (role, lease_end) = (gate_role(word), control.lease_end.load());
+    if role == ROLE_CLOSED || now >= lease_end {
+        if !ingress && ends_connection(frame, &parsed) {
+            return frame.pass();
+        }
+        let action = block(frame, group, side, &parsed);
+        let is_waiting = role != ROLE_CLOSED && lease_end != 0 && now >= lease_end + REPORTED_DROPS_NS;
+        let is_silent = !ingress && is_waiting && parsed.protocol == TCP && action == frame.drop();
+        return if is_silent { discard() } else { action };
     }
-    let owner = gate_role(word) == ROLE_OWNER;
+    let owner = role == ROLE_OWNER;
     if !ingress {
+        if role == ROLE_DRAIN && parsed.protocol != TCP && control.drains_only_tcp(parsed.slot()) {
+            return block(frame, group, side, &parsed);
+        }
         return egress_with_role(frame, group, side, &parsed, word, now);
     }
     if parsed.neighbour {

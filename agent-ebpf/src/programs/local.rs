@@ -67,5 +67,5 @@ pub fn steer_local(ctx: TcContext) -> i32 {
         return action;
     }
     // The kernel would reset a connection that is alive on the other node. The client sends the segment again.
-    if opens || role == ROLE_OWNER { ctx.pass() } else { ctx.drop() }
+    if opens { ctx.pass() } else { ctx.drop() }
 }

@@ -1,4 +1,4 @@
-//! Decides which node gets a packet to a VIP during a planned move. The old owner keeps its
+//! Decides which node gets a packet to a VIP during a drain. The old owner keeps its
 //! existing flows, and the new owner gets all others. This implements the table in
 //! docs/concepts/connection-draining.md.
 //!
@@ -76,6 +76,7 @@ const fn opaque_bits(now: u64) -> u32 {
 struct Packet<'a> {
     frame: &'a TcContext,
     parsed: &'a VipPacket,
+    control: &'a Control,
     group: &'static GateGroup,
     flow: &'a Endpoints,
     kind: u32,
@@ -104,7 +105,7 @@ pub fn ingress(
     let mut flow: Endpoints = unsafe { zeroed() };
     let kind = hide_from_verifier(classify(frame, parsed, &mut flow), opaque_bits(now));
     let parsed = &parsed.opaque(frame);
-    let packet = Packet { frame, parsed, group, flow: &flow, kind, word, now };
+    let packet = Packet { frame, parsed, control, group, flow: &flow, kind, word, now };
     let role = gate_role(word);
     let mut origin = origin_kind::CLIENT;
     let verdict = if role == ROLE_OWNER && peer == 0 {
@@ -130,7 +131,7 @@ pub fn ingress(
         drains: hide_from_verifier(u32::from(role == ROLE_DRAIN), opaque_bits(now) & 1) != 0,
     };
     let packet = Packet { parsed: &parsed.opaque(frame), kind: hide_from_verifier(kind, opaque_bits(now)), ..packet };
-    packet.execute(control, peer, &decision)
+    packet.execute(peer, &decision)
 }
 
 /// The decision about a packet, which [`Packet::execute`] carries out.
@@ -153,8 +154,12 @@ impl Packet<'_> {
         hide_from_verifier(tcp_flow_owner(&self.flow.key, self.group, self.now), opaque_bits(self.now))
     }
 
+    /// Leaves a connectionless flow with the old owner (`theirs`), or gives it to the new one.
     #[inline(always)]
     fn keep_or_claim(&self, theirs: u32, ours: u32) -> u32 {
+        // No record names `FLOW_UNKNOWN`, so nothing is kept.
+        let theirs = if self.control.drains_only_tcp(self.parsed.slot()) { FLOW_UNKNOWN } else { theirs };
+        let theirs = hide_from_verifier(theirs, opaque_bits(self.now));
         hide_from_verifier(
             keep_or_claim(&self.flow.key, self.parsed.slot(), theirs, ours, self.now),
             opaque_bits(self.now),
@@ -315,9 +320,11 @@ impl Packet<'_> {
             // The new owner responds to these from the moment of the diversion, so this node must
             // not.
             kind::SYN | kind::QUERY => DROP,
+            kind::DATAGRAM if self.control.drains_only_tcp(self.parsed.slot()) => DROP,
             kind::SEGMENT if self.tcp_flow_owner() == FLOW_SOCKET => PASS | known(FLOW_SOCKET),
             kind::SEGMENT => match self.socket() {
-                socket::NONE => self.socketless(),
+                // As for a client's segment, the record keeps the flow here if the group returns.
+                socket::NONE => self.socketless() | recorded(FLOW_LOCAL),
                 socket::ENDED => PASS,
                 _ => self.keep(),
             },
@@ -351,8 +358,8 @@ impl Packet<'_> {
     }
 
     #[inline(always)]
-    fn execute(&self, control: &Control, peer: u8, decision: &Decision) -> i32 {
-        let verdict = decision.verdict;
+    fn execute(&self, peer: u8, decision: &Decision) -> i32 {
+        let (control, verdict) = (self.control, decision.verdict);
         if verdict & ACCEPTED != 0 && self.parsed.tracked != 0 {
             record_tenure(self.parsed.slot(), self.word, false, self.now);
         }
@@ -394,7 +401,9 @@ impl Packet<'_> {
                 return action;
             }
             self.group.no_path.add(1);
-            if decision.drains {
+            // The kernel would reset a connection that it does not know, although the peer may return.
+            // The client sends the segment again.
+            if decision.drains || self.kind == kind::SEGMENT {
                 return self.frame.drop();
             }
         }

@@ -9,7 +9,7 @@ use aya_ebpf::{macros::classifier, programs::TcContext};
 use baton_ebpf::{
     layout::{Control, Peer, ROLE_CLOSED, gate_peer, gate_role},
     packet::macs,
-    steering::{MAC_FINAL, MARK_FINAL, MARK_FROM_PEER, is_steering_mark, vip_interface},
+    steering::{MAC_FINAL, MARK_FINAL, MARK_FROM_PEER, Steer, is_steering_mark, vip_interface},
 };
 
 use super::{
@@ -136,6 +136,11 @@ pub fn copy(frame: &TcContext, control: &Control, peer: u8, now: u64) -> bool {
 }
 
 #[inline(always)]
+fn is_client_facing(steer: &Steer, ifindex: u32) -> bool {
+    steer.interfaces.iter().any(|interface| interface.load().is_some_and(|[known, _]| known == u64::from(ifindex)))
+}
+
+#[inline(always)]
 fn ingress(frame: &TcContext) -> i32 {
     let Some(control) = CONTROL.get(0) else {
         return frame.drop();
@@ -168,6 +173,10 @@ fn ingress(frame: &TcContext) -> i32 {
     let word = group.word.load();
     let peer = gate_peer(word);
     let origin = if gate_role(word) == ROLE_CLOSED || peer == 0 { origin_kind::CLIENT } else { sender(frame, peer) };
+    if origin == origin_kind::CLIENT && is_client_facing(steer, frame.ifindex()) {
+        // A client on this network addresses a VIP of another one. The gate here has decided.
+        return frame.pass();
+    }
     if origin == origin_kind::CLIENT || ifindex == 0 || mac == 0 || !rewrite_macs(frame, |[_, from]| [mac, from]) {
         group.dropped_backplane.add(1);
         return frame.drop();

@@ -62,6 +62,7 @@ const FENCE_DEVICE: Rule = Rule(AlertKind::FenceDevice, "BatonFenceDeviceUnusabl
 const ANNOUNCEMENT: Rule = Rule(AlertKind::NoStandby, "BatonAnnouncementUnverified", "warning", 60);
 const CONFIGURATION: Rule = Rule(AlertKind::Configuration, "BatonConfigurationDiffers", "warning", 60);
 const FLAPPING_RULE: Rule = Rule(AlertKind::Flapping, "BatonFlapping", "warning", 0);
+const FALSE_ALARMS: Rule = Rule(AlertKind::Flapping, "BatonFalseAlarms", "warning", 0);
 
 /// Returns the active alerts, most severe first. `now_ns` is the wall-clock time, as in the
 /// records.
@@ -112,6 +113,9 @@ pub fn evaluate(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Ve
             let summary = format!("The announcement of {group} cannot be verified");
             make(&ANNOUNCEMENT, &[("group", group)], summary, problem.to_string())
         }));
+    }
+    for problem in of_kind(&[ProblemKind::FalseAlarms]) {
+        found.push(make(&FALSE_ALARMS, &[], "Pauses cause repeated failovers".to_owned(), problem.to_string()));
     }
     let since = |time: Duration| now_ns.saturating_sub(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
     let failovers = |time: Duration| {

@@ -28,6 +28,7 @@ pub fn group(name: &str) -> Group {
         rules: Vec::new(),
         drain_timeout_ns: 1,
         reset_connections: true,
+        connection_grace_ns: None,
         announce_interval_ns: 0,
         announce: baton_config::Announce::default(),
         providers: Vec::new(),
@@ -126,7 +127,14 @@ pub fn healthy() -> StatusReport {
         term: 1,
         applied: 1,
         gate_index: 1,
-        lease: LeaseStatus { held: true, remaining_ns: 1, enforced: true, lapsed: 0, disturbed: 0 },
+        lease: LeaseStatus {
+            held: true,
+            remaining_ns: 1,
+            enforced: true,
+            lapsed: 0,
+            disturbed: 0,
+            false_alarms: Vec::new(),
+        },
         voters: vec![voter(1, Role::Node), voter(2, Role::Node), voter(3, Role::Arbiter)],
         changing: false,
         groups: vec![GroupStatus {

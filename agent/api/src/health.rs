@@ -5,6 +5,7 @@
 //! metrics all render a [`Health`], so they cannot disagree.
 
 mod cluster;
+mod false_alarms;
 mod groups;
 mod members;
 mod problem;

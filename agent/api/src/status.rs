@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub use self::{
     fence_device::FenceDeviceStatus,
     group::{CheckStatus, FenceStatus, GroupStatus, MoveStage, MoveStatus, NodeRun},
-    member::{InterfaceStatus, LeaseMargin, LeaseStatus, LinkStatus, Liveness, VoterStatus},
+    member::{FalseAlarm, InterfaceStatus, LeaseMargin, LeaseStatus, LinkStatus, Liveness, VoterStatus},
     pair::{PairBlocker, PairStatus},
     vip::{AddressConflict, ProbeStatus, VipStatus},
 };

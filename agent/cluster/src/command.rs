@@ -31,6 +31,9 @@ pub enum Command {
         /// What the gate does with the group's packets while the lease is valid.
         role: GateRole,
     },
+    /// Sets whether the group's drain covers only TCP connections (rule 13). This command precedes the
+    /// `SetGate` that it applies to.
+    SetOnlyTcp { group: GroupId, only_tcp: bool },
     /// Sets the voters and the duration of this node's lease. The current lease is discarded, and
     /// recomputed from what these voters have acknowledged. This command precedes the opening of
     /// gates and the gate index.
@@ -69,12 +72,15 @@ pub enum Command {
         group: GroupId,
         /// The epoch whose flows are draining.
         epoch: Epoch,
+        kind: DrainKind,
     },
     /// Stops the group's resources. The gate is already closed.
     Stop {
         group: GroupId,
         /// The epoch that has ended.
         epoch: Epoch,
+        /// Whether the sockets stay, because they may be served again. Otherwise they are reset.
+        keeps_connections: bool,
     },
     /// Fences a node that has lost the group from the group's storage, and verifies the result. The
     /// command is not repeated until the driver has called [`crate::core::Core::on_fenced`]. A
@@ -119,6 +125,17 @@ pub enum Command {
     Record(ClusterEvent),
     /// Terminates the agent. The text explains the cause and the remedy.
     Abort(String),
+}
+
+/// How a drain ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DrainKind {
+    /// The node is meant to become idle. Its services send their clients away, and the drain times out.
+    #[default]
+    Bounded,
+    /// The node lost the group in a failover that no one asked for, so its connections last for as
+    /// long as they would have without it.
+    Unbounded,
 }
 
 /// The voters whose acknowledgments count for this machine's lease, and the lease duration

@@ -60,6 +60,9 @@ pub enum Entry {
         node: VoterId,
         incarnation: Incarnation,
         reason: Cause,
+        /// Whether the owner keeps its connections, because its fault may be brief (rule 13).
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        grace: bool,
     },
     /// A release to which the leader has added the next owner, which owns the group in the next
     /// epoch.
@@ -72,6 +75,8 @@ pub enum Entry {
         reason: Cause,
         /// The next owner.
         to: VoterId,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        grace: bool,
     },
     /// Assigns a group that has no owner to a node, which begins the next epoch.
     Assign {
@@ -198,7 +203,7 @@ impl Entry {
         match (self, proposed) {
             (
                 Self::ReleaseTo { group, epoch, node, incarnation, reason, .. },
-                Self::Release { group: g, epoch: e, node: n, incarnation: i, reason: r },
+                Self::Release { group: g, epoch: e, node: n, incarnation: i, reason: r, .. },
             ) => (group, epoch, node, incarnation, reason) == (g, e, n, i, r),
             (entry, proposed) => entry == proposed,
         }
@@ -231,6 +236,9 @@ pub enum Verdict {
         /// if any.
         moves: Vec<(GroupId, Epoch, Option<VoterId>)>,
         cause: Cause,
+        /// The groups whose connections on the node may continue if it returns (rule 13).
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        grace: Vec<GroupId>,
     },
 }
 

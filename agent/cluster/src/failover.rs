@@ -4,6 +4,7 @@
 //! waits for its `hold` before it answers in `promises`. The leader then proposes the conclusion.
 
 pub(crate) mod detector;
+pub(crate) mod grace;
 pub(crate) mod hold;
 pub(crate) mod liveness;
 pub(crate) mod promises;

@@ -168,6 +168,12 @@ impl Report {
         !self.interfaces_up && !self.unaffected_groups.contains(group)
     }
 
+    /// Whether a link or a health check of the group has failed on the sender. Unlike a dead service,
+    /// such a fault leaves the sockets intact.
+    pub(crate) fn is_impaired(&self, group: &GroupId) -> bool {
+        self.has_interface_down(group) || self.vetoes.iter().any(|(id, veto)| id == group && *veto == Veto::Failed)
+    }
+
     /// Whether the sender refuses a group. The core keeps `refused_groups` sorted.
     pub(crate) fn refuses(&self, group: &GroupId) -> bool {
         self.refused_groups.binary_search(group).is_ok()

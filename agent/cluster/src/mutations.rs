@@ -91,6 +91,8 @@ mutations! {
     PermitUnstarted = "permit_unstarted",
     /// Rule 12: a node of a pair keeps renewing its own lease although a third voter has joined.
     KeepOwnLease = "keep_own_lease",
+    /// Rule 13: a node that returns within its grace period continues as the owner.
+    ResumeAsOwner = "resume_as_owner",
 }
 
 /// The safety rule that the core skips, if any. The default skips none.

@@ -26,8 +26,10 @@ impl Protocol {
     pub const CONNECTIONS: Self = Self(4);
     /// Adds [`crate::entry::Entry::Revision`] and [`crate::entry::VotersEntry::Replace`].
     pub const REVISIONS: Self = Self(5);
+    /// Adds [`crate::state::GroupState::grace`], and the message that reports a node's absence.
+    pub const GRACE: Self = Self(6);
     /// The version of this build.
-    pub const CURRENT: Self = Self::REVISIONS;
+    pub const CURRENT: Self = Self::GRACE;
 }
 
 /// The fields that represent the version in a report.

@@ -67,6 +67,11 @@ impl Settings {
         self.group(id).and_then(|g| g.exclusive_stop_timeout)
     }
 
+    /// Returns [`GroupSettings::connection_grace`], or 0 for a group that must not run twice.
+    pub fn connection_grace(&self, id: &GroupId) -> Nanos {
+        self.group(id).filter(|g| g.exclusive_stop_timeout.is_none()).map_or(0, |g| g.connection_grace)
+    }
+
     /// Whether the group has storage that must be fenced before another node starts it.
     pub fn has_storage(&self, id: &GroupId) -> bool {
         self.group(id).is_some_and(|g| g.storage)
@@ -107,6 +112,8 @@ pub struct GroupSettings {
     pub constraints: Constraints,
     /// How long a node refuses the group after it has failed there.
     pub refused_for: Nanos,
+    /// How long the owner waits for a previous owner that has connections and is away (rule 13).
+    pub connection_grace: Nanos,
 }
 
 impl GroupSettings {
@@ -125,6 +132,7 @@ impl GroupSettings {
             disown_after: None,
             constraints: Constraints::default(),
             refused_for: FAILURE_EXPIRES,
+            connection_grace: 0,
         }
     }
 
@@ -161,7 +169,7 @@ pub enum RequestRefused {
     Moving(GroupId),
     /// An earlier move is still draining on a third node.
     #[error(
-        "connections from the last move of group {} are still draining on {}; wait for the drain to \
+        "connections of group {} are still draining on {}; wait for the drain to \
                  finish, move the group back to that node, or use --force to break the connections", .0, .1.name()
     )]
     Draining(GroupId, VoterId),

@@ -35,6 +35,13 @@ impl Timing {
         Self { interval_ns, lease_ns, hang_timeout_ns: if by_lease > floor { by_lease } else { floor } }
     }
 
+    /// Returns a timing whose lease outlasts a stall. A fifth of the lease is the interval since the last
+    /// acknowledged heartbeat, and the lease is a multiple of 10 ms.
+    pub const fn tolerating(stall: Nanos) -> Self {
+        let lease_ns = stall.div_ceil(8 * MILLISECOND).saturating_mul(10 * MILLISECOND);
+        Self::of(lease_ns / 5, lease_ns)
+    }
+
     /// Returns the longest heartbeat interval while the cluster's lease duration is still
     /// `lease_ns`, or 0 if the configured interval is short enough.
     ///

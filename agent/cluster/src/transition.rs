@@ -12,7 +12,8 @@
 //! ```
 //!
 //! If another node may still write to the group's storage, the owner waits in Fencing, between
-//! Stopped and Starting.
+//! Stopped and Starting. After a failover with a grace period, the old owner stops without resetting
+//! its connections, and goes from Stopped to Draining (rule 13).
 
 use std::collections::BTreeMap;
 
@@ -28,13 +29,15 @@ use crate::{
     storage_right::StorageRight,
 };
 
+mod connections;
 mod local;
+mod release;
 mod retry;
 mod storage;
 #[cfg(test)]
 mod tests;
 
-use local::{Actions, LocalGroup, Stage, release_entry};
+use local::{Actions, LocalGroup, Stage};
 pub use storage::PendingFence;
 
 /// How long a node refuses a group whose resources were not ready for a planned move.
@@ -119,7 +122,7 @@ impl Transitions {
     fn release_unconfigured_groups(&self, ctx: &Context<'_>, actions: &mut Actions) {
         for (id, group) in &ctx.state.groups {
             if group.owner == Some(ctx.me()) && !self.groups.contains_key(id) {
-                actions.proposals.extend(release_entry(ctx, id, group.epoch, Cause::Resource));
+                actions.proposals.extend(release::release_entry(ctx, id, group.epoch, Cause::Resource, false));
             }
         }
     }

@@ -28,17 +28,20 @@ use toml::de::DeTable;
 
 pub use self::{
     cluster::{
+        LEASE_RANGE,
         alert::{Alert, AlertKind, AlertReceiver},
         bgp::{BgpSettings, RoutingDaemon},
         fence_device::{FenceDevice, Secret},
         local_section::with_local_section,
         pair_fencing::PairFencing,
+        voters::LINKS_MAX,
     },
     digest::sections::{Sections, differences, sections},
     group::{
         GROUPS_MAX, VIPS_MAX,
         announce::{Announce, Provider},
         constraints::Capacity,
+        grace::{CONNECTION_GRACE_MAX, DEFAULT_CONNECTION_GRACE},
         health_check::{Check, Http, Probe, Scope as CheckScope, Tls},
         notify::{Arguments, GroupState, Notify},
         required_interfaces::RequiredInterfaces,

@@ -17,17 +17,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::latency::Measurement;
-use baton_cluster::{
-    ids::{MILLISECOND, Nanos},
-    timing::Timing,
-};
+use baton_cluster::{ids::Nanos, timing::Timing};
 
 /// One year in nanoseconds.
 const YEAR: f64 = 365.25 * 86_400e9;
-/// The share of a lease that a stall may use. The rest is the interval since the last acknowledged
-/// heartbeat.
-const STALL_SHARE: f64 = 0.8;
-const INTERVALS_PER_LEASE: Nanos = 5;
 
 /// The acceptable rate of false failovers, and the duration of the measurement.
 #[derive(Clone, Copy, Debug)]
@@ -91,23 +84,16 @@ impl Proposal {
         let tolerates = |t: &Timing| stall <= t.lease_ns - t.interval_ns;
         let (profile, timing) = match profiles.into_iter().find(|(_, t)| tolerates(t)) {
             Some((name, timing)) => (Some(name.to_owned()), timing),
-            None => {
-                let lease = round_up((stall as f64 / STALL_SHARE) as Nanos);
-                (None, Timing::of(lease / INTERVALS_PER_LEASE, lease))
-            }
+            None => (None, Timing::tolerating(stall)),
         };
         Self { stall, profile, interval: timing.interval_ns, lease: timing.lease_ns, takeover: timing.hold_ns() }
     }
 }
 
-/// Rounds up to a multiple of 10 ms, so that the interval (a fifth) is a multiple of 2 ms.
-fn round_up(nanos: Nanos) -> Nanos {
-    nanos.div_ceil(10 * MILLISECOND).saturating_mul(10 * MILLISECOND)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use baton_cluster::ids::MILLISECOND;
 
     const MINUTE: Budget = Budget { false_failovers: 1.0, duration: 60_000 * MILLISECOND };
 

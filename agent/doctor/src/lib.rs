@@ -7,6 +7,7 @@
 
 mod budget;
 mod disk;
+mod grace;
 mod host;
 mod latency;
 mod network;
@@ -36,6 +37,7 @@ pub fn run_checks(config: Option<&Config>) -> Vec<Finding> {
     if let Some(config) = config {
         findings.extend(disk::findings(config));
         findings.extend(network::findings(config));
+        findings.extend(grace::findings(config, grace::is_virtual_machine()));
         findings.extend(baton_resources::diagnose_all(config));
     }
     findings

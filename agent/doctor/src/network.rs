@@ -23,7 +23,8 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
     let mut found = Vec::new();
     let client_links: Vec<Link> =
         interfaces.client_interfaces.iter().filter_map(|d| check_link(d, "interface", &mut found)).collect();
-    let backplane: Vec<Link> = interfaces.links.iter().filter_map(|d| check_link(d, "backplane", &mut found)).collect();
+    let backplane: Vec<Link> =
+        interfaces.present_links().filter_map(|d| check_link(d, "backplane", &mut found)).collect();
     found.extend(check_mtu(&client_links, &backplane));
     let client_mtu = client_links.iter().map(|link| link.mtu).max();
     for (number, interface) in interfaces.links.iter().enumerate() {
@@ -40,11 +41,15 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
         found.extend(check_lro(interface));
         found.extend(check_sysctls(&sysctl::CLIENT_INTERFACE, interface, SET_AT_STARTUP));
     }
-    found.extend(interfaces.links.iter().filter_map(queueing));
+    found.extend(interfaces.present_links().filter_map(queueing));
     found.extend(check_redundancy(config));
+    let remedy = "the agent starts without this link, and uses it when it appears";
+    found.extend(
+        interfaces.missing_links(config).into_iter().map(|cause| Finding::doubtful("backplane links", cause, remedy)),
+    );
     if !client_links.is_empty() {
         // A member without client-facing interfaces never steers packets.
-        for interface in &interfaces.links {
+        for interface in interfaces.present_links().filter(|link| !interfaces.client_interfaces.contains(link)) {
             found.extend(check_sysctls(
                 &sysctl::BACKPLANE,
                 interface,

@@ -70,6 +70,7 @@ pub fn adopt(
         tables.steering().set_client_interface(number, interface.ifindex, mac);
     }
     let attachments = Attachments::attach(&mut ebpf, node, config)?;
+    tables.set_links(config);
     let exits = start_exit_monitor(&mut ebpf, config);
     Ok(Kernel::with_bpf(tables, maps, attachments, exits))
 }
@@ -80,6 +81,8 @@ fn check_adoptable(tables: &Tables, config: &KernelConfig, incarnation: Incarnat
     let fresh = Tables::in_memory().map_err(|error| error.to_string())?;
     fresh.configure(config);
     let (found, wanted) = (tables.control(), fresh.control());
+    // Links may come and go, as long as the restart helper keeps one.
+    let links = || found.link_ifindex.iter().zip(&wanted.link_ifindex).map(|(old, new)| (old.load(), new.load()));
     let same = [
         ("the cluster name", found.cluster.load() == wanted.cluster.load()),
         ("this member's ID", found.me.load() == wanted.me.load()),
@@ -87,7 +90,8 @@ fn check_adoptable(tables: &Tables, config: &KernelConfig, incarnation: Incarnat
         ("the port", found.port.load() == wanted.port.load()),
         (
             "the backplane interfaces",
-            found.link_ifindex.iter().zip(&wanted.link_ifindex).all(|(a, b)| a.load() == b.load()),
+            links().all(|(old, new)| old == new || old == 0 || new == 0)
+                && links().any(|(old, new)| old != 0 && new != 0),
         ),
         (
             "the VIP interfaces",

@@ -1,6 +1,6 @@
 //! The configuration of the datapath.
 
-use std::path::PathBuf;
+use std::{net::IpAddr, path::PathBuf};
 
 use baton_cluster::ids::{Incarnation, VoterId};
 use baton_ebpf::{
@@ -15,6 +15,17 @@ use crate::{Chain, GroupMac, KernelError, VipRow};
 pub struct Interface {
     pub ifindex: u32,
     pub name: String,
+}
+
+impl Interface {
+    /// Returns the placeholder for a backplane link whose address is not assigned yet.
+    pub fn missing(address: IpAddr) -> Self {
+        Self { ifindex: 0, name: address.to_string() }
+    }
+
+    pub const fn is_missing(&self) -> bool {
+        self.ifindex == 0
+    }
 }
 
 /// The hook at which heartbeats are received on a backplane link.
@@ -76,6 +87,11 @@ pub struct KernelConfig {
 }
 
 impl KernelConfig {
+    /// Returns the backplane links that have an interface.
+    pub(crate) fn present_links(&self) -> impl Iterator<Item = &LinkConfig> {
+        self.links.iter().filter(|link| !link.interface.is_missing())
+    }
+
     pub(crate) fn validate(&self) -> Result<(), KernelError> {
         let invalid = |text: String| Err(KernelError::Config(text));
         if self.incarnation == 0 || self.incarnation > INCARNATION_MAX {

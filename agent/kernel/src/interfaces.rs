@@ -27,7 +27,7 @@ pub(crate) fn loopback() -> Interface {
 /// This machine's interfaces, by role.
 #[derive(Clone, Debug)]
 pub struct Interfaces {
-    /// The interface of each backplane link, in order.
+    /// The interface of each backplane link, in order. Some may be [`Interface::missing`].
     pub links: Vec<Interface>,
     pub client_interfaces: Vec<Interface>,
     /// Every other interface except loopback. A VIP's packets must not leave through it without a
@@ -36,23 +36,18 @@ pub struct Interfaces {
 }
 
 impl Interfaces {
-    /// Looks up the interfaces. Fails if a backplane address is not assigned or a client-facing
+    /// Looks up the interfaces. Fails if no backplane address is assigned or a client-facing
     /// interface does not exist.
     pub fn find(config: &Config) -> anyhow::Result<Self> {
         let me = config.me().ok_or_else(|| anyhow!("this machine is not listed in a [[voter]] section"))?;
         let mut socket = RequestSocket::open()?;
         let all: Vec<Interface> = link::list(&mut socket)?.iter().map(to_interface).collect();
         let mut links = Vec::new();
-        for (number, wanted) in me.links.iter().enumerate() {
-            links.push(find_by_address(&all, wanted.address, None)?.ok_or_else(|| {
-                anyhow!(
-                    "backplane address {} (link {number} of {}) is not assigned to any interface on this \
-                             machine; bring the link up before starting the agent, or correct `backplane` or the \
-                             name under [this]",
-                    wanted.address,
-                    me.name
-                )
-            })?);
+        for link in &me.links {
+            links.push(find_by_address(&all, link.address, None)?.unwrap_or_else(|| Interface::missing(link.address)));
+        }
+        if links.iter().all(Interface::is_missing) {
+            anyhow::bail!(describe_missing(config, &links).join("; "));
         }
         let client_interfaces = me
             .interfaces
@@ -66,6 +61,16 @@ impl Interfaces {
         let taken = |other: &Interface| links.iter().chain(&client_interfaces).any(|d| d.ifindex == other.ifindex);
         let others = all.into_iter().filter(|other| other.ifindex != LOOPBACK && !taken(other)).collect();
         Ok(Self { links, client_interfaces, others })
+    }
+
+    /// Returns the backplane links that have an interface.
+    pub fn present_links(&self) -> impl Iterator<Item = &Interface> {
+        self.links.iter().filter(|link| !link.is_missing())
+    }
+
+    /// Describes each backplane link that has no interface.
+    pub fn missing_links(&self, config: &Config) -> Vec<String> {
+        describe_missing(config, &self.links)
     }
 
     /// Makes the client-facing interfaces receive frames for the groups' virtual MAC addresses,
@@ -95,6 +100,17 @@ impl Interfaces {
             }
         }
     }
+}
+
+fn describe_missing(config: &Config, links: &[Interface]) -> Vec<String> {
+    let describe = |(number, link): (usize, &Interface)| {
+        format!(
+            "backplane address {} (link {number} of {}) is not assigned to any interface on this machine; bring the \
+             link up, or correct `backplane` or the name under [this]",
+            link.name, config.this.name
+        )
+    };
+    links.iter().enumerate().filter(|(_, link)| link.is_missing()).map(describe).collect()
 }
 
 /// Sets the sysctls that a failover needs on the client-facing interfaces, and logs each change.

@@ -23,7 +23,7 @@ pub fn attach(config: &KernelConfig) -> Result<Kernel, KernelError> {
     config.validate()?;
     host::refuse_time_namespace()?;
     let client_macs = config.client_interfaces.iter().map(ethernet_address).collect::<Result<Vec<_>, _>>()?;
-    for link in &config.links {
+    for link in config.present_links() {
         ethernet_address(&link.interface)?;
     }
     bpffs::ensure_mounted(&config.bpffs)?;

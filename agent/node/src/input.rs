@@ -33,7 +33,6 @@ impl<T> fmt::Debug for Reply<T> {
 }
 
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "most inputs are messages, and a box would allocate for each")]
 pub enum Input {
     /// A log entry was committed. `None` is an entry of Raft's own.
     Applied(Index, Option<Entry>),

@@ -320,7 +320,8 @@ impl Node {
                 }
             }
             Command::Abort(reason) => return Err(reason),
-            Command::Start { .. }
+            Command::SetOnlyTcp { .. }
+            | Command::Start { .. }
             | Command::Stop { .. }
             | Command::Receive { .. }
             | Command::Export { .. }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem::discriminant,
     net::IpAddr,
 };
 
@@ -12,7 +13,7 @@ use baton_cluster::{
 
 use crate::{
     Agent, Group, GroupStatus, Settings, Status,
-    connection::Change,
+    connection::{Change, Connection},
     replicas::Replicas,
     replication::{
         message::{self, Kind, Tenure},
@@ -22,6 +23,7 @@ use crate::{
     resetter::Resetter,
     segment::Segment,
     sweep::{Hop, Network},
+    table::Table,
     tracker::{Source, Tracker},
 };
 
@@ -39,11 +41,18 @@ struct GroupState {
     announced: Option<Epoch>,
     /// Whether the connections of earlier epochs have been reset.
     recovered: bool,
+    /// The connections that ended while no packet could reach their clients, by VIP. They stay in the
+    /// tables and the replicas until this node can reset them.
+    unnotified: BTreeMap<IpAddr, Table>,
 }
 
 impl GroupState {
     fn is_serving(&self) -> bool {
         matches!(self.role, GateRole::Owner { .. }) && self.announced == Some(self.epoch)
+    }
+
+    fn is_draining(&self) -> bool {
+        matches!(self.role, GateRole::Drain { .. })
     }
 
     fn tenure(&self) -> Tenure {
@@ -72,6 +81,8 @@ pub struct Engine<A> {
     /// The earliest time of the next batch, or `None` after a pause.
     batch_at: Option<Nanos>,
     has_scanned: bool,
+    /// The groups that need an interface that is down.
+    offline: BTreeSet<GroupId>,
 }
 
 impl<A: Agent> Engine<A> {
@@ -91,6 +102,7 @@ impl<A: Agent> Engine<A> {
             resetter: Resetter::default(),
             batch_at: None,
             has_scanned: false,
+            offline: BTreeSet::new(),
         }
     }
 
@@ -114,7 +126,14 @@ impl<A: Agent> Engine<A> {
         for config in groups {
             let before = old.iter().find(|group| group.config.id == config.id);
             let (epoch, announced) = before.map_or((0, None), |group| (group.epoch, group.announced));
-            self.groups.push(GroupState { config, epoch, role: GateRole::Closed, announced, recovered: false });
+            self.groups.push(GroupState {
+                config,
+                epoch,
+                role: GateRole::Closed,
+                announced,
+                recovered: false,
+                unnotified: BTreeMap::new(),
+            });
         }
         self.senders.values_mut().for_each(|(_, sender)| sender.restart());
         self.has_scanned = false;
@@ -129,6 +148,10 @@ impl<A: Agent> Engine<A> {
                 (*incarnation, Sender::new(self.last_session))
             });
         }
+    }
+
+    pub fn set_offline(&mut self, groups: BTreeSet<GroupId>) {
+        self.offline = groups;
     }
 
     pub fn set_announced(&mut self, id: &GroupId, epoch: Epoch) {
@@ -237,12 +260,13 @@ impl<A: Agent> Engine<A> {
         let mut closed = Vec::new();
         for (index, group) in self.groups.iter_mut().enumerate() {
             let (epoch, role) = self.agent.gate(group.config.slot);
-            if (epoch != group.epoch || !matches!(role, GateRole::Owner { .. }))
+            if (epoch != group.epoch || discriminant(&role) != discriminant(&group.role))
                 && let Some(report) = self.resetter.abort(&group.config.id)
             {
                 self.agent.report(report);
             }
-            match (std::mem::replace(&mut group.role, role), role) {
+            let before = std::mem::replace(&mut group.role, role);
+            match (before, role) {
                 (GateRole::Closed, GateRole::Closed) => continue,
                 (_, GateRole::Closed) => {
                     closed.push(index);
@@ -252,15 +276,31 @@ impl<A: Agent> Engine<A> {
                 _ => {}
             }
             group.epoch = epoch;
+            for vip in group.config.vips.iter().filter(|_| before != role) {
+                if let Some(local) = self.tracker.get_mut(*vip) {
+                    local.is_partial = group.is_draining() && (local.is_partial || before == GateRole::Closed);
+                }
+            }
         }
+        let holds_lease = self.agent.holds_lease();
         for &(connection, change) in &changes {
-            let is_closed = || self.group_of.get(&connection.vip).is_some_and(|index| closed.contains(index));
-            if change != Change::Closed || closed.is_empty() || !is_closed() {
+            let Some(group) = self.group_of.get(&connection.vip).map(|index| &mut self.groups[*index]) else {
+                continue;
+            };
+            let is_cut_off = group.role == GateRole::Closed || !holds_lease || self.offline.contains(&group.config.id);
+            if change != Change::Closed || !is_cut_off {
+                // The client may have reused its port.
+                group.unnotified.get_mut(&connection.vip).map(|table| table.remove(&connection.key));
                 self.tracker.apply(now, connection, change);
+            } else if let Some(endpoint) =
+                self.tracker.get(connection.vip).and_then(|local| local.table().endpoint(&connection.key))
+            {
+                group.unnotified.entry(connection.vip).or_default().insert(connection.key, endpoint, true);
             }
         }
         for index in closed {
             self.groups[index].recovered = false;
+            self.groups[index].unnotified.clear();
             self.queue_batch(index);
             let group = &self.groups[index];
             for vip in &group.config.vips {
@@ -270,7 +310,8 @@ impl<A: Agent> Engine<A> {
         !changes.is_empty()
     }
 
-    /// Resets the connections of earlier epochs, and returns when to continue.
+    /// Resets the connections of earlier epochs, and those of this node whose clients do not know that
+    /// they have ended. Returns when to continue.
     ///
     /// Connections of a draining node are alive. So are those of a later epoch, which a node sees if
     /// it has lost a group and has yet to learn that.
@@ -279,12 +320,27 @@ impl<A: Agent> Engine<A> {
         let mut awaits_lease = false;
         for group in &mut self.groups {
             let (id, draining) = (&group.config.id, group.tenure().draining);
-            let may_reset = group.is_serving() && holds_lease;
-            awaits_lease |= group.is_serving() && !holds_lease;
-            for vip in group.config.vips.iter().filter(|_| may_reset) {
-                for (source, table) in self.replicas.take_earlier(*vip, group.epoch, |node| Some(node) == draining) {
+            let is_owner = group.is_serving();
+            let has_clients = (is_owner || group.is_draining()) && !self.offline.contains(id);
+            awaits_lease |= has_clients && !holds_lease;
+            if !has_clients || !holds_lease {
+                continue;
+            }
+            for vip in &group.config.vips {
+                let tables = if is_owner {
+                    self.replicas.take_earlier(*vip, group.epoch, |node| Some(node) == draining)
+                } else {
+                    self.replicas.take_earlier(*vip, Epoch::MAX, |node| node != self.me)
+                };
+                for (source, table) in tables {
                     self.resetter.add(now, (id, group.epoch), *vip, table, source == self.me);
                 }
+            }
+            for (vip, table) in std::mem::take(&mut group.unnotified) {
+                table
+                    .oldest_first()
+                    .for_each(|(key, _)| self.tracker.apply(now, Connection { vip, key }, Change::Closed));
+                self.resetter.add(now, (id, group.epoch), vip, table, true);
             }
         }
         if holds_lease {

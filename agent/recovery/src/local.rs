@@ -21,11 +21,22 @@ pub struct LocalTable {
     closed: Vec<Key>,
     /// The tenure in the last batch.
     sent: Option<Tenure>,
+    /// Whether the replicas may have connections that ended here unnoticed, in a reboot or while no agent
+    /// was running. A listing then removes nothing, so that the owner still resets their clients.
+    pub is_partial: bool,
 }
 
 impl LocalTable {
     pub fn new(vip: IpAddr) -> Self {
-        Self { vip, table: Table::default(), opened: HashMap::new(), next_position: 0, closed: Vec::new(), sent: None }
+        Self {
+            vip,
+            table: Table::default(),
+            opened: HashMap::new(),
+            next_position: 0,
+            closed: Vec::new(),
+            sent: None,
+            is_partial: false,
+        }
     }
 
     pub fn table(&self) -> &Table {
@@ -84,6 +95,6 @@ impl LocalTable {
     /// Returns the sections that replace a replica. No changes may be waiting for the next batch.
     pub fn listing(&self) -> Vec<Bytes> {
         let records = self.table.oldest_first().map(|(key, endpoint)| (key, Change::Opened(endpoint)));
-        encode_sections(self.vip, self.sent.unwrap_or_default(), true, records)
+        encode_sections(self.vip, self.sent.unwrap_or_default(), !self.is_partial, records)
     }
 }

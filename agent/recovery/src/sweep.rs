@@ -21,20 +21,29 @@ use crate::{
 /// The rounds of tickles: the pause after the previous round, and the TCP flags.
 ///
 /// NAT and stateful firewalls pass a SYN-ACK but drop an ACK outside the window. The plain ACK is
-/// for stacks that ignore the SYN-ACK. The short pauses cover a lost tickle. The long ones cover a
-/// lost response or RST, because Linux responds at most once per 500 ms on each connection.
-const ROUNDS: [(Nanos, u8); 8] = [
+/// for stacks that ignore the SYN-ACK, or that limit their responses to it: Linux before 6.1 sends
+/// about 1,000 per second. The short pauses cover a lost tickle.
+///
+/// Linux also handles only one tickle per connection in 500 ms, even if it does not respond. After a
+/// long pause, the plain ACK therefore goes first. If it is dropped on the way, the SYN-ACK counts.
+const ROUNDS: [(Nanos, u8); 11] = [
     (0, SYN | ACK),
     (10 * MILLISECOND, ACK),
     (50 * MILLISECOND, SYN | ACK),
-    (500 * MILLISECOND, SYN | ACK),
-    (10 * MILLISECOND, ACK),
-    (1_500 * MILLISECOND, SYN | ACK),
-    (10 * MILLISECOND, ACK),
-    (4_000 * MILLISECOND, SYN | ACK),
+    (520 * MILLISECOND, ACK),
+    (10 * MILLISECOND, SYN | ACK),
+    (1_500 * MILLISECOND, ACK),
+    (10 * MILLISECOND, SYN | ACK),
+    LAST_ROUND,
+    LAST_ROUND,
+    LAST_ROUND,
+    LAST_ROUND,
 ];
-/// From this round on, a connection that was reset gets one more SYN-ACK, in case the RST was lost.
-const FIRST_VERIFYING_ROUND: usize = 3;
+/// This round is repeated for as long as it reaches further clients, because a client with a limit
+/// may be behind NAT.
+const LAST_ROUND: (Nanos, u8) = (1_000 * MILLISECOND, SYN | ACK);
+/// After a pause of this length, a connection that was reset gets one more SYN-ACK, in case the RST was lost.
+const LONG_PAUSE: Nanos = 500 * MILLISECOND;
 /// Translated connections wait for this round, about 2 s, if conntrackd may yet commit their state.
 const FIRST_ROUND_AFTER_CONNTRACKD: usize = 5;
 /// How long responses to the last tickles are awaited.
@@ -79,6 +88,8 @@ enum State {
     /// The client has responded, and its RST is queued.
     Responded,
     Reset,
+    /// The connection was reset long enough ago for the client to respond again.
+    Verifiable,
     /// The connection was reset, and then tickled once more.
     Verifying,
     Finished,
@@ -215,13 +226,16 @@ impl Sweep {
     /// Tickles a connection if this round applies to it. Returns whether that took a system call.
     fn tickle(&mut self, now: Nanos, key: Key, network: &mut impl Network, is_tracked: impl Fn(&Key) -> bool) -> bool {
         let Some(target) = self.targets.get_mut(&key) else { return false };
-        let (connection, (_, flags)) = (Connection { vip: self.vip, key }, ROUNDS[self.round]);
+        let (connection, (pause, flags)) = (Connection { vip: self.vip, key }, ROUNDS[self.round]);
         let is_translated = target.endpoint == Endpoint::Translated;
+        if target.state == State::Reset && pause >= LONG_PAUSE {
+            target.state = State::Verifiable;
+        }
         match target.state {
             // A plain ACK would create a conntrack entry without the translation.
             _ if is_translated && flags == ACK => return false,
             State::Unanswered => {}
-            State::Reset if self.round >= FIRST_VERIFYING_ROUND && flags != ACK => target.state = State::Verifying,
+            State::Verifiable if flags != ACK => target.state = State::Verifying,
             _ => return false,
         }
         if is_tracked(&key) || (target.may_be_alive && network.is_alive(connection, target.endpoint, 0)) {
@@ -258,7 +272,9 @@ impl Sweep {
     fn end_round(&mut self, now: Nanos) {
         let state = |key: &Key| self.targets.get(key).map_or(State::Finished, |target| target.state);
         let is_done = self.order.iter().all(|key| matches!(state(key), State::Verifying | State::Finished));
-        self.round = if is_done { ROUNDS.len() } else { self.round + 1 };
+        let makes_progress = self.last_result_at > 0 && self.last_result_at + 3 * LAST_ROUND.0 > self.round_at;
+        let last = if makes_progress { ROUNDS.len() - 1 } else { ROUNDS.len() };
+        self.round = if is_done { ROUNDS.len() } else { last.min(self.round + 1) };
         self.position = 0;
         self.round_at = now + ROUNDS.get(self.round).map_or(LINGER, |(pause, _)| *pause);
     }

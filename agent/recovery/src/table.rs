@@ -40,6 +40,10 @@ impl Table {
         self.entries.is_empty()
     }
 
+    pub fn endpoint(&self, key: &Key) -> Option<Endpoint> {
+        self.entries.get(key).map(|entry| entry.endpoint)
+    }
+
     pub fn contains(&self, key: &Key) -> bool {
         self.entries.contains_key(key)
     }

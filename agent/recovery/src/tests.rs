@@ -22,6 +22,10 @@ use crate::{
     tracker::Source,
 };
 
+mod interruptions;
+
+use interruptions::LimitedClient;
+
 const A: usize = 0;
 const B: usize = 1;
 const C: usize = 2;
@@ -146,6 +150,8 @@ struct Cluster {
     received: Vec<(Nanos, Segment)>,
     message_loss: f64,
     packet_loss: f64,
+    /// If set, the clients are one Linux machine with a limit on its challenge ACKs.
+    limited: Option<LimitedClient>,
     random: SmallRng,
 }
 
@@ -161,6 +167,7 @@ impl Cluster {
             received: Vec::new(),
             message_loss: 0.0,
             packet_loss: 0.0,
+            limited: None,
             random: SmallRng::seed_from_u64(1),
         };
         [A, B, C].into_iter().for_each(|node| cluster.start(node));
@@ -244,6 +251,9 @@ impl Cluster {
                 self.clients.remove(&segment.connection.key);
                 continue;
             } else if self.clients.contains(&segment.connection.key) {
+                if self.limited.as_mut().is_some_and(|client| !client.responds(now, segment)) {
+                    continue;
+                }
                 Segment { flags: ACK, acknowledgment: EXPECTED, ..segment }
             } else {
                 Segment { flags: RST, sequence: segment.acknowledgment, ..segment }

@@ -14,7 +14,8 @@ use baton_netlink::{conntrack, sock_diag::TcpSockets};
 
 const NOT_REPLICATED: &str =
     "the owner forwards them with NAT or connection tracking, and no conntrackd copies that state to the other node";
-const ALSO_SERVES: &str = "a router's group moves in one step, which closes connections to services on the owner";
+const ALSO_SERVES: &str =
+    "the group of a router or transparent proxy moves in one step, which closes connections that end on the owner";
 const CANNOT_STEER: &str = "one of the two nodes cannot forward packets to the other (see its agent log)";
 const STOPS_FIRST: &str = "the resources must stop before they can start on the target";
 
@@ -23,7 +24,7 @@ const STOPS_FIRST: &str = "the resources must stop before they can start on the 
 pub struct Plan {
     /// Why open connections would break, if they would.
     pub breaks: Option<Obstacle>,
-    /// Whether the connections are forwarded, and so have no socket on the owner.
+    /// Whether the connections are forwarded, and so may have no socket with a VIP.
     forwards: bool,
     /// The group's VIPs if this node owns it, which allows its connections to be counted.
     local_vips: Option<BTreeSet<IpAddr>>,
@@ -69,7 +70,7 @@ impl Plan {
         };
         let configured = snapshot.config().shared.groups.get(group).filter(|_| is_mine);
         let local_vips = configured.map(|group| group.addresses().collect());
-        Self { breaks, forwards: routing.is_some_and(|routing| routing != Routing::AlsoServes), local_vips }
+        Self { breaks, forwards: routing.is_some(), local_vips }
     }
 
     /// Fails if connections would break. `subject` is put before the message.

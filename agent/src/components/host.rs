@@ -13,6 +13,7 @@ use crate::{
     network::gate_watch::GateWatch,
     node::{NodeHandle, Snapshot},
     observe::{
+        absences::Absences,
         cluster_log::ClusterLog,
         config_drift::ConfigDrift,
         downtime::ServiceWatch,
@@ -61,6 +62,7 @@ pub struct Sources {
 
 pub struct Components {
     pub lease_log: LeaseLog,
+    pub absences: Absences,
     pub service: ServiceWatch,
     pub moves: MoveHistory,
     pub config_drift: ConfigDrift,
@@ -82,6 +84,7 @@ impl Components {
         let (tables, channel) = (sources.kernel.tables(), Arc::clone(&sources.channel));
         Self {
             lease_log: LeaseLog::default(),
+            absences: Absences::default(),
             service: ServiceWatch::default(),
             moves: MoveHistory::default(),
             config_drift: ConfigDrift::default(),
@@ -99,9 +102,10 @@ impl Components {
         }
     }
 
-    fn all(&mut self) -> [&mut dyn Component; 14] {
+    fn all(&mut self) -> [&mut dyn Component; 15] {
         [
             &mut self.lease_log,
+            &mut self.absences,
             &mut self.service,
             &mut self.moves,
             &mut self.config_drift,

@@ -274,7 +274,7 @@ impl Fixture {
     pub fn hand_over(&mut self, to: VoterId) {
         let GroupState { epoch, owner, .. } = self.core.state().groups[&web()];
         let (node, reason) = (owner.unwrap(), Cause::Resource);
-        self.apply(Entry::ReleaseTo { group: web(), epoch, node, incarnation: 1, reason, to });
+        self.apply(Entry::ReleaseTo { group: web(), epoch, node, incarnation: 1, reason, to, grace: false });
     }
 
     /// Begins a planned move of [`web`], and returns its ID.
@@ -379,7 +379,7 @@ impl Fixture {
             Command::SetFloor { peer, floor } => self.view.peers.get_mut(&peer).unwrap().floor = floor,
             Command::SetGate { group, role, .. } => drop(self.datapath.gates.insert(group, role)),
             Command::Start { group, epoch, .. } => self.core.on_started(self.now, &group, epoch),
-            Command::Stop { group, epoch } => self.core.on_stopped(self.now, &group, epoch),
+            Command::Stop { group, epoch, .. } => self.core.on_stopped(self.now, &group, epoch),
             Command::Record(event) => self.cluster_events.push(event),
             Command::Pair(PairCommand::Permit(granted)) => self.view.tie_breaker.may_fence = granted,
             Command::Pair(PairCommand::ProbeClientNetwork(number)) => {

@@ -1,4 +1,4 @@
-//! The thread that watches connections drain after a planned move, and resets stale ones.
+//! The thread that watches connections drain on a previous owner, and resets stale ones.
 //!
 //! A drain is over when no TCP connection to the group's VIPs is left, local or translated, and
 //! [`Progress`] finds the other traffic quiet. At its timeout the remaining sockets are reset, so
@@ -11,7 +11,8 @@ mod stale;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
+    fs::File,
+    io::{self, BufRead, BufReader},
     net::IpAddr,
     sync::{
         Arc,
@@ -56,6 +57,8 @@ pub struct Drain {
     pub slot: u32,
     pub vips: BTreeSet<IpAddr>,
     pub timeout: Nanos,
+    /// Whether the group was lost in a failover, so that only TCP connections drain.
+    pub after_failover: bool,
     /// Whether the drain lasts until the new owner has confirmed its announcement.
     pub awaits_announcement: bool,
 }
@@ -167,13 +170,23 @@ impl DrainWorker {
             warn!(%group, %error, "cannot count open connections; the drain may last until its timeout");
             0
         });
-        let last_flow = self.kernel.last_multi_packet_flow(drain.slot).unwrap_or_else(|error| {
-            warn!(%group, %error, "cannot read connectionless flows; assuming that some are active");
-            Some(now)
-        });
         info!(%group, connections, "drain started");
-        let progress = Progress::new(now, drain.timeout, counters, connections, last_flow);
+        // IPVS has neither sockets nor translations, so only its packets show that it has connections.
+        let progress = if drain.after_failover && !has_ipvs_connections() {
+            Progress::by_connections(now, drain.timeout, counters, connections)
+        } else {
+            let last_flow = self.kernel.last_multi_packet_flow(drain.slot).unwrap_or_else(|error| {
+                warn!(%group, %error, "cannot read connectionless flows; assuming that some are active");
+                Some(now)
+            });
+            Progress::new(now, drain.timeout, counters, connections, last_flow)
+        };
+        // After a reboot or the death of the service, clients wait for this proof.
+        let may_be_over = drain.after_failover && connections == 0;
         self.drains.insert(group.clone(), (drain, progress));
+        if may_be_over {
+            self.check_drains(sockets);
+        }
     }
 
     fn reset_stale_connections(&self, lost: &LostGroup, sockets: &mut Option<TcpSockets>) {
@@ -224,6 +237,11 @@ impl DrainWorker {
 fn counters(kernel: &Kernel, slot: u32) -> Counters {
     let row = kernel.tables().gates().counters(slot).unwrap_or_default();
     Counters { new_flows: row.new_steered, packets: row.drained, last_packet_at: row.drained_at }
+}
+
+fn has_ipvs_connections() -> bool {
+    // The first line is a heading.
+    File::open("/proc/thread-self/net/ip_vs_conn").is_ok_and(|file| BufReader::new(file).lines().nth(1).is_some())
 }
 
 /// Returns the netlink socket, which is opened on first use and after an error.

@@ -34,6 +34,8 @@ pub(super) struct Progress {
     busy_until: Nanos,
     /// The earliest time to count the connections again, which is slow if there are many.
     count_at: Nanos,
+    /// Whether packets keep the drain open, and not only connections.
+    watches_packets: bool,
 }
 
 impl Progress {
@@ -54,7 +56,14 @@ impl Progress {
             new_flows: initial.new_flows,
             busy_until,
             count_at: now,
+            watches_packets: true,
         }
+    }
+
+    /// Returns a drain that ends with its last TCP connection. The retransmissions of clients whose
+    /// sockets are gone must not delay their resets.
+    pub fn by_connections(now: Nanos, timeout: Nanos, initial: Counters, connections: usize) -> Self {
+        Self { watches_packets: false, ..Self::new(now, timeout, initial, connections, None) }
     }
 
     pub fn is_overdue(&self, now: Nanos) -> bool {
@@ -68,7 +77,8 @@ impl Progress {
         }
         let last_packet = counters.last_packet_at;
         let has_flows = last_packet >= self.began && now < last_packet.saturating_add(FLOW_AGE_NS);
-        self.is_overdue(now) || (!has_flows && now >= self.busy_until.max(self.count_at))
+        let is_busy = self.watches_packets && (has_flows || now < self.busy_until);
+        self.is_overdue(now) || (!is_busy && now >= self.count_at)
     }
 
     /// Records how long a count of the connections took.

@@ -32,9 +32,11 @@ impl Component for StaleConnections {
     fn update(&mut self, context: &mut Context<'_>) {
         let (snapshot, me) = (context.snapshot, context.snapshot.me());
         for (id, group) in &snapshot.core.state().groups {
-            let is_elsewhere = group.owner.is_some_and(|owner| owner != me) && group.drain != Some(me);
+            let is_elsewhere = group.owner.is_some_and(|owner| owner != me) && group.draining() != Some(me);
             // A gate that is not closed means that the group is about to return.
+            // Before the barrier, the state may lack a failover that has granted this node a grace period.
             if is_elsewhere
+                && snapshot.core.is_started()
                 && self.handled.get(id).is_none_or(|epoch| *epoch < group.epoch)
                 && snapshot.gate(id) == GateRole::Closed
                 && let Some((slot, configured)) =

@@ -19,6 +19,8 @@ pub struct DesiredState {
     /// The generation of the last stop request, and the epoch that it ends. A stop is never
     /// skipped: later stages wait until it has succeeded.
     pub stop: Option<(u64, Epoch)>,
+    /// Whether that stop leaves the sockets of the VIPs open.
+    pub keeps_connections: bool,
     /// The epoch in which this node owns the group, according to the Raft log.
     pub owned: Option<Epoch>,
     /// Whether another node owns the group. A stop must then release the storage unconditionally.
@@ -54,6 +56,8 @@ pub enum Stage {
     },
     /// The group has moved to another node, and only the open flows of this epoch are served.
     Draining(Epoch),
+    /// Like `Draining`, after a failover. The services are not asked to close their connections.
+    Resumed(Epoch),
 }
 
 /// The admin flags of a group.

@@ -118,6 +118,7 @@ impl GroupReconciler {
         }
         if let Some((generation, epoch)) = stop {
             self.inbox.begin(generation);
+            self.stopper.keeps_connections = desired.keeps_connections;
             self.stop(epoch).await;
         }
         if desired.generation == self.inbox.generation() || self.stopper.is_retrying() {
@@ -141,6 +142,7 @@ impl GroupReconciler {
                 self.outgoing.cancel_handover();
                 planned_move::drain(group, inbox, *epoch).await;
             }
+            Stage::Resumed(epoch) => planned_move::drain_addresses(group, *epoch).await,
             Stage::Running { epoch, by_move } => {
                 self.stopper.forget_loss();
                 group.state.arrived.take_if(|movement| *by_move != Some(*movement));

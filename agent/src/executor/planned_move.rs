@@ -208,9 +208,7 @@ async fn prepare(slot: &mut Slot, state: Option<&String>, context: &Context) -> 
 
 /// Lets the open connections finish after the group has moved to another node.
 pub(super) async fn drain(group: &mut LocalGroup, inbox: &mut Inbox, epoch: Epoch) {
-    // The services that run everywhere serve the open connections, and are polled as on a standby.
-    (group.state.running, group.state.adopted, group.state.at_rest) = (None, false, true);
-    drain_slots(group, epoch, |slot| slot.carries_addresses).await;
+    drain_addresses(group, epoch).await;
     group.mark(Mark::Draining { group: group.id.clone(), epoch });
     // If the group returns during the delay, it waits for nothing and its services are untouched.
     if group.stack.slots.iter().any(|slot| !slot.carries_addresses)
@@ -218,6 +216,13 @@ pub(super) async fn drain(group: &mut LocalGroup, inbox: &mut Inbox, epoch: Epoc
     {
         drain_slots(group, epoch, |slot| !slot.carries_addresses).await;
     }
+}
+
+/// Accepts packets for the VIPs without announcing them.
+pub(super) async fn drain_addresses(group: &mut LocalGroup, epoch: Epoch) {
+    // The services that run everywhere serve the open connections, and are polled as on a standby.
+    (group.state.running, group.state.adopted, group.state.at_rest) = (None, false, true);
+    drain_slots(group, epoch, |slot| slot.carries_addresses).await;
 }
 
 async fn drain_slots(group: &mut LocalGroup, epoch: Epoch, select: impl Fn(&Slot) -> bool) {

@@ -29,6 +29,8 @@ pub(super) struct Stopper {
     /// Whether another node owns the group, so that not even an unmanaged resource may keep its
     /// storage.
     lost: bool,
+    /// Whether the current stop leaves the sockets of the VIPs open.
+    pub keeps_connections: bool,
 }
 
 impl Stopper {
@@ -124,7 +126,8 @@ impl Stopper {
             group.set_condition(&spared, &Condition::Stuck(why));
         }
         group.report_progress();
-        if epoch != 0 && !self.is_retrying() && slots.iter().any(|at| group.stack.slots[*at].carries_addresses) {
+        let resets = epoch != 0 && !self.is_retrying() && !self.keeps_connections;
+        if resets && slots.iter().any(|at| group.stack.slots[*at].carries_addresses) {
             reset_connections(group).await;
         }
         let failed = group.stop_slots(&slots, epoch).await;
@@ -141,7 +144,7 @@ impl Stopper {
     }
 
     fn finish(&mut self, group: &mut LocalGroup, epoch: Epoch) {
-        (self.retry, self.lost, group.state.at_rest) = (None, false, true);
+        (*self, group.state.at_rest) = (Self::default(), true);
         // The operator has stopped the unmanaged resources.
         let managed = group.managed();
         let unmanaged = group.stack.slots.iter_mut().enumerate().filter(|(at, _)| !managed.contains(at));

@@ -28,7 +28,7 @@ use crate::{
     reachability,
 };
 use baton_cluster::{
-    command::{Command, GateRole},
+    command::{Command, DrainKind, GateRole},
     core::Core,
     entry::{Cause, Entry},
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos},
@@ -116,10 +116,18 @@ impl Groups {
         match command {
             Command::SetGate { group, epoch, role } => self.gate_changed(core, group, epoch, role),
             Command::Start { group, epoch, cause } => self.start_group(core, &group, epoch, cause),
-            Command::Stop { group, epoch } => {
+            Command::SetOnlyTcp { group, only_tcp } => {
+                if let Some(slot) = self.store.active().slots.of(&group) {
+                    self.kernel.tables().gates().set_only_tcp(slot, only_tcp);
+                }
+            }
+            Command::Stop { group, epoch, keeps_connections } => {
                 info!(%group, epoch, "stopping group");
                 self.drains.end(group.clone());
-                self.publish(core, &group, |desired| desired.request_stop(epoch));
+                self.publish(core, &group, |desired| {
+                    desired.keeps_connections = keeps_connections;
+                    desired.request_stop(epoch)
+                });
             }
             Command::Receive { group, movement } => self.set_stage(core, &group, Stage::Receiving(movement)),
             Command::Export { group, movement, to } => {
@@ -133,7 +141,7 @@ impl Groups {
                     });
                 }
             }
-            Command::Drain { group, epoch } => self.drain(core, &group, epoch),
+            Command::Drain { group, epoch, kind } => self.drain(core, &group, epoch, kind),
             Command::Fence { group, epoch, writer, claims } => {
                 let name = self.store.config().shared.name_of(writer.node);
                 let target = Target { group: group.clone(), epoch, writer, name, claims };
@@ -253,22 +261,27 @@ impl Groups {
         info!(%group, epoch, cause = describe_cause(cause, reason), "starting group");
     }
 
-    fn drain(&self, core: &Core, group: &GroupId, epoch: Epoch) {
+    fn drain(&self, core: &Core, group: &GroupId, epoch: Epoch, kind: DrainKind) {
         let active = self.store.active();
         let Some((slot, configured)) = active.slots.of(group).zip(active.config.shared.groups.get(group)) else {
             return;
         };
         info!(%group, epoch, "draining connections");
-        let (vips, timeout) = (configured.addresses().collect(), configured.drain_timeout_ns);
+        let (vips, after_failover) = (configured.addresses().collect(), has_grace(core, group));
+        let (timeout, stage) = match kind {
+            DrainKind::Bounded => (configured.drain_timeout_ns, Stage::Draining(epoch)),
+            DrainKind::Unbounded => (Nanos::MAX, Stage::Resumed(epoch)),
+        };
         self.drains.begin(Drain {
             group: group.clone(),
             epoch,
             slot,
             vips,
             timeout,
-            awaits_announcement: !configured.providers.is_empty(),
+            after_failover,
+            awaits_announcement: !after_failover && !configured.providers.is_empty(),
         });
-        self.set_stage(core, group, Stage::Draining(epoch));
+        self.set_stage(core, group, stage);
     }
 
     fn gate_changed(&self, core: &Core, group: GroupId, epoch: Epoch, role: GateRole) {
@@ -277,6 +290,10 @@ impl Groups {
         let configured = active.config.shared.groups.get(&group);
         self.drains.role_changed(group.clone(), configured.into_iter().flat_map(Group::addresses).collect(), role);
         self.recovery.gate_changed();
+        if role == (GateRole::Owner { steer: None }) && core.is_running(&group) {
+            // A drain has ended, and clients may be waiting for their resets as after a takeover.
+            self.recovery.announced(group.clone(), epoch);
+        }
         match role {
             GateRole::Owner { .. } => {
                 if configured
@@ -288,10 +305,16 @@ impl Groups {
             }
             GateRole::Closed => self.recorder.mark(now, Mark::GateClosed { group, epoch }),
             GateRole::Receive { .. } => {}
+            GateRole::Drain { .. } if has_grace(core, &group) => {}
             GateRole::Drain { to } => {
                 self.recorder.mark(now, Mark::Diverted { group: group.clone(), epoch });
                 self.send(Job::SendFlows { group, slot, epoch, to });
             }
         }
     }
+}
+
+/// Returns whether this node drains a group after a failover, and not after a planned move.
+fn has_grace(core: &Core, group: &GroupId) -> bool {
+    core.state().groups.get(group).is_some_and(|state| state.grace == Some(core.settings().me))
 }

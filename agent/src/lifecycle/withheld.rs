@@ -72,7 +72,7 @@ fn nodes_with_other_config(snapshot: &Snapshot) -> Vec<VoterId> {
 /// Returns whether a node is unreachable, and serves nothing according to the log.
 fn is_absent(snapshot: &Snapshot, node: VoterId) -> bool {
     let is_involved = |group: &GroupState| {
-        group.owner == Some(node) || group.drain == Some(node) || group.movement.is_some_and(|m| m.involves(node))
+        group.owner == Some(node) || group.draining() == Some(node) || group.movement.is_some_and(|m| m.involves(node))
     };
     snapshot.is_unreachable(node) && !snapshot.core.state().groups.values().any(is_involved)
 }

@@ -59,6 +59,10 @@ impl Steering {
         let mut links = Vec::new();
         let own_links = config.me().map(|me| me.links.clone()).unwrap_or_default();
         for (interface, own) in interfaces.links.iter().zip(&own_links) {
+            if interface.is_missing() {
+                links.push(BackplaneLink { ifindex: 0, mac: None, mtu: 0, address: own.address, prefix: 0 });
+                continue;
+            }
             let found = link::by_name(&mut socket, &interface.name)?;
             let present = address::list(&mut socket, interface.ifindex)?;
             let prefix = present.iter().find(|p| p.ip == own.address).map_or(0, |p| p.prefix);

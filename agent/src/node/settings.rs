@@ -60,6 +60,7 @@ pub fn groups(config: &Config, has_gate: bool) -> Vec<GroupSettings> {
             .filter(|_| g.fence.iter().any(|fence| fence.is_automatic()))
             .map(|limit| limit.saturating_add(STOP_GRACE)),
         constraints: g.constraints.clone(),
+        connection_grace: g.connection_grace(&config.shared.timing),
         refused_for: if g.resources.is_empty() { FAILURE_EXPIRES } else { g.failure_timeout_ns },
     });
     groups.collect()

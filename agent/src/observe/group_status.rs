@@ -51,7 +51,7 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
         cause: state.filter(|state| state.since != 0).map(|state| state.cause),
         reason: state.map(|state| state.reason).unwrap_or_default(),
         moving_to: state.and_then(|state| state.movement).map(|movement| name(movement.to)),
-        draining_on: state.and_then(|state| state.drain).map(name),
+        draining_on: state.and_then(|state| state.draining()).map(name),
         last_move: components.moves.last(id).cloned(),
         serving_here: matches!(snapshot.gate(id), GateRole::Owner { .. }) && snapshot.holds_lease(),
         why: String::new(),

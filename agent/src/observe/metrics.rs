@@ -40,6 +40,7 @@ pub fn collect(components: &Components, context: &Context<'_>, status: &StatusRe
         lease: LeaseMetrics {
             margin_ns: (lease_end != 0).then(|| lease_end.cast_signed() - snapshot.now().cast_signed()),
             expiries: status.lease.lapsed,
+            false_alarms: status.lease.false_alarms.len(),
             enforced: status.lease.enforced,
         },
         peers: status.voters.iter().filter(|voter| !voter.me).map(|voter| peer(&tables, voter)).collect(),

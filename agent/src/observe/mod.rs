@@ -1,5 +1,6 @@
 //! Everything that reports on the cluster without influencing it.
 
+pub mod absences;
 pub mod alerts;
 pub mod cluster_log;
 pub mod config_drift;

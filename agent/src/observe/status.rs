@@ -53,6 +53,7 @@ pub fn report(components: &Components, context: &Context<'_>) -> StatusReport {
             enforced: datapath.enforced,
             lapsed: sources.heartbeats.lease_expiries.load(Relaxed),
             disturbed: components.lease_log.disturbances(),
+            false_alarms: components.absences.false_alarms(snapshot),
         },
         voters,
         changing: state.change.open.is_some(),
@@ -200,7 +201,7 @@ fn links(sources: &Sources, snapshot: &Snapshot, voter: &Voter) -> Vec<LinkStatu
             fault: snapshot.datapath.link_faults.get(&(voter.id, number)).map(ToString::to_string),
         }
     };
-    voter.links.iter().enumerate().map(status).collect()
+    voter.links.iter().take(snapshot.datapath.backplane.len()).enumerate().map(status).collect()
 }
 
 fn client_interfaces(sources: &Sources, snapshot: &Snapshot) -> Vec<InterfaceStatus> {

@@ -84,6 +84,9 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     let _lock = instance_lock::acquire(&config.this.data_dir)?;
     rcu::clean_up();
     let interfaces = Interfaces::find(&config)?;
+    for problem in interfaces.missing_links(&config) {
+        warn!(problem, "starting without a backplane link; it is used when it appears");
+    }
     // A start without a network must not count. Otherwise an old copy of the data directory could
     // reach the newest incarnation by failing repeatedly.
     let incarnation = incarnation::advance(&config.this.data_dir)?;

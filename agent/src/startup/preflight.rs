@@ -3,7 +3,10 @@
 //!
 //! A reload runs these checks in the new binary before the old agent exits.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +36,9 @@ pub struct Identity {
     /// The digest of the shared configuration, which a reload may change.
     #[serde(default)]
     digest: Option<u64>,
+    /// The backplane addresses, which a reload may change.
+    #[serde(default)]
+    links: Option<Vec<IpAddr>>,
 }
 
 impl Identity {
@@ -47,6 +53,7 @@ impl Identity {
             run_dir: config.this.run_dir.clone(),
             bpffs: config.this.bpffs.clone(),
             digest: Some(config.digest),
+            links: config.me().map(|me| me.links.iter().map(|link| link.address).collect()),
         }
     }
 
@@ -94,7 +101,15 @@ pub fn check_start(config: &Config) -> Vec<String> {
 /// Returns everything that would prevent a reload.
 pub fn check_reload(config: &Config) -> Vec<String> {
     let mut errors = check_start(config);
-    errors.extend(Interfaces::find(config).iter().flat_map(|interfaces| check_kernel(config, interfaces)));
+    if let Ok(interfaces) = Interfaces::find(config) {
+        errors.extend(check_kernel(config, &interfaces));
+        // The agent can run without a link, but a new address that is missing is probably mistyped.
+        if running_agent()
+            .is_some_and(|running| running.links.is_some_and(|links| Some(links) != Identity::of(config).links))
+        {
+            errors.extend(interfaces.missing_links(config));
+        }
+    }
     errors.extend(running_agent().iter().flat_map(|running| running.changes(&Identity::of(config))));
     errors
 }
@@ -124,7 +139,7 @@ fn check_kernel(config: &Config, interfaces: &Interfaces) -> Vec<String> {
     if needs_bpf {
         let virtual_macs = config.shared.groups.values().any(|group| group.virtual_mac.is_some());
         let validated =
-            baton_kernel::validate(interfaces.links.iter().chain(&interfaces.client_interfaces), virtual_macs);
+            baton_kernel::validate(interfaces.present_links().chain(&interfaces.client_interfaces), virtual_macs);
         errors.extend(validated.err().map(|error| causes(&error)));
     }
     errors

@@ -24,6 +24,7 @@ use super::{
     record::{FailoverRecord, PhaseName},
     recorder::STACK_BYTES,
 };
+use crate::absence;
 use baton_cluster::{
     entry::Cause,
     ids::{GroupId, Nanos},
@@ -190,7 +191,14 @@ impl History {
 }
 
 impl HistoryState {
-    fn insert(&mut self, event: Arc<Event>) {
+    fn insert(&mut self, mut event: Arc<Event>) {
+        for other in &mut self.kept {
+            if let Some(amended) = absence::amend(other, &event) {
+                *other = Arc::new(amended);
+            } else if let Some(amended) = absence::amend(&event, other) {
+                event = Arc::new(amended);
+            }
+        }
         let same_kind = |other: &Arc<Event>| other.failover().is_some() == event.failover().is_some();
         if self.kept.iter().filter(|other| same_kind(other)).count() >= KEPT_MAX
             && let Some(oldest) = self.kept.iter().position(same_kind)
@@ -299,6 +307,7 @@ mod tests {
             ongoing: false,
             error: None,
             operator: None,
+            old_owner: None,
         };
         for seq in 1..=2_500 {
             record.seq = seq;
@@ -349,6 +358,7 @@ mod tests {
             ongoing: false,
             error: None,
             operator: None,
+            old_owner: None,
         };
         history.add(record);
         let group = GroupId::new("db");

@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod absence;
 pub mod event;
 pub mod histogram;
 pub mod history;

@@ -30,6 +30,7 @@ pub fn merge(mut events: Vec<Event>) -> Vec<Event> {
                 let (kept, members) = &mut merged[index];
                 members.push(member);
                 if let (Event::Failover(kept), Event::Failover(copy)) = (kept, event) {
+                    kept.old_owner = kept.old_owner.max(copy.old_owner);
                     kept.error = kept.error.take().or(copy.error);
                     kept.operator = kept.operator.take().or(copy.operator);
                 }

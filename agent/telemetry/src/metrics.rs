@@ -136,6 +136,8 @@ impl Scrape {
             Some(Unit::Seconds),
             margin,
         )?;
+        let help = "Number of failovers in the last 24 hours whose old owner was only paused or disconnected";
+        out.gauge("false_alarms", help, lease.false_alarms as f64)?;
         out.counter("lease_lapses", "Number of times the lease of this member expired", lease.expiries)
     }
 

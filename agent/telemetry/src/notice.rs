@@ -8,6 +8,7 @@ use tracing::field::display;
 
 pub use self::kind::NoticeKind;
 use super::timestamp::{format_millis, format_minute};
+use crate::absence::OwnerAbsence;
 use baton_cluster::{
     command::ClusterEvent,
     entry::{AdminFlag, Directive, Scope, VotersEntry},
@@ -49,6 +50,8 @@ pub struct Notice {
     /// The user who gave the command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operator: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub old_owner: Option<OwnerAbsence>,
 }
 
 impl Notice {
@@ -78,6 +81,7 @@ impl Notice {
             text,
             downtime_ns: None,
             operator: None,
+            old_owner: None,
         }
     }
 
@@ -262,6 +266,8 @@ impl Notice {
             NoticeKind::Command => "command accepted",
             NoticeKind::OutageEnded => "service restored",
             NoticeKind::ConnectionsReset => "lost connections handled",
+            NoticeKind::OwnerReturned => "previous owner returned",
+            NoticeKind::OwnerLost => "previous owner lost",
         }
     }
 
@@ -307,7 +313,7 @@ impl Notice {
             | NoticeKind::AgentReloaded
             | NoticeKind::ReloadFailed
             | NoticeKind::ConfigChanged => format!("{title} on {recorder}"),
-            NoticeKind::MembersChanged => title.to_owned(),
+            NoticeKind::OwnerReturned | NoticeKind::OwnerLost | NoticeKind::MembersChanged => title.to_owned(),
             NoticeKind::Command => {
                 format!("command from {} on {recorder}", self.operator.as_deref().unwrap_or("a user"))
             }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::phase::{Phase, PhaseName};
 use crate::{
+    absence::Absence,
     timeline::{Bar, Stage},
     timestamp::format_millis,
 };
@@ -56,6 +57,9 @@ pub struct FailoverRecord {
     /// The user who requested the move, and on which member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operator: Option<String>,
+    /// Whether the old owner returned after a failover, and how long it was away.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub old_owner: Option<Absence>,
 }
 
 impl FailoverRecord {
@@ -101,13 +105,16 @@ impl FailoverRecord {
         }
     }
 
-    /// The cause, with the error or the operator if known. It can follow "because".
+    /// The cause, with the error, the operator or the absence if known. It can follow "because".
     pub fn explanation(&self) -> String {
         let cause = describe_cause(self.cause, self.reason);
         match (&self.error, &self.operator) {
             (Some(error), _) => format!("{cause} ({error})"),
             (None, Some(operator)) => format!("{operator} requested it"),
-            (None, None) => cause.to_owned(),
+            (None, None) => match self.old_owner {
+                Some(absence) => format!("{cause} ({})", absence.describe(self.owners().0)),
+                None => cause.to_owned(),
+            },
         }
     }
 

@@ -310,6 +310,7 @@ impl RecorderThread {
             ongoing,
             error,
             operator,
+            old_owner: None,
         }
     }
 }

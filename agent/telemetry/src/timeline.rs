@@ -149,6 +149,7 @@ mod tests {
             ongoing: false,
             error: None,
             operator: None,
+            old_owner: None,
         }
     }
 

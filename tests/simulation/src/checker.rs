@@ -156,6 +156,14 @@ impl Checker {
 
     fn first_applied(&mut self, now: Instant, index: Index, entry: Option<&Entry>, state: &State) {
         self.statistics.entries += 1;
+        if let Some(((_, before), entry)) = self.states.back().zip(entry)
+            && !is_independent_of_grace(before, index, entry)
+        {
+            self.record_violation(
+                now,
+                format!("grace: an earlier version would apply {entry:?} differently at {index}"),
+            );
+        }
         if let Some((_, before)) = self.states.back() {
             self.statistics.membership_changes += u64::from(before.change.index != state.change.index);
             let were_three = !before.voters.is_empty() && before.pair().is_none();
@@ -185,6 +193,9 @@ impl Checker {
                 {
                     let (from, to) = (old.owner, group.owner);
                     wrong = Some(format!("admin flags: {id} went from {from:?} to {to:?} at {index} although {why}"));
+                }
+                if group.grace.is_some() && (group.grace == group.owner || group.drain.is_some()) {
+                    wrong = Some(format!("grace: {id} has an invalid draining node at {index}: {group:?}"));
                 }
                 let grown = group.epoch == old.epoch + 1;
                 if !grown && (changed || group.epoch != old.epoch) {
@@ -216,6 +227,26 @@ impl Checker {
         }
         self.states.push_back((index, state.clone()));
     }
+}
+
+/// Whether an entry has the same effect on a member whose version ignores grace periods (rule 13).
+fn is_independent_of_grace(before: &State, index: Index, entry: &Entry) -> bool {
+    if before.groups.values().all(|group| group.grace.or(group.last_owner).is_none()) {
+        return true;
+    }
+    let forget =
+        |state: &mut State| state.groups.values_mut().for_each(|group| (group.grace, group.last_owner) = (None, None));
+    let [current, earlier] = [false, true].map(|is_earlier| {
+        let mut state = before.clone();
+        if is_earlier {
+            forget(&mut state);
+        }
+        // A rejected entry leaves the state unchanged, which the comparison covers.
+        drop(state.apply(index, entry));
+        forget(&mut state);
+        state
+    });
+    current == earlier
 }
 
 /// Whether a machine accepts new flows: as the owner, or as the target of a planned move to which

@@ -138,7 +138,7 @@ impl World {
             if group.movement.is_some() {
                 return Some(format!("{id} is still being moved"));
             }
-            if let Some(node) = group.drain {
+            if let Some(node) = group.draining() {
                 return Some(format!("{id} still drains on {node}"));
             }
         }

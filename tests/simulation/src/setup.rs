@@ -194,6 +194,8 @@ fn groups(voters: &[(VoterId, Role)], random: &mut Random) -> Vec<GroupSettings>
             exclusive_stop_timeout: (number % 2 == 0).then_some(200 * MILLION),
             // With three groups, one migration must wait for its turn.
             migrates_live: true,
+            // Some faults are shorter than this, and some are longer.
+            connection_grace: 300 * MILLION,
             ..GroupSettings::anywhere("")
         })
         .collect()

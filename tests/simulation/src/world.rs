@@ -37,7 +37,6 @@ const EVENTS_MAX: u64 = 20_000_000;
 
 /// A message on the channel between two agents.
 #[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "a box would allocate for each simulated report")]
 pub enum Payload {
     Core(Message),
     Raft(RaftMessage),

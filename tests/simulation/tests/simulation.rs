@@ -186,4 +186,5 @@ mutations! {
     take_void: 2 voters, 1500 seeds from 1;
     permission_stays: 2 voters, 300 seeds from 1;
     keep_own_lease: 2 voters, 100 seeds from 1;
+    resume_as_owner: 3 voters, 300 seeds from 1;
 }

@@ -100,6 +100,7 @@ fn lease(status: &StatusReport) -> Vec<Problem> {
         let next = "If this persists, check its backplane";
         found.push(problem(cause).next(next).redundant_if(owns || status.is_stalled()));
     }
+    found.extend(super::false_alarms::problem(&status.lease.false_alarms));
     if status.lease.disturbed > 0 {
         let times = match status.lease.disturbed {
             1 => "once".to_owned(),

@@ -52,6 +52,12 @@ impl GroupState {
             return Self::Fencing;
         }
         let Some(owner) = &group.owner else { return Self::Down };
+        // An owner keeps its group in maintenance, or if the check fails on the other nodes too.
+        if group.has_obstacle(owner, Ineligibility::CheckFailed)
+            && !group.has_obstacle(owner, Ineligibility::Unreachable)
+        {
+            return Self::Failed;
+        }
         if *owner == status.node {
             return Self::on_this_node(status, group);
         }

@@ -75,6 +75,8 @@ pub enum ProblemKind {
     KeyRotation,
     /// This node's lease is missing, is not enforced, or has expired earlier.
     Lease,
+    /// Owners have repeatedly been failed over although they were only paused.
+    FalseAlarms,
     /// A member's heartbeats or messages do not arrive.
     MemberUnreachable,
     /// A member's agent or disk does not respond.

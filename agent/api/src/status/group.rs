@@ -25,7 +25,7 @@ pub struct GroupStatus {
     pub reason: MoveReason,
     /// The target of a planned move that is in progress.
     pub moving_to: Option<String>,
-    /// The node that still serves flows from before the last planned move.
+    /// The node that still serves flows from before the last change of owner.
     #[serde(default)]
     pub draining_on: Option<String>,
     /// The last planned move that this agent saw.

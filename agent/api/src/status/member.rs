@@ -162,6 +162,19 @@ pub struct LeaseStatus {
     /// stall or lost heartbeats, and not a network outage.
     #[serde(default)]
     pub disturbed: u64,
+    /// The false alarms in the whole cluster that this agent has seen in the last 24 hours, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub false_alarms: Vec<FalseAlarm>,
+}
+
+/// A failover whose old owner was only paused or disconnected, and returned without a restart.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FalseAlarm {
+    pub node: String,
+    /// How long the node was away.
+    pub away_ns: Nanos,
+    /// The time since its return.
+    pub age_ns: Nanos,
 }
 
 /// The remaining lease of a member.

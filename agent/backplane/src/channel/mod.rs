@@ -54,7 +54,8 @@ pub struct ChannelConfig {
     pub links: Vec<IpAddr>,
     /// The TCP port, which is the same on all machines.
     pub port: u16,
-    /// The other voters, each with its addresses in the order of `links`.
+    /// The other voters, each with its addresses in the order of `links`. Only the links that both
+    /// machines have are used.
     pub peers: Vec<(VoterId, Vec<IpAddr>)>,
 }
 
@@ -63,11 +64,6 @@ pub struct ChannelConfig {
 pub enum ChannelError {
     #[error("no backplane link is configured; specify at least one backplane address for this machine")]
     NoLinks,
-    #[error(
-        "{} has {theirs} backplane addresses, but this machine has {mine}; specify one per link, in the \
-                 same order", .peer.name()
-    )]
-    LinkCountMismatch { peer: VoterId, theirs: usize, mine: usize },
     #[error("cannot get a random number from the kernel: {0}")]
     Random(String),
 }
@@ -143,10 +139,8 @@ impl Channel {
         let random = OsRng.try_next_u64().map_err(|error| ChannelError::Random(error.to_string()))?;
         let mut peers = BTreeMap::new();
         for (peer, addresses) in config.peers.into_iter().filter(|(peer, _)| *peer != config.me) {
-            if addresses.len() != mine {
-                return Err(ChannelError::LinkCountMismatch { peer, theirs: addresses.len(), mine });
-            }
-            let addresses = addresses.into_iter().map(|address| SocketAddr::new(address, config.port)).collect();
+            let addresses =
+                addresses.into_iter().take(mine).map(|address| SocketAddr::new(address, config.port)).collect();
             peers.insert(peer, Arc::new(Peer::new(peer, addresses, window::first_id(random))));
         }
         let (one_way, incoming) = mpsc::channel(limits::ONE_WAY_MAX);
@@ -191,7 +185,13 @@ impl Channel {
 
     /// Sends a one-way message over all connected links; it may be lost.
     pub fn send(&self, peer: VoterId, body: &[u8]) -> Result<(), RpcError> {
-        self.peer(peer)?.send(body)
+        self.peer(peer)?.send(body, usize::MAX)
+    }
+
+    /// Like [`Self::send`], over only the first connected link. This keeps bulk data off the client
+    /// network while the backplane works.
+    pub fn send_bulk(&self, peer: VoterId, body: &[u8]) -> Result<(), RpcError> {
+        self.peer(peer)?.send(body, 1)
     }
 
     /// Reports whether a peer's heartbeats arrive on a link.

@@ -226,13 +226,14 @@ impl Peer {
         call.is_some_and(|call| answer(call.reply, result))
     }
 
-    /// Sends a one-way message over all connected links.
-    pub fn send(&self, body: &[u8]) -> Result<(), RpcError> {
+    /// Sends a one-way message over at most `copies` connected links.
+    pub fn send(&self, body: &[u8], copies: usize) -> Result<(), RpcError> {
         let mut state = self.state();
         let message =
             message::encode(MessageKind::OneWay, 0, state.next_id, body).ok_or(RpcError::TooLarge(body.len()))?;
         state.next_id += 1;
-        if Self::broadcast(&state, &message) == 0 { Err(RpcError::NotConnected(self.id)) } else { Ok(()) }
+        let sent = state.links.iter().flatten().filter(|link| link.send(&message)).take(copies).count();
+        if sent == 0 { Err(RpcError::NotConnected(self.id)) } else { Ok(()) }
     }
 
     /// Sends the reply to a request on all connected links, and caches it.

@@ -65,7 +65,7 @@ pub(crate) fn validate_request(ctx: &Context<'_>, request: &AdminRequest) -> Res
             if state.movement.is_some() {
                 return Err(RequestRefused::Moving(group.clone()));
             }
-            if let Some(node) = state.drain.filter(|node| node != to && !force) {
+            if let Some(node) = state.draining().filter(|node| node != to && !force) {
                 return Err(RequestRefused::Draining(group.clone(), node));
             }
             let mut reasons = placement::ineligibility(ctx, settings, *to);

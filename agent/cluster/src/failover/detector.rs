@@ -24,6 +24,9 @@ pub(crate) struct Detector {
     pub(crate) barrier_at: Option<Nanos>,
     /// This machine's own recent stalls.
     pub(crate) stalls: StallHistory,
+    /// The members that have ever reported a path for steering, as [`VoterId::bit`]s. A current
+    /// report may lack the path because of the very fault that is being handled.
+    pub(crate) can_steer: u16,
     peers: BTreeMap<VoterId, PeerHistory>,
 }
 
@@ -45,11 +48,15 @@ pub(crate) struct PeerHistory {
     pub(crate) unknown_incarnation_since: Option<Nanos>,
     /// When the peer's last report arrived, or when its heartbeats were last missing.
     pub(crate) reported_at: Nanos,
+    /// Whether the peer's heartbeats were missing at the last step.
+    was_unreachable: bool,
+    /// When they first resumed after the last change of the peer's progress counter.
+    pub(crate) resumed_at: Nanos,
 }
 
 impl Detector {
     pub(crate) fn new(start: Nanos) -> Self {
-        Self { start, barrier_at: None, stalls: StallHistory::default(), peers: BTreeMap::new() }
+        Self { start, barrier_at: None, stalls: StallHistory::default(), can_steer: 0, peers: BTreeMap::new() }
     }
 
     pub(crate) fn history(&self, peer: VoterId) -> PeerHistory {
@@ -84,6 +91,9 @@ impl Detector {
         reports: &BTreeMap<VoterId, Report>,
         hold_ns: Nanos,
     ) {
+        for (id, _) in reports.iter().filter(|(_, report)| report.steers != 0) {
+            self.can_steer |= id.bit();
+        }
         for (&id, peer) in &view.peers {
             let Some(on_record) = state.voters.get(&id) else {
                 continue;
@@ -97,6 +107,12 @@ impl Detector {
             history.seen |= peer.last_seen > self.start;
             if !is_reachable {
                 history.reported_at = now;
+            }
+            // A paused machine can make no progress. Only one pause is excused, so that a hung agent on
+            // a lossy network is still detected.
+            let has_resumed = std::mem::replace(&mut history.was_unreachable, !is_reachable) && is_reachable;
+            if has_resumed && history.resumed_at <= peer.progress_changed_at {
+                history.resumed_at = now;
             }
             history.held_lease |= is_reachable && peer.holds_lease;
             history.lease_possible_since = able.then(|| history.lease_possible_since.unwrap_or(now));

@@ -173,7 +173,8 @@ impl Round {
             moves.push((id.clone(), group.epoch, to));
         }
         let promised = self.promised.iter().map(|(v, i)| (*v, *i)).collect();
-        Entry::Conclude { node, last: self.last, promised, verdict: Verdict::Lost { moves, cause: self.cause } }
+        let grace = super::grace::groups_of(ctx, node);
+        Entry::Conclude { node, last: self.last, promised, verdict: Verdict::Lost { moves, cause: self.cause, grace } }
     }
 }
 

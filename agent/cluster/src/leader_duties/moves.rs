@@ -117,7 +117,7 @@ impl MoveSupervisor {
     }
 
     /// Ends a drain whose node has been unreachable for a long time, because nothing serves its
-    /// flows any longer.
+    /// flows any longer. The owner does this sooner, unless there is none or its version is older.
     fn end_drain_if_unreachable(
         &mut self,
         ctx: &Context<'_>,
@@ -125,11 +125,13 @@ impl MoveSupervisor {
         group: &GroupState,
         out: &mut StepOutput<'_>,
     ) {
-        let Some(node) = group.drain.filter(|node| !ctx.is_reachable(*node)) else {
+        let Some(node) = group.draining().filter(|node| !ctx.is_reachable(*node)) else {
             self.drain_unreachable_since.remove(id);
             return;
         };
-        let over = *self.drain_unreachable_since.entry(id.clone()).or_insert(ctx.now) + DRAIN_TIMEOUT;
+        let over = *self.drain_unreachable_since.entry(id.clone()).or_insert(ctx.now)
+            + DRAIN_TIMEOUT
+            + ctx.settings.connection_grace(id);
         out.wake_at(over);
         if ctx.now >= over {
             propose_drained(id, group, node, out);

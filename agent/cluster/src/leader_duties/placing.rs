@@ -121,7 +121,7 @@ impl Placer {
     /// Names the next owner in a release, if this machine is the leader and would assign the group
     /// as soon as it is released.
     pub(super) fn add_successor(&mut self, ctx: &Context<'_>, entry: Entry) -> Entry {
-        let Entry::Release { group, epoch, node, incarnation, reason } = &entry else {
+        let Entry::Release { group, epoch, node, incarnation, reason, grace } = &entry else {
             return entry;
         };
         let known = ctx.state.groups.get(group).is_some_and(|g| g.epoch == *epoch && g.owner == Some(*node));
@@ -142,6 +142,7 @@ impl Placer {
             incarnation: *incarnation,
             reason: *reason,
             to,
+            grace: *grace,
         }
     }
 

@@ -12,11 +12,11 @@ use crate::{
 };
 
 fn release(epoch: Epoch, node: VoterId) -> Entry {
-    Entry::Release { group: web(), epoch, node, incarnation: 1, reason: Cause::Resource }
+    Entry::Release { group: web(), epoch, node, incarnation: 1, reason: Cause::Resource, grace: false }
 }
 
 fn named(epoch: Epoch, node: VoterId, to: VoterId) -> Entry {
-    Entry::ReleaseTo { group: web(), epoch, node, incarnation: 1, reason: Cause::Resource, to }
+    Entry::ReleaseTo { group: web(), epoch, node, incarnation: 1, reason: Cause::Resource, to, grace: false }
 }
 
 #[test]

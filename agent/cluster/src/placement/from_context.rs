@@ -104,14 +104,18 @@ pub(crate) fn plan_input(
             by_checks: !settings.failback || ctx.state.directives.temporary_moves.contains_key(&settings.id),
             constraints: settings.constraints.clone(),
             pin: ctx.state.stay_reason(&settings.id).map(pin_reason).or_else(|| pin(&settings.id, state)),
-            // If the owner was lost during a move, the group should still go to the prepared
-            // target.
-            requested_node: state.movement.filter(|m| owner.is_none() && Some(m.to) != lost).map(|m| m.to),
+            requested_node: if owner.is_none() { natural_successor(state, lost) } else { None },
         };
         Some((settings.id.clone(), group))
     });
     let groups = groups.collect();
     PlanInput { nodes, groups }
+}
+
+/// Returns the node that should take over if it can: the prepared target of a move, or else a node
+/// whose connections would otherwise be at risk.
+fn natural_successor(state: &GroupState, lost: Option<VoterId>) -> Option<VoterId> {
+    [state.movement.map(|m| m.to), state.grace, state.last_owner].into_iter().flatten().find(|node| Some(*node) != lost)
 }
 
 /// Converts the effect of an admin flag to the planner's terms.

@@ -7,7 +7,7 @@ use super::{
     storage, tie_breaker, voters,
 };
 use crate::{
-    entry::{Cause, Entry, MoveReason},
+    entry::Entry,
     ids::{GroupId, Incarnation, Index, Nanos, Role, VoterId},
     mutations::{Mutation, Mutations},
     refusal::Refusal,
@@ -32,13 +32,13 @@ pub(super) fn apply(
         Entry::Conclude { node, last, promised, verdict } => {
             conclusion::apply(state, index, *node, *last, promised, verdict, mutations)
         }
-        Entry::Release { group, epoch, node, incarnation, reason } => {
-            let effects = ownership::release(state, index, group, *epoch, *node, *incarnation, *reason)?;
+        Entry::Release { group, epoch, node, incarnation, reason, grace } => {
+            let effects = ownership::release(state, index, group, *epoch, (*node, *incarnation), *reason, *grace)?;
             storage::forget_claims(state, group);
             Ok(effects)
         }
-        Entry::ReleaseTo { group, epoch, node, incarnation, reason, to } => {
-            let mut effects = ownership::release(state, index, group, *epoch, *node, *incarnation, *reason)?;
+        Entry::ReleaseTo { group, epoch, node, incarnation, reason, to, grace } => {
+            let mut effects = ownership::release(state, index, group, *epoch, (*node, *incarnation), *reason, *grace)?;
             storage::forget_claims(state, group);
             // An admin flag that was set after the successor was chosen may forbid the
             // assignment. The group then has no owner for now.
@@ -111,9 +111,7 @@ fn configure(
     for id in wanted {
         if !state.groups.contains_key(id) {
             let epoch = state.retired.remove(id).unwrap_or(0);
-            let (cause, reason) = (Cause::Initial, MoveReason::default());
-            let group = GroupState { epoch, owner: None, cause, reason, since: 0, movement: None, drain: None };
-            state.groups.insert(id.clone(), group);
+            state.groups.insert(id.clone(), GroupState::new(epoch));
             effects.push(Effect::Created(id.clone()));
         }
     }

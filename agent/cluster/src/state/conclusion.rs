@@ -24,7 +24,7 @@ pub(super) fn apply(
         return Err(Refusal::OtherRound(node));
     }
     let mut effects = Vec::new();
-    if let Verdict::Lost { moves, cause } = verdict {
+    if let Verdict::Lost { moves, cause, grace } = verdict {
         check_promises(state, node, promised, mutations)?;
         let moves = check_moves(state, node, moves)?;
         effects.push(Effect::Concluded { node, lost: true });
@@ -48,14 +48,18 @@ pub(super) fn apply(
             };
             g.movement = None;
             if g.owner == Some(node) {
+                g.last_owner = grace.contains(id).then_some(node);
                 effects.push(g.hand_over(id, index, to, *cause));
             } else {
                 effects.push(Effect::Abandoned(id.clone(), node, AbortReason::Unreachable));
             }
         }
-        for (id, g) in state.groups.iter_mut().filter(|(_, g)| g.drain == Some(node)) {
-            g.drain = None;
-            effects.push(Effect::Drained(id.clone(), node, None));
+        for (id, g) in &mut state.groups {
+            if grace.contains(id) {
+                g.grace = g.drain.take_if(|draining| *draining == node).or(g.grace);
+            } else if g.forget_flows(node) {
+                effects.push(Effect::Drained(id.clone(), node, None));
+            }
         }
     } else {
         effects.push(Effect::Concluded { node, lost: false });

@@ -29,13 +29,44 @@ pub struct GroupState {
     /// owner.
     #[serde(default)]
     pub drain: Option<VoterId>,
+    /// The node that has lost the group in a failover, and may still serve its TCP connections (rule
+    /// 13). It is never the owner, and is never set together with `drain`.
+    ///
+    /// Earlier versions ignore this field and the next, so neither may decide whether an entry changes
+    /// any other field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grace: Option<VoterId>,
+    /// While the group has no owner: the last one, if it has kept its connections.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_owner: Option<VoterId>,
 }
 
 impl GroupState {
+    /// Returns a group that has had no owner since `epoch`.
+    pub(super) fn new(epoch: Epoch) -> Self {
+        let (cause, reason) = (Cause::Initial, MoveReason::default());
+        Self { epoch, owner: None, cause, reason, since: 0, movement: None, drain: None, grace: None, last_owner: None }
+    }
+
+    /// Returns the node other than the owner that may serve existing flows.
+    pub fn draining(&self) -> Option<VoterId> {
+        self.drain.or(self.grace)
+    }
+
+    /// Records that a node has no flows left, and returns whether it was draining.
+    pub(super) fn forget_flows(&mut self, node: VoterId) -> bool {
+        let was_draining = self.draining() == Some(node);
+        for field in [&mut self.drain, &mut self.grace, &mut self.last_owner] {
+            field.take_if(|known| *known == node);
+        }
+        was_draining
+    }
+
     /// Begins a new epoch with another owner or none.
     ///
-    /// This also ends a drain. A draining node that regains the group keeps its flows as the owner,
-    /// and any other new owner knows only its own flows.
+    /// This also ends the drain of a planned move. A draining node that regains the group keeps its
+    /// flows as the owner. The gate steers to one peer, so of two other nodes with connections, only the
+    /// earlier owner keeps them.
     pub(super) fn hand_over(&mut self, id: &GroupId, index: Index, to: Option<VoterId>, cause: Cause) -> Effect {
         let from = self.owner;
         self.epoch += 1;
@@ -43,7 +74,9 @@ impl GroupState {
         self.cause = cause;
         self.reason = MoveReason::default();
         self.since = index;
-        self.drain = None;
+        let drain = self.drain.take().filter(|_| self.last_owner.is_some());
+        let last_owner = self.last_owner.take_if(|_| to.is_some());
+        self.grace = [self.grace, drain, last_owner].into_iter().flatten().find(|node| Some(*node) != to);
         Effect::Owner { group: id.clone(), epoch: self.epoch, from, to, cause }
     }
 }

@@ -22,9 +22,9 @@ pub(super) fn release(
     index: Index,
     id: &GroupId,
     epoch: Epoch,
-    node: VoterId,
-    incarnation: Incarnation,
+    (node, incarnation): (VoterId, Incarnation),
     reason: Cause,
+    grace: bool,
 ) -> Result<Vec<Effect>, Refusal> {
     state.check_incarnation(node, incarnation)?;
     let g = state.group_mut(id, epoch)?;
@@ -32,6 +32,7 @@ pub(super) fn release(
         return Err(Refusal::OtherOwner(id.clone()));
     }
     g.owner = None;
+    g.last_owner = grace.then_some(node);
     g.movement = None;
     g.cause = reason;
     g.reason = MoveReason::default();
@@ -86,8 +87,10 @@ pub(super) fn prepare(
     let from_incarnation = state.incarnation(from).ok_or(Refusal::UnknownVoter(from))?;
     let (ready, steers) = (false, false);
     let movement = Movement { id: index, from, to, from_incarnation, to_incarnation, ready, steers, reason };
-    state.group_mut(id, epoch)?.movement = Some(movement);
-    Ok(vec![Effect::Moving(id.clone())])
+    let g = state.group_mut(id, epoch)?;
+    g.movement = Some(movement);
+    let ended = g.grace.take_if(|node| *node != to).map(|node| Effect::Drained(id.clone(), node, None));
+    Ok(ended.into_iter().chain([Effect::Moving(id.clone())]).collect())
 }
 
 pub(super) fn ready(
@@ -150,10 +153,10 @@ pub(super) fn drained(
     summary: Option<DrainSummary>,
 ) -> Result<Vec<Effect>, Refusal> {
     let g = state.group_mut(id, epoch)?;
-    if g.drain != Some(node) {
+    if g.draining() != Some(node) {
         return Err(Refusal::Draining(id.clone()));
     }
-    g.drain = None;
+    g.forget_flows(node);
     Ok(vec![Effect::Drained(id.clone(), node, summary)])
 }
 

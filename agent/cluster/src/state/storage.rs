@@ -67,7 +67,8 @@ pub(super) fn apply(
     match what {
         StorageEntry::NeedsFence { epoch, on } => set_needs_fence(state, group, *epoch, *on),
         StorageEntry::Disown(by) => {
-            let effects = ownership::release(state, index, group, by.epoch, by.node, by.incarnation, Cause::Resource)?;
+            let effects =
+                ownership::release(state, index, group, by.epoch, (by.node, by.incarnation), Cause::Resource, false)?;
             record_unfenced(state, group, by.node, by.epoch);
             Ok(effects)
         }

@@ -57,7 +57,7 @@ fn assign(epoch: Epoch, to: VoterId) -> Entry {
 }
 
 fn release(epoch: Epoch, node: VoterId, incarnation: Incarnation) -> Entry {
-    Entry::Release { group: web(), epoch, node, incarnation, reason: Cause::InterfaceDown }
+    Entry::Release { group: web(), epoch, node, incarnation, reason: Cause::InterfaceDown, grace: false }
 }
 
 fn prepare(epoch: Epoch, to: VoterId, to_incarnation: Incarnation) -> Entry {
@@ -78,7 +78,7 @@ fn abandon(epoch: Epoch, movement: Index) -> Entry {
 
 fn lost(node: VoterId, last: Index, promised: &[(VoterId, u64)], moves: &[(u64, Option<VoterId>)]) -> Entry {
     let moves = moves.iter().map(|(epoch, to)| (web(), *epoch, *to)).collect();
-    let verdict = Verdict::Lost { moves, cause: Cause::Unreachable };
+    let verdict = Verdict::Lost { moves, cause: Cause::Unreachable, grace: Vec::new() };
     Entry::Conclude { node, last, promised: promised.to_vec(), verdict }
 }
 
@@ -102,6 +102,7 @@ fn a_release_that_names_the_next_owner_is_refused_like_any_release() {
         incarnation,
         reason: Cause::InterfaceDown,
         to,
+        grace: false,
     };
     let state = owned();
     let both = applied(&state, &[named(1, A, 1, B)]);

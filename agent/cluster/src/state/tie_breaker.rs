@@ -118,9 +118,10 @@ fn revoke_all(state: &mut State, index: Index, node: VoterId, other: VoterId, le
             Effect::Abandoned(id, other, AbortReason::Unreachable)
         });
     }
-    for (id, g) in state.groups.iter_mut().filter(|(_, g)| g.drain == Some(other)) {
-        g.drain = None;
-        effects.push(Effect::Drained(id.clone(), other, None));
+    for (id, g) in &mut state.groups {
+        if g.forget_flows(other) {
+            effects.push(Effect::Drained(id.clone(), other, None));
+        }
     }
     // A machine without power writes nothing. A node that shut down cleanly reports by itself
     // that it has stopped.

@@ -181,8 +181,8 @@ impl<'a> Context<'a> {
 
     /// Returns when the progress counter of `id` will have been unchanged for too long.
     pub(crate) fn hung_at(&self, id: VoterId) -> Option<Nanos> {
-        let peer = self.peer(id)?;
-        Some(self.deadline(peer.progress_changed_at.max(self.detector.start), self.settings.timing.hang_timeout_ns))
+        let since = self.peer(id)?.progress_changed_at.max(self.detector.history(id).resumed_at);
+        Some(self.deadline(since.max(self.detector.start), self.settings.timing.hang_timeout_ns))
     }
 
     /// Whether `id` sends heartbeats although its agent makes no progress.

@@ -2,22 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use super::{retry, storage};
+use super::{
+    connections::{self, OnRelease},
+    release::{UNPLACEABLE_TIMEOUT, disown, release_entry},
+    retry, storage,
+};
 use crate::{
     backoff::Occurrences,
-    command::{Command, GateRole},
-    entry::{Cause, DrainSummary, Entry, StorageEntry, Tenure},
-    ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
+    command::{Command, DrainKind, GateRole},
+    entry::{Cause, DrainSummary, Entry},
+    failover::grace::GraceTimer,
+    ids::{Epoch, GroupId, Index, Nanos, VoterId},
     message::Veto,
     mutations::Mutation,
-    settings::GroupSettings,
     state::{GroupState, Movement},
     step::{context::Context, output::StepOutput},
 };
-
-/// A group that its constraints leave without a place is released after this long. A group that it
-/// must be colocated with may still be on its way.
-const UNPLACEABLE_TIMEOUT: Nanos = 5_000 * MILLISECOND;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct LocalGroup {
@@ -27,6 +27,12 @@ pub(super) struct LocalGroup {
     /// The released epoch and the cause. This incarnation never opens the gate for that epoch again
     /// (rule 6).
     pub(super) released: Option<(Epoch, Cause)>,
+    /// What the release of the current epoch does to the connections.
+    on_release: OnRelease,
+    drain_kind: DrainKind,
+    /// Whether the gate drains only TCP connections.
+    only_tcp: bool,
+    grace: GraceTimer,
     /// The move for which the gate accepts no new flows (rule 7), and whether it forwards them.
     diverting: Option<(Index, bool)>,
     /// The move for which the resources' state has been exported.
@@ -113,6 +119,12 @@ impl LocalGroup {
             return;
         }
         self.gate = Some((epoch, role));
+        if role != (GateRole::Owner { steer: None }) {
+            // The previous agent's setting is unknown.
+            let group = ctx.state.groups.get(id);
+            self.only_tcp = group.is_some_and(|group| connections::drains_only_tcp(ctx.me(), group, role));
+            actions.closes.push(Command::SetOnlyTcp { group: id.clone(), only_tcp: self.only_tcp });
+        }
         let Some(group) = ctx.state.groups.get(id).filter(|_| !matches!(role, GateRole::Receive { .. })) else {
             return;
         };
@@ -121,8 +133,8 @@ impl LocalGroup {
             // them.
             self.stage = Stage::Starting(epoch);
             actions.starts.push(Command::Start { group: id.clone(), epoch, cause: group.cause });
-        } else if group.drain == Some(ctx.me()) {
-            self.drain(id, epoch, actions);
+        } else if group.draining() == Some(ctx.me()) {
+            self.drain(ctx, id, epoch, actions);
         }
     }
 
@@ -163,6 +175,8 @@ impl LocalGroup {
             && self.released.is_none_or(|(e, _)| e != g.epoch)
         {
             self.released = Some((g.epoch, reason));
+            let may_recover = matches!(reason, Cause::InterfaceDown | Cause::Resource) && self.is_impaired(ctx, id);
+            self.on_release = if may_recover { connections::on_impairment(ctx, id) } else { OnRelease::Reset };
             if self.veto(ctx, id).is_some_and(|(veto, _)| *veto == Veto::Failed) {
                 // A leader of an earlier version knows no vetoes, and would assign the group to
                 // this node again.
@@ -179,7 +193,7 @@ impl LocalGroup {
         self.divert(ctx, want, movement, !exclusive && !is_router);
 
         if let Stage::Draining { over, .. } = &mut self.stage
-            && (shutting_down || ctx.state.must_stop(id))
+            && (shutting_down || ctx.state.must_stop(id) || (is_router && self.only_tcp))
         {
             over.get_or_insert_default();
         }
@@ -194,7 +208,12 @@ impl LocalGroup {
             !exclusive || self.stage == Stage::Stopped || self.is_stuck || ctx.mutated(Mutation::ReleaseRunning);
         let left_open = ctx.mutated(Mutation::SkipReleaseClose) && released.is_some();
         let gate = if left_open { self.gate } else { self.role(ctx, group, want, !exclusive) };
+        let only_tcp = group.zip(gate).is_some_and(|(g, (_, role))| connections::drains_only_tcp(ctx.me(), g, role));
+        if std::mem::replace(&mut self.only_tcp, only_tcp) != only_tcp {
+            actions.closes.push(Command::SetOnlyTcp { group: id.clone(), only_tcp });
+        }
         self.set_gate(id, gate, actions);
+        actions.proposals.extend(self.grace.step(ctx, id, want, out));
 
         if let (Some(g), Some((_, reason))) = (owned, released)
             && may_hand_over
@@ -202,7 +221,7 @@ impl LocalGroup {
             actions.proposals.extend(if self.is_stuck && !ctx.mutated(Mutation::ReleaseRunning) {
                 Some(disown(ctx, id, g.epoch))
             } else {
-                release_entry(ctx, id, g.epoch, reason)
+                release_entry(ctx, id, g.epoch, reason, self.on_release == OnRelease::Grace)
             });
         }
         if let (Some(g), Some((movement, steers))) = (want, self.diverting)
@@ -226,7 +245,7 @@ impl LocalGroup {
             actions.starts.push(Command::Export { group: id.clone(), movement: m.id, to: m.to });
         }
         // This also covers an agent that has restarted since, and knows nothing about the flows.
-        if let Some(g) = group.filter(|g| g.drain == Some(ctx.me()))
+        if let Some(g) = group.filter(|g| g.draining() == Some(ctx.me()))
             && let Stage::Stopped | Stage::Draining { over: Some(_), .. } = self.stage
         {
             let summary = if let Stage::Draining { over, .. } = self.stage { over } else { None };
@@ -264,7 +283,7 @@ impl LocalGroup {
             Stage::Starting(e) | Stage::Running(e) => {
                 let g = want.filter(|g| g.epoch == e)?;
                 let role = match (self.diverting.filter(|_| !ctx.mutated(Mutation::SkipDivert)), g.movement) {
-                    (None, _) => GateRole::Owner { steer: g.drain },
+                    (None, _) => GateRole::Owner { steer: g.draining() },
                     (Some((_, true)), Some(m)) => GateRole::Drain { to: m.to },
                     (Some(_), _) => return None,
                 };
@@ -273,37 +292,18 @@ impl LocalGroup {
             // The owner forwards nothing before the target has reported that it is ready.
             Stage::Receiving { draining, .. } => {
                 let from = group.movement.filter(|m| m.to == ctx.me())?.from;
-                let still_draining = draining.is_some() && group.drain == Some(ctx.me());
+                let still_draining = draining.is_some() && group.draining() == Some(ctx.me());
                 (still_draining || (may_steer && steers_to(ctx, from)))
                     .then_some((group.epoch, GateRole::Receive { from }))
             }
-            Stage::Draining { epoch, .. } if group.drain == Some(ctx.me()) => {
+            Stage::Draining { epoch, .. } if group.grace.is_some() && ctx.mutated(Mutation::ResumeAsOwner) => {
+                Some((epoch, GateRole::Owner { steer: None }))
+            }
+            Stage::Draining { epoch, .. } if group.draining() == Some(ctx.me()) => {
                 // Until the group has an owner again, new flows go nowhere.
                 Some((epoch, GateRole::Drain { to: group.owner.unwrap_or(ctx.me()) }))
             }
             Stage::Unknown | Stage::Stopped | Stage::Fencing(_) | Stage::Stopping(_) | Stage::Draining { .. } => None,
-        }
-    }
-
-    fn reason_to_release(&self, ctx: &Context<'_>, id: &GroupId, shutting_down: bool) -> Option<Cause> {
-        if shutting_down {
-            Some(Cause::Shutdown)
-        } else if ctx.state.stopped(id) || (ctx.state.directives.cluster_stopped && !has_owned_dependents(ctx, id)) {
-            Some(Cause::Request)
-        } else if !ctx.view.interfaces_up
-            && !ctx.view.unaffected_groups.contains(id)
-            && ctx.state.maintenance(id).is_none()
-        {
-            // In maintenance, an operator may be working on that link, so the group stays.
-            Some(Cause::InterfaceDown)
-        } else if !ctx.settings.may_run(id)
-            || self.unplaceable_since.is_some_and(|s| ctx.now >= s + UNPLACEABLE_TIMEOUT)
-            || (self.veto(ctx, id).is_some_and(|(veto, _)| *veto != Veto::Pending)
-                && ctx.state.maintenance(id).is_none())
-        {
-            Some(Cause::Resource)
-        } else {
-            None
         }
     }
 
@@ -329,7 +329,8 @@ impl LocalGroup {
     ) {
         let me = ctx.me();
         let wanted = want.map(|g| g.epoch);
-        let drains = group.is_some_and(|g| g.drain == Some(me));
+        let drains = group.is_some_and(|g| g.draining() == Some(me));
+        let has_grace = group.is_some_and(|g| g.grace == Some(me));
         let target = |m: &Movement| m.to == me && m.to_incarnation == ctx.incarnation();
         let movement = group.and_then(|g| g.movement).filter(target).filter(|_| !self.refuses(ctx.now));
         match self.stage {
@@ -345,25 +346,46 @@ impl LocalGroup {
             Stage::Fencing(e) if wanted == Some(e) && !storage::may_start(ctx, id) => {}
             Stage::Starting(e) | Stage::Running(e) if wanted == Some(e) => {}
             // The group has been diverted to another node, and its flows continue here.
-            Stage::Starting(e) | Stage::Running(e) if drains && want.is_none() => self.drain(id, e, actions),
+            Stage::Starting(e) | Stage::Running(e) if drains && !has_grace && want.is_none() => {
+                self.drain(ctx, id, e, actions)
+            }
             // This node no longer owns the epoch that it is running. If it has regained the group,
             // it stops the group first (rule 8).
-            Stage::Starting(e) | Stage::Running(e) => self.stop(id, e, actions),
+            Stage::Starting(epoch) | Stage::Running(epoch) => {
+                let may_survive = match self.released {
+                    Some((released, _)) if released == epoch => self.on_release != OnRelease::Reset,
+                    _ => group.is_some_and(|g| connections::survive_loss(me, g)),
+                };
+                let keeps_connections = may_survive && connections::may_resume(ctx, id);
+                self.stage = Stage::Stopping(epoch);
+                actions.stops.push(Command::Stop { group: id.clone(), epoch, keeps_connections });
+            }
             Stage::Fencing(e) if wanted != Some(e) => self.stop(id, e, actions),
             Stage::Stopped | Stage::Fencing(_) | Stage::Receiving { .. } | Stage::Draining { .. } if want.is_some() => {
                 // A group that is being diverted is not started.
                 let Some(g) = want.filter(|_| self.diverting.is_none()) else { return };
                 if storage::may_start(ctx, id) {
                     self.stage = Stage::Starting(g.epoch);
+                    self.on_release = OnRelease::Reset;
                     actions.starts.push(Command::Start { group: id.clone(), epoch: g.epoch, cause: g.cause });
                 } else {
                     self.stage = Stage::Fencing(g.epoch);
                 }
             }
             Stage::Receiving { movement: m, .. } if movement.is_some_and(|now| now.id == m) => {}
-            Stage::Receiving { draining: Some(e), .. } if drains => self.drain(id, e, actions),
+            Stage::Receiving { draining: Some(e), .. } if drains => self.drain(ctx, id, e, actions),
             Stage::Receiving { draining, .. } => self.stop(id, draining.unwrap_or(0), actions),
             Stage::Draining { epoch, .. } if !drains => self.stop(id, epoch, actions),
+            // The sockets outlive a stop that keeps them, and also an agent that was killed.
+            Stage::Stopped if has_grace && connections::may_resume(ctx, id) => {
+                self.drain(ctx, id, group.map_or(0, |g| g.epoch.saturating_sub(1)), actions);
+            }
+            Stage::Draining { epoch, over: None }
+                if self.drain_kind == DrainKind::Unbounded
+                    && connections::drain_kind(ctx, id) == DrainKind::Bounded =>
+            {
+                self.drain(ctx, id, epoch, actions);
+            }
             Stage::Stopped | Stage::Draining { .. } => {
                 if let Some(m) = movement {
                     let draining = if let Stage::Draining { epoch, .. } = self.stage { Some(epoch) } else { None };
@@ -375,14 +397,15 @@ impl LocalGroup {
         }
     }
 
-    fn drain(&mut self, id: &GroupId, epoch: Epoch, actions: &mut Actions) {
+    fn drain(&mut self, ctx: &Context<'_>, id: &GroupId, epoch: Epoch, actions: &mut Actions) {
         self.stage = Stage::Draining { epoch, over: None };
-        actions.starts.push(Command::Drain { group: id.clone(), epoch });
+        self.drain_kind = connections::drain_kind(ctx, id);
+        actions.starts.push(Command::Drain { group: id.clone(), epoch, kind: self.drain_kind });
     }
 
     fn stop(&mut self, id: &GroupId, epoch: Epoch, actions: &mut Actions) {
         self.stage = Stage::Stopping(epoch);
-        actions.stops.push(Command::Stop { group: id.clone(), epoch });
+        actions.stops.push(Command::Stop { group: id.clone(), epoch, keeps_connections: false });
     }
 
     pub(super) fn set_gate(&mut self, id: &GroupId, gate: Option<(Epoch, GateRole)>, actions: &mut Actions) {
@@ -406,31 +429,4 @@ impl LocalGroup {
 /// Whether packets can be steered to a peer now.
 fn steers_to(ctx: &Context<'_>, peer: VoterId) -> bool {
     ctx.view.steers & peer.bit() != 0
-}
-
-/// Returns the entry with which this node releases a group, or `None` while it must wait for the
-/// log to list the group's storage.
-pub(super) fn release_entry(ctx: &Context<'_>, id: &GroupId, epoch: Epoch, reason: Cause) -> Option<Entry> {
-    let (group, node, incarnation) = (id.clone(), ctx.me(), ctx.incarnation());
-    let listed = ctx.state.storage.contains_key(id);
-    if ctx.settings.may_run(id) || !(listed || ctx.settings.has_storage(id)) {
-        return Some(Entry::Release { group, epoch, node, incarnation, reason });
-    }
-    // This node cannot stop what an earlier configuration started, and the log records that only
-    // for a listed group.
-    listed.then(|| disown(ctx, id, epoch))
-}
-
-/// Returns the entry that releases a group that may still be running and writing here.
-fn disown(ctx: &Context<'_>, id: &GroupId, epoch: Epoch) -> Entry {
-    let by = Tenure { node: ctx.me(), incarnation: ctx.incarnation(), epoch };
-    Entry::Storage { group: id.clone(), what: StorageEntry::Disown(by) }
-}
-
-/// Whether a group that depends on this one still has an owner. In a stopped cluster, that group
-/// stops first.
-fn has_owned_dependents(ctx: &Context<'_>, id: &GroupId) -> bool {
-    let after = |g: &&GroupSettings| g.constraints.after.contains(id);
-    let owned = |g: &GroupSettings| ctx.state.groups.get(&g.id).is_some_and(|s| s.owner.is_some());
-    ctx.settings.groups.iter().filter(after).any(owned)
 }

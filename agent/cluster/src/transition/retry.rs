@@ -19,7 +19,7 @@ pub(super) fn retry_at(ctx: &Context<'_>, id: &GroupId, failures: Occurrences) -
 }
 
 /// Whether another node can take the group now.
-fn has_eligible_peer(ctx: &Context<'_>, id: &GroupId) -> bool {
+pub(super) fn has_eligible_peer(ctx: &Context<'_>, id: &GroupId) -> bool {
     let Some(settings) = ctx.settings.group(id) else { return false };
     let nodes = ctx.state.voters.iter().filter(|(_, voter)| voter.role == Role::Node);
     let mut others = nodes.map(|(node, _)| *node).filter(|node: &VoterId| *node != ctx.me());

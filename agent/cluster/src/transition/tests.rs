@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::{
+    command::DrainKind,
     entry::{AbortReason, Entry, MoveReason, Verdict},
     ids::VoterId,
     message::AdminRequest,
@@ -22,7 +23,7 @@ fn start(epoch: Epoch, cause: Cause) -> Command {
 }
 
 fn stop(epoch: Epoch) -> Command {
-    Command::Stop { group: web(), epoch }
+    Command::Stop { group: web(), epoch, keeps_connections: false }
 }
 
 fn group_commands(commands: Vec<Command>) -> Vec<Command> {
@@ -41,7 +42,7 @@ fn group_commands(commands: Vec<Command>) -> Vec<Command> {
 }
 
 fn lost(node: VoterId, last: Index, by: &[VoterId], epoch: Epoch, to: VoterId) -> Entry {
-    let verdict = Verdict::Lost { moves: vec![(web(), epoch, Some(to))], cause: Cause::Unreachable };
+    let verdict = Verdict::Lost { moves: vec![(web(), epoch, Some(to))], cause: Cause::Unreachable, grace: Vec::new() };
     Entry::Conclude { node, last, promised: by.iter().map(|v| (*v, 1)).collect(), verdict }
 }
 
@@ -85,7 +86,8 @@ fn a_regained_group_is_stopped_before_it_starts() {
     bench.core.on_started(bench.now, &web(), 1);
     bench.apply(&lost(A, 0, &[B, ARBITER], 1, B));
     let index = bench.apply(&lost(B, 0, &[A, ARBITER], 2, A));
-    assert_eq!(group_commands(bench.settle()), [gate(1, false), Command::SetGateIndex(index), stop(1)]);
+    let stop = Command::Stop { group: web(), epoch: 1, keeps_connections: true };
+    assert_eq!(group_commands(bench.settle()), [gate(1, false), Command::SetGateIndex(index), stop]);
     bench.stopped(7);
     bench.core.on_started(bench.now, &web(), 1);
     assert_eq!(group_commands(bench.settle()), [], "reports about something else");
@@ -134,7 +136,10 @@ fn a_failure_is_released_and_refused_for_a_while() {
     bench.core.on_start_failed(bench.now, &web(), 1);
     let commands = bench.settle();
     let (node, incarnation, reason) = (A, 1, Cause::Resource);
-    assert_eq!(proposals(&commands), [Entry::Release { group: web(), epoch: 1, node, incarnation, reason }]);
+    assert_eq!(
+        proposals(&commands),
+        [Entry::Release { group: web(), epoch: 1, node, incarnation, reason, grace: false }]
+    );
     bench.apply(&proposals(&commands)[0]);
     bench.stopped(1);
     bench.settle();
@@ -242,7 +247,11 @@ fn the_owner_forwards_from_before_diverted_until_its_flows_have_ended() {
     assert!(group_commands(commands.clone()).contains(&role(1, GateRole::Drain { to: B })), "{commands:?}");
     assert_eq!(proposals(&commands), [diverted(true)]);
     bench.apply(&diverted(true));
-    assert!(group_commands(bench.settle()).contains(&Command::Drain { group: web(), epoch: 1 }));
+    assert!(group_commands(bench.settle()).contains(&Command::Drain {
+        group: web(),
+        epoch: 1,
+        kind: DrainKind::Bounded
+    }));
     assert_eq!(group_commands(bench.pass_ms(3_000)), [], "the drain continues until the flows end");
     let summary = DrainSummary { kept: 3, ..DrainSummary::default() };
     bench.core.on_drained(bench.now, &web(), 1, summary);
@@ -370,7 +379,10 @@ fn a_draining_group_that_returns_is_not_stopped() {
     bench.apply(&Entry::Abandon { group: web(), epoch: 2, movement, why: AbortReason::TimedOut });
     let acts_now = group_commands(bench.settle());
     assert!(acts_now.contains(&role(1, GateRole::Drain { to: B })), "the drain resumes after the abort: {acts_now:?}");
-    assert!(acts_now.contains(&Command::Drain { group: web(), epoch: 1 }) && !acts_now.contains(&stop(1)));
+    assert!(
+        acts_now.contains(&Command::Drain { group: web(), epoch: 1, kind: DrainKind::Bounded })
+            && !acts_now.contains(&stop(1))
+    );
 }
 
 #[test]
@@ -423,7 +435,10 @@ fn an_adopted_owner_gate_stays_open() {
 fn an_adopted_drain_continues_while_the_log_records_it() {
     let moved = |more: &[Entry]| [&prepared(true)[..], &[diverted(true)], more].concat();
     let mut bench = adopting(GateRole::Drain { to: B }, 1, &moved(&[]));
-    assert_eq!(barrier(&mut bench), [Command::SetGateIndex(9), Command::Drain { group: web(), epoch: 1 }]);
+    assert_eq!(
+        barrier(&mut bench),
+        [Command::SetGateIndex(9), Command::Drain { group: web(), epoch: 1, kind: DrainKind::Bounded }]
+    );
     let over = Entry::Drained { group: web(), epoch: 2, node: A, summary: None };
     let mut bench = adopting(GateRole::Drain { to: B }, 1, &moved(&[over]));
     assert_eq!(barrier(&mut bench), [gate(1, false), Command::SetGateIndex(10), stop(0)]);

@@ -35,6 +35,8 @@ pub struct Bounds {
     pub releases: u8,
     /// The number of moves that begin.
     pub moves: u8,
+    /// Whether a conclusion grants a grace period.
+    pub grace: bool,
 }
 
 /// Rounds, floors, messages, drift, and the race between program and agent: rules 1 to 4.
@@ -50,6 +52,7 @@ pub const ROUNDS: Bounds = Bounds {
     restarts: 0,
     releases: 0,
     moves: 0,
+    grace: false,
 };
 
 /// The base of the other configurations, which measure time in whole leases.
@@ -65,6 +68,7 @@ const COARSE: Bounds = Bounds {
     restarts: 0,
     releases: 0,
     moves: 0,
+    grace: false,
 };
 
 /// Restarts around a round, with drift: rules 2, 4 and 5.
@@ -80,3 +84,6 @@ pub const MOVES: Bounds = Bounds { name: "moves", entries: 5, lost: 1, moves: 1,
 /// A planned move, with a restart around it: rules 4, 5 and 7.
 pub const MOVES_AND_RESTARTS: Bounds =
     Bounds { name: "moves and restarts", entries: 4, restarts: 1, moves: 1, ..COARSE };
+
+/// A failover in each direction, with grace periods and a restart: rules 4, 5 and 13.
+pub const GRACE: Bounds = Bounds { name: "grace", entries: 3, lost: 2, restarts: 1, grace: true, ..COARSE };

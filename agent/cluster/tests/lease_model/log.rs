@@ -26,6 +26,8 @@ pub struct LogState {
     pub incarnation: [u8; VOTERS],
     /// The move in progress, if any.
     pub movement: Option<Movement>,
+    /// Whether the node that does not own the group has a grace period (rule 13).
+    pub grace: bool,
 }
 
 /// A planned move that was prepared.
@@ -49,7 +51,7 @@ pub enum Entry {
     /// `voter` runs in this incarnation.
     Barrier { voter: Id, incarnation: u8 },
     /// `node` has lost its lease, and its group goes to `successor` or to no node.
-    Lost { node: Id, last: u8, promised: [Option<(Id, u8)>; MAJORITY], epoch: u8, successor: Option<Id> },
+    Lost { node: Id, last: u8, promised: [Option<(Id, u8)>; MAJORITY], epoch: u8, successor: Option<Id>, grace: bool },
     /// The round about `node` ends without a change.
     Alive { node: Id, last: u8 },
     /// The owner releases the group.
@@ -64,6 +66,8 @@ pub enum Entry {
     Diverted { id: u8, epoch: u8, to: Id, incarnation: u8 },
     /// The move is aborted.
     Abandon { id: u8, epoch: u8 },
+    /// The grace period ends.
+    Drained { epoch: u8 },
 }
 
 impl LogState {
@@ -94,7 +98,7 @@ impl LogState {
                 }
                 next.incarnation[voter] = incarnation;
             }
-            Entry::Lost { node, last, promised, epoch, successor } => {
+            Entry::Lost { node, last, promised, epoch, successor, grace } => {
                 if on(Rule::PromiseIndex) && last != self.concluded[node] {
                     return None;
                 }
@@ -108,6 +112,7 @@ impl LogState {
                 next.concluded[node] = index;
                 if self.owned_by(node) {
                     next.owner = successor.map_or(0, |successor| successor as u8 + 1);
+                    next.grace = grace && successor.is_some();
                     next.epoch += 1;
                 } else if successor.is_some() {
                     return None;
@@ -127,6 +132,7 @@ impl LogState {
                     return None;
                 }
                 next.owner = 0;
+                next.grace = false;
                 next.movement = None;
             }
             Entry::Assign { to, epoch } => {
@@ -180,6 +186,13 @@ impl LogState {
                 next.owner = to as u8 + 1;
                 next.epoch += 1;
                 next.movement = None;
+                next.grace = false;
+            }
+            Entry::Drained { epoch } => {
+                if epoch != self.epoch || !self.grace {
+                    return None;
+                }
+                next.grace = false;
             }
             Entry::Abandon { id, epoch } => {
                 if epoch != self.epoch || self.movement.is_none_or(|m| m.id != id) {

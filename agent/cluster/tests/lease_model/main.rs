@@ -22,8 +22,8 @@ use std::time::Instant;
 
 use stateright::{Checker, Model};
 
-use bounds::{Bounds, MOVES, MOVES_AND_RESTARTS, RELEASES, RESTARTS, ROUNDS};
-use model::{Lease, NEVER_TWO, OUTLIVES_THE_LOG, TAKEN_OVER};
+use bounds::{Bounds, GRACE, MOVES, MOVES_AND_RESTARTS, RELEASES, RESTARTS, ROUNDS};
+use model::{Lease, NEVER_TWO, OUTLIVES_THE_LOG, RETURNED, TAKEN_OVER};
 use rules::Rule;
 
 /// The number of checker threads.
@@ -54,6 +54,7 @@ fn explore(bounds: Bounds) -> usize {
     }
     assert!(checker.is_done(), "{}: not explored to the end", bounds.name);
     checker.assert_any_discovery(TAKEN_OVER);
+    assert_eq!(checker.discovery(RETURNED).is_some(), bounds.grace, "{}: {RETURNED}", bounds.name);
     checker.assert_any_discovery(OUTLIVES_THE_LOG);
     states
 }
@@ -84,7 +85,7 @@ fn peak_mib() -> u64 {
 #[test]
 fn never_two_with_all_rules() {
     let start = Instant::now();
-    let all = [ROUNDS, RESTARTS, RELEASES, MOVES, MOVES_AND_RESTARTS];
+    let all = [ROUNDS, RESTARTS, RELEASES, MOVES, MOVES_AND_RESTARTS, GRACE];
     let states: usize = all.into_iter().map(explore).sum();
     println!("in all             {states:>9} states, {:.1} s", start.elapsed().as_secs_f64());
     assert!(states >= STATES_MIN, "only {states} states");
@@ -125,4 +126,5 @@ two_without! {
     two_without_move_compare_and_set: MoveCompareAndSet in MOVES,
     two_without_close_before_diverted: CloseBeforeDiverted in MOVES,
     two_without_diverted_incarnation: DivertedIncarnation in MOVES_AND_RESTARTS,
+    two_without_grace_only_drains: GraceOnlyDrains in GRACE,
 }

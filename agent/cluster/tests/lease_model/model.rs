@@ -178,6 +178,9 @@ impl Lease {
                 entries.push(Entry::Prepare { to: node, epoch: head.epoch, to_incarnation });
             }
         }
+        if head.grace {
+            entries.push(Entry::Drained { epoch: head.epoch });
+        }
         if let Some(movement) = head.movement {
             entries.push(Entry::Abandon { id: movement.id, epoch: head.epoch });
         }
@@ -208,6 +211,7 @@ impl Lease {
                 promised,
                 epoch: head.epoch,
                 successor: *successor,
+                grace: self.bounds.grace,
             }));
         };
         for (voter, last, incarnation) in state.facts.promises(node) {
@@ -259,6 +263,7 @@ impl Model for Lease {
         // outlast the whole log.
         vec![
             never_two,
+            Property::sometimes(RETURNED, |_, s: &State| s.serves(1) && s.nodes[0].drains && s.nodes[0].lease > 0),
             Property::sometimes(TAKEN_OVER, |_, s: &State| s.serves(1)),
             Property::sometimes(OUTLIVES_THE_LOG, |model: &Self, s: &State| {
                 s.serves(0) && s.nodes[0].gate_index == model.bounds.entries
@@ -273,3 +278,5 @@ pub const NEVER_TWO: &str = "never two nodes serve";
 pub const TAKEN_OVER: &str = "the other node serves";
 /// The name of the second progress property.
 pub const OUTLIVES_THE_LOG: &str = "the first owner serves after the last entry";
+/// The name of the progress property of a grace period.
+pub const RETURNED: &str = "the old owner drains under a new lease while the other node serves";

@@ -59,4 +59,6 @@ pub enum Rule {
     /// Rule 8: a release is for one epoch. Disabled: for whichever epoch the node owns when it
     /// commits.
     RolesByEpoch,
+    /// Rule 13: a node with a grace period accepts no new connections. Disabled: its gate stays open.
+    GraceOnlyDrains,
 }

@@ -94,6 +94,8 @@ pub struct Node {
     pub lease: u8,
     /// The epoch for which the gate is open, or 0 if it is closed.
     pub open: u8,
+    /// Whether the gate passes existing connections in a grace period.
+    pub drains: bool,
     pub gate_index: u8,
     /// The epoch that this incarnation has released, or 0.
     pub released: u8,
@@ -124,8 +126,16 @@ impl State {
             promising: [false; NODES],
             read_early: [false; NODES],
         };
-        let node =
-            Node { lease: 0, open: 0, gate_index: 0, released: 0, diverted: 0, earlier_index: 0, acknowledged: None };
+        let node = Node {
+            lease: 0,
+            open: 0,
+            drains: false,
+            gate_index: 0,
+            released: 0,
+            diverted: 0,
+            earlier_index: 0,
+            acknowledged: None,
+        };
         let mut log = [LogState::default(); ENTRIES + 1];
         log[0] = LogState::initial();
         Self {
@@ -170,7 +180,8 @@ impl State {
     /// the owner or a target.
     pub fn takes_part(&self, node: Id) -> bool {
         let passed = usize::from(self.passed());
-        self.nodes[node].open != 0 || self.log[passed..=usize::from(self.head)].iter().any(|s| s.involves(node))
+        self.nodes[node].open != 0
+            || self.log[passed..=usize::from(self.head)].iter().any(|s| s.involves(node) || s.grace)
     }
 
     /// Returns the index that every machine has applied.

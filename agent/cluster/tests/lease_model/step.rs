@@ -35,7 +35,11 @@ pub fn step(state: &mut State, model: &Lease, action: Action) {
         Action::Apply(machine) => apply(state, model, machine),
         Action::Gate(node) => {
             let right = state.nodes[node].wanted_epoch(state.applied(node), node);
-            state.nodes[node].open = right;
+            let drains = state.applied(node).grace && !state.applied(node).owned_by(node);
+            if !drains || model.on(Rule::GraceOnlyDrains) {
+                state.nodes[node].open = right;
+            }
+            state.nodes[node].drains = drains;
             state.nodes[node].gate_index = state.voters[node].applied;
         }
         Action::ReadEarly(voter, node) => state.voters[voter].read_early[node] = true,
@@ -188,6 +192,7 @@ fn lose_maps(state: &mut State, model: &Lease, machine: Id) {
     if let Some(owner) = state.nodes.get_mut(machine) {
         owner.lease = 0;
         owner.open = 0;
+        owner.drains = false;
         owner.gate_index = 0;
     }
 }

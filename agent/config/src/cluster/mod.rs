@@ -32,7 +32,7 @@ use baton_cluster::{
 
 const PROFILES: [(&str, Timing); 3] = [("default", Timing::DEFAULT), ("quick", Timing::QUICK), ("fast", Timing::FAST)];
 const INTERVAL_RANGE: (Nanos, Nanos) = (MILLISECOND / 2, 1_000 * MILLISECOND);
-const LEASE_RANGE: (Nanos, Nanos) = (2 * MILLISECOND, 10_000 * MILLISECOND);
+pub const LEASE_RANGE: (Nanos, Nanos) = (2 * MILLISECOND, 10_000 * MILLISECOND);
 /// A lease must span this many heartbeat intervals, so that one lost heartbeat cannot let it
 /// expire.
 const MIN_INTERVALS_PER_LEASE: u64 = 3;

@@ -20,7 +20,8 @@ use baton_cluster::ids::{Role, VoterId};
 
 /// The lease needs a majority that survives one failure.
 const VOTERS_MIN: usize = 3;
-pub(crate) const LINKS_MAX: usize = 4;
+/// The maximum number of backplane links.
+pub const LINKS_MAX: usize = 4;
 /// IFNAMSIZ (linux/if.h) without the terminating NUL.
 const INTERFACE_NAME_MAX: usize = 15;
 
@@ -283,8 +284,8 @@ pub(crate) fn unusable(address: IpAddr) -> Option<&'static str> {
     }
 }
 
-/// Checks that all members have the same number of links, and that each link uses one address
-/// family.
+/// Checks that each link connects at least two members, and uses one address family. A member that
+/// is not on the last networks lists fewer addresses.
 fn check_links(raw: &[RawVoter], m: &mut Diagnostics<'_>) {
     let lists: Vec<_> = raw.iter().filter_map(|r| r.backplane.as_ref().map(|b| (r, b))).collect();
     for (r, list) in &lists {
@@ -303,20 +304,17 @@ fn check_links(raw: &[RawVoter], m: &mut Diagnostics<'_>) {
             _ => (),
         }
     }
-    let Some((first, model)) = lists.first() else {
+    let Some((first, model)) = lists.iter().rev().max_by_key(|(_, list)| list.value.len()) else {
         return;
     };
     let first_name = first.name.as_ref().map_or("?", |n| &n.value);
-    for (r, list) in &lists[1..] {
+    let links = model.value.len();
+    if lists.len() > 1 && lists.iter().filter(|(_, list)| list.value.len() == links).count() == 1 {
+        let message = format!("\"{first_name}\" has {links} backplane links, but no other member has as many");
+        m.warning(&model.span, message, "list one address per link, in the same order for all members");
+    }
+    for (r, list) in &lists {
         let name = r.name.as_ref().map_or("?", |n| &n.value);
-        if list.value.len() != model.value.len() {
-            let message = format!(
-                "\"{name}\" has {} backplane links, but \"{first_name}\" has {}",
-                list.value.len(),
-                model.value.len()
-            );
-            m.error(&list.span, message, "list one address per link, in the same order for all members");
-        }
         for (link, (here, there)) in list.value.iter().zip(&model.value).enumerate() {
             let (Ok(a), Ok(b)) = (here.value.parse::<IpAddr>(), there.value.parse::<IpAddr>()) else {
                 continue;

@@ -5,6 +5,7 @@ pub(crate) mod announce;
 pub(crate) mod constraints;
 pub(crate) mod exclusive;
 pub(crate) mod fence;
+pub(crate) mod grace;
 pub(crate) mod haproxy;
 pub(crate) mod health_check;
 pub(crate) mod notify;
@@ -90,6 +91,7 @@ pub(crate) fn check_groups(
     let mut groups = BTreeMap::new();
     for r in raw {
         let mut group = check_group(r, voters, &mut taken, &mut haproxy_files, m);
+        group.connection_grace_ns = grace::check(r, &group, m);
         group.virtual_mac = virtual_mac::check(r, cluster, &mut macs, m);
         (group.routes, group.rules) = routes::check(r, &group, voters, &mut taken_routes, m);
         let Some(name) = &r.name else { continue };
@@ -168,6 +170,8 @@ fn check_group(
             .and_then(|d| check_duration(d, "drain_timeout", DRAIN_TIMEOUT_RANGE, m))
             .unwrap_or(DEFAULT_DRAIN_TIMEOUT),
         reset_connections: r.reset_connections.as_ref().is_none_or(|given| given.value),
+        // The caller checks this against the resources.
+        connection_grace_ns: None,
         announce_interval_ns: r
             .announce_interval
             .as_ref()

@@ -141,6 +141,9 @@ pub struct Group {
     /// of the digest.
     #[serde(skip_serializing_if = "is_true")]
     pub reset_connections: bool,
+    /// The configured grace period in nanoseconds. See [`Self::connection_grace`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub connection_grace_ns: Option<Nanos>,
     /// The interval at which the owner announces the VIPs again, in nanoseconds; 0 for never.
     #[serde(skip_serializing_if = "is_default_announce")]
     pub announce_interval_ns: Nanos,
@@ -257,6 +260,7 @@ impl Group {
             vips: _,
             drain_timeout_ns: _,
             reset_connections: _,
+            connection_grace_ns: _,
             announce_interval_ns: _,
             migration_threshold: _,
             failure_timeout_ns: _,

@@ -56,7 +56,7 @@ pub(crate) fn remove(config: &KernelConfig) -> Result<bool, KernelError> {
 
 /// Returns the IDs of the programs on this agent's interfaces.
 fn attached_program_ids(config: &KernelConfig) -> BTreeSet<u32> {
-    let links = config.links.iter().map(|link| &link.interface);
+    let links = config.present_links().map(|link| &link.interface);
     let on = |interface: &Interface| {
         let chain =
             |direction| SchedClassifier::query_tcx(&interface.name, direction).map_or(Vec::new(), |(_, all)| all);

@@ -173,7 +173,7 @@ pub(crate) fn remove_leftovers(config: &KernelConfig) -> Result<(), KernelError>
         bpffs::remove(&node)?;
     }
     let had_leftovers = present || former;
-    let links = config.links.iter().map(|link| &link.interface);
+    let links = config.present_links().map(|link| &link.interface);
     for interface in config.client_interfaces.iter().chain(&config.others).chain(links).chain([&interfaces::loopback()])
     {
         hooks::remove_filters(interface, clsact::voter(config));

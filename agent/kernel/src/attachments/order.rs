@@ -82,7 +82,7 @@ fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig) -> Result<(), 
     }
     // A route may lead over the backplane, and another machine may forward what leaves through it.
     let links =
-        config.links.iter().map(|link| &link.interface).filter(|device| !config.client_interfaces.contains(device));
+        config.present_links().map(|link| &link.interface).filter(|device| !config.client_interfaces.contains(device));
     for other in config.others.iter().chain(links) {
         attach_other(attacher, other)?;
     }
@@ -92,7 +92,7 @@ fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig) -> Result<(), 
         host::wait_for_programs();
     }
     let features = Features::detect();
-    for link in &config.links {
+    for link in config.present_links() {
         // Attach this before the heartbeat program, so that the heartbeat program runs first in a
         // TCX chain.
         attacher.tc(STEER_INGRESS, &link.interface, TcAttachType::Ingress, None)?;

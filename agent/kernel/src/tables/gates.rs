@@ -66,6 +66,15 @@ impl<'a> Gates<'a> {
         true
     }
 
+    /// Sets whether a group's drain covers only TCP connections.
+    pub fn set_only_tcp(&self, slot: u32, only_tcp: bool) {
+        let Some(word) = self.control.only_tcp.get(slot as usize / 64) else { return };
+        let bit = 1 << (slot % 64);
+        word.store(if only_tcp { word.load() | bit } else { word.load() & !bit });
+        fence(Ordering::SeqCst);
+        self.invalidate_flow_cache();
+    }
+
     /// Returns a gate's epoch and role. A slot that is out of range is closed at epoch 0.
     pub fn state(&self, slot: u32) -> (Epoch, GateRole) {
         let word = self.row(slot).map_or(0, |group| group.word.load());
@@ -90,8 +99,11 @@ impl<'a> Gates<'a> {
 
     /// Closes every gate except those for which `keep_slot` returns true.
     pub(crate) fn close_except(&self, keep_slot: impl Fn(u32) -> bool) {
-        for (_, group) in (0..).zip(self.rows).filter(|(row, _)| !keep_slot(*row)) {
+        for (slot, group) in (0..).zip(self.rows).filter(|(row, _)| !keep_slot(*row)) {
             group.word.store(gate_word(gate_epoch(group.word.load()), ROLE_CLOSED, 0));
+            if self.control.drains_only_tcp(slot) {
+                self.set_only_tcp(slot, false);
+            }
         }
         fence(Ordering::SeqCst);
     }

@@ -345,12 +345,16 @@ impl Tables {
         // The Raft log determines the electorate (rule 9). Until then, no lease can be earned.
         control.electorate.store(0);
         self.set_keys(config);
-        for (link, word) in control.link_ifindex.iter().enumerate() {
-            word.store(config.links.get(link).map_or(0, |link| u64::from(link.interface.ifindex)));
-        }
+        self.set_links(config);
         self.steering().configure(config);
         control.port.store(u64::from(config.port));
         fence(Ordering::SeqCst);
+    }
+
+    pub(crate) fn set_links(&self, config: &KernelConfig) {
+        for (link, word) in self.control().link_ifindex.iter().enumerate() {
+            word.store(config.links.get(link).map_or(0, |link| u64::from(link.interface.ifindex)));
+        }
     }
 
     /// Publishes the new incarnation. From now on, acknowledgments of its heartbeats renew the

@@ -12,6 +12,7 @@ mod heartbeats;
 mod mac;
 mod speed;
 mod steer;
+mod steer_flows;
 mod steer_sockets;
 mod steer_veth;
 

@@ -240,7 +240,7 @@ fn later_fragments_go_where_the_first_one_went() {
 }
 
 #[test]
-fn without_a_path_new_owner_passes_and_old_owner_drops() {
+fn without_a_path_neither_node_lets_its_kernel_reset_a_connection() {
     for family in FAMILIES {
         for cut in [true, false] {
             let node = Node::new(NEW_OWNER);
@@ -255,8 +255,9 @@ fn without_a_path_new_owner_passes_and_old_owner_drops() {
             };
             assert_eq!(node.via_client_side(&to_vip(family, 1, ACK)), ToPeer);
             break_off();
-            assert_eq!(node.via_client_side(&to_vip(family, 1, ACK)), Pass);
-            assert_eq!(node.via_backplane(&to_vip(family, 1, ACK)), Pass);
+            assert_eq!(node.via_client_side(&to_vip(family, 1, ACK)), Drop);
+            assert_eq!(node.via_backplane(&to_vip(family, 1, ACK)), Drop);
+            assert_eq!([SYN, ACK].map(|flags| node.via_client_side(&to_vip(family, 2, flags))), [Pass, Pass]);
             assert_eq!(node.counters().no_path, 2);
             node.set_role(DRAIN);
             assert_eq!(node.via_client_side(&to_vip(family, 1, ACK)), Drop);
@@ -470,6 +471,9 @@ fn backplane_injects_only_the_peers_packets() {
             }
         }
         assert_eq!(node.counters().dropped_backplane, 0);
+        // If the link is also client-facing, its gate decides on the clients' packets.
+        assert_eq!(run(&to_vip(family, 1, SYN)).action, TC_NEXT);
+        assert!(node.0.tables().steering().set_client_interface(1, 0, [0; 6]));
         // Packets from other senders, and packets while there is no steering peer, are dropped.
         assert_eq!(run(&to_vip(family, 1, SYN)).action, TC_DROP);
         for role in [OWNER, GateRole::Closed, GateRole::Drain { to: VoterId(3) }] {
@@ -516,6 +520,9 @@ fn shared_interface_classifies_by_source_mac() {
             [node.via_client_side(&client), node.via_client_side(&peer), node.via_client_side(&last)],
             [ToPeer, Pass, Pass]
         );
+        // The first flow is now recorded as this node's.
+        let client = to_vip(family, 2, ACK);
+        let (peer, last) = (from(client.clone(), PEER_MAC), from(client.clone(), flipped(PEER_MAC)));
         node.set_role(NEW_OWNER);
         assert_eq!(
             [node.via_client_side(&client), node.via_client_side(&peer), node.via_client_side(&last)],

@@ -263,8 +263,6 @@ fn check_switchover(chain: Chain, hook: LinkHook, mac: Option<[u8; 6]>) {
     // large transfers.
     let keep = || datagrams.iter().for_each(|datagrams| assert_eq!(datagrams.request(100), 'A'));
     keep();
-    // A flow that had only one packet before the move is handed over for only 300 ms after its last.
-    keep();
     assert_eq!(translated.request(10, 10), 'C');
 
     // The next owner is prepared and already serves, which clients do not notice.

@@ -8,7 +8,9 @@ use std::{collections::BTreeSet, fs, net::IpAddr, ops::RangeInclusive};
 use netlink_packet_core::{NetlinkSerializable, ParseableParametrized as _};
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
-    conntrack::{ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Protocol, Tuple},
+    conntrack::{
+        ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Protocol, Status, Tuple,
+    },
 };
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use rustix::io::Errno;
@@ -91,9 +93,11 @@ fn connection(entry: &[ConntrackAttribute]) -> Option<Connection> {
                 is_tcp = tuple.iter().any(|part| matches!(part, Tuple::Proto(fields) if fields.contains(&ProtoTuple::Protocol(Protocol::Tcp))));
             }
             ConntrackAttribute::CtaTupleReply(tuple) => reply = addresses(tuple),
+            // The kernel omits the TCP state while a flowtable has the connection.
+            ConntrackAttribute::CtaStatus(status) => is_live |= status.contains(Status::Offload),
             ConntrackAttribute::CtaProtoInfo(info) => {
                 let live = |field: &ProtoInfoTCP| matches!(field, ProtoInfoTCP::State(state) if LIVE.contains(state));
-                is_live = info.iter().any(|info| matches!(info, ProtoInfo::TCP(fields) if fields.iter().any(live)));
+                is_live |= info.iter().any(|info| matches!(info, ProtoInfo::TCP(fields) if fields.iter().any(live)));
             }
             _ => {}
         }
@@ -121,17 +125,33 @@ mod tests {
     const CLIENT: [u8; 4] = [192, 0, 2, 9];
     const VIP: [u8; 4] = [192, 0, 2, 1];
 
-    fn translated(protocol: Protocol, state: u8, server: [u8; 4]) -> Option<IpAddr> {
+    fn entry(protocol: Protocol, server: [u8; 4], state: ConntrackAttribute) -> [ConntrackAttribute; 3] {
         let tuple = |source: [u8; 4], destination: [u8; 4]| {
             let ips = vec![IPTuple::SourceAddress(source.into()), IPTuple::DestinationAddress(destination.into())];
-            vec![Tuple::Ip(ips), Tuple::Proto(vec![ProtoTuple::Protocol(protocol)])]
+            let fields =
+                vec![ProtoTuple::Protocol(protocol), ProtoTuple::SourcePort(1), ProtoTuple::DestinationPort(1)];
+            vec![Tuple::Ip(ips), Tuple::Proto(fields)]
         };
-        let entry = [
+        [
             ConntrackAttribute::CtaTupleOrig(tuple(CLIENT, VIP)),
             ConntrackAttribute::CtaTupleReply(tuple(server, CLIENT)),
-            ConntrackAttribute::CtaProtoInfo(vec![ProtoInfo::TCP(vec![ProtoInfoTCP::State(state)])]),
-        ];
-        connection(&entry)?.translated_address()
+            state,
+        ]
+    }
+
+    fn translated(protocol: Protocol, state: u8, server: [u8; 4]) -> Option<IpAddr> {
+        let state = ConntrackAttribute::CtaProtoInfo(vec![ProtoInfo::TCP(vec![ProtoInfoTCP::State(state)])]);
+        connection(&entry(protocol, server, state))?.translated_address()
+    }
+
+    #[test]
+    fn an_offloaded_connection_is_open_without_a_tcp_state() {
+        use crate::connections::translations::{Phase, translation};
+
+        let status = ConntrackAttribute::CtaStatus(Status::DstNat | Status::SeenReply | Status::Offload);
+        let entry = entry(Protocol::Tcp, [10, 0, 0, 2], status);
+        assert_eq!(connection(&entry).and_then(|found| found.translated_address()), Some(VIP.into()));
+        assert_eq!(translation(&entry).map(|found| found.phase), Some(Phase::Open));
     }
 
     #[test]

@@ -171,7 +171,7 @@ fn decode(kind: u16, payload: &[u8]) -> Result<Option<Translation>, NetlinkError
 }
 
 /// Returns `None` unless the entry is a translated TCP connection.
-fn translation(entry: &[ConntrackAttribute]) -> Option<Translation> {
+pub(super) fn translation(entry: &[ConntrackAttribute]) -> Option<Translation> {
     let (mut tuple, mut status, mut state) = (None, Status::empty(), None);
     for attribute in entry {
         match attribute {
@@ -200,6 +200,8 @@ fn translation(entry: &[ConntrackAttribute]) -> Option<Translation> {
     let phase = match state {
         Some(3..=6) if status.contains(Status::SeenReply) => Phase::Open,
         Some(7 | 8) => Phase::Closed,
+        // The kernel omits the state while a flowtable has the connection.
+        None if status.contains(Status::Offload) => Phase::Open,
         _ => Phase::Unconfirmed,
     };
     let (client, server) = conntrack::addresses(tuple).filter(|_| is_tcp)?;

@@ -9,9 +9,10 @@ use netlink_packet_route::{
     route::RouteProtocol,
     rule::{RuleAction, RuleAttribute, RuleHeader, RuleMessage},
 };
+use netlink_sys::protocols::NETLINK_ROUTE;
 use rustix::io::Errno;
 
-use crate::{NetlinkError, RequestSocket, batch::Batch};
+use crate::{NetlinkError, RequestSocket, batch::Batch, transport::NetlinkSocket};
 
 /// A rule that routes matching packets through a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +29,16 @@ pub struct Rule {
     pub interface: Option<String>,
     /// The firewall mark to match.
     pub mark: Option<u32>,
+}
+
+/// Returns whether any rule selects a table other than the three that the kernel creates.
+pub fn has_custom_tables() -> Result<bool, NetlinkError> {
+    let (mut socket, mut found) = (NetlinkSocket::open(NETLINK_ROUTE)?, false);
+    socket.dump(libc::RTM_GETRULE, &RuleMessage::default(), "routing rules", |_, payload| {
+        // The table is the fifth byte of struct fib_rule_hdr. A number above 255 appears as 252.
+        found |= payload.get(4).is_some_and(|table| *table < libc::RT_TABLE_DEFAULT);
+    })?;
+    Ok(found)
 }
 
 impl Rule {

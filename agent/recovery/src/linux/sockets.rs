@@ -4,13 +4,14 @@
 //! tc ingress and before netfilter, so a segment that the gate drops or steers is never seen.
 
 use std::{
+    collections::HashMap,
     io,
     net::{IpAddr, SocketAddr},
     os::fd::{AsFd, BorrowedFd},
 };
 
 use baton_host::process::Process;
-use baton_netlink::{NetlinkError, sock_diag::TcpSockets, translations::Translations};
+use baton_netlink::{NetlinkError, RequestSocket, address, sock_diag::TcpSockets, translations::Translations};
 use libc::{BPF_ABS, BPF_B, BPF_H, BPF_JEQ, BPF_JGT, BPF_JMP, BPF_LD, BPF_RET, ETH_P_IP, ETH_P_IPV6};
 use rustix::net::sockopt;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -38,6 +39,8 @@ struct Family {
     raw: Socket,
     /// The address that `raw` is bound to, which policy routing may depend on.
     bound: Option<IpAddr>,
+    /// The interface of each VIP that has needed one for a link-local address.
+    scopes: HashMap<IpAddr, u32>,
     packet: Socket,
 }
 
@@ -61,16 +64,35 @@ impl Family {
         // Without the privilege, the default sizes only lose more packets.
         sockopt::set_socket_send_buffer_size_force(&raw, QUEUE_BYTES).ok();
         sockopt::set_socket_recv_buffer_size_force(&packet, QUEUE_BYTES).ok();
-        Ok(Self { ethertype, raw, bound: None, packet })
+        Ok(Self { ethertype, raw, bound: None, scopes: HashMap::new(), packet })
     }
 
     fn route(&mut self, segment: Segment) -> io::Result<()> {
-        let Connection { vip, .. } = segment.connection;
-        if self.bound != Some(vip) {
+        let (vip, mut client) = (segment.connection.vip, SocketAddr::new(segment.connection.client().ip(), 0));
+        if let SocketAddr::V6(client) = &mut client
+            && client.ip().is_unicast_link_local()
+        {
+            client.set_scope_id(self.scope(vip)?);
+        }
+        // Binding to a link-local address would tie the socket to its interface for good.
+        let is_link_local = matches!(vip, IpAddr::V6(vip) if vip.is_unicast_link_local());
+        if self.bound != Some(vip) && !is_link_local {
             self.raw.bind(&SocketAddr::new(vip, 0).into())?;
             self.bound = Some(vip);
         }
-        self.raw.send_to(&segment.to_client(), &SocketAddr::new(segment.connection.client().ip(), 0).into()).map(drop)
+        self.raw.send_to(&segment.to_client(), &client.into()).map(drop)
+    }
+
+    /// Returns the index of a VIP's interface. After a move, the VIP may also be on loopback, which has
+    /// the lowest index.
+    fn scope(&mut self, vip: IpAddr) -> io::Result<u32> {
+        if let Some(index) = self.scopes.get(&vip) {
+            return Ok(*index);
+        }
+        let assigned =
+            RequestSocket::open().and_then(|mut socket| address::list(&mut socket, 0)).map_err(io::Error::other)?;
+        let index = assigned.iter().filter(|found| found.ip == vip).map(|found| found.index).max();
+        Ok(*self.scopes.entry(vip).or_insert(index.ok_or(io::ErrorKind::AddrNotAvailable)?))
     }
 
     fn reply(&self, segment: Segment, hop: Hop) -> io::Result<()> {

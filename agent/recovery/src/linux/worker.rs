@@ -1,7 +1,7 @@
 //! The thread that runs the engine, and its handle.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     os::fd::{AsFd, OwnedFd},
     sync::{Arc, OnceLock},
@@ -58,6 +58,7 @@ enum Update {
     Groups(Vec<Group>),
     Peers(BTreeMap<VoterId, Incarnation>),
     Announced(GroupId, Epoch),
+    Offline(BTreeSet<GroupId>),
     GateClosing(u32),
     Stop,
 }
@@ -97,6 +98,11 @@ impl Recovery {
     /// Sets the reachable peers whose version supports replication.
     pub fn set_peers(&self, peers: BTreeMap<VoterId, Incarnation>) {
         self.0.update(Update::Peers(peers));
+    }
+
+    /// Sets the groups that need an interface that is down.
+    pub fn set_offline(&self, groups: BTreeSet<GroupId>) {
+        self.0.update(Update::Offline(groups));
     }
 
     /// Reports that a group's VIPs are assigned and announced, which starts the resets.
@@ -170,6 +176,7 @@ impl Worker {
                         boosted_until.get_or_insert(now + BOOST_TIME);
                     }
                     Update::GateClosing(slot) => self.capture.begin(now, slot),
+                    Update::Offline(groups) => engine.set_offline(groups),
                     Update::Stop => return,
                 }
             }

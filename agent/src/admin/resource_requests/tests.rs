@@ -135,7 +135,14 @@ fn a_restart_is_refused_for_an_unmanaged_resource_and_on_a_former_owner() {
 #[test]
 fn a_restart_is_refused_for_an_unknown_group_and_for_one_without_an_owner() {
     let (mut node, mut requests) = setup();
-    node.apply(Entry::Release { group: web(), epoch: 1, node: A, incarnation: 1, reason: Cause::Resource });
+    node.apply(Entry::Release {
+        group: web(),
+        epoch: 1,
+        node: A,
+        incarnation: 1,
+        reason: Cause::Resource,
+        grace: false,
+    });
     let mut refusal = |node: &mut Fixture| node.call(|context| requests.begin(&restart(), context)).0.unwrap_err();
     assert!(refusal(&mut node).contains("not running on any node"));
     assert!(refusal(&mut Fixture::unstarted(&cluster())).contains("not in the cluster state"));

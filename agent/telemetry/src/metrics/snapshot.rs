@@ -77,6 +77,8 @@ pub struct LeaseMetrics {
     pub margin_ns: Option<i64>,
     /// The number of times that the lease expired without a promise against it.
     pub expiries: u64,
+    /// The number of recent failovers whose old owner had only paused.
+    pub false_alarms: usize,
     /// Whether the kernel enforces the lease.
     pub enforced: bool,
 }

@@ -73,11 +73,15 @@ pub enum NoticeKind {
     OutageEnded,
     /// This node has reset the TCP connections of a group's previous owner.
     ConnectionsReset,
+    /// A node that had lost groups in a failover is back.
+    OwnerReturned,
+    /// Such a node has not returned within the grace period.
+    OwnerLost,
 }
 
 impl NoticeKind {
     /// All kinds of notices.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 35] = [
         Self::ResourceFailed,
         Self::ResourceRestarted,
         Self::ResourceUnhealthy,
@@ -111,6 +115,8 @@ impl NoticeKind {
         Self::Command,
         Self::OutageEnded,
         Self::ConnectionsReset,
+        Self::OwnerReturned,
+        Self::OwnerLost,
     ];
 
     /// The name in metrics and JSON.
@@ -149,6 +155,8 @@ impl NoticeKind {
             Self::Command => "command",
             Self::OutageEnded => "outage_ended",
             Self::ConnectionsReset => "connections_reset",
+            Self::OwnerReturned => "owner_returned",
+            Self::OwnerLost => "owner_lost",
         }
     }
 
@@ -185,6 +193,8 @@ impl NoticeKind {
                 | Self::ClusterStarted
                 | Self::MembersChanged
                 | Self::OutageEnded
+                | Self::OwnerReturned
+                | Self::OwnerLost
         )
     }
 }

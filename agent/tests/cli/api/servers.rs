@@ -349,6 +349,7 @@ fn shared() -> ClusterConfig {
         required_interfaces: baton_config::RequiredInterfaces::All,
         drain_timeout_ns: 300_000_000_000,
         reset_connections: true,
+        connection_grace_ns: None,
         announce_interval_ns: 0,
         announce: baton_config::Announce::default(),
         providers: Vec::new(),
@@ -429,7 +430,14 @@ pub fn report() -> StatusReport {
         term: 7,
         applied: 42,
         gate_index: 42,
-        lease: LeaseStatus { held: true, remaining_ns: 45_000_000, enforced: false, lapsed: 0, disturbed: 0 },
+        lease: LeaseStatus {
+            held: true,
+            remaining_ns: 45_000_000,
+            enforced: false,
+            lapsed: 0,
+            disturbed: 0,
+            false_alarms: Vec::new(),
+        },
         voters: vec![voter(1, "lb1", Role::Node), voter(2, "lb2", Role::Node), voter(3, "arbiter", Role::Arbiter)],
         changing: false,
         groups: vec![GroupStatus {
@@ -499,6 +507,7 @@ pub fn record(epoch: u64) -> FailoverRecord {
         error: None,
         operator: None,
         phases: vec![phase(PhaseName::LastBeat, 5_000_000, 0), phase(PhaseName::Announced, 76_000_000, 71_000_000)],
+        old_owner: None,
     }
 }
 

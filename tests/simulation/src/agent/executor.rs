@@ -36,7 +36,7 @@ pub fn begin(world: &mut World, position: usize, process: &mut Process, command:
                 world.finish_later(position, slot, epoch, outcome, 0);
             }
         }
-        Command::Stop { group, epoch } => {
+        Command::Stop { group, epoch, .. } => {
             let Some(slot) = world.slot(&group) else { return };
             process.running.entry(slot).and_modify(|running| *running = Running::Stopping(epoch));
             let hangs = world.stop_hangs(slot);
@@ -48,7 +48,7 @@ pub fn begin(world: &mut World, position: usize, process: &mut Process, command:
             let outcome = if fails { Outcome::ReceiveFailed } else { Outcome::Received };
             world.finish_later(position, slot, movement, outcome, 0);
         }
-        Command::Drain { group, epoch } => {
+        Command::Drain { group, epoch, .. } => {
             let Some(slot) = world.slot(&group) else { return };
             process.running.insert(slot, Running::Draining(epoch));
             let at = world.now + world.random.spread(100_000, 20 * world.timing.hold_ns());

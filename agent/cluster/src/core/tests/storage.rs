@@ -65,7 +65,7 @@ fn needs_fence(epoch: Epoch, on: bool) -> Entry {
 
 fn lost(node: VoterId, last: Index, epoch: Epoch, to: VoterId) -> Entry {
     let promised = [A, B, ARBITER].into_iter().filter(|v| *v != node).map(|v| (v, 1)).collect();
-    let verdict = Verdict::Lost { moves: vec![(web(), epoch, Some(to))], cause: Cause::Unreachable };
+    let verdict = Verdict::Lost { moves: vec![(web(), epoch, Some(to))], cause: Cause::Unreachable, grace: Vec::new() };
     Entry::Conclude { node, last, promised, verdict }
 }
 
@@ -134,7 +134,7 @@ fn losing_the_group_cancels_a_pending_fence() {
     bench.settle();
     bench.apply(&lost(B, 0, 2, A));
     let commands = bench.settle();
-    assert!(commands.contains(&Command::Stop { group: web(), epoch: 2 }), "{commands:?}");
+    assert!(commands.contains(&Command::Stop { group: web(), epoch: 2, keeps_connections: false }), "{commands:?}");
     bench.core.on_fenced(bench.now, &web(), LOST, Ok("test".to_owned()));
     bench.stopped(2);
     assert_eq!(proposals(&bench.settle()), [], "A must report itself as fenced");
@@ -192,7 +192,14 @@ fn a_regained_group_is_stopped_and_reported_fenced_before_it_starts() {
 #[test]
 fn a_storage_group_does_not_start_before_the_log_lists_it() {
     let mut bench = with_storage(B);
-    bench.apply(&Entry::Release { group: web(), epoch: 1, node: A, incarnation: 1, reason: Cause::Resource });
+    bench.apply(&Entry::Release {
+        group: web(),
+        epoch: 1,
+        node: A,
+        incarnation: 1,
+        reason: Cause::Resource,
+        grace: false,
+    });
     bench.apply(&needs_fence(1, false));
     bench.apply(&Entry::Assign { group: web(), epoch: 1, to: B, cause: Cause::Resource });
     assert!(starts(&bench.settle()).is_empty());
@@ -396,7 +403,7 @@ fn an_unfenced_owner_does_not_report_caught_up_replicas() {
     let by = Tenure { node: A, incarnation: 1, epoch: 1 };
     let since = bench.apply(&storage_entry(StorageEntry::Outdate { by, replica: B, number: 1 }));
     bench.core.on_caught_up(bench.now, &web(), B, since);
-    let to_nobody = Verdict::Lost { moves: vec![(web(), 1, None)], cause: Cause::Unreachable };
+    let to_nobody = Verdict::Lost { moves: vec![(web(), 1, None)], cause: Cause::Unreachable, grace: Vec::new() };
     bench.apply(&Entry::Conclude { node: A, last: 0, promised: vec![(B, 1), (ARBITER, 1)], verdict: to_nobody });
     bench.apply(&Entry::Assign { group: web(), epoch: 2, to: A, cause: Cause::Unreachable });
     assert_eq!(bench.core.state().unfenced(&web()), Some(LOST));
@@ -407,7 +414,7 @@ fn an_unfenced_owner_does_not_report_caught_up_replicas() {
 fn an_owner_that_cannot_stop_its_storage_lets_the_next_one_fence_it() {
     let mut bench = with_storage_group(A, GroupSettings { disown_after: Some(1_000 * MILLISECOND), ..db() });
     bench.core.on_start_failed(bench.now, &web(), 1);
-    assert!(bench.settle().contains(&Command::Stop { group: web(), epoch: 1 }));
+    assert!(bench.settle().contains(&Command::Stop { group: web(), epoch: 1, keeps_connections: false }));
     assert_eq!(proposals(&bench.pass_ms(900)), [], "it may still stop");
     let disowned = storage_entry(StorageEntry::Disown(Tenure { node: A, incarnation: 1, epoch: 1 }));
     assert!(proposals(&bench.pass_ms(200)).contains(&disowned));

@@ -13,7 +13,7 @@ fn promise_requests(commands: &[Command]) -> Vec<VoterId> {
 }
 
 fn lost_nothing() -> Verdict {
-    Verdict::Lost { moves: vec![], cause: Cause::Unreachable }
+    Verdict::Lost { moves: vec![], cause: Cause::Unreachable, grace: Vec::new() }
 }
 
 /// Makes A unreachable for the leader and the arbiter, and returns the leader's commands.
@@ -63,7 +63,7 @@ fn a_majority_of_promises_concludes_at_once() {
     let mut bench = Bench::new(B);
     make_owner_unreachable(&mut bench);
     let entries = proposals(&promise(&mut bench, 0, 1));
-    let verdict = Verdict::Lost { moves: vec![(web(), 1, Some(B))], cause: Cause::Unreachable };
+    let verdict = Verdict::Lost { moves: vec![(web(), 1, Some(B))], cause: Cause::Unreachable, grace: Vec::new() };
     assert_eq!(entries, [Entry::Conclude { node: A, last: 0, promised: vec![(B, 1), (ARBITER, 1)], verdict }]);
     assert_eq!(proposals(&bench.pass_ms(20)), [], "one is in flight");
     // The entry is proposed again while its outcome is unknown, and no longer once it is applied.
@@ -163,7 +163,7 @@ fn a_round_ends_when_its_node_has_released_all_groups() {
     let mut bench = Bench::new(B);
     make_owner_unreachable(&mut bench);
     let reason = Cause::InterfaceDown;
-    bench.apply(&Entry::Release { group: web(), epoch: 1, node: A, incarnation: 1, reason });
+    bench.apply(&Entry::Release { group: web(), epoch: 1, node: A, incarnation: 1, reason, grace: false });
     let entries = proposals(&bench.settle());
     assert!(entries.contains(&Entry::Conclude { node: A, last: 0, promised: vec![], verdict: Verdict::Alive }));
     assert!(entries.iter().any(|e| matches!(e, Entry::Assign { to: B, .. })), "{entries:?}");

@@ -124,6 +124,7 @@ fn an_owner_on_another_machine_is_the_last_choice() {
         node: A,
         incarnation: 1,
         reason: Cause::Request,
+        grace: false,
     });
     bench.apply(&Entry::Assign { group: crate::test_bench::web(), epoch: 1, to: B, cause: Cause::Request });
     bench.settle();

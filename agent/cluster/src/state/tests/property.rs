@@ -29,18 +29,21 @@ fn any_entry() -> impl Strategy<Value = Entry> {
     ];
     let verdict = prop_oneof![
         1 => Just(Verdict::Alive),
-        3 => moves.prop_map(|moves| Verdict::Lost { moves, cause: Cause::Unreachable }),
+        3 => (moves, proptest::collection::vec(group(), 0..=2))
+            .prop_map(|(moves, grace)| Verdict::Lost { moves, cause: Cause::Unreachable, grace }),
     ];
     prop_oneof![
         names().prop_map(|groups| Entry::Configure { voters: voters(), groups, lease_ns: 50 }),
         (voter(), incarnation()).prop_map(|(v, i)| barrier(v, i)),
         (node(), prop_oneof![Just(0), index()], promised, verdict)
             .prop_map(|(node, last, promised, verdict)| Entry::Conclude { node, last, promised, verdict }),
-        (group(), epoch(), node(), incarnation()).prop_map(|(group, epoch, node, incarnation)| {
-            Entry::Release { group, epoch, node, incarnation, reason: Cause::Resource }
-        }),
+        (group(), epoch(), node(), incarnation(), any::<bool>()).prop_map(
+            |(group, epoch, node, incarnation, grace)| {
+                Entry::Release { group, epoch, node, incarnation, reason: Cause::Resource, grace }
+            }
+        ),
         (group(), epoch(), node(), incarnation(), voter()).prop_map(|(group, epoch, node, incarnation, to)| {
-            Entry::ReleaseTo { group, epoch, node, incarnation, reason: Cause::Resource, to }
+            Entry::ReleaseTo { group, epoch, node, incarnation, reason: Cause::Resource, to, grace: false }
         }),
         (group(), epoch(), voter())
             .prop_map(|(group, epoch, to)| { Entry::Assign { group, epoch, to, cause: Cause::Initial } }),

@@ -245,11 +245,16 @@ impl Vip {
     /// Removes the VIPs from the client interfaces but keeps accepting their packets, on the old
     /// owner of a planned move.
     fn drain_now(&mut self) -> Result<(), ResourceError> {
-        self.expected = Expected::Absent;
+        let was_stopped = std::mem::replace(&mut self.expected, Expected::Absent) == Expected::Absent;
         // A route stays until the stop, because the new owner's may not have reached all routers.
         self.announcers.suspend();
         let mut errors = ErrorList::default();
         self.loopback.add(&mut self.requests, &mut errors);
+        // After a failover, a stop has removed what the routes depend on.
+        self.set_local_routes(true, &mut errors);
+        if was_stopped {
+            self.apply_subnets(VipUsage::Moving, &mut errors);
+        }
         self.routing.install_moving(&mut self.requests, &mut errors);
         for interface in &mut self.interfaces {
             interface.take_down(self.loopback.unfinished(), &mut self.requests, &mut errors);

@@ -140,11 +140,13 @@ fn execute(lab: &mut Lab, id: VoterId, command: Command) {
             let report = if host.failing.contains(&group) { ExecutorReport::Failed } else { ExecutorReport::Started };
             host.reports.push((now + lag, group, epoch, report));
         }
-        Command::Stop { group, epoch } => lab.host(id).reports.push((now + lag, group, epoch, ExecutorReport::Stopped)),
+        Command::Stop { group, epoch, .. } => {
+            lab.host(id).reports.push((now + lag, group, epoch, ExecutorReport::Stopped))
+        }
         Command::Receive { group, movement } => {
             lab.host(id).reports.push((now + lag, group, movement, ExecutorReport::Received));
         }
-        Command::Drain { group, epoch } => {
+        Command::Drain { group, epoch, .. } => {
             lab.host(id).reports.push((now + 500 * MILLISECOND + lag, group, epoch, ExecutorReport::Drained));
         }
         Command::Send { to, message } => send(lab, id, to, message, lag),
@@ -154,6 +156,7 @@ fn execute(lab: &mut Lab, id: VoterId, command: Command) {
         Command::Abort(why) => panic!("core {id} aborts: {why}"),
         Command::Announce { .. }
         | Command::Export { .. }
+        | Command::SetOnlyTcp { .. }
         | Command::StepAside { .. }
         | Command::ResumeLeadership
         | Command::Fence { .. }

@@ -1,0 +1,38 @@
+//! Names repeated false alarms, and the timing that would have avoided them.
+
+use super::problem::{Problem, ProblemKind, Subject};
+use crate::status::FalseAlarm;
+use baton_cluster::timing::Timing;
+use baton_config::{
+    DEFAULT_CONNECTION_GRACE, LEASE_RANGE,
+    duration::{brief, show},
+};
+
+/// The number of false alarms that is reported, as in `config/alerts.yml`.
+const THRESHOLD: usize = 3;
+const LISTED_MAX: usize = 5;
+
+/// The problem is only a note, because the cluster is healthy between the pauses.
+pub(super) fn problem(alarms: &[FalseAlarm]) -> Option<Problem> {
+    if alarms.len() < THRESHOLD {
+        return None;
+    }
+    let pause = |alarm: &FalseAlarm| format!("{} for {}", alarm.node, brief(alarm.away_ns));
+    let pauses: Vec<String> = alarms.iter().rev().take(LISTED_MAX).map(pause).collect();
+    let cause = format!(
+        "{} failovers in 24 hours were false alarms, in which the owner was paused or disconnected ({})",
+        alarms.len(),
+        pauses.join(", ")
+    );
+    let longest = alarms.iter().map(|alarm| alarm.away_ns).max()?;
+    let timing = Timing::tolerating(longest.min(60 * LEASE_RANGE.1));
+    let mut next = "Check for snapshots, backups and live migrations".to_owned();
+    if timing.lease_ns <= LEASE_RANGE.1 {
+        let (lease, hold) = (show(timing.lease_ns), brief(timing.hold_ns()));
+        next += &format!("; `lease = \"{lease}\"` would ride them out, but a real failover would then take {hold}");
+    }
+    if timing.lease_ns > DEFAULT_CONNECTION_GRACE {
+        next += &format!("; `connection_grace = \"{}\"` would keep the connections", show(timing.lease_ns));
+    }
+    Some(Problem::new(ProblemKind::FalseAlarms, Subject::Cluster, cause).next(next).info())
+}
