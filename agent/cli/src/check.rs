@@ -11,8 +11,10 @@ use super::{
     exit::{CliError, Exit, stderr_has_color},
     leftovers,
 };
+use baton_cluster::ids::Role;
 use baton_config::{self as config, Config};
 use baton_host::process::own_service;
+use baton_kernel::interfaces::Interfaces;
 use baton_netlink::{RequestSocket, address};
 use baton_resources::{fencing::device::metadata, requirements};
 
@@ -60,6 +62,9 @@ pub(super) fn run(args: &Args, default: &Path, agent: Agent) -> Result<Exit, Cli
             file.display()
         );
     }
+    for text in link_warnings(config) {
+        eprintln!("{}: warning: {text}", file.display());
+    }
     let vips: usize = config.shared.groups.values().map(|g| g.vips.len()).sum();
     writeln!(
         io::stdout().lock(),
@@ -73,6 +78,21 @@ pub(super) fn run(args: &Args, default: &Path, agent: Agent) -> Result<Exit, Cli
         config.digest
     )?;
     Ok(Exit::Success)
+}
+
+/// Describes what keeps the heartbeats from using two networks.
+fn link_warnings(config: &Config) -> Vec<String> {
+    let mut warnings = Interfaces::find(config).map(|interfaces| interfaces.missing_links(config)).unwrap_or_default();
+    let nodes = config.shared.voters.values().filter(|member| member.role == Role::Node);
+    let single: Vec<&str> = nodes.filter(|node| node.links.len() == 1).map(|node| &*node.name).collect();
+    if !single.is_empty() {
+        warnings.push(format!(
+            "the heartbeats of {} use a single link, so a fault of that network interrupts the service; append each \
+             member's address on a second network, such as the client network, to its `backplane`",
+            single.join(", ")
+        ));
+    }
+    warnings
 }
 
 fn count(number: usize, noun: &str) -> String {

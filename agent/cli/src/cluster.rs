@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub(super) use self::init::{InviteArgs, invite};
+pub(super) use self::init::{Guest, InviteArgs, invite};
 use super::{
     client::{APPLY_TIMEOUT, Client, NOT_APPLIED},
     exit::{CliError, Exit},

@@ -14,6 +14,8 @@ pub struct Invitee {
     pub backplane: Vec<IpAddr>,
     /// The client-facing interfaces; empty for a node whose interfaces are not known yet.
     pub interfaces: Vec<String>,
+    /// All interfaces of the machine, once it has connected.
+    pub devices: Vec<Interface>,
     /// The claim ID of the machine that joined as this member.
     claim: Option<String>,
     /// Whether the machine has installed its files.
@@ -25,7 +27,16 @@ pub struct Invitee {
 impl Invitee {
     /// Creates an unclaimed invitee.
     pub fn new(name: &str, role: Role, backplane: Vec<IpAddr>, interfaces: Vec<String>) -> Self {
-        Self { name: name.to_owned(), role, backplane, interfaces, claim: None, joined: false, excluded: false }
+        Self {
+            name: name.to_owned(),
+            role,
+            backplane,
+            interfaces,
+            devices: Vec::new(),
+            claim: None,
+            joined: false,
+            excluded: false,
+        }
     }
 }
 
@@ -90,6 +101,7 @@ impl Invitees {
         for (at, other) in self.invitees.iter_mut().enumerate() {
             if at != found && !other.excluded && other.claim.as_ref() == Some(&hello.claim) {
                 (other.claim, other.joined) = (None, false);
+                other.devices.clear();
                 if !self.fixed {
                     other.interfaces.clear();
                 }
@@ -97,6 +109,7 @@ impl Invitees {
         }
         let invitee = &mut self.invitees[found];
         invitee.interfaces = interfaces;
+        invitee.devices.clone_from(&hello.interfaces);
         invitee.claim = Some(hello.claim.clone());
         Ok(invitee.name.clone())
     }
@@ -130,6 +143,11 @@ impl Invitees {
         let near: Vec<&Interface> = hello.interfaces.iter().filter(near).collect();
         let found = if near.is_empty() { only(hello.interfaces.iter().filter(other).collect()) } else { only(near) };
         found.ok_or(Refusal::WhichFront { name, devices })
+    }
+
+    /// Adds a member that is not in the configuration yet.
+    pub fn add(&mut self, invitee: Invitee) {
+        self.invitees.push(invitee);
     }
 
     pub fn mark_joined(&mut self, name: &str) {

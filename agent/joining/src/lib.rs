@@ -18,6 +18,7 @@ pub mod draft;
 pub mod files;
 pub mod invitees;
 mod limit;
+pub mod links;
 pub mod machine;
 pub mod message;
 pub mod server;

@@ -24,10 +24,15 @@ use baton_host::signal_guard::SignalGuard;
 use baton_joining::{
     draft::{Draft, Fence, Machine, Vip},
     files,
-    invitees::Invitees,
+    invitees::{Invitee, Invitees},
+    links,
     server::{self, JoinEvent, JoinServer},
     token::{ADDRESSES_MAX, Token},
 };
+
+/// Once the configuration could be written, further members get this long to report their addresses
+/// on the client network. Waiting for all of them would block a script that joins one at a time.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Arguments of `baton cluster init`.
 #[derive(Debug, clap::Args)]
@@ -57,6 +62,9 @@ pub(crate) struct Args {
     /// Port for heartbeats and RPC; each cluster on a machine needs its own [default: 7420]
     #[arg(long, value_name = "PORT")]
     cluster_port: Option<u16>,
+    /// Send heartbeats only over the given addresses, and not also over the client network
+    #[arg(long)]
+    backplane_only: bool,
     #[command(flatten)]
     own: local_files::LocalArgs,
     /// Invite only this member, because the others have already joined (repeatable)
@@ -89,6 +97,10 @@ impl Args {
             || profile.is_some()
             || cluster_port.is_some()
             || local_member.is_given()
+    }
+
+    fn vip_addresses(&self) -> Vec<IpAddr> {
+        self.vips.iter().map(|vip| vip.address).collect()
     }
 
     fn draft(&self) -> Draft {
@@ -133,7 +145,12 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
     let mut offered = false;
     loop {
         if !offered && let Some(invitees) = host.finalize_invitees() {
-            let texts = files_to_distribute(&invitation, &invitees, &args.own.settings(), file)?;
+            let members = if invitation.draft.is_none() || args.backplane_only {
+                invitees.all().to_vec()
+            } else {
+                add_client_network(&host, &events, &args.vip_addresses())?
+            };
+            let texts = files_to_distribute(&invitation, &members, &args.own.settings(), file)?;
             if invitation.draft.is_some() {
                 local_files::write(file, &texts, false)?;
             }
@@ -167,17 +184,63 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
     Ok(Exit::Success)
 }
 
+/// Returns the members with their addresses on the client network as a further link.
+fn add_client_network(
+    host: &JoinServer,
+    events: &mpsc::Receiver<JoinEvent>,
+    vips: &[IpAddr],
+) -> io::Result<Vec<Invitee>> {
+    let deadline = Instant::now() + STRAGGLER_TIMEOUT;
+    let is_worth_waiting = |members: &[Invitee]| {
+        members.iter().any(|member| member.devices.is_empty())
+            && members.iter().any(|member| !links::client_addresses(member, vips).is_empty())
+    };
+    while is_worth_waiting(host.invitees().all())
+        && let Some(remaining) = deadline.checked_duration_since(Instant::now())
+        && let Ok(event) = events.recv_timeout(remaining)
+    {
+        print_event(&event)?;
+    }
+    let given = host.invitees();
+    let members = links::with_client_network(given.all(), vips);
+    for (member, given) in members.iter().zip(given.all()) {
+        if let Some(address) = member.backplane.get(given.backplane.len()) {
+            writeln!(
+                io::stdout().lock(),
+                "{} also sends heartbeats on the client network, from {address}",
+                member.name
+            )?;
+        }
+    }
+    Ok(members)
+}
+
+/// The machine that a running cluster invites.
+pub(crate) enum Guest<'a> {
+    /// The name of a member that is in the configuration.
+    Configured(&'a str),
+    /// A new member, and the function that adds it to the configuration once its addresses are known.
+    New(Invitee, &'a mut dyn FnMut(&Invitee) -> Result<(), CliError>),
+}
+
 /// Invites one member of a running cluster. Returns when it has its files, or when `has_arrived`
 /// shows that it has obtained them in another way.
 pub(crate) fn invite(
     args: &InviteArgs,
     file: &Path,
-    name: &str,
+    guest: Guest<'_>,
     has_arrived: &mut dyn FnMut() -> bool,
 ) -> Result<(), CliError> {
     let config = config::load(file, None, baton_resources::KINDS)?.config;
     let mut invitees = Invitees::from_config(&config.shared);
-    invitees.invite_only(&[name.to_owned()]);
+    let (name, mut configure) = match guest {
+        Guest::Configured(name) => (name.to_owned(), None),
+        Guest::New(invitee, configure) => {
+            invitees.add(invitee.clone());
+            (invitee.name, Some(configure))
+        }
+    };
+    invitees.invite_only(std::slice::from_ref(&name));
     let accept = if config.this.accept_changes { " --accept-changes" } else { "" };
     let start = if file == Path::new(config::CONFIG_FILE) { " --start" } else { "" };
     let invitation = Invitation {
@@ -189,9 +252,19 @@ pub(crate) fn invite(
     };
     let deadline = Instant::now() + Duration::from_nanos(args.timeout);
     let (host, events) = start_server(args, &invitation, deadline, &format!("{accept}{start}"))?;
-    let texts = files_to_distribute(&invitation, &invitation.invitees, &[], file)?;
-    host.offer(texts.key, texts.configuration);
+    let offer =
+        || files_to_distribute(&invitation, &[], &[], file).map(|texts| host.offer(texts.key, texts.configuration));
+    if configure.is_none() {
+        offer()?;
+    }
     while !host.invitees().pending().is_empty() && !has_arrived() {
+        if let Some(connected) =
+            host.invitees().all().iter().find(|member| member.name == name && !member.devices.is_empty())
+            && let Some(configure) = configure.take()
+        {
+            configure(connected)?;
+            offer()?;
+        }
         if Instant::now() >= deadline {
             let timeout = duration::show_minutes(args.timeout);
             return Err(CliError::Timeout(format!(
@@ -253,6 +326,10 @@ fn matches_existing_config(args: &Args, config: &Config, text: &str) -> bool {
     let me = args.own.machine.as_deref().unwrap_or(&config.this.name);
     let mut invitees = draft.invitees();
     for invitee in &mut invitees {
+        // The first run may have added the client network.
+        let configured = config.shared.voter_named(&invitee.name).filter(|_| !args.backplane_only);
+        let added = configured.and_then(|member| member.links.get(invitee.backplane.len()));
+        invitee.backplane.extend(added.map(|link| link.address));
         if invitee.name == me && !args.own.interfaces.is_empty() {
             invitee.interfaces.clone_from(&args.own.interfaces);
         } else if invitee.interfaces.is_empty()
@@ -302,12 +379,12 @@ fn invite_with_new_config(args: &Args, file: &Path) -> Result<Invitation, CliErr
 /// section with its own.
 fn files_to_distribute(
     invitation: &Invitation,
-    invitees: &Invitees,
+    members: &[Invitee],
     settings: &[(String, String)],
     file: &Path,
 ) -> Result<ClusterFiles, CliError> {
     let configuration = match &invitation.draft {
-        Some(draft) => with_local_section(&draft.text(&invitation.me, invitees.all()), &invitation.me, settings),
+        Some(draft) => with_local_section(&draft.text(&invitation.me, members), &invitation.me, settings),
         None => config::read_with_local(file)?,
     };
     local_files::validate(file, configuration, &invitation.me, &invitation.key.to_text())

@@ -7,7 +7,7 @@ use std::{
 
 use super::{CHANGE_TIMEOUT, is_voting, set_voting};
 use crate::{
-    cluster::{InviteArgs, invite},
+    cluster::{Guest, InviteArgs, invite},
     configure::{
         self, Options,
         session::{Session, retry},
@@ -17,7 +17,7 @@ use crate::{
 use baton_api::protocol::Request;
 use baton_cluster::ids::{Role, VoterId};
 use baton_config::ClusterConfig;
-use baton_joining::draft::Machine;
+use baton_joining::{draft::Machine, invitees::Invitee, links};
 use baton_rollout::{
     bundle::Bundle,
     document::{self, NewMember},
@@ -39,10 +39,10 @@ fn roll_out(session: &mut Session, configuration: String, description: &str) -> 
 /// Adds a machine to the configuration, invites it and gives it a vote. Each step is skipped if it
 /// is already done.
 pub(super) fn add(session: &mut Session, machine: &Machine, role: Role, args: &InviteArgs) -> Result<(), CliError> {
-    let name = &machine.name;
+    let (name, mut has_files) = (&machine.name, false);
     if session.member(name).is_none() {
         session.check_no_edits(&session.members())?;
-        let (text, config) = running(session)?;
+        let (_, config) = running(session)?;
         let free = || (1..=VoterId::MAX).map(VoterId).filter(|id| !config.voters.contains_key(id));
         let id = free().find(|id| !session.record.former.contains(id)).or_else(|| free().next());
         let id =
@@ -50,24 +50,34 @@ pub(super) fn add(session: &mut Session, machine: &Machine, role: Role, args: &I
         let like = config.voters.values().find(|member| member.role == Role::Node && role == Role::Node);
         let interfaces =
             like.filter(|_| machine.interfaces.is_empty()).map_or(&machine.interfaces, |like| &like.interfaces);
-        let member = NewMember {
-            id,
-            name: name.clone(),
-            role,
-            backplane: machine.backplane.clone(),
-            interfaces: interfaces.clone(),
+        let (file, vips) = (session.record.file.clone(), Vec::from_iter(config.vip_addresses()));
+        // The links for which the operator has given no address, as another member has them.
+        let all_links = config.voters.values().map(|member| &member.links).max_by_key(|links| links.len());
+        let omitted: Vec<_> = all_links.into_iter().flatten().skip(machine.backplane.len()).collect();
+        let mut configure = |invitee: &Invitee| {
+            let found = omitted.iter().map_while(|link| links::address_near(invitee, link.address, &vips));
+            let backplane = machine.backplane.iter().copied().chain(found).collect();
+            let member = NewMember { id, name: name.clone(), role, backplane, interfaces: interfaces.clone() };
+            // The configuration may have changed while this command waited for the machine.
+            session.refresh()?;
+            let text = document::add_member(&running(session)?.0, &member).map_err(CliError::Agent)?;
+            roll_out(session, text, &format!("member add {name}"))?;
+            retire_predecessor(session, name, id)
         };
-        roll_out(
-            session,
-            document::add_member(&text, &member).map_err(CliError::Agent)?,
-            &format!("member add {name}"),
-        )?;
+        let invitee = Invitee::new(name, role, machine.backplane.clone(), interfaces.clone());
+        if omitted.is_empty() {
+            configure(&invitee)?;
+        } else {
+            invite(args, &file, Guest::New(invitee, &mut configure), &mut || false)?;
+            has_files = true;
+        }
     }
     let configured =
         baton_config::load(&session.record.file, Some(&session.status.node), baton_resources::KINDS)?.config.shared;
-    let member = configured
-        .voter_named(name)
-        .filter(|it| it.role == role && it.links.iter().map(|link| &link.address).eq(&machine.backplane));
+    let member = configured.voter_named(name).filter(|it| {
+        it.role == role
+            && it.links.iter().take(machine.backplane.len()).map(|link| &link.address).eq(&machine.backplane)
+    });
     let id = member
         .ok_or_else(|| {
             CliError::Usage(format!(
@@ -81,10 +91,12 @@ pub(super) fn add(session: &mut Session, machine: &Machine, role: Role, args: &I
             "{name} already votes; if it was reinstalled, run `baton member replace {name}`"
         )));
     }
-    if !session.is_up(id) && session.record.former.contains(&id) && !session.record.vacant.contains(&id) {
-        retire(session, name, id)?;
+    if has_files {
+        wait_for_agent(name, args, || session.refresh().is_ok() && session.is_up(id))?;
+    } else {
+        retire_predecessor(session, name, id)?;
+        wait_for_machine(session, name, args, |session| session.is_up(id))?;
     }
-    wait_for_machine(session, name, args, |session| session.is_up(id))?;
     // The request is refused until the member has copied the Raft log.
     retry(CHANGE_TIMEOUT, || {
         let mut client = session.client.reconnect()?;
@@ -131,6 +143,14 @@ fn warn_about_files(session: &Session, id: VoterId) {
     }
 }
 
+/// Retires the machine of a removed member whose ID is used again.
+fn retire_predecessor(session: &mut Session, name: &str, id: VoterId) -> Result<(), CliError> {
+    if !session.is_up(id) && session.record.former.contains(&id) && !session.record.vacant.contains(&id) {
+        retire(session, name, id)?;
+    }
+    Ok(())
+}
+
 /// Makes the members ignore the machine that had this ID.
 fn retire(session: &mut Session, name: &str, id: VoterId) -> Result<(), CliError> {
     session.client.reconnect()?.execute(&Request::ReplaceMember { member: name.to_owned() })?;
@@ -160,7 +180,11 @@ fn wait_for_machine(
     if check() {
         return Ok(());
     }
-    invite(args, &file, name, &mut check)?;
+    invite(args, &file, Guest::Configured(name), &mut check)?;
+    wait_for_agent(name, args, check)
+}
+
+fn wait_for_agent(name: &str, args: &InviteArgs, mut check: impl FnMut() -> bool) -> Result<(), CliError> {
     writeln!(io::stdout().lock(), "waiting for the agent on {name} to start")?;
     let late =
         || CliError::Timeout(format!("the agent on {name} has not joined; see its log, and run this command again"));
