@@ -53,16 +53,24 @@ pub(crate) fn voters(
     // The old heartbeat network provides one link, and is used only if every node's address is
     // known.
     let known = links == 1 && options.nodes.is_empty() && nodes.iter().all(|node| node.heartbeat_address.is_some());
+    let keeps_old_network = keeps_old_network(nodes, options);
     let mut voters = Vec::new();
     for node in nodes {
         let requested = options.nodes.iter().find(|machine| machine.name == node.name);
         let given = requested.map(|machine| machine.backplane.clone()).unwrap_or_default();
-        let addresses = if known { node.heartbeat_address.into_iter().collect() } else { given };
+        let old = node.heartbeat_address.filter(|_| known || keeps_old_network);
+        let addresses: Vec<IpAddr> = given.into_iter().chain(old).collect();
         let mut voter = voter(voters.len() + 1, &node.name, "node", &addresses, links, "--node", questions);
         if known && voters.is_empty() {
             voter = voter.comment(
                 "Heartbeats use the same network as before. A dedicated network without client traffic is better; \
                  see docs/reference/configuration.md.",
+            );
+        }
+        if !known && addresses.len() == 1 && voters.is_empty() {
+            voter = voter.comment(
+                "Append each member's own address on the client network to its `backplane`, so that the heartbeats \
+                 survive a fault of either network.",
             );
         }
         let interfaces: Vec<String> =
@@ -77,7 +85,7 @@ pub(crate) fn voters(
     }
     for arbiter in &options.arbiters {
         let number = voters.len() + 1;
-        voters.push(voter(number, &arbiter.name, "arbiter", &arbiter.backplane, links, "--arbiter", questions));
+        voters.push(voter(number, &arbiter.name, "arbiter", &arbiter.backplane, 1, "--arbiter", questions));
     }
     if voters.len() < VOTERS_MIN && !two_nodes {
         let number = voters.len() + 1;
@@ -88,6 +96,19 @@ pub(crate) fn voters(
         ));
     }
     voters
+}
+
+/// Returns whether the network of the old heartbeats becomes a link besides those of `--node`. It is
+/// usually the client network.
+pub(crate) fn keeps_old_network(nodes: &[Node], options: &ImportOptions) -> bool {
+    let machines = || options.nodes.iter().chain(&options.arbiters);
+    let links = options.nodes.first().map_or(0, |machine| machine.backplane.len());
+    let is_new = |address: IpAddr| machines().all(|machine| !machine.backplane.contains(&address));
+    let is_given =
+        |node: &Node| options.nodes.iter().any(|machine| machine.name == node.name && machine.backplane.len() == links);
+    (1..baton_config::LINKS_MAX).contains(&links)
+        && machines().all(|machine| machine.backplane.len() <= links)
+        && nodes.iter().all(|node| is_given(node) && node.heartbeat_address.is_some_and(is_new))
 }
 
 fn voter(
@@ -190,6 +211,6 @@ mod tests {
         questions.clear();
         let found = voters(&nodes, &asked, false, &mut questions);
         assert!(questions.is_empty(), "{questions:?}");
-        assert!(found[1].keys.contains(&("backplane", ["10.9.0.2", "10.8.0.2"].into())), "{found:?}");
+        assert!(found[1].keys.contains(&("backplane", ["10.9.0.2", "10.8.0.2", "10.0.0.2"].into())), "{found:?}");
     }
 }

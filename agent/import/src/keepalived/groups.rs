@@ -17,6 +17,7 @@ use super::{
     placement::Priorities,
     scripts::{self, Tracking},
     settings::Settings,
+    tolerance,
 };
 use crate::{
     ImportOptions, Imported,
@@ -60,7 +61,7 @@ pub(super) fn translate(nodes: &[NodeConfig], options: &ImportOptions, mut repor
         spans: Vec::new(),
     };
     translation.add_voters(&heartbeats);
-    translation.report_peer_addresses(heartbeats.iter().all(Option::is_some));
+
     translation.report_unused_trackers();
     for bundle in matching::bundles(nodes, routers) {
         translation.add_bundle(&bundle);
@@ -118,13 +119,18 @@ impl Translation<'_> {
             });
         }
         self.document.voters = machines::voters(&nodes, self.options, false, &mut self.questions);
+        self.report_peer_addresses(&nodes);
     }
 
     /// Reports how the VRRP source and peer addresses were used.
-    fn report_peer_addresses(&mut self, known: bool) {
+    fn report_peer_addresses(&mut self, nodes: &[Node]) {
+        let known = nodes.iter().all(|node| node.heartbeat_address.is_some());
         let (outcome, text) = match (self.options.nodes.is_empty(), known) {
             (true, true) => (Outcome::Converted, "`backplane`"),
             (true, false) => (Outcome::Changed, "the addresses of some nodes are unknown; use `--node NAME=ADDRESS`"),
+            (false, _) if machines::keeps_old_network(nodes, self.options) => {
+                (Outcome::Converted, "the last link in `backplane`")
+            }
             (false, _) => (Outcome::NotNeeded, "`backplane` uses the addresses from `--node`"),
         };
         for instance in self.nodes.iter().filter_map(|node| node.settings.as_ref()).flat_map(|s| &s.instances) {
@@ -155,6 +161,7 @@ impl Translation<'_> {
             let name = names::unique(name, |name| self.document.groups.iter().any(|group| group.name() == name));
             let mut group = Group::new(&name);
             self.contents.add(routers, &mut group, &mut self.report);
+            tolerance::set_grace(self.nodes, routers, &mut group, &mut self.report);
             let mut spans: Vec<_> = instances().map(|instance| (instance.origin, instance.end)).collect();
             if let Some(lead) = &lead {
                 group.settings.set("with", [lead.as_str()]);

@@ -8,7 +8,8 @@ use crate::report::{
 
 /// The single-line keywords of a `vrrp_instance` that are translated.
 const SETTINGS: &str = "state interface priority virtual_router_id nopreempt preempt preempt_delay use_vmac \
-    unicast_src_ip mcast_src_ip dont_track_primary garp_master_refresh smtp_alert";
+    unicast_src_ip mcast_src_ip dont_track_primary garp_master_refresh smtp_alert advert_int down_timer_adverts \
+    vrrp_down_timer_adverts";
 
 /// Lists of keywords without a translation, with their outcome and its explanation. A keyword that
 /// ends in `_` is a prefix, and the first match applies.
@@ -21,11 +22,6 @@ const KNOWN: &[(&str, Outcome, &str)] = &[
          vrrp_rx_bufs_ vrrp_netlink_ garp_lower_prio_ vrrp_garp_lower_prio_ v3_checksum_as_v2",
         NotNeeded,
         "Baton does not use VRRP; it sends signed heartbeats over the backplane",
-    ),
-    (
-        "advert_int down_timer_adverts vrrp_down_timer_adverts",
-        NotNeeded,
-        "`profile` in [cluster] sets the timing; by default a failure is detected after 66 ms",
     ),
     ("router_id lvs_id", NotNeeded, "members are identified by their name in [[voter]]"),
     (
@@ -106,7 +102,7 @@ const KNOWN: &[(&str, Outcome, &str)] = &[
     ),
     ("reload_", NotNeeded, "`systemctl reload baton` reloads without interrupting service"),
     (
-        "notification_email notification_email_from smtp_ real_server virtual_server delay_loop lb_",
+        "notification_email notification_email_from smtp_ real_server virtual_server delay_loop lb_ advert_int",
         LeftOut,
         "keepalived does not accept this keyword here either; check the braces above it",
     ),

@@ -23,6 +23,7 @@ mod scripts;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod tolerance;
 mod trackers;
 
 use std::{collections::BTreeMap, path::PathBuf};

@@ -16,6 +16,7 @@ use super::{
     keywords,
     mail::Mail,
     routes::{self, RouteOrRule},
+    tolerance::Tolerance,
     trackers::{self, Tracked, Tracker, TrackerKind},
 };
 use crate::report::{Outcome, Report, SourceLine};
@@ -37,6 +38,7 @@ pub(super) struct Settings {
     default_interface: Option<String>,
     /// The default for instances.
     garp_refresh: Option<Timer>,
+    pub tolerance: Tolerance,
     pub mail: Mail,
     pub ipvs: Ipvs,
     /// Whether the file has any keepalived section.
@@ -64,6 +66,7 @@ pub(super) struct Instance {
     /// The `nopreempt` line, unless keepalived ignores it.
     pub nopreempt: Option<SourceLine>,
     pub preempt_delay: Option<Timer>,
+    pub tolerance: Tolerance,
     pub garp_refresh: Option<Timer>,
     pub vmac: Option<VirtualMac>,
     pub addresses: Vec<Address>,
@@ -135,6 +138,7 @@ pub(super) fn read(statements: &[Statement], report: &mut Report) -> Settings {
                     }
                 }
             }
+            "interface_up_down_delays" => settings.tolerance.read_link_delays(statement, report),
             _ if settings.ipvs.read(statement) => {}
             _ => keywords::report_keyword(statement, report),
         }
@@ -179,6 +183,7 @@ impl Settings {
                 self.default_interface = address::interface(line.word(1), line, report);
             }
             "vrrp_garp_master_refresh" => self.garp_refresh = read_timer(line, "`announce_interval`", report),
+            "vrrp_down_timer_adverts" => self.tolerance.read(line, report),
             _ if self.mail.read(line) || self.ipvs.read(line) => {}
             _ => keywords::report_keyword(line, report),
         }
@@ -361,6 +366,10 @@ impl Instance {
             "garp_master_refresh" => {
                 self.garp_refresh = read_timer(line, "", report);
                 "`announce_interval`"
+            }
+            "advert_int" | "down_timer_adverts" => {
+                self.tolerance.read(line, report);
+                ""
             }
             "use_vmac" => {
                 self.vmac = Some(read_virtual_mac(line, report));

@@ -338,8 +338,9 @@ fn report_shows_the_source_of_backplane_addresses() {
         7,
         "unicast_src_ip 10.0.0.1\n unicast_peer {\n 10.0.0.2\n }\n virtual_ipaddress { 192.0.2.10/24 }",
     );
-    let (_, report, _) = import_one(&text);
-    assert!(report.contains("a.conf:4-6: not needed: `backplane` uses the addresses from `--node`"), "{report}");
+    let (config, report, _) = import_one(&text);
+    assert!(report.contains("a.conf:4-6: converted: the last link in `backplane`"), "{report}");
+    assert_eq!(config["voter"][1]["backplane"], Value::from(vec!["10.99.0.2", "10.0.0.2"]));
     let dir = files(&[("a.conf", &text)]);
     let source = Source { machine: None, path: dir.path().join("a.conf") };
     let imported = super::import(&[source], &ImportOptions::default()).expect("a configuration");
@@ -369,4 +370,19 @@ fn group_fails_over_only_for_tracked_interfaces() {
     assert_eq!(config["group"][0].get("fronts"), Some(&"own".into()), "{report}");
     assert_eq!(config["group"][1].get("fronts"), None, "{report}");
     assert_eq!(import_one(&router(1, "")).0["group"][0].get("fronts"), None, "there is only one interface");
+}
+
+#[test]
+fn the_longest_tolerance_becomes_the_grace_period() {
+    for (global, own, expected) in [
+        ("", "advert_int 1", None),
+        ("", "advert_int 5", Some("15s")),
+        ("global_defs {\n vrrp_down_timer_adverts 10\n}\n", "advert_int 0.5", Some("5s")),
+        ("interface_up_down_delays {\n eth0 8\n}\n", "advert_int 2", Some("8s")),
+    ] {
+        let text = instance("web", 7, &format!("{own}\n virtual_ipaddress {{ 192.0.2.10/24 }}"));
+        let (config, report, _) = import_one(&format!("{global}{text}"));
+        assert_eq!(config["group"][0].get("connection_grace").and_then(Value::as_str), expected, "{report}");
+        assert_eq!(report.contains("increase `lease`"), expected.is_some(), "{report}");
+    }
 }
