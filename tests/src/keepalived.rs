@@ -23,6 +23,8 @@ pub struct Keepalived {
     realtime: bool,
     /// Whether a switchover lowers the owner's priority instead of stopping its daemon.
     by_priority: bool,
+    /// The interface of the advertisements.
+    interface: &'static str,
     members: Vec<Option<Proc>>,
     /// The node that the last switchover moved away from, which the next repair restores.
     leaving: Option<usize>,
@@ -48,7 +50,7 @@ impl Keepalived {
 
     fn new(advert: &'static str, profile: &'static str, period: Duration, realtime: bool) -> Self {
         let (by_priority, members, logs) = (false, Vec::new(), Vec::new());
-        Self { advert, profile, period, realtime, by_priority, members, leaving: None, logs }
+        Self { advert, profile, period, realtime, by_priority, interface: "bp0", members, leaving: None, logs }
     }
 
     /// Enables preemption, and makes a switchover lower the first member's priority through a
@@ -57,6 +59,13 @@ impl Keepalived {
     pub fn moved_by_priority(mut self) -> Self {
         self.by_priority = true;
         self
+    }
+
+    /// Uses the most common setup: advertisements on the client network, and preemption.
+    #[must_use]
+    pub fn on_client_network(mut self) -> Self {
+        self.interface = "front0";
+        self.moved_by_priority()
     }
 
     /// Returns the tracked file. Its value, multiplied by -100, is added to the member's priority.
@@ -80,10 +89,10 @@ impl Keepalived {
         };
         write!(
             text,
-            "}}\n{tracked}vrrp_instance web {{\n  state BACKUP\n{preemption}  interface bp0\n  virtual_router_id 51\n  \
+            "}}\n{tracked}vrrp_instance web {{\n  state BACKUP\n{preemption}  interface {}\n  virtual_router_id 51\n  \
              priority {priority}\n  advert_int {}\n  track_interface {{\n    front0\n  }}\n  virtual_ipaddress {{\n    \
              {VIP4}/{v4} dev front0\n  }}\n  virtual_ipaddress_excluded {{\n    {VIP6}/{v6} dev front0\n  }}\n}}\n",
-            self.advert
+            self.interface, self.advert
         )
         // Writing to a string cannot fail.
         .unwrap_or_default();

@@ -103,7 +103,8 @@ impl Baton {
     pub(super) fn is_configured(lab: &Lab, machine: &Machine) -> Result<bool> {
         let section = Self::section(lab, machine);
         let named = section.find("name = ").map_or(&*section, |at| &section[at..]);
-        let named = named.split_once("front = ").map_or(named, |(before, _)| before);
+        // `baton cluster init` and `baton member add` may have appended a link.
+        let named = named.split_once("]\n").map_or(named, |(before, _)| before);
         Ok(fs::read_to_string(configuration_file(lab, machine))?.contains(named))
     }
 }

@@ -1,6 +1,6 @@
 //! The demo: two nodes and an arbiter run HAProxy with two backends behind a VIP. The owner fails
-//! in several ways while a client sends 1,000 probes per second. A failover with waiting TCP
-//! clients follows, and then switchovers under load, which must not lose any request.
+//! in several ways while a client sends 1,000 probes per second. A paused owner and a failover with
+//! waiting TCP clients follow, and then switchovers under load, which must not lose any request.
 
 #![forbid(unsafe_code)]
 
@@ -15,6 +15,7 @@ use baton_lab::{
     baton::{Baton, GROUP, Profile},
     haproxy::Proxies,
     http::{Backend, HttpClient, RequestCounts},
+    interruption::{self, Harm, Interruption},
     load::{
         Proxied, at_vips,
         http::{Load, Spec as LoadSpec},
@@ -48,6 +49,7 @@ const STEPS: [(Fault, &str); 7] = [
 
 /// The number of TCP clients that wait silently during a failover.
 const WAITING_CLIENTS: usize = 200;
+const PAUSE: Duration = Duration::from_secs(1);
 /// The number of switchovers under load.
 const MOVES: usize = 4;
 /// The share of the standard load (500 connections, and 200 new ones per second) that a small
@@ -75,17 +77,24 @@ struct Step {
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     let profile = Profile::named(&arguments.profile)?;
-    let progress = Progress::new(STEPS.len() as u64 + 2);
+    let progress = Progress::new(STEPS.len() as u64 + 3);
     let steps = run(profile.clone(), &progress)?;
+    let pause = paused_owner(profile.clone(), &progress)?;
     let recovery_ms = waiting_clients(profile, &progress)? as f64 / 1e6;
     let moved = planned_moves(&progress)?;
     progress.done();
     if arguments.json {
-        print_json(&steps, recovery_ms, &moved)?;
+        print_json(&steps, pause, recovery_ms, &moved)?;
     } else {
         print_table(&steps)?;
+        writeln!(std::io::stdout(), "\nThe owner's machine is paused for {PAUSE:?}, as by a snapshot:")?;
+        writeln!(std::io::stdout(), "  Open connections: {} of {} broken", pause.broken, interruption::CONNECTIONS)?;
+        writeln!(std::io::stdout(), "  New connections:  served again after {:.1} ms", pause.gap_ns as f64 / 1e6)?;
         writeln!(std::io::stdout(), "\nAll networks lost while {WAITING_CLIENTS} TCP clients wait for a response:")?;
-        writeln!(std::io::stdout(), "  All reconnected and served again after {recovery_ms:.1} ms")?;
+        writeln!(
+            std::io::stdout(),
+            "  All reconnected and served again after {recovery_ms:.1} ms, including `connection_grace`"
+        )?;
         print_switchovers(&moved)?;
     }
     moved.ensure_no_loss().context("a switchover lost requests or connections")?;
@@ -135,14 +144,26 @@ fn run(profile: Profile, progress: &Progress) -> Result<Vec<Step>> {
     Ok(steps)
 }
 
+fn paused_owner(profile: Profile, progress: &Progress) -> Result<Harm> {
+    let _lock = Exclusive::take()?;
+    progress.begin("Paused owner");
+    let harm = Interruption::Pause.run(&mut with_haproxy("demo-pause", profile)?, proxy::PORT, Some(PAUSE))?;
+    progress.end("The standby has served the new clients, and the old owner has returned.\n");
+    Ok(harm)
+}
+
+fn with_haproxy(name: &str, profile: Profile) -> Result<Scene> {
+    Scene::builder(Spec::standard(name))?
+        .with_load(Proxied::BySystem)
+        .start(Box::new(Baton::new(profile).with_haproxy("")))
+}
+
 /// Cuts the owner off while clients wait without a timeout, and returns the time in nanoseconds until
 /// the last of them has completed a request on the new owner.
 fn waiting_clients(profile: Profile, progress: &Progress) -> Result<u64> {
     let _lock = Exclusive::take()?;
     progress.begin("Failover with waiting TCP clients");
-    let baton = Baton::new(profile).with_haproxy("");
-    let mut scene =
-        Scene::builder(Spec::standard("demo-waiting"))?.with_load(Proxied::BySystem).start(Box::new(baton))?;
+    let mut scene = with_haproxy("demo-waiting", profile)?;
     scene.wait_until_steady(TIMEOUT)?;
     let clients = Clients::start(&scene.client()?, [(at_vips(proxy::PORT)[0], Activity::Waiting); WAITING_CLIENTS])?;
     // The requests must have been acknowledged, or the clients would not be silent.
@@ -163,9 +184,7 @@ fn planned_moves(progress: &Progress) -> Result<Report> {
     // This part shows switchovers, not failure detection, so use a lease that outlasts the stalls
     // of a small machine.
     let profile = Profile::custom(Duration::from_millis(20), Duration::from_millis(100));
-    let baton = Baton::new(profile).with_haproxy("");
-    let mut scene =
-        Scene::builder(Spec::standard("demo-moves"))?.with_load(Proxied::BySystem).start(Box::new(baton))?;
+    let mut scene = with_haproxy("demo-moves", profile)?;
     let mut owner = scene.wait_until_steady(TIMEOUT)?;
     let spec = LoadSpec::standard(at_vips(proxy::PORT)[0]).scaled(LOAD_FRACTION);
     let from = clock::now();
@@ -234,6 +253,7 @@ fn print_switchovers(report: &Report) -> Result<()> {
 #[derive(Serialize)]
 struct Json {
     failovers: Vec<JsonStep>,
+    broken_by_pause: usize,
     waiting_clients_ms: f64,
     planned_moves: JsonMoves,
 }
@@ -255,7 +275,7 @@ struct JsonStep {
     overlap_ms: f64,
 }
 
-fn print_json(steps: &[Step], waiting_clients_ms: f64, moved: &Report) -> Result<()> {
+fn print_json(steps: &[Step], pause: Harm, waiting_clients_ms: f64, moved: &Report) -> Result<()> {
     let ms = |ns: u64| (ns as f64 / 1e4).round() / 100.0;
     let one = |step: &Step| JsonStep {
         kind: step.fault.name(),
@@ -271,7 +291,11 @@ fn print_json(steps: &[Step], waiting_clients_ms: f64, moved: &Report) -> Result
         broken_connections: moved.broken + moved.failed_connects + moved.idle_closed,
         slowest_ms: ms(moved.slowest_ns()),
     };
-    writeln!(std::io::stdout(), "{}", serde_json::to_string(&Json { failovers, waiting_clients_ms, planned_moves })?)?;
+    writeln!(
+        std::io::stdout(),
+        "{}",
+        serde_json::to_string(&Json { failovers, broken_by_pause: pause.broken, waiting_clients_ms, planned_moves })?
+    )?;
     Ok(())
 }
 

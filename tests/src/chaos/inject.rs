@@ -10,7 +10,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::{
     cases::{FaultKind, Victim},
     commands,
-    pause::PausedMachine,
     schedule::Step,
     step::FAILOVER_TIMEOUT,
 };
@@ -24,6 +23,7 @@ use crate::{
         operator::{Command, Operator},
         preconditions::{Operation, Situation},
     },
+    pause::PausedMachine,
     replay::Tap,
     saturation::Saturated,
     scene::Scene,

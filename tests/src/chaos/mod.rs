@@ -11,7 +11,6 @@ pub mod cases;
 pub mod commands;
 pub mod inject;
 pub mod leaks;
-pub mod pause;
 pub mod report;
 pub mod run;
 pub mod schedule;

@@ -26,6 +26,11 @@ impl IdleConnections {
         Ok(Self { streams })
     }
 
+    /// Sets how long [`Self::exchange`] waits for each echo.
+    pub fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
+        self.streams.iter().try_for_each(|stream| stream.set_read_timeout(Some(timeout)))
+    }
+
     pub fn len(&self) -> usize {
         self.streams.len()
     }

@@ -64,6 +64,15 @@ impl Builder {
         self.without_probe()
     }
 
+    /// Makes the client network the nodes' last backplane link, as `baton cluster init` does.
+    #[must_use]
+    pub fn with_client_link(mut self) -> Self {
+        for node in &mut self.lab.nodes {
+            node.backplane.extend(node.client_addresses.map(|(address, _)| address));
+        }
+        self
+    }
+
     /// Includes another VIP in the safety checks.
     #[must_use]
     pub fn watching(mut self, vip: IpAddr) -> Self {

@@ -18,13 +18,13 @@ use self::schedule::{Episode, Fault};
 pub use self::schedule::{ROUND, TASKS, Task, Topology};
 use crate::{
     baton::{Baton, Profile},
-    chaos::pause::PausedMachine,
     disk::{Disk, FrozenFilesystem},
     oracle::{
         Oracles,
         operator::{Operator, Tally},
         preconditions::Condition,
     },
+    pause::PausedMachine,
     periodic::Periodic,
     power,
     scene::Scene,

@@ -151,3 +151,17 @@ fn a_pair_gains_and_loses_an_arbiter_and_replaces_a_node() -> Result<()> {
         invite(scene, owner, &["member", "replace", &member(scene, 1 - owner).name], 1 - owner)
     })
 }
+
+#[test]
+fn a_new_node_gets_its_address_on_the_client_network_as_a_link() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let builder = Scene::builder(Spec { nodes: 3, ..Spec::standard("add-link") })?.with_client_link();
+    let mut scene = builder.with_load(Proxied::No).start(Box::new(agents().without("lb3")))?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let omitted = scene.lab.nodes[2].backplane.pop().map(|address| address.to_string());
+    add(&mut scene, owner, 2)?;
+    Baton::wait_for_status(&scene.lab, &member(&scene, owner), "the third link", |status| {
+        let mut links = status["voters"].as_array().into_iter().flatten().map(|member| &member["links"][2]);
+        links.any(|link| link["address"].as_str() == omitted.as_deref() && link["up"] == true)
+    })
+}

@@ -20,6 +20,10 @@ fn machines_that_joined_by_a_token_form_a_cluster_and_serve() -> Result<()> {
         keys.push(fs::read(Baton::dir(&scene.lab, machine).join("cluster.key"))?);
         let status = Baton::status(&scene.lab, machine)?.context("the agent does not respond")?;
         ensure!(status["voters"].as_array().is_some_and(|voters| voters.len() == 3), "{status}");
+        let file = fs::read_to_string(Baton::dir(&scene.lab, machine).join("baton.toml"))?;
+        for (address, _) in scene.lab.nodes.iter().filter_map(|node| node.client_addresses) {
+            ensure!(file.contains(&format!(", \"{address}\"]")), "the client network is not a link:\n{file}");
+        }
         // The exit code depends on the test machine, so only the output is checked.
         let examined =
             Baton::build_command(&scene.lab, machine, &["doctor", "--seconds", "0", "--name", &machine.name])?

@@ -1,7 +1,13 @@
 //! Tests that no TCP client is left hanging after a failover, and that no working connection is
 //! reset. The clients have no timeouts, so only a reset can make a silent one reconnect.
 
-use std::{env, fs, os::unix::fs::symlink, thread, time::Duration};
+use std::{
+    env, fs,
+    net::{Ipv6Addr, SocketAddr, SocketAddrV6, TcpListener},
+    os::unix::fs::symlink,
+    thread,
+    time::Duration,
+};
 
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
@@ -16,10 +22,12 @@ use baton_lab::{
     metrics::Scrape,
     netns::NetNs,
     scene::Scene,
-    topology::{CLIENT_NETWORK, Spec},
+    topology::{CLIENT_NETWORK, Lab, Spec, VIP4},
     wait,
 };
+use baton_netlink::{RequestSocket, link};
 use rustix::process::{Signal, kill_process};
+use socket2::{Domain, Socket, Type};
 
 use super::{TIMEOUT, agents, divert_to, nat, with_haproxy, without_haproxy};
 
@@ -38,7 +46,7 @@ fn metric(scene: &Scene, node: usize, family: &str, label: &str) -> Result<usize
     Ok(Scrape::of(&scene.lab.nodes[node])?.sum(family, label) as usize)
 }
 
-fn wait_for_replica(scene: &Scene, node: usize, connections: usize) -> Result<()> {
+pub fn wait_for_replica(scene: &Scene, node: usize, connections: usize) -> Result<()> {
     wait::until(TIMEOUT, &format!("{connections} replicated connections"), || {
         Ok(metric(scene, node, "baton_connections_replicated", "").is_ok_and(|count| count == connections))
     })
@@ -95,7 +103,7 @@ fn clients_recover_through_a_firewall_and_packet_loss_on_the_new_owner() -> Resu
     assert_recovered(&mut scene, &clients)
 }
 
-/// The old owner resets its sockets and can still report that, but its RSTs reach no client.
+/// After the grace period, the old owner resets its sockets, but its RSTs reach no client.
 #[test]
 fn clients_recover_when_only_the_client_link_of_the_owner_fails() -> Result<()> {
     let _lock = Exclusive::take()?;
@@ -147,6 +155,44 @@ fn clients_that_reconnect_before_the_vip_has_moved_need_no_retransmission() -> R
     fs::remove_file(stopping)?;
     wait::until(RECOVERY_TIMEOUT, "all clients to connect", || Ok(connected() == attempts.len()))?;
     wait::until(TIMEOUT, "the capture to end", || Ok(scene.system.logs().contains("relayed connection attempts")))
+}
+
+#[test]
+fn clients_of_a_link_local_vip_recover() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let vip: Ipv6Addr = "fe80::100".parse()?;
+    let baton = agents().with_vips([&Lab::vips()[..], &[vip.into()]].concat());
+    let mut scene = Scene::builder(Spec::standard("recovery-local"))?.with_load(Proxied::No).start(Box::new(baton))?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let scope = scene.client()?.run(|| link::by_name(&mut RequestSocket::open()?, "front0"))??.index;
+    scene.client()?.ip("address add fe80::201/64 dev front0 nodad")?;
+    let clients =
+        Clients::start(&scene.client()?, [(SocketAddrV6::new(vip, server::PORT, 0, scope).into(), Activity::Idle)])?;
+    wait_for_replica(&scene, 1 - owner, 1)?;
+    // A delayed ACK would reveal the failover.
+    thread::sleep(Duration::from_millis(500));
+    cut_off(&scene, owner)?;
+    assert_recovered(&mut scene, &clients)
+}
+
+/// The back end's replies would reach the new owner, which cannot steer them.
+#[test]
+fn a_move_announces_that_it_would_break_a_transparent_proxy() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = without_haproxy("recovery-tproxy", 20)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let (node, back_end) = (&scene.lab.nodes[owner], scene.lab.client()?);
+    let (address, _) = back_end.client_addresses.context("the client has no address")?;
+    let listener = back_end.ns.run(move || TcpListener::bind((address, 0)))??;
+    back_end.ns.ip(&format!("route add 198.51.100.7 via {VIP4}"))?;
+    node.ns.ip("rule add iif front0 to 198.51.100.7 lookup 100\nroute add local default dev lo table 100")?;
+    let socket = node.ns.run(|| Socket::new(Domain::IPV4, Type::STREAM, None))??;
+    socket.set_ip_transparent_v4(true)?;
+    socket.bind(&SocketAddr::from(([198, 51, 100, 7], 0)).into())?;
+    socket.connect_timeout(&listener.local_addr()?.into(), TIMEOUT)?;
+    let moved = Baton::move_group(&scene.lab, node, GROUP, &scene.lab.nodes[1 - owner].name, &[]);
+    ensure!(moved.as_ref().is_err_and(|error| format!("{error:#}").contains("transparent proxy")), "{moved:?}");
+    Ok(())
 }
 
 #[test]

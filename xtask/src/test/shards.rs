@@ -81,6 +81,7 @@ const PREFIXES: &[(Shard, &[&str])] = &[
             "cluster::subnets::",
             "cluster::systemd::",
             "cluster::top::",
+            "moves::false_alarms::downloads_",
             "moves::haproxy::",
             "moves::keepalive::",
             "moves::nat::",
