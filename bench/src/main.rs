@@ -20,6 +20,8 @@ mod report;
 mod stack;
 mod stack_deaths;
 mod stack_failover;
+mod stalls;
+mod stalls_plot;
 mod stats;
 mod takeover;
 mod takeover_report;
@@ -40,6 +42,8 @@ enum Benchmark {
     Failover(failover::Arguments),
     /// Measure how long TCP clients take to recover from a failover, compared with keepalived and Pacemaker.
     Recovery(recovery::Arguments),
+    /// Measure what a pause or a brief network fault costs TCP clients, compared with keepalived.
+    Stalls(stalls::Arguments),
     /// Measure the time from the failover decision to the first response, with 1 and 1,000 VIPs.
     Takeover(takeover::Arguments),
     /// Measure the effect of a switchover under load, compared with keepalived and Pacemaker.
@@ -64,6 +68,7 @@ fn main() -> anyhow::Result<()> {
     match Arguments::parse().verb {
         Benchmark::Failover(arguments) => failover::run(&arguments),
         Benchmark::Recovery(arguments) => recovery::run(&arguments),
+        Benchmark::Stalls(arguments) => stalls::run(&arguments),
         Benchmark::Takeover(arguments) => takeover::run(&arguments),
         Benchmark::Move(arguments) => moves::run(&arguments),
         Benchmark::Evacuate(arguments) => evacuate::run(&arguments),

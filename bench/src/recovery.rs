@@ -33,6 +33,7 @@ use crate::{
 };
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub const NO_GRACE: &str = "connection_grace = \"0s\"";
 /// How long the clients run before the fault. portblock saves its list every 2 s.
 const WARM_UP: Duration = Duration::from_secs(5);
 /// The clients of each path, per 100 established connections.
@@ -71,6 +72,8 @@ pub struct Arguments {
 enum Row {
     /// Baton with its default timing; the owner is cut off.
     Baton,
+    /// The same with `connection_grace = "0s"`.
+    BatonNoGrace,
     /// Baton; HAProxy is killed on the owner.
     BatonHaproxyKilled,
     /// Nothing fails, and all clients reconnect at once: the best that this machine can do.
@@ -135,10 +138,11 @@ pub fn baton() -> Result<Baton> {
 }
 
 fn trial(row: Row, arguments: &Arguments, samples: &mut Samples) -> Result<()> {
-    let is_baton = matches!(row, Row::Baton | Row::BatonHaproxyKilled | Row::NoFailure);
+    let is_baton = matches!(row, Row::Baton | Row::BatonNoGrace | Row::BatonHaproxyKilled | Row::NoFailure);
     let system: Box<dyn System> = match row {
         Row::Keepalived => Box::new(Keepalived::fastest_realtime()),
         Row::Pacemaker => Box::new(Pacemaker::new(Method::Move).with_portblock(proxy::PORT)),
+        Row::BatonNoGrace => Box::new(baton()?.with_group_settings(NO_GRACE).with_haproxy("")),
         _ => Box::new(baton()?.with_haproxy("")),
     };
     let builder = Scene::builder(Spec { arbiter: is_baton, clients: 2, ..Spec::standard("bench-recovery") })?;

@@ -25,7 +25,7 @@ use rustix::net::sockopt::set_socket_linger;
 use serde_json::{Value, json};
 
 use crate::{
-    recovery::{TIMEOUT, baton},
+    recovery::{NO_GRACE, TIMEOUT, baton},
     stats::{median, quantile},
 };
 
@@ -79,7 +79,10 @@ fn resident_bytes(scene: &mut Scene, node: usize) -> Result<u64> {
 
 /// Measures the agents' memory for `count` connections, and how fast a failover resets them.
 pub fn reset_all(count: usize) -> Result<Value> {
-    let mut scene = Scene::new(Spec { clients: 2, ..Spec::standard("bench-scale") }, Box::new(baton()?))?;
+    let mut scene = Scene::new(
+        Spec { clients: 2, ..Spec::standard("bench-scale") },
+        Box::new(baton()?.with_group_settings(NO_GRACE)),
+    )?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let (old, new) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].clone());
     let (newcomer, client) = (scene.lab.clients[0].ns.clone(), scene.lab.clients[1].ns.clone());

@@ -257,6 +257,7 @@ pub fn ensure_for_demo() -> Result<()> {
 pub fn ensure_for_bench(name: &str) -> Result<()> {
     let programs: &[&[Dependency]] = match name {
         "failover" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, ROUTERS],
+        "stalls" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED],
         "move" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER],
         "recovery" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER, &[("iptables", "iptables")]],
         "pair" => &[FOR_BUILDING, FOR_DEMO, PACEMAKER, IPMI],

@@ -1,0 +1,178 @@
+//! `stalls`: what an interruption of the owner costs the TCP clients of HAProxy, by its length.
+
+use std::{io::Write as _, path::PathBuf, sync::Mutex, thread, time::Duration};
+
+use anyhow::{Context, Result};
+use baton_cluster::ids::Nanos;
+use baton_config::duration;
+use baton_lab::{
+    baton::{Baton, Profile},
+    interruption::{CONNECTIONS, Harm, Interruption},
+    keepalived::Keepalived,
+    load::{self, Proxied, proxy},
+    lock::Exclusive,
+    scene::Scene,
+    system::System,
+    topology::Spec,
+};
+use clap::ValueEnum;
+use comfy_table::{Table, presets::UTF8_FULL_CONDENSED};
+use serde_json::json;
+
+use crate::{stalls_plot, stats::median};
+
+/// Options of `stalls`.
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// Number of trials for each system, fault and length.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    trials: u32,
+    #[arg(long, value_delimiter = ',', default_value = "baton,baton-fast,keepalived,keepalived-fast")]
+    systems: Vec<Contender>,
+    #[arg(long, value_delimiter = ',', default_value = "pause,backplane,client-link")]
+    faults: Vec<Interruption>,
+    #[arg(long, value_delimiter = ',', default_value = "50ms,100ms,300ms,1s,2.5s,10s,forever", value_parser = Length::parse)]
+    lengths: Vec<Length>,
+    /// Number of clusters that run at the same time.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=16))]
+    jobs: u8,
+    /// The SVG file for the plot.
+    #[arg(long, default_value = "target/stalls.svg")]
+    plot: PathBuf,
+    /// Print one JSON object on standard output.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Contender {
+    Baton,
+    BatonFast,
+    Keepalived,
+    KeepalivedFast,
+}
+
+/// The length of a fault.
+#[derive(Clone, Debug)]
+pub struct Length {
+    pub label: String,
+    /// `None` means forever.
+    duration: Option<Duration>,
+}
+
+impl Length {
+    fn parse(text: &str) -> Result<Self, &'static str> {
+        let duration =
+            if text == "forever" { None } else { Some(Duration::from_nanos(duration::parse_positive(text)?)) };
+        Ok(Self { label: text.to_owned(), duration })
+    }
+}
+
+/// The trials of one system with one fault of one length.
+pub struct Cell {
+    pub system: Contender,
+    pub fault: Interruption,
+    length: Length,
+    trials: Vec<Harm>,
+}
+
+impl Cell {
+    pub fn broken_percent(&self) -> f64 {
+        100.0 * self.trials.iter().map(|harm| harm.broken).sum::<usize>() as f64
+            / (self.trials.len() * CONNECTIONS) as f64
+    }
+
+    pub fn median_ms(&self, figure: fn(&Harm) -> Nanos) -> f64 {
+        median(&self.trials.iter().map(figure).collect::<Vec<_>>()) as f64 / 1e6
+    }
+
+    fn name(&self) -> String {
+        format!("{}, {}, {}", name_of(&self.system), name_of(&self.fault), self.length.label)
+    }
+
+    fn measure(&mut self, job: u8, trials: u32) -> Result<()> {
+        let system: Box<dyn System> = match self.system {
+            Contender::Baton => Box::new(Baton::new(Profile::named("default")?).with_haproxy("")),
+            Contender::BatonFast => Box::new(Baton::new(Profile::named("fast")?).with_haproxy("")),
+            Contender::Keepalived => Box::new(Keepalived::default_setting().on_client_network()),
+            Contender::KeepalivedFast => Box::new(Keepalived::fastest_realtime().on_client_network()),
+        };
+        let is_baton = matches!(self.system, Contender::Baton | Contender::BatonFast);
+        let spec = Spec { arbiter: is_baton, backplanes: 1, ..Spec::standard(&format!("bench-stalls{job}")) };
+        let proxied = if is_baton { Proxied::BySystem } else { Proxied::ByLab };
+        let mut scene = Scene::builder(spec)?.with_client_link().with_load(proxied).start(system)?;
+        for _ in 0..trials {
+            self.trials.push(self.fault.run(&mut scene, proxy::PORT, self.length.duration)?);
+        }
+        Ok(())
+    }
+}
+
+fn name_of(value: &impl ValueEnum) -> String {
+    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+}
+
+pub fn run(arguments: &Arguments) -> Result<()> {
+    let _lock = Exclusive::take()?;
+    load::raise_file_limit()?;
+    let mut cells = Vec::new();
+    for &fault in &arguments.faults {
+        for length in &arguments.lengths {
+            cells.extend(arguments.systems.iter().map(|&system| Cell {
+                system,
+                fault,
+                length: length.clone(),
+                trials: Vec::new(),
+            }));
+        }
+    }
+    let queue = Mutex::new(cells.iter_mut());
+    let work = |job: u8| -> Result<()> {
+        while let Some(cell) = queue.lock().ok().and_then(|mut cells| cells.next()) {
+            cell.measure(job, arguments.trials).with_context(|| cell.name())?;
+            eprintln!("{}: {:.0}% broken", cell.name(), cell.broken_percent());
+        }
+        Ok(())
+    };
+    thread::scope(|scope| {
+        let jobs: Vec<_> = (0..arguments.jobs).map(|job| scope.spawn(move || work(job))).collect();
+        jobs.into_iter().try_for_each(|job| job.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })?;
+    print(&cells, arguments.json)?;
+    let plot = &arguments.plot;
+    stalls_plot::draw(plot, &cells, &arguments.faults, &arguments.lengths)
+        .with_context(|| format!("cannot write {}", plot.display()))?;
+    eprintln!("The plot is in {}.", plot.display());
+    Ok(())
+}
+
+fn print(cells: &[Cell], as_json: bool) -> Result<()> {
+    let (mut table, mut rows) = (Table::new(), Vec::new());
+    table.load_preset(UTF8_FULL_CONDENSED);
+    table.set_header(["row", "broken, %", "trials without any", "new: gap, ms", "new: slowest, ms", "new: failed"]);
+    for cell in cells {
+        let (gap, slowest) = (cell.median_ms(|harm| harm.gap_ns), cell.median_ms(|harm| harm.slowest_ns));
+        let harmless = cell.trials.iter().filter(|harm| harm.broken == 0).count();
+        let (broken, failed) = (cell.broken_percent(), cell.trials.iter().map(|harm| harm.failed).sum::<usize>());
+        table.add_row([
+            cell.name(),
+            format!("{broken:.0}"),
+            format!("{harmless} of {}", cell.trials.len()),
+            format!("{gap:.0}"),
+            format!("{slowest:.0}"),
+            failed.to_string(),
+        ]);
+        rows.push(json!({
+            "name": cell.name(),
+            "broken_percent": broken,
+            "gap_ms": gap,
+            "slowest_ms": slowest,
+            "failed": failed,
+        }));
+    }
+    eprintln!("{table}");
+    if as_json {
+        writeln!(std::io::stdout(), "{}", json!({ "rows": rows }))?;
+    }
+    Ok(())
+}
