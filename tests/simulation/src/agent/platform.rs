@@ -198,7 +198,11 @@ impl Log for Simulated<'_, '_> {
     fn elect(&mut self) {
         let (now, mut host) = (self.now(), self.0.borrow_mut());
         host.trace(">", Command::Elect);
-        host.process.raft.elect(now);
+        // The model's membership is fixed, but a real replacement has no vote before its barrier.
+        let me = host.world.machines[host.position].id;
+        if !host.world.checker.newest().is_some_and(|state| state.is_vacant(me)) {
+            host.process.raft.elect(now);
+        }
     }
 
     fn step_aside(&mut self, _: VoterId) {
