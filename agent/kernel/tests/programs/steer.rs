@@ -508,9 +508,9 @@ fn shared_interface_classifies_by_source_mac() {
     let mut node = Node::with_link(DRAIN, LOOPBACK);
     let row = |address| VipRow { address, slot: SLOT, ifindex: LOOPBACK };
     node.0.set_vips(&[row(Ipv4Addr::from(VIP).into()), row(Ipv6Addr::from(vip6()).into())]).expect("two VIPs");
-    for family in FAMILIES {
-        let (client, peer) = (to_vip(family, 1, ACK), from(to_vip(family, 1, ACK), PEER_MAC));
-        let last = from(to_vip(family, 1, ACK), flipped(PEER_MAC));
+    for (port, family) in (10..).zip(FAMILIES) {
+        let (client, peer) = (to_vip(family, port, ACK), from(to_vip(family, port, ACK), PEER_MAC));
+        let last = from(to_vip(family, port, ACK), flipped(PEER_MAC));
         for frame in [&client, &peer, &last] {
             let result = node.0.run_marked(STEER_INGRESS, frame, 0).expect("test run");
             assert_eq!((result.action, result.mark, &result.packet), (TC_NEXT, 0, frame));
