@@ -1,6 +1,6 @@
 //! `stalls`: what an interruption of the owner costs the TCP clients of HAProxy, by its length.
 
-use std::{io::Write as _, path::PathBuf, sync::Mutex, thread, time::Duration};
+use std::{io::Write as _, path::PathBuf, sync::Barrier, thread, time::Duration};
 
 use anyhow::{Context, Result};
 use baton_cluster::ids::Nanos;
@@ -19,7 +19,7 @@ use clap::ValueEnum;
 use comfy_table::{Table, presets::UTF8_FULL_CONDENSED};
 use serde_json::json;
 
-use crate::{stalls_plot, stats::median};
+use crate::{recovery::TIMEOUT, stalls_plot, stats::median};
 
 /// Options of `stalls`.
 #[derive(clap::Args)]
@@ -27,14 +27,14 @@ pub struct Arguments {
     /// Number of trials for each system, fault and length.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     trials: u32,
-    #[arg(long, value_delimiter = ',', default_value = "baton,baton-fast,keepalived,keepalived-fast")]
+    #[arg(long, value_delimiter = ',', default_value = "baton,keepalived,baton-fast,keepalived-fast")]
     systems: Vec<Contender>,
     #[arg(long, value_delimiter = ',', default_value = "pause,backplane,client-link")]
     faults: Vec<Interruption>,
     #[arg(long, value_delimiter = ',', default_value = "50ms,100ms,300ms,1s,2.5s,10s,forever", value_parser = Length::parse)]
     lengths: Vec<Length>,
-    /// Number of clusters that run at the same time.
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=16))]
+    /// Number of systems that are measured at the same time.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=4))]
     jobs: u8,
     /// The SVG file for the plot.
     #[arg(long, default_value = "target/stalls.svg")]
@@ -89,22 +89,56 @@ impl Cell {
     fn name(&self) -> String {
         format!("{}, {}, {}", name_of(&self.system), name_of(&self.fault), self.length.label)
     }
+}
 
-    fn measure(&mut self, job: u8, trials: u32) -> Result<()> {
-        let system: Box<dyn System> = match self.system {
-            Contender::Baton => Box::new(Baton::new(Profile::named("default")?).with_haproxy("")),
-            Contender::BatonFast => Box::new(Baton::new(Profile::named("fast")?).with_haproxy("")),
-            Contender::Keepalived => Box::new(Keepalived::default_setting().on_client_network()),
-            Contender::KeepalivedFast => Box::new(Keepalived::fastest_realtime().on_client_network()),
+impl Contender {
+    const fn is_baton(self) -> bool {
+        matches!(self, Self::Baton | Self::BatonFast)
+    }
+
+    fn start(self, job: usize) -> Result<Scene> {
+        let system: Box<dyn System> = match self {
+            Self::Baton => Box::new(Baton::new(Profile::named("default")?).with_haproxy("")),
+            Self::BatonFast => Box::new(Baton::new(Profile::named("fast")?).with_haproxy("")),
+            Self::Keepalived => Box::new(Keepalived::default_setting().on_client_network()),
+            Self::KeepalivedFast => Box::new(Keepalived::fastest_realtime().on_client_network()),
         };
-        let is_baton = matches!(self.system, Contender::Baton | Contender::BatonFast);
+        let is_baton = self.is_baton();
         let spec = Spec { arbiter: is_baton, backplanes: 1, ..Spec::standard(&format!("bench-stalls{job}")) };
         let proxied = if is_baton { Proxied::BySystem } else { Proxied::ByLab };
         let mut scene = Scene::builder(spec)?.with_client_link().with_load(proxied).start(system)?;
-        for _ in 0..trials {
-            self.trials.push(self.fault.run(&mut scene, proxy::PORT, self.length.duration)?);
+        scene.wait_until_steady(TIMEOUT)?;
+        Ok(scene)
+    }
+
+    /// Runs all trials on one cluster. Starting and stopping a cluster would disturb the other jobs.
+    fn measure(self, job: usize, jobs: &Barrier, arguments: &Arguments) -> Result<Vec<Cell>> {
+        let mut scene = self.start(job);
+        jobs.wait();
+        let cells = scene.as_mut().map_or(Ok(Vec::new()), |scene| self.run_trials(scene, arguments));
+        jobs.wait();
+        scene.and(cells)
+    }
+
+    fn run_trials(self, scene: &mut Scene, arguments: &Arguments) -> Result<Vec<Cell>> {
+        let mut cells = Vec::new();
+        for &fault in &arguments.faults {
+            for length in &arguments.lengths {
+                let mut cell = Cell { system: self, fault, length: length.clone(), trials: Vec::new() };
+                for _ in 0..arguments.trials {
+                    cell.trials.push(fault.run(scene, proxy::PORT, length.duration).with_context(|| cell.name())?);
+                    // keepalived may still preempt, or have left the client with the wrong MAC address.
+                    if !self.is_baton() && fault != Interruption::Backplane {
+                        scene.system.stop()?;
+                        scene.client()?.ip("neighbor flush all\n")?;
+                        scene.system.start(&scene.lab)?;
+                    }
+                }
+                eprintln!("{}: {:.0}% broken", cell.name(), cell.broken_percent());
+                cells.push(cell);
+            }
         }
-        Ok(())
+        Ok(cells)
     }
 }
 
@@ -116,28 +150,17 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let _lock = Exclusive::take()?;
     load::raise_file_limit()?;
     let mut cells = Vec::new();
-    for &fault in &arguments.faults {
-        for length in &arguments.lengths {
-            cells.extend(arguments.systems.iter().map(|&system| Cell {
-                system,
-                fault,
-                length: length.clone(),
-                trials: Vec::new(),
-            }));
-        }
+    for systems in arguments.systems.chunks(arguments.jobs.into()) {
+        let barrier = &Barrier::new(systems.len());
+        thread::scope(|scope| {
+            let spawn =
+                |(job, &system): (usize, &Contender)| scope.spawn(move || system.measure(job, barrier, arguments));
+            for job in systems.iter().enumerate().map(spawn).collect::<Vec<_>>() {
+                cells.extend(job.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
+            }
+            anyhow::Ok(())
+        })?;
     }
-    let queue = Mutex::new(cells.iter_mut());
-    let work = |job: u8| -> Result<()> {
-        while let Some(cell) = queue.lock().ok().and_then(|mut cells| cells.next()) {
-            cell.measure(job, arguments.trials).with_context(|| cell.name())?;
-            eprintln!("{}: {:.0}% broken", cell.name(), cell.broken_percent());
-        }
-        Ok(())
-    };
-    thread::scope(|scope| {
-        let jobs: Vec<_> = (0..arguments.jobs).map(|job| scope.spawn(move || work(job))).collect();
-        jobs.into_iter().try_for_each(|job| job.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-    })?;
     print(&cells, arguments.json)?;
     let plot = &arguments.plot;
     stalls_plot::draw(plot, &cells, &arguments.faults, &arguments.lengths)
