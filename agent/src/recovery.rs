@@ -172,7 +172,7 @@ impl Component for ConnectionRecovery {
             self.nodes = groups.iter().flat_map(|group| &group.nodes).fold(0, |nodes, node| nodes | node.bit());
             self.recovery.set_groups(groups);
         }
-        let is_offline = |id: &&GroupId| !snapshot.view.interfaces_up && !snapshot.view.unaffected_groups.contains(id);
+        let is_offline = |id: &&GroupId| snapshot.view.has_interface_down(id);
         let offline = snapshot.config().shared.groups.keys().filter(is_offline).cloned().collect();
         if offline != self.offline {
             self.offline = offline;

@@ -50,6 +50,13 @@ pub struct View {
     pub tie_breaker: TieBreakerView,
 }
 
+impl View {
+    /// Whether an interface that the group needs is down on this machine.
+    pub fn has_interface_down(&self, group: &GroupId) -> bool {
+        !self.interfaces_up && !self.unaffected_groups.contains(group)
+    }
+}
+
 /// A peer as its heartbeats show it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PeerView {

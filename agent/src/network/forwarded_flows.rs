@@ -73,9 +73,9 @@ impl Sampler {
             let for_sockets = if may_proxy() { began.elapsed() * PAUSE_FACTOR } else { Duration::ZERO };
             let due = Instant::now() + INTERVAL + for_sockets.max(INTERVAL_PER_ENTRY * entries);
             let may_become_router = interfaces > 1 && forwards() && self.state.lock().await.seen.is_empty();
+            let watches = may_become_router && INTERVAL_PER_ENTRY * entries < GROWTH_INTERVAL;
             loop {
                 let remaining = due.saturating_duration_since(Instant::now());
-                let watches = may_become_router && INTERVAL_PER_ENTRY * entries < GROWTH_INTERVAL;
                 tokio::time::sleep(if watches { remaining.min(GROWTH_INTERVAL) } else { remaining }).await;
                 if Instant::now() >= due || tracked_flows() > entries {
                     break;

@@ -28,7 +28,7 @@ impl LocalGroup {
             Some(Cause::Shutdown)
         } else if ctx.state.stopped(id) || (ctx.state.directives.cluster_stopped && !has_owned_dependents(ctx, id)) {
             Some(Cause::Request)
-        } else if has_interface_down(ctx, id) && !stays() {
+        } else if ctx.view.has_interface_down(id) && !stays() {
             Some(Cause::InterfaceDown)
         } else if !ctx.settings.may_run(id)
             || self.unplaceable_since.is_some_and(|s| ctx.now >= s + UNPLACEABLE_TIMEOUT)
@@ -43,13 +43,9 @@ impl LocalGroup {
     /// Whether a link or a health check has failed, and nothing shows that this node is a replica.
     pub(super) fn is_impaired(&self, ctx: &Context<'_>, id: &GroupId) -> bool {
         let has_failed_check = self.veto(ctx, id).is_some_and(|(veto, _)| *veto == Veto::Failed);
-        (has_failed_check || has_interface_down(ctx, id))
+        (has_failed_check || ctx.view.has_interface_down(id))
             && self.vetoes.values().all(|(veto, _)| *veto != Veto::NotPrimary)
     }
-}
-
-fn has_interface_down(ctx: &Context<'_>, id: &GroupId) -> bool {
-    !ctx.view.interfaces_up && !ctx.view.unaffected_groups.contains(id)
 }
 
 /// Returns the entry with which this node releases a group, or `None` while it must wait for the
