@@ -82,6 +82,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     log::start_writer_thread(config.this.realtime).context("cannot start the logging thread")?;
     // A second agent would close the gates of the running one.
     let _lock = instance_lock::acquire(&config.this.data_dir)?;
+    baton_host::files::create_private_dir(&config.this.run_dir).context("cannot create `run_dir`")?;
     rcu::clean_up();
     let interfaces = Interfaces::find(&config)?;
     for problem in interfaces.missing_links(&config) {
