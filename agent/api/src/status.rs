@@ -194,9 +194,7 @@ impl StatusReport {
 
     /// Adds warnings that give advice about the setup and do not affect the verdict.
     pub fn add_advisories(&mut self, advisories: impl IntoIterator<Item = String>) {
-        // The configuration counts `[[voter]]` sections, including removed members. The health
-        // model counts votes.
-        for advisory in advisories.into_iter().filter(|text| !text.contains("even number of")) {
+        for advisory in advisories {
             self.warnings.push(advisory.clone());
             self.advisories.push(advisory);
         }

@@ -64,7 +64,11 @@ pub use self::{
 };
 use self::{
     cluster::{fence_device, pair_fencing, two_nodes, voters},
-    parse::{diagnostic::Diagnostics, encoding, foreign_formats, placeholders, raw::RawConfig},
+    parse::{
+        diagnostic::{Diagnostics, Topic},
+        encoding, foreign_formats, placeholders,
+        raw::RawConfig,
+    },
 };
 
 /// The default path of the configuration file.
@@ -202,10 +206,9 @@ fn validate(
     if !errors.is_empty() {
         // The parser recovers by guessing: the values that it invents have an empty span, and it
         // can lose keys that are present.
-        let missing = |t: &str| t.contains(" is missing `") || t.starts_with("missing ");
         m.retain_since(before, |diagnostic| {
             let real = diagnostic.span.as_ref().is_some_and(|s| !s.is_empty());
-            real && !broken_lines.contains(&diagnostic.line) && !missing(&diagnostic.message)
+            real && !broken_lines.contains(&diagnostic.line) && diagnostic.topic != Topic::MissingKey
         });
         return Err(ConfigError::new(file, text, m.into_list()));
     }
@@ -268,7 +271,12 @@ fn validate(
         accept_changes: raw.this.accept_changes.as_ref().is_some_and(|it| it.value),
         managed_by: raw.this.managed_by.as_ref().map(|it| it.value.clone()),
     };
-    let texts = diagnostics.iter().map(|w| format!("{}: {}", w.message, w.help)).collect();
+    // A running agent counts votes instead, because a removed member may still have its section.
+    let texts = diagnostics
+        .iter()
+        .filter(|w| w.topic != Topic::MemberCount)
+        .map(|w| format!("{}: {}", w.message, w.help))
+        .collect();
     let warnings = (!diagnostics.is_empty()).then(|| ConfigError::new(file, text, diagnostics));
     Ok(LoadedConfig { config: Config { shared, this, key, digest, warnings: texts }, warnings })
 }

@@ -10,6 +10,7 @@ use std::{
 use crate::{
     cluster::{check_name, two_nodes},
     model::{Hook, Link, Voter},
+    parse::diagnostic::Topic,
     parse::{
         diagnostic::{Diagnostics, did_you_mean},
         raw::{RawThis, RawVoter},
@@ -94,7 +95,7 @@ fn check_count(raw: &[RawVoter], m: &mut Diagnostics<'_>) {
     } else if count.is_multiple_of(2) {
         let message =
             format!("an even number of members ({count}) tolerates no more failures than {} members", count - 1);
-        m.warning(&last.span, message, "add or remove an arbiter");
+        m.about(Topic::MemberCount, |m| m.warning(&last.span, message, "add or remove an arbiter"));
     }
     let nodes = raw.iter().filter(|v| v.role.as_ref().is_some_and(|r| r.value == "node")).count();
     match nodes {

@@ -29,6 +29,15 @@ pub struct ConfigDiagnostic {
     /// The line of `span`, counted from 1, or 0 without a span.
     pub line: usize,
     pub warning: bool,
+    pub(crate) topic: Topic,
+}
+
+/// What a diagnostic is about, as far as other code must know that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Topic {
+    Other,
+    MissingKey,
+    MemberCount,
 }
 
 impl fmt::Display for ConfigDiagnostic {
@@ -152,6 +161,13 @@ pub struct Diagnostics<'t> {
 }
 
 impl<'t> Diagnostics<'t> {
+    /// Gives a topic to the diagnostics that `report` adds.
+    pub(crate) fn about(&mut self, topic: Topic, report: impl FnOnce(&mut Self)) {
+        let before = self.list.len();
+        report(self);
+        self.list.iter_mut().skip(before).for_each(|diagnostic| diagnostic.topic = topic);
+    }
+
     pub(crate) fn new(text: &'t str) -> Self {
         let lines = text.bytes().enumerate().filter(|(_, byte)| *byte == b'\n').map(|(at, _)| at + 1).collect();
         Self { text, list: Vec::new(), lines, seen: HashSet::new(), reported_lines: BTreeSet::new(), overflowed: false }
@@ -191,7 +207,7 @@ impl<'t> Diagnostics<'t> {
         self.reported_lines.insert(line);
         let (message, help) =
             (sanitize::strip_controls(&abbreviate(message)), sanitize::strip_controls(&abbreviate(help)));
-        self.list.push(ConfigDiagnostic { message, help, span, line, warning });
+        self.list.push(ConfigDiagnostic { topic: Topic::Other, message, help, span, line, warning });
     }
 
     /// Calls [`did_you_mean`] only while new diagnostics are still shown. Otherwise, thousands of
@@ -241,6 +257,7 @@ impl<'t> Diagnostics<'t> {
         let (message, help) =
             ("too many errors to count".to_owned(), "fix the first errors and check again".to_owned());
         self.list.extend(self.overflowed.then_some(ConfigDiagnostic {
+            topic: Topic::Other,
             message,
             help,
             span: None,

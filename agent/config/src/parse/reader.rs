@@ -5,9 +5,12 @@ use std::ops::Range;
 
 use toml::de::{DeTable, DeValue};
 
-use crate::parse::{
-    aliases::{self, Alias},
-    diagnostic::Diagnostics,
+use crate::{
+    parse::diagnostic::Topic,
+    parse::{
+        aliases::{self, Alias},
+        diagnostic::Diagnostics,
+    },
 };
 
 /// A value and its location in the file.
@@ -101,7 +104,7 @@ impl<'t, 'i> Table<'t, 'i> {
 
     /// Reports that a required key is missing.
     pub fn missing(&self, m: &mut Diagnostics<'_>, key: &str, help: &str) {
-        m.error(&self.span, format!("{} is missing `{key}`", self.name), help);
+        m.about(Topic::MissingKey, |m| m.error(&self.span, format!("{} is missing `{key}`", self.name), help));
     }
 
     /// Reads an integer between `low` and `high`, inclusive.
