@@ -102,7 +102,7 @@ impl StackBuilder {
                 (slot.policy, slot.holds, slot.is_check) =
                     (policy(section), section.holds(), section.is_health_check());
                 // Adding a check can change what the next resource requires by default.
-                slot.settings = format!("{:?}", config::Resource { requires: Vec::new(), ..section.clone() });
+                slot.settings = serde_json::to_value(config::Resource { requires: Vec::new(), ..section.clone() })?;
                 requires.extend(section.requires.iter().cloned().chain(guard.clone()));
             }
             slots.push((slot, requires));

@@ -11,7 +11,7 @@ use super::{
 };
 use baton_cluster::{
     entry::{Attribute, RevisionEntry},
-    ids::{GroupId, Nanos, VoterId},
+    ids::{CommandId, GroupId, Nanos, VoterId},
     message::AdminRequest,
     storage_requests::StorageRequest,
 };
@@ -64,7 +64,7 @@ pub trait Backend: Send + Sync + 'static {
     fn metrics(&self) -> impl Future<Output = MetricsSnapshot> + Send;
 
     /// Describes what a request would do, or why it would be refused, without executing it.
-    fn dry_run(&self, request: AdminRequest) -> impl Future<Output = Result<String, RequestError>> + Send;
+    fn dry_run(&self, request: AdminRequest) -> impl Future<Output = Result<Prediction, RequestError>> + Send;
 
     /// Fails if open connections would break when `node` releases `group`, or all of its groups.
     fn check_lossless_release(
@@ -124,24 +124,49 @@ pub trait Backend: Send + Sync + 'static {
         request: MemberRequest,
     ) -> impl Future<Output = Result<MemberReply, RequestError>> + Send;
 
-    /// Submits an operator's request to the cluster. Returns a message that describes what happens
-    /// next.
-    fn submit(&self, request: AdminRequest) -> impl Future<Output = Result<String, RequestError>> + Send;
+    /// Returns whether a recent command has taken effect, as far as this member has applied the log.
+    fn is_applied(&self, id: &CommandId) -> impl Future<Output = Result<bool, RequestError>> + Send;
+
+    /// Completes when the cluster state has changed, or when the resources' states may have.
+    fn changed(&self) -> impl Future<Output = ()> + Send;
+
+    /// Executes an operator's command, and completes once it is in the Raft log. Returns a message
+    /// that describes what happens next.
+    fn submit(
+        &self,
+        id: Option<CommandId>,
+        request: AdminRequest,
+    ) -> impl Future<Output = Result<String, RequestError>> + Send;
+}
+
+/// What a request would do.
+#[derive(Clone, Debug)]
+pub struct Prediction {
+    pub message: String,
+    pub breaks_connections: bool,
 }
 
 /// The reason why a request was not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{message}")]
 pub struct RequestError {
-    /// Either `Refused` or `NoQuorum`.
     pub kind: ErrorKind,
+    /// The stable code for scripts.
+    pub code: &'static str,
     /// The cause and the remedy, for the operator.
     pub message: String,
+}
+
+impl RequestError {
+    /// Creates an error that has no code apart from its kind.
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self { kind, code: kind.code(), message: message.into() }
+    }
 }
 
 /// Converts a validation error, such as an unknown name, into a refusal.
 impl From<String> for RequestError {
     fn from(message: String) -> Self {
-        Self { kind: ErrorKind::Refused, message }
+        Self::new(ErrorKind::Refused, message)
     }
 }

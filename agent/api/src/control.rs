@@ -29,8 +29,9 @@ use super::{
     status::StatusReport,
 };
 use baton_cluster::{
+    core::COMMAND_TIMEOUT,
     entry::Attribute,
-    ids::{GroupId, MILLISECOND, Nanos, VoterId},
+    ids::{CommandId, GroupId, MILLISECOND, Nanos, VoterId},
     message::AdminRequest,
     storage_requests::StorageRequest,
 };
@@ -58,6 +59,8 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESTART_TIMEOUT_MAX: Nanos = 60_000 * MILLISECOND;
 /// How long the agent may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A command may wait for an obstacle to pass, and then for its entry to be committed.
+const COMMAND_RESPONSE_TIMEOUT: Duration = Duration::from_nanos(COMMAND_TIMEOUT + 4_000 * MILLISECOND);
 /// The response timeout for a restart, which first validates the new configuration for up to 20
 /// seconds.
 const RESTART_RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -232,8 +235,8 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, access: Acces
                 .await;
             }
         }
-        match serde_json::from_slice::<Request>(&line) {
-            Ok(request) if access == Access::ReadOnly && !request.is_read_only() => {
+        match crate::protocol::parse_request(&line) {
+            Ok((request, _)) if access == Access::ReadOnly && !request.is_read_only() => {
                 send_error(
                     &mut writer,
                     ErrorKind::Refused,
@@ -241,11 +244,11 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, access: Acces
                 )
                 .await?;
             }
-            Ok(Request::Events { follow, since }) => {
+            Ok((Request::Events { follow, since }, _)) => {
                 events::send_local_events(&mut reader, &mut writer, backend, follow, since).await?;
             }
-            Ok(Request::ClusterEvents {}) => events::send_cluster_events(&mut writer, backend).await?,
-            Ok(request) => {
+            Ok((Request::ClusterEvents {}, _)) => events::send_cluster_events(&mut writer, backend).await?,
+            Ok((request, id)) => {
                 let limit = match request {
                     Request::Restart { .. } => RESTART_RESPONSE_TIMEOUT,
                     // These requests are limited by the timeouts of the resource or of the validation.
@@ -253,9 +256,10 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, access: Acces
                     | Request::ReloadResource { .. }
                     | Request::Reconfigure {}
                     | Request::Member { .. } => Duration::MAX,
-                    _ => RESPONSE_TIMEOUT,
+                    _ if request.is_read_only() => RESPONSE_TIMEOUT,
+                    _ => COMMAND_RESPONSE_TIMEOUT,
                 };
-                let response = match timeout(limit, handle_and_record(backend, request, client)).await {
+                let response = match timeout(limit, handle_and_record(backend, request, id, client)).await {
                     Ok(response) => response,
                     Err(_late) => {
                         error(ErrorKind::Timeout, "the agent did not respond in time; a command may still take effect")
@@ -270,16 +274,27 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, access: Acces
 }
 
 /// Handles a request. If it is a command and is accepted, records the operator who sent it.
-async fn handle_and_record<B: Backend>(backend: &B, request: Request, client: UCred) -> Response {
+async fn handle_and_record<B: Backend>(
+    backend: &B,
+    request: Request,
+    id: Option<CommandId>,
+    client: UCred,
+) -> Response {
     if let Err(not_formed) = backend.ensure_formed().await {
         return error(not_formed.kind, not_formed.message);
     }
-    let Some(command) = operator::describe(&request) else { return handle_request(backend, request).await };
+    if let Some(id) = &id
+        && !request.is_read_only()
+        && backend.is_applied(id).await == Ok(true)
+    {
+        return done("the command has already taken effect".to_owned());
+    }
+    let Some(command) = operator::describe(&request) else { return handle_request(backend, request, id).await };
     let user = operator::name(client).await;
     if let Some(request) = operator::move_request(backend, &request, &user) {
         backend.announce_move(request);
     }
-    let response = handle_request(backend, request).await;
+    let response = handle_request(backend, request, id).await;
     if matches!(response, Response::Done { .. } | Response::Member { .. }) {
         backend.record(Notice { operator: Some(user), ..command });
     }
@@ -295,7 +310,7 @@ async fn status_with_runs<B: Backend>(backend: &B, group: Option<&str>) -> Statu
     status
 }
 
-async fn handle_request<B: Backend>(backend: &B, request: Request) -> Response {
+async fn handle_request<B: Backend>(backend: &B, request: Request, id: Option<CommandId>) -> Response {
     match request {
         Request::Status { group } => {
             Response::Status { status: Box::new(status_with_runs(backend, group.as_deref()).await) }
@@ -305,7 +320,7 @@ async fn handle_request<B: Backend>(backend: &B, request: Request) -> Response {
                 Some(explanation) => Response::Explanation { explanation: Box::new(explanation) },
                 None => error(ErrorKind::Refused, format!("group {group} is not in the cluster state yet; try again")),
             },
-            Err(message) => error(ErrorKind::Refused, message),
+            Err(unknown) => failure(unknown),
         },
         Request::Metrics {} => {
             let snapshot = backend.metrics().await;
@@ -315,24 +330,37 @@ async fn handle_request<B: Backend>(backend: &B, request: Request) -> Response {
             }
         }
         Request::Revisions {} => {
-            backend.revisions().await.map_or_else(|e| error(e.kind, e.message), |record| Response::Revisions { record })
+            backend.revisions().await.map_or_else(failure, |record| Response::Revisions { record })
         }
-        Request::Member { member, ask } => backend
-            .ask_member(member, ask)
-            .await
-            .map_or_else(|e| error(e.kind, e.message), |reply| Response::Member { reply }),
+        Request::Member { member, ask } => {
+            backend.ask_member(member, ask).await.map_or_else(failure, |reply| Response::Member { reply })
+        }
         Request::Peers {} => Response::Peers { peers: backend.peers().await },
         // `serve_client` streams the responses to these requests.
         Request::Events { .. } | Request::ClusterEvents {} => Response::End {},
-        command => match execute(backend, command).await {
-            Ok(message) => Response::Done { message },
-            Err(e) => error(e.kind, e.message),
-        },
+        Request::Outcome { command } => {
+            backend.is_applied(&command).await.map_or_else(failure, |applied| Response::Outcome { applied })
+        }
+        Request::Wait {} => {
+            backend.changed().await;
+            Response::End {}
+        }
+        Request::Move { group, node, force, dry_run: true } => {
+            let predict = async {
+                let (group, to) = resolve_group_and_voter(backend, &group, &node)?;
+                backend.dry_run(AdminRequest::Move { group, to, force }).await
+            };
+            predict.await.map_or_else(failure, |prediction| Response::Done {
+                message: prediction.message,
+                breaks_connections: Some(prediction.breaks_connections),
+            })
+        }
+        command => execute(backend, command, id).await.map_or_else(failure, done),
     }
 }
 
 /// Executes a request that changes something. Returns a message that describes what happens next.
-async fn execute<B: Backend>(backend: &B, request: Request) -> Result<String, RequestError> {
+async fn execute<B: Backend>(backend: &B, request: Request, id: Option<CommandId>) -> Result<String, RequestError> {
     match &request {
         Request::Standby { node, on: true, force: false } => {
             backend.check_lossless_release(resolve_voter(backend, node)?, None).await?;
@@ -346,27 +374,26 @@ async fn execute<B: Backend>(backend: &B, request: Request) -> Result<String, Re
     match request {
         Request::Reconfigure {} => backend.reconfigure().await,
         Request::Restart { within_ns, exit } => backend.restart(within_ns.min(RESTART_TIMEOUT_MAX), exit).await,
-        Request::Move { group, node, force, dry_run } => {
+        Request::Move { group, node, force, .. } => {
             let (group, to) = resolve_group_and_voter(backend, &group, &node)?;
-            let command = AdminRequest::Move { group, to, force };
-            if dry_run { backend.dry_run(command).await } else { backend.submit(command).await }
+            backend.submit(id, AdminRequest::Move { group, to, force }).await
         }
         Request::Ban { .. } | Request::ScheduleReturn { .. } | Request::Clear { .. } | Request::Cluster { .. } => {
-            backend.submit(AdminRequest::Directive(directive(backend, request)?)).await
+            backend.submit(id, AdminRequest::Directive(directive(backend, request)?)).await
         }
         Request::Standby { node, on, .. } => {
-            backend.submit(AdminRequest::Standby { node: resolve_voter(backend, &node)?, on }).await
+            backend.submit(id, AdminRequest::Standby { node: resolve_voter(backend, &node)?, on }).await
         }
         Request::Voter { voter, on } => {
-            backend.submit(AdminRequest::Voter { voter: resolve_voter(backend, &voter)?, on }).await
+            backend.submit(id, AdminRequest::Voter { voter: resolve_voter(backend, &voter)?, on }).await
         }
         Request::ReplaceMember { member } => {
-            backend.submit(AdminRequest::Replace { voter: resolve_voter(backend, &member)? }).await
+            backend.submit(id, AdminRequest::Replace { voter: resolve_voter(backend, &member)? }).await
         }
         Request::Revise { entry } => backend.revise(entry).await.map(|()| "the entry is in the Raft log".to_owned()),
         Request::ConfirmOwnerOff { group, node } => {
             let (group, node) = resolve_group_and_voter(backend, &group, &node)?;
-            backend.submit(AdminRequest::ConfirmOff { group, node }).await
+            backend.submit(id, AdminRequest::ConfirmOff { group, node }).await
         }
         Request::KeepOff { node } => backend.keep_off(resolve_voter(backend, &node)?).await,
         Request::ConfirmPeerOff { node, forget } => {
@@ -374,7 +401,7 @@ async fn execute<B: Backend>(backend: &B, request: Request) -> Result<String, Re
         }
         Request::AcceptLoss { group, node } => {
             let (group, node) = resolve_group_and_voter(backend, &group, &node)?;
-            backend.submit(AdminRequest::AcceptOutdated { group, node }).await
+            backend.submit(id, AdminRequest::AcceptOutdated { group, node }).await
         }
         Request::Outdate { group, node } => {
             outdate_replica(backend, resolve_group_and_voter(backend, &group, &node)?).await
@@ -409,7 +436,7 @@ async fn execute<B: Backend>(backend: &B, request: Request) -> Result<String, Re
         }
         flag_request => {
             let (flag, on) = admin_flag(backend, flag_request)?;
-            backend.submit(AdminRequest::SetFlag { what: flag, on }).await
+            backend.submit(id, AdminRequest::SetFlag { what: flag, on }).await
         }
     }
 }
@@ -423,7 +450,15 @@ async fn outdate_replica<B: Backend>(
 }
 
 fn error(kind: ErrorKind, message: impl Into<String>) -> Response {
-    Response::Error { kind, message: message.into() }
+    failure(RequestError::new(kind, message))
+}
+
+fn failure(RequestError { kind, code, message }: RequestError) -> Response {
+    Response::Error { kind, code: Some(code.to_owned()), message }
+}
+
+const fn done(message: String) -> Response {
+    Response::Done { message, breaks_connections: None }
 }
 
 async fn send_error(writer: &mut OwnedWriteHalf, kind: ErrorKind, message: String) -> io::Result<()> {

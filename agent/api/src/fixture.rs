@@ -92,6 +92,7 @@ pub fn voter(id: u8, role: Role) -> VoterStatus {
         me: id == 1,
         votes: true,
         liveness: Liveness::Alive,
+        stopped: false,
         last_seen_ns: Some(1_000_000),
         incarnation: 1,
         holds_lease: Some(role == Role::Node),

@@ -20,7 +20,7 @@ pub mod risks;
 pub mod status;
 pub mod timeline_svg;
 
-pub use backend::{Backend, RequestError};
+pub use backend::{Backend, Prediction, RequestError};
 
 #[cfg(test)]
 mod tests {

@@ -1,14 +1,17 @@
 //! The protocol of the control socket. Each message is one line of JSON, and each request has one
 //! or more responses.
 
-use std::net::IpAddr;
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    net::IpAddr,
+};
 
 use serde::{Deserialize, Serialize};
 
 use super::{explain::Explanation, status::StatusReport};
 use baton_cluster::{
     entry::RevisionEntry,
-    ids::{Nanos, VoterId},
+    ids::{CommandId, Nanos, VoterId},
 };
 use baton_resources::ocf::peers::Peers;
 use baton_rollout::protocol::{MemberReply, MemberRequest, Record};
@@ -50,6 +53,10 @@ pub enum Request {
     /// [`Response::Event`] per event, [`Response::Missing`] if a member could not be queried, then
     /// [`Response::End`].
     ClusterEvents {},
+    /// Queries whether a recent command has taken effect. The response is [`Response::Outcome`].
+    Outcome { command: CommandId },
+    /// Waits until the status may have changed. The response is [`Response::End`].
+    Wait {},
     /// Moves a group to a node.
     Move {
         group: String,
@@ -201,10 +208,37 @@ impl Request {
             Self::Status { .. }
                 | Self::Explain { .. }
                 | Self::Metrics {}
+                | Self::Outcome { .. }
+                | Self::Wait {}
                 | Self::Events { .. }
                 | Self::ClusterEvents {}
         )
     }
+}
+
+/// The maximum length of a command's ID.
+const ID_BYTES_MAX: usize = 64;
+
+/// Returns an ID that no other command has.
+pub fn new_command_id() -> CommandId {
+    // The hasher has a random key.
+    CommandId(format!("{:016x}", RandomState::new().hash_one(())).into())
+}
+
+/// Parses a request and its optional `id`.
+pub fn parse_request(line: &[u8]) -> serde_json::Result<(Request, Option<CommandId>)> {
+    #[derive(Deserialize)]
+    struct Envelope {
+        id: Option<CommandId>,
+        #[serde(flatten)]
+        request: Request,
+    }
+
+    let Envelope { id, request } = serde_json::from_slice(line)?;
+    if id.as_ref().is_some_and(|id| !(1..=ID_BYTES_MAX).contains(&id.0.len())) {
+        return Err(serde::de::Error::custom(format_args!("`id` must have 1 to {ID_BYTES_MAX} bytes")));
+    }
+    Ok((request, id))
 }
 
 /// A response from the agent.
@@ -242,16 +276,25 @@ pub enum Response {
     Missing {
         members: Vec<MissingMember>,
     },
+    Outcome {
+        applied: bool,
+    },
     /// The end of the event stream.
     End {},
     /// The request was accepted.
     Done {
         /// A description of what happens next.
         message: String,
+        /// The prediction of a dry run.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        breaks_connections: Option<bool>,
     },
     /// The request failed.
     Error {
         kind: ErrorKind,
+        /// The stable code, which earlier versions do not send.
+        #[serde(default)]
+        code: Option<String>,
         /// The cause and the remedy, for the operator.
         message: String,
     },
@@ -281,8 +324,20 @@ pub enum ErrorKind {
     Busy,
 }
 
+impl ErrorKind {
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::BadRequest => "bad_request",
+            Self::Refused => "refused",
+            Self::NoQuorum => "no_quorum",
+            Self::Timeout => "timeout",
+            Self::Busy => "busy",
+        }
+    }
+}
+
 #[cfg(any(test, fuzzing))]
 baton_parsers::parser!("control", |bytes| {
-    drop(serde_json::from_slice::<Request>(bytes));
+    drop(parse_request(bytes));
     drop(serde_json::from_slice::<Response>(bytes));
 });

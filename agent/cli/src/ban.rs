@@ -3,16 +3,13 @@
 use std::io::{self, Write as _};
 
 use super::{
-    client::{APPLY_TIMEOUT, Client, NOT_APPLIED},
+    client::Client,
     exit::{CliError, Exit},
 };
 use baton_api::protocol::Request;
 use baton_cluster::ids::Nanos;
 use baton_config::duration;
-use baton_host::clock;
 use baton_telemetry::timestamp;
-
-const SECOND: Nanos = 1_000_000_000;
 
 /// Arguments of `baton ban`.
 #[derive(Debug, clap::Args)]
@@ -39,17 +36,9 @@ pub(super) struct UnbanArgs {
 /// Sends the ban, waits until it is applied, and prints when it expires.
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     let Args { group, node, duration_ns, force } = args;
-    let requested_at = clock::unix_time();
-    client.execute(&Request::Ban { group: group.clone(), node: node.clone(), for_ns: *duration_ns, force: *force })?;
-    // The status may still show an earlier ban with a different expiry.
-    let is_applied = |until: Option<u64>| match (duration_ns, until) {
-        (None, None) => true,
-        (Some(duration_ns), Some(until)) => until >= requested_at + duration_ns / SECOND,
-        _ => false,
-    };
-    let status = client.wait(APPLY_TIMEOUT, NOT_APPLIED, |s| {
-        s.group(group).and_then(|g| g.bans.get(node)).is_some_and(|until| is_applied(*until))
-    })?;
+
+    client.command(&Request::Ban { group: group.clone(), node: node.clone(), for_ns: *duration_ns, force: *force })?;
+    let status = client.status()?;
     let Some(group_status) = status.group(group) else { return Ok(Exit::Success) };
     let until = match group_status.bans.get(node).copied().flatten() {
         Some(until) => {
@@ -70,10 +59,7 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
 /// Removes all bans of a group and cancels its scheduled move back.
 pub(super) fn unban(args: &UnbanArgs, mut client: Client) -> Result<Exit, CliError> {
     let group = &args.group;
-    client.execute(&Request::Clear { group: group.clone() })?;
-    client.wait(APPLY_TIMEOUT, NOT_APPLIED, |s| {
-        s.group(group).is_some_and(|g| g.bans.is_empty() && g.returns_to.is_none())
-    })?;
+    client.command(&Request::Clear { group: group.clone() })?;
     writeln!(io::stdout().lock(), "{group} has no bans and no scheduled move back")?;
     Ok(Exit::Success)
 }

@@ -14,7 +14,7 @@ use thiserror::Error;
 
 use super::exit::CliError;
 use baton_api::{
-    protocol::{ErrorKind, RESPONSE_BYTES_MAX, Request, Response},
+    protocol::{ErrorKind, RESPONSE_BYTES_MAX, Request, Response, new_command_id},
     status::StatusReport,
 };
 use baton_cluster::ids::{Incarnation, VoterId};
@@ -22,12 +22,10 @@ use baton_host::sanitize;
 
 /// The read and write timeout of the socket.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait until a request is reflected in the cluster state.
-pub const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Describes a request that the cluster state does not reflect yet, for [`Client::wait`].
-pub const NOT_APPLIED: &str = "it has not taken effect";
-/// The time between two status queries while a request is in progress.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the agent may be away while it restarts in place.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
+/// The delay between two attempts to reach an agent that cannot report its own return.
+pub(super) const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An error in the communication with the agent, or a refusal by it.
 #[derive(Debug, Error)]
@@ -41,7 +39,7 @@ pub(super) enum ClientError {
     #[error("unexpected response from the agent (check that `baton` and the running agent have the same version)")]
     Unexpected,
     #[error("{message}")]
-    Refused { kind: ErrorKind, message: String },
+    Refused { kind: ErrorKind, code: Option<String>, message: String },
 }
 
 /// The fields of a status that identify the agent. All versions of the agent report them.
@@ -100,6 +98,10 @@ impl Client {
 
     /// Sends a request without waiting for the response.
     pub fn send(&mut self, request: &Request) -> Result<(), ClientError> {
+        self.write_line(request)
+    }
+
+    fn write_line(&mut self, request: &impl serde::Serialize) -> Result<(), ClientError> {
         let mut line = serde_json::to_vec(request).map_err(ClientError::InvalidJson)?;
         line.push(b'\n');
         self.stream.get_mut().write_all(&line).map_err(classify_io_error)
@@ -125,7 +127,7 @@ impl Client {
         let mut value: Value = serde_json::from_slice(&self.read_line()?).map_err(ClientError::InvalidJson)?;
         strip_escape_sequences(&mut value);
         match serde_json::from_value(value).map_err(ClientError::InvalidJson)? {
-            Response::Error { kind, message } => Err(ClientError::Refused { kind, message }),
+            Response::Error { kind, code, message } => Err(ClientError::Refused { kind, code, message }),
             response => Ok(response),
         }
     }
@@ -174,12 +176,55 @@ impl Client {
     pub fn execute(&mut self, request: &Request) -> Result<String, ClientError> {
         self.send(request)?;
         match self.receive()? {
-            Response::Done { message } => Ok(message),
+            Response::Done { message, .. } => Ok(message),
             _ => Err(ClientError::Unexpected),
         }
     }
 
-    /// Polls the status until `condition` holds. `unmet_condition` completes the sentence "the
+    /// Executes a command of the cluster, and returns when it is in the Raft log. If the agent
+    /// restarts meanwhile, the command is sent again, and its ID keeps it from taking effect twice.
+    pub fn command(&mut self, request: &Request) -> Result<String, ClientError> {
+        let mut line = serde_json::to_value(request).map_err(ClientError::InvalidJson)?;
+        line["id"] = Value::from(&*new_command_id().0);
+        match self.repeatable(&line) {
+            Ok(Response::Done { message, .. }) => Ok(message),
+            // An older agent knows no IDs, and responds before the command is committed.
+            Err(ClientError::Refused { kind: ErrorKind::BadRequest, .. }) => self.execute(request),
+            other => Err(other.err().unwrap_or(ClientError::Unexpected)),
+        }
+    }
+
+    /// Sends a request that may be repeated, and waits for an agent that restarts in place.
+    pub fn repeatable(&mut self, request: &impl serde::Serialize) -> Result<Response, ClientError> {
+        let mut deadline = None;
+        loop {
+            match self.write_line(request).and_then(|()| self.receive()) {
+                Err(ClientError::Disconnected(_)) if deadline.is_none_or(|deadline| Instant::now() < deadline) => {}
+                response => return response,
+            }
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + RESTART_TIMEOUT);
+            let read_timeout = self.stream.get_ref().read_timeout().map_err(classify_io_error)?;
+            *self = loop {
+                match self.reconnect() {
+                    Err(_) if Instant::now() < deadline => thread::sleep(RECONNECT_INTERVAL),
+                    connected => break connected?,
+                }
+            };
+            self.stream.get_ref().set_read_timeout(read_timeout).map_err(classify_io_error)?;
+        }
+    }
+
+    /// Blocks until the agent reports that its status may have changed.
+    pub fn wait_for_change(&mut self) -> Result<(), ClientError> {
+        match self.repeatable(&Request::Wait {}) {
+            // The agent is older, or is still starting.
+            Err(ClientError::Refused { .. }) => thread::sleep(RECONNECT_INTERVAL),
+            response => drop(response?),
+        }
+        Ok(())
+    }
+
+    /// Watches the status until `condition` holds. `unmet_condition` completes the sentence "the
     /// request was accepted, but … after 10 s".
     pub fn wait(
         &mut self,
@@ -199,7 +244,7 @@ impl Client {
                     timeout.as_secs()
                 )));
             }
-            thread::sleep(POLL_INTERVAL);
+            self.wait_for_change()?;
         }
     }
 }
@@ -221,6 +266,7 @@ fn classify_io_error(error: io::Error) -> ClientError {
     match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => ClientError::Refused {
             kind: ErrorKind::Timeout,
+            code: None,
             message: format!(
                 "the agent did not respond within {} s and may be hung; see `journalctl -u baton`",
                 RESPONSE_TIMEOUT.as_secs()

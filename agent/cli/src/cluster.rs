@@ -8,13 +8,12 @@ mod local_files;
 use std::{
     io::{self, Write as _},
     path::Path,
-    thread,
     time::{Duration, Instant},
 };
 
 pub(super) use self::init::{Guest, InviteArgs, invite};
 use super::{
-    client::{APPLY_TIMEOUT, Client, NOT_APPLIED},
+    client::Client,
     exit::{CliError, Exit},
     group_progress::{blocked_reason, is_up},
 };
@@ -61,7 +60,6 @@ struct ChangeArgs {
 
 /// How long to wait for the next group to stop or start.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(600);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs a subcommand. `init` and `join` do not need a running agent.
 pub(super) fn run(
@@ -80,8 +78,8 @@ pub(super) fn run(
 
 /// Stops or starts all groups and prints the progress. Ctrl-C does not cancel the request.
 fn set_stopped(stop: bool, ChangeArgs { no_wait }: &ChangeArgs, mut client: Client) -> Result<Exit, CliError> {
-    client.execute(&Request::Cluster { stopped: stop })?;
-    client.wait(APPLY_TIMEOUT, NOT_APPLIED, |s| s.stopped == stop)?;
+    client.command(&Request::Cluster { stopped: stop })?;
+
     let not_started = if *no_wait { 0 } else { wait_for_groups(&mut client, stop)? };
     let text = match (stop, no_wait) {
         (true, true) => "stopping all groups",
@@ -131,7 +129,7 @@ fn wait_for_groups(client: &mut Client, stop: bool) -> Result<usize, CliError> {
                 PROGRESS_TIMEOUT.as_secs()
             )));
         }
-        thread::sleep(POLL_INTERVAL);
+        client.wait_for_change()?;
     }
 }
 

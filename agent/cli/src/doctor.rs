@@ -63,14 +63,16 @@ pub(super) fn run(args: &Args, file: Option<&Path>) -> Result<Exit, CliError> {
         doctor::measure(config, Duration::from_secs(args.seconds.into()), args.false_failovers_per_year)
     });
     let mut out = io::stdout().lock();
+    let bad = config.is_none() || findings.iter().any(|f| f.verdict == Verdict::Bad);
     if args.json {
         let (measured, proposal) = measured.unzip();
-        let text = json!({ "findings": findings, "measured": measured, "proposal": proposal });
+        let code = bad.then_some("check_failed");
+        let text = json!({ "code": code, "findings": findings, "measured": measured, "proposal": proposal });
         writeln!(out, "{text:#}")?;
     } else if let (Some((measured, proposal)), Some(config)) = (&measured, &config) {
         write!(out, "{}", format_recommendation(config, measured, proposal, args))?;
     }
-    let bad = config.is_none() || findings.iter().any(|f| f.verdict == Verdict::Bad);
+
     Ok(if bad { Exit::Usage } else { Exit::Success })
 }
 

@@ -214,11 +214,13 @@ mod tests {
     #[test]
     fn running_agent_is_queried_even_if_the_file_is_invalid() {
         let by_names = request_by_drbd_names("r0", None);
-        let (result, requests) =
-            run_against_fake_agent(vec![Response::Done { message: "lb2 cannot have db".to_owned() }]);
+        let (result, requests) = run_against_fake_agent(vec![Response::Done {
+            message: "lb2 cannot have db".to_owned(),
+            breaks_connections: None,
+        }]);
         assert_eq!((result.as_deref(), &requests[..]), (Ok("lb2 cannot have db"), &[by_names.clone()][..]));
 
-        let no = |kind| Response::Error { kind, message: "no".to_owned() };
+        let no = |kind| Response::Error { kind, code: None, message: "no".to_owned() };
         let (result, requests) = run_against_fake_agent(vec![no(ErrorKind::NoQuorum), no(ErrorKind::Refused)]);
         assert_eq!((result, requests), (Err("no".to_owned()), vec![by_names.clone(), by_names]));
 

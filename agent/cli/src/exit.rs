@@ -1,10 +1,11 @@
 //! Exit codes and error reporting.
 
 use std::{
-    io::{self, IsTerminal as _},
+    io::{self, IsTerminal as _, Write as _},
     process::ExitCode,
 };
 
+use serde_json::json;
 use thiserror::Error;
 
 use super::client::ClientError;
@@ -79,6 +80,42 @@ pub(super) enum CliError {
 }
 
 impl CliError {
+    /// Returns the stable code for scripts.
+    pub fn code(&self) -> &str {
+        match self {
+            Self::Config(_) => "invalid_configuration",
+            Self::Client(ClientError::Refused { kind, code, .. }) => code.as_deref().unwrap_or(kind.code()),
+            Self::Client(ClientError::Unreachable { .. }) => "agent_unreachable",
+            Self::Import(_) | Self::Usage(_) => "usage",
+            Self::Timeout(_) => "timeout",
+            Self::NotReady(_) => "refused",
+            Self::Client(_)
+            | Self::Key(_)
+            | Self::File(_)
+            | Self::Join(_)
+            | Self::Output(_)
+            | Self::Agent(_)
+            | Self::Failed(_) => "failed",
+        }
+    }
+
+    /// Creates a refusal with a code of its own.
+    pub fn refused(code: &str, message: String) -> Self {
+        ClientError::Refused { kind: ErrorKind::Refused, code: Some(code.to_owned()), message }.into()
+    }
+
+    /// Prints the error on standard output if the command line has `--json`. This reads the arguments
+    /// itself, because they may be the error.
+    pub fn report_as_json(&self) {
+        if !std::env::args_os().any(|argument| argument == "--json") {
+            return;
+        }
+        let message = if let Self::Config(error) = self { format!("{error:#}") } else { causes(self) };
+        let report = json!({ "result": "error", "code": self.code(), "message": sanitize::strip_controls(&message) });
+        // If nobody reads the output, the exit code still reports the failure.
+        writeln!(io::stdout().lock(), "{report}").ok();
+    }
+
     /// Prints the error to standard error and returns its exit code.
     pub fn report(&self) -> Exit {
         match self {

@@ -2,12 +2,11 @@
 
 use std::{
     io::{self, Write as _},
-    thread,
     time::{Duration, Instant},
 };
 
 use super::{
-    client::{APPLY_TIMEOUT, Client, ClientError, NOT_APPLIED},
+    client::{Client, ClientError},
     exit::{CliError, Exit},
     group_progress, table,
 };
@@ -87,7 +86,6 @@ struct ChangeArgs {
 const ASSIGN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for all resources to start or stop. Each resource also has its own timeout.
 const TRANSITION_TIMEOUT: Duration = Duration::from_secs(600);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     let mut out = io::stdout().lock();
@@ -113,8 +111,8 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
         Action::AcceptLoss { group, node } => {
             let is_outdated = |s: &StatusReport| s.group(group).is_some_and(|g| g.outdated.contains(node));
             let was_outdated = is_outdated(&client.status()?);
-            client.execute(&Request::AcceptLoss { group: group.clone(), node: node.clone() })?;
-            client.wait(APPLY_TIMEOUT, NOT_APPLIED, |s| !is_outdated(s))?;
+            client.command(&Request::AcceptLoss { group: group.clone(), node: node.clone() })?;
+
             if was_outdated {
                 writeln!(out, "{node} may now run {group} with the data that it has")?;
             } else {
@@ -136,6 +134,7 @@ pub(super) fn find<'a>(status: &'a StatusReport, name: &str) -> Result<&'a Group
     let known = || status.groups.iter().map(|g| g.name.as_str());
     status.group(name).ok_or_else(|| ClientError::Refused {
         kind: baton_api::protocol::ErrorKind::Refused,
+        code: Some("unknown_group".to_owned()),
         message: format!(
             "unknown group \"{}\"{}; the groups are: {}",
             name.escape_debug(),
@@ -148,7 +147,7 @@ pub(super) fn find<'a>(status: &'a StatusReport, name: &str) -> Result<&'a Group
 /// Stops or starts a group and prints the progress. Ctrl-C does not cancel the request.
 fn set_stopped(change: &ChangeArgs, stop: bool, client: &mut Client) -> Result<Exit, CliError> {
     let ChangeArgs { group, no_wait } = change;
-    let message = client.execute(&Request::Stopped { group: group.clone(), on: stop })?;
+    let message = client.command(&Request::Stopped { group: group.clone(), on: stop })?;
     if *no_wait {
         writeln!(io::stdout().lock(), "{message}")?;
         return Ok(Exit::Success);
@@ -197,7 +196,7 @@ fn set_stopped(change: &ChangeArgs, stop: bool, client: &mut Client) -> Result<E
                 current.why
             )));
         }
-        thread::sleep(POLL_INTERVAL);
+        client.wait_for_change()?;
     }
 }
 

@@ -11,14 +11,13 @@ mod rotate;
 use std::{
     io::{self, Write as _},
     path::{Path, PathBuf},
-    thread,
     time::{Duration, Instant},
 };
 
 use clap::Subcommand;
 
 use super::{
-    client::{Client, POLL_INTERVAL},
+    client::Client,
     exit::{CliError, Exit},
     keygen, table,
 };
@@ -178,7 +177,7 @@ fn wait_for_key_reports(client: &mut Client) -> Result<StatusReport, CliError> {
         if status.voters.iter().all(|v| !v.keys.is_empty()) || start.elapsed() >= KEY_REPORT_TIMEOUT {
             return Ok(status);
         }
-        thread::sleep(POLL_INTERVAL);
+        client.wait_for_change()?;
     }
 }
 

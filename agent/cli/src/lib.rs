@@ -246,8 +246,12 @@ fn definition() -> clap::Command {
 /// Parses the arguments. A usage error exits with code 2; `--help` and `--version` exit with code 0.
 fn parse() -> Cli {
     // Laying out the help takes time, so it is only done when there is something to print.
-    Cli::try_parse()
-        .unwrap_or_else(|error| help::for_terminal(definition()).try_get_matches().err().unwrap_or(error).exit())
+    Cli::try_parse().unwrap_or_else(|error| {
+        if error.use_stderr() {
+            CliError::Usage(error.to_string()).report_as_json();
+        }
+        help::for_terminal(definition()).try_get_matches().err().unwrap_or(error).exit()
+    })
 }
 
 /// Parses the arguments of the process and runs the command.
@@ -262,7 +266,10 @@ pub fn main(agent: Agent) -> ExitCode {
     }
     match dispatch(&cli, agent) {
         Ok(exit) => exit.into(),
-        Err(failure) => failure.report().into(),
+        Err(failure) => {
+            failure.report_as_json();
+            failure.report().into()
+        }
     }
 }
 

@@ -5,10 +5,10 @@ use std::io::{self, Write as _};
 use clap::ValueEnum;
 
 use super::{
-    client::{APPLY_TIMEOUT, Client, NOT_APPLIED},
+    client::Client,
     exit::{CliError, Exit},
 };
-use baton_api::{protocol::Request, status::StatusReport};
+use baton_api::protocol::Request;
 
 /// Arguments of `baton maintenance`.
 #[derive(Debug, clap::Args)]
@@ -34,13 +34,8 @@ enum Mode {
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     let Args { mode, node, group } = args;
     let on = *mode == Mode::On;
-    client.execute(&Request::Maintenance { node: node.clone(), group: group.clone(), on })?;
-    let is_enabled = |s: &StatusReport| match (node, group) {
-        (Some(node), _) => s.voters.iter().any(|v| v.name == *node && v.maintenance),
-        (None, Some(group)) => s.groups.iter().any(|g| g.name == *group && g.maintenance),
-        (None, None) => s.maintenance,
-    };
-    let status = client.wait(APPLY_TIMEOUT, NOT_APPLIED, |s| is_enabled(s) == on)?;
+    client.command(&Request::Maintenance { node: node.clone(), group: group.clone(), on })?;
+    let status = client.status()?;
     let (subject, option) = match (node, group) {
         (Some(node), _) => (node.as_str(), format!(" --node {node}")),
         (None, Some(group)) => (group.as_str(), format!(" --group {group}")),

@@ -166,7 +166,7 @@ fn is_voting(status: &StatusReport, voter: &str) -> bool {
 }
 
 fn set_voting(client: &mut Client, voter: &str, on: bool) -> Result<(), CliError> {
-    client.execute(&Request::Voter { voter: voter.to_owned(), on })?;
+    client.command(&Request::Voter { voter: voter.to_owned(), on })?;
     let problem = if on { "does not vote yet" } else { "still votes" };
     let settled = |s: &StatusReport| is_voting(s, voter) == on && !s.changing;
     let status = client.wait(

@@ -5,18 +5,17 @@ mod target;
 use std::{
     io::{self, Write as _},
     path::Path,
-    thread,
     time::{Duration, Instant},
 };
 
 use super::{
-    client::{APPLY_TIMEOUT, Client, ClientError, NOT_APPLIED},
+    client::{Client, ClientError},
     exit::{CliError, Exit},
     group_progress,
 };
 use baton_api::{
     protocol::Request,
-    status::{GroupStatus, MoveStage, MoveStatus, StatusReport},
+    status::{GroupStatus, MoveStage, MoveStatus},
 };
 use baton_cluster::ids::Nanos;
 use baton_config::duration;
@@ -51,7 +50,6 @@ pub(super) struct Args {
 
 /// How long to wait until the cluster state shows that the move has begun.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Requests the move, then waits until the group runs on the target and the old owner has drained.
 /// Ctrl-C does not cancel the move.
@@ -64,17 +62,13 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
     let present = client.status()?.groups.into_iter().find(|g| g.name == *group);
     let is_on_target = present.as_ref().is_some_and(|g| g.owner.as_ref() == Some(node) && g.moving_to.is_none());
     let previous_move = present.and_then(|g| g.last_move);
-    let mut previous_move_ns = previous_move.as_ref().map_or(0, |m| m.began_ns);
-    // If the target's drain ends just as a move back begins, the target stops the group, and the
-    // leader aborts the move.
-    let mut may_retry = previous_move.is_some_and(|m| m.from.as_ref() == Some(node));
+    let previous_move_ns = previous_move.map_or(0, |m| m.began_ns);
     let request = |dry_run| Request::Move { group: group.clone(), node: node.clone(), force: *force, dry_run };
     if let Some(for_ns) = duration_ns.filter(|_| !dry_run && !is_on_target) {
         // Do a dry run first, so that a refused move does not leave a move back scheduled.
         client.execute(&request(true))?;
-        client.execute(&Request::ScheduleReturn { group: group.clone(), for_ns })?;
-        let is_scheduled = |s: &StatusReport| s.groups.iter().any(|g| g.name == *group && g.returns_to.is_some());
-        let status = client.wait(APPLY_TIMEOUT, NOT_APPLIED, is_scheduled)?;
+        client.command(&Request::ScheduleReturn { group: group.clone(), for_ns })?;
+        let status = client.status()?;
         if let Some((original_owner, until)) = status.group(group).and_then(|g| g.returns_to.as_ref()) {
             writeln!(
                 io::stdout().lock(),
@@ -83,7 +77,7 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
             )?;
         }
     }
-    let response = client.execute(&request(*dry_run));
+    let response = client.command(&request(*dry_run));
     if response.is_err() && duration_ns.is_some() && !dry_run && !is_on_target {
         writeln!(
             io::stderr().lock(),
@@ -127,12 +121,6 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
             )));
         }
         if stage == Some(MoveStage::Abandoned) && !owned && last_stage.is_some() {
-            if let Some(aborted) = newest.filter(|m| may_retry && m.prepared_ns == 0 && m.abort_reason.is_none())
-                && client.execute(&request(false)).is_ok()
-            {
-                (may_retry, previous_move_ns, last_stage) = (false, aborted.began_ns, None);
-                continue;
-            }
             let abort_reason = newest.and_then(|m| m.abort_reason.as_deref());
             let reason = failure_reason(&mut client, &request(true), node, abort_reason);
             return Err(CliError::Failed(format!("the move of {group} to {node} was aborted: {reason}")));
@@ -164,7 +152,7 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
                  {group}`"
             )));
         }
-        thread::sleep(POLL_INTERVAL);
+        client.wait_for_change()?;
     }
 }
 

@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 
 use super::{
-    client::{APPLY_TIMEOUT, Client},
+    client::Client,
     exit::{CliError, Exit},
     standby::node_or_local,
 };
@@ -20,10 +20,8 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     let node = &node_or_local(args.node.as_deref(), &mut client)?;
     let was_online = client.status()?.voters.iter().any(|v| v.name == *node && !v.standby);
-    client.execute(&Request::Standby { node: node.clone(), on: false, force: false })?;
-    let status = client.wait(APPLY_TIMEOUT, &format!("{node} is still in standby mode"), |s| {
-        s.voters.iter().any(|v| v.name == *node && !v.standby)
-    })?;
+    client.command(&Request::Standby { node: node.clone(), on: false, force: false })?;
+    let status = client.status()?;
     let mut out = io::stdout().lock();
     if was_online {
         writeln!(out, "{node} was not in standby mode; nothing has changed")?;

@@ -14,7 +14,6 @@ use super::{
 };
 use baton_api::{
     plan_input::{self, ConfigSource},
-    protocol::ErrorKind,
     status::StatusReport,
 };
 use baton_cluster::{
@@ -141,7 +140,7 @@ fn simulate_move(shared: &ClusterConfig, world: &mut PlanInput, name: &str, to: 
         no_owner.into_iter().chain(ineligible).chain(constraints.iter().map(|o| o.text(&names))).collect();
     if !reasons.is_empty() {
         let message = format!("cannot move {name} to {}: {}", names(to), reasons.join(", "));
-        return Err(ClientError::Refused { kind: ErrorKind::Refused, message }.into());
+        return Err(CliError::refused("constraint_violated", message));
     }
     world.request_move(&id, to);
     Ok(())

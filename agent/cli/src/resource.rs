@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 
 use super::{
-    client::{APPLY_TIMEOUT, Client, NOT_APPLIED},
+    client::Client,
     exit::{CliError, Exit},
 };
 use baton_api::protocol::Request;
@@ -65,11 +65,7 @@ pub(super) fn run(args: &Args, client: impl FnOnce() -> Result<Client, CliError>
         Action::Manage(_) => false,
         Action::Unmanage(_) => true,
     };
-    client.execute(&Request::Unmanaged { group: group.clone(), resource: resource.clone(), on })?;
-    client.wait(APPLY_TIMEOUT, NOT_APPLIED, |s| {
-        let unmanaged = |name: &String| *name == resource;
-        s.groups.iter().any(|g| g.name == *group && g.unmanaged.iter().any(unmanaged) == on)
-    })?;
+    client.command(&Request::Unmanaged { group: group.clone(), resource: resource.clone(), on })?;
     let mut out = io::stdout().lock();
     match on {
         true => writeln!(

@@ -59,7 +59,7 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     let Args { node, no_wait, no_drain, force } = args;
     let node = &node_or_local(node.as_deref(), &mut client)?;
     let before = client.status()?;
-    let message = client.execute(&Request::Standby { node: node.clone(), on: true, force: *force })?;
+    let message = client.command(&Request::Standby { node: node.clone(), on: true, force: *force })?;
     let is_stuck = |g: &&GroupStatus| g.owner.as_deref() == Some(node) && g.candidates.is_empty();
     for GroupStatus { name, .. } in before.groups.iter().filter(is_stuck) {
         eprintln!(

@@ -18,9 +18,8 @@ use baton_api::status::StatusReport;
 
 /// No further query for resource states is started after this time.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(400);
-/// How long to wait for a leader election to finish, and how often to check.
+/// How long to wait for a leader election to finish.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
-const ELECTION_POLL: Duration = Duration::from_millis(50);
 
 /// Arguments of `baton status`.
 #[derive(Debug, clap::Args)]
@@ -33,11 +32,22 @@ pub(super) struct Args {
     verbose: bool,
 }
 
+#[derive(serde::Serialize)]
+struct Output<'a> {
+    #[serde(flatten)]
+    status: &'a StatusReport,
+    /// Why the command fails, if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    code: Option<&'static str>,
+}
+
 /// Prints the status. The exit code shows whether there is a quorum.
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
-    let status = if args.json { fetch(&mut client)? } else { after_election(|| fetch(&mut client))? };
+    let status =
+        if args.json { fetch(&mut client)? } else { after_election(&mut client, Client::wait_for_change, fetch)? };
     let text = if args.json {
-        serde_json::to_string_pretty(&status).map_err(ClientError::InvalidJson)?
+        serde_json::to_string_pretty(&Output { status: &status, code: (!status.quorum).then_some("no_quorum") })
+            .map_err(ClientError::InvalidJson)?
     } else {
         render(&status, args.verbose, Terminal::of_stdout().unwrap_or(Terminal::PLAIN))
     };
@@ -47,16 +57,18 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
 
 /// Repeats the query while a leader is being elected. A routine change of leader is not worth a
 /// warning.
-pub(super) fn after_election(
-    mut query: impl FnMut() -> Result<StatusReport, ClientError>,
+pub(super) fn after_election<C>(
+    client: &mut C,
+    wait: impl Fn(&mut C) -> Result<(), ClientError>,
+    mut query: impl FnMut(&mut C) -> Result<StatusReport, ClientError>,
 ) -> Result<StatusReport, ClientError> {
     let deadline = Instant::now() + ELECTION_TIMEOUT;
     loop {
-        let status = query()?;
+        let status = query(client)?;
         if !status.is_electing() || Instant::now() >= deadline {
             return Ok(status);
         }
-        std::thread::sleep(ELECTION_POLL);
+        wait(client)?;
     }
 }
 

@@ -186,10 +186,14 @@ fn a_resource_can_be_named_as_status_shows_it() {
 #[test]
 fn status_waits_for_a_routine_change_of_leader() {
     let mut quorums = [false, true].into_iter();
-    let settled = crate::status::after_election(|| {
-        let mut report = status();
-        report["quorum"] = json!(quorums.next().unwrap());
-        Ok(serde_json::from_value(report).unwrap())
-    });
+    let settled = crate::status::after_election(
+        &mut (),
+        |()| Ok(()),
+        |()| {
+            let mut report = status();
+            report["quorum"] = json!(quorums.next().unwrap());
+            Ok(serde_json::from_value(report).unwrap())
+        },
+    );
     assert!(settled.unwrap().quorum);
 }

@@ -1,6 +1,6 @@
-//! Admin requests on the voter that receives them. The leader executes them in
-//! [`crate::leader_duties`].
+//! Operators' commands. The member that receives one validates it, and proposes its entry until
+//! the log records the outcome.
 
-pub(crate) mod forwarder;
-pub(crate) mod ordering;
+pub(crate) mod entries;
+pub(crate) mod queue;
 pub(crate) mod validation;

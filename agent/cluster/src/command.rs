@@ -7,9 +7,10 @@ use super::{
         AbortReason, AdminFlag, Cause, Directive, DrainSummary, Entry, FenceProof, MoveReason, TieBreakerEntry,
         VotersEntry, Writer,
     },
-    ids::{Epoch, GroupId, Incarnation, Index, Nanos, VoterId},
+    ids::{CommandId, Epoch, GroupId, Incarnation, Index, Nanos, VoterId},
     message::Message,
     pair::PairCommand,
+    settings::RequestRefused,
     storage_requests::StorageRequestRefused,
     timing::majority,
 };
@@ -101,6 +102,8 @@ pub enum Command {
         /// Whether the request was granted.
         answer: Result<(), StorageRequestRefused>,
     },
+    /// The result of a command that was passed to [`crate::core::Core::on_command`].
+    Outcome { id: CommandId, result: Result<(), RequestRefused> },
     /// Announces the group's addresses again, because a healed partition may have left stale
     /// neighbor caches.
     Announce { group: GroupId },

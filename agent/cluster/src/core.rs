@@ -17,7 +17,7 @@ use std::{
 };
 
 use crate::{
-    admin::forwarder::RequestForwarder,
+    admin::queue::CommandQueue,
     command::{ClusterEvent, Command},
     entry::{DrainSummary, Entry, VotersEntry, Writer},
     failover::{detector::Detector, liveness::LivenessTracker, promises::Promises, rounds::Rounds},
@@ -43,6 +43,7 @@ use crate::{
 use shutdown::Shutdown;
 
 pub use super::{
+    admin::queue::COMMAND_TIMEOUT,
     mutations::Mutations,
     pair::PairStatus,
     settings::{FAILURE_EXPIRES, GroupSettings, RequestRefused, Settings},
@@ -71,7 +72,7 @@ pub struct Core {
     transitions: Transitions,
     storage_requests: StorageRequests,
     leader_duties: LeaderDuties,
-    requests: RequestForwarder,
+    requests: CommandQueue,
     election: Election,
     handover: Handover,
     proposals: Proposals,
@@ -108,7 +109,7 @@ impl Core {
             transitions,
             storage_requests: StorageRequests::default(),
             leader_duties: LeaderDuties::default(),
-            requests: RequestForwarder::default(),
+            requests: CommandQueue::default(),
             election: Election::default(),
             handover: Handover::default(),
             proposals,
@@ -171,7 +172,9 @@ impl Core {
         self.liveness.step(&ctx, &self.transitions, &mut out);
         let report = reporting::own_report(&ctx, &self.promises, &self.transitions, self.shutdown.refuses_groups());
         let never_fences_early = ctx.pair().is_some() && !self.two_node.may_fence_early();
-        let report = Report { never_fences_early, warnings: self.warnings.values().cloned().collect(), ..report };
+        let stopped = report.stopped | if releases_groups { settings.me.bit() } else { 0 };
+        let report =
+            Report { never_fences_early, stopped, warnings: self.warnings.values().cloned().collect(), ..report };
         let report = self.reporter.step(&ctx, report, &mut out);
         reports.insert(settings.me, report);
 
@@ -189,7 +192,7 @@ impl Core {
             }
         }
         self.rounds.step(&ctx, &mut self.promises, &mut out);
-        self.requests.step(&ctx, &mut self.leader_duties, &mut out);
+        self.requests.step(&ctx, &mut out);
         self.leader_duties.step(&ctx, self.rounds.any_open(), &mut out);
         let moving = state.groups.values().any(|g| g.movement.is_some());
         // A leader that is not a voter can only hand over the leadership.
@@ -216,6 +219,8 @@ impl Core {
             return self.state.skip(index);
         };
         let outcome = self.state.apply_with(index, entry, self.settings.mutations);
+        self.requests.committed(entry, outcome.is_ok());
+        let entry = entry.action();
         if let Entry::Storage { what, .. } = entry {
             let me = (self.settings.me, self.settings.incarnation);
             self.storage_requests.applied(me, what, outcome.as_ref().map(drop));
@@ -224,7 +229,7 @@ impl Core {
             Ok(effects) => {
                 self.proposals.applied(entry);
                 self.leader_duties.applied(now, entry);
-                self.requests.applied(entry);
+
                 effects.into_iter().for_each(|e| self.on_effect(now, e));
             }
             Err(refusal) => {
@@ -320,7 +325,8 @@ impl Core {
                 }
             }
             Message::TakeLeadership { term } => self.handover.on_take_leadership(from, term),
-            Message::AdminRequest(request) => self.on_forwarded_request(now, request),
+            // If the queue is full, the sender repeats the request.
+            Message::AdminRequest(request) => self.requests.push(now, None, request).unwrap_or(()),
         }
     }
 

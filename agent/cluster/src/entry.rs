@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ids::{Epoch, GroupId, Incarnation, Index, Nanos, Role, VoterId};
+use super::ids::{CommandId, Epoch, GroupId, Incarnation, Index, Nanos, Role, VoterId};
 
 mod attribute;
 mod directive;
@@ -159,6 +159,8 @@ pub enum Entry {
     Attribute(Attribute),
     /// A step in changing the configuration files of all members.
     Revision(RevisionEntry),
+    /// An entry that executes an operator's command. It takes effect at most once per ID.
+    Command { id: CommandId, attempt: u32, entry: Box<Entry> },
     /// Sets which node of a two-node cluster has the tie-breaker vote (rule 12).
     #[serde(rename = "Seat")]
     TieBreaker(TieBreakerEntry),
@@ -197,6 +199,11 @@ impl AdminFlag {
 }
 
 impl Entry {
+    /// Returns the entry without the identity of its command.
+    pub fn action(&self) -> &Self {
+        if let Self::Command { entry, .. } = self { entry } else { self }
+    }
+
     /// Whether this entry equals `proposed`, or is that release with the next owner added by the
     /// leader.
     pub fn results_from(&self, proposed: &Self) -> bool {

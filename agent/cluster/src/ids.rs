@@ -81,3 +81,7 @@ pub enum Role {
     /// Only votes.
     Arbiter,
 }
+
+/// Identifies an operator's command across retries. The client chooses it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct CommandId(pub Arc<str>);

@@ -1,5 +1,5 @@
-//! What the leader does besides rounds: it forms the cluster, assigns groups, supervises planned
-//! moves, and executes admin requests.
+//! What the leader does besides rounds: it forms the cluster, assigns groups, and supervises
+//! planned moves.
 
 use crate::{
     admin::validation::validate_request,
@@ -7,7 +7,6 @@ use crate::{
     entry::{Entry, MoveReason},
     ids::{GroupId, Nanos},
     message::AdminRequest,
-    settings::RequestRefused,
     step::{context::Context, output::StepOutput},
 };
 
@@ -15,31 +14,23 @@ mod automatic_moves;
 mod config_sync;
 pub(crate) mod directives;
 pub(crate) mod membership;
-mod moves;
+pub(crate) mod moves;
 mod placing;
-mod requests;
+
 #[cfg(test)]
 mod tests;
 
 use moves::{MoveSupervisor, propose_prepare};
 use placing::Placer;
-use requests::RequestQueue;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct LeaderDuties {
-    requests: RequestQueue,
     moves: MoveSupervisor,
     placer: Placer,
 }
 
 impl LeaderDuties {
-    /// Queues an admin request that the caller has validated.
-    pub(super) fn enqueue_request(&mut self, now: Nanos, request: AdminRequest) -> Result<(), RequestRefused> {
-        self.requests.enqueue(now, request)
-    }
-
     pub(super) fn applied(&mut self, now: Nanos, entry: &Entry) {
-        self.requests.applied(entry);
         self.moves.applied(now, entry);
     }
 
@@ -49,7 +40,7 @@ impl LeaderDuties {
 
     pub(super) fn step(&mut self, ctx: &Context<'_>, rounds_open: bool, out: &mut StepOutput<'_>) {
         if !ctx.leads() {
-            (self.requests, self.moves) = Default::default();
+            self.moves = MoveSupervisor::default();
             self.placer.reset();
             return;
         }
@@ -59,7 +50,7 @@ impl LeaderDuties {
         }
         config_sync::sync_fenced_groups(ctx, out);
         membership::advance_change(ctx, out);
-        self.requests.step(ctx, out);
+
         for (id, origin) in directives::step(ctx, out) {
             // The group stays where it is until it can move back.
             let request = AdminRequest::Move { group: id.clone(), to: origin, force: false };

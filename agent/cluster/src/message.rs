@@ -37,7 +37,7 @@ pub enum Message {
         /// The term that is ending.
         term: u64,
     },
-    /// An admin request that is forwarded to the leader.
+    /// An admin request that an agent of an earlier version forwards to the leader.
     #[serde(rename = "Order")]
     AdminRequest(AdminRequest),
 }
@@ -124,6 +124,9 @@ pub struct Report {
     /// The nodes that an operator has powered off, and that must not be powered on automatically.
     #[serde(default, skip_serializing_if = "is_nobody")]
     pub kept_off: u16,
+    /// The voters whose agents are stopping or have stopped cleanly. Only the status uses this.
+    #[serde(default, skip_serializing_if = "is_nobody")]
+    pub stopped: u16,
     /// In a pair: the sender waits for its regular turn to fence. Earlier versions may fence early.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub never_fences_early: bool,

@@ -123,6 +123,8 @@ pub enum Refusal {
     /// Another revision came first or is on trial, or the revision can no longer be reverted.
     #[error("another change of the configuration came first; see `baton config history`")]
     OtherRevision,
+    #[error("the command is already in the Raft log")]
+    RepeatedCommand,
 }
 
 impl Refusal {
@@ -155,6 +157,7 @@ impl Refusal {
             Self::ClaimTooLarge(_) => "claim_too_large",
             Self::AttributeTooLarge => "attribute_too_large",
             Self::OtherTieBreaker => "other_seat",
+            Self::RepeatedCommand => "repeated_command",
             Self::OtherRevision => "other_revision",
         }
     }

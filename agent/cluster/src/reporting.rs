@@ -95,11 +95,22 @@ pub(super) fn own_report(ctx: &Context<'_>, promises: &Promises, transitions: &T
         disconnected: ctx.disconnected_mask(),
         cannot_fence: ctx.view.cannot_fence | unpermitted_mask(ctx),
         kept_off: ctx.view.kept_off,
+        stopped: stopped_mask(ctx),
         withholds_disputed_vips: ctx.view.configuration_differs && ctx.view.withholds_disputed_vips,
         // The core fills these in.
         warnings: Vec::new(),
         never_fences_early: false,
     }
+}
+
+/// Returns the other voters whose last report announced a clean stop. An agent that has started
+/// since then takes the word of the others.
+fn stopped_mask(ctx: &Context<'_>) -> u16 {
+    let has_stopped = |voter: &VoterId| match ctx.reports.get(voter) {
+        Some(own) => own.stopped & voter.bit() != 0,
+        None => ctx.reports.values().any(|report| report.stopped & voter.bit() != 0),
+    };
+    ctx.others().filter(has_stopped).fold(0, |mask, voter| mask | voter.bit())
 }
 
 /// Returns the bit of the other node of a pair, if this node has no permission to fence it.

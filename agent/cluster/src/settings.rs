@@ -268,6 +268,52 @@ pub enum RequestRefused {
     /// Too many requests are pending.
     #[error("{0} commands are already queued; try again when they are complete")]
     Busy(usize),
+    /// Unlike the other variants, this leaves open whether the command takes effect.
+    #[error("the cluster did not commit the command in time, but it may still take effect; check `baton status`")]
+    TimedOut,
+}
+
+impl RequestRefused {
+    /// Whether the same request may be accepted in a moment, without any intervention.
+    pub const fn is_temporary(&self) -> bool {
+        match self {
+            Self::Ineligible { transient, .. } => *transient,
+            // A member's version is unknown until its first report arrives, and a new member needs a
+            // moment to connect to the others and to copy the log.
+            Self::OldVersion(_) | Self::Unsupported | Self::Admission(..) | Self::NoLeader => true,
+            _ => false,
+        }
+    }
+
+    /// Returns the stable code for scripts.
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::UnknownGroup(..) => "unknown_group",
+            Self::NotANode(..) => "not_a_node",
+            Self::AlreadyThere(..) => "already_there",
+            Self::NoOwner(..) => "no_owner",
+            Self::Moving(..) => "moving",
+            Self::Draining(..) => "draining",
+            Self::Ineligible { .. } => "ineligible",
+            Self::ConstraintViolated { .. } => "constraint_violated",
+            Self::StoppedOrInMaintenance { .. } => "stopped_or_in_maintenance",
+            Self::Alive(..) => "node_is_alive",
+            Self::NotAwaited(..) => "no_fence_pending",
+            Self::NotOutdated(..) => "not_outdated",
+            Self::HasWrites { .. } => "has_writes",
+            Self::Colocated(..) => "colocated",
+            Self::Unsupported => "old_version",
+            Self::UnknownVoter(..) => "unknown_member",
+            Self::AlreadyAVoter(..) => "already_a_member",
+            Self::NotAVoter(..) => "not_a_member",
+            Self::OldVersion(..) => "old_version",
+            Self::Admission(..) => "cannot_add_member",
+            Self::Removal(..) => "cannot_remove_member",
+            Self::NoLeader => "no_quorum",
+            Self::Busy(..) => "busy",
+            Self::TimedOut => "timeout",
+        }
+    }
 }
 
 /// Returns the command that clears the reason.

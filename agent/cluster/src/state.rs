@@ -3,7 +3,7 @@
 //!
 //! [`State::apply`] is a compare-and-set (docs/internals/safety.md, rules 4 to 7, 9 and 11). An
 //! entry whose preconditions no longer hold is rejected, and changes nothing except
-//! [`State::applied`]. The state is also the Raft snapshot.
+//! [`State::applied`] and [`State::commands`]. The state is also the Raft snapshot.
 //!
 //! This file has the state and its queries. Each submodule has the functions that apply one kind of
 //! entry, and the types that these entries change.
@@ -23,6 +23,7 @@ use crate::{
 mod admin_flags;
 mod apply;
 pub mod attributes;
+mod commands;
 mod conclusion;
 mod directives;
 mod effect;
@@ -38,6 +39,7 @@ mod voters;
 
 pub use admin_flags::StayReason;
 pub use attributes::Attributes;
+pub use commands::{CommandRecord, Commands};
 pub use directives::{Directives, TemporaryMove};
 pub use effect::Effect;
 pub use group::{GroupState, Movement};
@@ -87,6 +89,8 @@ pub struct State {
     pub replaced: BTreeMap<VoterId, Incarnation>,
     #[serde(default, skip_serializing_if = "Revisions::is_empty")]
     pub revisions: Revisions,
+    #[serde(default, skip_serializing_if = "Commands::is_empty")]
+    pub commands: Commands,
     /// The attributes that OCF agents have stored.
     #[serde(default, skip_serializing_if = "Attributes::is_empty")]
     pub attributes: Attributes,
@@ -96,7 +100,8 @@ pub struct State {
 }
 
 impl State {
-    /// Applies the entry at `index`. A rejected entry changes nothing except `applied`.
+    /// Applies the entry at `index`. A rejected entry changes nothing except `applied` and the
+    /// record of its command.
     pub fn apply(&mut self, index: Index, entry: &Entry) -> Result<Vec<Effect>, Refusal> {
         self.apply_with(index, entry, Mutations::default())
     }
@@ -266,7 +271,7 @@ impl State {
     pub fn tie_breaker_after<'a>(&self, entries: impl Iterator<Item = (Index, &'a Entry)> + Clone) -> TieBreakerState {
         // Only the full state shows whether a pair begins or ends. That is rare, and this function
         // runs for every request from a peer, so the state is cloned only then.
-        if entries.clone().any(|(_, entry)| matches!(entry, Entry::Configure { .. } | Entry::Voters { .. })) {
+        if entries.clone().any(|(_, entry)| matches!(entry.action(), Entry::Configure { .. } | Entry::Voters { .. })) {
             let mut state = self.clone();
             entries.for_each(|(index, entry)| drop(state.apply(index, entry)));
             return state.tie_breaker();

@@ -7,9 +7,10 @@ use super::{
     command::Command,
     core::{Core, GroupSettings, Mutations, Settings},
     entry::{Cause, Entry},
-    ids::{GroupId, Index, MILLISECOND, Nanos, Role, VoterId},
-    message::{Message, Report},
+    ids::{CommandId, GroupId, Index, MILLISECOND, Nanos, Role, VoterId},
+    message::{AdminRequest, Message, Report},
     protocol::Protocol,
+    settings::RequestRefused,
     timing::Timing,
     view::{PeerView, RaftView, View},
 };
@@ -232,4 +233,14 @@ pub(super) fn proposals(commands: &[Command]) -> Vec<Entry> {
         _ => None,
     };
     commands.iter().filter_map(proposed).collect()
+}
+
+impl Core {
+    /// Submits a request with a new ID if it is valid now, so that a test need not wait for the
+    /// refusal.
+    pub(crate) fn submit_if_valid(&mut self, now: Nanos, request: AdminRequest) -> Result<(), RequestRefused> {
+        self.check_request(now, &request)?;
+        self.on_command(now, CommandId(format!("{now} {request:?}").into()), request);
+        Ok(())
+    }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use baton_cluster::{
     core::{Core, GroupSettings, RequestRefused},
     entry::{DrainSummary, Entry, Writer},
-    ids::{Epoch, GroupId, Index, Nanos, VoterId},
+    ids::{CommandId, Epoch, GroupId, Index, Nanos, VoterId},
     message::{AdminRequest, Message, Veto},
     pair::{ClientProbe, ConfirmationRefused},
     state::State,
@@ -33,6 +33,7 @@ impl<T> fmt::Debug for Reply<T> {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "most inputs are reports, and a box would allocate for each")]
 pub enum Input {
     /// A log entry was committed. `None` is an entry of Raft's own.
     Applied(Index, Option<Entry>),
@@ -50,8 +51,8 @@ pub enum Input {
     Pair(PairEvent),
     /// Sets or clears the warning about a subject, which the other members also show.
     Warning(String, Option<String>),
-    /// An operator's request. The reply says whether it was accepted, not whether it is complete.
-    Request(AdminRequest, Reply<Result<(), RequestRefused>>),
+    /// An operator's command. The reply follows when it is in the log, or is refused.
+    Request(CommandId, AdminRequest, Reply<Result<(), RequestRefused>>),
     /// A storage resource needs a decision from the log (rule 11).
     StorageRequest(GroupId, StorageRequest, Reply<Result<(), StorageRequestRefused>>),
     /// Replaces the group settings, and advertises the digest of the new configuration.

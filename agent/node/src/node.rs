@@ -6,8 +6,9 @@ use baton_cluster::{
     command::Command,
     core::{Core, Settings},
     entry::Entry,
-    ids::{MILLISECOND, Nanos},
+    ids::{CommandId, MILLISECOND, Nanos},
     pair::{PairCommand, ThirdVote},
+    settings::RequestRefused,
     storage_requests::StorageRequestRefused,
     view::{RaftView, View},
 };
@@ -68,6 +69,8 @@ pub struct Node {
     deferred: Option<Input>,
     /// The pending storage requests, by the number that the core gave them.
     storage_replies: BTreeMap<u64, Reply<Result<(), StorageRequestRefused>>>,
+    /// The callers that wait for a command. The core ends every command within seconds.
+    command_replies: Vec<(CommandId, Reply<Result<(), RequestRefused>>)>,
     pace: Pace,
     woke_at: Nanos,
     inputs_from: Nanos,
@@ -88,6 +91,7 @@ impl Node {
             steps: 0,
             deferred: None,
             storage_replies: BTreeMap::new(),
+            command_replies: Vec::new(),
             pace: Pace::default(),
             woke_at: now,
             inputs_from: 0,
@@ -189,7 +193,7 @@ impl Node {
                     io.transport.record_incarnation(voter, incarnation);
                 }
                 core.on_applied(now, index, entry.as_ref());
-                if let Some(Entry::Voters { .. }) = entry {
+                if let Some(Entry::Voters { .. }) = entry.as_ref().map(Entry::action) {
                     core.state()
                         .replaced
                         .iter()
@@ -212,7 +216,10 @@ impl Node {
             Input::Group(group, event) => event.apply(core, now, &group),
             Input::Pair(event) => event.apply(core, now),
             Input::Warning(subject, text) => core.on_warning(now, &subject, text),
-            Input::Request(request, reply) => reply.send(core.on_request(now, request)),
+            Input::Request(id, request, reply) => {
+                self.command_replies.push((id.clone(), reply));
+                core.on_command(now, id, request);
+            }
             Input::StorageRequest(group, request, reply) => {
                 self.storage_replies.insert(core.on_storage_request(now, group, request), reply);
             }
@@ -317,6 +324,11 @@ impl Node {
             Command::StorageResponse { number, answer } => {
                 if let Some(reply) = self.storage_replies.remove(&number) {
                     reply.send(answer);
+                }
+            }
+            Command::Outcome { id, result } => {
+                for (_, reply) in self.command_replies.extract_if(.., |(waiting, _)| *waiting == id) {
+                    reply.send(result.clone());
                 }
             }
             Command::Abort(reason) => return Err(reason),

@@ -25,14 +25,14 @@ use crate::{
         reload::{self, Method, ReloadRequest},
     },
     network::forwarded_flows::Sampler,
-    node::NodeHandle,
+    node::{NodeHandle, Snapshot},
     observe::{event_exchange::EventExchange, metrics, status},
     peer_message::PeerMessage,
     rollout::Rollouts,
 };
 use baton_api::{
-    Backend, RequestError,
-    protocol::{ErrorKind, MissingMember},
+    Backend, Prediction, RequestError,
+    protocol::{ErrorKind, MissingMember, new_command_id},
     resource_request::ResourceRequest,
     risks,
     status::{NodeRun, StatusReport},
@@ -40,7 +40,7 @@ use baton_api::{
 use baton_cluster::{
     core::RequestRefused,
     entry::{Attribute, RevisionEntry},
-    ids::{GroupId, Nanos, Role, VoterId},
+    ids::{CommandId, GroupId, Nanos, Role, VoterId},
     message::AdminRequest,
     names,
     pair::ConfirmationRefused,
@@ -64,8 +64,8 @@ use baton_telemetry::{
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a request waits for a transient obstacle to pass before it is refused.
 const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a request waits to be committed. The core resends it for longer than this.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a client waits for a new log entry. The states of resources change without one.
+const CHANGE_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a status waits for the routing daemon.
 const SESSIONS_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -118,35 +118,23 @@ impl AdminService {
         Ok(matches!(plan, Err(RequestRefused::AlreadyThere(..))).then(|| format!("{group} is already on {name}")))
     }
 
-    /// Whether the same request may be accepted in a moment.
-    async fn is_transient(&self, refused: &RequestRefused) -> bool {
-        match refused {
-            RequestRefused::Ineligible { transient, .. } => *transient,
-            // After a start or reload, a member's version is unknown until its first report arrives.
-            RequestRefused::OldVersion(_) | RequestRefused::Unsupported => true,
-            // A new member needs a moment to connect to the others and to copy the log.
-            RequestRefused::Admission(..) => true,
-            RequestRefused::NoLeader => in_time(self.node.status()).await.is_ok_and(|status| !status.lacks_majority()),
-            _ => false,
+    /// Returns the first snapshot on which a prediction is final, or the last one after a few
+    /// seconds. An agent that has just started cannot steer yet, for example.
+    async fn snapshot_when(&self, is_final: impl Fn(&Snapshot) -> bool) -> Result<Arc<Snapshot>, RequestError> {
+        self.routers.refresh().await;
+        match timeout(TRANSIENT_TIMEOUT, self.node.wait_for(is_final)).await {
+            Ok(snapshot) => Ok(snapshot),
+            Err(_) => in_time(self.node.snapshot()).await,
         }
     }
 
-    /// Returns what a request would do. It waits for transient obstacles, such as a lease that has
-    /// expired in a stall, or an agent that has just started and cannot steer yet.
+    /// Returns what a request would do.
     async fn plan(&self, request: &AdminRequest) -> Result<Plan, RequestError> {
-        self.routers.refresh().await;
-        let deadline = Instant::now() + TRANSIENT_TIMEOUT;
-        loop {
-            let plan = Plan::for_request(&*in_time(self.node.snapshot()).await?, request);
-            let is_transient = match &plan {
-                Ok(plan) => plan.breaks.is_some_and(|obstacle| !obstacle.permanent),
-                Err(refused) => self.is_transient(refused).await,
-            };
-            if !is_transient || Instant::now() >= deadline {
-                return self.explain_refusal(plan).await;
-            }
-            sleep(RETRY_INTERVAL).await;
-        }
+        let is_final = |snapshot: &Snapshot| match Plan::for_request(snapshot, request) {
+            Ok(plan) => plan.is_final(),
+            Err(refused) => !refused.is_temporary(),
+        };
+        self.explain_refusal(Plan::for_request(&*self.snapshot_when(is_final).await?, request)).await
     }
 
     /// Adds the cause and the next step to the core's refusal.
@@ -155,9 +143,13 @@ impl AdminService {
             Ok(value) => return Ok(value),
             Err(refused) => refused,
         };
-        let kind = if refused == RequestRefused::NoLeader { ErrorKind::NoQuorum } else { ErrorKind::Refused };
+        let kind = match refused {
+            RequestRefused::NoLeader => ErrorKind::NoQuorum,
+            RequestRefused::TimedOut => ErrorKind::Timeout,
+            _ => ErrorKind::Refused,
+        };
         let RequestRefused::Ineligible { group, node, reason, refuses, .. } = &refused else {
-            return Err(RequestError { kind, message: refused.to_string() });
+            return Err(RequestError { kind, code: refused.code(), message: refused.to_string() });
         };
         let name = self.name(*node);
         let next = if *refuses {
@@ -169,40 +161,18 @@ impl AdminService {
         } else {
             "; fix the cause or choose another node".to_owned()
         };
-        Err(RequestError { kind, message: format!("cannot move {group} to {name}: {reason}{next}") })
-    }
-
-    /// Waits until the status can show whether a submitted request has succeeded. Clients poll the
-    /// status, which proves nothing if it already matches the request.
-    async fn wait_until_observable(&self, request: &AdminRequest) -> Result<(), RequestError> {
-        let observable = async {
-            while self.node.snapshot().await.core.only_seems_applied(request) {
-                sleep(RETRY_INTERVAL).await;
-            }
-        };
-        timeout(COMMIT_TIMEOUT, observable).await.map_err(|_| RequestError {
-            kind: ErrorKind::Timeout,
-            message: format!(
-                "the cluster did not commit the command within {} s; check `baton status`, and repeat the command \
-                 when there is a quorum",
-                COMMIT_TIMEOUT.as_secs()
-            ),
+        Err(RequestError {
+            kind,
+            code: refused.code(),
+            message: format!("cannot move {group} to {name}: {reason}{next}"),
         })
     }
 
-    /// Passes a command to the core, without the checks of [`Backend::submit`]. It retries after a
-    /// transient refusal, for example during an election.
-    pub async fn submit_unchecked(&self, request: AdminRequest) -> Result<(), RequestError> {
-        let deadline = Instant::now() + TRANSIENT_TIMEOUT;
-        loop {
-            let response = in_time(self.node.request(|reply| Input::Request(request.clone(), reply))).await?;
-            match response.ok_or_else(timed_out)? {
-                Err(refused) if Instant::now() < deadline && self.is_transient(&refused).await => {
-                    sleep(RETRY_INTERVAL).await;
-                }
-                response => return self.explain_refusal(response).await,
-            }
-        }
+    /// Passes a command to the core, without the checks of [`Backend::submit`].
+    pub async fn submit_unchecked(&self, id: Option<CommandId>, request: AdminRequest) -> Result<(), RequestError> {
+        let id = id.unwrap_or_else(new_command_id);
+        let outcome = self.node.request(|reply| Input::Request(id, request, reply)).await;
+        self.explain_refusal(outcome.unwrap_or(Err(RequestRefused::TimedOut))).await
     }
 }
 
@@ -228,7 +198,7 @@ impl Backend for AdminService {
             format!("cluster is not formed yet: waiting for {}", names::list(missing))
         };
         // Scripts recognize this situation by the exit code of a timeout.
-        Err(RequestError { kind: ErrorKind::Timeout, message })
+        Err(RequestError::new(ErrorKind::Timeout, message))
     }
 
     async fn remote_events(&self) -> (Vec<Event>, Vec<MissingMember>) {
@@ -276,7 +246,25 @@ impl Backend for AdminService {
         self.overview().await.1
     }
 
-    async fn submit(&self, request: AdminRequest) -> Result<String, RequestError> {
+    async fn is_applied(&self, id: &CommandId) -> Result<bool, RequestError> {
+        // An agent that has just started is still replaying its log.
+
+        let snapshot = match timeout(FORMATION_TIMEOUT, self.node.wait_for(Snapshot::is_current)).await {
+            Ok(snapshot) => snapshot,
+            Err(_) => return self.explain_refusal(Err(RequestRefused::NoLeader)).await,
+        };
+        Ok(snapshot.core.state().commands.get(id).is_some_and(|record| record.applied.is_some()))
+    }
+
+    async fn changed(&self) {
+        let before = self.node.latest().map(|snapshot| snapshot.core.state().applied);
+        tokio::select! {
+            _ = self.node.wait_for(|snapshot| Some(snapshot.core.state().applied) != before) => {}
+            () = sleep(CHANGE_TIMEOUT) => {}
+        }
+    }
+
+    async fn submit(&self, id: Option<CommandId>, request: AdminRequest) -> Result<String, RequestError> {
         if let Some(already_there) = self.check_target(&request).await? {
             return Ok(already_there);
         }
@@ -284,33 +272,26 @@ impl Backend for AdminService {
             self.plan(&request).await?.ensure_lossless("")?;
         }
         let confirmation = confirmation::describe(&self.config().shared, &request);
-        self.submit_unchecked(request.clone()).await?;
-        self.wait_until_observable(&request).await.map(|()| confirmation)
+        self.submit_unchecked(id, request).await.map(|()| confirmation)
     }
 
-    async fn dry_run(&self, request: AdminRequest) -> Result<String, RequestError> {
-        if let Some(already_there) = self.check_target(&request).await? {
-            return Ok(already_there);
+    async fn dry_run(&self, request: AdminRequest) -> Result<Prediction, RequestError> {
+        if let Some(message) = self.check_target(&request).await? {
+            return Ok(Prediction { message, breaks_connections: false });
         }
         let plan = self.plan(&request).await?;
         let AdminRequest::Move { group, to, .. } = request else {
-            return Ok("the command would be accepted".to_owned());
+            return Ok(Prediction { message: "the command would be accepted".to_owned(), breaks_connections: false });
         };
         let stops_first = self.config().shared.groups.get(&group).is_some_and(|group| group.stop_limit().is_some());
-        Ok(format!("{group} would move to {}; {}", self.name(to), plan.describe(stops_first)))
+        let message = format!("{group} would move to {}; {}", self.name(to), plan.describe(stops_first));
+        Ok(Prediction { message, breaks_connections: stops_first || plan.breaks.is_some() })
     }
 
     async fn check_lossless_release(&self, node: VoterId, group: Option<GroupId>) -> Result<(), RequestError> {
-        self.routers.refresh().await;
-        let deadline = Instant::now() + TRANSIENT_TIMEOUT;
-        loop {
-            let plans = Plan::for_release(&*in_time(self.node.snapshot()).await?, node, group.as_ref());
-            let is_final = plans.iter().all(|(_, plan)| plan.breaks.is_some_and(|obstacle| obstacle.permanent));
-            if is_final || Instant::now() >= deadline {
-                return plans.iter().try_for_each(|(group, plan)| plan.ensure_lossless(&format!("{group}: ")));
-            }
-            sleep(RETRY_INTERVAL).await;
-        }
+        let plans = |snapshot: &Snapshot| Plan::for_release(snapshot, node, group.as_ref());
+        let snapshot = self.snapshot_when(|snapshot| plans(snapshot).iter().all(|(_, plan)| plan.is_final())).await?;
+        plans(&snapshot).iter().try_for_each(|(group, plan)| plan.ensure_lossless(&format!("{group}: ")))
     }
 
     async fn query_storage(&self, group: GroupId, request: StorageRequest) -> Result<String, RequestError> {
@@ -321,15 +302,15 @@ impl Backend for AdminService {
             StorageRequest::Claim { client, .. } => format!("{client} may write to the storage of {group}"),
         };
         let response = timeout(STORAGE_TIMEOUT, self.node.request_storage(group, request)).await;
-        response.unwrap_or(Err(StorageRequestRefused::TimedOut)).map(|()| text).map_err(|refused| RequestError {
-            kind: match refused {
+        response.unwrap_or(Err(StorageRequestRefused::TimedOut)).map(|()| text).map_err(|refused| {
+            let kind = match refused {
                 StorageRequestRefused::TimedOut => ErrorKind::NoQuorum,
                 StorageRequestRefused::Busy => ErrorKind::Busy,
                 StorageRequestRefused::NotOwner(_)
                 | StorageRequestRefused::NotListed(_)
                 | StorageRequestRefused::Refused(_) => ErrorKind::Refused,
-            },
-            message: causes(&refused),
+            };
+            RequestError::new(kind, causes(&refused))
         })
     }
 
@@ -375,7 +356,7 @@ impl Backend for AdminService {
         let stored = in_time(attributes::set(&self.node, attribute)).await?;
         stored
             .map(|()| "attribute stored".to_owned())
-            .map_err(|message| RequestError { kind: ErrorKind::NoQuorum, message })
+            .map_err(|message| RequestError::new(ErrorKind::NoQuorum, message))
     }
 
     async fn resource_request(&self, request: ResourceRequest) -> Result<String, RequestError> {
@@ -416,5 +397,5 @@ pub async fn in_time<T>(response: impl Future<Output = T>) -> Result<T, RequestE
 fn timed_out() -> RequestError {
     let message = "the agent did not respond within 3 s; it is still connecting to the other members, or is hung \
                    (see the agent log)";
-    RequestError { kind: ErrorKind::Timeout, message: message.to_owned() }
+    RequestError::new(ErrorKind::Timeout, message)
 }

@@ -73,6 +73,11 @@ impl Plan {
         Self { breaks, forwards: routing.is_some(), local_vips }
     }
 
+    /// Whether waiting a moment would change nothing.
+    pub fn is_final(&self) -> bool {
+        self.breaks.is_none_or(|obstacle| obstacle.permanent)
+    }
+
     /// Fails if connections would break. `subject` is put before the message.
     pub fn ensure_lossless(&self, subject: &str) -> Result<(), RequestError> {
         let Some(obstacle) = self.breaks else { return Ok(()) };
@@ -82,7 +87,7 @@ impl Plan {
         }
         let message =
             format!("{subject}{} would break: {}; add --force to move the group anyway", counted(open), obstacle.why);
-        Err(RequestError { kind: ErrorKind::Refused, message })
+        Err(RequestError { kind: ErrorKind::Refused, code: "would_break_connections", message })
     }
 
     /// Describes what would happen to the open connections.

@@ -26,8 +26,8 @@ pub struct Slot {
     pub carries_addresses: bool,
     /// Whether the resource only observes, so that starting it changes nothing on the machine.
     pub is_check: bool,
-    /// Identifies the resource's settings. A reconfiguration replaces the resource if they differ.
-    pub settings: String,
+    /// The resource's settings. A reconfiguration replaces the resource if they differ.
+    pub settings: serde_json::Value,
     pub standby_mode: StandbyMode,
     pub migrates: bool,
     pub condition: Condition,
@@ -76,7 +76,7 @@ impl Slot {
             policy: Policy::SelfManaged,
             carries_addresses: false,
             is_check: false,
-            settings: String::new(),
+            settings: serde_json::Value::Null,
             standby_mode: resource.standby().map(|standby| standby.standby_mode()).unwrap_or_default(),
             migrates: resource.migratable().is_some(),
             condition: Condition::Stopped,

@@ -36,7 +36,7 @@ async fn drain(service: &AdminService) -> Option<()> {
     for (group, request) in moves(service, &status) {
         let operator = format!("the stopping agent on {}", status.node);
         service.announce_move(MoveRequest { operator, group: Some(group.clone()), standby: None });
-        if let Ok(Ok(())) = timeout(TIMEOUT, service.submit_unchecked(request)).await {
+        if let Ok(Ok(())) = timeout(TIMEOUT, service.submit_unchecked(None, request)).await {
             info!(%group, "stopping: moving the group and draining its connections");
             requested.insert(group);
         }

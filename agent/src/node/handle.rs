@@ -198,6 +198,18 @@ impl NodeHandle {
         self.call(|_, context| Arc::clone(context.snapshot)).await
     }
 
+    /// Returns the first snapshot after this call for which a condition holds. Callers need a timeout.
+    pub async fn wait_for(&self, condition: impl Fn(&Snapshot) -> bool) -> Arc<Snapshot> {
+        let (mut snapshots, mut snapshot) = (self.subscribe(), self.snapshot().await);
+        while !condition(&snapshot) {
+            if snapshots.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+            snapshot = self.latest().filter(|latest| latest.now() >= snapshot.now()).unwrap_or(snapshot);
+        }
+        snapshot
+    }
+
     /// Returns the status, without the parts that [`AdminService`](crate::admin::AdminService)
     /// adds.
     pub async fn status(&self) -> StatusReport {

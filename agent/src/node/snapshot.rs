@@ -76,6 +76,11 @@ impl Snapshot {
         &self.active.config
     }
 
+    /// Whether the agent has applied the whole log since it started.
+    pub fn is_current(&self) -> bool {
+        self.core.is_started() || baton_node::has_no_vote(&self.core, self.view.raft)
+    }
+
     pub fn me(&self) -> VoterId {
         self.config().this.id
     }

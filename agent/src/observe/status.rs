@@ -132,6 +132,7 @@ fn member(components: &Components, snapshot: &Snapshot, voter: &Voter) -> VoterS
         role: voter.role,
         me,
         votes: state.voters.is_empty() || state.members().chain(state.being_replaced()).any(|member| member == id),
+        stopped: snapshot.core.report_of(snapshot.me()).is_some_and(|own| own.stopped & voter.id.bit() != 0),
         liveness: match () {
             () if me => Liveness::Alive,
             () if !seen => Liveness::NeverSeen,

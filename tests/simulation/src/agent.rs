@@ -18,7 +18,7 @@ use std::{
 use baton_cluster::{
     core::{RequestRefused, Settings},
     entry::Entry,
-    ids::{Index, MILLISECOND, Nanos, VoterId},
+    ids::{CommandId, Index, MILLISECOND, Nanos, VoterId},
     message::AdminRequest,
     placement::Ineligibility,
     storage_requests::{StorageRequest, StorageRequestRefused},
@@ -79,6 +79,8 @@ pub struct Process {
 pub enum Stimulus {
     Input(Input),
     Request(AdminRequest),
+    /// A command that its client sends again, because it has lost the reply.
+    Resent(CommandId, AdminRequest),
     /// Appends an entry to the log without asking the core.
     Propose(Entry),
     StorageRequest(StorageRequest, PendingQuery),
@@ -86,7 +88,7 @@ pub enum Stimulus {
 
 /// A reply of the event loop, with what it refers to.
 enum Response {
-    Request(Result<(), RequestRefused>),
+    Request(CommandId, Result<(), RequestRefused>),
     Storage(PendingQuery, Result<(), StorageRequestRefused>),
     /// A release that another member has forwarded, after the core has added a successor.
     Forwarded(VoterId, Entry),
@@ -125,6 +127,11 @@ impl Process {
     pub fn request_storage(&mut self, world: &World, request: StorageRequest, query: PendingQuery) {
         let reply = self.reply(move |answer| Response::Storage(query, answer));
         self.inbox.push_back(Input::StorageRequest(world.group_ids[0].clone(), request, reply));
+    }
+
+    fn submit(&mut self, id: CommandId, request: AdminRequest) {
+        let input = Input::Request(id.clone(), request, self.reply(move |result| Response::Request(id, result)));
+        self.inbox.push_back(input);
     }
 
     fn reply<T>(&self, response: impl FnOnce(T) -> Response + Send + 'static) -> Reply<T> {
@@ -178,9 +185,15 @@ pub fn deliver(world: &mut World, position: usize, event: Event) {
             Stimulus::Input(Input::Restart) if agent.node.lifecycle().is_adopting() => {}
             Stimulus::Input(input) => process.inbox.push_back(input),
             Stimulus::Request(request) => {
-                let reply = process.reply(Response::Request);
-                process.inbox.push_back(Input::Request(request, reply));
+                let (id, is_resent) = world.checker.commands.issue();
+                if is_resent && !world.faults_ended {
+                    let (again, other) =
+                        (Stimulus::Resent(id.clone(), request.clone()), (position + 1) % world.machines.len());
+                    world.queue.push(world.now + world.timing.hold_ns(), Event::Deliver(other, Box::new(again)));
+                }
+                process.submit(id, request);
             }
+            Stimulus::Resent(id, request) => process.submit(id, request),
             Stimulus::Propose(entry) => raft_io::propose(world, position, process, entry),
             Stimulus::StorageRequest(request, query) => process.request_storage(world, request, query),
         },
@@ -256,8 +269,11 @@ fn exit_agent(world: &mut World, position: usize, exit: Exit) {
 
 fn respond(world: &mut World, position: usize, process: &mut Process, response: Response, was_preempted: bool) {
     match response {
-        Response::Request(Ok(())) => {}
-        Response::Request(Err(refused)) => {
+        Response::Request(id, result) => {
+            if let Err(description) = world.checker.commands.check_outcome(id, &result) {
+                world.checker.record_violation(world.now, description);
+            }
+            let Err(refused) = result else { return };
             world.trace_line(Some(position), || format!("  request refused: {refused}"));
             // A preempted loop inevitably acts on an old view.
             if !was_preempted {

@@ -15,6 +15,7 @@ use baton_cluster::{
 };
 
 use super::{clock::Instant, machine::Machine};
+use crate::commands::CommandLedger;
 
 /// The number of states kept for comparison. For a machine that is further behind, only entries are
 /// compared.
@@ -72,6 +73,7 @@ pub struct Checker {
     entries: BTreeMap<Index, Option<Entry>>,
     states: VecDeque<(Index, State)>,
     leaders: BTreeMap<u64, VoterId>,
+    pub commands: CommandLedger,
     /// The first violation.
     pub violation: Option<Violation>,
     pub statistics: Statistics,
@@ -156,6 +158,11 @@ impl Checker {
 
     fn first_applied(&mut self, now: Instant, index: Index, entry: Option<&Entry>, state: &State) {
         self.statistics.entries += 1;
+        if let Some(((_, before), entry)) = self.states.back().zip(entry)
+            && let Err(description) = self.commands.check_entry(before, index, entry)
+        {
+            self.record_violation(now, description);
+        }
         if let Some(((_, before), entry)) = self.states.back().zip(entry)
             && !is_independent_of_grace(before, index, entry)
         {

@@ -15,6 +15,7 @@
 //! - logs and states agree, epochs increase by one, and each term has one leader;
 //! - a group's resources stop before they start in a later epoch;
 //! - a stopped group gets no owner, and a group in maintenance only completes a move in progress;
+//! - a command takes effect at most once, and its reported outcome matches the log;
 //! - no request is refused because of an unreachable node whose heartbeats arrive.
 //!
 //! Within [`RECOVERY_MAX_NS`] after the faults end, every group must be served, no floor may be
@@ -30,6 +31,7 @@ mod admin_flags;
 mod agent;
 mod checker;
 pub mod clock;
+mod commands;
 mod disk;
 
 mod faults;

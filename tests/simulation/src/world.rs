@@ -37,6 +37,7 @@ const EVENTS_MAX: u64 = 20_000_000;
 
 /// A message on the channel between two agents.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a payload is already boxed in its event")]
 pub enum Payload {
     Core(Message),
     Raft(RaftMessage),

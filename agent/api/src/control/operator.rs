@@ -95,6 +95,8 @@ pub(super) fn describe(request: &Request) -> Option<Notice> {
         | Request::Outdate { .. }
         | Request::OutdateReplica { .. }
         | Request::Peers {}
+        | Request::Outcome { .. }
+        | Request::Wait {}
         | Request::Revisions {}
         | Request::Revise { .. }
         | Request::Member { .. }

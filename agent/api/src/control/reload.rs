@@ -42,7 +42,7 @@ pub(super) async fn on_all_nodes<B: Backend>(
             Ok(done) => lines.push(done),
             Err(error) => {
                 lines.extend([error.message, not_reloaded(&[&nodes[at..], &down].concat())]);
-                return Err(RequestError { kind: error.kind, message: lines.join("\n") });
+                return Err(RequestError::new(error.kind, lines.join("\n")));
             }
         }
     }

@@ -47,6 +47,11 @@ fn liveness(member: &VoterStatus, stalled: bool, no_quorum: bool) -> Vec<Problem
     let (name, why) = (&member.name, detail(member.connect_error.as_ref()));
     let mut found = Vec::new();
     match member.liveness {
+        Liveness::Unreachable | Liveness::NeverSeen if member.stopped => {
+            let problem =
+                member_problem(member, ProblemKind::MemberUnreachable, format!("the agent on {name} is stopped"));
+            found.push(problem.next(format!("Run `systemctl start baton` on {name}")).critical_if(no_quorum));
+        }
         Liveness::Unreachable | Liveness::NeverSeen => {
             let since =
                 if member.liveness == Liveness::Unreachable { "" } else { " (not seen since this agent started)" };

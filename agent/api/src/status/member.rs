@@ -36,6 +36,9 @@ pub struct VoterStatus {
     /// Always `Alive` for the local member.
     #[serde(rename = "life")]
     pub liveness: Liveness,
+    /// Whether the member's agent has announced a clean stop, and has not started since.
+    #[serde(default)]
+    pub stopped: bool,
     /// The time since the last heartbeat; `None` if there was none, and for the local member.
     pub last_seen_ns: Option<Nanos>,
     /// The recorded incarnation; 0 if the member has never started.
@@ -90,6 +93,7 @@ impl VoterStatus {
     pub const fn condition(&self) -> (Level, &'static str) {
         match self.liveness {
             _ if !self.votes => (Level::Degraded, "not a member"),
+            Liveness::Unreachable | Liveness::NeverSeen if self.stopped => (Level::Down, "stopped"),
             Liveness::Unreachable => (Level::Down, "unreachable"),
             Liveness::NeverSeen => (Level::Down, "never seen"),
             Liveness::Hung => (Level::Down, "hung"),

@@ -14,7 +14,7 @@ use super::{
     session::Session,
 };
 use crate::{
-    client::POLL_INTERVAL,
+    client::RECONNECT_INTERVAL,
     exit::{CliError, Exit},
 };
 use baton_cluster::{
@@ -231,7 +231,7 @@ pub(super) fn follow(session: &mut Session, mut number: u64, options: &Options) 
                 "revision {number} is not installed everywhere yet; see `baton config history` and `baton status`"
             )));
         }
-        thread::sleep(POLL_INTERVAL);
+        thread::sleep(RECONNECT_INTERVAL);
         session.refresh()?;
     }
 }

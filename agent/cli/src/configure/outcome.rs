@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::session::{RESTART_TIMEOUT, Session, retry};
-use crate::{client::POLL_INTERVAL, exit::CliError, status};
+use crate::{client::RECONNECT_INTERVAL, exit::CliError, status};
 use baton_api::health::{GroupHealth, GroupState, Health};
 
 /// How long the groups must be served, so that a resource that fails as it starts is noticed.
@@ -34,7 +34,7 @@ pub(super) fn outages(session: &Session, groups: &[String]) -> Result<Vec<String
                 return Ok(down.iter().map(|group| describe(&health, group)).collect());
             }
         }
-        thread::sleep(POLL_INTERVAL);
+        thread::sleep(RECONNECT_INTERVAL);
     }
     Ok(Vec::new())
 }

@@ -5,7 +5,7 @@ use crate::exit::CliError;
 use baton_api::{
     health::Health,
     plan_input::{self, ConfigSource},
-    protocol::Request,
+    protocol::{Request, Response},
 };
 use baton_cluster::{
     ids::{Role, VoterId},
@@ -163,10 +163,14 @@ fn placement(session: &Session, config: &ClusterConfig) -> Vec<Effect> {
             let text = format!("group {group} moves from {} to {node}", config.name_of(from));
             // The agent refuses an unforced move that would break connections.
             let request = Request::Move { group, node, force: false, dry_run: true };
-            let plan = session.client.reconnect().and_then(|mut client| client.execute(&request));
+            let plan = session.client.reconnect().and_then(|mut client| client.repeatable(&request));
             let can_drain =
                 config.groups.get(&step.group).is_some_and(|it| it.nodes.contains(&from) && it.stop_limit().is_none());
-            Effect { text, breaks_connections: !can_drain || plan.ok().is_none_or(|plan| plan.contains("break")) }
+            Effect {
+                text,
+                breaks_connections: !can_drain
+                    || !matches!(plan, Ok(Response::Done { breaks_connections: Some(false), .. })),
+            }
         }
     };
     plan(&world).steps.iter().map(describe).collect()

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    client::{Client, ClientError, POLL_INTERVAL},
+    client::{Client, ClientError, RECONNECT_INTERVAL},
     exit::CliError,
 };
 use baton_api::{
@@ -38,7 +38,7 @@ pub(crate) fn retry<T>(timeout: Duration, mut attempt: impl FnMut() -> Result<T,
     let start = Instant::now();
     loop {
         match attempt() {
-            Err(_) if start.elapsed() < timeout => thread::sleep(POLL_INTERVAL),
+            Err(_) if start.elapsed() < timeout => thread::sleep(RECONNECT_INTERVAL),
             result => return result,
         }
     }
@@ -96,8 +96,8 @@ impl Session {
         client.send(&Request::Member { member, ask })?;
         match client.receive() {
             Ok(Response::Member { reply }) => Ok(reply),
-            Err(ClientError::Refused { kind, message }) => {
-                Err(ClientError::Refused { kind, message: format!("{}: {message}", self.name(member)) }.into())
+            Err(ClientError::Refused { kind, code, message }) => {
+                Err(ClientError::Refused { kind, code, message: format!("{}: {message}", self.name(member)) }.into())
             }
             other => Err(other.err().unwrap_or(ClientError::Unexpected).into()),
         }

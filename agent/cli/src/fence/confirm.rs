@@ -1,14 +1,19 @@
 //! `baton fence confirm`: an operator confirms that a node no longer writes to the storage of its
 //! former groups.
 
-use std::io::{self, Write as _};
+use std::{
+    io::{self, Write as _},
+    time::Duration,
+};
 
 use super::devices::unknown_node;
 use crate::{
-    client::{APPLY_TIMEOUT, Client, NOT_APPLIED},
+    client::Client,
     exit::{CliError, Exit},
 };
 use baton_api::{protocol::Request, status::StatusReport};
+
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Arguments of `baton fence confirm`.
 #[derive(Debug, clap::Args)]
@@ -56,8 +61,8 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
         }
     }
     for group in groups {
-        client.execute(&Request::ConfirmOwnerOff { group: group.clone(), node: node.clone() })?;
-        client.wait(APPLY_TIMEOUT, NOT_APPLIED, |s| !is_waiting(s, &group))?;
+        client.command(&Request::ConfirmOwnerOff { group: group.clone(), node: node.clone() })?;
+
         let state = if is_waiting(&status, &group) { "is no longer" } else { "was not" };
         writeln!(out, "{group} {state} waiting for {node} to be fenced")?;
     }
@@ -73,7 +78,7 @@ fn continue_without_peer(node: &str, forget: bool, mut client: Client) -> Result
     let alone = |s: &StatusReport| {
         s.pair.as_ref().is_some_and(|pair| pair.alone.as_deref() == Some(&*s.node) && pair.blocked_by.is_none())
     };
-    let status = client.wait(APPLY_TIMEOUT, "this node is still waiting for its peer", alone)?;
+    let status = client.wait(TAKEOVER_TIMEOUT, "this node is still waiting for its peer", alone)?;
     writeln!(io::stdout().lock(), "{} continues without {node}", status.node)?;
     Ok(Exit::Success)
 }

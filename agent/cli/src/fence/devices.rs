@@ -141,8 +141,12 @@ pub(super) fn status(args: &StatusArgs, file: Option<&Path>) -> Result<Exit, Cli
         Err(error) => (node, None, Some(error.to_string())),
     });
     if args.json {
-        let results: Vec<_> =
-            results.map(|(node, power, error)| json!({ "node": node, "power": power, "error": error })).collect();
+        let results: Vec<_> = results
+            .map(|(node, power, error)| {
+                let code = error.as_ref().map(|_| "device_failed");
+                json!({ "node": node, "power": power, "error": error, "code": code })
+            })
+            .collect();
         writeln!(out, "{:#}", json!(results))?;
     } else {
         for (node, power, error) in results {
@@ -184,7 +188,9 @@ pub(super) fn test(args: &TestArgs, file: Option<&Path>, agent: Option<Client>) 
             }
             Err(failure) => eprintln!("baton: {failure}"),
         }
-        results.push(json!({ "device": name, "usable": result.is_ok(), "error": result.err().map(|e| e.to_string()) }));
+        let (usable, error) = (result.is_ok(), result.err().map(|error| error.to_string()));
+        let code = (!usable).then_some("device_failed");
+        results.push(json!({ "device": name, "usable": usable, "error": error, "code": code }));
     }
     if args.json {
         writeln!(io::stdout().lock(), "{:#}", json!(results))?;

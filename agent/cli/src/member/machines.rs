@@ -153,7 +153,7 @@ fn retire_predecessor(session: &mut Session, name: &str, id: VoterId) -> Result<
 
 /// Makes the members ignore the machine that had this ID.
 fn retire(session: &mut Session, name: &str, id: VoterId) -> Result<(), CliError> {
-    session.client.reconnect()?.execute(&Request::ReplaceMember { member: name.to_owned() })?;
+    session.client.reconnect()?.command(&Request::ReplaceMember { member: name.to_owned() })?;
     retry(CHANGE_TIMEOUT, || {
         session.refresh()?;
         let is_member = session.member(name).is_some_and(|member| member.votes);

@@ -3,12 +3,11 @@
 use std::{
     cmp::Reverse,
     path::Path,
-    thread,
     time::{Duration, Instant},
 };
 
 use crate::{
-    client::{Client, ClientError, POLL_INTERVAL},
+    client::{Client, ClientError},
     exit::CliError,
     group::find,
 };
@@ -40,7 +39,7 @@ pub(super) fn choose(client: &mut Client, file: &Path, name: &str) -> Result<Str
     let status = wait_for_candidate(client, name)?;
     let group = find(&status, name)?;
     let refuse = |kind, cause: &str| -> CliError {
-        ClientError::Refused { kind, message: format!("cannot move {name}: {cause}") }.into()
+        ClientError::Refused { kind, code: None, message: format!("cannot move {name}: {cause}") }.into()
     };
     if !status.quorum {
         return Err(refuse(ErrorKind::NoQuorum, "the cluster has no quorum; see `baton status`"));
@@ -73,14 +72,14 @@ pub(super) fn choose(client: &mut Client, file: &Path, name: &str) -> Result<Str
 fn wait_for_candidate(client: &mut Client, name: &str) -> Result<StatusReport, CliError> {
     let deadline = Instant::now() + TRANSIENT_TIMEOUT;
     loop {
-        let status = crate::status::after_election(|| client.status())?;
+        let status = crate::status::after_election(client, Client::wait_for_change, Client::status)?;
         let group = find(&status, name)?;
         let mut others = group.obstacles.iter().filter(|(node, _)| group.owner.as_ref() != Some(node));
         let is_transient = others.any(|(_, reasons)| reasons.iter().all(Ineligibility::may_be_transient));
         if !group.candidates.is_empty() || !is_transient || Instant::now() >= deadline {
             return Ok(status);
         }
-        thread::sleep(POLL_INTERVAL);
+        client.wait_for_change()?;
     }
 }
 

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
+    admin::entries::NextEntry,
     entry::{Entry, VotersEntry},
     ids::{Index, VoterId},
     message::Report,
@@ -109,10 +110,10 @@ fn has_applied_to_gate(ctx: &Context<'_>, node: VoterId, index: Index) -> bool {
     node == ctx.me() || ctx.peer(node).is_some_and(shows)
 }
 
-/// Whether the agent of every owner is running and follows this leader. A restart helper does not,
+/// Whether the agent of every owner is running and follows the leader. A restart helper does not,
 /// and a change would end the lease that it maintains.
 fn all_owners_know_leader(ctx: &Context<'_>) -> bool {
-    let follows = |node| node == ctx.me() || ctx.peer(node).is_some_and(|p| p.leader == Some(ctx.me()));
+    let follows = |node| node == ctx.me() || ctx.peer(node).is_some_and(|p| p.leader == ctx.view.raft.leader);
     owners(ctx).all(follows)
 }
 
@@ -120,9 +121,11 @@ fn change_entry(ctx: &Context<'_>, what: VotersEntry) -> Entry {
     Entry::Voters { last: ctx.state.change.index, what }
 }
 
-/// Proposes a requested membership change if that is possible now. The caller retries the request
-/// for a while.
-pub(crate) fn propose_change(ctx: &Context<'_>, voter: VoterId, on: bool, out: &mut StepOutput<'_>) {
+/// Returns the entry that admits or removes a voter, if that is possible now.
+pub(crate) fn voting_entry(ctx: &Context<'_>, voter: VoterId, on: bool) -> Option<NextEntry> {
+    if let Some(entry) = abandon_replacement(ctx) {
+        return Some(entry);
+    }
     let role = ctx.settings.voters.iter().find(|(v, _)| *v == voter).map(|(_, role)| *role);
     let what = match role {
         Some(role) if on => VotersEntry::Admit { voter, role },
@@ -130,39 +133,26 @@ pub(crate) fn propose_change(ctx: &Context<'_>, voter: VoterId, on: bool, out: &
         _ => VotersEntry::Remove(voter),
     };
     let timely = !matches!(what, VotersEntry::Vacate(_)) || all_owners_know_leader(ctx);
-    if abandon_replacement(ctx, out) {
-        return;
-    }
-    if timely
-        && validate_change(ctx, voter, on).is_ok()
-        && ctx.state.clone().apply(Index::MAX, &change_entry(ctx, what)).is_ok()
-    {
-        out.propose(change_entry(ctx, what));
-    } else {
-        out.wake_at(ctx.now + ctx.interval_ns());
-    }
+    let entry = change_entry(ctx, what);
+    (timely && ctx.state.clone().apply(Index::MAX, &entry).is_ok()).then_some(NextEntry::Final(entry))
 }
 
-/// Proposes a requested replacement if that is possible now.
-pub(crate) fn propose_replacement(ctx: &Context<'_>, voter: VoterId, out: &mut StepOutput<'_>) {
-    if ctx.state.being_replaced() != Some(voter) && abandon_replacement(ctx, out) {
-        return;
+/// Returns the entry that retires a voter's machine, if that is possible now.
+pub(crate) fn replacement_entry(ctx: &Context<'_>, voter: VoterId) -> Option<NextEntry> {
+    if ctx.state.being_replaced() != Some(voter)
+        && let Some(entry) = abandon_replacement(ctx)
+    {
+        return Some(entry);
     }
-    if validate_replacement(ctx, voter).is_ok() && ctx.state.check_replacement(voter).is_ok() {
-        out.propose(change_entry(ctx, VotersEntry::Replace(voter)));
-    } else {
-        out.wake_at(ctx.now + ctx.interval_ns());
-    }
+    ctx.state.check_replacement(voter).ok()?;
+    Some(NextEntry::Final(change_entry(ctx, VotersEntry::Replace(voter))))
 }
 
 /// Ends a replacement that waits for its machine, to make way for another change. The voter then
-/// counts as down, as it did before. Returns whether there was such a replacement.
-fn abandon_replacement(ctx: &Context<'_>, out: &mut StepOutput<'_>) -> bool {
+/// counts as down, as it did before.
+fn abandon_replacement(ctx: &Context<'_>) -> Option<NextEntry> {
     let is_waiting = matches!(ctx.state.change.changing_voter(), Some((_, MembershipPhase::Replacing)));
-    if is_waiting {
-        out.propose(change_entry(ctx, VotersEntry::Settled));
-    }
-    is_waiting
+    is_waiting.then(|| NextEntry::Preparation(change_entry(ctx, VotersEntry::Settled)))
 }
 
 /// Checks whether a voter's machine may be retired, based on this machine's view.
@@ -178,7 +168,7 @@ pub(crate) fn validate_replacement(ctx: &Context<'_>, voter: VoterId) -> Result<
         )));
     }
     match ctx.state.check_replacement(voter) {
-        // The leader retries for a few seconds.
+        // The command waits for the open change.
         Ok(()) | Err(Refusal::ChangeOpen) => Ok(()),
         Err(why) => Err(RequestRefused::Removal(why.to_string())),
     }

@@ -14,6 +14,9 @@ use crate::{
 /// generous, because the owner keeps serving and the target may be busy.
 const PREPARE_TIMEOUT: Nanos = 10_000 * MILLISECOND;
 const MOVE_TIMEOUT: Nanos = 2_000 * MILLISECOND;
+/// How long a target may refuse the group without giving a reason. It does so while it stops the
+/// group, if its drain ends just as a move back begins.
+const TARGET_STOP_TIMEOUT: Nanos = 1_000 * MILLISECOND;
 /// The pause after an aborted move, which doubles with each further abort.
 const MOVE_PAUSE: Backoff<Nanos> = Backoff { first: 1_000 * MILLISECOND, longest: 16_000 * MILLISECOND };
 const DRAIN_TIMEOUT: Nanos = 2_000 * MILLISECOND;
@@ -97,6 +100,9 @@ impl MoveSupervisor {
         let deadline = progress.since + timeout + ctx.settings.exclusive_stop_timeout(id).unwrap_or(0);
         out.wake_at(deadline);
         let target = ctx.report(m.to);
+        out.wake_at(progress.since + TARGET_STOP_TIMEOUT);
+        let has_reason = target.is_some_and(|r| r.unready.iter().any(|(group, _)| group == id));
+        let may_be_stopping = !m.ready && !has_reason && ctx.now < progress.since + TARGET_STOP_TIMEOUT;
         let why = if ctx.state.incarnation(m.to) != Some(m.to_incarnation)
             || ctx.state.incarnation(m.from) != Some(m.from_incarnation)
             || target.is_some_and(|r| !r.ready)
@@ -106,7 +112,7 @@ impl MoveSupervisor {
             AbortReason::Unreachable
         } else if target.is_some_and(|r| r.has_interface_down(id)) {
             AbortReason::InterfaceDown
-        } else if target.is_some_and(|r| r.refuses(id)) {
+        } else if target.is_some_and(|r| r.refuses(id)) && !may_be_stopping {
             AbortReason::Ineligible
         } else if ctx.now >= deadline {
             AbortReason::TimedOut
@@ -157,7 +163,24 @@ pub(super) fn propose_prepare(
     reason: MoveReason,
     out: &mut StepOutput<'_>,
 ) {
-    if let Some(to_incarnation) = ctx.state.incarnation(to).filter(|_| ctx.state.check_assignable(id, to).is_ok()) {
-        out.propose(Entry::Prepare { group: id.clone(), epoch: group.epoch, to, to_incarnation, reason });
+    if let Some(entry) = prepare_entry(ctx, id, group, to, reason) {
+        out.propose(entry);
     }
+}
+
+pub(crate) fn prepare_entry(
+    ctx: &Context<'_>,
+    id: &GroupId,
+    group: &GroupState,
+    to: VoterId,
+    reason: MoveReason,
+) -> Option<Entry> {
+    ctx.state.check_assignable(id, to).ok()?;
+    Some(Entry::Prepare {
+        group: id.clone(),
+        epoch: group.epoch,
+        to,
+        to_incarnation: ctx.state.incarnation(to)?,
+        reason,
+    })
 }

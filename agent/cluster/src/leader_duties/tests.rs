@@ -81,7 +81,7 @@ fn a_move_is_aborted_only_after_the_prepare_timeout() {
 fn a_move_that_the_log_would_refuse_is_not_proposed_again() {
     let mut bench = Bench::new(B);
     let request = AdminRequest::Move { group: web(), to: B, force: false };
-    bench.core.on_request(bench.now, request).unwrap();
+    bench.core.submit_if_valid(bench.now, request).unwrap();
     let prepare = Entry::Prepare { group: web(), epoch: 1, to: B, to_incarnation: 1, reason: MoveReason::Requested };
     assert_eq!(proposals(&bench.settle()), std::slice::from_ref(&prepare));
     // The entry reaches the log after the target has entered maintenance.
@@ -165,6 +165,6 @@ fn aborted_moves_are_retried_with_backoff() {
     // An operator's request does not wait for the backoff.
     let movement = bench.apply(&prepare);
     bench.apply(&Entry::Abandon { group: web(), epoch: 1, movement, why: AbortReason::Ineligible });
-    bench.core.on_request(bench.now, AdminRequest::Move { group: web(), to: B, force: false }).unwrap();
+    bench.core.submit_if_valid(bench.now, AdminRequest::Move { group: web(), to: B, force: false }).unwrap();
     assert_eq!(moved(&bench.settle()), ["web"]);
 }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Effect, GroupState, MembershipPhase, State, VoterState, admin_flags, attributes, conclusion, directives, ownership,
-    storage, tie_breaker, voters,
+    Effect, GroupState, MembershipPhase, State, VoterState, admin_flags, attributes, commands, conclusion, directives,
+    ownership, storage, tie_breaker, voters,
 };
 use crate::{
     entry::Entry,
@@ -59,6 +59,7 @@ pub(super) fn apply(
         }
         Entry::Drained { group, epoch, node, summary } => ownership::drained(state, group, *epoch, *node, *summary),
         Entry::Abandon { group, epoch, movement, why } => ownership::abandon(state, group, *epoch, *movement, *why),
+        Entry::Command { id, attempt, entry } => commands::apply(state, index, (id, *attempt), entry, mutations),
         Entry::Standby { node, on } => standby(state, *node, *on),
         Entry::AdminFlag { what, on } => admin_flags::apply(state, what, *on),
         Entry::Directive(what) => directives::apply(state, what),

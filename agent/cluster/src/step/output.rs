@@ -57,6 +57,7 @@ impl Subject {
     fn of(entry: &Entry) -> Self {
         let group = |id: &GroupId, step| Self::Group(id.clone(), step);
         match entry {
+            Entry::Command { entry, .. } => Self::of(entry),
             Entry::Configure { .. } => Self::Configure,
             Entry::Barrier { voter, .. } => Self::Barrier(*voter),
             Entry::Conclude { node, verdict, .. } => {

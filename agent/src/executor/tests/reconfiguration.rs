@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use super::{scripted::*, *};
 
 fn check(name: &'static str, settings: &str, machine: &SharedMachine) -> Slot {
-    Slot { is_check: true, settings: settings.to_owned(), ..Scripted::new(name, machine).on(&[]) }
+    Slot { is_check: true, settings: settings.into(), ..Scripted::new(name, machine).on(&[]) }
 }
 
 /// Returns a stack of "db", the given checks, and VIPs that record their calls as `version`.

@@ -153,8 +153,8 @@ fn support_bundle_is_complete_and_contains_no_secrets() {
 }
 
 #[test]
-fn a_move_back_that_is_aborted_during_preparation_is_retried_once() {
-    for (aborts, code) in [(1, 0), (2, 1)] {
+fn a_move_back_that_is_aborted_during_preparation_is_not_issued_again() {
+    for (aborts, code) in [(0, 0), (1, 1)] {
         let servers = Servers::start();
         let draining = serde_json::json!({
             "from": "lb2", "to": "lb1", "epoch": 1, "stage": "draining", "steers": true, "prepared_ns": 1, "moved_ns": 1

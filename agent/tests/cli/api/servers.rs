@@ -13,12 +13,12 @@ use std::{
 };
 
 use baton_api::{
-    Backend, RequestError, control::ControlSocket, http::HttpServer, protocol::ErrorKind,
+    Backend, Prediction, RequestError, control::ControlSocket, http::HttpServer, protocol::ErrorKind,
     resource_request::ResourceRequest, risks, status::*,
 };
 use baton_cluster::{
     entry::{AdminFlag, Attribute, Cause, Directive, Scope},
-    ids::{GroupId, Role, VoterId},
+    ids::{CommandId, GroupId, Role, VoterId},
     message::AdminRequest,
     placement::Constraints,
     storage_requests::StorageRequest,
@@ -111,7 +111,7 @@ impl Backend for FakeBackend {
         match resource_order {
             ResourceRequest::Restart { resource, .. } if resource == "daemon" => {
                 let message = "lb1: daemon is unmanaged; `baton resource manage web daemon` ends that".into();
-                Err(RequestError { kind: ErrorKind::Refused, message })
+                Err(RequestError { kind: ErrorKind::Refused, code: ErrorKind::Refused.code(), message })
             }
             ResourceRequest::Restart { resource, .. } => Ok(format!("lb1: restarted {resource}")),
             ResourceRequest::Reload { .. } => Err("it cannot be reloaded".to_owned().into()),
@@ -130,7 +130,9 @@ impl Backend for FakeBackend {
     }
 
     async fn confirm_peer_off(&self, node: VoterId, forget: bool) -> Result<String, RequestError> {
-        let refused = |message: &str| Err(RequestError { kind: ErrorKind::Refused, message: message.to_owned() });
+        let refused = |message: &str| {
+            Err(RequestError { kind: ErrorKind::Refused, code: ErrorKind::Refused.code(), message: message.to_owned() })
+        };
         let mut status = self.status.lock().unwrap();
         let (me, name) = (status.node.clone(), self.config.shared.name_of(node));
         match &mut status.pair {
@@ -157,19 +159,35 @@ impl Backend for FakeBackend {
         Ok(format!("{ask:?} of {group}"))
     }
 
-    async fn dry_run(&self, request: AdminRequest) -> Result<String, RequestError> {
-        Ok(format!("{request:?} would be carried out"))
+    async fn dry_run(&self, request: AdminRequest) -> Result<Prediction, RequestError> {
+        Ok(Prediction { message: format!("{request:?} would be carried out"), breaks_connections: false })
     }
 
-    fn submit(&self, request: AdminRequest) -> impl Future<Output = Result<String, RequestError>> + Send {
+    async fn is_applied(&self, _id: &CommandId) -> Result<bool, RequestError> {
+        Ok(false)
+    }
+
+    async fn changed(&self) {
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+
+    fn submit(
+        &self,
+        _id: Option<CommandId>,
+        request: AdminRequest,
+    ) -> impl Future<Output = Result<String, RequestError>> + Send {
         let mut status = self.status.lock().unwrap();
         let response = match request {
-            _ if !status.quorum => {
-                Err(RequestError { kind: ErrorKind::NoQuorum, message: "no quorum: nobody can decide".into() })
-            }
-            AdminRequest::Move { to: VoterId(3), .. } | AdminRequest::Replace { .. } => {
-                Err(RequestError { kind: ErrorKind::Refused, message: "arbiter owns nothing".into() })
-            }
+            _ if !status.quorum => Err(RequestError {
+                kind: ErrorKind::NoQuorum,
+                code: ErrorKind::NoQuorum.code(),
+                message: "no quorum: nobody can decide".into(),
+            }),
+            AdminRequest::Move { to: VoterId(3), .. } | AdminRequest::Replace { .. } => Err(RequestError {
+                kind: ErrorKind::Refused,
+                code: ErrorKind::Refused.code(),
+                message: "arbiter owns nothing".into(),
+            }),
             AdminRequest::Move { to, .. } if *self.aborted_moves.lock().unwrap() > 0 => {
                 *self.aborted_moves.lock().unwrap() -= 1;
                 let last = status.groups[0].last_move.as_mut().unwrap();
@@ -390,6 +408,7 @@ pub fn report() -> StatusReport {
         fault: None,
     };
     let voter = |id: u8, name: &str, role| VoterStatus {
+        stopped: false,
         keys: Vec::new(),
         cannot_reach: Vec::new(),
         cannot_fence: Vec::new(),

@@ -44,7 +44,7 @@ pub fn tick(process: &mut Process, now: Nanos) {
 
 /// Appends an entry, or forwards it to the leader.
 pub fn propose(world: &mut World, position: usize, process: &mut Process, entry: Entry) {
-    let trigger = match &entry {
+    let trigger = match entry.action() {
         Entry::Conclude { node, .. } => Some(Trigger::Concluding(*node)),
         Entry::Release { .. } | Entry::ReleaseTo { .. } | Entry::Diverted { .. } => Some(Trigger::Releasing),
         Entry::Prepare { to, .. } => Some(Trigger::Preparing(*to)),

@@ -9,7 +9,7 @@ use crate::{
 
 fn set_flag(lab: &mut Lab, what: AdminFlag, on: bool) {
     let now = lab.now;
-    lab.host(v(3)).core.on_request(now, AdminRequest::SetFlag { what, on }).unwrap();
+    lab.host(v(3)).core.submit_if_valid(now, AdminRequest::SetFlag { what, on }).unwrap();
 }
 
 fn maintenance(scope: Scope) -> AdminFlag {
@@ -65,7 +65,7 @@ fn maintenance_prevents_moves_and_reassignment() {
         lab.run_ms(20);
         let now = lab.now;
         let request = AdminRequest::Move { group: g(), to: v(2), force: false };
-        let refused = lab.host(v(1)).core.on_request(now, request).unwrap_err();
+        let refused = lab.host(v(1)).core.submit_if_valid(now, request).unwrap_err();
         assert!(
             matches!(refused, RequestRefused::StoppedOrInMaintenance { why, .. } if why != StayReason::Stopped),
             "{refused}"
@@ -73,7 +73,7 @@ fn maintenance_prevents_moves_and_reassignment() {
         assert!(refused.to_string().contains("baton maintenance off"), "{refused}");
         let standby = AdminRequest::Standby { node: v(1), on: true };
         assert!(matches!(
-            lab.host(v(3)).core.on_request(now, standby),
+            lab.host(v(3)).core.submit_if_valid(now, standby),
             Err(RequestRefused::StoppedOrInMaintenance { .. })
         ));
         // Work on a client-facing link does not move the group.
@@ -102,7 +102,7 @@ fn a_node_in_maintenance_takes_nothing() {
     lab.run_ms(20);
     let now = lab.now;
     let request = AdminRequest::Move { group: g(), to: v(2), force: false };
-    let refused = lab.host(v(1)).core.on_request(now, request).unwrap_err().to_string();
+    let refused = lab.host(v(1)).core.submit_if_valid(now, request).unwrap_err().to_string();
     assert!(refused.contains("the node is in maintenance"), "{refused}");
     lab.power_off(v(1));
     lab.run_ms(2_000);
@@ -117,7 +117,7 @@ fn flags_for_unknown_groups_or_nodes_are_refused() {
     let mut lab = serving();
     let now = lab.now;
     let unknown = GroupId::new("nope");
-    let mut request = |what| lab.host(v(1)).core.on_request(now, AdminRequest::SetFlag { what, on: true });
+    let mut request = |what| lab.host(v(1)).core.submit_if_valid(now, AdminRequest::SetFlag { what, on: true });
     assert_eq!(request(AdminFlag::Stopped(unknown.clone())), Err(RequestRefused::UnknownGroup(unknown)));
     assert_eq!(request(maintenance(Scope::Node(v(3)))), Err(RequestRefused::NotANode(v(3))));
 }
@@ -131,12 +131,12 @@ fn a_cleanup_ends_the_refusal_of_a_group_that_failed() {
     lab.host(v(1)).failing.clear();
     let now = lab.now;
     let back = || AdminRequest::Move { group: g(), to: v(1), force: false };
-    assert!(matches!(lab.host(v(3)).core.on_request(now, back()), Err(RequestRefused::Ineligible { .. })));
+    assert!(matches!(lab.host(v(3)).core.submit_if_valid(now, back()), Err(RequestRefused::Ineligible { .. })));
     assert!(lab.host(v(1)).core.cleanup(now, &g()));
     assert!(!lab.host(v(1)).core.cleanup(now, &g()), "there is nothing more to forget");
     lab.run_ms(50);
     let now = lab.now;
-    lab.host(v(3)).core.on_request(now, back()).unwrap();
+    lab.host(v(3)).core.submit_if_valid(now, back()).unwrap();
     lab.until(500, "node 1 serves", |l| l.server() == Some(v(1)));
     lab.assert_safe();
 }

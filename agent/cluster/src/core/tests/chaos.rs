@@ -41,11 +41,11 @@ fn run(seed: u64, mutation: Option<&str>, faults: u32) -> Vec<String> {
             }
             10 => {
                 let (now, request) = (lab.now, AdminRequest::Move { group: g(), to: v(other), force: false });
-                let _refused = lab.host(v(id)).core.on_request(now, request);
+                let _refused = lab.host(v(id)).core.submit_if_valid(now, request);
             }
             _ => {
                 let (now, on) = (lab.now, lab.rng.random_bool(0.3));
-                let _refused = lab.host(v(id)).core.on_request(now, AdminRequest::Standby { node: v(other), on });
+                let _refused = lab.host(v(id)).core.submit_if_valid(now, AdminRequest::Standby { node: v(other), on });
             }
         }
         let ms = lab.rng.random_range(1..120);

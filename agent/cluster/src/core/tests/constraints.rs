@@ -121,14 +121,14 @@ fn colocated_groups_move_and_fail_over_together() {
     assert!(together(&lab, 1));
     let now = lab.now;
     let alone = AdminRequest::Move { group: id("app"), to: v(2), force: false };
-    let refused = lab.host(v(1)).core.on_request(now, alone).unwrap_err();
+    let refused = lab.host(v(1)).core.submit_if_valid(now, alone).unwrap_err();
     assert!(matches!(&refused, RequestRefused::ConstraintViolated { .. }), "{refused:?}");
     assert!(refused.to_string().contains("must be colocated with db, which is not on the node"), "{refused}");
-    lab.host(v(1)).core.on_request(now, AdminRequest::Move { group: id("db"), to: v(2), force: false }).unwrap();
+    lab.host(v(1)).core.submit_if_valid(now, AdminRequest::Move { group: id("db"), to: v(2), force: false }).unwrap();
     lab.until(3_000, "both moved", |l| together(l, 2));
     lab.run_ms(2_000);
     let now = lab.now;
-    lab.host(v(1)).core.on_request(now, AdminRequest::Standby { node: v(2), on: true }).unwrap();
+    lab.host(v(1)).core.submit_if_valid(now, AdminRequest::Standby { node: v(2), on: true }).unwrap();
     lab.until(3_000, "both are back", |l| together(l, 1));
     lab.all_online();
     lab.run_ms(2_000);
@@ -148,7 +148,7 @@ fn a_colocated_group_that_cannot_move_is_released_and_later_restarted() {
     // app fails on node 2, to which db has to move.
     lab.host(v(2)).failing.insert(id("app"));
     let now = lab.now;
-    lab.host(v(1)).core.on_request(now, AdminRequest::Standby { node: v(1), on: true }).unwrap();
+    lab.host(v(1)).core.submit_if_valid(now, AdminRequest::Standby { node: v(1), on: true }).unwrap();
     lab.until(3_000, "db moved", |l| owner(l, "db") == Some(v(2)));
     lab.until(20_000, "app is nowhere", |l| owner(l, "app").is_none());
     let why = lab.core(3).explain(&id("app")).unwrap();
@@ -164,8 +164,11 @@ fn anti_colocated_groups_never_share_a_node() {
     let (a, b) = (owner(&lab, "a").unwrap(), owner(&lab, "b").unwrap());
     assert_ne!(a, b);
     let now = lab.now;
-    let refused =
-        lab.host(v(1)).core.on_request(now, AdminRequest::Move { group: id("a"), to: b, force: true }).unwrap_err();
+    let refused = lab
+        .host(v(1))
+        .core
+        .submit_if_valid(now, AdminRequest::Move { group: id("a"), to: b, force: true })
+        .unwrap_err();
     assert!(refused.to_string().contains("runs b, which the group must be kept apart from"), "{refused}");
     lab.power_off(b);
     lab.run_ms(3_000);

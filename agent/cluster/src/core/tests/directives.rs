@@ -11,7 +11,7 @@ use crate::{
 
 fn request_directive(lab: &mut Lab, what: Directive) -> Result<(), RequestRefused> {
     let now = lab.now;
-    lab.host(v(3)).core.on_request(now, AdminRequest::Directive(what))
+    lab.host(v(3)).core.submit_if_valid(now, AdminRequest::Directive(what))
 }
 
 /// Returns the simulated wall-clock time `seconds` from now.
@@ -28,7 +28,7 @@ fn a_banned_group_leaves_and_comes_back_only_when_the_ban_is_over() {
     lab.run_ms(500);
     let now = lab.now;
     let back = || AdminRequest::Move { group: g(), to: v(1), force: false };
-    let refused = lab.host(v(3)).core.on_request(now, back()).unwrap_err().to_string();
+    let refused = lab.host(v(3)).core.submit_if_valid(now, back()).unwrap_err().to_string();
     assert!(refused.contains("the group is banned from the node"), "{refused}");
     // A ban is mandatory, even if the group then runs nowhere.
     lab.power_off(v(2));
@@ -66,7 +66,7 @@ fn a_temporary_move_is_reverted_once_it_expires_and_the_origin_is_eligible() {
     request_directive(&mut lab, BeginTemporaryMove { group: g(), until }).unwrap();
     lab.run_ms(50);
     let now = lab.now;
-    lab.host(v(3)).core.on_request(now, AdminRequest::Move { group: g(), to: v(2), force: false }).unwrap();
+    lab.host(v(3)).core.submit_if_valid(now, AdminRequest::Move { group: g(), to: v(2), force: false }).unwrap();
     lab.until(500, "node 2 serves", |l| l.server() == Some(v(2)));
     lab.host(v(1)).interfaces_up = false;
     lab.run_ms(6_000);
@@ -107,7 +107,7 @@ fn a_cluster_is_stopped_in_the_reverse_order_of_its_start() {
     lab.run_ms(5_000);
     assert_eq!((owner(&lab, "web"), owner(&lab, "db")), (None, None));
     let now = lab.now;
-    lab.host(v(1)).core.on_request(now, AdminRequest::Directive(StopCluster(false))).unwrap();
+    lab.host(v(1)).core.submit_if_valid(now, AdminRequest::Directive(StopCluster(false))).unwrap();
     lab.until(3_000, "both run", |l| owner(l, "web").is_some() && owner(l, "db").is_some());
     lab.assert_safe();
 }
@@ -118,9 +118,9 @@ fn a_directive_is_refused_unless_all_voters_support_it() {
     let mut bench = Bench::new(A);
     let ban = || AdminRequest::Directive(Ban { group: GroupId::new("web"), node: B, until: None });
     bench.report(B, |r| r.protocol = Protocol::default());
-    assert_eq!(bench.core.on_request(bench.now, ban()), Err(RequestRefused::Unsupported));
+    assert_eq!(bench.core.submit_if_valid(bench.now, ban()), Err(RequestRefused::Unsupported));
     bench.report(B, |_| ());
-    bench.core.on_request(bench.now, ban()).unwrap();
+    bench.core.submit_if_valid(bench.now, ban()).unwrap();
 }
 
 #[test]

@@ -13,7 +13,7 @@ fn move_to(id: u8) -> AdminRequest {
 
 fn request(lab: &mut Lab, at: u8, request: AdminRequest) -> Result<(), RequestRefused> {
     let now = lab.now;
-    lab.host(v(at)).core.on_request(now, request)
+    lab.host(v(at)).core.submit_if_valid(now, request)
 }
 
 #[test]

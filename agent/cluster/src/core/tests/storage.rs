@@ -276,13 +276,13 @@ fn an_operator_may_confirm_the_fence_of_a_live_node_that_cannot_report_it() {
     let mut bench = with_storage(B);
     bench.apply(&lost(A, 0, 1, B));
     bench.settle();
-    assert_eq!(bench.core.on_request(bench.now, off.clone()), Err(RequestRefused::Alive(A)));
+    assert_eq!(bench.core.submit_if_valid(bench.now, off.clone()), Err(RequestRefused::Alive(A)));
 
     let mut bench = allowed_only_on_b(B);
     bench.apply(&needs_fence(1, true));
     bench.apply(&storage_entry(StorageEntry::Disown(Tenure { node: A, incarnation: 1, epoch: 1 })));
     bench.pass_ms(100);
-    assert_eq!(bench.core.on_request(bench.now, off), Ok(()));
+    assert_eq!(bench.core.submit_if_valid(bench.now, off), Ok(()));
     let fenced = storage_entry(StorageEntry::Fenced { writer: LOST, by: FenceProof::Operator(1) });
     assert!(proposals(&bench.settle()).contains(&fenced));
 }
@@ -291,20 +291,20 @@ fn an_operator_may_confirm_the_fence_of_a_live_node_that_cannot_report_it() {
 fn an_operator_may_discard_the_unreplicated_writes_of_a_lost_owner() {
     let accept = AdminRequest::AcceptOutdated { group: web(), node: B };
     let mut bench = with_storage(B);
-    assert_eq!(bench.core.on_request(bench.now, accept.clone()), Err(RequestRefused::NotOutdated(web(), B)));
+    assert_eq!(bench.core.submit_if_valid(bench.now, accept.clone()), Err(RequestRefused::NotOutdated(web(), B)));
     let by = Tenure { node: A, incarnation: 1, epoch: 1 };
     bench.apply(&storage_entry(StorageEntry::Outdate { by, replica: B, number: 1 }));
     let has_writes = RequestRefused::HasWrites { group: web(), owner: A, node: B };
-    assert_eq!(bench.core.on_request(bench.now, accept.clone()), Err(has_writes));
+    assert_eq!(bench.core.submit_if_valid(bench.now, accept.clone()), Err(has_writes));
     let since = bench.core.state().applied;
     // The proposer did not know about the outdated replica.
     bench.apply(&lost(A, 0, 1, B));
     bench.settle();
     assert_eq!(bench.core.state().groups[&web()].owner, None);
     bench.report(ARBITER, |r| r.protocol = Protocol::default());
-    assert_eq!(bench.core.on_request(bench.now, accept.clone()), Err(RequestRefused::Unsupported));
+    assert_eq!(bench.core.submit_if_valid(bench.now, accept.clone()), Err(RequestRefused::Unsupported));
     bench.report(ARBITER, |_| {});
-    assert_eq!(bench.core.on_request(bench.now, accept), Ok(()));
+    assert_eq!(bench.core.submit_if_valid(bench.now, accept), Ok(()));
     assert!(proposals(&bench.settle()).contains(&storage_entry(StorageEntry::Accept { replica: B, since })));
 }
 

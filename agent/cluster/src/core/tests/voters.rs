@@ -14,7 +14,7 @@ fn four() -> Lab {
 
 fn request_membership(lab: &mut Lab, voter: u8, on: bool) -> Result<(), RequestRefused> {
     let now = lab.now;
-    lab.host(v(3)).core.on_request(now, AdminRequest::Voter { voter: v(voter), on })
+    lab.host(v(3)).core.submit_if_valid(now, AdminRequest::Voter { voter: v(voter), on })
 }
 
 fn voters(lab: &Lab) -> Vec<u8> {
@@ -22,7 +22,7 @@ fn voters(lab: &Lab) -> Vec<u8> {
 }
 
 #[test]
-fn a_voter_is_removed_and_readmitted_on_request() {
+fn a_voter_is_removed_and_readmitted_submit_if_valid() {
     let mut lab = four();
     let owner = lab.server().expect("a node serves");
     let refused = request_membership(&mut lab, owner.0, false).unwrap_err().to_string();

@@ -123,6 +123,7 @@ fn execute(lab: &mut Lab, id: VoterId, command: Command) {
         lab.host(id).commands.push((now, command.clone()));
     }
     match command {
+        Command::Outcome { .. } => {}
         Command::SetFloor { peer, floor } => lab.host(id).peers.get_mut(&peer).unwrap().floor = floor,
         Command::SetGate { group, epoch, role: GateRole::Owner { .. } } => {
             lab.host(id).gates.insert(group, epoch);
