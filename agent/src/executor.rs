@@ -31,6 +31,7 @@ mod stopping;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod verification;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,6 +57,7 @@ pub use self::{
     jobs::{Action, Job, Report, Ticket},
     slot::{Policy, Slot},
     stack::{AddressSource, Stack},
+    verification::Evidence,
 };
 use self::{
     group::GroupReconciler,
@@ -165,7 +167,8 @@ impl Executor {
     ///
     /// - A new group starts like one that was not adopted, and `done` is signaled immediately.
     /// - An existing group takes on the VIPs, health checks and settings of `stack` after its
-    ///   current operation. All other resources must be unchanged, and keep running. After `done`,
+    ///   current operation. A service that `stack` lacks is stopped first, and `done` is dropped if
+    ///   that fails. All other resources must be unchanged, and keep running. After `done`,
     ///   a removed VIP is never added again, and the caller must remove it from its interface.
     ///   [`DesiredState::withheld`] is reset, because `stack` already omits the withheld VIPs.
     /// - With `None`, the group's resources and standby instances are stopped before `done`. From

@@ -48,7 +48,7 @@ fn configuration(lab: &Lab, monitor: &Machine, ceph: &Ceph) -> Result<config::Co
     ));
     let file = dir.join("baton.toml");
     fs::write(&file, text)?;
-    Ok(config::load(&file, None, baton_resources::KINDS).map_err(|error| anyhow::anyhow!("{error}"))?.config)
+    Ok(config::load(&file, None, baton_resources::parsers()).map_err(|error| anyhow::anyhow!("{error}"))?.config)
 }
 
 /// Returns the address of the client that holds the image's lock, as `rbd` prints it.

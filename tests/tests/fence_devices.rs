@@ -86,7 +86,7 @@ impl Site {
         text.push_str(sections);
         let file = dir.join("baton.toml");
         fs::write(&file, text)?;
-        Ok(config::load(&file, None, baton_resources::KINDS).map_err(|error| anyhow::anyhow!("{error:#}"))?.config)
+        Ok(config::load(&file, None, baton_resources::parsers()).map_err(|error| anyhow::anyhow!("{error:#}"))?.config)
     }
 
     /// Runs a device operation in the network namespace of lb2.

@@ -295,7 +295,7 @@ async fn handle_and_record<B: Backend>(
         backend.announce_move(request);
     }
     let response = handle_request(backend, request, id).await;
-    if matches!(response, Response::Done { .. } | Response::Member { .. }) {
+    if matches!(response, Response::Done { .. }) {
         backend.record(Notice { operator: Some(user), ..command });
     }
     response
@@ -330,7 +330,7 @@ async fn handle_request<B: Backend>(backend: &B, request: Request, id: Option<Co
             }
         }
         Request::Revisions {} => {
-            backend.revisions().await.map_or_else(failure, |record| Response::Revisions { record })
+            backend.revisions().await.map_or_else(failure, |record| Response::Revisions { record: Box::new(record) })
         }
         Request::Member { member, ask } => {
             backend.ask_member(member, ask).await.map_or_else(failure, |reply| Response::Member { reply })

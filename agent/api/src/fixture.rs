@@ -51,6 +51,7 @@ pub fn cluster_config(groups: Vec<Group>) -> ClusterConfig {
         (id, Voter { id, name, role, links: Vec::new(), interfaces: Vec::new(), probe_interface: None, capacity: None })
     });
     ClusterConfig {
+        admin_key_file: None,
         two_nodes: false,
         pair_fencing: Default::default(),
         fence_devices: Vec::new(),

@@ -96,7 +96,7 @@ command = ["/bin/sleep", "9"]
             assert!(text.contains(from), "{from}");
             let file = dir.path().join("baton.toml");
             fs::write(&file, text.replace(from, to)).unwrap();
-            load(&file, Some("lb1"), baton_resources::KINDS).unwrap().config
+            load(&file, Some("lb1"), baton_resources::parsers()).unwrap().config
         };
         let run = |state| {
             let group = config("", "").shared.groups.remove(&baton_cluster::ids::GroupId::new("db")).unwrap();

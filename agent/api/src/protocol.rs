@@ -256,7 +256,7 @@ pub enum Response {
         peers: Peers,
     },
     Revisions {
-        record: Record,
+        record: Box<Record>,
     },
     Member {
         reply: MemberReply,

@@ -9,6 +9,7 @@ use super::{
 };
 use baton_config::{self as config, duration};
 use baton_host::version;
+use baton_rollout::candidate::{SOURCE_VARIABLE, Source};
 use baton_telemetry::log;
 
 /// Arguments of `baton agent`.
@@ -25,7 +26,14 @@ pub(super) struct Args {
 /// Validates the configuration and runs the agent until it is stopped.
 pub(super) fn run(args: &Args, file: Option<&Path>, agent: Agent) -> Result<Exit, CliError> {
     let file = file.unwrap_or(Path::new(config::CONFIG_FILE));
-    let config = config::load(file, args.name.as_deref(), baton_resources::KINDS)?.config;
+    let (name, source) = (args.name.as_deref(), read_source().map_err(CliError::Agent)?);
+    let config = match source {
+        Some(Source { text, candidate: Some(candidate) }) => {
+            return crate::configure::candidate::check(file, &text, name, &candidate, agent);
+        }
+        Some(Source { text, .. }) => config::load_text(file, &text, name, baton_resources::parsers())?.config,
+        None => config::load(file, name, baton_resources::parsers())?.config,
+    };
     if args.check {
         // Released agents recognize a refusal only by the exit code of `CliError::Usage`.
         let mut errors = leftovers::find(&config);
@@ -55,4 +63,10 @@ pub(super) fn run(args: &Args, file: Option<&Path>, agent: Agent) -> Result<Exit
     log::flush();
     result.map_err(CliError::Agent)?;
     Ok(Exit::Success)
+}
+
+/// Returns the configuration that the previous agent has passed to this process.
+fn read_source() -> anyhow::Result<Option<Source>> {
+    let Some(path) = std::env::var_os(SOURCE_VARIABLE) else { return Ok(None) };
+    Ok(Some(serde_json::from_slice(&std::fs::read(path)?)?))
 }

@@ -32,7 +32,7 @@ pub(super) struct Args {
 /// Validates a file. Warnings are printed but do not change the exit code.
 pub(super) fn run(args: &Args, default: &Path, agent: Agent) -> Result<Exit, CliError> {
     let file = args.file.as_deref().unwrap_or(default);
-    let loaded = config::load_candidate(file, default, args.name.as_deref(), baton_resources::KINDS)?;
+    let loaded = config::load_candidate(file, default, args.name.as_deref(), baton_resources::parsers())?;
     if let Some(warnings) = loaded.warnings {
         eprint!("{}", warnings.render(stderr_has_color()));
     }

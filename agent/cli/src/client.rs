@@ -3,7 +3,7 @@
 use std::{
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
     os::unix::net::UnixStream,
-    path::PathBuf,
+    path::{Path, PathBuf},
     thread,
     time::{Duration, Instant},
 };
@@ -25,7 +25,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the agent may be away while it restarts in place.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 /// The delay between two attempts to reach an agent that cannot report its own return.
-pub(super) const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An error in the communication with the agent, or a refusal by it.
 #[derive(Debug, Error)]
@@ -94,6 +94,25 @@ impl Client {
     /// Opens a new connection to the same socket, which may now belong to another agent process.
     pub fn reconnect(&self) -> Result<Self, ClientError> {
         Self::connect(self.path.clone())
+    }
+
+    /// Like [`Self::reconnect`], but waits for an agent that restarts in place.
+    pub fn await_agent(&self) -> Result<Self, ClientError> {
+        Self::connect_within(&self.path, RESTART_TIMEOUT)
+    }
+
+    pub fn connect_within(path: &Path, timeout: Duration) -> Result<Self, ClientError> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            match Self::connect(path.to_owned()) {
+                Err(ClientError::Unreachable { source, .. })
+                    if source.kind() != io::ErrorKind::PermissionDenied && Instant::now() < deadline =>
+                {
+                    thread::sleep(RECONNECT_INTERVAL)
+                }
+                connected => return connected,
+            }
+        }
     }
 
     /// Sends a request without waiting for the response.
@@ -202,14 +221,9 @@ impl Client {
                 Err(ClientError::Disconnected(_)) if deadline.is_none_or(|deadline| Instant::now() < deadline) => {}
                 response => return response,
             }
-            let deadline = *deadline.get_or_insert_with(|| Instant::now() + RESTART_TIMEOUT);
+            deadline.get_or_insert_with(|| Instant::now() + RESTART_TIMEOUT);
             let read_timeout = self.stream.get_ref().read_timeout().map_err(classify_io_error)?;
-            *self = loop {
-                match self.reconnect() {
-                    Err(_) if Instant::now() < deadline => thread::sleep(RECONNECT_INTERVAL),
-                    connected => break connected?,
-                }
-            };
+            *self = self.await_agent()?;
             self.stream.get_ref().set_read_timeout(read_timeout).map_err(classify_io_error)?;
         }
     }

@@ -2,6 +2,7 @@
 //! for example before a full cluster shutdown.
 
 mod init;
+mod invitation;
 mod join;
 mod local_files;
 
@@ -11,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub(super) use self::init::{Guest, InviteArgs, invite};
+pub(super) use self::invitation::{Guest, InviteArgs, invite};
 use super::{
     client::Client,
     exit::{CliError, Exit},

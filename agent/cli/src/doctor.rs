@@ -44,7 +44,7 @@ fn parse_failover_budget(text: &str) -> Result<f64, String> {
 /// Runs the checks. The exit code is 2 if one fails, as for an error in `baton check`.
 pub(super) fn run(args: &Args, file: Option<&Path>) -> Result<Exit, CliError> {
     let file: PathBuf = file.unwrap_or(Path::new(config::CONFIG_FILE)).to_owned();
-    let config = match config::load(&file, args.name.as_deref(), baton_resources::KINDS) {
+    let config = match config::load(&file, args.name.as_deref(), baton_resources::parsers()) {
         Ok(loaded) => Some(loaded.config),
         Err(errors) => {
             eprint!("{}", errors.render(stderr_has_color()));

@@ -145,7 +145,7 @@ fn request_by_drbd_names(resource: &str, peer: Option<IpAddr>) -> Request {
 
 /// Builds the request for older agents, with the group and node names from the configuration file.
 fn request_by_config_names(file: Option<&Path>, resource: &str, address: Option<IpAddr>) -> Result<Request, String> {
-    let loaded = config::load(file.unwrap_or(Path::new(CONFIG_FILE)), None, baton_resources::KINDS)
+    let loaded = config::load(file.unwrap_or(Path::new(CONFIG_FILE)), None, baton_resources::parsers())
         .map_err(|e| e.render(false))?;
     let config = loaded.config;
     let (group, peer) = find_peer(&config.shared, config.this.id, resource, address)?;

@@ -76,7 +76,7 @@ pub(super) enum CliError {
     #[error("{0}")]
     NotReady(String),
     #[error(transparent)]
-    Agent(anyhow::Error),
+    Agent(#[from] anyhow::Error),
 }
 
 impl CliError {

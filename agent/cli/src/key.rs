@@ -46,7 +46,7 @@ enum Action {
     /// Replace the key on all members without interrupting clients
     ///
     /// Performs the three steps below on one member at a time. All members must be running and have
-    /// `accept_changes = true` in [this]. If the command is interrupted, run it again on any member.
+    /// `accept_changes = true` in [this]. The members finish even if the command is interrupted.
     Rotate,
     /// Add a new key to this member's key file (rotation step 1)
     ///

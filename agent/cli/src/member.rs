@@ -83,6 +83,12 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs a subcommand, and waits until the change has taken effect.
 pub(super) fn run(args: &Args, file: Option<&std::path::Path>, mut client: Client) -> Result<Exit, CliError> {
+    // An older agent has no session, and no admin key either.
+    if !matches!(args.action, Action::List)
+        && let Ok(session) = Session::open(client.reconnect()?)
+    {
+        session.check_admin()?;
+    }
     match &args.action {
         Action::List => write!(io::stdout().lock(), "{}", table::voter_list(&client.status()?))?,
         Action::Add { voter, arbiter, invite } if voter.contains('=') => {
@@ -115,10 +121,6 @@ fn remove(mut client: Client, name: &str, keep_config: bool, file: Option<&std::
         let two = if client.status()?.voter_count() == 2 { ", and set `two_nodes = true` in [cluster]" } else { "" };
         return Ok(writeln!(io::stdout().lock(), "you can now remove it from the configuration{two}")?);
     };
-    session.parse(&session.record.file, &configuration)?;
-    if is_voting(&status, name) {
-        set_voting(&mut client.reconnect()?, name, false)?;
-    }
     machines::unconfigure(&mut session, name, configuration)
 }
 
@@ -146,7 +148,7 @@ fn check_devices(status: &StatusReport, voter: &str, file: Option<&std::path::Pa
     if let Ok(loaded) = baton_config::load(
         file.unwrap_or(baton_config::CONFIG_FILE.as_ref()),
         Some(&status.node),
-        baton_resources::KINDS,
+        baton_resources::parsers(),
     ) && let Some(error) = baton_resources::fencing::device::metadata::fabric_devices(&loaded.config).pop()
     {
         return Err(CliError::Usage(format!("removing {voter} would leave two nodes; {error}")));
@@ -167,6 +169,10 @@ fn is_voting(status: &StatusReport, voter: &str) -> bool {
 
 fn set_voting(client: &mut Client, voter: &str, on: bool) -> Result<(), CliError> {
     client.command(&Request::Voter { voter: voter.to_owned(), on })?;
+    wait_for_vote(client, voter, on)
+}
+
+fn wait_for_vote(client: &mut Client, voter: &str, on: bool) -> Result<(), CliError> {
     let problem = if on { "does not vote yet" } else { "still votes" };
     let settled = |s: &StatusReport| is_voting(s, voter) == on && !s.changing;
     let status = client.wait(

@@ -54,7 +54,7 @@ pub(super) fn run(args: &Args, default: &Path, socket: Option<&Path>) -> Result<
         args.file.as_deref().unwrap_or(default),
         default,
         args.name.as_deref(),
-        baton_resources::KINDS,
+        baton_resources::parsers(),
     )?;
     if let Some(warnings) = loaded.warnings {
         eprint!("{}", warnings.render(stderr_has_color()));

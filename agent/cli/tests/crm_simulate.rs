@@ -127,7 +127,7 @@ fn compare(cib: &str, failing: &str) -> bool {
         &imported.toml,
         Some("a"),
         &ClusterKey::from_bytes([1; 32]),
-        baton_resources::KINDS,
+        baton_resources::parsers(),
     );
     let config = loaded.unwrap_or_else(|errors| panic!("{errors:#}\n{cib}")).config.shared;
     let report = imported.report.render();

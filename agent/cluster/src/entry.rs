@@ -16,7 +16,7 @@ mod voters;
 pub use attribute::Attribute;
 pub use directive::Directive;
 pub use move_reason::MoveReason;
-pub use revision::{Revision, RevisionEntry};
+pub use revision::{Purpose, Revision, RevisionEntry, RolloutPlan, Rotation};
 pub use storage::{FenceProof, StorageEntry, Tenure, Writer};
 pub use tie_breaker::TieBreakerEntry;
 pub use voters::VotersEntry;

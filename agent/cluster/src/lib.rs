@@ -31,6 +31,9 @@ mod reporting;
 pub mod storage_requests;
 mod transition;
 
+// The state machine above the core, which changes files, members and keys.
+pub mod rollout;
+
 // Types and helpers that the components share.
 pub mod backoff;
 pub mod ids;

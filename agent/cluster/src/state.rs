@@ -229,6 +229,11 @@ impl State {
         self.change.changing_voter().is_some_and(|(changing, _)| changing == voter)
     }
 
+    /// Whether the voter's removal has begun and is not settled.
+    pub fn is_leaving(&self, voter: VoterId) -> bool {
+        matches!(self.change.changing_voter(), Some((leaving, MembershipPhase::Leaving | MembershipPhase::Vacating)) if leaving == voter)
+    }
+
     /// Checks whether the voter can be removed now.
     pub fn check_removal(&self, voter: VoterId) -> Result<(), Refusal> {
         let role = self.voters.get(&voter).ok_or(Refusal::UnknownVoter(voter))?.role;

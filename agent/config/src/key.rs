@@ -206,6 +206,11 @@ impl ClusterKey {
         self.derive(b"baton channel 1", cluster)
     }
 
+    /// Derives the encryption key from a file that serves as the admin key.
+    pub fn admin_key(&self, cluster: &str) -> [u8; 32] {
+        self.derive(b"baton admin 1", cluster)
+    }
+
     /// Derives a key using keyed BLAKE2b with `purpose` as the personalization, so that no two
     /// purposes and no two clusters share a key.
     fn derive(&self, purpose: &[u8], cluster: &str) -> [u8; 32] {

@@ -54,7 +54,7 @@ pub use self::{
     local_file::{local_file_of, read_with_local},
     model::{
         ClusterConfig, Config, DrainMode, FailurePolicy, Fence, Group, Haproxy, HaproxyFailurePolicy, Hook, Link,
-        LocalConfig, ManagedBy, OnConflict, Resource, Vip, Voter,
+        LocalConfig, ManagedBy, OnConflict, Resource, SecretText, Vip, Voter,
     },
     parse::{
         bytes,
@@ -88,10 +88,20 @@ pub struct LoadedConfig {
 /// Reads and validates a file. `name` selects the member that this machine is, and defaults to
 /// `[this] name` or the host name.
 ///
-/// `kinds` lists the resource kinds, and is normally `baton_resources::KINDS`.
+/// `kinds` lists the resource kinds, and is normally `baton_resources::parsers()`.
 pub fn load(file: &Path, name: Option<&str>, kinds: &[KindParser]) -> Result<LoadedConfig, Box<ConfigError>> {
     let text = read_with_local(file)?;
     validate(file, &text, name, None, kinds)
+}
+
+/// Like [`load`], with `text` in place of the contents of the file and of its local file.
+pub fn load_text(
+    file: &Path,
+    text: &str,
+    name: Option<&str>,
+    kinds: &[KindParser],
+) -> Result<LoadedConfig, Box<ConfigError>> {
+    validate(file, text, name, None, kinds)
 }
 
 /// Like [`load`], for a file that is meant to replace `installed`. If it has no `[this]` section of
@@ -240,6 +250,7 @@ fn validate(
         two_nodes: cluster.two_nodes,
         pair_fencing,
         fence_devices,
+        admin_key_file: raw.cluster.admin_key_file.as_ref().map(|path| path.value.clone()),
     };
     let digest = match digest::digest(&shared) {
         Ok(digest) => digest,
@@ -278,5 +289,8 @@ fn validate(
         .map(|w| format!("{}: {}", w.message, w.help))
         .collect();
     let warnings = (!diagnostics.is_empty()).then(|| ConfigError::new(file, text, diagnostics));
-    Ok(LoadedConfig { config: Config { shared, this, key, digest, warnings: texts }, warnings })
+    Ok(LoadedConfig {
+        config: Config { shared, this, key, text: SecretText(text.to_owned()), digest, warnings: texts },
+        warnings,
+    })
 }

@@ -42,7 +42,13 @@ fn samples(kind: &str, extension: &str) -> Vec<PathBuf> {
 /// Checks that the generated configuration is valid without edits.
 fn validate(file: &Path, imported: &Imported) -> Result<(), String> {
     let key = ClusterKey::from_bytes([1; 32]);
-    match baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("lb1"), &key, baton_resources::KINDS) {
+    match baton_config::check_text(
+        Path::new("baton.toml"),
+        &imported.toml,
+        Some("lb1"),
+        &key,
+        baton_resources::parsers(),
+    ) {
         Ok(loaded) => {
             let warnings = loaded.warnings.map(|w| format!("{}: {w:#}", file.display()));
             warnings.iter().for_each(|warning| println!("{warning}"));

@@ -112,6 +112,8 @@ impl Fence {
 /// The cluster that the options describe.
 #[derive(Clone, Debug)]
 pub struct Draft {
+    /// Whether the nodes require an admin key for changes.
+    pub admin_key: bool,
     /// The cluster name.
     pub cluster: String,
     /// The timing profile.
@@ -177,6 +179,13 @@ impl Draft {
             .with("name", self.cluster.as_str())
             .with_comment("key_file", "cluster.key", key)
             .with_comment("profile", self.profile.as_str(), profile);
+        if self.admin_key {
+            section = section.with_comment(
+                "admin_key_file",
+                "admin.key",
+                "Only the nodes have this key, and every change needs it.",
+            );
+        }
         section.keys.extend(self.port.map(|port| ("port", i64::from(port).into())));
         if self.is_two_node() {
             let comment = "Two nodes without an arbiter. See docs/how-to/two-node-cluster.md.";
@@ -222,6 +231,7 @@ mod tests {
 
     fn draft() -> Draft {
         Draft {
+            admin_key: false,
             port: Some(7_500),
             cluster: "lb".into(),
             profile: "default".into(),

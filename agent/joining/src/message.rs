@@ -65,6 +65,9 @@ pub struct Welcome {
     pub name: String,
     /// The content of the cluster key file.
     pub key: String,
+    /// The content of the admin key file, which only a node receives.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub admin_key: Option<String>,
     /// The first member's configuration.
     pub configuration: String,
 }
@@ -202,7 +205,12 @@ mod tests {
 
     #[test]
     fn debug_output_omits_the_key() {
-        let welcome = Welcome { name: "lb2".into(), key: "secret".into(), configuration: "secret".into() };
+        let welcome = Welcome {
+            name: "lb2".into(),
+            key: "secret".into(),
+            admin_key: Some("secret".into()),
+            configuration: "secret".into(),
+        };
         assert_eq!(format!("{welcome:?}"), "Welcome(lb2, …)");
     }
 }

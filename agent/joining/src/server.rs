@@ -22,6 +22,7 @@ use super::{
     limit::HandshakeLimiter,
     message::{Done, HELLO_BYTES_MAX, Response, Welcome, decode, decode_hello},
 };
+use baton_cluster::ids::Role;
 use baton_host::causes::causes;
 
 /// The maximum number of concurrent connections, authenticated or not. Further connections are
@@ -52,6 +53,7 @@ pub enum JoinEvent {
 #[derive(Clone, Debug)]
 struct Offer {
     key: String,
+    admin_key: Option<String>,
     configuration: String,
 }
 
@@ -117,8 +119,8 @@ impl JoinServer {
     }
 
     /// Makes the key and configuration available, including to machines that are already waiting.
-    pub fn offer(&self, key: String, configuration: String) {
-        *lock(&self.offer) = Some(Offer { key, configuration });
+    pub fn offer(&self, key: String, admin_key: Option<String>, configuration: String) {
+        *lock(&self.offer) = Some(Offer { key, admin_key, configuration });
         self.offered.notify_all();
     }
 
@@ -197,8 +199,10 @@ impl JoinServer {
             }
         };
         self.send_event(JoinEvent::Connected(name.clone(), from));
-        let Offer { key, configuration } = self.wait_for_offer(stream)?;
-        stream.send(&Response::Welcome(Welcome { name: name.clone(), key, configuration }))?;
+        let Offer { key, admin_key, configuration } = self.wait_for_offer(stream)?;
+        let is_node = self.invitees().all().iter().any(|invitee| invitee.name == name && invitee.role == Role::Node);
+        let admin_key = if is_node { admin_key } else { None };
+        stream.send(&Response::Welcome(Welcome { name: name.clone(), key, admin_key, configuration }))?;
         let Done {} = decode(&stream.receive(HELLO_BYTES_MAX, WRITE_TIMEOUT)?).map_err(ChannelError::Malformed)?;
         stream.send(&Response::Bye)?;
         // Hold the lock while sending, so that a caller who sees that all have joined also finds
@@ -269,7 +273,7 @@ mod tests {
         let (sender, events) = mpsc::channel();
         let server =
             JoinServer::start(listeners, token.psk(), Invitees::example(), Instant::now() + lifetime, sender).unwrap();
-        server.offer("key".into(), "configuration".into());
+        server.offer("key".into(), Some("admin".into()), "configuration".into());
         (server, token, events)
     }
 

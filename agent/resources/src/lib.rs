@@ -13,6 +13,7 @@ pub mod error;
 pub mod event;
 mod everywhere;
 pub mod fencing;
+mod file_hooks;
 mod finding;
 pub mod isolation;
 mod kinds;
@@ -27,6 +28,7 @@ pub use capabilities::{
 pub use common::{PeerNode, PeerNodes, ResourceInfo};
 pub use error::{Operation, ResourceError};
 pub use event::{HealthEvent, Notifier, ResourceEvent};
+pub use file_hooks::{FileEffect, FileHooks, FileUser};
 pub use finding::{Finding, Verdict};
 pub use isolation::Isolate;
 pub use kinds::*;

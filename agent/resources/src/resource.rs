@@ -3,7 +3,10 @@
 use std::{future::Future, pin::Pin, time::Duration};
 
 use crate::{Capabilities, Operation, ResourceError};
-use baton_cluster::ids::{Epoch, GroupId};
+use baton_cluster::{
+    ids::{Epoch, GroupId, Nanos},
+    rollout::Fitness,
+};
 
 /// Something that a group starts on its owner and stops when it leaves.
 ///
@@ -38,6 +41,18 @@ pub trait Resource: Capabilities + Send {
     /// owner, which may be dead.
     fn readiness(&mut self) -> Work<'_, Readiness> {
         Work::ok(Readiness::Ready)
+    }
+
+    /// Returns whether the resource has worked after `since`, for the health gate of a rollout. The
+    /// caller runs the monitor operation itself, and asks again until the result is not pending.
+    fn verify(&mut self, _since: Nanos) -> Work<'_, Fitness> {
+        let readiness = self.readiness();
+        Work::pending(async {
+            Ok(match readiness.done().await? {
+                Readiness::Ready => Fitness::Healthy,
+                Readiness::NotReady(reason) => Fitness::Pending(reason),
+            })
+        })
     }
 }
 

@@ -1,161 +1,194 @@
-//! The files of a revision, and the directory in which each member keeps them by hash.
+//! The complete desired state of a revision: the configuration, and every managed file by its hash.
 
 use std::{
     collections::BTreeMap,
-    fs,
-    io::Read as _,
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
-use anyhow::{Context as _, Result, ensure};
-use blake2::{Blake2s256, Digest as _};
+use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 
-use baton_cluster::entry::Revision;
-use baton_host::files::{AtomicFile, create_private_dir};
+use crate::permissions::Permissions;
+use baton_cluster::ids::VoterId;
 
-/// The maximum size of an encoded bundle.
-pub const BYTES_MAX: usize = 16 << 20;
-const FILE_BYTES_MAX: u64 = 4 << 20;
-/// How long a bundle that belongs to no revision is kept, for a command that waits at its prompt.
-const UNUSED_AGE_MAX: Duration = Duration::from_secs(3_600);
+pub const FILES_MAX: usize = 1_000;
+pub const FILE_BYTES_MAX: u64 = 4 << 20;
+/// The limit for the files of one change.
+pub const CHANGE_BYTES_MAX: u64 = 16 << 20;
 
-/// The contents may be secret, so this type does not implement `Debug`.
+/// The configuration may contain secrets, so this type does not implement `Debug`.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bundle {
+    /// The revision for which the bundle was made.
+    pub number: u64,
     /// The configuration without `[this]`.
     pub configuration: String,
-    /// Other files, by their absolute path on the members.
-    pub files: BTreeMap<PathBuf, CarriedFile>,
+    /// The files, by their absolute path on the nodes.
+    pub files: BTreeMap<PathBuf, FileEntry>,
+    /// The permissions with which missing directories are created.
+    pub directories: BTreeMap<PathBuf, Permissions>,
 }
 
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CarriedFile {
-    pub text: String,
-    /// The permissions with which the file is created. An existing file keeps its own.
-    pub mode: u32,
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileEntry {
+    /// The last revision that named the file. Later revisions do not write it again, so they
+    /// never overwrite what an operator or a tool has put there since.
+    pub revision: u64,
+    /// `None` means that the file does not exist.
+    pub version: Option<FileVersion>,
+    /// This is false after the revision that introduced the file was undone.
+    pub is_managed: bool,
+    /// What each node had before the revision that this entry undoes.
+    pub originals: BTreeMap<VoterId, Option<FileVersion>>,
 }
 
-impl CarriedFile {
-    pub fn read(path: &Path) -> Result<Self> {
-        let read = || {
-            let metadata = fs::metadata(path)?;
-            ensure!(metadata.is_file(), "it is not a regular file");
-            let mut bytes = Vec::new();
-            fs::File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-            ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is larger than 4 MiB; copy it with another tool");
-            let text = String::from_utf8(bytes).ok().context("it is not UTF-8 text; copy it with another tool")?;
-            Ok(Self { text, mode: metadata.mode() & 0o777 })
-        };
-        read().with_context(|| format!("cannot carry {}", path.display()))
-    }
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileVersion {
+    pub hash: String,
+    pub size: u64,
+    pub permissions: Permissions,
+    /// Whether an existing file gets these permissions too. Otherwise it keeps its own.
+    pub sets_permissions: bool,
+    /// Whether the contents must never be shown.
+    pub is_secret: bool,
 }
 
-/// Returns the name of an encoded bundle.
-pub fn hash(encoded: &str) -> String {
-    format!("{:x}", Blake2s256::digest(encoded))
+/// The files that a node must write, or remove.
+pub type Writes = BTreeMap<PathBuf, Option<FileVersion>>;
+
+/// Whether a file needs no change.
+pub fn satisfies(actual: Option<&FileVersion>, wanted: Option<&FileVersion>) -> bool {
+    let (Some(actual), Some(wanted)) = (actual, wanted) else { return actual == wanted };
+    actual.hash == wanted.hash && (!wanted.sets_permissions || actual.permissions.grants_the_same(&wanted.permissions))
 }
 
-/// The bundles of one member. Only root can read them.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Store {
-    dir: PathBuf,
-}
-
-impl Store {
-    pub fn in_data_dir(data_dir: &Path) -> Self {
-        Self { dir: data_dir.join("revisions") }
-    }
-
-    pub fn dir(&self) -> &Path {
-        &self.dir
-    }
-
-    /// Stores a bundle durably, and returns its hash.
-    pub fn put(&self, bundle: &Bundle) -> Result<String> {
-        self.put_encoded(&serde_json::to_string(bundle)?)
-    }
-
-    pub fn put_encoded(&self, encoded: &str) -> Result<String> {
-        ensure!(encoded.len() <= BYTES_MAX, "the files are larger than 16 MiB together; carry fewer at a time");
-        let name = hash(encoded);
-        // A command and the agent may store the same bundle. `prune` removes what a crash leaves.
-        create_private_dir(&self.dir)
-            .and_then(|()| AtomicFile::concurrent(&self.dir.join(&name)).mode(0o600).write(encoded))
-            .with_context(|| format!("cannot write to {}", self.dir.display()))?;
-        Ok(name)
-    }
-
-    pub fn get(&self, name: &str) -> Result<Bundle> {
-        // The parser's message could quote a secret.
-        serde_json::from_str(&self.get_encoded(name)?).ok().context("the files of the revision are malformed")
-    }
-
-    pub fn get_encoded(&self, name: &str) -> Result<String> {
-        ensure!(name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit()), "invalid bundle name");
-        let path = self.dir.join(name);
-        let encoded = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        ensure!(hash(&encoded) == name, "{} is damaged", path.display());
-        Ok(encoded)
-    }
-
-    /// Removes old bundles that none of these revisions refers to. Errors are ignored.
-    pub fn prune(&self, history: &[Revision]) {
-        for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
-            let name = entry.file_name().to_string_lossy().into_owned();
-            let is_used = history.iter().any(|it| it.bundle == name || it.previous.as_ref() == Some(&name));
-            let age = entry.metadata().and_then(|it| it.modified()).ok().and_then(|time| time.elapsed().ok());
-            if !is_used && age.is_some_and(|age| age > UNUSED_AGE_MAX) {
-                drop(fs::remove_file(entry.path()));
-            }
+impl FileVersion {
+    pub fn of(contents: &[u8], permissions: Permissions) -> Self {
+        let is_secret = !permissions.is_public();
+        Self {
+            hash: crate::store::hash(contents),
+            size: contents.len() as u64,
+            permissions,
+            sets_permissions: true,
+            is_secret,
         }
     }
+}
+
+impl FileEntry {
+    pub fn managed(revision: u64, version: Option<FileVersion>) -> Self {
+        Self { revision, version, is_managed: true, originals: BTreeMap::new() }
+    }
+
+    pub fn on_node(&self, node: VoterId) -> Option<&FileVersion> {
+        self.originals.get(&node).unwrap_or(&self.version).as_ref()
+    }
+}
+
+impl Bundle {
+    pub fn of_configuration(configuration: String) -> Self {
+        Self { configuration, ..Self::default() }
+    }
+
+    /// Returns the files that the bundle's own revision changes.
+    pub fn named(&self) -> impl Iterator<Item = (&PathBuf, &FileEntry)> {
+        self.files.iter().filter(|(_, entry)| entry.revision == self.number)
+    }
+
+    /// Returns the version of a file that all nodes should have.
+    pub fn managed(&self, path: &Path) -> Option<&FileVersion> {
+        self.files.get(path).filter(|entry| entry.is_managed)?.version.as_ref()
+    }
+
+    pub fn versions(&self) -> impl Iterator<Item = &FileVersion> {
+        self.files.values().flat_map(|entry| entry.originals.values().chain([&entry.version])).flatten()
+    }
+
+    /// Returns what a node must write that has `base`, and all files up to revision `installed`.
+    pub fn writes(&self, node: VoterId, base: &Self, installed: u64) -> Writes {
+        let mut writes = Writes::new();
+        for (path, entry) in self.files.iter().filter(|(_, entry)| entry.revision > installed) {
+            let was_managed = base.managed(path).is_some();
+            let version = match entry.originals.get(&node) {
+                Some(original) if was_managed || entry.revision == self.number => original,
+                _ if was_managed || entry.is_managed => &entry.version,
+                // The node never got the change that this entry undoes.
+                _ => continue,
+            };
+            writes.insert(path.clone(), version.clone());
+        }
+        writes
+    }
+
+    /// Returns the bundle that undoes this one. `nodes` has what each running node has now, with
+    /// the most authoritative node first.
+    pub fn inverse(&self, parent: &Self, configuration: String, nodes: &[(VoterId, Self)]) -> Self {
+        let mut inverse = Self { number: self.number + 1, configuration, ..parent.clone() };
+        for (path, new) in self.named() {
+            let current = nodes.iter().map(|(node, found)| (*node, found.managed(path).cloned()));
+            // A node that already has the new version was edited in place, and needs another's original.
+            let originals: Vec<_> =
+                current.filter(|(node, found)| !satisfies(found.as_ref(), new.on_node(*node))).collect();
+            let managed = parent.managed(path).cloned();
+            let is_managed = managed.is_some();
+            let version = managed.or_else(|| originals.first().map_or(&new.version, |(_, found)| found).clone());
+            let mut all: BTreeMap<_, _> = nodes.iter().map(|(node, _)| (*node, version.clone())).collect();
+            all.extend(originals);
+            inverse
+                .files
+                .insert(path.clone(), FileEntry { revision: inverse.number, version, is_managed, originals: all });
+        }
+        inverse
+    }
+}
+
+pub fn check_count(files: usize) -> Result<()> {
+    ensure!(
+        files <= FILES_MAX,
+        "Baton manages at most {FILES_MAX} files, and this change would make {files}; copy some with another tool"
+    );
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::SystemTime;
-
     use super::*;
 
-    fn bundle(text: &str) -> Bundle {
-        Bundle { configuration: text.to_owned(), ..Bundle::default() }
+    const NODES: [VoterId; 3] = [VoterId(1), VoterId(2), VoterId(3)];
+
+    fn bundle(number: u64, hash: Option<&str>) -> Bundle {
+        let version = hash.map(|hash| FileVersion {
+            hash: hash.to_owned(),
+            size: 1,
+            permissions: Permissions::of_root(0o644),
+            sets_permissions: false,
+            is_secret: false,
+        });
+        Bundle { number, files: [("/a".into(), FileEntry::managed(number, version))].into(), ..Bundle::default() }
+    }
+
+    fn written(bundle: &Bundle, base: &Bundle) -> [String; 3] {
+        NODES.map(|node| match bundle.writes(node, base, base.number).pop_first() {
+            Some((_, version)) => version.map_or("removed".to_owned(), |version| version.hash),
+            None => "kept".to_owned(),
+        })
     }
 
     #[test]
-    fn a_bundle_is_private_and_is_read_only_if_it_matches_its_hash() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = Store::in_data_dir(dir.path());
-        let name = store.put(&bundle("a")).unwrap();
-        assert!(store.get(&name).unwrap() == bundle("a"));
-        assert_eq!(fs::metadata(store.dir.join(&name)).unwrap().mode() & 0o077, 0);
-        fs::write(store.dir.join(&name), "{}").unwrap();
-        assert!(store.get_encoded(&name).unwrap_err().to_string().contains("damaged"));
-        assert!(store.get_encoded("../incarnation").unwrap_err().to_string().contains("invalid"));
+    fn a_later_revision_writes_a_file_only_on_nodes_that_missed_it() {
+        let first = bundle(1, Some("new"));
+        let later = Bundle { number: 31, ..first.clone() };
+        assert_eq!(written(&later, &first), ["kept"; 3]);
+        assert_eq!(written(&later, &Bundle::default()), ["new"; 3]);
     }
 
     #[test]
-    fn only_old_and_unused_bundles_are_pruned() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = Store::in_data_dir(dir.path());
-        let names = ["used", "previous", "unused", "new"].map(|text| store.put(&bundle(text)).unwrap());
-        for name in &names[..3] {
-            fs::File::open(store.dir.join(name)).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
-        }
-        store.prune(&[Revision { bundle: names[0].clone(), previous: Some(names[1].clone()), ..Revision::default() }]);
-        assert_eq!(names.map(|name| store.get(&name).is_ok()), [true, true, false, true]);
-    }
-
-    #[test]
-    fn binary_huge_and_special_files_are_refused() {
-        let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("binary"), [0xff]).unwrap();
-        fs::File::create(dir.path().join("huge")).unwrap().set_len(1 << 40).unwrap();
-        for (name, cause) in [("binary", "UTF-8"), ("huge", "4 MiB"), ("/dev/zero", "regular"), ("none", "No such")] {
-            let error = format!("{:#}", CarriedFile::read(&dir.path().join(name)).err().unwrap());
-            assert!(error.contains(cause) && error.contains(name), "{error}");
-        }
+    fn a_revert_gives_each_node_what_it_had() {
+        let (new, nothing) = (bundle(1, Some("new")), Bundle::default());
+        let inverse =
+            |a, b| new.inverse(&nothing, String::new(), &[(NODES[0], bundle(0, a)), (NODES[1], bundle(0, b))]);
+        assert_eq!(written(&inverse(Some("a"), None), &new), ["a", "removed", "a"]);
+        // The first node was edited in place, and the third was down.
+        assert_eq!(written(&inverse(Some("new"), Some("b")), &nothing), ["b", "b", "kept"]);
     }
 }

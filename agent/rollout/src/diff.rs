@@ -1,6 +1,6 @@
 //! Shows the difference between two bundles.
 
-use std::time::Duration;
+use std::{iter, path::Path, time::Duration};
 
 use similar::TextDiff;
 use toml_edit::{
@@ -8,18 +8,48 @@ use toml_edit::{
     visit::{self, Visit},
 };
 
-use crate::bundle::Bundle;
+use crate::{
+    bundle::{Bundle, FileVersion},
+    store::Store,
+};
 use baton_host::{sanitize, secrets};
 
 /// After this time, the comparison settles for a longer difference.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns a unified diff of the configuration and of the files in `new`, without secrets.
-pub fn between(old: &Bundle, new: &Bundle) -> String {
-    let files = new.files.iter().map(|(path, file)| {
-        of_file(&path.display().to_string(), old.files.get(path).map_or("", |old| &old.text), &file.text)
+/// A longer difference of one file is cut off.
+const LINES_MAX: usize = 1_000;
+
+/// Returns a unified diff of the configuration and of the files that `new` changes, without secrets.
+pub fn between(store: &Store, old: &Bundle, new: &Bundle) -> String {
+    let files = new.named().map(|(path, entry)| {
+        let before = old.files.get(path);
+        // If only some nodes have drifted, their version is the one that changes.
+        let mut versions = before.into_iter().flat_map(|old| iter::once(&old.version).chain(old.originals.values()));
+        let hash = |version: &Option<FileVersion>| version.as_ref().map(|version| version.hash.clone());
+        match (before, versions.find(|version| hash(version) != hash(&entry.version))) {
+            (Some(_), None) => String::new(),
+            (_, old) => of_versions(store, path, old.and_then(Option::as_ref), entry.version.as_ref()),
+        }
     });
     of_file("baton.toml", &old.configuration, &new.configuration) + &files.collect::<String>()
+}
+
+fn of_versions(store: &Store, path: &Path, old: Option<&FileVersion>, new: Option<&FileVersion>) -> String {
+    let name = sanitize::mask_controls(&path.to_string_lossy());
+    let text = |version: Option<&FileVersion>| match version {
+        None => Ok(String::new()),
+        Some(version) if version.is_secret => Err("not every user may read it"),
+        Some(version) => {
+            let contents = store.contents(version).map_err(|_| "only nodes have it")?;
+            String::from_utf8(contents).ok().filter(|text| !text.contains('\0')).ok_or("it is binary")
+        }
+    };
+    match (text(old), text(new)) {
+        _ if new.is_none() => format!("{name} is removed\n"),
+        (Err(reason), _) | (_, Err(reason)) => format!("{name} changes; it is not shown, because {reason}\n"),
+        (Ok(old), Ok(new)) => of_file(&name, &old, &new),
+    }
 }
 
 fn of_file(name: &str, old: &str, new: &str) -> String {
@@ -35,7 +65,9 @@ fn of_file(name: &str, old: &str, new: &str) -> String {
         let (marker, content) = line.split_at_checked(1).unwrap_or(("", line));
         sanitize::mask_controls(&format!("{marker}{}", secrets::redact_values(&found.0, content))) + "\n"
     };
-    text.lines().map(redact).collect()
+    let omitted = text.lines().count().saturating_sub(LINES_MAX);
+    let note = (omitted > 0).then(|| format!("({omitted} more lines)\n"));
+    text.lines().take(LINES_MAX).map(redact).chain(note).collect()
 }
 
 /// Collects the secrets in argument lists, where a value need not be on the same line as its flag.

@@ -1,13 +1,13 @@
 //! Predicts what clients will notice of a change, apart from the placement of groups.
 
-use std::path::Path;
+use std::collections::BTreeSet;
 
-use serde::Serialize;
+use baton_cluster::ids::GroupId;
+use serde::{Deserialize, Serialize};
 
-use crate::bundle::Bundle;
-use baton_config::{ClusterConfig, Group, HAPROXY};
+use baton_config::{ClusterConfig, Group};
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Effect {
     pub text: String,
     pub breaks_connections: bool,
@@ -46,7 +46,7 @@ pub fn between(old: &ClusterConfig, new: &ClusterConfig) -> Vec<Effect> {
 }
 
 /// Returns the services of `new`, as GROUP/NAME, that an agent with `old` could not stop.
-pub fn added_services(old: &ClusterConfig, new: &ClusterConfig) -> Vec<String> {
+fn added_services(old: &ClusterConfig, new: &ClusterConfig) -> Vec<String> {
     let mut added = Vec::new();
     for group in new.groups.values() {
         for service in group.resources.iter().filter(|resource| !resource.is_health_check()) {
@@ -59,14 +59,10 @@ pub fn added_services(old: &ClusterConfig, new: &ClusterConfig) -> Vec<String> {
     added
 }
 
-/// Returns whether a change affects what a group runs, and not only where it runs.
-pub fn changes_service(old: &ClusterConfig, group: &Group, bundle: &Bundle) -> bool {
-    let is_same = |before: &Group| {
-        (&before.resources, &before.providers, before.announce) == (&group.resources, &group.providers, group.announce)
-            && before.haproxies.len() == group.haproxies.len()
-            && before.addresses().eq(group.addresses())
-    };
-    !old.groups.get(&group.id).is_some_and(is_same) || !reloaded_resources(group, bundle).is_empty()
+/// Returns the groups of `old` that `new` changes or removes.
+pub fn changed_groups(old: &ClusterConfig, new: &ClusterConfig) -> BTreeSet<GroupId> {
+    let settings = |config: &ClusterConfig, id| serde_json::to_vec(&config.groups.get(id)).ok();
+    old.groups.keys().filter(|id| settings(old, *id) != settings(new, *id)).cloned().collect()
 }
 
 fn of_group(before: &Group, after: &Group, old: &ClusterConfig, new: &ClusterConfig) -> Vec<Effect> {
@@ -95,24 +91,9 @@ fn of_group(before: &Group, after: &Group, old: &ClusterConfig, new: &ClusterCon
         breaking.push(format!("{id} is announced differently, and may be unreachable meanwhile"));
     }
     if after.haproxies.len() < before.haproxies.len() {
-        breaking.push(format!("{id} no longer runs one of its HAProxy instances"));
+        breaking.push(format!("{id} no longer runs one of its proxies"));
     }
     breaking.into_iter().map(Effect::breaking).collect()
-}
-
-/// Returns the resources of a group that are reloaded because of a bundle's files: HAProxy if its
-/// configuration is among them or names one of them, and a service whose settings name one.
-pub fn reloaded_resources(group: &Group, bundle: &Bundle) -> Vec<String> {
-    let names_a_file =
-        |text: &str| bundle.files.keys().filter_map(|path| path.to_str()).any(|path| text.contains(path));
-    let is_affected = |config: &Path| {
-        bundle.files.contains_key(config) || std::fs::read_to_string(config).is_ok_and(|text| names_a_file(&text))
-    };
-    let haproxy = group.haproxies.iter().flat_map(|haproxy| haproxy.config.values()).any(|path| is_affected(path));
-    let services = group.resources.iter().filter(|resource| {
-        !resource.is_health_check() && serde_json::to_string(resource).is_ok_and(|settings| names_a_file(&settings))
-    });
-    services.map(|resource| resource.name.clone()).chain(haproxy.then(|| HAPROXY.to_owned())).collect()
 }
 
 #[cfg(test)]

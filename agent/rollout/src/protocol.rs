@@ -1,18 +1,26 @@
 //! The requests that a command sends to each member through its local agent.
 
-use std::{fmt, path::PathBuf};
+use std::{collections::BTreeSet, path::PathBuf};
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 
-use crate::bundle::Store;
-use baton_cluster::{entry::Revision, ids::VoterId};
+use crate::{
+    effects::Effect,
+    store::{Object, Store},
+};
+use baton_cluster::{
+    ids::{GroupId, VoterId},
+    state::Revisions,
+};
+pub use baton_config::SecretText as Secret;
 
 /// The part of the cluster state that the commands need, as the local agent has applied it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Record {
-    pub history: Vec<Revision>,
     /// The members that have yet to install the newest revision.
     pub pending: Vec<VoterId>,
+    pub revisions: Revisions,
     /// The IDs of removed members.
     pub former: Vec<VoterId>,
     /// The IDs that wait for a new machine.
@@ -21,6 +29,23 @@ pub struct Record {
     /// The local agent's configuration file and bundles.
     pub file: PathBuf,
     pub store: Store,
+    /// The configuration that the local agent runs, including `[this]`. It is in Base64, because the CLI
+    /// removes control characters from all text.
+    pub running: Secret,
+}
+
+impl Record {
+    pub fn running_text(&self) -> anyhow::Result<String> {
+        Ok(String::from_utf8(decode(&self.running)?)?)
+    }
+}
+
+pub fn encode(bytes: &[u8]) -> Secret {
+    Secret(STANDARD.encode(bytes))
+}
+
+pub fn decode(text: &Secret) -> anyhow::Result<Vec<u8>> {
+    Ok(STANDARD.decode(&text.0)?)
 }
 
 /// A member refuses all requests except [`Self::Inspect`] unless it has opted in. Each can be
@@ -30,36 +55,29 @@ pub struct Record {
 pub enum MemberRequest {
     /// The reply is [`MemberReply::State`].
     Inspect,
-    /// Stores the running configuration and these files. The reply is [`MemberReply::Bundle`].
-    Capture { files: Vec<PathBuf> },
-    /// Fetches a bundle from any member that has it.
+    /// Stores the running configuration, and the member's versions of the files that this bundle
+    /// names. The reply is [`MemberReply::Bundle`].
+    Capture { like: Option<String> },
+    /// Fetches a bundle, and on a node its files, from any member that has them.
     Fetch { bundle: String },
-    /// Reads a part of a bundle. The reply is [`MemberReply::Chunk`].
-    Read { bundle: String, offset: usize },
-    /// Fetches a bundle, and checks that a reload with it would succeed. The reply is
-    /// [`MemberReply::Valid`].
-    Validate { bundle: String },
-    /// Changes the key file.
-    Key(KeyStep),
-    /// Restarts the agent in place, unless it already runs with the keys in its key file.
-    LoadKeys,
+    /// The reply is [`MemberReply::Chunk`].
+    Read { object: Object, offset: u64 },
+    /// Fetches a bundle and its inverse, so that the member needs no other to install or revert it.
+    /// Then checks that a reload would succeed. The reply is [`MemberReply::Valid`].
+    Validate { bundle: String, previous: String },
+    /// Adds a new key to the key file, unless it has one.
+    GenerateKey,
+    /// Reads the cluster key with this fingerprint. The reply is [`MemberReply::Key`].
+    ReadKey(u32),
+    /// A request that is encrypted with the admin key. The reply is [`MemberReply::Sealed`].
+    Sealed(String),
 }
 
-/// A step of a key rotation. Keys are named by their fingerprints.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum KeyStep {
-    Generate,
-    /// Sends a key to another member, as [`Self::Accept`].
-    Send {
-        key: u32,
-        to: VoterId,
-    },
-    Accept(Secret),
-    /// Signs with this key.
-    Switch(u32),
-    /// Keeps only this key.
-    Retire(u32),
+impl MemberRequest {
+    /// Whether the cluster key suffices even in a cluster with an admin key.
+    pub const fn is_unprivileged(&self) -> bool {
+        matches!(self, Self::Inspect | Self::ReadKey(_) | Self::Read { object: Object::Configuration(_), .. })
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -68,45 +86,38 @@ pub enum MemberReply {
     Done,
     State(MemberState),
     Bundle(String),
-    /// The chunk is empty at the end of the bundle.
+    /// A part of an object in Base64. The last one is shorter than the others.
     Chunk(Secret),
-    Valid {
-        /// Whether the agent would restart in place.
-        restarts: bool,
-    },
+    Key(Secret),
+    Valid(Validation),
+    Sealed(String),
+}
+
+/// What a valid change would do on one member.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Validation {
+    /// Whether the agent would restart in place.
+    pub restarts: bool,
+    pub effects: Vec<Effect>,
+    /// The groups that use the changed files.
+    pub groups: BTreeSet<GroupId>,
+    pub warnings: Vec<String>,
+    /// The fingerprint of the admin key that the node would use.
+    pub admin_key: Option<u32>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MemberState {
     /// Why this member accepts no changes, if it does not.
     pub refusal: Option<String>,
-    /// Whether the agent has rejoined the cluster since it started.
-    pub is_ready: bool,
-    /// The digests of the configuration in the file, if that is valid, and in the running agent.
-    pub file_digest: Option<u64>,
     pub running_digest: u64,
     /// Whether `[this]` was edited since the last reload.
     pub has_local_edit: bool,
-    /// The keys in the file and in the running agent, with the signing key first.
-    pub file_keys: Vec<u32>,
-    pub running_keys: Vec<u32>,
-    /// The key to which the file is being rotated.
+    /// The revision that is in effect, or 0 during an installation.
+    pub revision: u64,
+    /// The bundle of the last installation.
+    pub bundle: Option<String>,
+    /// The key to which the member is being rotated.
     pub new_key: Option<u32>,
-}
-
-impl MemberState {
-    /// Returns whether the shared part of the file was edited since the last reload.
-    pub fn has_shared_edit(&self) -> bool {
-        self.file_digest != Some(self.running_digest)
-    }
-}
-
-/// Text that must not be logged.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Secret(pub String);
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret")
-    }
 }

@@ -39,7 +39,7 @@ use baton_api::{
 };
 use baton_cluster::{
     core::RequestRefused,
-    entry::{Attribute, RevisionEntry},
+    entry::{Attribute, Purpose, RevisionEntry},
     ids::{CommandId, GroupId, Nanos, Role, VoterId},
     message::AdminRequest,
     names,
@@ -125,6 +125,14 @@ impl AdminService {
         match timeout(TRANSIENT_TIMEOUT, self.node.wait_for(is_final)).await {
             Ok(snapshot) => Ok(snapshot),
             Err(_) => in_time(self.node.snapshot()).await,
+        }
+    }
+
+    /// Gives an agent that has just started the time to replay its log.
+    async fn current_snapshot(&self) -> Result<Arc<Snapshot>, RequestError> {
+        match in_time(self.node.wait_for(Snapshot::is_current)).await {
+            Ok(snapshot) => Ok(snapshot),
+            Err(_) => self.explain_refusal(Err(RequestRefused::NoLeader)).await,
         }
     }
 
@@ -247,12 +255,7 @@ impl Backend for AdminService {
     }
 
     async fn is_applied(&self, id: &CommandId) -> Result<bool, RequestError> {
-        // An agent that has just started is still replaying its log.
-
-        let snapshot = match timeout(FORMATION_TIMEOUT, self.node.wait_for(Snapshot::is_current)).await {
-            Ok(snapshot) => snapshot,
-            Err(_) => return self.explain_refusal(Err(RequestRefused::NoLeader)).await,
-        };
+        let snapshot = self.current_snapshot().await?;
         Ok(snapshot.core.state().commands.get(id).is_some_and(|record| record.applied.is_some()))
     }
 
@@ -366,20 +369,26 @@ impl Backend for AdminService {
     }
 
     async fn restart(&self, timeout: Nanos, exit: bool) -> Result<String, RequestError> {
-        reload::request(&self.reloads, Method::Restart { timeout, exit }).await
+        reload::request(&self.reloads, Method::Restart { timeout, exit }, None).await
     }
 
     async fn reconfigure(&self) -> Result<String, RequestError> {
-        reload::request(&self.reloads, Method::InProcess).await
+        reload::request(&self.reloads, Method::InProcess, None).await
     }
 
     async fn revisions(&self) -> Result<Record, RequestError> {
-        Ok(self.rollouts.record(&*in_time(self.node.snapshot()).await?))
+        Ok(self.rollouts.record(&*self.current_snapshot().await?))
     }
 
     async fn revise(&self, entry: RevisionEntry) -> Result<(), RequestError> {
+        if let RevisionEntry::Commit(revision) = &entry
+            && let Some(Purpose::RemoveMember(voter)) = revision.purpose()
+            && in_time(self.node.snapshot()).await?.core.state().voters.contains_key(&voter)
+        {
+            self.plan(&AdminRequest::Voter { voter, on: false }).await?;
+        }
         self.rollouts
-            .propose(entry)
+            .submit(entry)
             .await
             .map_err(|error| error.downcast().unwrap_or_else(|error| format!("{error:#}").into()))
     }

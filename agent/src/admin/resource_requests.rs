@@ -174,11 +174,14 @@ fn check_operation(
     action: executor::Action,
 ) -> Result<(), String> {
     let (core, owns) = (&snapshot.core, snapshot.owned_epoch(group).is_some());
+    // Such a resource runs whatever the group does, and its reload may be what a start is waiting for.
+    let runs_anyway = action != executor::Action::Restart
+        && snapshot.config().shared.groups.get(group).is_some_and(|group| group.runs_on_standbys(resource));
     if !core.settings().may_run(group) {
         Err(format!("this node's configuration does not allow it to run {group}"))
     } else if action == executor::Action::Restart && !owns {
         Err(format!("this node no longer owns {group}; run the command again"))
-    } else if owns && !core.is_running(group) {
+    } else if owns && !core.is_running(group) && !runs_anyway {
         Err(format!("{group} is starting or stopping; try again when it has finished"))
     } else if core.state().unmanaged(group).contains(resource) {
         Err(format!("{group}/{resource} is unmanaged; run `baton resource manage {group} {resource}` first"))

@@ -129,7 +129,7 @@ pub fn add_key(text: &str, name: &str, line: &str) -> String {
 /// Parses a configuration as node [`A`].
 pub fn config(text: &str) -> Config {
     let key = ClusterKey::from_bytes([7; 32]);
-    match baton_config::check_text(Path::new("baton.toml"), text, Some("a"), &key, baton_resources::KINDS) {
+    match baton_config::check_text(Path::new("baton.toml"), text, Some("a"), &key, baton_resources::parsers()) {
         Ok(loaded) => loaded.config,
         Err(error) => panic!("invalid configuration: {:?}", error.diagnostics()),
     }

@@ -10,13 +10,14 @@ use super::{
     addresses::AddressTracker,
     admin::{self, AdminFlags},
     desired::{DesiredState, Stage},
-    inbox::{Inbox, Message},
+    inbox::{CancelOn, Inbox, Message},
     local_group::LocalGroup,
     monitoring::Monitor,
     planned_move::{self, OutgoingMove},
     reconfiguration, starting,
     stopping::{self, Stopper},
     storage::{self, ReplicaTracker},
+    verification,
 };
 use baton_cluster::ids::{Epoch, GroupId};
 use baton_host::clock;
@@ -67,9 +68,12 @@ impl GroupReconciler {
                 Some(Message::Job { job: Job::Shutdown, .. }) => return,
                 Some(Message::Job { generation, job }) => self.handle_job(generation, job).await,
                 Some(Message::Reconfigure { stack: Some(stack), done }) => {
-                    reconfiguration::apply(group, inbox, addresses, *stack).await;
-                    monitor.check_readiness_now();
-                    done.send(()).ok();
+                    let have_stopped = reconfiguration::stop_removed_services(group, &stack).await;
+                    if have_stopped {
+                        reconfiguration::apply(group, inbox, addresses, *stack).await;
+                        monitor.check_readiness_now();
+                        done.send(()).ok();
+                    }
                 }
                 Some(Message::Reconfigure { stack: None, done }) => {
                     if stopper.retire(group, inbox).await.is_some() {
@@ -189,13 +193,25 @@ impl GroupReconciler {
                     self.addresses.handle_event(group, &Event::Resynced).await;
                 }
             }
+            Job::Verify(_, evidence, reply) if !reply.is_closed() => {
+                if let Some(results) =
+                    inbox.run_cancellable(CancelOn::NewStage, verification::verify(group, evidence)).await
+                {
+                    // The caller asks again if it has stopped waiting.
+                    reply.try_send(results).ok();
+                }
+            }
+            Job::PauseStarts(_, until) => inbox.paused_until = until,
             Job::MonitorNow(_) => group.monitor_now(),
             Job::CheckReadiness => self.monitor.check_readiness_now(),
-            Job::Announce(_) | Job::Died(..) | Job::Shutdown => {}
+            Job::Announce(_) | Job::Died(..) | Job::Verify(..) | Job::Shutdown => {}
         }
     }
 
     async fn run_due_work(&mut self) {
+        if starting::resume(&mut self.group, &mut self.inbox).await {
+            self.addresses.schedule_repeats();
+        }
         starting::start_missing(&mut self.group, &mut self.inbox).await;
         if let Some(epoch) = self.stopper.due_retry() {
             self.stop(epoch).await;

@@ -16,7 +16,7 @@ use tokio::sync::{
 };
 
 use super::{DesiredState, Job, Stack};
-use baton_cluster::ids::Index;
+use baton_cluster::ids::{Index, Nanos};
 
 /// The number of network events that can be queued for one group. Further events are dropped, and
 /// the reconciler rechecks everything instead.
@@ -36,6 +36,8 @@ pub(super) enum CancelOn {
     Shutdown,
     /// A stop is requested.
     Stop,
+    /// A stop is requested, or starts are paused.
+    StopOrPause,
     /// Any newer stage is requested.
     NewStage,
     /// A stop is requested, or this outgoing move ends.
@@ -57,7 +59,20 @@ pub(super) fn channel() -> (Outbox, Inbox) {
     let events = Arc::new(EventCounter::default());
     let outbox = Outbox { newest: sender, messages, events: Arc::clone(&events) };
     let (desired, pending) = (DesiredState::default(), VecDeque::new());
-    (outbox, Inbox { newest, desired, changed: false, generation: 0, queue, pending, shutting_down: false, events })
+    (
+        outbox,
+        Inbox {
+            newest,
+            desired,
+            changed: false,
+            generation: 0,
+            queue,
+            pending,
+            shutting_down: false,
+            paused_until: 0,
+            events,
+        },
+    )
 }
 
 pub(super) struct Outbox {
@@ -134,6 +149,8 @@ pub(super) struct Inbox {
     /// The messages that arrived during an operation, oldest first.
     pending: VecDeque<Message>,
     shutting_down: bool,
+    /// See [`Job::PauseStarts`].
+    pub paused_until: Nanos,
     events: Arc<EventCounter>,
 }
 
@@ -168,6 +185,10 @@ impl Inbox {
     pub fn take_desired(&mut self) -> DesiredState {
         self.changed = false;
         self.desired.clone()
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.paused_until > baton_host::clock::now()
     }
 
     pub fn has_changed(&self) -> bool {
@@ -218,6 +239,7 @@ impl Inbox {
                 }
                 message = self.queue.recv() => match message {
                     None | Some(Message::Job { job: Job::Shutdown, .. }) => self.shutting_down = true,
+                    Some(Message::Job { job: Job::PauseStarts(_, until), .. }) => self.paused_until = until,
                     Some(Message::Job { generation, job }) => {
                         let kept = intercept(Arrival::Job(job)).await;
                         self.pending.extend(kept.map(|job| Message::Job { generation, job }));
@@ -239,6 +261,7 @@ impl Inbox {
             || match cancel_on {
                 CancelOn::Shutdown => false,
                 CancelOn::Stop => self.desired.stops_after(self.generation),
+                CancelOn::StopOrPause => self.desired.stops_after(self.generation) || self.is_paused(),
                 CancelOn::NewStage => self.desired.generation > self.generation,
                 CancelOn::MoveEnded(movement) => {
                     self.desired.stops_after(self.generation) || !self.desired.leaves_by(movement)

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use crate::peer_message::PeerMessage;
 use baton_cluster::{
     entry::Writer,
-    ids::{Epoch, GroupId, Index, VoterId},
+    ids::{Epoch, GroupId, Index, Nanos, VoterId},
+    rollout::Fitness,
 };
 use baton_netlink::watch::Event;
 use baton_resources::ReloadStep;
 use baton_telemetry::run::GroupRun;
+use tokio::sync::mpsc;
 
 /// An event or a one-time request. Lasting state is in [`DesiredState`](super::DesiredState).
 #[derive(Clone, Debug)]
@@ -26,6 +28,11 @@ pub enum Job {
     },
     /// Announce a group's VIPs again, with the quick repeats of a takeover.
     Announce(GroupId),
+    /// Report the fitness of each resource.
+    Verify(GroupId, super::Evidence, mpsc::Sender<Vec<(String, Fitness)>>),
+    /// Interrupt and postpone the start of resources until this time. A start can wait for a long
+    /// time for something that only a revert will repair.
+    PauseStarts(GroupId, Nanos),
     /// Check now whether this node could take over each group.
     CheckReadiness,
     /// Monitor the group's resources now, because their instances on another node have changed.
@@ -66,6 +73,8 @@ impl Job {
         match self {
             Self::SendFlows { group, .. }
             | Self::Announce(group)
+            | Self::Verify(group, ..)
+            | Self::PauseStarts(group, _)
             | Self::MonitorNow(group)
             | Self::Operate { group, .. }
             | Self::Cleanup(group, _)

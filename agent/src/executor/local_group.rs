@@ -37,6 +37,8 @@ pub(super) struct ActualState {
     pub arrived: Option<Index>,
     /// Whether a resource failed while the node had no lease, and has not been repaired.
     pub failed_without_lease: bool,
+    /// The generation and the epoch of a start that a pause has interrupted.
+    pub paused_start: Option<(u64, Epoch)>,
 }
 
 pub(super) struct LocalGroup {

@@ -32,7 +32,7 @@ pub(super) struct Monitor {
 
 impl Monitor {
     pub fn next_due(&self, group: &LocalGroup) -> Nanos {
-        let checked = group.stack.slots.iter().filter(|slot| is_monitored(group, slot) || is_polled(group, slot));
+        let checked = group.stack.slots.iter().filter(|slot| is_checked(group, slot));
         checked.map(|slot| slot.monitor_due).fold(self.readiness_due, Ord::min)
     }
 
@@ -126,6 +126,11 @@ impl Monitor {
             group.report(Report::Readiness(group.id.clone(), unready));
         }
     }
+}
+
+/// Returns whether [`Slot::monitor_due`] applies to a slot.
+pub(super) fn is_checked(group: &LocalGroup, slot: &Slot) -> bool {
+    is_monitored(group, slot) || is_polled(group, slot)
 }
 
 fn is_monitored(group: &LocalGroup, slot: &Slot) -> bool {

@@ -7,6 +7,19 @@ use super::{
     local_group::LocalGroup,
 };
 
+/// Stops the services that a revert takes away. If that fails, the group must keep them, because it
+/// may not be released while they could still write to its storage.
+pub(super) async fn stop_removed_services(group: &mut LocalGroup, stack: &Stack) -> bool {
+    let mut removed = group.managed();
+    removed.retain(|at| {
+        let old = &group.stack.slots[*at];
+        !old.is_check && !stack.slots.iter().any(|new| is_same(old, new))
+    });
+    let failed = group.stop_slots(&removed, group.state.running.unwrap_or(0)).await;
+    failed.iter().for_each(|(at, error)| group.record_failure(*at, error));
+    failed.is_empty()
+}
+
 /// Takes on the VIPs, health checks and settings of `stack`.
 ///
 /// Unchanged resources keep their objects, conditions and failure counts. Added checks are left
@@ -32,9 +45,12 @@ pub(super) async fn apply(group: &mut LocalGroup, inbox: &mut Inbox, addresses: 
         addresses.reconfigure(group, resource).await;
     }
     let context = group.context(group.state.running.unwrap_or(0));
+    old.retain(|slot| slot.is_check || !group.is_unmanaged(slot));
     for mut removed in old.into_iter().rev() {
         let stop = async {
-            removed.stop(&context, &group.shared.recorder).await?;
+            if removed.is_check {
+                removed.stop(&context, &group.shared.recorder).await?;
+            }
             removed.stop_standby().await
         };
         // A takeover or a stop does not wait. Dropping a check ends it too.

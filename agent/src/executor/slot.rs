@@ -33,6 +33,8 @@ pub struct Slot {
     pub condition: Condition,
     pub last_error: Option<String>,
     pub failures: FailureHistory,
+    /// When the resource last failed, or 0.
+    pub failed_at: Nanos,
     /// When the resource, or its polled standby instance, is checked next.
     pub monitor_due: Nanos,
 }
@@ -83,6 +85,7 @@ impl Slot {
             last_error: None,
             failures: FailureHistory::default(),
             monitor_due: 0,
+            failed_at: 0,
             resource,
         }
     }
@@ -101,6 +104,7 @@ impl Slot {
     }
 
     pub(super) fn set_failed(&mut self, reason: &str) {
+        self.failed_at = clock::now();
         (self.condition, self.last_error) = (Condition::Failed(reason.to_owned()), Some(reason.to_owned()));
     }
 

@@ -1,7 +1,7 @@
 //! Starts a group, restarts failed resources in place, and gives up when the failure policy says
 //! so.
 //!
-//! Functions that return an `Option` return `None` if a stop or the shutdown canceled them.
+//! Functions that return an `Option` return `None` if a stop, a pause or the shutdown canceled them.
 
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
@@ -65,6 +65,23 @@ pub(super) async fn start(group: &mut LocalGroup, inbox: &mut Inbox, epoch: Epoc
             true
         }
     }
+}
+
+/// Continues a start that a pause has interrupted. Returns whether the group has begun to run.
+pub(super) async fn resume(group: &mut LocalGroup, inbox: &mut Inbox) -> bool {
+    let may_resume = !inbox.is_paused() && !inbox.has_changed();
+    let Some((generation, epoch)) = group.state.paused_start.take_if(|_| may_resume) else { return false };
+    if generation != inbox.generation() {
+        return false;
+    }
+    if group.state.running != Some(epoch) {
+        return start(group, inbox, epoch).await;
+    }
+    // `start_missing` does the rest.
+    for slot in group.stack.slots.iter_mut().filter(|slot| slot.condition == Condition::Starting) {
+        slot.condition = Condition::Stopped;
+    }
+    false
 }
 
 /// Starts the resources of a running group that were unmanaged or not configured at its start.
@@ -172,7 +189,11 @@ async fn bring_up(
         let context = Context { migrated: group.state.arrived.take().is_some(), ..group.context(epoch) };
         let work =
             group.stack.run_in_order(&slots, Direction::Up, |slot| slot.start(&context, &shared.recorder, adopt_only));
-        let failed = inbox.run_cancellable(CancelOn::Stop, work).await?;
+        let Some(failed) = inbox.run_cancellable(CancelOn::StopOrPause, work).await else {
+            // After a stop, the generation is newer and the start is not resumed.
+            group.state.paused_start = Some((inbox.generation(), epoch));
+            return None;
+        };
         let Some((at, error)) = failed.first() else { return Some(Ok(())) };
         if let Err(reason) = count_failure(group, *at, &error.to_string()) {
             return Some(Err(reason));

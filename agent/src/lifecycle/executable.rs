@@ -14,11 +14,12 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow};
+use baton_rollout::candidate::{SOURCE_VARIABLE, Source};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::startup::preflight::{Identity, RUNNING_AGENT};
-use baton_host::early_reload;
+use baton_host::{early_reload, files::AtomicFile};
 
 /// The number of further attempts to execute the binary, and the delay before each.
 const EXECUTE_RETRIES: u32 = 50;
@@ -34,6 +35,8 @@ pub struct Executable {
     path: PathBuf,
     name: OsString,
     arguments: Vec<OsString>,
+    /// See [`SOURCE_VARIABLE`].
+    source: Option<PathBuf>,
 }
 
 impl Executable {
@@ -46,7 +49,7 @@ impl Executable {
         let invoked = env::current_dir().map(|dir| dir.join(&name)).ok();
         let same = |path: &PathBuf| path.canonicalize().is_ok_and(|path| path == running_path);
         let path = invoked.filter(same).unwrap_or(running_path);
-        Ok(Self { path, name, arguments: args.collect() })
+        Ok(Self { path, name, arguments: args.collect(), source: None })
     }
 
     /// Returns whether the file at the path is still the one that this process runs.
@@ -59,10 +62,24 @@ impl Executable {
         &self.path
     }
 
-    /// Returns the same binary as the agent of another configuration file.
-    pub fn with_file(&self, file: &Path, member: &str) -> Self {
-        let arguments = vec!["--config".into(), file.into(), "agent".into(), format!("--name={member}").into()];
-        Self { arguments, ..self.clone() }
+    /// Returns the same binary with a configuration that is not read from the usual files. The source
+    /// is stored in `file`.
+    pub fn with_source(&self, file: &Path, source: &Source) -> anyhow::Result<Self> {
+        AtomicFile::volatile(file)
+            .mode(0o600)
+            .write(serde_json::to_vec(source)?)
+            .with_context(|| format!("cannot write {}", file.display()))?;
+        Ok(Self { source: Some(file.to_owned()), ..self.clone() })
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(&self.path);
+        command
+            .arg0(&self.name)
+            .args(&self.arguments)
+            .env_remove(SOURCE_VARIABLE)
+            .envs(self.source.iter().map(|file| (SOURCE_VARIABLE, file)));
+        command
     }
 
     /// Checks that the path is an executable file.
@@ -76,11 +93,11 @@ impl Executable {
     }
 
     /// Runs the binary at the path to validate the current configuration. Anything except a clean
-    /// exit within `limit` is a refusal.
-    pub async fn validate(&self, running: &Identity, limit: Duration) -> Result<(), String> {
+    /// exit within `limit` is a refusal. Returns the standard output.
+    pub async fn validate(&self, running: &Identity, limit: Duration) -> Result<Vec<u8>, String> {
         let path = self.path.display();
-        let mut check = tokio::process::Command::new(&self.path);
-        check.arg0(&self.name).args(&self.arguments).arg(CHECK_FLAG);
+        let mut check = tokio::process::Command::from(self.command());
+        check.arg(CHECK_FLAG);
         check.env(RUNNING_AGENT, serde_json::to_string(running).map_err(|error| error.to_string())?);
         check.stdin(Stdio::null()).kill_on_drop(true);
         let output = match timeout(limit, check.output()).await {
@@ -88,10 +105,13 @@ impl Executable {
             Err(_) => return Err(format!("{path} did not finish validating the configuration within {limit:?}")),
         };
         if output.status.success() {
-            return Ok(());
+            return Ok(output.stdout);
         }
         let errors = String::from_utf8_lossy(&output.stderr);
         let errors: String = errors.trim_end().chars().take(ERRORS_MAX).collect();
+        if self.source.is_some() && !errors.is_empty() {
+            return Err(errors);
+        }
         Err(format!(
             "the new agent would fail to start ({}), so the running agent is unchanged:\n{errors}",
             output.status
@@ -105,7 +125,7 @@ impl Executable {
             warn!(%error, "cannot block SIGHUP; another reload during startup would terminate the agent");
         }
         baton_telemetry::log::flush();
-        let attempt = || Command::new(&self.path).arg0(&self.name).args(&self.arguments).exec();
+        let attempt = || self.command().exec();
         let mut error = attempt();
         for _ in 0..EXECUTE_RETRIES {
             // An upgrade may be replacing the file. The restart helper sends the heartbeats
@@ -129,9 +149,11 @@ mod tests {
         let running: Identity = serde_json::from_str(running).unwrap();
         let validate = async |script: &str, limit| {
             let arguments = vec!["-c".into(), script.into()];
-            Executable { path: "/bin/sh".into(), name: "sh".into(), arguments }.validate(&running, limit).await
+            Executable { path: "/bin/sh".into(), name: "sh".into(), arguments, source: None }
+                .validate(&running, limit)
+                .await
         };
-        assert_eq!(validate("exit 0", CHECK_TIMEOUT).await, Ok(()));
+        assert_eq!(validate("exit 0", CHECK_TIMEOUT).await, Ok(Vec::new()));
         let floods = "head -c 1000000 /dev/zero | tr '\\0' x >&2; exit 2";
         for script in ["echo 'typo near --check' >&2; exit 2", "exit 1", "kill -SEGV $$", floods] {
             let refused = validate(script, CHECK_TIMEOUT).await.unwrap_err();

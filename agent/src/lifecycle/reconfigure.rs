@@ -37,7 +37,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Returns whether the agent can go from `old` to `new` without executing itself again.
 /// `is_privileged` is false if the agent has dropped the capabilities that resources may need.
 pub fn is_possible(old: &Config, new: &Config, is_privileged: bool) -> bool {
-    let ClusterConfig { name, timing, port, voters, groups, two_nodes, pair_fencing, fence_devices } = &old.shared;
+    let ClusterConfig { name, timing, port, voters, groups, two_nodes, pair_fencing, fence_devices, admin_key_file: _ } =
+        &old.shared;
     let shared = &new.shared;
     let same_cluster = (name, timing, port, voters) == (&shared.name, &shared.timing, &shared.port, &shared.voters)
         && (two_nodes, pair_fencing, fence_devices) == (&shared.two_nodes, &shared.pair_fencing, &shared.fence_devices)
@@ -125,6 +126,28 @@ impl Reconfigurer {
             .context("the agent is exiting")?;
         let recorder = self.targets.recorder.clone();
         spawn_blocking(move || start_events::record_config_change(&config, &recorder));
+        Ok(())
+    }
+
+    /// Stops the local services that an agent with `target` could not stop, before it takes over.
+    pub async fn stop_services_unknown_to(&self, target: &Config) -> anyhow::Result<()> {
+        let (_vips, active) = (self.vips.lock().await, self.targets.store.active());
+        let is_local = |group: &&Group| group.nodes.contains(&target.this.id);
+        for group in active.config.shared.groups.values().filter(is_local) {
+            let (next, mut kept) = (target.shared.groups.get(&group.id).filter(is_local), group.clone());
+            kept.resources.retain(|resource| {
+                let holds = resource.kind.properties().holds.as_deref();
+                resource.is_health_check()
+                    || next.is_some_and(|next| next.can_stop(resource.kind.name(), &resource.name, holds))
+            });
+            kept.haproxies.truncate(next.map_or(0, |next| next.haproxies.len()));
+            if (kept.resources.len(), kept.haproxies.len()) != (group.resources.len(), group.haproxies.len()) {
+                let (stack, (done, finished)) =
+                    (self.targets.stacks.build(&active.config, &kept, &active.withheld)?, oneshot::channel());
+                self.targets.node.update_group(group.id.clone(), GroupUpdate::Stack(Some(Box::new(stack)), done));
+                finished.await.with_context(|| format!("a new resource of group {} does not stop", group.id))?;
+            }
+        }
         Ok(())
     }
 

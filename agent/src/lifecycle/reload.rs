@@ -4,11 +4,13 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
 use anyhow::anyhow;
+use baton_config::Config;
+use baton_rollout::candidate::Source;
 use tokio::{
     sync::{mpsc, oneshot},
     task::spawn_blocking,
@@ -64,13 +66,19 @@ pub enum Method {
 #[derive(Debug)]
 pub struct ReloadRequest {
     pub method: Method,
+    /// The configuration of a rollout, which has been validated. Without it, the files are read.
+    pub config: Option<Arc<Config>>,
     pub reply: Option<oneshot::Sender<Result<String, RequestError>>>,
 }
 
 /// Asks the main thread's loop for a reload, and waits for its response.
-pub async fn request(reloads: &mpsc::UnboundedSender<ReloadRequest>, method: Method) -> Result<String, RequestError> {
+pub async fn request(
+    reloads: &mpsc::UnboundedSender<ReloadRequest>,
+    method: Method,
+    config: Option<Arc<Config>>,
+) -> Result<String, RequestError> {
     let (reply, response) = oneshot::channel();
-    drop(reloads.send(ReloadRequest { method, reply: Some(reply) }));
+    drop(reloads.send(ReloadRequest { method, config, reply: Some(reply) }));
     response.await.unwrap_or_else(|_| Err("the agent is already stopping or reloading".to_owned().into()))
 }
 
@@ -84,6 +92,8 @@ enum Handover {
 
 pub struct Reloader {
     pub executable: Executable,
+    /// What a restart that has begun will execute.
+    pub next: OnceLock<Executable>,
     /// The configuration file, and the member name from the command line.
     pub source: (PathBuf, Option<String>),
     /// False if the agent has dropped the capabilities that resources may need.
@@ -96,14 +106,14 @@ pub struct Reloader {
 
 impl Reloader {
     /// Handles a request, and returns whether it has succeeded. A restart has only begun by then.
-    pub async fn handle(&self, ReloadRequest { method, reply }: ReloadRequest) -> bool {
+    pub async fn handle(&self, ReloadRequest { method, config, reply }: ReloadRequest) -> bool {
         let Method::Restart { timeout, exit } = method else {
-            let applied = self.apply_in_process().await;
+            let applied = self.apply_in_process(config).await;
             let is_applied = applied.is_ok();
             drop(reply.map(|reply| reply.send(applied)));
             return is_applied;
         };
-        let prepared = self.prepare_restart(timeout).await;
+        let prepared = self.prepare_restart(timeout, config).await;
         if let Err(refused) = &prepared {
             // Validation errors quote the configuration file, and the status page shows events to
             // anyone.
@@ -119,26 +129,32 @@ impl Reloader {
             drop(reply.send(prepared.as_ref().map(|_| text).map_err(RequestError::clone)));
             sleep(REPLY_FLUSH_TIME).await;
         }
-        prepared.map(|helper| self.node.restart(helper)).is_ok()
+        let Ok((executable, helper)) = prepared else { return false };
+        self.next.get_or_init(|| executable);
+        self.node.restart(helper);
+        true
     }
 
     /// After any error the caller falls back to a restart, which reports what the operator must
     /// fix.
-    async fn apply_in_process(&self) -> Result<String, RequestError> {
+    async fn apply_in_process(&self, given: Option<Arc<Config>>) -> Result<String, RequestError> {
         let (old, (file, name)) = (self.store.config(), self.source.clone());
         let load = move || {
-            baton_config::load(&file, name.as_deref(), baton_resources::KINDS)
+            baton_config::load(&file, name.as_deref(), baton_resources::parsers())
                 .ok()
                 .map(|loaded| Arc::new(loaded.config))
         };
-        let loaded = spawn_blocking(load.clone()).await.ok().flatten();
+        let is_validated = given.is_some();
+        let loaded = if is_validated { given } else { spawn_blocking(load.clone()).await.ok().flatten() };
         let new = loaded
             .filter(|new| self.executable.is_running() && reconfigure::is_possible(&old, new, self.is_privileged));
         let new = new.ok_or_else(|| "this change needs a restart of the agent".to_owned())?;
-        self.validate().await?;
-        // The validation has read the file again.
-        if spawn_blocking(load).await.ok().flatten().is_none_or(|again| again.digest != new.digest) {
-            return Err("the configuration file changed during its validation".to_owned().into());
+        if !is_validated {
+            self.validate(&self.executable).await?;
+            // The validation has read the file again.
+            if spawn_blocking(load).await.ok().flatten().is_none_or(|again| again.digest != new.digest) {
+                return Err("the configuration file changed during its validation".to_owned().into());
+            }
         }
         let snapshot = in_time(self.node.snapshot()).await?;
         if check_state(&snapshot)? != Handover::NewHelper || !snapshot.core.is_started() {
@@ -154,15 +170,26 @@ impl Reloader {
         Ok("the configuration was applied without restarting the agent".to_owned())
     }
 
-    async fn validate(&self) -> Result<(), String> {
+    async fn validate(&self, executable: &Executable) -> Result<(), String> {
         let config = self.store.config();
-        self.executable.validate(&Identity::of(&config), CHECK_TIMEOUT).await?;
+        executable.validate(&Identity::of(&config), CHECK_TIMEOUT).await?;
         blocked_threads::write_in_time(move || check_space(&config.this.data_dir)).await?
     }
 
     /// Checks that the next agent can start, and starts the restart helper unless one is running.
-    async fn prepare_restart(&self, timeout: Nanos) -> Result<Option<HelperProcess>, RequestError> {
+    async fn prepare_restart(
+        &self,
+        timeout: Nanos,
+        config: Option<Arc<Config>>,
+    ) -> Result<(Executable, Option<HelperProcess>), RequestError> {
         self.executable.check()?;
+        let mut executable = self.executable.clone();
+        if let Some(config) = &config {
+            let source = Source { text: config.text.0.clone(), candidate: None };
+            executable = executable
+                .with_source(&config.this.run_dir.join("next-agent.source"), &source)
+                .map_err(|error| format!("{error:#}"))?;
+        }
         if let Some(thread) = blocked_threads::find_blocked_thread().await {
             let message = format!(
                 "cannot reload while thread \"{thread}\" is blocked on disk I/O, because all groups would fail over; \
@@ -170,29 +197,35 @@ impl Reloader {
             );
             return Err(message.into());
         }
-        self.validate().await?;
+        self.validate(&executable).await?;
         if self.wait_for_fence().await {
             // The file may have changed during the wait.
-            self.validate().await?;
+            self.validate(&executable).await?;
         }
 
         let snapshot = in_time(self.node.snapshot()).await?;
+        let is_cut_off =
+            !snapshot.is_current() && !snapshot.lifecycle.is_adopting() && !snapshot.lifecycle.is_exiting();
+        if config.is_some() && is_cut_off {
+            // A revision keeps this agent from rejoining. Its gates are closed, so there is nothing to keep.
+            return Ok((executable, None));
+        }
         if !snapshot.datapath.acknowledges_heartbeats {
             if snapshot.core.settings().role == Role::Arbiter {
                 // An arbiter has no lease to keep.
-                return Ok(check_state(&snapshot).map(|_| None)?);
+                return Ok(check_state(&snapshot).map(|_| (executable, None))?);
             }
             let message = "reload needs BPF, which this member does not use; run `systemctl restart baton` instead, \
                            which moves its groups first";
             return Err(message.to_owned().into());
         }
         if check_state(&snapshot)? == Handover::SameHelper {
-            return Ok(None);
+            return Ok((executable, None));
         }
         let settings = helper_settings(&snapshot, timeout);
         let spawned =
             spawn_blocking(move || HelperProcess::spawn(&settings)).await.map_err(|error| error.to_string())?;
-        Ok(Some(spawned.map_err(|error| format!("{:#}", anyhow!(error)))?))
+        Ok((executable, Some(spawned.map_err(|error| format!("{:#}", anyhow!(error)))?)))
     }
 
     /// Waits until a pair's pending failover is over, and returns whether there was one. A new

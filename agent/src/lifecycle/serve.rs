@@ -88,8 +88,10 @@ pub async fn serve(
             }
         };
         let by_signal = [Method::InProcess, Method::Restart { timeout: DEFAULT_TIMEOUT, exit: false }];
-        let attempts =
-            request.map_or_else(|| by_signal.map(|method| ReloadRequest { method, reply: None }).into(), |it| vec![it]);
+        let attempts = request.map_or_else(
+            || by_signal.map(|method| ReloadRequest { method, config: None, reply: None }).into(),
+            |it| vec![it],
+        );
         for request in attempts {
             let method = request.method;
             let succeeded = tokio::select! {

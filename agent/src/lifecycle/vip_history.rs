@@ -254,7 +254,7 @@ mod tests {
         let read = |text: &str| {
             let file = dir.path().join("baton.toml");
             fs::write(&file, text).unwrap();
-            load(&file, Some("lb1"), baton_resources::KINDS).unwrap().config
+            load(&file, Some("lb1"), baton_resources::parsers()).unwrap().config
         };
         let (one, other) = ("192.0.2.10/24", "192.0.2.11/24");
         let (first, swapped) = (read(&text), read(&text.replace(one, "@").replace(other, one).replace('@', other)));

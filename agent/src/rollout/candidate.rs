@@ -1,102 +1,101 @@
 //! Validates a bundle on this machine without installing it.
 
 use std::{
-    fs,
-    io::Write as _,
-    os::unix::fs::PermissionsExt as _,
-    path::{Path, PathBuf},
-    process::Stdio,
+    path::{Component, Path},
     sync::Arc,
 };
 
-use anyhow::{Context as _, Result, anyhow, ensure};
-use tempfile::{NamedTempFile, TempDir};
-use tokio::{process::Command, time::timeout};
+use anyhow::{Context as _, Result, ensure};
+use tempfile::NamedTempFile;
 
-use super::{Rollouts, blocking, keys};
+use super::{Rollouts, journal};
 use crate::{
     lifecycle::{reconfigure, reload::CHECK_TIMEOUT},
     startup::preflight::Identity,
 };
-use baton_config::Config;
-use baton_host::{sanitize, secrets};
-use baton_rollout::{bundle::Bundle, document};
+use baton_config::{ClusterKey, Config};
+use baton_rollout::{
+    admin_key::AdminKey,
+    bundle::{Bundle, Writes},
+    candidate::{Candidate, Source},
+    document, install,
+    protocol::Validation,
+};
 
-/// Temporary copies of a bundle's files, which are removed when this is dropped.
-struct Candidate {
-    config: Config,
-    /// This is beside the real file, because `key_file` may be a relative path.
-    file: NamedTempFile,
-    /// The path and the copy of each carried file.
-    copies: Vec<(PathBuf, PathBuf)>,
-    _dir: TempDir,
-}
-
-impl Candidate {
-    fn write(rollouts: &Rollouts, bundle: &Bundle) -> Result<Self> {
-        let mut text = document::join(&bundle.configuration, &document::split(&rollouts.read()?)?.1);
-        let config = rollouts.parse(&text)?;
-        let own = [rollouts.file.clone(), baton_config::local_file_of(&rollouts.file), keys::read(&rollouts.file)?.0];
-        let (dir, mut copies) = (TempDir::new_in(rollouts.bundles().dir())?, Vec::new());
-        for (number, (path, carried)) in bundle.files.iter().enumerate() {
-            ensure!(path.is_absolute() && !own.contains(path), "{} cannot be carried as a file", path.display());
-            let copy = dir.path().join(number.to_string());
-            fs::write(&copy, &carried.text)?;
-            fs::set_permissions(&copy, fs::Permissions::from_mode(carried.mode & 0o777))?;
-            if !path.exists() {
-                text = text.replace(&format!("\"{}\"", path.display()), &format!("\"{}\"", copy.display()));
+impl Rollouts {
+    pub(super) async fn validate_bundle(self: &Arc<Self>, bundle: Bundle) -> Result<Validation> {
+        let number = self.node.latest().map_or(0, |snapshot| snapshot.core.state().revisions.next_number());
+        let prepare = move |this: &Self| {
+            let (running, progress) = (this.running(), this.journal.get());
+            let (next, base) = (this.with_shared(&bundle.configuration)?, progress.base(&this.bundles()));
+            let writes = bundle.writes(running.this.id, &base, progress.installation.number);
+            let mut edits = Vec::new();
+            if document::split(&running.text.0)?.0 != bundle.configuration {
+                edits.extend(
+                    journal::configuration_edit(&running, &this.file, &bundle.configuration).map(|_| this.file.clone()),
+                );
             }
-            copies.push((path.clone(), copy));
-        }
-        let parent = rollouts.file.parent().unwrap_or(Path::new("/"));
-        let mut file =
-            NamedTempFile::new_in(parent).with_context(|| format!("cannot write to {}", parent.display()))?;
-        file.write_all(text.as_bytes())?;
-        // The carried files name each other by their final paths.
-        for (_, copy) in &copies {
-            let rename = |text: String, (path, copy): &(PathBuf, PathBuf)| {
-                let words = text.split_inclusive(char::is_whitespace);
-                words
-                    .map(|word| {
-                        match word.strip_prefix(&*path.to_string_lossy()).filter(|rest| rest.trim().is_empty()) {
-                            Some(rest) => format!("{}{rest}", copy.display()),
-                            None => word.to_owned(),
-                        }
-                    })
-                    .collect()
-            };
-            fs::write(copy, copies.iter().fold(fs::read_to_string(copy)?, rename))?;
-        }
-        Ok(Self { config, file, copies, _dir: dir })
+            for (path, wanted) in writes.iter().filter(|(path, _)| base.managed(path).is_some()) {
+                edits.extend(journal::file_edit(path, wanted.as_ref(), &base)?.map(|_| path.clone()));
+            }
+            Ok((next, writes, edits))
+        };
+        let (next, writes, edits) = self.blocking(prepare).await?;
+        let (name, saved) = (next.this.name.clone(), install::edits_dir(&next.this.data_dir, number));
+        let mut validation = self.validate(Arc::new(next), writes).await?;
+        validation.warnings.extend(edits.iter().map(|path| {
+            format!(
+                "this overwrites an edit on {name} that was not applied; it is saved as {}{}",
+                saved.display(),
+                path.display()
+            )
+        }));
+        Ok(validation)
     }
 
-    /// Has HAProxy check the carried configurations that it would run on this node.
-    async fn check_haproxies(&self) -> Result<()> {
-        for haproxy in self.config.shared.groups.values().flat_map(|group| &group.haproxies) {
-            let own = haproxy.config.get(&self.config.this.id);
-            let Some((path, copy)) = self.copies.iter().find(|(path, _)| Some(path) == own) else { continue };
-            let mut check = Command::new(&haproxy.binary);
-            check.args(["-c", "-f"]).arg(copy).stdin(Stdio::null()).kill_on_drop(true);
-            let output = timeout(CHECK_TIMEOUT, check.output()).await.context("HAProxy's check timed out")?;
-            let output = output.with_context(|| format!("cannot run {}", haproxy.binary.display()))?;
-            let errors =
-                String::from_utf8_lossy(&output.stderr).replace(&*copy.to_string_lossy(), &path.to_string_lossy());
-            let errors = secrets::redact_text(&sanitize::strip_controls(&errors));
-            ensure!(output.status.success(), "HAProxy rejects {}:\n{}", path.display(), errors.trim_end());
-        }
+    /// Runs the checks of a reload in a process that sees the new files.
+    pub(super) async fn validate(self: &Arc<Self>, next: Arc<Config>, writes: Writes) -> Result<Validation> {
+        let running = self.store.config();
+        let restarts = next.digest != running.digest
+            && !(self.executable.is_running() && reconfigure::is_possible(&running, &next, self.is_privileged));
+        let prepare = move |this: &Self| {
+            writes.keys().try_for_each(|path| this.check_path(&next, path))?;
+            let key_file = baton_config::key_file_of(&this.file, &next.text.0).context("`key_file` is not set")?;
+            let has_moved = Some(&key_file) != baton_config::key_file_of(&this.file, &this.running().text.0).as_ref();
+            ensure!(
+                !has_moved || ClusterKey::read(&key_file)? == next.key,
+                "`key_file` names another key; replace the key with `baton key rotate`"
+            );
+            let admin_key = AdminKey::read_file(&next, &this.file)?
+                .and_then(|key| key.fingerprints(&next.shared.name).first().copied());
+            let source = Source {
+                text: next.text.0.clone(),
+                candidate: Some(Candidate { store: this.bundles(), writes, restarts }),
+            };
+            let file = NamedTempFile::new_in(&next.this.run_dir).context("cannot write to `run_dir`")?;
+            Ok((this.executable.with_source(file.path(), &source)?, file, admin_key))
+        };
+        let (executable, _file, admin_key) = self.blocking(prepare).await?;
+        let output = executable.validate(&Identity::of(&running), CHECK_TIMEOUT).await.map_err(anyhow::Error::msg)?;
+        let found = serde_json::from_slice(&output).context("the installed binary is older than the agent")?;
+        Ok(Validation { restarts, admin_key, ..found })
+    }
+
+    fn check_path(&self, next: &Config, path: &Path) -> Result<()> {
+        let is_plain = path.is_absolute() && path.components().all(|part| part != Component::ParentDir);
+        ensure!(is_plain, "{} must be an absolute path without `..`", path.display());
+        let running = self.running();
+        let keys = [next, &running]
+            .map(|config| [baton_config::key_file_of(&self.file, &config.text.0), config.admin_key_path(&self.file)]);
+        let others = [self.file.clone(), baton_config::local_file_of(&self.file), next.this.data_dir.clone()];
+        let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let is_own =
+            keys.into_iter().flatten().flatten().chain(others).any(|own| resolve(path).starts_with(resolve(&own)));
+        ensure!(
+            !is_own,
+            "{} belongs to Baton itself and cannot be carried; to replace the key, run `baton key rotate`",
+            path.display()
+        );
         Ok(())
     }
-}
-
-/// Runs the checks of a reload, and returns whether the agent would restart in place.
-pub(super) async fn validate(rollouts: &Arc<Rollouts>, bundle: Bundle) -> Result<bool> {
-    let (running, this) = (rollouts.store.config(), Arc::clone(rollouts));
-    let candidate = blocking(move || Candidate::write(&this, &bundle)).await?;
-    let executable = rollouts.executable.with_file(candidate.file.path(), &running.this.name);
-    executable.validate(&Identity::of(&running), CHECK_TIMEOUT).await.map_err(|error| {
-        anyhow!(error.replace(&*candidate.file.path().to_string_lossy(), &rollouts.file.to_string_lossy()))
-    })?;
-    candidate.check_haproxies().await?;
-    let new = &candidate.config;
-    Ok(new.digest != running.digest && !reconfigure::is_possible(&running, new, rollouts.is_privileged))
 }

@@ -28,11 +28,13 @@ use baton_rollout::protocol::{MemberReply, MemberRequest};
 
 /// The most messages in the inbox, and the most requests that are executed at a time.
 pub const INBOX_MAX: usize = 64;
-const QUICK_TIMEOUT: Duration = Duration::from_secs(3);
+const QUICK_TIMEOUT: Duration = Duration::from_secs(6);
 /// The timeout of a request that downloads files, or runs the validation.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a caller checks whether the other agent is gone.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+const ATTEMPTS: u32 = 3;
 
 type Answer = Result<MemberReply, String>;
 
@@ -62,8 +64,19 @@ impl Exchange {
     }
 
     pub(super) async fn call(&self, node: &NodeHandle, peer: VoterId, request: MemberRequest) -> Result<MemberReply> {
+        // Every request can be repeated, so one that a restart in place has swallowed is sent again.
+        for _ in 0..ATTEMPTS {
+            if let Some(reply) = self.attempt(node, peer, request.clone()).await? {
+                return Ok(reply);
+            }
+        }
+        Err(anyhow!("its agent keeps restarting; see its agent log"))
+    }
+
+    /// Returns `None` if the other agent has restarted.
+    async fn attempt(&self, node: &NodeHandle, peer: VoterId, request: MemberRequest) -> Result<Option<MemberReply>> {
         let before = wait_for_connection(node, peer).await?;
-        ensure!(before.supports(peer, Protocol::REVISIONS), "it runs an older version of Baton; upgrade it first");
+        ensure!(before.supports(peer, Protocol::OPERATIONS), "it runs an older version of Baton; upgrade it first");
         let is_quick = matches!(request, MemberRequest::Inspect | MemberRequest::Read { .. });
         let deadline = Instant::now() + if is_quick { QUICK_TIMEOUT } else { SLOW_TIMEOUT };
         let (number, (sender, mut reply)) = (self.next_number.fetch_add(1, Relaxed), oneshot::channel());
@@ -72,11 +85,13 @@ impl Exchange {
         node.send_message(peer, &PeerMessage::Rollout(RolloutMessage::Request(number, request)));
         loop {
             if let Ok(answer) = timeout(CHECK_INTERVAL, &mut reply).await {
-                return answer?.map_err(|error| anyhow!(error));
+                return answer?.map(Some).map_err(|error| anyhow!(error));
             }
             let now = in_time(node.snapshot()).await?;
-            let is_same_agent = now.peer(peer).incarnation == before.peer(peer).incarnation;
-            ensure!(is_same_agent && now.receives_heartbeats(peer), "its agent stopped or restarted; try again");
+            if now.peer(peer).incarnation != before.peer(peer).incarnation {
+                return Ok(None);
+            }
+            ensure!(now.receives_heartbeats(peer), "its agent has stopped; try again");
             ensure!(Instant::now() < deadline, "it did not respond in time; see its agent log");
         }
     }
@@ -112,7 +127,7 @@ pub async fn serve(rollouts: Arc<Rollouts>, mut inbox: mpsc::Receiver<(VoterId, 
                     continue;
                 };
                 tokio::spawn(async move {
-                    let answer = rollouts.handle(request).await.map_err(|error| format!("{error:#}"));
+                    let answer = rollouts.receive(from, request).await.map_err(|error| format!("{error:#}"));
                     rollouts.node.send_message(from, &PeerMessage::Rollout(RolloutMessage::Reply(number, answer)));
                     drop(slot);
                 });

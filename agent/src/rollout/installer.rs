@@ -1,230 +1,254 @@
-//! Installs the newest revision when it is this member's turn, and reverts one that has failed or
-//! was not confirmed.
-//!
-//! Progress is recorded only in the Raft log, and every step can be repeated. An agent that was
-//! killed or has restarted in place therefore begins again and completes what is missing.
+//! Brings this member's files, its agent and its resources to a revision.
 
 use std::{
-    sync::Arc,
-    time::{Duration, Instant},
+    collections::BTreeSet,
+    path::PathBuf,
+    sync::{Arc, PoisonError},
+    time::Duration,
 };
 
-use anyhow::{Result, bail};
-use tokio::time::{sleep, timeout};
-use tracing::{info, warn};
+use anyhow::Result;
+use tokio::time::timeout;
+use tracing::{debug, info};
 
-use super::{RESTART, Rollouts, blocking, candidate, is_ready};
+use super::{
+    Rollouts,
+    fitness::Baseline,
+    journal::{self, Progress},
+};
 use crate::{
-    admin::AdminService,
+    admin::{AdminService, in_time},
+    executor::Job,
     lifecycle::reload::{self, Method},
     node::Snapshot,
 };
 use baton_api::{Backend as _, resource_request::ResourceRequest};
 use baton_cluster::{
-    entry::{Revision, RevisionEntry},
-    ids::VoterId,
+    entry::{Purpose, Revision},
+    ids::{GroupId, MILLISECOND, Nanos},
+    rollout::Installation,
 };
+use baton_config::Config;
 use baton_host::clock;
-use baton_resources::ReloadStep;
-use baton_rollout::{bundle::Bundle, document, effects, install::install};
+use baton_node::{GroupEvent, Input};
+use baton_resources::{FileEffect, ReloadStep};
+use baton_rollout::{
+    bundle::Bundle,
+    document, effects,
+    protocol::{MemberReply, MemberRequest},
+    store,
+};
 
-/// How long an installation may keep failing, or a member be down in its turn, before the revert.
-const FAILURE_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a member waits for each running member before it.
-const TURN_TIMEOUT: Duration = Duration::from_secs(120);
-/// A revision that is older than this is in use, and is not reverted for a member that returns.
-const REVERT_AGE_MAX_SECONDS: u64 = 1_200;
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-const LATE_RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// Longer than any heartbeat interval.
-const DIGEST_DELAY: Duration = Duration::from_secs(2);
+/// The longest time for which a revert keeps a group from starting.
+const PAUSE_MAX: Nanos = 10_000 * MILLISECOND;
 
-/// How long something has been the case.
-#[derive(Debug)]
-struct Timer<K>(Option<(K, Instant)>);
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl<K: PartialEq> Timer<K> {
-    fn elapsed(&mut self, key: K) -> Duration {
-        self.0.take_if(|(known, _)| *known != key);
-        self.0.get_or_insert((key, Instant::now())).1.elapsed()
-    }
+/// A resource that must load a new file.
+struct Reload {
+    group: GroupId,
+    resource: String,
+    effect: FileEffect,
 }
 
 impl Rollouts {
-    /// Keeps the text of the running configuration up to date, until the agent exits.
-    pub async fn follow_reloads(self: Arc<Self>) {
-        let mut changes = self.store.subscribe();
-        loop {
-            let this = Arc::clone(&self);
-            // Without the text, a revert restores the file as it is when the change begins.
-            drop(blocking(move || this.remember_running_text()).await);
-            if changes.changed().await.is_err() {
-                return;
-            }
+    /// Decides what a revision changes on this member, and records that.
+    pub(super) async fn begin(
+        self: &Arc<Self>,
+        service: &AdminService,
+        snapshot: &Snapshot,
+        revision: &Revision,
+        is_supervised: bool,
+    ) -> Result<()> {
+        let (running, me, mut before) = (self.running(), snapshot.me(), self.journal.get());
+        let revisions = &snapshot.core.state().revisions;
+        let is_pending = revisions.pending_for(me).is_some() || before.installation.unconfirmed.is_some();
+        let installation = Installation::installing(revision, is_supervised);
+        if !is_pending && (running.this.managed_by.is_some() || !self.is_node()) {
+            return self.blocking(|this| this.journal.set(Progress { installation, ..Progress::default() })).await;
         }
+        if self.journal.is_inherited && before.bundle.is_none() {
+            before.installation.number = revisions.installed.get(&me).copied().unwrap_or(0);
+        }
+        let (name, bundle) = self.fetch_complete(store::parts(&revisions.history)).await?;
+        let has_validated = revision.validated_by.contains(&me) && is_pending;
+        // A new machine has received a configuration that may be newer than the revision.
+        let takes_configuration = has_validated || (is_pending && !self.peers_run_this_configuration(snapshot).await);
+        let reverted =
+            revisions.history.iter().nth_back(1).filter(|_| revision.purpose() == Some(Purpose::Revert)).cloned();
+        let signed = revision.clone();
+        let plan = move |this: &Self| {
+            let mut next = before.followed_by(&running, installation, (&name, &bundle));
+            let differs = document::split(&running.text.0)?.0 != bundle.configuration || before.configuration.is_some();
+            if !takes_configuration || !(differs || reverted.is_some_and(|reverted| this.file_has(&reverted))) {
+                next.configuration = None;
+            }
+            match this.check_permission(|key| key.verify_revision(&signed)) {
+                // A member that already has everything needs no permission, but does not adopt the bundle.
+                Err(_) if next.writes.is_empty() && next.configuration.is_none() => {
+                    (next.bundle, next.installation.unconfirmed) = (before.bundle, None);
+                }
+                permitted => permitted?,
+            }
+            Ok(next)
+        };
+        let mut next = self.blocking(plan).await?;
+        if !has_validated && !next.is_revert && (next.configuration.is_some() || !next.writes.is_empty()) {
+            self.validate(self.target(&next).await?, next.writes.clone()).await?;
+        }
+        if is_supervised && self.is_node() {
+            next.baseline = Baseline::take(service).await?;
+        }
+        self.blocking(move |this| this.journal.begin(&this.running(), &this.file, next)).await
     }
 
-    /// Follows the revisions in the log until the agent exits.
-    pub async fn follow_revisions(self: Arc<Self>, service: Arc<AdminService>) {
-        let (mut snapshots, mut waiting, mut failing) = (self.node.subscribe(), Timer(None), Timer(None));
-        while snapshots.changed().await.is_ok() {
-            let Some(snapshot) = snapshots.borrow_and_update().clone().filter(|it| is_ready(it)) else { continue };
-            let revisions = &snapshot.core.state().revisions;
-            let Some(newest) = revisions.newest() else { continue };
-            let (number, me) = (newest.number, snapshot.me());
-            let trial = newest.trial_ends.map(|_| {
-                format!("revision {number} of the configuration is on trial; keep it with `baton config confirm`")
-            });
-            service.health.set("trial", trial);
-            if newest.trial_ends.is_some_and(|end| clock::unix_time() >= end) {
-                self.revert(newest, "it was not confirmed in time").await;
-            } else if revisions.pending_for(me).is_none() {
-                service.health.set("revision", None);
-            } else if let Some(earlier) = blocker(&snapshot, newest, &mut waiting) {
-                if let Err(reason) = earlier {
-                    self.revert(newest, &reason).await;
+    /// Carries out what the journal has recorded. After a restart in place, the next agent calls this again.
+    pub(super) async fn complete(self: &Arc<Self>, service: &AdminService) -> Result<()> {
+        let (running, progress) = (self.running(), self.journal.get());
+        let target = self.target(&progress).await?;
+        let next = Arc::clone(&target);
+        let reloads = self.blocking(move |this| this.write(&next)).await?;
+        let mut reverted = BTreeSet::new();
+        if progress.is_revert {
+            reverted = effects::changed_groups(&running.shared, &target.shared);
+            reverted.extend(reloads.iter().map(|reload| reload.group.clone()));
+        }
+        let pause =
+            |until| reverted.iter().for_each(|group| self.node.send_job(Job::PauseStarts(group.clone(), until)));
+        pause(clock::now() + PAUSE_MAX);
+        let loaded = async {
+            if target.digest != running.digest {
+                if progress.is_revert {
+                    self.reconfigurer.stop_services_unknown_to(&target).await?;
                 }
-            } else if let Err(error) = self.install(&snapshot, newest, &service).await {
-                let (error, failed_for) = (format!("{error:#}"), failing.elapsed(number));
-                if failed_for < FAILURE_TIMEOUT {
-                    sleep(RETRY_INTERVAL).await;
+                if reload::request(&self.reloads, Method::InProcess, Some(Arc::clone(&target))).await.is_err() {
+                    self.restart_with(Arc::clone(&target)).await?;
+                }
+            }
+            self.reload_resources(service, &target, reloads).await
+        }
+        .await;
+        pause(0);
+        loaded?;
+        *self.installed.lock().unwrap_or_else(PoisonError::into_inner) = Some(target);
+        // The failures that the change has caused must not keep the groups off this node.
+        for group in reverted.into_iter().filter(|group| progress.baseline.was_eligible(group)) {
+            self.node.send_job(Job::Cleanup(group.clone(), None));
+            self.node.send(Input::Group(group, GroupEvent::Cleanup));
+        }
+        info!(revision = progress.installation.number, "configuration installed");
+        let installation = Installation { is_loaded: true, ..progress.installation };
+        let done =
+            Progress { installation, bundle: progress.bundle, baseline: progress.baseline, ..Progress::default() };
+        self.blocking(|this| this.journal.set(done)).await
+    }
+
+    /// Forgets how to undo the installation, and removes the objects that no revision needs.
+    pub(super) fn keep(&self, snapshot: &Snapshot) -> Result<()> {
+        let mut progress = self.journal.get();
+        progress.installation.unconfirmed = None;
+        let history = snapshot.core.state().revisions.history.iter();
+        let used =
+            history.flat_map(|revision| revision.previous.iter().chain([&revision.bundle])).chain(&progress.bundle);
+        if let Err(error) = self.bundles().prune(used, self.is_node()) {
+            // Old objects only use space, and the next revision prunes them again.
+            debug!(%error, "cannot prune the stored revisions");
+        }
+        self.journal.set(progress)
+    }
+
+    async fn target(self: &Arc<Self>, progress: &Progress) -> Result<Arc<Config>> {
+        let Some(shared) = progress.configuration.clone() else { return Ok(self.running()) };
+        self.blocking(move |this| this.with_shared(&shared).map(Arc::new)).await
+    }
+
+    /// Writes the files, and returns the resources that use them.
+    fn write(&self, target: &Config) -> Result<Vec<Reload>> {
+        let progress = self.journal.get();
+        progress.write_files(&self.running(), &self.file)?;
+        let paths: Vec<PathBuf> = progress.writes.into_keys().collect();
+        let users = baton_resources::users_of(target, &paths).into_iter();
+        let mut reloads: Vec<Reload> = users
+            .map(|user| Reload { effect: user.hooks.effect(), group: user.group, resource: user.resource })
+            .collect();
+        reloads.dedup_by_key(|reload| (reload.group.clone(), reload.resource.clone()));
+        Ok(reloads)
+    }
+
+    async fn reload_resources(&self, service: &AdminService, config: &Config, reloads: Vec<Reload>) -> Result<()> {
+        for Reload { group, resource, effect } in reloads {
+            let snapshot = in_time(self.node.snapshot()).await?;
+            let (state, everywhere) = (
+                snapshot.core.state(),
+                config.shared.groups.get(&group).is_some_and(|group| group.runs_on_standbys(&resource)),
+            );
+            let runs = state.groups.contains_key(&group) && (everywhere || snapshot.owned_epoch(&group).is_some());
+            if effect == FileEffect::Immediate || !runs || state.unmanaged(&group).contains(&resource) {
+                continue;
+            }
+            if !everywhere && !snapshot.core.is_running(&group) {
+                // After a restart in place, the service is being adopted and still has its old files. A
+                // start that takes longer may be failing, and must not hold up its repair.
+                let has_started = self.node.wait_for(|snapshot| snapshot.core.is_running(&group));
+                if timeout(ADOPTION_TIMEOUT, has_started).await.is_err() {
                     continue;
                 }
-                warn!(revision = number, error, "cannot install the configuration");
-                // The status page is public, and the error may quote the files.
-                let problem = format!(
-                    "{} cannot install revision {number} of the configuration; see its agent log",
-                    snapshot.name(me)
-                );
-                service.health.set("revision", Some(problem.clone()));
-                if may_revert(newest) && newest.validated_by.contains(&me) {
-                    self.revert(newest, &problem).await;
-                } else {
-                    let is_superseded = |last: &Option<Arc<Snapshot>>| {
-                        last.as_ref().is_some_and(|last| last.core.state().revisions.next_number() > number + 1)
-                    };
-                    drop(timeout(LATE_RETRY_INTERVAL, snapshots.wait_for(is_superseded)).await);
-                }
             }
-        }
-    }
-
-    async fn revert(&self, revision: &Revision, reason: &str) {
-        let Some(entry) = baton_rollout::revert(revision, self.store.config().this.name.to_string(), reason) else {
-            return;
-        };
-        match self.propose(entry).await {
-            Ok(()) => warn!(revision = revision.number, reason, "reverting the configuration"),
-            // Another member came first, or there is no quorum.
-            Err(_) => sleep(RETRY_INTERVAL).await,
-        }
-    }
-
-    async fn install(self: &Arc<Self>, snapshot: &Snapshot, newest: &Revision, service: &AdminService) -> Result<()> {
-        let (me, running) = (snapshot.me(), self.store.config());
-        if let Some(refusal) = running.this.refusal_of_changes() {
-            bail!(refusal);
-        }
-        let mut bundle = self.missed_files(snapshot).await?;
-        if self.is_edited_since(&bundle, newest).await? {
-            let this = Arc::clone(self);
-            bundle.configuration = blocking(move || Ok(document::split(&this.read()?)?.0)).await?;
-        } else if !newest.validated_by.contains(&me) {
-            candidate::validate(self, bundle.clone()).await?;
-        }
-        let (this, files) = (Arc::clone(self), bundle.clone());
-        let new = blocking(move || {
-            install(&files, &this.file)?;
-            this.remember_running_text()?;
-            this.parse(&this.read()?)
-        });
-        let new = new.await?;
-        if new.digest != running.digest && reload::request(&self.reloads, Method::InProcess).await.is_err() {
-            reload::request(&self.reloads, RESTART).await?;
-            // The next agent continues from here.
-            return std::future::pending().await;
-        }
-        let latest = self.node.snapshot().await;
-        for group in new.shared.groups.values().filter(|group| group.nodes.contains(&me)) {
-            let (settings, files) = (group.clone(), bundle.clone());
-            let resources = blocking(move || Ok(effects::reloaded_resources(&settings, &files))).await?;
-            let runs = |name: &String| group.runs_on_standbys(name) || latest.owned_epoch(&group.id).is_some();
-            for resource in resources.into_iter().filter(runs) {
-                let request = |step| ResourceRequest::Reload {
-                    group: group.id.clone(),
+            let request = |step| {
+                service.resource_request(ResourceRequest::Reload {
+                    group: group.clone(),
                     resource: resource.clone(),
-                    node: me,
+                    node: config.this.id,
                     step,
-                };
-                match service.resource_request(request(ReloadStep::Validate)).await {
-                    Ok(_) => drop(service.resource_request(request(ReloadStep::Apply)).await?),
-                    Err(error) if resource == baton_config::HAPROXY => return Err(error.into()),
-                    // Most services have no reload, and read the file at their next start.
-                    Err(error) => info!(group = %group.id, resource, %error, "resource was not reloaded"),
-                }
+                })
+            };
+            if effect == FileEffect::ReloadIfSupported
+                && let Err(error) = request(ReloadStep::Validate).await
+            {
+                info!(%group, resource, %error, "resource was not reloaded");
+            } else {
+                request(ReloadStep::Apply).await?;
             }
         }
-        self.propose(RevisionEntry::Installed { number: newest.number, member: me }).await?;
-        info!(revision = newest.number, "configuration installed");
         Ok(())
     }
 
-    /// Returns the newest configuration, with the files of all revisions that this member has missed.
-    async fn missed_files(self: &Arc<Self>, snapshot: &Snapshot) -> Result<Bundle> {
-        let (revisions, mut merged) = (&snapshot.core.state().revisions, Bundle::default());
-        let installed = revisions.installed.get(&snapshot.me()).copied().unwrap_or(0);
-        for revision in
-            revisions.history.iter().filter(|it| it.number > installed && it.members.contains(&snapshot.me()))
-        {
-            let bundle = self.fetch(&revision.bundle).await?;
-            merged.configuration = bundle.configuration;
-            merged.files.extend(bundle.files);
+    /// Returns the complete bundle of the last of these revisions, with its hash.
+    async fn fetch_complete(self: &Arc<Self>, parts: &[Revision]) -> Result<(String, Bundle)> {
+        let (newest, earlier) = parts.split_last().ok_or_else(|| anyhow::anyhow!("there is no revision"))?;
+        let bundle = self.fetch_own_part(&newest.bundle).await?;
+        if newest.plan.is_some() || !self.is_node() {
+            return Ok((newest.bundle.clone(), bundle));
         }
-        Ok(merged)
-    }
-
-    /// Whether an operator has edited the files by hand since the revision: a member that has
-    /// installed it now runs the same configuration as this one, and that is not the revision's.
-    async fn is_edited_since(self: &Arc<Self>, bundle: &Bundle, revision: &Revision) -> Result<bool> {
-        let agrees = async || {
-            let snapshot = self.node.snapshot().await;
-            let installed = &snapshot.core.state().revisions.installed;
-            snapshot.peers().any(|peer| {
-                installed.get(&peer) == Some(&revision.number)
-                    && snapshot.receives_heartbeats(peer)
-                    && snapshot.peer(peer).digest == snapshot.digest()
-            })
-        };
-        let (this, shared) = (Arc::clone(self), bundle.configuration.clone());
-        let parsed = blocking(move || this.parse(&document::join(&shared, &document::split(&this.read()?)?.1)));
-        if parsed.await?.digest == self.store.config().digest || !agrees().await {
-            return Ok(false);
+        for revision in earlier {
+            if let Err(error) = self.fetch_bundle(&revision.bundle).await {
+                debug!(revision = revision.number, %error, "skipping the files of an old revision");
+            }
         }
-        sleep(DIGEST_DELAY).await;
-        Ok(agrees().await)
+        let parts = parts.to_vec();
+        self.blocking(move |this| {
+            this.bundles().combine(&parts).and_then(|bundle| Ok((this.bundles().put(&bundle)?, bundle)))
+        })
+        .await
     }
-}
 
-fn may_revert(revision: &Revision) -> bool {
-    revision.previous.is_some() && clock::unix_time().saturating_sub(revision.time) < REVERT_AGE_MAX_SECONDS
-}
-
-/// Returns `Some` while an earlier member has its turn. The error is the reason to revert: that
-/// member may be down because of the revision, and the next one must not follow it.
-fn blocker(
-    snapshot: &Snapshot,
-    revision: &Revision,
-    timer: &mut Timer<(u64, VoterId, bool)>,
-) -> Option<Result<(), String>> {
-    let earlier = revision.members.iter().copied().take_while(|member| *member != snapshot.me());
-    let mut pending = earlier.filter(|member| snapshot.core.state().revisions.pending_for(*member).is_some());
-    let is_awaited = |member: &VoterId| {
-        revision.validated_by.contains(member) && (may_revert(revision) || snapshot.receives_heartbeats(*member))
-    };
-    let member = pending.find(is_awaited)?;
-    let is_up = snapshot.receives_heartbeats(member);
-    if timer.elapsed((revision.number, member, is_up)) < if is_up { TURN_TIMEOUT } else { FAILURE_TIMEOUT } {
-        return Some(Ok(()));
+    /// Whether a member that has installed the newest revision runs what this one does. If that is
+    /// not the revision's configuration, an operator has since edited all members by hand.
+    async fn peers_run_this_configuration(self: &Arc<Self>, snapshot: &Snapshot) -> bool {
+        let newest = snapshot.core.state().revisions.next_number() - 1;
+        for peer in snapshot.peers().filter(|peer| snapshot.peer(*peer).digest == snapshot.digest()) {
+            if let Ok(MemberReply::State(state)) = self.call(peer, MemberRequest::Inspect).await
+                && (state.revision, state.running_digest) == (newest, snapshot.config().digest)
+            {
+                return true;
+            }
+        }
+        false
     }
-    may_revert(revision).then(|| Err(format!("{} did not install it in time", snapshot.name(member))))
+
+    /// Whether the configuration file has a revision's text, because the operator edited it in place.
+    fn file_has(&self, revision: &Revision) -> bool {
+        let text = self.bundles().get(&revision.bundle).map(|bundle| bundle.configuration).ok();
+        text.is_some() && text == journal::split_file(&self.file).map(|(shared, _)| shared)
+    }
 }

@@ -35,7 +35,7 @@ use crate::{
         start_events,
     },
     peer_message::PeerMessage,
-    rollout::{Rollouts, exchange},
+    rollout::{Journal, Rollouts, exchange},
     stacks::StackBuilder,
 };
 use baton_backplane::heartbeat::HeartbeatState;
@@ -83,6 +83,10 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     // A second agent would close the gates of the running one.
     let _lock = instance_lock::acquire(&config.this.data_dir)?;
     baton_host::files::create_private_dir(&config.this.run_dir).context("cannot create `run_dir`")?;
+    let journal = Journal::open(&config);
+    if journal.undo_after_failed_starts(&config, &std::path::absolute(file)?) {
+        return Err(executable.execute());
+    }
     rcu::clean_up();
     let interfaces = Interfaces::find(&config)?;
     for problem in interfaces.missing_links(&config) {
@@ -178,7 +182,9 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         is_privileged,
         reloads: reloads.clone(),
         exchange: exchange::Exchange::default(),
-        running_text: Mutex::default(),
+        installed: Mutex::default(),
+        reconfigurer: Arc::clone(&reconfigurer),
+        journal,
         key_lock: Mutex::default(),
     });
     let service = Arc::new(AdminService {
@@ -196,6 +202,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         rollouts: Arc::clone(&rollouts),
     });
     let reloader = Reloader {
+        next: std::sync::OnceLock::new(),
         executable,
         source: (file.to_owned(), name.map(str::to_owned)),
         is_privileged,
@@ -213,8 +220,8 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     runtime.spawn(weighted_checks::run(store, node));
     runtime.spawn(routers.run());
     runtime.spawn(exchange::serve(Arc::clone(&rollouts), rollout_messages));
-    runtime.spawn(Arc::clone(&rollouts).follow_reloads());
-    runtime.spawn(rollouts.follow_revisions(Arc::clone(&service)));
+    runtime.spawn(Arc::clone(&rollouts).watch_drift());
+    runtime.spawn(rollouts.drive(Arc::clone(&service)));
     runtime.spawn(async move { events.serve(event_messages).await });
     runtime.spawn(async move { reconfigurer.release_withheld_vips().await });
     runtime.spawn_blocking(move || start_events::record(&config, reloaded, &recorder));
@@ -233,7 +240,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         return Err(reloader.executable.execute());
     }
     match next? {
-        Next::Execute(_) => Err(reloader.executable.execute()),
+        Next::Execute(_) => Err(reloader.next.get().unwrap_or(&reloader.executable).execute()),
         Next::Exit | Next::HandOver(_) => {
             watchdog.disarm_if_idle();
             Ok(())

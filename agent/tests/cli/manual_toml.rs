@@ -49,7 +49,9 @@ fn every_toml_block_is_valid() {
     for (path, page) in pages() {
         for block in blocks(&page) {
             checked += 1;
-            if let Err(errors) = baton_config::check_text(&path, &complete(block), None, &key, baton_resources::KINDS) {
+            if let Err(errors) =
+                baton_config::check_text(&path, &complete(block), None, &key, baton_resources::parsers())
+            {
                 failures.push(format!("{}:\n{block}{errors:?}", path.display()));
             }
         }

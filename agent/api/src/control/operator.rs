@@ -7,7 +7,6 @@ use tokio::{net::unix::UCred, task::spawn_blocking, time::timeout};
 use crate::{Backend, protocol::Request};
 use baton_cluster::{entry::RevisionEntry, ids::GroupId};
 use baton_host::process::account::Account;
-use baton_rollout::protocol::{KeyStep, MemberRequest};
 use baton_telemetry::{
     notice::{Notice, NoticeKind},
     recorder::MoveRequest,
@@ -62,7 +61,7 @@ pub(super) fn describe(request: &Request) -> Option<Notice> {
             (None, format!("config rollback (revision {})", it.number))
         }
         Request::Revise { entry: RevisionEntry::Confirm(_) } => (None, "config confirm".to_owned()),
-        Request::Member { ask: MemberRequest::Key(KeyStep::Generate), .. } => (None, "key rotate".to_owned()),
+        Request::Revise { entry: RevisionEntry::Rotate(_) } => (None, "key rotate".to_owned()),
         Request::Maintenance { node, group, on } => {
             let scope = node.as_ref().map(|node| format!(" --node {node}"));
             let scope = scope.or_else(|| group.as_ref().map(|group| format!(" --group {group}")));

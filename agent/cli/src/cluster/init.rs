@@ -7,7 +7,7 @@ use std::{
     io::{self, Write as _},
     net::IpAddr,
     path::Path,
-    sync::{Arc, mpsc},
+    sync::mpsc,
     time::{Duration, Instant},
 };
 
@@ -16,9 +16,10 @@ use super::{
         exit::{CliError, Exit},
         fence,
     },
+    invitation::{Invitation, InviteArgs, print_event, start_server},
     local_files::{self, ClusterFiles},
 };
-use baton_cluster::ids::Nanos;
+use baton_cluster::ids::Role;
 use baton_config::{self as config, ClusterKey, Config, duration, with_local_section};
 use baton_host::signal_guard::SignalGuard;
 use baton_joining::{
@@ -26,9 +27,9 @@ use baton_joining::{
     files,
     invitees::{Invitee, Invitees},
     links,
-    server::{self, JoinEvent, JoinServer},
-    token::{ADDRESSES_MAX, Token},
+    server::{JoinEvent, JoinServer},
 };
+use baton_rollout::admin_key::AdminKey;
 
 /// Once the configuration could be written, further members get this long to report their addresses
 /// on the client network. Waiting for all of them would block a script that joins one at a time.
@@ -65,6 +66,10 @@ pub(crate) struct Args {
     /// Send heartbeats only over the given addresses, and not also over the client network
     #[arg(long)]
     backplane_only: bool,
+    /// Create a key that only the nodes receive, and without which they accept no changes. An arbiter
+    /// then cannot run programs on them
+    #[arg(long, requires = "accept_changes")]
+    admin_key: bool,
     #[command(flatten)]
     own: local_files::LocalArgs,
     /// Invite only this member, because the others have already joined (repeatable)
@@ -72,20 +77,6 @@ pub(crate) struct Args {
     only: Vec<String>,
     #[command(flatten)]
     invite: InviteArgs,
-}
-
-/// Options of a command that prints a join token.
-#[derive(Debug, clap::Args)]
-pub(crate) struct InviteArgs {
-    /// Address on which to accept joining members [default: this member's backplane addresses]
-    #[arg(long, value_name = "ADDRESS")]
-    listen: Vec<IpAddr>,
-    /// TCP port on which to accept joining members [default: the cluster port + 1]
-    #[arg(long)]
-    port: Option<u16>,
-    /// How long the token is valid
-    #[arg(long, visible_alias = "within", value_name = "TIME", default_value = "30m", value_parser = duration::parse_positive)]
-    pub timeout: Nanos,
 }
 
 impl Args {
@@ -106,6 +97,7 @@ impl Args {
     fn draft(&self) -> Draft {
         Draft {
             port: self.cluster_port,
+            admin_key: self.admin_key,
             cluster: self.name.clone().unwrap_or_else(|| "baton".to_owned()),
             profile: self.profile.clone().unwrap_or_else(|| "default".to_owned()),
             nodes: self.nodes.clone(),
@@ -114,17 +106,6 @@ impl Args {
             fences: self.fences.clone(),
         }
     }
-}
-
-/// The cluster that other machines are invited to join.
-struct Invitation {
-    me: String,
-    port: u16,
-    key: ClusterKey,
-    invitees: Invitees,
-    /// The draft of a new configuration, which joining members complete with their interfaces.
-    /// `None` if an existing file is distributed.
-    draft: Option<Draft>,
 }
 
 /// Prints the join token and waits until all members have joined.
@@ -141,7 +122,8 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
         invitation.invitees.invite_only(&args.only);
     }
     let deadline = Instant::now() + Duration::from_nanos(args.invite.timeout);
-    let (host, events) = start_server(&args.invite, &invitation, deadline, "")?;
+    let join_options = if invitation.admin_key.is_some() { " --accept-changes" } else { "" };
+    let (host, events) = start_server(&args.invite, &invitation, deadline, join_options)?;
     let mut offered = false;
     loop {
         if !offered && let Some(invitees) = host.finalize_invitees() {
@@ -154,7 +136,7 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
             if invitation.draft.is_some() {
                 local_files::write(file, &texts, false)?;
             }
-            host.offer(texts.key, texts.configuration);
+            invitation.offer(&host, texts.configuration);
             offered = true;
             if invitation.draft.is_some() {
                 local_files::report_problems(file)?;
@@ -215,67 +197,6 @@ fn add_client_network(
     Ok(members)
 }
 
-/// The machine that a running cluster invites.
-pub(crate) enum Guest<'a> {
-    /// The name of a member that is in the configuration.
-    Configured(&'a str),
-    /// A new member, and the function that adds it to the configuration once its addresses are known.
-    New(Invitee, &'a mut dyn FnMut(&Invitee) -> Result<(), CliError>),
-}
-
-/// Invites one member of a running cluster. Returns when it has its files, or when `has_arrived`
-/// shows that it has obtained them in another way.
-pub(crate) fn invite(
-    args: &InviteArgs,
-    file: &Path,
-    guest: Guest<'_>,
-    has_arrived: &mut dyn FnMut() -> bool,
-) -> Result<(), CliError> {
-    let config = config::load(file, None, baton_resources::KINDS)?.config;
-    let mut invitees = Invitees::from_config(&config.shared);
-    let (name, mut configure) = match guest {
-        Guest::Configured(name) => (name.to_owned(), None),
-        Guest::New(invitee, configure) => {
-            invitees.add(invitee.clone());
-            (invitee.name, Some(configure))
-        }
-    };
-    invitees.invite_only(std::slice::from_ref(&name));
-    let accept = if config.this.accept_changes { " --accept-changes" } else { "" };
-    let start = if file == Path::new(config::CONFIG_FILE) { " --start" } else { "" };
-    let invitation = Invitation {
-        me: config.this.name.to_string(),
-        port: config.shared.port,
-        key: config.key,
-        invitees,
-        draft: None,
-    };
-    let deadline = Instant::now() + Duration::from_nanos(args.timeout);
-    let (host, events) = start_server(args, &invitation, deadline, &format!("{accept}{start}"))?;
-    let offer =
-        || files_to_distribute(&invitation, &[], &[], file).map(|texts| host.offer(texts.key, texts.configuration));
-    if configure.is_none() {
-        offer()?;
-    }
-    while !host.invitees().pending().is_empty() && !has_arrived() {
-        if let Some(connected) =
-            host.invitees().all().iter().find(|member| member.name == name && !member.devices.is_empty())
-            && let Some(configure) = configure.take()
-        {
-            configure(connected)?;
-            offer()?;
-        }
-        if Instant::now() >= deadline {
-            let timeout = duration::show_minutes(args.timeout);
-            return Err(CliError::Timeout(format!(
-                "{name} did not join within {timeout}; run this command again for a new token"
-            )));
-        }
-        events.recv_timeout(Duration::from_millis(200)).map_or(Ok(()), |event| print_event(&event))?;
-    }
-    Ok(events.try_iter().try_for_each(|event| print_event(&event))?)
-}
-
 /// Returns whether a file does not exist. Other errors return `false`, so that reading the file
 /// reports them.
 fn is_missing(file: &Path) -> bool {
@@ -287,7 +208,7 @@ fn invite_with_existing_config(args: &Args, file: &Path) -> Result<Invitation, C
     let text = config::read_with_local(file)?;
     // Validate first, so that no key is generated for an invalid file.
     let key = ClusterKey::random()?;
-    let candidate = config::check_text(file, &text, None, &key, baton_resources::KINDS)?.config;
+    let candidate = config::check_text(file, &text, None, &key, baton_resources::parsers())?.config;
     if args.describes_cluster() && !matches_existing_config(args, &candidate, &text) {
         return Err(CliError::Usage(format!(
             "{} already exists and was not changed. Run `baton cluster init` without the options that describe \
@@ -295,7 +216,10 @@ fn invite_with_existing_config(args: &Args, file: &Path) -> Result<Invitation, C
             file.display()
         )));
     }
-    if let Some(key_file) = config::key_file_of(file, &text).filter(|key_file| is_missing(key_file)) {
+    check_holds_admin_key(&candidate, &candidate.this.name)?;
+    let key_files = [("cluster", config::key_file_of(file, &text)), ("admin", candidate.admin_key_path(file))];
+    for (kind, key_file) in key_files {
+        let Some(key_file) = key_file.filter(|key_file| is_missing(key_file)) else { continue };
         if !args.only.is_empty() {
             return Err(CliError::Usage(format!(
                 "{} does not exist; copy it from a member that has already joined",
@@ -303,17 +227,18 @@ fn invite_with_existing_config(args: &Args, file: &Path) -> Result<Invitation, C
             )));
         }
         let undisturbed = SignalGuard::ignore_termination();
-        files::install(&key_file, key.to_text().as_bytes(), 0o600, false)?;
+        files::install(&key_file, ClusterKey::random()?.to_text().as_bytes(), 0o600, false)?;
         drop(undisturbed);
-        writeln!(io::stdout().lock(), "generated the cluster key {}", key_file.display())?;
+        writeln!(io::stdout().lock(), "generated the {kind} key {}", key_file.display())?;
     }
-    let config = config::load(file, None, baton_resources::KINDS)?.config;
+    let config = config::load(file, None, baton_resources::parsers())?.config;
     local_files::report_problems(file)?;
     let mut invitees = Invitees::from_config(&config.shared);
     invitees.exclude(&config.this.name);
     Ok(Invitation {
         me: config.this.name.to_string(),
         port: config.shared.port,
+        admin_key: AdminKey::read_file(&config, file)?,
         key: config.key,
         invitees,
         draft: None,
@@ -361,18 +286,21 @@ fn invite_with_new_config(args: &Args, file: &Path) -> Result<Invitation, CliErr
                 .to_owned(),
         ));
     }
-    let key_file = file.with_file_name("cluster.key");
-    let key = if is_missing(&key_file) { ClusterKey::random()? } else { ClusterKey::read(&key_file)? };
+    let key_at =
+        |path: std::path::PathBuf| if is_missing(&path) { ClusterKey::random() } else { ClusterKey::read(&path) };
+    let key = key_at(file.with_file_name("cluster.key"))?;
     let mut invitees =
         Invitees::for_new_config(draft.invitees(), draft.vips.iter().map(|vip| (vip.address, vip.prefix)).collect());
     // Validate before inviting other members. At this point, only the interfaces that were given as
     // options can be checked.
     let first = draft.nodes.first().map_or("", |node| &node.name);
     let candidate = with_local_section(&draft.text(first, invitees.all()), first, &args.own.settings());
-    let config = config::check_text(file, &candidate, None, &key, baton_resources::KINDS)?.config;
+    let config = config::check_text(file, &candidate, None, &key, baton_resources::parsers())?.config;
     let me = invitees.claim(&args.own.hello(file)?).map_err(|refusal| CliError::Usage(refusal.to_string()))?;
     invitees.exclude(&me);
-    Ok(Invitation { me, port: config.shared.port, key, invitees, draft: Some(draft) })
+    check_holds_admin_key(&config, &me)?;
+    let admin_key = config.admin_key_path(file).map(key_at).transpose()?;
+    Ok(Invitation { me, port: config.shared.port, key, admin_key, invitees, draft: Some(draft) })
 }
 
 /// Returns the key and the configuration to distribute. Each joining member replaces the `[this]`
@@ -387,65 +315,22 @@ fn files_to_distribute(
         Some(draft) => with_local_section(&draft.text(&invitation.me, members), &invitation.me, settings),
         None => config::read_with_local(file)?,
     };
-    local_files::validate(file, configuration, &invitation.me, &invitation.key.to_text())
+    local_files::validate(
+        file,
+        configuration,
+        &invitation.me,
+        &invitation.key.to_text(),
+        invitation.admin_key.as_ref().map(ClusterKey::to_text),
+    )
 }
 
-/// Starts listening for joining members and prints the command to run on them.
-fn start_server(
-    args: &InviteArgs,
-    invitation: &Invitation,
-    deadline: Instant,
-    join_options: &str,
-) -> Result<(Arc<JoinServer>, mpsc::Receiver<JoinEvent>), CliError> {
-    let local_member = invitation.invitees.all().iter().find(|invitee| invitee.name == invitation.me);
-    let addresses = if args.listen.is_empty() {
-        local_member.map(|invitee| invitee.backplane.clone())
-    } else {
-        Some(args.listen.clone())
-    };
-    let mut addresses = addresses.unwrap_or_default();
-    addresses.truncate(ADDRESSES_MAX);
-    let port = args.port.unwrap_or_else(|| invitation.port.checked_add(1).unwrap_or(invitation.port - 1));
-    let (listeners, failed) = server::bind(&addresses, port);
-    for (address, error) in &failed {
-        eprintln!("baton: cannot listen on {address}: {error}");
+fn check_holds_admin_key(config: &Config, me: &str) -> Result<(), CliError> {
+    if config.shared.admin_key_file.is_some()
+        && config.shared.voter_named(me).is_some_and(|me| me.role == Role::Arbiter)
+    {
+        return Err(CliError::Usage("an arbiter must not have the admin key; run this command on a node".to_owned()));
     }
-    let bound: Vec<_> = listeners.iter().filter_map(|listener| listener.local_addr().ok()).collect();
-    let Some(first) = bound.first() else {
-        return Err(CliError::Failed(
-            "cannot listen for joining members on any address; bring up the backplane interface, or choose \
-             another address with `--listen` or another port with `--port`"
-                .to_owned(),
-        ));
-    };
-    let token =
-        Token::new(bound.iter().map(|address| address.ip()).collect(), first.port()).map_err(CliError::Failed)?;
-    let (sender, events) = mpsc::channel();
-    let host = JoinServer::start(listeners, token.psk(), invitation.invitees.clone(), deadline, sender)?;
-    writeln!(
-        io::stdout().lock(),
-        "This machine is {}. Run this command as root on the other members ({}) within {}:\n\n  baton cluster \
-         join {token}{join_options}\n",
-        invitation.me,
-        invitation.invitees.pending().join(", "),
-        duration::show_minutes(args.timeout)
-    )?;
-    Ok((host, events))
-}
-
-fn print_event(events: &JoinEvent) -> io::Result<()> {
-    let mut out = io::stdout().lock();
-    match events {
-        JoinEvent::Connected(name, from) => writeln!(out, "{name} connected from {from}"),
-        JoinEvent::Joined(name, from) => writeln!(out, "{name} has joined from {from}"),
-        // The reason is untrusted text from another machine.
-        JoinEvent::Failed(from, reason) => {
-            writeln!(out, "{from} did not join: {}", reason.replace(char::is_control, " "))
-        }
-        JoinEvent::Unauthenticated(from, total) => {
-            writeln!(out, "rejected a connection from {from} without a valid token ({total} so far)")
-        }
-    }
+    Ok(())
 }
 
 fn timeout_error(args: &Args, offered: bool, pending: &[String]) -> CliError {

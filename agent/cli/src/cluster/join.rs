@@ -52,7 +52,7 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
     let received =
         document::without_local_key(&welcome.configuration, "accept_changes").unwrap_or(welcome.configuration);
     let configuration = with_local_section(&received, &welcome.name, &args.own.settings());
-    let mut texts = local_files::validate(file, configuration, &welcome.name, &welcome.key)?;
+    let mut texts = local_files::validate(file, configuration, &welcome.name, &welcome.key, welcome.admin_key)?;
     if local_file_of(file).exists() {
         texts.configuration = document::split(&texts.configuration).map_err(CliError::Agent)?.0;
     }

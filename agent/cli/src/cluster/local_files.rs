@@ -31,8 +31,8 @@ pub(super) struct LocalArgs {
     /// Set a key in this machine's [this] section, such as metrics=10.9.0.2:9420 (repeatable)
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_setting)]
     settings: Vec<(String, String)>,
-    /// Let other members change this machine's configuration and key. Anyone who has the cluster
-    /// key can then run programs on it as root
+    /// Let other members change this machine's configuration and key. Anyone who has the admin
+    /// key, or the cluster key if there is none, can then run programs on it as root
     #[arg(long)]
     accept_changes: bool,
 }
@@ -75,16 +75,30 @@ pub(super) struct ClusterFiles {
     /// The parsed configuration.
     pub config: Config,
     key_file: PathBuf,
+    /// The path and the text of the admin key.
+    admin_key: Option<(PathBuf, String)>,
 }
 
 /// Validates a configuration and a key as `baton check` does, without writing anything.
-pub(super) fn validate(file: &Path, configuration: String, name: &str, key: &str) -> Result<ClusterFiles, CliError> {
+pub(super) fn validate(
+    file: &Path,
+    configuration: String,
+    name: &str,
+    key: &str,
+    admin_key: Option<String>,
+) -> Result<ClusterFiles, CliError> {
     let parsed = ClusterKey::from_text(key)
         .map_err(|error| CliError::Failed(format!("the first member sent an invalid cluster key: {error}")))?;
-    let config = config::check_text(file, &configuration, Some(name), &parsed, baton_resources::KINDS)?.config;
+    let config = config::check_text(file, &configuration, Some(name), &parsed, baton_resources::parsers())?.config;
     let key_file = config::key_file_of(file, &configuration).unwrap_or_else(|| file.with_file_name("cluster.key"));
+    let admin_key = admin_key
+        .as_deref()
+        .map(ClusterKey::from_text)
+        .transpose()
+        .map_err(|error| CliError::Failed(format!("the first member sent an invalid admin key: {error}")))?;
+    let admin_key = config.admin_key_path(file).zip(admin_key.map(|key| key.to_text()));
     // The key is serialized again, so that a peer cannot choose the contents of the file.
-    Ok(ClusterFiles { key: parsed.to_text(), configuration, config, key_file })
+    Ok(ClusterFiles { key: parsed.to_text(), configuration, config, key_file, admin_key })
 }
 
 /// Fails if the `metrics` address, which comes from the first member, is not a local address.
@@ -103,8 +117,10 @@ pub(super) fn check_metrics_address(config: &Config) -> Result<(), CliError> {
 /// Writes the key and the configuration. If one cannot be written, the other is rolled back.
 pub(super) fn write(file: &Path, cluster_files: &ClusterFiles, force: bool) -> Result<(), CliError> {
     // The configuration is written last, because systemd starts the agent only if it exists.
-    let files = [(cluster_files.key_file.as_path(), &cluster_files.key), (file, &cluster_files.configuration)];
-    for (path, text) in files {
+    let mut files = vec![(cluster_files.key_file.as_path(), &cluster_files.key)];
+    files.extend(cluster_files.admin_key.iter().map(|(path, text)| (path.as_path(), text)));
+    files.push((file, &cluster_files.configuration));
+    for (path, text) in &files {
         files::check_install(path, text.as_bytes(), force)?;
     }
     let undisturbed = SignalGuard::ignore_termination();
@@ -139,7 +155,7 @@ pub(super) fn write(file: &Path, cluster_files: &ClusterFiles, force: bool) -> R
 /// Prints the problems that the fast checks of `baton check` and `baton doctor` find on this
 /// machine.
 pub(super) fn report_problems(file: &Path) -> Result<(), CliError> {
-    let loaded = config::load(file, None, baton_resources::KINDS)?;
+    let loaded = config::load(file, None, baton_resources::parsers())?;
     if let Some(warnings) = &loaded.warnings {
         eprint!("{}", warnings.render(stderr_has_color()));
     }
@@ -150,7 +166,7 @@ pub(super) fn report_problems(file: &Path) -> Result<(), CliError> {
 
 /// Mentions `accept_changes` if this machine has not opted in.
 pub(super) fn offer_changes(file: &Path) -> Result<(), CliError> {
-    let this = config::load(file, None, baton_resources::KINDS)?.config.this;
+    let this = config::load(file, None, baton_resources::parsers())?.config.this;
     if !this.accept_changes && this.managed_by.is_none() {
         let text = "To change all members with `baton config apply`, set `accept_changes = true` in [this] on each \
                     (see docs/concepts/security.md).";

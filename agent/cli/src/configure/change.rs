@@ -1,35 +1,53 @@
 //! Shows a change, commits it, and follows the members until they have installed it.
 
 use std::{
+    collections::BTreeMap,
     io::{self, IsTerminal as _, Write as _},
-    thread,
-    time::{Duration, Instant},
+    path::PathBuf,
+    time::Duration,
 };
 
 use serde_json::{Value, json};
 
 use super::{
-    outcome,
     preview::{self, Preview},
     session::Session,
 };
-use crate::{
-    client::RECONNECT_INTERVAL,
-    exit::{CliError, Exit},
-};
+use crate::exit::{CliError, Exit};
 use baton_cluster::{
-    entry::{Revision, RevisionEntry},
-    ids::{Nanos, VoterId},
+    entry::{Purpose, Revision, RevisionEntry, RolloutPlan},
+    ids::{MILLISECOND, Nanos, VoterId},
 };
 use baton_config::duration;
 use baton_host::{clock, sanitize};
-use baton_rollout::bundle::Bundle;
+use baton_rollout::{bundle::FileEntry, permissions::Permissions};
 
-/// How long to wait for the next member. The agents revert a revision before that.
-const PROGRESS_TIMEOUT: Duration = Duration::from_secs(180);
-/// How long to wait for the last member while it is down.
-const DOWN_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long to wait for each member, in addition to its health gate. The agents revert a revision
+/// before that.
+const TURN_TIMEOUT: Duration = Duration::from_secs(90);
+const SUPERSEDE_TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_SETTLE: Nanos = 3_000 * MILLISECOND;
 const DESCRIPTION_CHARS_MAX: usize = 200;
+
+/// How the next revision differs from the newest one.
+#[derive(Default)]
+pub(crate) struct Change {
+    pub configuration: String,
+    pub files: BTreeMap<PathBuf, FileEntry>,
+    pub directories: BTreeMap<PathBuf, Permissions>,
+    pub forget: Vec<PathBuf>,
+    pub description: String,
+    pub purpose: Purpose,
+    pub warnings: Vec<String>,
+}
+
+impl Change {
+    pub fn new(configuration: String, description: &str) -> Self {
+        let description =
+            sanitize::mask_controls(description).replace('\n', " ").chars().take(DESCRIPTION_CHARS_MAX).collect();
+        Self { configuration, description, ..Self::default() }
+    }
+}
 
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Options {
@@ -42,6 +60,13 @@ pub(crate) struct Options {
     /// Revert the change after this time, unless `baton config confirm` is run
     #[arg(long = "try", value_name = "TIME", value_parser = duration::parse_positive)]
     pub trial: Option<Nanos>,
+    /// How long each node must be healthy before the next one gets the change [default: 3s]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_positive)]
+    pub settle: Option<Nanos>,
+    /// Apply the change even if it fails health checks or has an invalid certificate, and replace a
+    /// change that is in progress
+    #[arg(long)]
+    pub force: bool,
     /// Print the result as JSON, and everything else on standard error
     #[arg(long)]
     pub json: bool,
@@ -49,7 +74,7 @@ pub(crate) struct Options {
 
 impl Options {
     /// Prints text for people. The change continues if nobody reads it.
-    pub(super) fn say(&self, text: &str) {
+    pub(super) fn print(&self, text: &str) {
         drop(if self.json { writeln!(io::stderr(), "{text}") } else { writeln!(io::stdout(), "{text}") });
     }
 
@@ -62,11 +87,11 @@ impl Options {
                 "nothing was changed, because standard input is not a terminal; add `--yes`".to_owned(),
             ));
         }
-        eprint!("Apply this change? [y/N] ");
-        let mut answer = String::new();
-        io::stdin().read_line(&mut answer)?;
-        let is_yes = matches!(&*answer.trim().to_lowercase(), "y" | "yes");
-        if is_yes { Ok(()) } else { Err(CliError::Failed("canceled; nothing was changed".to_owned())) }
+        if prompt("Apply this change?")? {
+            Ok(())
+        } else {
+            Err(CliError::Failed("canceled; nothing was changed".to_owned()))
+        }
     }
 
     pub(super) fn print_result(
@@ -78,7 +103,9 @@ impl Options {
         let names = |ids: &[VoterId]| ids.iter().map(|id| session.name(*id)).collect::<Vec<_>>();
         let report: Value = json!({
             "result": result,
-            "revision": session.record.history.last().map(|newest| newest.number),
+            "code": result,
+            "message": session.history().last().map(|newest| &newest.description),
+            "revision": session.history().last().map(|newest| newest.number),
             "diff": preview.map_or("", |it| &it.diff),
             "effects": preview.map_or(&[][..], |it| &it.effects),
             "warnings": preview.map_or(&[][..], |it| &it.warnings),
@@ -89,96 +116,111 @@ impl Options {
     }
 }
 
-/// Applies a bundle to all members.
-pub(crate) fn apply(
-    session: &mut Session,
-    bundle: Bundle,
-    description: &str,
-    options: &Options,
-) -> Result<Exit, CliError> {
-    check_idle(session)?;
+pub(super) fn prompt(question: &str) -> io::Result<bool> {
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(matches!(&*answer.trim().to_lowercase(), "y" | "yes"))
+}
+
+/// Applies a change to all members.
+pub(crate) fn apply(session: &mut Session, change: Change, options: &Options) -> Result<Exit, CliError> {
+    make_way(session, options)?;
     if session.inspect(session.status.id)?.has_local_edit {
-        options.say("warning: this command does not apply the edit of [this]; run `baton reload` on this machine");
+        options.print("warning: this command does not apply the edit of [this]; run `baton reload` on this machine");
     }
-    let Some(preview) = preview::prepare(session, &bundle)? else {
-        options.say("all running members already have this configuration");
-        if !bundle.files.is_empty() {
-            options.say("nothing was reloaded; if you copied the files yourself, run `baton resource reload`");
-        }
+    let Some(preview) = preview::prepare(session, &change, options.force)? else {
+        options.print("all running members already have this configuration");
         return options.print_result(session, "unchanged", None).map(|()| Exit::Success);
     };
-    if let Some(service) = preview.added_services.first().filter(|_| options.trial.is_some()) {
-        return Err(CliError::Usage(format!(
-            "nothing was changed, because a revert could not stop the new resource {service}; omit `--try`"
-        )));
-    }
-    options.say(&describe(session, &preview));
+    options.print(&describe(session, &preview));
     if options.dry_run {
         return options.print_result(session, "valid", Some(&preview)).map(|()| Exit::Success);
     }
     options.confirm()?;
-    let (number, time) = (session.record.history.last().map_or(0, |newest| newest.number) + 1, clock::unix_time());
+    let (number, time) = (session.record.revisions.next_number(), clock::unix_time());
+    let plan = RolloutPlan {
+        purpose: if options.force { Purpose::Forced } else { change.purpose },
+        settle_ns: options.settle.unwrap_or(DEFAULT_SETTLE),
+        ..preview.plan.clone()
+    };
+    // A group may have moved while the operator was reading.
+    session.refresh()?;
     let revision = Revision {
         number,
         bundle: preview.bundle.clone(),
         previous: Some(preview.previous.clone()),
-        members: preview.members.clone(),
+        members: preview.order(session),
         validated_by: preview.running.clone(),
         trial_ends: options.trial.map(|trial| time + trial.div_ceil(1_000_000_000)),
         time,
         author: session.author(),
-        description: sanitize::mask_controls(description)
-            .replace('\n', " ")
-            .chars()
-            .take(DESCRIPTION_CHARS_MAX)
-            .collect(),
+        description: change.description,
+        plan: Some(plan),
     };
     session.propose(RevisionEntry::Commit(Box::new(revision)))?;
-    options.say(&format!("committed revision {number}; the members install it even if you interrupt this command"));
-    let mut last = follow(session, number, options)?;
-    let outages = if last.number == number { outcome::outages(session, &preview.affected_groups)? } else { Vec::new() };
-    // A trial may have ended in the meantime.
-    session.refresh()?;
-    if session.record.history.last().is_some_and(|newest| newest.number > last.number) {
-        last = follow(session, last.number, options)?;
-    }
-    let is_reverted = last.number == number + 1 && last.previous.is_none();
-    if is_reverted {
+    options.print(&format!("committed revision {number}; the members install it even if you interrupt this command"));
+    watch(session, number, options)?;
+    let revert = session.history().iter().find(|next| next.number == number + 1 && next.previous.is_none());
+    if let Some(revert) = revert {
         options.print_result(session, "reverted", Some(&preview))?;
-        return Err(CliError::Failed(format!(
+        return Ok(CliError::Failed(format!(
             "the members have returned to the previous configuration ({})",
-            last.description
-        )));
+            revert.description
+        ))
+        .report());
     }
-    options.print_result(session, if outages.is_empty() { "applied" } else { "outage" }, Some(&preview))?;
-    if !outages.is_empty() {
-        let stop = if preview.added_services.is_empty() { "" } else { "`baton group stop GROUP` and then " };
-        return Err(CliError::Failed(format!(
-            "revision {number} is installed, but not all groups are served\n{}\n\
-             Fix the cause, or run {stop}`baton config rollback`",
-            outages.join("\n")
-        )));
-    }
-    if let Some(end) = last.trial_ends.filter(|_| last.number == number) {
-        let left = end.saturating_sub(clock::unix_time());
-        options.say(&format!("run `baton config confirm` within {left} s, or revision {number} is reverted"));
+    options.print_result(session, "applied", Some(&preview))?;
+    if let Some(trial) = session.history().last().and_then(Revision::trial_ns) {
+        options.print(&format!(
+            "run `baton config confirm` within {}, or revision {number} is reverted",
+            duration::show(trial)
+        ));
     }
     Ok(Exit::Success)
 }
 
-fn check_idle(session: &Session) -> Result<(), CliError> {
-    let Some(newest) = session.record.history.last() else { return Ok(()) };
-    let is_installing =
-        |id: &&VoterId| newest.previous.is_some() && newest.validated_by.contains(id) && session.is_up(**id);
-    let is_recent = clock::unix_time().saturating_sub(newest.time) < PROGRESS_TIMEOUT.as_secs();
-    let problem = match session.record.pending.iter().find(is_installing).filter(|_| is_recent) {
-        _ if newest.trial_ends.is_some() => {
-            "is on trial; run `baton config confirm` or `baton config rollback` first".to_owned()
-        }
-        Some(member) => format!("is still being installed on {}; try again in a moment", session.name(*member)),
-        None => return Ok(()),
+/// Fails while another change is in progress. With `--force`, that change is reverted instead.
+fn make_way(session: &mut Session, options: &Options) -> Result<(), CliError> {
+    let revisions = &session.record.revisions;
+    let Some(newest) = revisions.newest() else { return Ok(()) };
+    let problem = if newest.trial_ends.is_some() {
+        "is on trial; run `baton config confirm` or `baton config rollback` first".to_owned()
+    } else if revisions.is_rolling_out()
+        && let Some(member) = revisions.queue().next()
+    {
+        format!(
+            "is still being installed on {}; wait for it, or cancel it with `baton config rollback`",
+            session.name(member)
+        )
+    } else {
+        return Ok(());
     };
-    Err(CliError::NotReady(format!("revision {} by {} {problem}", newest.number, newest.author)))
+    if !options.force || options.dry_run {
+        return Err(CliError::refused(
+            "change_in_progress",
+            format!("revision {} by {} {problem}", newest.number, newest.author),
+        ));
+    }
+    options.print(&format!("revision {} by {} must be reverted first", newest.number, newest.author));
+    options.confirm()?;
+    revert_newest(session, "it was superseded")?;
+    // A member that is stuck must not hold up the repair.
+    match session.watch(SUPERSEDE_TIMEOUT, "", is_finished) {
+        Err(CliError::Timeout(_)) => Ok(()),
+        other => other,
+    }
+}
+
+pub(super) fn revert_newest(session: &mut Session, reason: &str) -> Result<(), CliError> {
+    let revert =
+        session.history().last().and_then(|newest| newest.revert(clock::unix_time(), session.author(), reason));
+    revert.map_or(Ok(()), |revert| session.propose(RevisionEntry::Revert(Box::new(revert))))
+}
+
+fn is_finished(session: &Session) -> bool {
+    let revisions = &session.record.revisions;
+    !revisions.is_rolling_out() && !revisions.queue().any(|member| session.is_up(member))
 }
 
 fn describe(session: &Session, preview: &Preview) -> String {
@@ -191,47 +233,35 @@ fn describe(session: &Session, preview: &Preview) -> String {
         "{}\nEffect:\n{}{}{}Valid on {}.",
         preview.diff,
         lines.collect::<String>(),
-        if is_harmless { "  no connection breaks\n" } else { "" },
+        if is_harmless { "  no connection breaks if the change works\n" } else { "" },
         preview.warnings.iter().map(|warning| format!("warning: {warning}\n")).collect::<String>(),
         names.join(", ")
     )
 }
 
-/// Prints each member that has installed revision `number` or a later one. Returns the newest
-/// revision once all running members have it.
-pub(super) fn follow(session: &mut Session, mut number: u64, options: &Options) -> Result<Revision, CliError> {
-    let (mut reported, mut last_progress) = (Vec::new(), Instant::now());
-    loop {
-        // An agent that has just restarted replays the log from an earlier point.
-        if let Some(newest) = session.record.history.last().filter(|newest| newest.number >= number) {
-            if newest.number > number {
-                options.say(&format!("revision {}: {}", newest.number, newest.description));
-                (number, reported) = (newest.number, Vec::new());
-            }
-            let pending = &session.record.pending;
-            for member in newest.members.iter().filter(|member| !pending.contains(member)) {
-                if !reported.contains(member) {
-                    options.say(&format!("{}: revision {number} is in effect", session.name(*member)));
-                    reported.push(*member);
-                    last_progress = Instant::now();
-                }
-            }
-            let is_awaited = |id: &VoterId| {
-                newest.validated_by.contains(id) && (session.is_up(*id) || last_progress.elapsed() < DOWN_TIMEOUT)
-            };
-            if !pending.iter().any(is_awaited) {
-                pending
-                    .iter()
-                    .for_each(|id| options.say(&format!("{}: down; it catches up when it returns", session.name(*id))));
-                return Ok(newest.clone());
+/// Prints the progress until all running members have revision `number`, or its revert.
+pub(super) fn watch(session: &mut Session, mut number: u64, options: &Options) -> Result<(), CliError> {
+    let plan = session.history().last().and_then(|newest| newest.plan.clone()).unwrap_or_default();
+    let turn = TURN_TIMEOUT + Duration::from_nanos(plan.health_timeout_ns.saturating_add(plan.settle_ns));
+    let late =
+        format!("revision {number} is not installed everywhere yet; see `baton config history` and `baton status`");
+    let mut reported = Vec::new();
+    session.watch(turn * session.status.voters.len() as u32, &late, |session| {
+        let Some(newest) = session.history().last().filter(|newest| newest.number >= number) else { return false };
+        if newest.number > number {
+            options.print(&format!("revision {}: {}", newest.number, newest.description));
+            (number, reported) = (newest.number, Vec::new());
+        }
+        for member in newest.members.iter().filter(|member| !session.record.pending.contains(member)) {
+            if !reported.contains(member) {
+                options.print(&format!("{}: revision {number} is in effect", session.name(*member)));
+                reported.push(*member);
             }
         }
-        if last_progress.elapsed() >= PROGRESS_TIMEOUT {
-            return Err(CliError::Timeout(format!(
-                "revision {number} is not installed everywhere yet; see `baton config history` and `baton status`"
-            )));
-        }
-        thread::sleep(RECONNECT_INTERVAL);
-        session.refresh()?;
+        is_finished(session)
+    })?;
+    for member in &session.record.pending {
+        options.print(&format!("{}: down; it catches up when it returns", session.name(*member)));
     }
+    Ok(())
 }

@@ -2,6 +2,7 @@
 
 use std::io::{self, Write as _};
 
+use super::Change;
 use serde_json::{Value, json};
 
 use super::{
@@ -15,7 +16,7 @@ use baton_rollout::{bundle::Bundle, diff, document};
 use baton_telemetry::timestamp::format_millis;
 
 pub(super) fn list(session: &Session, as_json: bool) -> Result<Exit, CliError> {
-    let (history, mut out) = (&session.record.history, io::stdout().lock());
+    let (history, mut out) = (session.history(), io::stdout().lock());
     let pending: Vec<String> = session.record.pending.iter().map(|id| session.name(*id)).collect();
     if as_json {
         let entry = |it: &Revision| json!({ "revision": it.number, "time": it.time, "author": it.author, "description": it.description, "trial_ends": it.trial_ends });
@@ -42,7 +43,7 @@ pub(super) fn list(session: &Session, as_json: bool) -> Result<Exit, CliError> {
 }
 
 fn find(session: &Session, number: Option<u64>) -> Result<Revision, CliError> {
-    let found = session.record.history.iter().rfind(|it| number.is_none_or(|number| number == it.number));
+    let found = session.history().iter().rfind(|it| number.is_none_or(|number| number == it.number));
     found.cloned().ok_or_else(|| CliError::Usage("there is no such revision; see `baton config history`".to_owned()))
 }
 
@@ -54,28 +55,32 @@ fn before(session: &Session, revision: &Revision) -> Result<Bundle, CliError> {
     }
 }
 
-pub(super) fn diff(session: &mut Session, number: Option<u64>) -> Result<Exit, CliError> {
+pub(super) fn diff(session: &Session, number: Option<u64>) -> Result<Exit, CliError> {
     let (old, new) = if number.is_some() {
+        session.check_admin()?;
         let revision = find(session, number)?;
         (before(session, &revision)?, session.bundle(&revision.bundle)?)
     } else {
         let configuration = document::split(&config::read(&session.record.file)?).map_err(CliError::Agent)?.0;
-        let new = Bundle { configuration, ..Bundle::default() };
-        (session.capture(session.status.id, &new)?, new)
+        (Bundle::of_configuration(session.running_parts()?.0), Bundle::of_configuration(configuration))
     };
-    write!(io::stdout().lock(), "{}", diff::between(&old, &new))?;
+    write!(io::stdout().lock(), "{}", diff::between(&session.record.store, &old, &new))?;
     Ok(Exit::Success)
 }
 
 pub(super) fn roll_back(session: &mut Session, number: Option<u64>, options: &Options) -> Result<Exit, CliError> {
     let revision = find(session, number)?;
-    let revert = baton_rollout::revert(&revision, session.author(), "config rollback");
-    if let Some(revert) = revert.filter(|_| number.is_none() && revision.trial_ends.is_some()) {
-        options.say(&diff::between(&session.bundle(&revision.bundle)?, &before(session, &revision)?));
+    session.check_admin()?;
+    if number.is_none() && (revision.trial_ends.is_some() || session.record.revisions.is_rolling_out()) {
+        options.print(&diff::between(
+            &session.record.store,
+            &session.bundle(&revision.bundle)?,
+            &before(session, &revision)?,
+        ));
         if !options.dry_run {
             options.confirm()?;
-            session.propose(revert)?;
-            change::follow(session, revision.number + 1, options)?;
+            change::revert_newest(session, "config rollback")?;
+            change::watch(session, revision.number + 1, options)?;
         }
         return options
             .print_result(session, if options.dry_run { "valid" } else { "applied" }, None)
@@ -87,18 +92,23 @@ pub(super) fn roll_back(session: &mut Session, number: Option<u64>, options: &Op
             "revision {undone} has already been reverted; to apply it again, run `baton config rollback {undone}`"
         )));
     }
-    if number.is_none() {
-        let bundle = before(session, &revision)?;
-        return change::apply(session, bundle, &format!("rollback of revision {}", revision.number), options);
+    let (target, description) = match number {
+        None => (before(session, &revision)?, format!("rollback of revision {}", revision.number)),
+        Some(number) => (session.state_after(number)?, format!("rollback to revision {number}")),
+    };
+    for source in session.history().iter().filter(|source| source.number >= revision.number) {
+        session.check_signature(source)?;
     }
-    // Later revisions may have carried other files, which return to their earlier versions too.
-    let mut bundle = session.bundle(&revision.bundle)?;
-    for later in session.record.history.iter().filter(|later| later.number > revision.number) {
-        for (path, file) in before(session, later)?.files {
-            bundle.files.entry(path).or_insert(file);
+    let mut change = Change::new(target.configuration.clone(), &description);
+    change.files.extend(target.named().map(|(path, entry)| (path.clone(), entry.clone())));
+    // Later revisions may have changed other files, which return to their earlier versions too.
+    for later in session.history().iter().filter(|later| later.number > revision.number) {
+        for (path, entry) in before(session, later)?.named() {
+            change.files.entry(path.clone()).or_insert_with(|| entry.clone());
         }
     }
-    change::apply(session, bundle, &format!("rollback to revision {}", revision.number), options)
+    change.directories = target.directories;
+    change::apply(session, change, options)
 }
 
 pub(super) fn confirm(session: &mut Session) -> Result<Exit, CliError> {

@@ -1,143 +1,264 @@
 //! Works out what a change would do, and has every member validate it. This changes nothing.
 
-use super::session::Session;
-use crate::exit::CliError;
+use std::collections::BTreeSet;
+
+use super::{Change, session::Session};
+use crate::{client::ClientError, exit::CliError};
 use baton_api::{
-    health::Health,
     plan_input::{self, ConfigSource},
     protocol::{Request, Response},
 };
 use baton_cluster::{
-    ids::{Role, VoterId},
+    entry::{Purpose, RolloutPlan},
+    ids::{GroupId, MILLISECOND, Nanos, Role, VoterId},
     placement::plan,
 };
-use baton_config::{ClusterConfig, Config};
+use baton_config::ClusterConfig;
 use baton_rollout::{
-    bundle::Bundle,
+    bundle::{self, Bundle, FileEntry, satisfies},
     diff,
     effects::{self, Effect},
-    protocol::{MemberReply, MemberRequest},
+    install,
+    protocol::{MemberReply, MemberRequest, Validation},
 };
+
+/// How long a node may take to become healthy, unless it has services to start.
+const HEALTH_TIMEOUT: Nanos = 20_000 * MILLISECOND;
 
 pub(super) struct Preview {
     pub diff: String,
     pub effects: Vec<Effect>,
     pub warnings: Vec<String>,
-    /// The services that a revert could not stop.
-    pub added_services: Vec<String>,
-    /// The groups that the change could take down.
-    pub affected_groups: Vec<String>,
-    /// The hashes of the new files and of those that they replace.
+    /// The hashes of the new bundle and of its inverse.
     pub bundle: String,
     pub previous: String,
-    /// The members that install the change, in that order, and those of them that are running.
-    pub members: Vec<VoterId>,
+    pub plan: RolloutPlan,
+    /// The members that install the change, and those of them that are running.
+    members: Vec<VoterId>,
     pub running: Vec<VoterId>,
+    /// The groups whose settings or files change.
+    groups: BTreeSet<GroupId>,
 }
 
-/// Returns `None` if all members already have these files.
-pub(super) fn prepare(session: &Session, new: &Bundle) -> Result<Option<Preview>, CliError> {
-    let Config { shared: after, digest, .. } = session.parse(&session.record.file, &new.configuration)?;
+impl Preview {
+    /// Returns the members in the order of their turns. If every node owns something, those that own
+    /// the changed groups come last.
+    pub fn order(&self, session: &Session) -> Vec<VoterId> {
+        let owners: Vec<&String> =
+            self.groups.iter().filter_map(|group| session.status.group(&group.0)?.owner.as_ref()).collect();
+        let mut members = session.members();
+        members.retain(|member| self.members.contains(member));
+        members.sort_by_key(|member| owners.contains(&&session.name(*member)));
+        members
+    }
+}
+
+/// Returns `None` if nothing would change.
+pub(super) fn prepare(session: &Session, change: &Change, force: bool) -> Result<Option<Preview>, CliError> {
+    let (store, after) = (&session.record.store, session.parse(&session.record.file, &change.configuration)?.shared);
     let members: Vec<VoterId> = session.members().into_iter().filter(|id| after.voters.contains_key(id)).collect();
     let running: Vec<VoterId> = members.iter().copied().filter(|id| session.is_up(*id)).collect();
     session.check_opt_in(&running)?;
-    // The owners' files are the ones in use. An arbiter's may be long out of date.
-    let (nodes, arbiters): (Vec<VoterId>, Vec<VoterId>) =
-        running.iter().rev().partition(|id| after.voters.get(id).is_some_and(|member| member.role == Role::Node));
-    let current = nodes.iter().chain(&arbiters).map(|member| session.capture(*member, new));
-    let current = current.collect::<Result<Vec<_>, _>>()?;
-    let Some(previous) = replaced(&current, new) else { return Ok(None) };
-    let before = session.parse(&session.record.file, &previous.configuration)?.shared;
-    check_members(session, &before, &after)?;
+    let parent = parent(session, force)?;
+    let new = successor(&parent, change, session.record.revisions.next_number())?;
+    let bundle = store.put(&new)?;
 
-    let put = |bundle| session.record.store.put(bundle).map_err(CliError::Agent);
-    let (bundle, previous_name) = (put(new)?, put(&previous)?);
-    let (mut refusals, mut restarts) = (Vec::new(), false);
-    for member in running.iter().copied() {
-        // Each member keeps both bundles, so that it needs no other member to install or revert.
-        let fetched = session.ask(member, MemberRequest::Fetch { bundle: previous_name.clone() });
-        match fetched.and_then(|_| session.ask(member, MemberRequest::Validate { bundle: bundle.clone() })) {
-            Ok(reply) => restarts |= matches!(reply, MemberReply::Valid { restarts: true }),
-            Err(error) => refusals.push(error.to_string()),
-        }
+    let mut current = capture(session, &running, &bundle)?;
+    let is_same_text = current.iter().all(|(_, found)| found.configuration == new.configuration);
+    // An arbiter must not decide what the nodes return to.
+    current.retain(|(member, _)| after.voters.get(member).is_some_and(|member| member.role == Role::Node));
+    let old_text =
+        current.iter().map(|(_, found)| &found.configuration).find(|text| **text != new.configuration).cloned();
+    let has_no_effect = |(path, entry): (&std::path::PathBuf, &FileEntry)| {
+        let is_everywhere = current.iter().all(|(node, found)| satisfies(found.managed(path), entry.on_node(*node)));
+        is_everywhere && satisfies(parent.managed(path), new.managed(path))
+    };
+    if is_same_text && change.forget.is_empty() && new.named().all(has_no_effect) && !force {
+        return Ok(None);
     }
-    if !refusals.is_empty() {
-        return Err(CliError::NotReady(format!(
-            "nothing was changed, because the validation failed\n{}",
-            refusals.join("\n")
-        )));
-    }
-    let mut effects = effects::between(&before, &after);
-    effects.extend(placement(session, &after));
-    for group in after.groups.values() {
-        let resources = effects::reloaded_resources(group, new).into_iter();
-        effects.extend(
-            resources.map(|name| Effect::harmless(format!("{}/{name} is reloaded, if it supports that", group.id))),
-        );
+    let inverse = new.inverse(&parent, old_text.unwrap_or_else(|| new.configuration.clone()), &current);
+    let (previous, before) =
+        (store.put(&inverse)?, session.parse(&session.record.file, &inverse.configuration)?.shared);
+    check_members(session, &before, &after, change.purpose)?;
+    let found =
+        validate(session, &running, MemberRequest::Validate { bundle: bundle.clone(), previous: previous.clone() })?;
+
+    let mut effects = [
+        effects::between(&before, &after),
+        placement(session, &after),
+        permissions(session, &new, &current),
+        found.effects,
+    ]
+    .concat();
+    effects
+        .extend(change.forget.iter().map(|path| Effect::harmless(format!("{} is no longer managed", path.display()))));
+    let mut warnings = [change.warnings.clone(), found.warnings].concat();
+    for (path, _) in new
+        .named()
+        .filter(|(path, entry)| parent.managed(path).is_none() && inverse.files[*path].version == entry.version)
+    {
+        warnings.push(format!(
+            "all running nodes already have this {}, so a revert cannot restore what they ran",
+            path.display()
+        ));
     }
     for down in members.iter().filter(|member| !running.contains(member)) {
-        let pause = if restarts { "; traffic may pause briefly while the others restart in place" } else { "" };
-        effects
-            .push(Effect::harmless(format!("{} is down, and catches up when it returns{pause}", session.name(*down))));
+        effects.push(Effect::harmless(format!("{} is down, and catches up when it returns", session.name(*down))));
     }
-    let mut warnings = lost_versions(&current[..nodes.len()], new);
-    for member in running.iter().copied() {
-        let state = session.inspect(member)?;
-        if state.has_shared_edit() && state.file_digest != Some(digest) {
-            let name = session.name(member);
-            warnings
-                .push(format!("this overwrites an edit on {name} that was not applied; its file is saved as *.old"));
-        }
+    if running.len() < members.len() && (running.len() - 1) * 2 <= members.len() {
+        warnings.push("the cluster loses its quorum if the change takes another member down".to_owned());
     }
-    let health = Health::evaluate(&session.status);
-    let affected = after.groups.values().filter(|group| effects::changes_service(&before, group, new));
-    let affected = affected.map(|group| group.id.to_string());
+    if current.len() == 1 {
+        warnings.push("no standby is running, so the owner is the first to try the change".to_owned());
+    }
+    let plan =
+        RolloutPlan { health_timeout_ns: health_timeout(&after), restarts: found.restarts, ..RolloutPlan::default() };
+    let groups = &effects::changed_groups(&before, &after) | &found.groups;
     Ok(Some(Preview {
-        warnings,
-        added_services: effects::added_services(&before, &after),
-        affected_groups: affected.filter(|name| health.outages().all(|down| down.name != *name)).collect(),
-        diff: diff::between(&previous, new),
+        diff: diff::between(store, &inverse, &new),
         effects,
+        warnings,
         bundle,
-        previous: previous_name,
+        previous,
+        plan,
         members,
         running,
+        groups,
     }))
 }
 
-/// Returns what `new` replaces: of each file, the first version that differs. The operator may
-/// have edited this machine's copy in place.
-fn replaced(current: &[Bundle], new: &Bundle) -> Option<Bundle> {
-    let old_text = current.iter().map(|it| &it.configuration).find(|text| **text != new.configuration);
-    let mut previous = Bundle { configuration: old_text.unwrap_or(&new.configuration).clone(), ..Bundle::default() };
-    let mut differs = old_text.is_some();
-    for (path, file) in &new.files {
-        let versions = || current.iter().map(|it| it.files.get(path));
-        differs |= versions().any(|old| old.is_none_or(|old| old.text != file.text));
-        let is_everywhere = versions().all(|old| old.is_some());
-        let old = versions().flatten().find(|old| old.text != file.text).or(is_everywhere.then_some(file));
-        previous.files.extend(old.map(|old| (path.clone(), old.clone())));
+/// Returns the state that the change builds on.
+fn parent(session: &Session, force: bool) -> Result<Bundle, CliError> {
+    let Some(newest) = session.history().last() else { return Ok(Bundle::default()) };
+    let found = if session.check_signature(newest).is_err() {
+        session
+            .inspect(session.status.id)?
+            .bundle
+            .map_or_else(|| Ok(Bundle::default()), |installed| session.bundle(&installed))
+    } else {
+        session.state_after(newest.number)
+    };
+    match found {
+        Err(_) if force => Ok(Bundle::default()),
+        Err(error) => Err(CliError::NotReady(format!(
+            "{error}; start the members that are down, or add `--force` to forget the managed files"
+        ))),
+        found => found,
     }
-    differs.then_some(previous)
 }
 
-/// Returns a warning for each file of which no running node has an earlier version.
-fn lost_versions(on_nodes: &[Bundle], new: &Bundle) -> Vec<String> {
-    let lost = new.files.iter().filter(|(path, file)| {
-        on_nodes.iter().all(|node| node.files.get(*path).is_some_and(|copy| copy.text == file.text))
+fn successor(parent: &Bundle, change: &Change, number: u64) -> Result<Bundle, CliError> {
+    let mut new = Bundle { number, configuration: change.configuration.clone(), ..parent.clone() };
+    for path in &change.forget {
+        new.files.remove(path).ok_or_else(|| CliError::Usage(format!("{} is not a managed file", path.display())))?;
+    }
+    for (path, entry) in &change.files {
+        let mut entry = FileEntry { revision: number, ..entry.clone() };
+        // New contents keep the permissions that a revision has set, even on a node that has missed it.
+        if let Some((version, old)) = entry.version.as_mut().zip(parent.managed(path))
+            && old.sets_permissions
+            && !version.sets_permissions
+        {
+            (version.permissions, version.sets_permissions) = (old.permissions.clone(), true);
+        }
+        new.files.insert(path.clone(), entry);
+    }
+    new.directories.extend(change.directories.clone());
+    bundle::check_count(new.files.values().filter(|entry| entry.is_managed).count())
+        .map_err(|error| CliError::Usage(error.to_string()))?;
+    Ok(new)
+}
+
+/// Returns what the members have now. The owners come first, because their files are the ones in use.
+fn capture(session: &Session, members: &[VoterId], like: &str) -> Result<Vec<(VoterId, Bundle)>, CliError> {
+    let replies = session.request_all(members, &MemberRequest::Capture { like: Some(like.to_owned()) });
+    let read = |(member, reply): (&VoterId, Result<MemberReply, CliError>)| match reply? {
+        MemberReply::Bundle(name) => Ok((*member, session.bundle(&name)?)),
+        _ => Err(ClientError::Unexpected.into()),
+    };
+    members.iter().zip(replies).rev().map(read).collect()
+}
+
+/// Has the members validate the change, and merges their results.
+fn validate(session: &Session, members: &[VoterId], request: MemberRequest) -> Result<Validation, CliError> {
+    let (mut all, mut refusals) = (Validation::default(), Vec::new());
+    for reply in session.request_all(members, &request) {
+        match reply {
+            Ok(MemberReply::Valid(mut found)) => {
+                if found.admin_key.is_some_and(|key| key != *all.admin_key.get_or_insert(key)) {
+                    refusals.push("the admin keys of the nodes differ; copy one of them to all nodes".to_owned());
+                }
+                found.effects.retain(|effect| !all.effects.contains(effect));
+                all.effects.extend(found.effects);
+                all.warnings.extend(found.warnings);
+                all.groups.extend(found.groups);
+                all.restarts |= found.restarts;
+            }
+            Ok(_) => return Err(ClientError::Unexpected.into()),
+            Err(error) => refusals.push(error.to_string()),
+        }
+    }
+    if refusals.is_empty() {
+        return Ok(all);
+    }
+    Err(CliError::refused(
+        "validation_failed",
+        format!("nothing was changed, because the validation failed\n{}", refusals.join("\n")),
+    ))
+}
+
+/// Describes the permissions of each file that is new on a node, or whose permissions change.
+fn permissions(session: &Session, new: &Bundle, nodes: &[(VoterId, Bundle)]) -> Vec<Effect> {
+    let mut effects = Vec::new();
+    for (path, entry) in new.named() {
+        for (node, found) in nodes {
+            let (Some(wanted), old) = (entry.on_node(*node), found.managed(path).map(|old| old.permissions.clone()))
+            else {
+                continue;
+            };
+            let result = install::resulting_permissions(wanted, old.clone());
+            let was = match old {
+                Some(old) if old.grants_the_same(&result) => continue,
+                Some(old) => format!("it had {old}"),
+                None => "it is new".to_owned(),
+            };
+            effects.push(Effect::harmless(format!(
+                "{} on {} gets {result} ({was})",
+                path.display(),
+                session.name(*node)
+            )));
+        }
+    }
+    effects
+}
+
+/// The last node waits until all groups are served, which may include the start of their services.
+fn health_timeout(config: &ClusterConfig) -> Nanos {
+    let start_times = config.groups.values().map(|group| {
+        let services = group.resources.iter().filter(|resource| !resource.is_health_check());
+        services.map(|service| service.start_timeout_ns).fold(0, Nanos::saturating_add)
     });
-    lost.map(|(path, _)| {
-        format!("all running nodes already have this {}, so a rollback may not restore what they ran", path.display())
-    })
-    .collect()
+    HEALTH_TIMEOUT.saturating_add(start_times.max().unwrap_or(0))
 }
 
-/// Refuses changes during which the members would lose contact, because no revert could follow.
-fn check_members(session: &Session, before: &ClusterConfig, after: &ClusterConfig) -> Result<(), CliError> {
+/// Refuses changes during which the members would lose contact.
+fn check_members(
+    session: &Session,
+    before: &ClusterConfig,
+    after: &ClusterConfig,
+    purpose: Purpose,
+) -> Result<(), CliError> {
     for old in before.voters.values() {
         let name = &old.name;
         let problem = match after.voters.get(&old.id) {
-            None if session.member(name).is_some_and(|it| it.votes) => {
+            Some(new)
+                if new.role == Role::Node
+                    && before.admin_key_file != after.admin_key_file
+                    && !session.is_up(old.id) =>
+            {
+                format!("{name} is down, and could not catch up with another `admin_key_file`; start it first")
+            }
+            None if purpose != Purpose::RemoveMember(old.id) && session.member(name).is_some_and(|it| it.votes) => {
                 format!("{name} still votes; remove it with `baton member remove {name}`")
             }
             Some(new)
@@ -174,31 +295,4 @@ fn placement(session: &Session, config: &ClusterConfig) -> Vec<Effect> {
         }
     };
     plan(&world).steps.iter().map(describe).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use baton_rollout::bundle::CarriedFile;
-
-    fn bundle(configuration: &str, file: Option<&str>) -> Bundle {
-        let file = file.map(|text| ("/f".into(), CarriedFile { text: text.to_owned(), mode: 0o600 }));
-        Bundle { configuration: configuration.to_owned(), files: file.into_iter().collect() }
-    }
-
-    #[test]
-    fn a_file_that_was_overwritten_on_all_nodes_causes_a_warning() {
-        let new = bundle("", Some("new"));
-        for (other, warnings) in [(Some("new"), 1), (Some("old"), 0), (None, 0)] {
-            assert_eq!(lost_versions(&[new.clone(), bundle("", other)], &new).len(), warnings);
-        }
-    }
-
-    #[test]
-    fn the_previous_version_comes_from_a_member_that_was_not_edited() {
-        let (new, old) = (bundle("new", Some("new")), bundle("old", Some("old")));
-        assert!(replaced(&[new.clone(), old.clone()], &new) == Some(old));
-        assert!(replaced(&[new.clone(), bundle("new", None)], &new) == Some(bundle("new", None)));
-        assert!(replaced(&[new.clone(), new.clone()], &new).is_none());
-    }
 }

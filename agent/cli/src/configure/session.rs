@@ -7,25 +7,25 @@ use std::{
 };
 
 use crate::{
-    client::{Client, ClientError, RECONNECT_INTERVAL},
+    client::{Client, ClientError},
     exit::CliError,
 };
 use baton_api::{
     protocol::{ErrorKind, Request, Response},
-    status::{Liveness, StatusReport, VoterStatus},
+    status::{StatusReport, VoterStatus},
 };
-use baton_cluster::{entry::RevisionEntry, ids::VoterId};
+use baton_cluster::{
+    entry::{Revision, RevisionEntry},
+    ids::{Role, VoterId},
+};
 use baton_config::{self as config, ClusterKey, Config};
 use baton_rollout::{
+    admin_key::AdminKey,
     bundle::Bundle,
     document,
     protocol::{MemberReply, MemberRequest, MemberState, Record},
+    store,
 };
-
-/// How long an agent may take to restart in place and rejoin.
-pub(crate) const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a member whose heartbeats arrive may take to respond.
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Session {
     pub client: Client,
@@ -33,34 +33,59 @@ pub(crate) struct Session {
     pub record: Record,
 }
 
-/// Repeats an attempt until it succeeds, and returns the last error after the timeout.
-pub(crate) fn retry<T>(timeout: Duration, mut attempt: impl FnMut() -> Result<T, CliError>) -> Result<T, CliError> {
-    let start = Instant::now();
-    loop {
-        match attempt() {
-            Err(_) if start.elapsed() < timeout => thread::sleep(RECONNECT_INTERVAL),
-            result => return result,
+fn query(client: &mut Client) -> Result<(StatusReport, Record), CliError> {
+    let record = match client.repeatable(&Request::Revisions {}) {
+        Ok(Response::Revisions { record }) => *record,
+        Err(ClientError::Refused { kind: ErrorKind::BadRequest, .. } | ClientError::InvalidJson(_)) => {
+            let message = "the running agent is too old for this command; run `baton reload` on every member";
+            return Err(CliError::refused("old_version", message.to_owned()));
         }
+        other => return Err(other.err().unwrap_or(ClientError::Unexpected).into()),
+    };
+    match client.repeatable(&Request::Status { group: None })? {
+        Response::Status { status } => Ok((*status, record)),
+        _ => Err(ClientError::Unexpected.into()),
     }
 }
 
 impl Session {
     pub fn open(mut client: Client) -> Result<Self, CliError> {
-        let status = client.status()?;
-        client.send(&Request::Revisions {})?;
-        match client.receive() {
-            Ok(Response::Revisions { record }) => Ok(Self { client, status, record }),
-            Err(ClientError::Refused { kind: ErrorKind::BadRequest, .. }) => Err(CliError::NotReady(
-                "the running agent is too old for this command; run `baton reload` on every member".to_owned(),
-            )),
-            other => Err(other.err().unwrap_or(ClientError::Unexpected).into()),
+        let (status, record) = query(&mut client)?;
+        Ok(Self { client, status, record })
+    }
+
+    pub fn refresh(&mut self) -> Result<(), CliError> {
+        match query(&mut self.client) {
+            Ok(state) => (self.status, self.record) = state,
+            // The agent has restarted and has not rejoined yet, so it knows nothing newer.
+            Err(CliError::Client(ClientError::Refused { kind: ErrorKind::NoQuorum | ErrorKind::Timeout, .. })) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Watches the cluster until a condition holds. `late` is the error after the timeout.
+    pub fn watch(
+        &mut self,
+        timeout: Duration,
+        late: &str,
+        mut condition: impl FnMut(&Self) -> bool,
+    ) -> Result<(), CliError> {
+        let start = Instant::now();
+        loop {
+            self.refresh()?;
+            if condition(self) {
+                return Ok(());
+            }
+            if start.elapsed() >= timeout {
+                return Err(CliError::Timeout(late.to_owned()));
+            }
+            self.client.wait_for_change()?;
         }
     }
 
-    /// Reads the state again, and waits for the local agent if it is restarting.
-    pub fn refresh(&mut self) -> Result<(), CliError> {
-        *self = retry(RESTART_TIMEOUT, || Self::open(self.client.reconnect()?))?;
-        Ok(())
+    pub fn history(&self) -> &[Revision] {
+        &self.record.revisions.history
     }
 
     pub fn member(&self, name: &str) -> Option<&VoterStatus> {
@@ -72,29 +97,28 @@ impl Session {
             .voters
             .iter()
             .find(|member| member.id == id)
-            .map_or_else(|| format!("member {id}"), |it| it.name.clone())
+            .map_or_else(|| format!("member {id}"), |member| member.name.clone())
     }
 
     pub fn is_up(&self, id: VoterId) -> bool {
-        self.status
-            .voters
-            .iter()
-            .any(|it| it.id == id && !matches!(it.liveness, Liveness::Unreachable | Liveness::NeverSeen))
+        self.status.voters.iter().any(|member| member.id == id && !member.is_unreachable())
     }
 
-    /// Returns the configured members in the order in which they should reload: owners last.
+    /// Returns the configured members in the order of their turns: arbiters, standbys, owners.
     pub fn members(&self) -> Vec<VoterId> {
         let mut members: Vec<&VoterStatus> = self.status.voters.iter().collect();
-        members.sort_by_key(|member| self.status.groups.iter().any(|group| group.owner.as_ref() == Some(&member.name)));
+        let owned = |member: &VoterStatus| {
+            self.status.groups.iter().filter(|group| group.owner.as_ref() == Some(&member.name)).count()
+        };
+        members.sort_by_key(|member| (member.role == Role::Node, owned(member)));
         members.iter().map(|member| member.id).collect()
     }
 
-    pub fn ask(&self, member: VoterId, ask: MemberRequest) -> Result<MemberReply, CliError> {
-        let mut client = self.client.reconnect()?;
+    pub fn request(&self, member: VoterId, request: MemberRequest) -> Result<MemberReply, CliError> {
+        let mut client = self.client.await_agent()?;
         // The agent has its own timeouts.
         client.disable_read_timeout()?;
-        client.send(&Request::Member { member, ask })?;
-        match client.receive() {
+        match client.repeatable(&Request::Member { member, ask: request }) {
             Ok(Response::Member { reply }) => Ok(reply),
             Err(ClientError::Refused { kind, code, message }) => {
                 Err(ClientError::Refused { kind, code, message: format!("{}: {message}", self.name(member)) }.into())
@@ -103,70 +127,100 @@ impl Session {
         }
     }
 
-    /// Returns a member's state once its agent has rejoined the cluster.
-    pub fn inspect(&self, member: VoterId) -> Result<MemberState, CliError> {
-        retry(CONNECT_TIMEOUT, || match self.ask(member, MemberRequest::Inspect)? {
-            MemberReply::State(state) if state.is_ready => Ok(state),
-            _ => {
-                Err(CliError::NotReady(format!("{} has not joined the cluster; see `baton status`", self.name(member))))
-            }
+    /// Sends a request to several members at once.
+    pub fn request_all(&self, members: &[VoterId], request: &MemberRequest) -> Vec<Result<MemberReply, CliError>> {
+        thread::scope(|scope| {
+            let calls: Vec<_> =
+                members.iter().map(|member| scope.spawn(|| self.request(*member, request.clone()))).collect();
+            calls.into_iter().map(|call| call.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
         })
     }
 
-    /// Fails unless all members that are running accept changes.
-    pub fn check_opt_in(&self, members: &[VoterId]) -> Result<(), CliError> {
-        let mut refusals = Vec::new();
-        for member in members.iter().copied().filter(|member| self.is_up(*member)) {
-            refusals.extend(self.inspect(member)?.refusal.map(|refusal| format!("{}: {refusal}", self.name(member))));
-        }
-        if refusals.is_empty() { Ok(()) } else { Err(CliError::NotReady(refusals.join("\n"))) }
-    }
-
-    /// Fails if a running member's file has an edit that is not in effect. A command that shows no
-    /// difference for confirmation must neither activate nor overwrite such an edit.
-    pub fn check_no_edits(&self, members: &[VoterId]) -> Result<(), CliError> {
-        for member in members.iter().copied().filter(|member| self.is_up(*member)) {
-            if self.inspect(member)?.has_shared_edit() {
-                let name = self.name(member);
-                return Err(CliError::NotReady(format!(
-                    "the configuration file on {name} has an edit that is not applied; apply or undo it first \
-                     (`baton config diff` on {name} shows it)"
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    pub fn propose(&mut self, entry: RevisionEntry) -> Result<(), CliError> {
-        self.client.reconnect()?.execute(&Request::Revise { entry })?;
-        self.refresh()
-    }
-
-    /// Returns a bundle that any member has.
-    pub fn bundle(&self, name: &str) -> Result<Bundle, CliError> {
-        self.ask(self.status.id, MemberRequest::Fetch { bundle: name.to_owned() })?;
-        self.record.store.get(name).map_err(CliError::Agent)
-    }
-
-    /// Returns a member's running configuration, with its versions of the files in `like`.
-    pub fn capture(&self, member: VoterId, like: &Bundle) -> Result<Bundle, CliError> {
-        match self.ask(member, MemberRequest::Capture { files: like.files.keys().cloned().collect() })? {
-            MemberReply::Bundle(name) => self.bundle(&name),
+    /// Returns a member's state once its agent has rejoined the cluster.
+    pub fn inspect(&self, member: VoterId) -> Result<MemberState, CliError> {
+        match self.request(member, MemberRequest::Inspect)? {
+            MemberReply::State(state) => Ok(state),
             _ => Err(ClientError::Unexpected.into()),
         }
     }
 
-    pub fn local_section(&self) -> Result<String, CliError> {
-        // A file that is not valid TOML is reported when it is parsed or validated.
-        Ok(document::split(&config::read_with_local(&self.record.file)?).unwrap_or_default().1)
+    /// Fails on an arbiter of a cluster that has an admin key. The nodes would refuse anyway.
+    pub fn check_admin(&self) -> Result<(), CliError> {
+        if self.status.role == Role::Node || self.running()?.shared.admin_key_file.is_none() {
+            return Ok(());
+        }
+        let message = "this command needs the admin key, which an arbiter does not have; run it on a node";
+        Err(CliError::refused("admin_key_required", message.to_owned()))
+    }
+
+    /// Anyone with the cluster key can write an unsigned revision, and a new one must not endorse it.
+    pub fn check_signature(&self, revision: &Revision) -> Result<(), CliError> {
+        let Some(key) = AdminKey::read(&self.running()?, &self.record.file)? else { return Ok(()) };
+        key.verify_revision(revision)
+            .map_err(|error| CliError::refused("admin_key_required", format!("revision {}: {error}", revision.number)))
+    }
+
+    /// Fails unless all members that are running accept changes from this one.
+    pub fn check_opt_in(&self, members: &[VoterId]) -> Result<(), CliError> {
+        self.check_admin()?;
+        let mut refusals = Vec::new();
+        for member in members.iter().copied().filter(|member| self.is_up(*member)) {
+            refusals.extend(self.inspect(member)?.refusal.map(|refusal| format!("{}: {refusal}", self.name(member))));
+        }
+        if refusals.is_empty() { Ok(()) } else { Err(CliError::refused("changes_not_accepted", refusals.join("\n"))) }
+    }
+
+    /// Commits an entry. If the reply is lost, the log shows whether that has succeeded.
+    pub fn propose(&mut self, entry: RevisionEntry) -> Result<(), CliError> {
+        let response = self.client.repeatable(&Request::Revise { entry: entry.clone() });
+        self.refresh()?;
+        if let RevisionEntry::Commit(new) | RevisionEntry::Revert(new) = entry
+            && self
+                .history()
+                .iter()
+                .any(|known| (known.number, &known.bundle, &known.author) == (new.number, &new.bundle, &new.author))
+        {
+            return Ok(());
+        }
+        Ok(response.map(drop)?)
+    }
+
+    /// Returns a bundle that any member has.
+    pub fn bundle(&self, name: &str) -> Result<Bundle, CliError> {
+        self.request(self.status.id, MemberRequest::Fetch { bundle: name.to_owned() })?;
+        Ok(self.record.store.get(name)?)
+    }
+
+    /// Returns the complete state after a revision.
+    pub fn state_after(&self, number: u64) -> Result<Bundle, CliError> {
+        let parts =
+            store::parts(&self.history()[..self.history().partition_point(|revision| revision.number <= number)]);
+        for revision in parts {
+            if let Err(error) = self.bundle(&revision.bundle)
+                && revision.number == number
+            {
+                return Err(error);
+            }
+        }
+        Ok(self.record.store.combine(parts)?)
+    }
+
+    /// Returns the configuration that the local agent runs, whatever is in the file now.
+    pub fn running(&self) -> Result<Config, CliError> {
+        self.parse(&self.record.file, &self.record.running_text()?)
+    }
+
+    /// Returns the shared part of the running configuration, and its `[this]` section.
+    pub fn running_parts(&self) -> Result<(String, String), CliError> {
+        Ok(document::split(&self.record.running_text()?)?)
     }
 
     /// Validates a text as this member. `file` only names it in errors.
     pub fn parse(&self, file: &Path, text: &str) -> Result<Config, CliError> {
         let has_none = document::split(text).is_ok_and(|(_, local)| local.is_empty());
-        let text = if has_none { document::join(text, &self.local_section()?) } else { text.to_owned() };
+        let text = if has_none { document::join(text, &self.running_parts()?.1) } else { text.to_owned() };
         let (name, unused_key) = (Some(&*self.status.node), ClusterKey::from_bytes([0; 32]));
-        Ok(config::check_text(file, &text, name, &unused_key, baton_resources::KINDS)?.config)
+        Ok(config::check_text(file, &text, name, &unused_key, baton_resources::parsers())?.config)
     }
 
     /// Names the operator for the history.

@@ -59,7 +59,7 @@ impl TestArgs {
 
 /// Loads the configuration. Warnings are ignored, because the agent logs them.
 pub(super) fn load(file: Option<&Path>) -> Result<Config, CliError> {
-    Ok(config::load(file.unwrap_or(Path::new(CONFIG_FILE)), None, baton_resources::KINDS)?.config)
+    Ok(config::load(file.unwrap_or(Path::new(CONFIG_FILE)), None, baton_resources::parsers())?.config)
 }
 
 /// Finds a member by name.

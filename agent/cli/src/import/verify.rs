@@ -57,9 +57,14 @@ pub(super) fn run(args: &Args, default: &Path) -> Result<Exit, CliError> {
     let file = args.file.as_deref().unwrap_or(default);
     // The cluster key does not exist yet, and nothing here uses it.
     let key = ClusterKey::from_bytes([1; 32]);
-    let mut config =
-        config::check_text(file, &config::read_with_local(file)?, args.name.as_deref(), &key, baton_resources::KINDS)?
-            .config;
+    let mut config = config::check_text(
+        file,
+        &config::read_with_local(file)?,
+        args.name.as_deref(),
+        &key,
+        baton_resources::parsers(),
+    )?
+    .config;
     // Check commands write their output below `run_dir`.
     let run_dir = tempfile::tempdir()?;
     config.this.run_dir = run_dir.path().to_owned();

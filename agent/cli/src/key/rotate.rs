@@ -1,107 +1,101 @@
-//! `baton key rotate`: takes all members through the three steps of a rotation.
-//!
-//! The progress is in the key files themselves, so the command resumes from any member. An
-//! interrupted command may have left an agent reloading, so every request is retried.
+//! `baton key rotate`: begins a rotation, and watches the members carry it out.
 
-use std::io::{self, Write as _};
+use std::{
+    collections::BTreeMap,
+    io::{self, Write as _},
+    time::Duration,
+};
 
 use crate::{
     client::{Client, ClientError},
-    configure::session::{CONNECT_TIMEOUT, RESTART_TIMEOUT, Session, retry},
+    configure::session::Session,
     exit::{CliError, Exit},
 };
-use baton_cluster::ids::VoterId;
-use baton_rollout::protocol::{KeyStep, MemberRequest};
+use baton_cluster::{
+    entry::{RevisionEntry, Rotation},
+    ids::VoterId,
+    rollout::KeyPhase,
+};
+use baton_rollout::protocol::MemberRequest;
+
+/// How long to wait for an agent that an earlier command has left reloading.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a member may take for its three restarts in place.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn run(connect: impl Fn() -> Result<Client, CliError>) -> Result<Exit, CliError> {
-    let session = &match open(&connect) {
-        Err(error) if may_be_reloading(&error) => retry(CONNECT_TIMEOUT, || open(&connect))?,
-        opened => opened?,
-    };
+    let mut session = Session::open(match connect() {
+        Err(CliError::Client(ClientError::Unreachable { path, .. })) => Client::connect_within(&path, RELOAD_TIMEOUT)?,
+        connected => connected?,
+    })?;
     let members = session.members();
-    session.check_opt_in(&members)?;
-    session.check_no_edits(&members)?;
-    check_disks(session, &members)?;
-    let (source, key) = new_key(session, &members)?;
-    for &member in &members {
-        if !session.inspect(member)?.file_keys.contains(&key) {
-            perform(session, source, &KeyStep::Send { key, to: member })?;
+    let key = match session.record.revisions.rotation.as_ref().map(|rotation| rotation.key) {
+        Some(key) if phases(&session, key).any(|(_, phase)| phase > KeyPhase::Lacks) => key,
+        _ => begin(&mut session, &members)?,
+    };
+    let mut out = io::stdout().lock();
+    writeln!(out, "rotating to key {key:08x}; the members finish even if you interrupt this command")?;
+    let (mut reported, late) =
+        (BTreeMap::new(), "the rotation has not finished yet, and continues; see `baton status` and `baton key list`");
+    session.watch(MEMBER_TIMEOUT * members.len() as u32, late, |session| {
+        for (member, phase) in phases(session, key) {
+            let step = match phase {
+                KeyPhase::Lacks => continue,
+                KeyPhase::Accepts => "accepts the new key",
+                KeyPhase::Signs => "signs with the new key",
+                KeyPhase::Done => "has retired the old key",
+            };
+            if reported.insert(member, phase) != Some(phase) {
+                // The rotation continues if nobody reads this.
+                writeln!(out, "{} {step}", session.name(member)).ok();
+            }
         }
-        activate(session, member, "accepts the new key")?;
-    }
-    for (step, result) in
-        [(KeyStep::Switch(key), "signs with the new key"), (KeyStep::Retire(key), "has retired the old key")]
-    {
-        for &member in &members {
-            perform(session, member, &step)?;
-            activate(session, member, result)?;
-        }
-    }
-    writeln!(io::stdout().lock(), "the key is rotated; all members use {key:08x}")?;
+        session.record.revisions.rotation.is_none() && phases(session, key).all(|(_, phase)| phase == KeyPhase::Done)
+    })?;
+    writeln!(out, "the key is rotated; all members use {key:08x}")?;
     Ok(Exit::Success)
 }
 
-/// Opens a session, and fails unless all members are running.
-fn open(connect: impl Fn() -> Result<Client, CliError>) -> Result<Session, CliError> {
-    let session = Session::open(connect()?)?;
-    match session.members().into_iter().find(|member| !session.is_up(*member)) {
-        Some(down) => Err(CliError::NotReady(format!(
+fn phases(session: &Session, key: u32) -> impl Iterator<Item = (VoterId, KeyPhase)> {
+    session.status.voters.iter().map(move |member| {
+        let keys: Vec<u32> = member.keys.iter().flat_map(|key| u32::from_str_radix(key, 16)).collect();
+        (member.id, KeyPhase::of(&keys, key))
+    })
+}
+
+/// Commits a rotation, and returns the fingerprint of its key.
+fn begin(session: &mut Session, members: &[VoterId]) -> Result<u32, CliError> {
+    // An arbiter without BPF sends no heartbeats while it reloads.
+    if session.watch(RELOAD_TIMEOUT, "", |session| members.iter().all(|member| session.is_up(*member))).is_err() {
+        let down: Vec<String> =
+            members.iter().filter(|member| !session.is_up(**member)).map(|member| session.name(*member)).collect();
+        return Err(CliError::NotReady(format!(
             "{} is down and would be locked out; start, replace or remove it first",
-            session.name(down)
-        ))),
-        None => Ok(session),
+            down.join(", ")
+        )));
     }
+    session.check_opt_in(members)?;
+    // Each restart must write to the data directory, which this request tests.
+    session
+        .request_all(members, &MemberRequest::Capture { like: None })
+        .into_iter()
+        .try_for_each(|reply| reply.map(drop))?;
+    let key = new_key(session, members)?;
+    session.propose(RevisionEntry::Rotate(Rotation { key, signature: None })).map(|()| key)
 }
 
-fn may_be_reloading(error: &CliError) -> bool {
-    match error {
-        CliError::Client(ClientError::Unreachable { source, .. }) => source.kind() != io::ErrorKind::PermissionDenied,
-        other => matches!(other, CliError::Client(_) | CliError::NotReady(_)),
-    }
-}
-
-/// Fails unless every member can write to its data directory, which each restart needs. Storing the
-/// running configuration is a harmless write that every version supports.
-fn check_disks(session: &Session, members: &[VoterId]) -> Result<(), CliError> {
+/// Returns the key of a rotation that was begun by hand or by an earlier version, or a new one.
+fn new_key(session: &Session, members: &[VoterId]) -> Result<u32, CliError> {
     for &member in members {
-        retry(CONNECT_TIMEOUT, || session.ask(member, MemberRequest::Capture { files: Vec::new() }))?;
-    }
-    Ok(())
-}
-
-/// Performs a step on a member. Every step is idempotent.
-fn perform(session: &Session, member: VoterId, step: &KeyStep) -> Result<(), CliError> {
-    retry(CONNECT_TIMEOUT, || session.ask(member, MemberRequest::Key(step.clone())).map(drop))
-}
-
-/// Returns the key of the rotation in progress, or of a new one, and a member that has it.
-fn new_key(session: &Session, members: &[VoterId]) -> Result<(VoterId, u32), CliError> {
-    for &member in members {
-        let state = session.inspect(member)?;
-        // The file may have taken the last step before the agent did.
-        let unfinished = state.file_keys.first().copied().filter(|_| state.running_keys.len() > 1);
-        if let Some(key) = state.new_key.or(unfinished) {
-            writeln!(io::stdout().lock(), "resuming the rotation to key {key:08x}")?;
-            return Ok((member, key));
+        if let Some(key) = session.inspect(member)?.new_key {
+            return Ok(key);
         }
     }
-    // Concurrent commands ask the same member, and get the same key.
+    // Concurrent commands choose the same member, and get the same key.
     let first = members.iter().copied().min().unwrap_or(session.status.id);
-    perform(session, first, &KeyStep::Generate)?;
-    let key = session.inspect(first)?.new_key;
-    Ok((first, key.ok_or_else(|| CliError::Failed("the key file changed meanwhile; see `baton key list`".to_owned()))?))
-}
-
-/// Restarts a member's agent in place until it runs with its key file.
-fn activate(session: &Session, member: VoterId, result: &str) -> Result<(), CliError> {
-    retry(RESTART_TIMEOUT, || {
-        let state = session.inspect(member)?;
-        if state.running_keys == state.file_keys {
-            return Ok(());
-        }
-        session.check_no_edits(&[member])?;
-        session.ask(member, MemberRequest::LoadKeys)?;
-        Err(CliError::Timeout(format!("{} has not restarted yet; run `baton key rotate` again", session.name(member))))
-    })?;
-    Ok(writeln!(io::stdout().lock(), "{} {result}", session.name(member))?)
+    session.request(first, MemberRequest::GenerateKey)?;
+    session
+        .inspect(first)?
+        .new_key
+        .ok_or_else(|| CliError::Failed("the key file changed meanwhile; see `baton key list`".to_owned()))
 }

@@ -87,7 +87,7 @@ fn wait_for_candidate(client: &mut Client, name: &str) -> Result<StatusReport, C
 /// with this one. Returns `None` if the configuration file is unreadable or describes another
 /// cluster.
 fn planned(status: &StatusReport, file: &Path, group: &str, owner: &str) -> Option<String> {
-    let loaded = config::load(file, Some(&status.node), baton_resources::KINDS).ok()?;
+    let loaded = config::load(file, Some(&status.node), baton_resources::parsers()).ok()?;
     let shared = &loaded.config.shared;
     if shared.name != status.cluster {
         return None;

@@ -77,7 +77,7 @@ pub(super) fn run(args: &Args, file: Option<&Path>, client: Result<Client, CliEr
 
 /// Returns the findings of `baton doctor` as JSON, without the latency measurement.
 fn doctor_findings(source: &Path) -> String {
-    let config = config::load(source, None, baton_resources::KINDS).ok().map(|loaded| loaded.config);
+    let config = config::load(source, None, baton_resources::parsers()).ok().map(|loaded| loaded.config);
     let findings = doctor::run_checks(config.as_ref());
     serde_json::to_string_pretty(&findings).unwrap_or_else(|error| error.to_string())
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{UnixSeconds, VoterId};
+use crate::ids::{Nanos, UnixSeconds, VoterId};
 
 /// A version of the configuration. The files themselves are not in the log, because they may
 /// contain secrets.
@@ -18,11 +18,91 @@ pub struct Revision {
     pub members: Vec<VoterId>,
     /// The members that have validated it. If one of them cannot install it, it is reverted.
     pub validated_by: Vec<VoterId>,
-    /// When it is reverted, unless it is confirmed.
+    /// Set for a revision that must be confirmed. Only the difference from `time` has an effect,
+    /// because both are on the author's clock.
     pub trial_ends: Option<UnixSeconds>,
     pub time: UnixSeconds,
     pub author: String,
     pub description: String,
+    /// A revision of protocol 5 or 6 has no plan, and names only the files that it changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plan: Option<RolloutPlan>,
+}
+
+/// How the members install a revision.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RolloutPlan {
+    pub purpose: Purpose,
+    /// How long a node must be healthy before the next member has its turn.
+    pub settle_ns: Nanos,
+    /// How long a node may take to become healthy.
+    pub health_timeout_ns: Nanos,
+    /// Whether an agent must restart in place.
+    pub restarts: bool,
+    /// Proof that a holder of the admin key has made the revision, and has allowed its revert.
+    pub signature: Option<String>,
+    pub revert_signature: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Purpose {
+    #[default]
+    Change,
+    /// A change that is not gated on health.
+    Forced,
+    /// The new member gets its vote as soon as its agent runs.
+    AddMember(VoterId),
+    /// The member loses its vote first. That cannot be undone, so the installation is retried instead.
+    RemoveMember(VoterId),
+    Revert,
+}
+
+/// A rotation of the cluster key. Its progress shows in the keys that the members report.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rotation {
+    /// The fingerprint of the new key.
+    pub key: u32,
+    pub signature: Option<String>,
+}
+
+impl Revision {
+    pub fn purpose(&self) -> Option<Purpose> {
+        self.plan.as_ref().map(|plan| plan.purpose)
+    }
+
+    /// Whether the revision is reverted if a member fails in its turn.
+    pub fn is_supervised(&self) -> bool {
+        matches!(self.purpose(), Some(Purpose::Change | Purpose::Forced | Purpose::AddMember(_)))
+    }
+
+    /// Returns the length of the trial, unless the revision has none or is confirmed.
+    pub fn trial_ns(&self) -> Option<Nanos> {
+        Some(self.trial_ends?.saturating_sub(self.time).saturating_mul(1_000_000_000))
+    }
+
+    /// Returns the revision that undoes this one, or `None` if this one is itself a revert.
+    pub fn revert(&self, time: UnixSeconds, author: String, reason: &str) -> Option<Self> {
+        let plan = self.plan.clone().map(|plan| RolloutPlan {
+            purpose: Purpose::Revert,
+            signature: plan.revert_signature,
+            revert_signature: None,
+            ..plan
+        });
+        Some(Self {
+            number: self.number.saturating_add(1),
+            bundle: self.previous.clone()?,
+            previous: None,
+            // The owners come first, because clients depend on them.
+            members: self.members.iter().rev().copied().collect(),
+            validated_by: self.validated_by.clone(),
+            trial_ends: None,
+            time,
+            author,
+            description: format!("revert of revision {}: {reason}", self.number),
+            plan,
+        })
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,4 +117,8 @@ pub enum RevisionEntry {
     Confirm(u64),
     /// A member has a revision in effect.
     Installed { number: u64, member: VoterId },
+    /// Begins a rotation of the cluster key.
+    Rotate(Rotation),
+    /// All members use only the key with this fingerprint.
+    Rotated(u32),
 }

@@ -66,7 +66,11 @@ pub(super) fn apply(
         Entry::Attribute(what) => attributes::apply(state, what),
         Entry::Revision(what) => state.revisions.apply(what),
         Entry::Storage { group, what } => storage::apply(state, index, group, what, mutations),
-        Entry::Voters { last, what } => voters::apply(state, index, *last, *what, mutations),
+        Entry::Voters { last, what } => {
+            let effects = voters::apply(state, index, *last, *what, mutations)?;
+            state.revisions.joining.retain(|member| !state.voters.contains_key(member));
+            Ok(effects)
+        }
         Entry::TieBreaker(what) => tie_breaker::apply(state, index, *what),
     }
 }

@@ -1,13 +1,13 @@
 //! The revisions of the configuration, and which member has installed which. They affect no rule
 //! that closes a gate: to the core, an installation is an ordinary reload.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::Effect;
 use crate::{
-    entry::{Revision, RevisionEntry},
+    entry::{Purpose, Revision, RevisionEntry, Rotation},
     ids::VoterId,
     refusal::Refusal,
 };
@@ -21,11 +21,16 @@ pub struct Revisions {
     pub history: Vec<Revision>,
     /// The newest revision that each member has installed or does not need.
     pub installed: BTreeMap<VoterId, u64>,
+    /// The added members that have not been admitted yet.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub joining: BTreeSet<VoterId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<Rotation>,
 }
 
 impl Revisions {
     pub fn is_empty(&self) -> bool {
-        self.history.is_empty()
+        self.history.is_empty() && self.rotation.is_none()
     }
 
     pub fn newest(&self) -> Option<&Revision> {
@@ -42,11 +47,22 @@ impl Revisions {
         self.newest().filter(|newest| newest.members.contains(&member) && installed < newest.number)
     }
 
+    /// Returns the members that have validated the newest revision and have yet to install it, in
+    /// their order.
+    pub fn queue(&self) -> impl Iterator<Item = VoterId> {
+        let members = self.newest().into_iter().flat_map(|newest| &newest.members).copied();
+        members.filter(|member| self.pending_for(*member).is_some_and(|newest| newest.validated_by.contains(member)))
+    }
+
+    /// Whether the newest revision is still being tested on one member after another.
+    pub fn is_rolling_out(&self) -> bool {
+        self.newest().is_some_and(Revision::is_supervised) && self.queue().next().is_some()
+    }
+
     /// Whether the newest revision may still be reverted automatically.
     pub fn is_revertible(&self) -> bool {
         self.newest().is_some_and(|newest| {
-            let is_incomplete = newest.validated_by.iter().any(|member| self.pending_for(*member).is_some());
-            newest.previous.is_some() && (newest.trial_ends.is_some() || is_incomplete)
+            newest.previous.is_some() && (newest.trial_ends.is_some() || self.queue().next().is_some())
         })
     }
 
@@ -70,12 +86,21 @@ impl Revisions {
                 let installed = self.installed.entry(*member).or_default();
                 *installed = (*installed).max(*number);
             }
+            RevisionEntry::Rotate(rotation) => self.rotation = Some(rotation.clone()),
+            RevisionEntry::Rotated(key) if self.rotation.as_ref().is_some_and(|rotation| rotation.key == *key) => {
+                self.rotation = None
+            }
             _ => return Err(Refusal::OtherRevision),
         }
         Ok(Vec::new())
     }
 
     fn push(&mut self, revision: &Revision) {
+        match (revision.purpose(), self.newest().and_then(Revision::purpose)) {
+            (Some(Purpose::AddMember(member)), _) => self.joining.extend([member]),
+            (Some(Purpose::Revert), Some(Purpose::AddMember(member))) => self.joining.retain(|other| *other != member),
+            _ => self.joining.retain(|member| revision.members.contains(member)),
+        }
         self.history.push(revision.clone());
         self.history.drain(..self.history.len().saturating_sub(HISTORY_MAX));
     }

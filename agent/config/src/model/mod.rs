@@ -6,8 +6,9 @@ mod services;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     net::{IpAddr, SocketAddr},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -42,11 +43,23 @@ pub struct Config {
     pub shared: ClusterConfig,
     pub this: LocalConfig,
     pub key: ClusterKey,
+    /// The text from which the configuration was read, including `[this]`.
+    pub text: SecretText,
     /// A digest of [`ClusterConfig`]. It is equal on members whose files differ only in comments,
     /// order and layout.
     pub digest: u64,
     /// Warnings that do not stop the agent. They appear in the log and the status.
     pub warnings: Vec<String>,
+}
+
+/// Text that must not be logged.
+#[derive(Clone, PartialEq, Eq, Serialize, serde::Deserialize)]
+pub struct SecretText(pub String);
+
+impl fmt::Debug for SecretText {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SecretText")
+    }
 }
 
 /// The part of the configuration that must be equal on all members.
@@ -70,6 +83,9 @@ pub struct ClusterConfig {
     /// versions do not have this field.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fence_devices: Vec<FenceDevice>,
+    /// The key without which the nodes accept no change. See [`Config::admin_key_path`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub admin_key_file: Option<String>,
 }
 
 /// A member of the cluster: a node or an arbiter.
@@ -382,6 +398,11 @@ impl Config {
     pub fn has_local_routes(&self, group: &Group) -> bool {
         group.announce == Announce::Bgp
             && self.this.bgp.as_ref().is_some_and(|bgp| bgp.daemon == crate::RoutingDaemon::Frr)
+    }
+
+    /// Returns the path of the admin key, given that of the configuration file.
+    pub fn admin_key_path(&self, file: &Path) -> Option<PathBuf> {
+        self.shared.admin_key_file.as_ref().map(|path| crate::cluster::resolve_relative_to(file, path))
     }
 
     /// Returns the other members.

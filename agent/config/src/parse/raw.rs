@@ -43,6 +43,7 @@ pub(crate) struct RawConfig {
 pub(crate) struct RawCluster {
     pub name: Option<Located<String>>,
     pub key_file: Option<Located<String>>,
+    pub admin_key_file: Option<Located<String>>,
     pub profile: Option<Located<String>>,
     pub interval: Option<Located<String>>,
     pub lease: Option<Located<String>>,
@@ -192,6 +193,7 @@ impl RawCluster {
                 "key_file",
                 "generate a key with `baton keygen FILE`, copy it to every member, and set its path here",
             ),
+            admin_key_file: t.string(m, "admin_key_file"),
             profile: t.string(m, "profile"),
             interval: t.string(m, "interval"),
             lease: t.string(m, "lease"),

@@ -7,7 +7,7 @@ use std::{
     io::{self, Write as _},
     os::unix::{
         ffi::OsStrExt as _,
-        fs::{OpenOptionsExt as _, PermissionsExt as _, fchown},
+        fs::{OpenOptionsExt as _, PermissionsExt as _},
     },
     path::Path,
 };
@@ -30,7 +30,8 @@ const RANDOM_BYTES: usize = 6;
 pub struct AtomicFile<'a> {
     path: &'a Path,
     mode: Option<u32>,
-    owner: Option<(u32, u32)>,
+    /// Whether only its owner can open the temporary file.
+    is_private: bool,
     existing: Existing<'a>,
     usage: Usage,
 }
@@ -53,7 +54,7 @@ enum Usage {
 
 impl<'a> AtomicFile<'a> {
     pub fn durable(path: &'a Path) -> Self {
-        Self { path, mode: None, owner: None, existing: Existing::Replace, usage: Usage::Durable }
+        Self { path, mode: None, is_private: false, existing: Existing::Replace, usage: Usage::Durable }
     }
 
     /// For runtime state, which must survive the agent but not a power loss. The write neither
@@ -70,11 +71,12 @@ impl<'a> AtomicFile<'a> {
 
     /// Sets the exact mode. Until the file has it, only its owner can open it.
     pub fn mode(self, mode: u32) -> Self {
-        Self { mode: Some(mode), ..self }
+        Self { mode: Some(mode), ..self.private() }
     }
 
-    pub fn owner(self, uid: u32, gid: u32) -> Self {
-        Self { owner: Some((uid, gid)), ..self }
+    /// Creates the file with mode 0600, for a caller of [`Self::write_with`] that sets its permissions.
+    pub fn private(self) -> Self {
+        Self { is_private: true, ..self }
     }
 
     /// Fails with `AlreadyExists` if anything has the name, even a dangling symbolic link.
@@ -106,9 +108,6 @@ impl<'a> AtomicFile<'a> {
         let mut temporary = self.create_temporary()?;
         let file = temporary.as_file_mut();
         fill(file)?;
-        if let Some((uid, gid)) = self.owner {
-            fchown(&*file, Some(uid), Some(gid))?;
-        }
         if let Some(mode) = self.mode {
             file.set_permissions(Permissions::from_mode(mode))?;
         }
@@ -145,7 +144,7 @@ impl<'a> AtomicFile<'a> {
             Usage::Volatile => remove_if_present(&dir.join(prefix))?,
             Usage::Concurrent => {}
         }
-        let mode = if self.mode.is_some() { 0o600 } else { 0o666 };
+        let mode = if self.is_private { 0o600 } else { 0o666 };
         // `tempfile_in` would replace the error number with a message about the temporary name.
         let create = |path: &Path| File::options().write(true).create_new(true).mode(mode).open(path);
         tempfile::Builder::new().prefix(prefix).rand_bytes(random_bytes).make_in(dir, create)
@@ -260,13 +259,13 @@ mod tests {
     }
 
     #[test]
-    fn file_is_private_until_it_has_its_owner_and_mode() {
+    fn file_is_private_until_it_has_its_mode() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secret");
         let check_private = |file: &mut File| file.metadata().map(|metadata| assert_eq!(metadata.mode() & 0o077, 0));
-        AtomicFile::durable(&path).mode(0o660).owner(1, 2).write_with(check_private).unwrap();
+        AtomicFile::durable(&path).mode(0o660).write_with(check_private).unwrap();
         let metadata = fs::metadata(&path).unwrap();
-        assert_eq!((metadata.mode() & 0o7777, metadata.uid(), metadata.gid()), (0o660, 1, 2));
+        assert_eq!(metadata.mode() & 0o7777, 0o660);
     }
 
     #[test]

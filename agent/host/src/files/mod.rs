@@ -1,12 +1,14 @@
 //! Durable and atomic file operations.
 
 mod atomic;
+pub mod private_view;
 
 use std::{
     fs::{self, File},
     io::{self, Write as _},
+    os::fd::AsRawFd as _,
     os::unix::fs::DirBuilderExt as _,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 pub use atomic::AtomicFile;
@@ -37,6 +39,11 @@ pub fn check_free_space(dir: &Path, bytes: usize) -> io::Result<()> {
 /// Makes earlier creations, renames and removals in a directory durable.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
+}
+
+/// Returns a path that keeps referring to an open file, whatever happens to its name.
+pub fn path_of_descriptor(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 /// Returns the directory that contains a file, which is `.` for a bare name.

@@ -26,21 +26,12 @@ impl Account {
     /// # Errors
     /// Returns `NotFound` if the user or group does not exist.
     pub fn find(user: &str, group: Option<&str>) -> io::Result<Self> {
-        let missing = |what: &str, name: &str| {
-            io::Error::new(io::ErrorKind::NotFound, format!("{what} \"{name}\" does not exist"))
-        };
         let entry = match user.parse() {
             Ok(uid) => User::from_uid(Uid::from_raw(uid)),
             Err(_) => User::from_name(user),
         };
         let entry = found(entry)?.ok_or_else(|| missing("user", user))?;
-        let gid = match group {
-            None => entry.gid.as_raw(),
-            Some(group) => match group.parse() {
-                Ok(gid) => gid,
-                Err(_) => lookup_group(group)?.ok_or_else(|| missing("group", group))?,
-            },
-        };
+        let gid = group.map_or(Ok(entry.gid.as_raw()), group_id)?;
         let groups = getgrouplist(&CString::new(entry.name.as_str())?, Gid::from_raw(gid))
             .map_err(|errno| io::Error::other(format!("cannot list the groups of user \"{user}\": {errno}")))?;
         let groups = groups.into_iter().map(Gid::as_raw).collect();
@@ -51,6 +42,30 @@ impl Account {
 /// Returns the ID of a group, or `None` if the group does not exist.
 pub fn lookup_group(group: &str) -> io::Result<Option<u32>> {
     Ok(found(Group::from_name(group))?.map(|entry| entry.gid.as_raw()))
+}
+
+/// Returns the name of a user, or the ID as text if it has none.
+pub fn user_name(uid: u32) -> String {
+    User::from_uid(Uid::from_raw(uid)).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name)
+}
+
+/// Returns the name of a group, or the ID as text if it has none.
+pub fn group_name(gid: u32) -> String {
+    Group::from_gid(Gid::from_raw(gid)).ok().flatten().map_or_else(|| gid.to_string(), |group| group.name)
+}
+
+/// Reverses [`user_name`].
+pub fn user_id(user: &str) -> io::Result<u32> {
+    user.parse().or_else(|_| Ok(found(User::from_name(user))?.ok_or_else(|| missing("user", user))?.uid.as_raw()))
+}
+
+/// Reverses [`group_name`].
+pub fn group_id(group: &str) -> io::Result<u32> {
+    group.parse().or_else(|_| lookup_group(group)?.ok_or_else(|| missing("group", group)))
+}
+
+fn missing(what: &str, name: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, format!("{what} \"{name}\" does not exist"))
 }
 
 /// According to getpwnam_r(3), several error codes mean that the entry does not exist.

@@ -25,7 +25,7 @@ pub use account::Account;
 pub use context::own_service;
 pub use fork::CgroupEntry;
 pub use launch::{Launch, PATH, launch};
-pub use run::{CommandOutput, run, run_with_input, spawn};
+pub use run::{CommandOutput, run, run_with_environment, run_with_input, spawn};
 pub use supervised::{set_supervisor_command, supervise};
 
 /// Identifies a process on a machine, even across restarts of the agent.

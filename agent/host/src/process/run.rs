@@ -53,7 +53,17 @@ pub fn spawn<S: AsRef<OsStr>>(program: &Path, arguments: &[S], output: &Path) ->
 /// # Errors
 /// Returns `TimedOut` on timeout, and `FileTooLarge` instead of truncated output.
 pub fn run<S: AsRef<OsStr>>(program: &Path, arguments: &[S], timeout: Duration) -> io::Result<CommandOutput> {
-    run_to_completion(program, arguments, Stdio::null(), timeout, None)
+    run_with_environment(program, arguments, &[], timeout)
+}
+
+/// Like [`run`], with further environment variables.
+pub fn run_with_environment<S: AsRef<OsStr>>(
+    program: &Path,
+    arguments: &[S],
+    environment: &[(String, String)],
+    timeout: Duration,
+) -> io::Result<CommandOutput> {
+    run_to_completion(program, arguments, environment, Stdio::null(), timeout, None)
 }
 
 /// Like [`run`], but at a raised priority and with `input` on standard input, which keeps secrets
@@ -76,7 +86,7 @@ pub fn run_with_input<S: AsRef<OsStr>>(
         let mut file = File::from(memfd_create("input", MemfdFlags::CLOEXEC)?);
         file.write_all(input)?;
         file.rewind()?;
-        return run_to_completion(program, arguments, file.into(), timeout, Some((cancel_fd, None)));
+        return run_to_completion(program, arguments, &[], file.into(), timeout, Some((cancel_fd, None)));
     };
     let (reader, mut writer) = io::pipe()?;
     let length = input.len().to_string();
@@ -85,12 +95,13 @@ pub fn run_with_input<S: AsRef<OsStr>>(
     // Make the pipe large enough that the write does not block.
     fcntl_setpipe_size(&writer, input.len().max(1))?;
     writer.write_all(input)?;
-    run_to_completion(Path::new(current_exe), &argv, reader.into(), timeout, Some((cancel_fd, Some(writer))))
+    run_to_completion(Path::new(current_exe), &argv, &[], reader.into(), timeout, Some((cancel_fd, Some(writer))))
 }
 
 fn run_to_completion<S: AsRef<OsStr>>(
     program: &Path,
     arguments: &[S],
+    environment: &[(String, String)],
     input: Stdio,
     timeout: Duration,
     cancellation: Option<(BorrowedFd<'_>, Option<PipeWriter>)>,
@@ -102,7 +113,9 @@ fn run_to_completion<S: AsRef<OsStr>>(
     }
     // Unlike a pipe, a memfd never blocks the command and need not be read while the command runs.
     let mut output = File::from(memfd_create("output", MemfdFlags::CLOEXEC)?);
-    let process = start(program, arguments, input, output.try_clone()?, &[("LC_ALL", "C")])?;
+    let environment: Vec<_> =
+        environment.iter().map(|(name, value)| (&**name, &**value)).chain([("LC_ALL", "C")]).collect();
+    let process = start(program, arguments, input, output.try_clone()?, &environment)?;
     let deadline = std::time::Instant::now() + timeout;
     if cancel_fd.is_some() {
         // Without the privilege, the command runs at the default priority.

@@ -38,7 +38,7 @@ fn import(dir: &TempDir) -> (Value, String, Vec<String>) {
     let imported = super::import(&sources, &options()).expect("a configuration");
     let key = baton_config::ClusterKey::from_bytes([1; 32]);
     if let Err(diagnostics) =
-        baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("lb1"), &key, baton_resources::KINDS)
+        baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("lb1"), &key, baton_resources::parsers())
     {
         panic!("{diagnostics:#}\n{}", imported.toml);
     }

@@ -50,7 +50,7 @@ fn groups(text: &str) -> (Value, String) {
     let (config, imported) = import_with(text, &["a=10.99.0.1", "b=10.99.0.2"]).expect("a configuration");
     let key = baton_config::ClusterKey::from_bytes([1; 32]);
     if let Err(diagnostics) =
-        baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("a"), &key, baton_resources::KINDS)
+        baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("a"), &key, baton_resources::parsers())
     {
         panic!("{diagnostics:#}\n{}", imported.toml);
     }
@@ -160,7 +160,7 @@ fn two_nodes_with_fence_devices_need_no_arbiter() {
     let imported = super::import(&path, &ImportOptions { nodes, ..ImportOptions::default() }).expect("a configuration");
     let key = baton_config::ClusterKey::from_bytes([1; 32]);
     if let Err(diagnostics) =
-        baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("a"), &key, baton_resources::KINDS)
+        baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("a"), &key, baton_resources::parsers())
     {
         panic!("{diagnostics:#}\n{}", imported.toml);
     }

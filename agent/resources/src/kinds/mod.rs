@@ -23,17 +23,25 @@ pub mod systemd;
 mod tests;
 pub mod vip;
 
-use std::sync::Arc;
+use std::{
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+};
 
-use crate::{Finding, Notifier, Resource, ResourceInfo, everywhere::Everywhere, requirements::Requirement};
+use crate::{
+    Finding, Notifier, Resource, ResourceInfo,
+    everywhere::Everywhere,
+    file_hooks::{FileHooks, FileUser, NamedInSettings},
+    requirements::Requirement,
+};
 use baton_config::{self as config, Config, FailurePolicy, Group, KindParser, ResourceKind, kind::KindConfig};
 use baton_kernel::ExitMonitor;
 
 macro_rules! registry {
     ($($name:ident: $config:ident,)*) => {
-        /// The parsers of all kinds, for [`baton_config::load`].
-        pub const KINDS: &[KindParser] = &[$(KindParser::of::<$name::config::$config>(stringify!($name)),)*];
-        const ENTRIES: &[Entry] = &[$(Entry::of::<$name::config::$config>(),)*];
+        fn built_in() -> Registry {
+            Registry::default()$(.with::<$name::config::$config>(stringify!($name)))*
+        }
     };
 }
 
@@ -52,6 +60,37 @@ registry! {
     lvm: Lvm,
 }
 
+static REGISTRY: OnceLock<Registry> = OnceLock::new();
+
+#[derive(Default)]
+struct Registry {
+    parsers: Vec<KindParser>,
+    entries: Vec<Entry>,
+}
+
+impl Registry {
+    fn with<T: Kind + KindConfig + serde::Serialize + PartialEq>(mut self, name: &'static str) -> Self {
+        self.parsers.push(KindParser::of::<T>(name));
+        self.entries.push(Entry::of::<T>());
+        self
+    }
+}
+
+/// Adds a kind that is defined outside this crate. Returns false if the registry is already in use.
+#[must_use]
+pub fn register<T: Kind + KindConfig + serde::Serialize + PartialEq>(name: &'static str) -> bool {
+    REGISTRY.set(built_in().with::<T>(name)).is_ok()
+}
+
+/// Returns the parsers of all kinds, for [`baton_config::load`].
+pub fn parsers() -> &'static [KindParser] {
+    &REGISTRY.get_or_init(built_in).parsers
+}
+
+fn entries() -> impl Iterator<Item = &'static Entry> {
+    REGISTRY.get_or_init(built_in).entries.iter()
+}
+
 /// Builds a kind's resources, and checks that they can run on this machine.
 ///
 /// The functions without `self` look at the whole configuration, and may block.
@@ -61,6 +100,12 @@ pub trait Kind {
 
     /// Returns the executables, files and accounts that the resource needs on each of its nodes.
     fn requirements(&self) -> Vec<Requirement>;
+
+    /// Returns the hooks for changes of files. Without them, the resource uses the files that its
+    /// settings name.
+    fn file_hooks(&self) -> Option<Box<dyn FileHooks>> {
+        None
+    }
 
     /// Checks the kind's settings against the software on this machine. Returns the errors and the
     /// warnings.
@@ -127,13 +172,13 @@ pub struct BuiltResource<'a> {
     pub section: Option<&'a config::Resource>,
 }
 
-/// The configuration was not parsed with [`KINDS`].
+/// The configuration was not parsed with [`parsers()`].
 #[derive(Debug, thiserror::Error)]
 #[error("resource kind \"{0}\" is not registered")]
 pub struct UnknownKind(&'static str);
 
 pub(crate) fn lookup(kind: &ResourceKind) -> Result<&dyn Kind, UnknownKind> {
-    ENTRIES.iter().find_map(|entry| (entry.downcast)(kind)).ok_or(UnknownKind(kind.name()))
+    entries().find_map(|entry| (entry.downcast)(kind)).ok_or(UnknownKind(kind.name()))
 }
 
 /// Builds all resources of a group except its VIPs, which [`vip::build`] builds.
@@ -153,20 +198,39 @@ pub fn build_resources<'a>(context: &BuildContext<'a>) -> Result<Vec<BuiltResour
     Ok(built)
 }
 
+/// Returns the resources of this node that use one of these files.
+pub fn users_of(config: &Config, paths: &[PathBuf]) -> Vec<FileUser> {
+    let mut users = Vec::new();
+    for group in config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id)) {
+        let mut add = |resource: &str, hooks| {
+            users.push(FileUser { group: group.id.clone(), resource: resource.to_owned(), hooks })
+        };
+        for section in &group.resources {
+            let own = lookup(&section.kind).ok().and_then(Kind::file_hooks);
+            add(&section.name, own.unwrap_or_else(|| Box::new(NamedInSettings(section.clone()))));
+        }
+        for setup in haproxy::Setup::of(config, group) {
+            add(config::HAPROXY, Box::new(setup));
+        }
+    }
+    users.retain(|user| !paths.is_empty() && user.uses_any(paths));
+    users
+}
+
 /// Runs [`Kind::validate`] for all kinds, and returns the errors and the warnings.
 pub fn validate_all(config: &Config) -> (Vec<String>, Vec<String>) {
-    let (errors, warnings): (Vec<_>, Vec<_>) = ENTRIES.iter().map(|entry| (entry.validate)(config)).unzip();
+    let (errors, warnings): (Vec<_>, Vec<_>) = entries().map(|entry| (entry.validate)(config)).unzip();
     (errors.concat(), warnings.concat())
 }
 
 /// Runs [`Kind::advise`] for all kinds.
 pub fn advise_all(config: &Config) -> Vec<String> {
-    ENTRIES.iter().flat_map(|entry| (entry.advise)(config)).chain(vip::check_local_addresses(config)).collect()
+    entries().flat_map(|entry| (entry.advise)(config)).chain(vip::check_local_addresses(config)).collect()
 }
 
 /// Runs [`Kind::diagnose`] for all kinds.
 pub fn diagnose_all(config: &Config) -> Vec<Finding> {
-    ENTRIES.iter().flat_map(|entry| (entry.diagnose)(config)).collect()
+    entries().flat_map(|entry| (entry.diagnose)(config)).collect()
 }
 
 /// Describes what the kinds with their own section are missing on this machine.
@@ -177,7 +241,7 @@ pub(crate) fn section_problems(config: &Config, group: &Group) -> Vec<String> {
 #[cfg(any(test, fuzzing))]
 baton_parsers::parser!("configuration", |bytes| {
     let (text, key) = (baton_parsers::text(bytes), config::ClusterKey::from_bytes([7; 32]));
-    if let Err(error) = config::check_text("baton.toml".as_ref(), &text, Some("lb1"), &key, KINDS) {
+    if let Err(error) = config::check_text("baton.toml".as_ref(), &text, Some("lb1"), &key, parsers()) {
         error.to_string();
     }
     config::with_local_section(&text, "lb1", &[]);

@@ -61,7 +61,7 @@ pub enum NoticeKind {
     AgentStarted,
     /// The agent was reloaded without moving its groups.
     AgentReloaded,
-    /// A reload was refused, and the running agent is unchanged.
+    /// A reload was refused, or a revision was reverted.
     ReloadFailed,
     /// The agent was started or reloaded with a different cluster configuration.
     ConfigChanged,

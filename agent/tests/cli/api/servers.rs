@@ -323,7 +323,8 @@ fn run() -> GroupRun {
 fn config() -> Config {
     let (example, key) = (include_str!("../../../../config/lb-pair.toml"), ClusterKey::from_bytes([7; 32]));
     let loaded =
-        baton_config::check_text("baton.toml".as_ref(), example, Some("lb1"), &key, baton_resources::KINDS).unwrap();
+        baton_config::check_text("baton.toml".as_ref(), example, Some("lb1"), &key, baton_resources::parsers())
+            .unwrap();
     Config { shared: shared(), ..loaded.config }
 }
 
@@ -382,6 +383,7 @@ fn shared() -> ClusterConfig {
         constraints: Constraints::default(),
     };
     ClusterConfig {
+        admin_key_file: None,
         two_nodes: false,
         pair_fencing: Default::default(),
 

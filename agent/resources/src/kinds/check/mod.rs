@@ -21,7 +21,10 @@ use std::{
     time::Duration,
 };
 
+use baton_cluster::{ids::Nanos, rollout::Fitness};
+use baton_host::clock;
 use tokio::{
+    sync::Notify,
     task::JoinHandle,
     time::{Instant, sleep, timeout_at},
 };
@@ -52,6 +55,8 @@ struct CheckMonitor {
     prober: Prober,
     notifier: Notifier,
     status: Mutex<Status>,
+    /// Ends the pause before the next probe.
+    probe_now: Notify,
 }
 
 #[derive(Debug)]
@@ -59,6 +64,8 @@ struct Status {
     state: CheckState,
     /// Whether the group runs on this node.
     started: bool,
+    /// When the last probe in the background began, and its error.
+    last_probe: (Nanos, Option<String>),
 }
 
 impl CheckMonitor {
@@ -87,18 +94,28 @@ impl CheckMonitor {
         relaxed.unwrap_or(Duration::from_nanos(spec.interval_ns))
     }
 
+    async fn pause(&self, healthy: bool) {
+        tokio::select! {
+            () = sleep(self.probe_interval(healthy)) => {}
+            () = self.probe_now.notified() => {}
+        }
+    }
+
     async fn probe_while_needed(self: Arc<Self>) {
         let (spec, state) = (&self.prober.spec, self.status().state.clone());
         if state != CheckState::Pending {
-            sleep(self.probe_interval(state == CheckState::Passing)).await;
+            self.pause(state == CheckState::Passing).await;
         }
         let mut counter = RiseFall::new(spec.rise, spec.fall, state);
         while self.is_needed() {
-            let result = self.prober.probe().await.map_err(|reason| self.prober.describe_failure(spec.fall, &reason));
+            let began = clock::now();
+            let result = self.prober.probe().await;
+            self.status().last_probe = (began, result.clone().err());
+            let result = result.map_err(|reason| self.prober.describe_failure(spec.fall, &reason));
             let succeeded = result.is_ok();
             counter.record(result);
             self.set_state(counter.state().clone());
-            sleep(self.probe_interval(succeeded && *counter.state() == CheckState::Passing)).await;
+            self.pause(succeeded && *counter.state() == CheckState::Passing).await;
         }
     }
 
@@ -124,7 +141,8 @@ impl Check {
         let shared = CheckMonitor {
             prober: Prober::for_resource(common.clone(), spec),
             notifier: notifier.clone(),
-            status: Mutex::new(Status { state: CheckState::Pending, started: false }),
+            status: Mutex::new(Status { state: CheckState::Pending, started: false, last_probe: (0, None) }),
+            probe_now: Notify::new(),
         };
         Self { label: common.name(), shared: Arc::new(shared), task: None }
     }
@@ -225,6 +243,24 @@ impl Resource for Check {
         Work::ok(match &self.shared.status().state {
             CheckState::Failing(reason) if self.scope() == Scope::Node => Readiness::NotReady(reason.clone()),
             _ => Readiness::Ready,
+        })
+    }
+
+    fn verify(&mut self, since: Nanos) -> Work<'_, Fitness> {
+        let status = self.shared.status();
+        let is_needed = status.started || self.scope() == Scope::Node;
+        Work::ok(match (&status.state, &status.last_probe) {
+            (CheckState::Failing(reason), _) if is_needed || self.scope() == Scope::Group => {
+                Fitness::Failed(reason.clone())
+            }
+            _ if !is_needed => Fitness::Healthy,
+            // Failing probes keep their interval, or a brief fault would reach `fall` and move the group.
+            (_, (_, Some(reason))) => Fitness::Pending(reason.clone()),
+            (_, (began, None)) if *began >= since => Fitness::Healthy,
+            _ => {
+                self.shared.probe_now.notify_waiters();
+                Fitness::Pending("the check has no new result".to_owned())
+            }
         })
     }
 

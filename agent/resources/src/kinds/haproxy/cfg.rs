@@ -76,9 +76,12 @@ impl StatsSocket {
 }
 
 impl Cfg {
-    pub fn read(file: &Path) -> io::Result<Self> {
+    pub fn read(files: &[PathBuf]) -> io::Result<Self> {
         let mut bytes = Vec::new();
-        fs::File::open(file)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+        for file in files {
+            fs::File::open(file)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+            bytes.push(b'\n');
+        }
         Ok(Self::parse(&String::from_utf8_lossy(&bytes)))
     }
 
@@ -138,7 +141,7 @@ impl Cfg {
 }
 
 /// Splits a line into tokens, following HAProxy's rules for quotes, backslashes and comments.
-fn tokenize(line: &str) -> Vec<String> {
+pub fn tokenize(line: &str) -> Vec<String> {
     let mut tokenize = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;

@@ -1,7 +1,8 @@
 //! Validates an HAProxy configuration with `haproxy -c`.
 
-use std::{ffi::OsString, io, path::Path, time::Duration};
+use std::{io, time::Duration};
 
+use super::{Setup, invocation, launch};
 use baton_host::{process, sanitize, secrets};
 
 /// A check can be slow, because it resolves names and reads certificates and maps.
@@ -9,14 +10,16 @@ pub const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of HAProxy's output lines in an error.
 const LINES_MAX: usize = 8;
 
-/// Validates a file. `peer` is the local peer name that HAProxy is started with, if any.
+/// Validates the files as HAProxy would load them at its next reload or start.
 ///
 /// # Errors
 /// Returns HAProxy's own message, or the reason why it could not be run.
-pub fn check(binary: &Path, config: &Path, peer: Option<&str>) -> Result<(), String> {
-    let mut arguments: Vec<OsString> = vec!["-c".into(), "-f".into(), config.into()];
-    arguments.extend(peer.into_iter().flat_map(|p| ["-L".into(), p.into()]));
-    match process::run(binary, &arguments, CHECK_TIMEOUT) {
+pub fn check(setup: &Setup) -> Result<(), String> {
+    let (binary, config) = (&setup.spec.binary, &setup.config);
+    let (invocation, master) = launch::invocation(setup);
+    let environment = master.as_ref().map(invocation::environment).unwrap_or_default();
+    let arguments = [vec!["-c".as_ref()], invocation.arguments()].concat();
+    match process::run_with_environment(binary, &arguments, &environment, CHECK_TIMEOUT) {
         Ok(done) if done.success => Ok(()),
         Ok(done) => {
             Err(format!("HAProxy rejected {}: {}", config.display(), message(&done.output, &done.status.to_string())))

@@ -12,7 +12,10 @@ use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
-use super::{Setup, cfg::Cfg, check, readiness::RELEASE_MIN, response::Info, runtime::Client, unit};
+use super::{
+    Setup, cfg::Cfg, check, invocation::Invocation, preflight, readiness::RELEASE_MIN, response::Info, runtime::Client,
+    unit,
+};
 use crate::common::save_state;
 use baton_config::ManagedBy;
 use baton_host::{
@@ -49,7 +52,9 @@ impl Running {
     /// Returns a copy with the worker that serves after a reload.
     pub fn with_worker(&self, setup: &Setup, worker: Process, release: (u32, u32)) -> Self {
         let (client, master, unit) = (self.client.clone(), Arc::clone(&self.master), self.unit.clone());
-        let cfg = Cfg::read(&setup.config).unwrap_or_else(|_| self.cfg.clone());
+        let invocation =
+            Invocation::of_process(&master, &setup.config).unwrap_or_else(|| Invocation::of_file(&setup.config));
+        let cfg = Cfg::read(&invocation.files()).unwrap_or_else(|_| self.cfg.clone());
         Self { client, master, worker: Arc::new(worker), release, cfg, unit }
     }
 }
@@ -60,6 +65,9 @@ struct Record {
     master: Identity,
     config: PathBuf,
     binary: PathBuf,
+    /// An adopted HAProxy that dies is started again with the same files.
+    #[serde(default)]
+    invocation: Option<Invocation>,
 }
 
 /// Returns the path of the instance's record or output file in the run directory.
@@ -72,16 +80,34 @@ pub fn log_file(setup: &Setup) -> PathBuf {
     run_file(setup, "log")
 }
 
-/// Returns the local peer name to start HAProxy with. This is the node's name, if the configuration
-/// lists it as a peer and does not set `localpeer`.
-pub fn peer_name<'a>(setup: &'a Setup, cfg: &Cfg) -> Option<&'a str> {
-    (cfg.local_peer.is_none() && cfg.names_peer(&setup.node)).then_some(setup.node.as_str())
+/// Returns the options of the running HAProxy together with its process, or those of the next start.
+pub fn invocation(setup: &Setup) -> (Invocation, Option<Process>) {
+    let master = recorded(setup).map(|(master, _)| master).or_else(|| match &setup.spec.managed {
+        ManagedBy::Systemd(name) => unit::main_process(name).ok(),
+        ManagedBy::Process => preflight::running_with_file(setup),
+    });
+    if let Some(running) = master.as_ref().and_then(|master| Invocation::of_process(master, &setup.config)) {
+        return (running, master);
+    }
+    let earlier =
+        read_record(setup).filter(|record| record.config == setup.config).and_then(|record| record.invocation);
+    let mut next = earlier.unwrap_or_else(|| Invocation::of_file(&setup.config));
+    let cfg = Cfg::read(&next.files()).unwrap_or_default();
+    if cfg.local_peer.is_none() && cfg.names_peer(&setup.node) {
+        next.peer = Some(setup.node.clone());
+    }
+    (next, None)
+}
+
+fn read_record(setup: &Setup) -> Option<Record> {
+    serde_json::from_slice(&fs::read(run_file(setup, "json")).ok()?).ok()
 }
 
 /// Reads the HAProxy configuration, and finds the stats socket.
 pub fn read(setup: &Setup) -> Result<(Cfg, Client), String> {
     let file = &setup.config;
-    let cfg = Cfg::read(file).map_err(|e| format!("cannot read the HAProxy configuration {}: {e}", file.display()))?;
+    let cfg = Cfg::read(&invocation(setup).0.files())
+        .map_err(|e| format!("cannot read the HAProxy configuration {}: {e}", file.display()))?;
     let socket = setup.spec.socket.clone().or_else(|| cfg.socket()).ok_or_else(|| {
         format!(
             "{} has no `stats socket` with a plain path in its `global` section; add \
@@ -120,7 +146,7 @@ pub fn bring_up(setup: &Setup, may_start: bool, ending: &dyn Fn() -> bool) -> Re
             master
         }
         (None, ManagedBy::Systemd(unit)) => unit::main_process(unit)?,
-        (None, ManagedBy::Process) if may_start => start(setup, &cfg)?,
+        (None, ManagedBy::Process) if may_start => start(setup)?,
         (None, ManagedBy::Process) => return Err("systemd has not restarted the HAProxy unit".to_owned()),
     };
     let (worker, release) = wait_for_worker(setup, &client, &master, ending)?;
@@ -168,7 +194,7 @@ pub fn stop_softly(setup: &Setup, master: &Process) {
 /// Returns the HAProxy that an earlier agent recorded, if it is still running, and whether it can
 /// be kept with the current settings.
 fn recorded(setup: &Setup) -> Option<(Process, bool)> {
-    let record: Record = serde_json::from_slice(&fs::read(run_file(setup, "json")).ok()?).ok()?;
+    let record = read_record(setup)?;
     let master = Process::find(&record.master).ok().filter(|master| master.pending_exit().is_none())?;
     let unchanged = record.config == setup.config && record.binary == setup.spec.binary;
     // Baton does not control the command line of a systemd unit.
@@ -181,17 +207,13 @@ fn create_empty(file: &Path) -> io::Result<()> {
     fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file).map(drop)
 }
 
-fn start(setup: &Setup, cfg: &Cfg) -> Result<Process, String> {
-    let peer = peer_name(setup, cfg);
-    check::check(&setup.spec.binary, &setup.config, peer)?;
+fn start(setup: &Setup) -> Result<Process, String> {
+    check::check(setup)?;
     let log = log_file(setup);
     let prepared = fs::create_dir_all(&setup.run_dir).and_then(|()| create_empty(&log));
     prepared.map_err(|e| format!("cannot write {}: {e}", log.display()))?;
-    let mut arguments: Vec<&std::ffi::OsStr> = ["-W", "-db", "-f"].map(AsRef::as_ref).to_vec();
-    arguments.push(setup.config.as_ref());
-    if let Some(peer) = peer {
-        arguments.extend(["-L", peer].map(AsRef::<std::ffi::OsStr>::as_ref));
-    }
+    let invocation = invocation(setup).0;
+    let arguments = [vec!["-W".as_ref(), "-db".as_ref()], invocation.arguments()].concat();
     let binary = &setup.spec.binary;
     // Older versions of HAProxy grow their table on demand, and would stall when the clients arrive.
     let reserved = descriptors::reserve_for_children(u16::MAX)
@@ -214,7 +236,12 @@ fn start(setup: &Setup, cfg: &Cfg) -> Result<Process, String> {
 }
 
 fn save_record(setup: &Setup, master: &Process) -> io::Result<()> {
-    let record = Record { master: master.identity()?, config: setup.config.clone(), binary: setup.spec.binary.clone() };
+    let record = Record {
+        master: master.identity()?,
+        config: setup.config.clone(),
+        binary: setup.spec.binary.clone(),
+        invocation: Invocation::of_process(master, &setup.config),
+    };
     save_state(&run_file(setup, "json"), &record)
 }
 

@@ -8,7 +8,9 @@ mod apply;
 mod cfg;
 mod check;
 mod exit_watch;
+mod files;
 mod gather;
+mod invocation;
 mod launch;
 mod outdated;
 mod peers;
@@ -28,6 +30,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use baton_cluster::{ids::Nanos, rollout::Fitness};
 use tracing::{info, warn};
 
 use self::{
@@ -238,6 +241,15 @@ impl Resource for Haproxy {
         })
     }
 
+    fn verify(&mut self, _since: Nanos) -> Work<'_, Fitness> {
+        if let Some(Phase::Down(reason)) = self.supervisor.as_ref().map(|supervisor| supervisor.shared.phase()) {
+            return Work::ok(Fitness::Failed(reason));
+        }
+        Work::pending(self.with_running(Operation::Readiness, |setup, running| {
+            readiness::query_fitness(&running.client, setup.spec.backends_min).map_err(with_remedy)
+        }))
+    }
+
     fn start(&mut self, _context: &Context) -> Work<'_, ()> {
         let failure = self.failure(Operation::Start);
         Work::Done(match self.running() {
@@ -378,7 +390,7 @@ impl Drainable for Haproxy {
         Work::pending(self.with_running(Operation::Receive, |setup, running| {
             // A configuration file that has become invalid would break the reload after the next
             // move.
-            check::check(&setup.spec.binary, &setup.config, launch::peer_name(setup, &running.cfg))?;
+            check::check(setup)?;
             let (_, problems) =
                 readiness::query_readiness(&running.client, setup.spec.backends_min).map_err(with_remedy)?;
             if !problems.is_empty() {

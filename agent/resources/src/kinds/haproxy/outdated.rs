@@ -8,7 +8,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use super::{Setup, launch::Running};
+use super::{Setup, invocation::Invocation, launch::Running};
 use baton_host::process::Process;
 
 /// The number of files that are examined each second.
@@ -30,7 +30,9 @@ pub fn changed_file(setup: &Setup, running: &Running) -> Option<PathBuf> {
         let entries = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
         entries.chain([path.clone()])
     });
-    [setup.config.clone()].into_iter().chain(certificates).take(FILES_MAX).find(is_newer)
+    let invocation =
+        Invocation::of_process(&running.master, &setup.config).unwrap_or_else(|| Invocation::of_file(&setup.config));
+    invocation.files().into_iter().chain(certificates).take(FILES_MAX).find(is_newer)
 }
 
 /// Returns whether a process has mapped an executable or library that has since been replaced.

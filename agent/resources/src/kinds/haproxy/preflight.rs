@@ -14,11 +14,11 @@ pub fn problems(config: &Config, group: &Group) -> Vec<String> {
 
 /// Runs HAProxy's configuration check, and returns a client for the stats socket.
 pub(super) fn validate_file(setup: &Setup) -> Result<Client, String> {
-    let (cfg, client) = launch::read(setup)?;
-    check::check(&setup.spec.binary, &setup.config, launch::peer_name(setup, &cfg)).map(|()| client)
+    let (_, client) = launch::read(setup)?;
+    check::check(setup).map(|()| client)
 }
 
-fn examine(setup: &Setup) -> Result<(), String> {
+pub(super) fn examine(setup: &Setup) -> Result<(), String> {
     let client = validate_file(setup)?;
     if let Some(master) = launch::discover(setup, &client) {
         return launch::query_worker(&client, &master).map(drop);
@@ -42,7 +42,7 @@ fn examine(setup: &Setup) -> Result<(), String> {
 }
 
 /// Returns an HAProxy in this network namespace that was started with the configured file.
-fn running_with_file(setup: &Setup) -> Option<Process> {
+pub(super) fn running_with_file(setup: &Setup) -> Option<Process> {
     let mut running = Process::in_current_netns().filter(|process| launch::is_haproxy(setup, process));
     running.find(|process| {
         let arguments = fs::read_to_string(format!("/proc/{}/cmdline", process.pid())).unwrap_or_default();

@@ -7,6 +7,7 @@ use super::{
     response::{Info, Rows},
     runtime::{Client, RuntimeError},
 };
+use baton_cluster::rollout::Fitness;
 
 /// The oldest release that supports map transactions and `idle-close-on-response`.
 pub const RELEASE_MIN: (u32, u32) = (2, 4);
@@ -38,6 +39,24 @@ pub fn query_readiness(client: &Client, backends_min: u32) -> Result<(Info, Vec<
         }
     }
     Ok((info, problems))
+}
+
+/// Like [`query_readiness`], but a problem is not final while a new worker is taking over or has
+/// servers that it has not checked yet.
+pub fn query_fitness(client: &Client, backends_min: u32) -> Result<Fitness, RuntimeError> {
+    let is_checking = Rows::parse_csv(&client.query(STAT)?)
+        .iter()
+        .any(|row| is_unchecked(row.get("check_status")) && row.get("status").starts_with("UP"));
+    let (info, problems) = query_readiness(client, backends_min)?;
+    Ok(match problems.join("; ") {
+        text if text.is_empty() => Fitness::Healthy,
+        text if is_checking || info.stopping => Fitness::Pending(text),
+        text => Fitness::Failed(text),
+    })
+}
+
+fn is_unchecked(check_status: &str) -> bool {
+    check_status.trim_start_matches("* ") == "INI"
 }
 
 fn drained(state: &str) -> Servers {
@@ -93,7 +112,7 @@ fn proxy_problems(stat: &str, backends_min: u32, drained: &Servers) -> Vec<Strin
                 let out = is_out_of_service(status) || (!drained.is_empty() && drained.contains(&name()));
                 *wanted += u32::from(!out);
                 // HAProxy shows a server as up before its first check, but that is unconfirmed.
-                let checked = row.get("check_status").trim_start_matches("* ") != "INI";
+                let checked = !is_unchecked(row.get("check_status"));
                 *up += u32::from(checked && (status.starts_with("UP") || status == "no check"));
             }
             _ => {}

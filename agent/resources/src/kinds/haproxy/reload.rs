@@ -13,7 +13,7 @@ use super::{
     apply::apply,
     check,
     gather::{gather, out_of_service, servers},
-    launch::{Running, START_TIMEOUT, log_tail, peer_name, query_worker},
+    launch::{Running, START_TIMEOUT, log_tail, query_worker},
     outdated,
     runtime::{Client, RuntimeError},
     state::{Admin, Server},
@@ -53,7 +53,7 @@ pub fn validate(setup: &Setup, running: &Running) -> Result<(), String> {
             "HAProxy was started with a different configuration file; correct `config`, or restart HAProxy".to_owned()
         );
     }
-    check::check(&setup.spec.binary, &setup.config, peer_name(setup, &running.cfg))
+    check::check(setup)
 }
 
 /// Reloads after a move. The runtime state is kept, unless that would undo changes to the files.

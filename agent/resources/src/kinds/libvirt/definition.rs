@@ -132,7 +132,9 @@ mod tests {
         }
         let warnings = |text: &str| {
             fs::write(path_of("baton.toml"), text).unwrap();
-            validate_local(&baton_config::load(Path::new(&path_of("baton.toml")), None, crate::KINDS).unwrap().config)
+            validate_local(
+                &baton_config::load(Path::new(&path_of("baton.toml")), None, crate::parsers()).unwrap().config,
+            )
         };
         assert_eq!(warnings(&shipped), Vec::<String>::new());
         let reported = warnings(&shipped.replace("memory = \"4GiB\"", "memory = \"2GiB\""));

@@ -6,8 +6,8 @@ mod doc_examples;
 use std::{fs, path::Path};
 
 use super::{
-    KINDS,
     lxc::config::{ContainerId, Lxc},
+    parsers,
     process::config::{Process, Ready},
 };
 use baton_config::{
@@ -22,7 +22,7 @@ const HEAD: &str = "[cluster]\nname = \"c\"\nkey_file = \"cluster.key\"\n[this]\
     [[group]]\nname = \"g\"\n";
 
 fn check(text: &str, name: Option<&str>) -> Result<LoadedConfig, Box<ConfigError>> {
-    baton_config::check_text(Path::new("x.toml"), text, name, &ClusterKey::from_bytes([7; 32]), KINDS)
+    baton_config::check_text(Path::new("x.toml"), text, name, &ClusterKey::from_bytes([7; 32]), parsers())
 }
 
 fn get<T: KindConfig>(kind: &ResourceKind) -> &T {
@@ -59,7 +59,7 @@ fn examples(page: &str) -> Vec<String> {
 
 #[test]
 fn every_kind_has_a_reference_page_with_valid_examples() {
-    for name in KINDS.iter().map(|kind| kind.name) {
+    for name in parsers().iter().map(|kind| kind.name) {
         let examples = examples(&format!("{name}.md"));
         assert!(!examples.is_empty(), "{name}");
         for example in examples {

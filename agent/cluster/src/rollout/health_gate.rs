@@ -1,0 +1,114 @@
+//! Decides whether a node has passed its turn: it must prove its health after the installation,
+//! stay healthy for the settling time, and then prove it again.
+
+use super::Fitness;
+use crate::{
+    entry::RolloutPlan,
+    ids::{MILLISECOND, Nanos},
+};
+
+const VERIFY_INTERVAL: Nanos = 50 * MILLISECOND;
+
+#[derive(Clone, Debug)]
+pub(super) struct HealthGate {
+    settle_ns: Nanos,
+    deadline: Nanos,
+    stage: Stage,
+    /// Evidence from before this time does not count.
+    since: Nanos,
+    verify_at: Nanos,
+    last_obstacle: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Stage {
+    Unproven,
+    SettlingUntil(Nanos),
+    FinalProof,
+    Passed,
+    Failed(String),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum GateStep {
+    Wait,
+    Verify(Nanos),
+    Passed,
+    Failed(String),
+}
+
+impl HealthGate {
+    pub(super) fn new(now: Nanos, plan: &RolloutPlan) -> Self {
+        Self {
+            settle_ns: plan.settle_ns,
+            deadline: now.saturating_add(plan.health_timeout_ns).saturating_add(plan.settle_ns),
+            stage: Stage::Unproven,
+            since: now,
+            verify_at: now,
+            last_obstacle: "its health is unknown".to_owned(),
+        }
+    }
+
+    /// After the node's own turn, only a definite failure counts.
+    pub(super) fn step(&mut self, now: Nanos, has_turn: bool) -> GateStep {
+        match &self.stage {
+            Stage::Failed(problem) => return GateStep::Failed(problem.clone()),
+            Stage::Passed if has_turn => return GateStep::Passed,
+            Stage::Unproven | Stage::FinalProof if has_turn && now >= self.deadline => {
+                return GateStep::Failed(self.last_obstacle.clone());
+            }
+            Stage::SettlingUntil(end) if now >= *end => (self.stage, self.since) = (Stage::FinalProof, now),
+            _ if now < self.verify_at => return GateStep::Wait,
+            _ => {}
+        }
+        GateStep::Verify(self.since)
+    }
+
+    pub(super) fn observe(&mut self, now: Nanos, fitness: Fitness) {
+        self.verify_at = now + VERIFY_INTERVAL;
+        if let Fitness::Pending(obstacle) = &fitness {
+            self.last_obstacle.clone_from(obstacle);
+        }
+        self.stage = match (&self.stage, fitness) {
+            (_, Fitness::Failed(problem)) => Stage::Failed(problem),
+            (Stage::Unproven, Fitness::Healthy) => Stage::SettlingUntil(now.saturating_add(self.settle_ns)),
+            (Stage::SettlingUntil(_), Fitness::Pending(_)) => Stage::Unproven,
+            (Stage::FinalProof, Fitness::Healthy) => Stage::Passed,
+            _ => return,
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the verdict and its time in milliseconds, for a settling time of 1 s.
+    fn run(is_healthy_at: impl Fn(u64) -> bool) -> (GateStep, u64) {
+        let plan = RolloutPlan {
+            settle_ns: 1_000 * MILLISECOND,
+            health_timeout_ns: 5_000 * MILLISECOND,
+            ..RolloutPlan::default()
+        };
+        let mut gate = HealthGate::new(0, &plan);
+        for time in (0..).step_by(100) {
+            let fitness = if is_healthy_at(time) { Fitness::Healthy } else { Fitness::Pending("slow".to_owned()) };
+            match gate.step(time * MILLISECOND, true) {
+                GateStep::Verify(_) => gate.observe(time * MILLISECOND, fitness),
+                verdict => return (verdict, time),
+            }
+        }
+        unreachable!()
+    }
+
+    #[test]
+    fn one_missed_probe_only_restarts_the_settling_time() {
+        assert_eq!(run(|_| true), (GateStep::Passed, 1_100));
+        assert_eq!(run(|time| time != 500), (GateStep::Passed, 1_700));
+    }
+
+    #[test]
+    fn a_node_that_is_never_steady_fails_at_the_deadline() {
+        assert_eq!(run(|time| time % 500 != 0), (GateStep::Failed("slow".to_owned()), 6_100));
+    }
+}

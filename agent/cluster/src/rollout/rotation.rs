@@ -1,0 +1,53 @@
+//! Decides which member takes the next step of a key rotation.
+//!
+//! Members can communicate as long as their phases differ by at most one. Only a member in the
+//! lowest phase advances, and a report that is out of date can only show a phase that is too low.
+
+use super::Action;
+use crate::{entry::RevisionEntry, step::context::Context};
+
+/// What a member does with the new key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum KeyPhase {
+    Lacks,
+    Accepts,
+    Signs,
+    /// The member has retired the old key.
+    Done,
+}
+
+impl KeyPhase {
+    /// `keys` are a member's fingerprints, with the signing key first.
+    pub fn of(keys: &[u32], new: u32) -> Self {
+        match keys.iter().position(|key| *key == new) {
+            None => Self::Lacks,
+            Some(0) if keys.len() == 1 => Self::Done,
+            Some(0) => Self::Signs,
+            Some(_) => Self::Accepts,
+        }
+    }
+}
+
+/// The rotation pauses while a member is away, or while a revision may restart one.
+pub(super) fn next(ctx: &Context<'_>) -> Option<Action> {
+    let rotation = ctx.state.revisions.rotation.as_ref()?;
+    if ctx.state.revisions.is_rolling_out() {
+        return None;
+    }
+    let mut phases = Vec::new();
+    for (member, _) in &ctx.settings.voters {
+        let report = ctx.reports.get(member)?;
+        let has_rejoined = report.ready && ctx.is_reachable(*member);
+        if !has_rejoined && ctx.state.voters.contains_key(member) {
+            return None;
+        }
+        phases.push((KeyPhase::of(&report.keys, rotation.key), *member));
+    }
+    let (lowest, member) = phases.into_iter().min()?;
+    (member == ctx.me()).then(|| match lowest {
+        KeyPhase::Lacks => Action::Key(rotation.clone(), KeyPhase::Accepts),
+        KeyPhase::Accepts => Action::Key(rotation.clone(), KeyPhase::Signs),
+        KeyPhase::Signs => Action::Key(rotation.clone(), KeyPhase::Done),
+        KeyPhase::Done => Action::Propose(RevisionEntry::Rotated(rotation.key)),
+    })
+}

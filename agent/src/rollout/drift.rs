@@ -1,0 +1,70 @@
+//! Reports managed files that differ from their revision. Baton does not restore them, because an
+//! edit may be an emergency repair.
+
+use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt as _, path::PathBuf, sync::Arc, time::Duration};
+
+use super::Rollouts;
+use baton_api::health::join_names;
+use baton_host::sanitize;
+use baton_node::Input;
+use baton_rollout::{bundle::Bundle, install};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+const NAMED_MAX: usize = 3;
+
+/// The inode and the time of the last change of a file that exists.
+type Stamp = Option<(u64, i64, i64)>;
+
+#[derive(Default)]
+struct Scanner {
+    name: Option<String>,
+    bundle: Bundle,
+    /// Whether each file matched when it had this stamp, so that it is read only after a change.
+    known: BTreeMap<PathBuf, (Stamp, bool)>,
+}
+
+impl Scanner {
+    fn differing(&mut self, rollouts: &Rollouts) -> Vec<String> {
+        let progress = rollouts.journal.get();
+        if !progress.installation.is_loaded {
+            return Vec::new();
+        }
+        if self.name != progress.bundle {
+            *self = Self { bundle: progress.base(&rollouts.bundles()), name: progress.bundle, known: BTreeMap::new() };
+        }
+        for (path, wanted) in self.bundle.files.keys().filter_map(|path| Some((path, self.bundle.managed(path)?))) {
+            let stamp = fs::symlink_metadata(path).ok().map(|file| (file.ino(), file.ctime(), file.ctime_nsec()));
+            if self.known.get(path).is_none_or(|(known, _)| *known != stamp) {
+                self.known.insert(path.clone(), (stamp, install::is_installed(path, Some(wanted))));
+            }
+        }
+        let differing = self.known.iter().filter(|(_, (_, matches))| !matches);
+        differing.map(|(path, _)| sanitize::mask_controls(&path.to_string_lossy())).collect()
+    }
+}
+
+impl Rollouts {
+    /// Runs until the agent exits.
+    pub async fn watch_drift(self: Arc<Self>) {
+        let (config, mut scanner, mut reported) = (self.store.config(), Scanner::default(), Vec::new());
+        while self.is_node() && config.this.refusal_of_changes().is_none() {
+            let Ok((paths, used)) = self.blocking(move |this| Ok((scanner.differing(this), scanner))).await else {
+                return;
+            };
+            scanner = used;
+            if paths != reported {
+                let warning = (!paths.is_empty()).then(|| {
+                    format!(
+                        "{} has another version of {} than the last revision; run `baton config apply --file PATH` on \
+                         the node with the right one, or `baton config apply --forget PATH`",
+                        config.this.name,
+                        join_names(&paths, NAMED_MAX)
+                    )
+                });
+                self.node.send(Input::Warning("managed files".to_owned(), warning));
+                reported = paths;
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+}
