@@ -20,13 +20,23 @@ mod rollout;
 mod stacks;
 mod startup;
 
-pub use self::{
-    executor::{StackTiming, measure_stack},
-    startup::{
-        preflight::{check_reload, check_start, is_unchanged},
-        run,
-    },
-};
+use std::process::ExitCode;
+
+pub use self::executor::{StackTiming, measure_stack};
+use self::startup::preflight::{check_reload, check_start, is_unchanged};
+use baton_cli::Preflight;
+
+/// Runs the command line, connected to this agent.
+pub fn main() -> ExitCode {
+    baton_cli::main(baton_cli::Agent {
+        run: startup::run,
+        preflight: |config, depth| match depth {
+            Preflight::Unprivileged => check_start(config),
+            Preflight::Reload => check_reload(config),
+        },
+        is_unchanged,
+    })
+}
 
 #[cfg(test)]
 mod tests {

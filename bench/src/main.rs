@@ -17,6 +17,7 @@ mod programs;
 mod recovery;
 mod recovery_scale;
 mod report;
+mod rollout;
 mod stack;
 mod stack_deaths;
 mod stack_failover;
@@ -48,6 +49,8 @@ enum Benchmark {
     Takeover(takeover::Arguments),
     /// Measure the effect of a switchover under load, compared with keepalived and Pacemaker.
     Move(moves::Arguments),
+    /// Measure what a good and a bad `baton config apply` cost a client.
+    Rollout(rollout::Arguments),
     /// Measure how long `baton standby` takes with up to 256 groups and 4,096 VIPs.
     Evacuate(evacuate::Arguments),
     /// Measure client downtime in a two-node cluster with fencing, compared with Pacemaker.
@@ -72,6 +75,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Takeover(arguments) => takeover::run(&arguments),
         Benchmark::Move(arguments) => moves::run(&arguments),
         Benchmark::Evacuate(arguments) => evacuate::run(&arguments),
+        Benchmark::Rollout(arguments) => rollout::run(&arguments),
         Benchmark::Pair(arguments) => pair::run(&arguments),
         Benchmark::Stack(arguments) => stack::run(&arguments),
         Benchmark::Idle(arguments) => idle::run(&arguments),

@@ -61,4 +61,5 @@ pub mod torn_write;
 pub mod trial;
 pub mod vm;
 pub mod wait;
+pub mod web_site;
 pub mod wire;

@@ -4,6 +4,7 @@
 //! the BPF filesystem.
 
 use std::{
+    ffi::CString,
     fs::{self, File},
     io,
     os::{
@@ -12,13 +13,13 @@ use std::{
     },
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     thread,
 };
 
 use anyhow::{Context, Result, anyhow, bail};
 use rustix::{
-    mount::mount_bind,
+    mount::{MountPropagationFlags, mount_bind, mount_change},
     thread::{LinkNameSpaceType, move_into_link_name_space},
 };
 
@@ -27,6 +28,8 @@ use rustix::{
 pub struct NetNs {
     file: Arc<File>,
     path: PathBuf,
+    /// The source and the target of a mount that only the commands in this namespace see.
+    private_mount: Arc<OnceLock<[CString; 2]>>,
 }
 
 impl NetNs {
@@ -46,7 +49,7 @@ impl NetNs {
                 .with_context(|| format!("cannot bind a namespace to {}", target.display()))
         })??;
         let file = File::open(&path).with_context(|| format!("cannot open {}", path.display()))?;
-        let ns = Self { file: Arc::new(file), path };
+        let ns = Self { file: Arc::new(file), path, private_mount: Arc::default() };
         ns.ip("link set lo up")?;
         Ok(ns)
     }
@@ -87,14 +90,27 @@ impl NetNs {
         command
     }
 
+    /// Makes later commands see `source` at `target`, so that each machine has its own files there.
+    pub fn mount_privately(&self, source: &Path, target: &Path) -> Result<()> {
+        let [source, target] = [source, target].map(|path| CString::new(path.as_os_str().as_encoded_bytes()));
+        self.private_mount.set([source?, target?]).map_err(|_| anyhow!("the machine already has a private mount"))
+    }
+
     /// Makes `command` start inside the namespace.
     pub fn enter_before_exec(&self, command: &mut Command) {
-        let file = self.file.clone();
-        // SAFETY: The closure calls only setns(2), which neither allocates nor locks.
+        let (file, private_mount) = (self.file.clone(), self.private_mount.get().cloned());
+        // SAFETY: The closure only makes system calls, and neither allocates nor locks.
         unsafe {
             command.pre_exec(move || {
                 if libc::setns(file.as_raw_fd(), libc::CLONE_NEWNET) != 0 {
                     return Err(io::Error::last_os_error());
+                }
+                if let Some([source, target]) = &private_mount {
+                    if libc::unshare(libc::CLONE_NEWNS) != 0 {
+                        return Err(io::Error::last_os_error());
+                    }
+                    mount_change(c"/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
+                    mount_bind(source.as_c_str(), target.as_c_str())?;
                 }
                 Ok(())
             });

@@ -26,6 +26,10 @@ pub enum CertificateProblem {
 
 /// Checks a file if it has certificates or keys in the PEM format.
 pub fn check(contents: &[u8]) -> Result<(), CertificateProblem> {
+    check_at(contents, UnixTime::now())
+}
+
+fn check_at(contents: &[u8], now: UnixTime) -> Result<(), CertificateProblem> {
     let count = |marker: &[u8]| contents.split(|byte| *byte == b'\n').filter(|line| line.starts_with(marker)).count();
     if count(b"-----BEGIN CERTIFICATE-") + count(b"-----BEGIN PRIVATE KEY-") == 0 {
         return Ok(());
@@ -40,7 +44,7 @@ pub fn check(contents: &[u8]) -> Result<(), CertificateProblem> {
     // The dates are checked before the issuer, so no authority is needed.
     let verified = ParsedCertificate::try_from(first).and_then(|parsed| {
         let algorithms = provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], UnixTime::now(), algorithms)
+        verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], now, algorithms)
     });
     if let Err(Error::InvalidCertificate(error)) = verified {
         match error {
@@ -58,5 +62,36 @@ pub fn check(contents: &[u8]) -> Result<(), CertificateProblem> {
     match PrivateKeyDer::from_pem_slice(contents).map(|key| CertifiedKey::from_der(chain, key, &provider)) {
         Ok(Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch))) => Err(CertificateProblem::WrongKey),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    /// Returns a key and its certificate.
+    fn generate(days: i32) -> (String, String) {
+        let script = format!(
+            "openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=a -keyout key -out request &&
+             echo subjectAltName=DNS:a >names && openssl x509 -req -in request -key key -days {days} -extfile names"
+        );
+        let dir = tempfile::tempdir().unwrap();
+        let output = Command::new("sh").args(["-c", &script]).current_dir(&dir).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        (std::fs::read_to_string(dir.path().join("key")).unwrap(), String::from_utf8(output.stdout).unwrap())
+    }
+
+    #[test]
+    fn truncated_mismatched_and_expired_certificates_are_found() {
+        let ((key, valid), (other_key, expired)) = (generate(1), generate(0));
+        let later = UnixTime::since_unix_epoch(std::time::Duration::from_secs(UnixTime::now().as_secs() + 60));
+        let check = |parts: &[&str]| check_at(parts.concat().as_bytes(), later).err();
+        assert_eq!([check(&[&valid, &key]), check(&[&key, &valid.replace('\n', "\r\n")]), check(&["text"])], [None; 3]);
+        assert_eq!(check(&[&valid[..300], "\n", &key]), Some(CertificateProblem::Malformed));
+        assert_eq!(check(&[&valid, &key[..100]]), Some(CertificateProblem::Malformed));
+        assert_eq!(check(&[&valid, &other_key]), Some(CertificateProblem::WrongKey));
+        assert_eq!(check(&[&expired]), Some(CertificateProblem::Expired));
     }
 }

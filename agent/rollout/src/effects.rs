@@ -108,7 +108,7 @@ mod tests {
             });
             let text = format!("[cluster]\nname = \"c\"\nkey_file = \"k\"\n{}{groups}", voters.collect::<String>());
             let key = ClusterKey::from_bytes([1; 32]);
-            baton_config::check_text(Path::new("baton.toml"), &text, Some("n1"), &key, &[]).unwrap().config.shared
+            baton_config::check_text("baton.toml".as_ref(), &text, Some("n1"), &key, &[]).unwrap().config.shared
         };
         between(&load(old), &load(new)).into_iter().map(|effect| (effect.text, effect.breaks_connections)).collect()
     }

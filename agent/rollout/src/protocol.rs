@@ -10,17 +10,23 @@ use crate::{
     store::{Object, Store},
 };
 use baton_cluster::{
+    entry::Revision,
     ids::{GroupId, VoterId},
-    state::Revisions,
 };
 pub use baton_config::SecretText as Secret;
 
 /// The part of the cluster state that the commands need, as the local agent has applied it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Record {
+    pub history: Vec<Revision>,
     /// The members that have yet to install the newest revision.
     pub pending: Vec<VoterId>,
-    pub revisions: Revisions,
+    /// Those of them that have validated it, in the order of their turns.
+    pub queue: Vec<VoterId>,
+    /// The added members that have not been admitted yet.
+    pub joining: Vec<VoterId>,
+    /// The fingerprint of the key to which the cluster is being rotated.
+    pub rotation: Option<u32>,
     /// The IDs of removed members.
     pub former: Vec<VoterId>,
     /// The IDs that wait for a new machine.
@@ -35,6 +41,15 @@ pub struct Record {
 }
 
 impl Record {
+    pub fn next_number(&self) -> u64 {
+        self.history.last().map_or(0, |newest| newest.number) + 1
+    }
+
+    /// Whether the newest revision is still being tested on one member after another.
+    pub fn is_rolling_out(&self) -> bool {
+        self.history.last().is_some_and(Revision::is_supervised) && !self.queue.is_empty()
+    }
+
     pub fn running_text(&self) -> anyhow::Result<String> {
         Ok(String::from_utf8(decode(&self.running)?)?)
     }

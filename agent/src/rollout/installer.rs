@@ -104,31 +104,11 @@ impl Rollouts {
 
     /// Carries out what the journal has recorded. After a restart in place, the next agent calls this again.
     pub(super) async fn complete(self: &Arc<Self>, service: &AdminService) -> Result<()> {
-        let (running, progress) = (self.running(), self.journal.get());
+        let progress = self.journal.get();
         let target = self.target(&progress).await?;
-        let next = Arc::clone(&target);
-        let reloads = self.blocking(move |this| this.write(&next)).await?;
         let mut reverted = BTreeSet::new();
-        if progress.is_revert {
-            reverted = effects::changed_groups(&running.shared, &target.shared);
-            reverted.extend(reloads.iter().map(|reload| reload.group.clone()));
-        }
-        let pause =
-            |until| reverted.iter().for_each(|group| self.node.send_job(Job::PauseStarts(group.clone(), until)));
-        pause(clock::now() + PAUSE_MAX);
-        let loaded = async {
-            if target.digest != running.digest {
-                if progress.is_revert {
-                    self.reconfigurer.stop_services_unknown_to(&target).await?;
-                }
-                if reload::request(&self.reloads, Method::InProcess, Some(Arc::clone(&target))).await.is_err() {
-                    self.restart_with(Arc::clone(&target)).await?;
-                }
-            }
-            self.reload_resources(service, &target, reloads).await
-        }
-        .await;
-        pause(0);
+        let loaded = self.write_and_load(service, &target, progress.is_revert, &mut reverted).await;
+        self.pause_starts(&reverted, 0);
         loaded?;
         *self.installed.lock().unwrap_or_else(PoisonError::into_inner) = Some(target);
         // The failures that the change has caused must not keep the groups off this node.
@@ -141,6 +121,38 @@ impl Rollouts {
         let done =
             Progress { installation, bundle: progress.bundle, baseline: progress.baseline, ..Progress::default() };
         self.blocking(|this| this.journal.set(done)).await
+    }
+
+    /// `paused` receives the groups whose starts a revert has paused.
+    async fn write_and_load(
+        self: &Arc<Self>,
+        service: &AdminService,
+        target: &Arc<Config>,
+        is_revert: bool,
+        paused: &mut BTreeSet<GroupId>,
+    ) -> Result<()> {
+        let (running, next) = (self.running(), Arc::clone(target));
+        if is_revert {
+            *paused = effects::changed_groups(&running.shared, &target.shared);
+            self.pause_starts(paused, clock::now() + PAUSE_MAX);
+            // A new service may need its new files to stop.
+            self.reconfigurer.stop_services_unknown_to(target).await?;
+        }
+        let reloads = self.blocking(move |this| this.write(&next)).await?;
+        if is_revert {
+            paused.extend(reloads.iter().map(|reload| reload.group.clone()));
+            self.pause_starts(paused, clock::now() + PAUSE_MAX);
+        }
+        if target.digest != running.digest
+            && reload::request(&self.reloads, Method::InProcess, Some(Arc::clone(target))).await.is_err()
+        {
+            self.restart_with(Arc::clone(target)).await?;
+        }
+        self.reload_resources(service, target, reloads).await
+    }
+
+    fn pause_starts(&self, groups: &BTreeSet<GroupId>, until: Nanos) {
+        groups.iter().for_each(|group| self.node.send_job(Job::PauseStarts(group.clone(), until)));
     }
 
     /// Forgets how to undo the installation, and removes the objects that no revision needs.

@@ -76,7 +76,10 @@ impl Rollouts {
         let state = snapshot.core.state();
         let members = state.revisions.newest().into_iter().flat_map(|newest| newest.members.iter().copied());
         Record {
-            revisions: state.revisions.clone(),
+            history: state.revisions.history.clone(),
+            queue: state.revisions.queue().collect(),
+            joining: state.revisions.joining.iter().copied().collect(),
+            rotation: state.revisions.rotation.as_ref().map(|rotation| rotation.key),
             pending: members.filter(|member| state.revisions.pending_for(*member).is_some()).collect(),
             former: state.former.keys().copied().collect(),
             vacant: state.replaced.keys().copied().filter(|member| state.is_vacant(*member)).collect(),

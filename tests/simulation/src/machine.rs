@@ -56,6 +56,8 @@ pub struct Machine {
     pub permitted: bool,
     /// The slot of the group that is missing from this machine's configuration.
     pub omitted_group: Option<usize>,
+    /// The fingerprints in the key file, which the next agent loads.
+    pub keys: Vec<u32>,
     /// Increases at every start and exit of the agent. Events from an earlier generation are
     /// ignored.
     pub generation: u64,

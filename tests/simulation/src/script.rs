@@ -7,6 +7,7 @@
 mod cluster;
 mod faults;
 mod member;
+pub mod rollout;
 
 use std::fmt;
 

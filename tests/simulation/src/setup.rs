@@ -243,6 +243,7 @@ pub fn machine(id: VoterId, role: Role, preempted: u64, random: &mut Random) -> 
         off: false,
         permitted: false,
         omitted_group: None,
+        keys: vec![0],
         generation: 0,
         raft_role: ' ',
         agent_gone: true,

@@ -254,7 +254,7 @@ impl World {
         }
         let (adopted, running) = adopted.unwrap_or_default();
         let settings = Settings {
-            keys: Vec::new(),
+            keys: machine.keys.clone(),
             me: machine.id,
             role: machine.role,
             voters: configured.clone(),

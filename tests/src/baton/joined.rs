@@ -19,6 +19,7 @@ pub(super) fn form_cluster(lab: &Lab, profile: &str, vips: &[IpAddr]) -> Result<
     let machines: Vec<&Machine> = lab.voters().collect();
     let (first, others) = machines.split_first().context("the lab has no voters")?;
     let mut command = cluster_command(lab, first, &["init", "--name", CLUSTER, "--profile", profile])?;
+    command.args(["--accept-changes", "--admin-key"]);
     for machine in &machines {
         let backplane: Vec<String> = machine.backplane.iter().map(ToString::to_string).collect();
         let option = if lab.is_node(machine) { "--node" } else { "--arbiter" };
@@ -33,7 +34,7 @@ pub(super) fn form_cluster(lab: &Lab, profile: &str, vips: &[IpAddr]) -> Result<
         Ok(init.output().lines().find_map(|line| Some(line.trim().strip_prefix("baton cluster join ")?.to_owned())))
     })?;
     let join = |machine: &&Machine| {
-        let command = cluster_command(lab, machine, &["join", &token])?;
+        let command = cluster_command(lab, machine, &Vec::from_iter(["join"].into_iter().chain(token.split(' '))))?;
         Proc::spawn(lab.dir(), &machine.ns, &format!("join-{}", machine.name), command)
     };
     let joins: Vec<Proc> = others.iter().map(join).collect::<Result<_>>()?;

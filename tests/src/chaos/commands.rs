@@ -25,7 +25,11 @@ pub fn apply(
     choice: usize,
 ) -> Result<Ending> {
     let file = toggled_configuration(&scene.lab, host)?;
-    let command = Command { operation: Operation::Apply, host, arguments: &["config", "apply", "--yes", &file] };
+    let command = Command {
+        operation: Operation::Apply,
+        host,
+        arguments: &["config", "apply", "--yes", "--settle=500ms", &file],
+    };
     // It prints up to five lines, and then one per member.
     operator.interrupt_and_resume(scene, situation, command, choice % (6 + situation.members.len()))
 }

@@ -56,7 +56,7 @@ fn package(dir: &Path, version: u32) -> Result<PathBuf> {
 }
 
 /// Runs the manual's playbook, and returns its output if it succeeds.
-fn play(dir: &Path, package: &Path) -> Result<String> {
+fn play(dir: &Path, package: &Path, options: &[&str]) -> Result<String> {
     let mut command = Command::new("ansible-playbook");
     command
         .current_dir(dir)
@@ -67,7 +67,7 @@ fn play(dir: &Path, package: &Path) -> Result<String> {
         .env("ANSIBLE_SSH_TRANSFER_METHOD", "piped")
         .env("ANSIBLE_PIPELINING", "true")
         .env("ANSIBLE_GATHERING", "explicit");
-    let output = command.stdin(Stdio::null()).output()?;
+    let output = command.args(options).stdin(Stdio::null()).output()?;
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;
     ensure!(output.status.success(), "{text}");
     Ok(text)
@@ -119,9 +119,11 @@ fn the_role_installs_changes_and_upgrades_a_cluster() -> Result<()> {
     };
 
     let first = package(dir, 1)?;
-    play(dir, &first)?;
+    play(dir, &first, &["--check"])?;
+    ensure!(!machines[0].root().join("etc/baton/cluster.key").exists());
+    play(dir, &first, &[])?;
     wait_until_ok()?;
-    let second_run = play(dir, &first)?;
+    let second_run = play(dir, &first, &[])?;
     ensure!(second_run.matches("changed=0 ").count() == 3, "{second_run}");
 
     let spec = http::Spec::standard((VIP4, server::PORT).into()).scaled(0.02);
@@ -129,7 +131,7 @@ fn the_role_installs_changes_and_upgrades_a_cluster() -> Result<()> {
     load.ready(&spec, TIMEOUT)?;
     let from = clock::now();
     fs::write(dir.join("baton.toml"), configuration.replace("1500ms", "1600ms"))?;
-    play(dir, &package(dir, 2)?)?;
+    play(dir, &package(dir, 2)?, &[])?;
     wait_until_ok()?;
     for machine in &machines {
         let program = machine.run(&["readlink", &format!("/proc/{}/exe", machine.property("baton", "MainPID")?)])?;
@@ -154,9 +156,7 @@ fn the_role_installs_changes_and_upgrades_a_cluster() -> Result<()> {
 /// Replaces the arbiter's instance by a new one, which `baton cluster join --start` has to start.
 fn replace_the_instance(node: &Booted, arbiter: &Booted) -> Result<()> {
     arbiter.run(&["systemctl", "stop", "baton@one"])?;
-    wait::until(TIMEOUT, "the arbiter to be down", || {
-        Ok(node.run(&["baton", "member", "list"])?.contains("unreachable"))
-    })?;
+    wait::until(TIMEOUT, "the arbiter to be down", || Ok(node.run(&["baton", "member", "list"])?.contains("stopped")))?;
     node.run(&["systemd-run", "--unit=replace", "sh", "-c", "baton member replace arb >/run/replace"])?;
     let join = wait::until_some(TIMEOUT, "the join command", || {
         let output = fs::read_to_string(node.root().join("run/replace")).unwrap_or_default();

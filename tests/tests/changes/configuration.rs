@@ -1,11 +1,10 @@
 //! `baton config apply` and the commands around it.
 
-use std::{fs, process::Command};
+use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use baton_lab::{
     baton::Baton,
-    load::proxy,
     lock::Exclusive,
     scene::Scene,
     topology::{Spec, VIP4, VIP6},
@@ -14,11 +13,10 @@ use baton_lab::{
 use serde_json::Value;
 
 use super::{
-    TIMEOUT, agents, configuration, file, member, refused, run, spawn, start, succeeds, wait_for_output,
-    with_proxy_load,
+    ARBITER, TIMEOUT, agents, configuration, draft, file, member, refused, run, spawn, start, succeeds,
+    wait_for_output, with_proxy_load,
 };
 
-const ARBITER: usize = 2;
 const LEASE: &str = "lease = \"1500ms\"";
 
 fn vip(host: u8) -> String {
@@ -28,13 +26,6 @@ fn vip(host: u8) -> String {
 
 fn with_vip(text: &str, host: u8) -> String {
     text.replacen("[[group.vip]]", &format!("[[group.vip]]\naddress = \"{}/24\"\n\n[[group.vip]]", vip(host)), 1)
-}
-
-/// Writes a changed copy of the first node's file, and returns its path.
-fn draft(scene: &Scene, name: &str, change: impl Fn(&str) -> String) -> Result<String> {
-    let path = scene.lab.dir().path().join(name);
-    fs::write(&path, change(&configuration(scene, 0)?))?;
-    Ok(path.display().to_string())
 }
 
 fn with_lease(scene: &Scene, milliseconds: u32) -> Result<String> {
@@ -149,9 +140,8 @@ fn an_edit_that_was_not_applied_is_neither_activated_nor_overwritten_silently() 
     ensure!(!preview(0)?.contains("warning"));
     let edited = configuration(&scene, owner)?.replace(&VIP4.to_string(), &vip(77));
     fs::write(file(&scene, owner, "baton.toml"), edited.replace(&VIP6.to_string(), "2001:db8::77"))?;
-    for command in [&["key", "rotate"][..], &["member", "add", "lb3=10.77.0.9"], &["member", "replace", "arb"]] {
-        refused(&scene, owner, command, 3, "has an edit that is not applied")?;
-    }
+    run(&scene, owner, &["key", "rotate"])?;
+    ensure!(run(&scene, owner, &["config", "diff"])?.contains(&vip(77)), "the edit was loaded or lost");
     ensure!(preview(ARBITER)?.contains(&format!("overwrites an edit on {}", member(&scene, owner).name)));
     Baton::edit_one(&scene.lab, &member(&scene, ARBITER), "[this]\n", "[this]\nmax_concurrent_starts = 3\n")?;
     ensure!(preview(ARBITER)?.contains("does not apply the edit of [this]"));
@@ -164,56 +154,6 @@ fn an_edit_that_was_not_applied_is_neither_activated_nor_overwritten_silently() 
                 Baton::build_command(&scene.lab, &member(&scene, position), &["status", "--json"])?.output()?;
             Ok(serde_json::from_slice::<Value>(&status.stdout)?["health"]["groups"][0]["state"] == "unreachable")
         })
-    })
-}
-
-#[test]
-fn a_change_that_takes_a_group_down_fails_and_can_be_rolled_back() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let script = "#!/bin/sh\ncase $1 in start) exit 1 ;; monitor) exit 7 ;; esac\n";
-    let (mut scene, _) = start(Spec::standard("outage"), agents().with_script("broken", script))?;
-    let command = scene.lab.dir().path().join("broken");
-    let resource = format!("[[group.resource]]\nname = \"app\"\nkind = \"script\"\ncommand = {command:?}\n");
-    let new = draft(&scene, "new.toml", |text| format!("{text}\n{resource}"))?;
-    refused(
-        &scene,
-        0,
-        &["config", "apply", "--yes", &new, "--try", "1m"],
-        2,
-        "could not stop the new resource web/app",
-    )?;
-    refused(&scene, 0, &["config", "apply", "--yes", &new], 1, "not all groups are served")?;
-    for command in [["group", "stop", "web"], ["config", "rollback", "--yes"], ["group", "start", "web"]] {
-        run(&scene, 0, &command)?;
-    }
-    wait_until_all(&mut scene, "broken", false)
-}
-
-#[test]
-fn carried_files_are_validated_installed_and_reloaded() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let (mut scene, _) = start(Spec::standard("carry"), agents())?;
-    // The lab's machines share a file system, so each proxy has its own path.
-    let carry = |scene: &Scene, addition: &str| {
-        let argument = |node: usize| {
-            let (path, source) = (proxy::file(&scene.lab, &member(scene, node)), file(scene, node, "haproxy.new"));
-            fs::write(&source, fs::read_to_string(&path)? + addition)?;
-            anyhow::Ok(format!("--file={}={}", path.display(), source.display()))
-        };
-        anyhow::Ok([argument(0)?, argument(1)?])
-    };
-    let workers =
-        |scene: &Scene| scene.lab.nodes.iter().map(|node| proxy::worker(&scene.lab, node)).collect::<Result<Vec<_>>>();
-    let [a, b] = carry(&scene, "\nnonsense here\n")?;
-    refused(&scene, 0, &["config", "apply", "--yes", &a, &b], 3, "HAProxy rejects")?;
-    let ([a, b], before) = (carry(&scene, "\n# carried\n")?, workers(&scene)?);
-    with_proxy_load(&mut scene, |scene| {
-        let output = run(scene, 0, &["config", "apply", "--yes", &a, &b])?;
-        ensure!(output.contains("+# carried") && output.contains("web/haproxy is reloaded"), "{output}");
-        ensure!(workers(scene)?.iter().all(|worker| !before.contains(worker)), "a proxy was not reloaded");
-        run(scene, 1, &["config", "rollback", "--yes"])?;
-        ensure!(!fs::read_to_string(proxy::file(&scene.lab, &member(scene, 1)))?.contains("carried"));
-        Ok(())
     })
 }
 
@@ -263,7 +203,7 @@ fn a_member_that_was_down_catches_up_unless_the_files_were_edited_since() -> Res
         )?;
         ensure!(output.contains("catches up when it returns"), "{output}");
         apply(scene, 78, &[])?;
-        // Only the returning member can write the file again, from the older revision.
+        // Only the returning member writes the file again.
         fs::remove_file(&carried)?;
         scene.system.start(&scene.lab)?;
         wait_until_all(scene, &vip(78), true)?;
@@ -295,20 +235,45 @@ fn all_return_to_the_old_configuration_if_a_member_dies_or_cannot_write() -> Res
         wait_until_all(scene, &vip(77), false)?;
         fs::remove_dir(&backup)?;
 
-        // The standby is the first to install. It blocks on a FIFO, and is killed there.
-        let fifo = file(scene, 1 - owner, "baton.toml.old");
-        fs::remove_file(&fifo)?;
-        ensure!(Command::new("mkfifo").arg(&fifo).status()?.success());
-        let mut command = spawn(scene, ARBITER, &["config", "apply", "--yes", &with_lease(scene, 1_600)?])?;
-        wait_for_output(&mut command, "committed")?;
+        let mut command =
+            spawn(scene, ARBITER, &["config", "apply", "--yes", "--settle=1m", &with_lease(scene, 1_600)?])?;
+        wait::until(TIMEOUT, "the standby's turn", || Ok(configuration(scene, 1 - owner)?.contains("1600ms")))?;
         scene.system.kill(1 - owner)?;
         ensure!(
-            !succeeds(&mut command)? && command.output().contains("did not install it in time"),
+            !succeeds(&mut command)? && command.output().contains("went down during the change"),
             "{}",
             command.output()
         );
-        fs::remove_file(&fifo)?;
+
         scene.system.start(&scene.lab)?;
         wait_until_all(scene, LEASE, true)
     })
+}
+
+#[test]
+fn an_edit_is_applied_from_the_editor_and_no_edit_is_lost() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let (scene, _) = start(Spec::standard("edit"), agents())?;
+    let edit = |setting: &str| {
+        let mut command =
+            Baton::build_command(&scene.lab, &member(&scene, 0), &["config", "edit", "--yes", "--settle=1ms"])?;
+        let output = command.env("VISUAL", format!("sed -i '/^name = \"web\"/a {setting}'")).output()?;
+        anyhow::Ok((output.status.code(), String::from_utf8(output.stderr)?))
+    };
+    let (code, errors) = edit("stickyness = 7")?;
+    let saved = errors
+        .split_once("`baton config apply ")
+        .and_then(|(_, rest)| rest.split_once('`'))
+        .context("no saved edit")?
+        .0;
+    ensure!(code == Some(2) && fs::read_to_string(saved)?.contains("stickyness"), "{errors}");
+
+    let unfinished = file(&scene, 1, "baton.toml");
+    fs::write(&unfinished, configuration(&scene, 1)? + "half = [")?;
+    let (code, errors) = edit("stickiness = 7")?;
+    ensure!(code == Some(0) && configuration(&scene, 1)?.contains("stickiness = 7"), "{errors}");
+    ensure!(
+        fs::read_to_string(file(&scene, 1, "data/edits/1").join(unfinished.strip_prefix("/")?))?.ends_with("half = [")
+    );
+    Ok(())
 }

@@ -1,7 +1,11 @@
 //! Changes a cluster from one machine while HTTP clients use it. No request may fail.
 
+mod admin_key;
 mod ansible;
+mod commands;
 mod configuration;
+mod files;
+mod health_gate;
 mod keys;
 mod members;
 
@@ -22,6 +26,7 @@ use baton_lab::{
     wait,
 };
 
+const ARBITER: usize = 2;
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Returns agents whose lease outlasts the stalls of a busy machine, each with its own key file.
@@ -99,4 +104,21 @@ fn wait_for_output(command: &mut Proc, text: &str) -> Result<String> {
 fn succeeds(command: &mut Proc) -> Result<bool> {
     wait::until(TIMEOUT, "the command to end", || Ok(!command.is_running())).with_context(|| command.output())?;
     Ok(command.terminate(Duration::ZERO)?.success())
+}
+
+/// Applies a change that must succeed, with a short settling time.
+fn apply(scene: &Scene, position: usize, arguments: &[&str]) -> Result<String> {
+    run(scene, position, &[&["config", "apply", "--yes", "--settle=100ms"], arguments].concat())
+}
+
+/// Waits until the output of a command contains a text.
+fn wait_for_text(scene: &Scene, position: usize, arguments: &[&str], text: &str) -> Result<()> {
+    wait::until(TIMEOUT, text, || Ok(run(scene, position, arguments).is_ok_and(|output| output.contains(text))))
+}
+
+/// Writes a changed copy of the first node's file, and returns its path.
+fn draft(scene: &Scene, name: &str, change: impl Fn(&str) -> String) -> Result<String> {
+    let path = scene.lab.dir().path().join(name);
+    fs::write(&path, change(&configuration(scene, 0)?))?;
+    Ok(path.display().to_string())
 }

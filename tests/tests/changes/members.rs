@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use baton_lab::{
     baton::{Baton, GROUP},
     load::{Proxied, server},
@@ -12,7 +12,10 @@ use baton_lab::{
     wait,
 };
 
-use super::{TIMEOUT, agents, configuration, file, member, refused, run, spawn, succeeds, under_load, wait_for_output};
+use super::{
+    TIMEOUT, agents, configuration, file, member, refused, run, spawn, succeeds, under_load, wait_for_output,
+    wait_for_text,
+};
 
 fn start(spec: Spec, agents: Baton) -> Result<(Scene, usize)> {
     let mut scene = Scene::builder(spec)?.with_load(Proxied::No).start(Box::new(agents.with_drain_timeout(1)))?;
@@ -164,4 +167,28 @@ fn a_new_node_gets_its_address_on_the_client_network_as_a_link() -> Result<()> {
         let mut links = status["voters"].as_array().into_iter().flatten().map(|member| &member["links"][2]);
         links.any(|link| link["address"].as_str() == omitted.as_deref() && link["up"] == true)
     })
+}
+
+#[test]
+fn the_cluster_completes_an_addition_and_a_removal_without_their_commands() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let (mut scene, owner) = start(Spec { nodes: 3, ..Spec::standard("unattended") }, agents().without("lb3"))?;
+    let new = member(&scene, 2);
+    let addresses: Vec<String> = new.backplane.iter().map(ToString::to_string).collect();
+    let mut command = spawn(&scene, owner, &["member", "add", &format!("lb3={}", addresses.join(","))])?;
+    wait_for_output(&mut command, "baton cluster join ")?;
+    command.kill()?;
+    let text = configuration(&scene, 0)?;
+    let (shared, local) = text.split_once("[this]").context("no [this]")?;
+    fs::write(file(&scene, 2, "baton.toml"), format!("{shared}[this]{}", local.replace("lb1", "lb3")))?;
+    scene.system.start(&scene.lab)?;
+    wait_for_text(&scene, owner, &["status"], "4/4 members online")?;
+
+    let mut command = spawn(&scene, owner, &["member", "remove", "lb3"])?;
+    wait_for_output(&mut command, "committed")?;
+    command.kill()?;
+    wait::until(TIMEOUT, "the removal", || {
+        Ok(run(&scene, owner, &["member", "list"]).is_ok_and(|list| !list.contains("lb3")))
+    })?;
+    wait_for_text(&scene, owner, &["status"], "3/3 members online")
 }

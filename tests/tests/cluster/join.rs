@@ -18,6 +18,7 @@ fn machines_that_joined_by_a_token_form_a_cluster_and_serve() -> Result<()> {
     let mut keys = Vec::new();
     for machine in scene.lab.voters() {
         keys.push(fs::read(Baton::dir(&scene.lab, machine).join("cluster.key"))?);
+        ensure!(Baton::dir(&scene.lab, machine).join("admin.key").exists() == scene.lab.is_node(machine));
         let status = Baton::status(&scene.lab, machine)?.context("the agent does not respond")?;
         ensure!(status["voters"].as_array().is_some_and(|voters| voters.len() == 3), "{status}");
         let file = fs::read_to_string(Baton::dir(&scene.lab, machine).join("baton.toml"))?;
@@ -34,5 +35,6 @@ fn machines_that_joined_by_a_token_form_a_cluster_and_serve() -> Result<()> {
         ensure!(!shown.contains("configuration mismatch"), "the configurations differ:\n{shown}");
     }
     ensure!(keys.windows(2).all(|pair| pair[0] == pair[1]), "the keys differ");
+    Baton::command(&scene.lab, &scene.lab.nodes[1], &["config", "apply", "--yes", "--force"])?;
     Ok(())
 }

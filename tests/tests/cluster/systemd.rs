@@ -101,3 +101,32 @@ fn killed_agent_fails_over_and_is_restarted_by_systemd() -> Result<()> {
     ensure!(booted.property("baton", "NRestarts")? == "1", "{}", booted.journal("baton"));
     Ok(())
 }
+
+#[test]
+fn local_users_have_the_documented_permissions() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = installed("unit-users", default_agents())?;
+    let (_, _, booted) = owner(&mut scene)?;
+    booted.run(&["sed", "-i", "/^.this.$/a status_group = 'users'", "/etc/baton/baton.toml"])?;
+    let succeeds = |group: &str, line: &str| {
+        booted.run(&["setpriv", "--reuid=nobody", "--regid", group, "--clear-groups", "sh", "-c", line]).is_ok()
+    };
+    for verb in ["reload", "restart"] {
+        booted.run(&["systemctl", verb, "baton"])?;
+        scene.wait_until_steady(TIMEOUT)?;
+        for line in ["baton status", "baton explain web", "baton events"] {
+            ensure!(succeeds("users", line) && !succeeds("nogroup", line), "`{line}` after a {verb}");
+        }
+        for line in [
+            "baton standby",
+            "baton reload",
+            "baton config history",
+            "cat /etc/baton/cluster.key",
+            "ls /var/lib/baton",
+            "ls /run/baton",
+        ] {
+            ensure!(!succeeds("users", line), "`{line}` after a {verb}");
+        }
+    }
+    Ok(())
+}

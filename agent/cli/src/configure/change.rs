@@ -125,6 +125,15 @@ pub(super) fn prompt(question: &str) -> io::Result<bool> {
 
 /// Applies a change to all members.
 pub(crate) fn apply(session: &mut Session, change: Change, options: &Options) -> Result<Exit, CliError> {
+    // A command that was interrupted and is run again waits for its own change.
+    if let Some(newest) = session.history().last().cloned()
+        && session.record.is_rolling_out()
+        && !options.force
+        && session.bundle(&newest.bundle)?.configuration == change.configuration
+    {
+        options.print(&format!("waiting for revision {}", newest.number));
+        watch(session, newest.number, options)?;
+    }
     make_way(session, options)?;
     if session.inspect(session.status.id)?.has_local_edit {
         options.print("warning: this command does not apply the edit of [this]; run `baton reload` on this machine");
@@ -138,7 +147,7 @@ pub(crate) fn apply(session: &mut Session, change: Change, options: &Options) ->
         return options.print_result(session, "valid", Some(&preview)).map(|()| Exit::Success);
     }
     options.confirm()?;
-    let (number, time) = (session.record.revisions.next_number(), clock::unix_time());
+    let (number, time) = (session.record.next_number(), clock::unix_time());
     let plan = RolloutPlan {
         purpose: if options.force { Purpose::Forced } else { change.purpose },
         settle_ns: options.settle.unwrap_or(DEFAULT_SETTLE),
@@ -182,12 +191,11 @@ pub(crate) fn apply(session: &mut Session, change: Change, options: &Options) ->
 
 /// Fails while another change is in progress. With `--force`, that change is reverted instead.
 fn make_way(session: &mut Session, options: &Options) -> Result<(), CliError> {
-    let revisions = &session.record.revisions;
-    let Some(newest) = revisions.newest() else { return Ok(()) };
+    let Some(newest) = session.history().last() else { return Ok(()) };
     let problem = if newest.trial_ends.is_some() {
         "is on trial; run `baton config confirm` or `baton config rollback` first".to_owned()
-    } else if revisions.is_rolling_out()
-        && let Some(member) = revisions.queue().next()
+    } else if session.record.is_rolling_out()
+        && let Some(&member) = session.record.queue.first()
     {
         format!(
             "is still being installed on {}; wait for it, or cancel it with `baton config rollback`",
@@ -219,8 +227,7 @@ pub(super) fn revert_newest(session: &mut Session, reason: &str) -> Result<(), C
 }
 
 fn is_finished(session: &Session) -> bool {
-    let revisions = &session.record.revisions;
-    !revisions.is_rolling_out() && !revisions.queue().any(|member| session.is_up(member))
+    !session.record.is_rolling_out() && !session.record.queue.iter().any(|member| session.is_up(*member))
 }
 
 fn describe(session: &Session, preview: &Preview) -> String {

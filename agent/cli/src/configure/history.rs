@@ -71,7 +71,7 @@ pub(super) fn diff(session: &Session, number: Option<u64>) -> Result<Exit, CliEr
 pub(super) fn roll_back(session: &mut Session, number: Option<u64>, options: &Options) -> Result<Exit, CliError> {
     let revision = find(session, number)?;
     session.check_admin()?;
-    if number.is_none() && (revision.trial_ends.is_some() || session.record.revisions.is_rolling_out()) {
+    if number.is_none() && (revision.trial_ends.is_some() || session.record.is_rolling_out()) {
         options.print(&diff::between(
             &session.record.store,
             &session.bundle(&revision.bundle)?,

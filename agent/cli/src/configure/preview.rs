@@ -60,7 +60,7 @@ pub(super) fn prepare(session: &Session, change: &Change, force: bool) -> Result
     let running: Vec<VoterId> = members.iter().copied().filter(|id| session.is_up(*id)).collect();
     session.check_opt_in(&running)?;
     let parent = parent(session, force)?;
-    let new = successor(&parent, change, session.record.revisions.next_number())?;
+    let new = successor(&parent, change, session.record.next_number())?;
     let bundle = store.put(&new)?;
 
     let mut current = capture(session, &running, &bundle)?;

@@ -85,7 +85,7 @@ impl Session {
     }
 
     pub fn history(&self) -> &[Revision] {
-        &self.record.revisions.history
+        &self.record.history
     }
 
     pub fn member(&self, name: &str) -> Option<&VoterStatus> {

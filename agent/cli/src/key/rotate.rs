@@ -29,7 +29,7 @@ pub(super) fn run(connect: impl Fn() -> Result<Client, CliError>) -> Result<Exit
         connected => connected?,
     })?;
     let members = session.members();
-    let key = match session.record.revisions.rotation.as_ref().map(|rotation| rotation.key) {
+    let key = match session.record.rotation {
         Some(key) if phases(&session, key).any(|(_, phase)| phase > KeyPhase::Lacks) => key,
         _ => begin(&mut session, &members)?,
     };
@@ -50,7 +50,7 @@ pub(super) fn run(connect: impl Fn() -> Result<Client, CliError>) -> Result<Exit
                 writeln!(out, "{} {step}", session.name(member)).ok();
             }
         }
-        session.record.revisions.rotation.is_none() && phases(session, key).all(|(_, phase)| phase == KeyPhase::Done)
+        session.record.rotation.is_none() && phases(session, key).all(|(_, phase)| phase == KeyPhase::Done)
     })?;
     writeln!(out, "the key is rotated; all members use {key:08x}")?;
     Ok(Exit::Success)

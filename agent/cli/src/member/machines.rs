@@ -91,7 +91,7 @@ pub(super) fn add(session: &mut Session, machine: &Machine, role: Role, args: &I
     }
     // The cluster admits the member. If it does not, or the member was configured by hand, a command
     // admits it or reports the obstacle.
-    match session.watch(CHANGE_TIMEOUT, "", |session| !session.record.revisions.joining.contains(&id)) {
+    match session.watch(CHANGE_TIMEOUT, "", |session| !session.record.joining.contains(&id)) {
         Ok(()) if session.status.changing || is_voting(&session.status, name) => {
             wait_for_vote(&mut session.client, name, true)?
         }
@@ -125,7 +125,7 @@ fn wait_for_files(session: &mut Session, id: VoterId) -> Result<(), CliError> {
     session.watch(CHANGE_TIMEOUT, &late, |session| {
         session
             .inspect(id)
-            .is_ok_and(|state| state.refusal.is_some() || state.revision + 1 >= session.record.revisions.next_number())
+            .is_ok_and(|state| state.refusal.is_some() || state.revision + 1 >= session.record.next_number())
     })
 }
 

@@ -11,7 +11,7 @@ use baton_netlink::{
     RequestSocket,
     address::{Address, AddressSet},
 };
-use baton_resources::{Drainable as _, Health, HealthEvent, Resource as _, Standby as _};
+use baton_resources::{Drainable as _, Health, HealthEvent, ReloadStep, Reloadable as _, Resource as _, Standby as _};
 
 use rustix::process::Signal;
 
@@ -311,5 +311,23 @@ fn the_shipped_example_is_accepted_by_haproxy() {
         assert_eq!(node.haproxy.config_warnings(), Vec::<String>::new());
         let peers = node.query("show peers");
         assert!(peers.contains("id=lb1(local") && peers.contains("id=lb2(remote"), "{peers}");
+    });
+}
+
+#[test]
+fn an_adopted_haproxy_is_validated_with_all_its_files_and_its_environment() {
+    isolated(|lab| {
+        let (main, backend) = CFG.split_at(CFG.rfind("backend b").unwrap());
+        fs::create_dir(lab.path("conf.d")).unwrap();
+        let part = lab.write("conf.d/b.cfg", &backend.replace("9001", "\"$BACKEND_PORT\""));
+        let mut command = std::process::Command::new(lab.spec("lb1").binary);
+        command.args(["-W", "-D", "-f"]).arg(lab.write("lb1.cfg", main)).arg("-f").arg(lab.path("conf.d"));
+        assert!(command.env("BACKEND_PORT", "9001").status().unwrap().success());
+        let mut node = lab.node("lb1", lab.spec("lb1"));
+        lab.complete(node.haproxy.start_standby()).unwrap();
+        lab.complete(node.haproxy.reload(ReloadStep::Validate)).unwrap();
+        fs::write(part, "nonsense\n").unwrap();
+        let error = lab.complete(node.haproxy.reload(ReloadStep::Validate)).unwrap_err().to_string();
+        assert!(error.contains("b.cfg"), "{error}");
     });
 }

@@ -25,6 +25,8 @@ use crate::{
 /// The members and the storage of a scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cluster {
+    /// Two nodes and an arbiter.
+    Plain,
     /// Two nodes that fence each other.
     Pair,
     /// A pair, and an arbiter that is off and not configured until the scenario installs it.
@@ -86,7 +88,7 @@ impl Cluster {
             admin_flags: None,
             membership_changes: None,
             storage,
-            pair: (self != Self::WatchdogStorage).then(|| Pair::of(seed, hold)),
+            pair: matches!(self, Self::Pair | Self::GrowingPair).then(|| Pair::of(seed, hold)),
             third_member: (self == Self::GrowingPair).then(|| ThirdMember::permanent(seed)),
             replacements: None,
         }

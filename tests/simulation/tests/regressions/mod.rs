@@ -5,6 +5,7 @@
 
 mod growth;
 mod pair;
+mod rollout;
 mod watchdog;
 
 use baton_cluster::{ids::VoterId, message::AdminRequest};

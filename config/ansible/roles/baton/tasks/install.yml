@@ -12,16 +12,18 @@
     dest: /var/cache/baton{{ baton_package_file | splitext | last }}
     mode: "0644"
   when: baton_package_file | length > 0
+  register: baton_copy
 
+# In check mode, a new package file has not been copied.
 - name: Install the .deb
   ansible.builtin.apt:
     deb: /var/cache/baton.deb
   throttle: 1
-  when: baton_package_file.endswith(".deb")
+  when: baton_package_file.endswith(".deb") and not (ansible_check_mode and baton_copy is changed)
 
 - name: Install the .rpm
   ansible.builtin.dnf:
     name: /var/cache/baton.rpm
     disable_gpg_check: true
   throttle: 1
-  when: baton_package_file.endswith(".rpm")
+  when: baton_package_file.endswith(".rpm") and not (ansible_check_mode and baton_copy is changed)

@@ -36,12 +36,19 @@
     validate: baton check %s
   diff: false
 
+# In check mode, a new machine has no unit to inspect.
+- name: Look for the installed agent
+  ansible.builtin.stat:
+    path: /usr/bin/baton
+  register: baton_binary
+
 - name: Start the agent
   ansible.builtin.systemd_service:
     name: baton
     state: started
     enabled: true
   register: baton_start
+  when: baton_binary.stat.exists or not ansible_check_mode
 
 # Unlike a handler, this comparison also completes a run that was interrupted before the reload.
 - name: Compare the files with those that were last loaded
@@ -57,7 +64,7 @@
     name: baton
     state: reloaded
   throttle: 1
-  when: baton_loaded.rc != 0 and baton_start.status.ActiveState == "active"
+  when: baton_loaded.rc != 0 and baton_start is not skipped and baton_start.status.ActiveState == "active"
 
 - name: Record the files that were loaded
   ansible.builtin.shell: sha256sum /etc/baton/baton.toml /etc/baton/baton.local.toml >/var/lib/baton/ansible.sha256
