@@ -119,7 +119,7 @@ impl<'a> Site<'a> {
         member.run(&["sh", "-c", &format!("({script}) </dev/null >/root/init.log 2>&1 &")])?;
         self.token = wait::until_some(TIMEOUT, "the token", || {
             let output = member.run(&["cat", "/root/init.log"]).unwrap_or_default();
-            Ok(output.split_once("baton cluster join ").and_then(|(_, rest)| Some(rest.split_once('\n')?.0.to_owned())))
+            Ok(output.split_once("baton cluster join ").and_then(|(_, rest)| Some(rest.split_once([' ', '\n'])?.0.to_owned())))
         })?;
         Ok(String::new())
     }
@@ -199,7 +199,7 @@ fn the_haproxy_tutorial_works_as_printed() -> Result<()> {
     site.run_until("baton move web lb1")?;
     site.wait_for_http_from("lb1")?;
 
-    site.run_until("systemctl reload baton")?;
+    site.run_until("baton config apply")?;
     site.wait_for_health("OK")?;
     site.run_until("touch")?;
     site.wait_for_http_from("lb2")?;
