@@ -54,7 +54,10 @@ fn run(line: &str, status: Value, configuration: &str) -> Outcome {
     thread::spawn(move || {
         let (stream, _) = listener.accept().unwrap();
         for line in BufReader::new(&stream).lines() {
-            let response = match serde_json::from_str(&line.unwrap()).unwrap() {
+            let mut request: Value = serde_json::from_str(&line.unwrap()).unwrap();
+            request.as_object_mut().unwrap().remove("id");
+            let response = match serde_json::from_value(request).unwrap() {
+                Request::Wait {} => json!({ "response": "done", "message": "" }),
                 Request::Status { .. } => json!({ "response": "status", "status": status }),
                 Request::Explain { group } => json!({ "response": "explanation", "explanation": {
                     "group": group, "epoch": 1, "place": "", "notes": [], "next": [], "nodes": [

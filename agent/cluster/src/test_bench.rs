@@ -235,6 +235,12 @@ pub(super) fn proposals(commands: &[Command]) -> Vec<Entry> {
     commands.iter().filter_map(proposed).collect()
 }
 
+/// Like [`proposals`], without the envelopes of operators' commands.
+pub(super) fn proposed_changes(commands: &[Command]) -> Vec<Entry> {
+    let unwrap = |entry| if let Entry::Command { entry, .. } = entry { *entry } else { entry };
+    proposals(commands).into_iter().map(unwrap).collect()
+}
+
 impl Core {
     /// Submits a request with a new ID if it is valid now, so that a test need not wait for the
     /// refusal.

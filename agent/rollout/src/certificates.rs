@@ -31,7 +31,9 @@ pub fn check(contents: &[u8]) -> Result<(), CertificateProblem> {
 
 fn check_at(contents: &[u8], now: UnixTime) -> Result<(), CertificateProblem> {
     let count = |marker: &[u8]| contents.split(|byte| *byte == b'\n').filter(|line| line.starts_with(marker)).count();
-    if count(b"-----BEGIN CERTIFICATE-") + count(b"-----BEGIN PRIVATE KEY-") == 0 {
+    let has_key =
+        count(b"-----BEGIN ") > 0 && baton_host::secrets::contains_private_key(&String::from_utf8_lossy(contents));
+    if count(b"-----BEGIN CERTIFICATE-") == 0 && !has_key {
         return Ok(());
     }
     let chain = CertificateDer::pem_slice_iter(contents).collect::<Result<Vec<_>, _>>();

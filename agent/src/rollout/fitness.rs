@@ -85,8 +85,8 @@ impl Baseline {
             [Part::Whole, part.clone()].into_iter().any(|part| self.broken.contains(&(group.clone(), part)))
         };
         let new = findings.filter(|(group, part, _)| !is_known(group, part));
-        // A resource gives the most precise reason.
-        let worst = new.max_by_key(|(_, part, fitness)| (matches!(fitness, Fitness::Failed(_)), part.clone()));
+        // A resource gives the most precise reason, followed by the findings of this node.
+        let worst = new.rev().max_by_key(|(_, part, fitness)| (matches!(fitness, Fitness::Failed(_)), part.clone()));
         let Some((group, part, mut fitness)) = worst else { return Ok(Fitness::Healthy) };
         if let Fitness::Pending(reason) | Fitness::Failed(reason) = &mut fitness {
             *reason = if let Part::Resource(name) = part {

@@ -1,6 +1,6 @@
 //! `baton key rotate`.
 
-use std::{fs, io::BufRead as _};
+use std::fs;
 
 use anyhow::{Result, ensure};
 use baton_lab::{lock::Exclusive, topology::Spec, wait};

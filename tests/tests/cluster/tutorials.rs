@@ -119,7 +119,9 @@ impl<'a> Site<'a> {
         member.run(&["sh", "-c", &format!("({script}) </dev/null >/root/init.log 2>&1 &")])?;
         self.token = wait::until_some(TIMEOUT, "the token", || {
             let output = member.run(&["cat", "/root/init.log"]).unwrap_or_default();
-            Ok(output.split_once("baton cluster join ").and_then(|(_, rest)| Some(rest.split_once([' ', '\n'])?.0.to_owned())))
+            Ok(output
+                .split_once("baton cluster join ")
+                .and_then(|(_, rest)| Some(rest.split_once([' ', '\n'])?.0.to_owned())))
         })?;
         Ok(String::new())
     }

@@ -248,7 +248,6 @@ fn a_replaced_member_that_is_still_in_the_file_causes_one_note() {
         let removed = VoterStatus { votes: false, liveness: life, same_configuration, ..voter(4, Role::Node) };
         r.voters.push(VoterStatus { kept_off: true, ..removed });
         r.refused.insert("stray".into(), 500);
-        r.add_advisories(["an even number of members (4) tolerates no more failures than 3 members".into()]);
     });
     assert_eq!(report.warnings.len(), 1, "{:?}", report.warnings);
     assert!(report.warnings[0].starts_with("v4 is in the configuration but is not a member"));

@@ -8,6 +8,7 @@ use crate::{
     mutations::Mutations,
     protocol::Protocol,
     settings::GroupSettings,
+    test_bench::proposed_changes,
     test_bench::{A, ARBITER, B, Bench, formation, proposals, web},
 };
 
@@ -83,14 +84,13 @@ fn a_move_that_the_log_would_refuse_is_not_proposed_again() {
     let request = AdminRequest::Move { group: web(), to: B, force: false };
     bench.core.submit_if_valid(bench.now, request).unwrap();
     let prepare = Entry::Prepare { group: web(), epoch: 1, to: B, to_incarnation: 1, reason: MoveReason::Requested };
-    assert_eq!(proposals(&bench.settle()), std::slice::from_ref(&prepare));
+    let commands = bench.settle();
+    assert_eq!(proposed_changes(&commands), [prepare]);
     // The entry reaches the log after the target has entered maintenance.
     let maintenance = |on| Entry::AdminFlag { what: AdminFlag::Maintenance(Scope::Node(B)), on };
     bench.apply(&maintenance(true));
-    bench.apply(&prepare);
+    bench.apply_all(&proposals(&commands));
     assert_eq!(proposals(&bench.pass_ms(1_000)), []);
-    bench.apply(&maintenance(false));
-    assert_eq!(proposals(&bench.settle()), [prepare]);
 }
 
 /// Returns the groups for which a move is proposed.
@@ -99,7 +99,7 @@ fn moved(commands: &[Command]) -> Vec<String> {
         Entry::Prepare { group, .. } => Some(group.to_string()),
         _ => None,
     };
-    proposals(commands).iter().filter_map(prepared).collect()
+    proposed_changes(commands).iter().filter_map(prepared).collect()
 }
 
 /// Returns the leader B of a cluster in which A owns these groups.

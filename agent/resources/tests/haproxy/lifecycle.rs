@@ -318,7 +318,9 @@ fn the_shipped_example_is_accepted_by_haproxy() {
 fn an_adopted_haproxy_is_validated_with_all_its_files_and_its_environment() {
     isolated(|lab| {
         let (main, backend) = CFG.split_at(CFG.rfind("backend b").unwrap());
-        fs::create_dir(lab.path("conf.d")).unwrap();
+        for dir in ["conf.d", "run"] {
+            fs::create_dir(lab.path(dir)).unwrap();
+        }
         let part = lab.write("conf.d/b.cfg", &backend.replace("9001", "\"$BACKEND_PORT\""));
         let mut command = std::process::Command::new(lab.spec("lb1").binary);
         command.args(["-W", "-D", "-f"]).arg(lab.write("lb1.cfg", main)).arg("-f").arg(lab.path("conf.d"));

@@ -13,6 +13,7 @@ use crate::{
     refusal::Refusal,
     storage_requests::{StorageRequest, StorageRequestRefused},
     storage_right::StorageRight,
+    test_bench::proposed_changes,
     test_bench::{A, ARBITER, B, Bench, formation, proposals, web},
 };
 
@@ -305,7 +306,7 @@ fn an_operator_may_discard_the_unreplicated_writes_of_a_lost_owner() {
     assert_eq!(bench.core.submit_if_valid(bench.now, accept.clone()), Err(RequestRefused::Unsupported));
     bench.report(ARBITER, |_| {});
     assert_eq!(bench.core.submit_if_valid(bench.now, accept), Ok(()));
-    assert!(proposals(&bench.settle()).contains(&storage_entry(StorageEntry::Accept { replica: B, since })));
+    assert!(proposed_changes(&bench.settle()).contains(&storage_entry(StorageEntry::Accept { replica: B, since })));
 }
 
 #[test]
