@@ -12,6 +12,7 @@ resource postgresql {
     }
     disk {
         # A primary that loses its peer suspends writes and calls the fence-peer handler.
+        # For DRBD 9, move this option to the `net` section.
         fencing resource-and-stonith;
         # A returning node cannot take over until it has resynchronized. The default minimum rate
         # while the primary is writing is only 250 KiB/s.

@@ -29,6 +29,7 @@ mod stack;
 mod starting;
 mod stopping;
 mod storage;
+mod switchover;
 #[cfg(test)]
 mod tests;
 mod verification;

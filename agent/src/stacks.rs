@@ -131,6 +131,8 @@ impl StackBuilder {
             vips: group.addresses().filter(|_| has_gate).collect(),
             announce_interval: group.announce_interval_ns,
             transfers_state: slots.iter_mut().any(|slot| slot.migrates || slot.resource.stateful().is_some()),
+            switches_over: slots.iter().all(|slot| !slot.migrates)
+                && slots.iter_mut().any(|slot| slot.resource.switchover().is_some()),
             replicas: group.nodes.iter().copied().filter(|other| is_replicated && *other != node).collect(),
             fences: fencing::build(group, own_fences, &self.power, &self.watchdog),
             stops_first: group.stop_limit().is_some(),

@@ -406,6 +406,11 @@ async fn execute<B: Backend>(backend: &B, request: Request, id: Option<CommandId
         Request::Outdate { group, node } => {
             outdate_replica(backend, resolve_group_and_voter(backend, &group, &node)?).await
         }
+        Request::OutdateReplica { resource, peer: Some(peer) }
+            if drbd::is_outsider(&backend.config().this.run_dir, &resource, peer) =>
+        {
+            Ok(format!("{peer} is not a node of the group"))
+        }
         Request::OutdateReplica { resource, peer } => {
             outdate_replica(
                 backend,

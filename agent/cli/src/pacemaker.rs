@@ -69,6 +69,12 @@ struct ResourceArgs {
     /// Node to ban the group from
     #[arg(short = 'N', long, visible_alias = "host")]
     node: Option<String>,
+    /// Use a meta attribute with --get-parameter
+    #[arg(short = 'm', long)]
+    meta: bool,
+    /// Show a parameter of the calling instance
+    #[arg(short = 'g', long)]
+    get_parameter: Option<String>,
     /// Show only the node names
     #[arg(short = 'Q', long)]
     quiet: bool,
@@ -169,6 +175,12 @@ fn node(args: &NodeArgs, peers: &Peers) -> ToolResult {
 }
 
 fn resource(args: &ResourceArgs, cluster: &mut impl ClusterAccess) -> ToolResult {
+    if let Some(name) = &args.get_parameter {
+        let variable = if args.meta { format!("CRM_meta_{}", name.replace('-', "_")) } else { name.clone() };
+        let value =
+            env::var(format!("OCF_RESKEY_{variable}")).map_err(|_| (EXIT_NO_SUCH, format!("{name} is not set")))?;
+        return Ok(format!("{value}\n"));
+    }
     let peers = cluster.peers()?;
     let instance = &args.resource;
     if args.ban {
@@ -179,7 +191,7 @@ fn resource(args: &ResourceArgs, cluster: &mut impl ClusterAccess) -> ToolResult
         return Ok(String::new());
     }
     if !args.locate {
-        return Err((EXIT_USAGE, "Baton supports only --locate and --ban".to_owned()));
+        return Err((EXIT_USAGE, "Baton supports only --locate, --ban and --get-parameter".to_owned()));
     }
     let running = peers.running(instance);
     if running.is_empty() {

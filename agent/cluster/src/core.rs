@@ -28,6 +28,7 @@ use crate::{
     mutations::Mutation,
     pair::{self, ClientProbe, ConfirmationRefused, LocalStatus, LoneStart, PairSettings, TwoNode},
     placement::{self, Explanation},
+    replication::claims,
     reporting::{self, Reporter},
     state::{Effect, State},
     step::{
@@ -385,6 +386,16 @@ impl Core {
     /// group.
     pub fn explain(&self, group: &GroupId) -> Option<Explanation> {
         placement::explain(&self.context(self.now), group)
+    }
+
+    /// Returns the nodes whose check finds the primary that a group follows.
+    pub fn primary_claimants(&self, group: &GroupId) -> Vec<VoterId> {
+        claims::claimants(&self.context(self.now), group)
+    }
+
+    /// Whether every member can read the entries about replica sets.
+    pub fn supports_replica_sets(&self) -> bool {
+        claims::is_supported(&self.context(self.now))
     }
 
     /// Records that all resources of the group have started.

@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::ids::{CommandId, Epoch, GroupId, Incarnation, Index, Nanos, Role, VoterId};
+use crate::replication::ReplicationEntry;
 
 mod attribute;
 mod directive;
@@ -157,6 +158,8 @@ pub enum Entry {
     },
     /// An attribute that an OCF agent stores in the cluster state.
     Attribute(Attribute),
+    /// Changes which nodes have every confirmed write of a replicated service (rule 14).
+    Replication { group: GroupId, what: ReplicationEntry },
     /// A step in changing the configuration files of all members.
     Revision(RevisionEntry),
     /// An entry that executes an operator's command. It takes effect at most once per ID.

@@ -49,6 +49,7 @@ impl LeaderDuties {
             return;
         }
         config_sync::sync_fenced_groups(ctx, out);
+        config_sync::forget_replica_sets(ctx, out);
         membership::advance_change(ctx, out);
 
         for (id, origin) in directives::step(ctx, out) {

@@ -28,7 +28,8 @@ impl Protocol {
     pub const REVISIONS: Self = Self(5);
     /// Adds [`crate::state::GroupState::grace`], and the message that reports a node's absence.
     pub const GRACE: Self = Self(6);
-    /// Adds [`crate::entry::Entry::Command`], rollouts with health gates, and key rotations in the log.
+    /// Adds [`crate::entry::Entry::Command`], rollouts with health gates, key rotations in the log, and
+    /// replica sets.
     pub const OPERATIONS: Self = Self(7);
     /// The version of this build.
     pub const CURRENT: Self = Self::OPERATIONS;

@@ -109,6 +109,11 @@ pub struct GroupSettings {
     /// Set if other nodes can fence this one from the storage without an operator. A group that has
     /// not stopped after this long is then released anyway, and the next owner fences this node.
     pub disown_after: Option<Nanos>,
+    /// The resources that are promoted on the owner and replicate to the other nodes (rule 14).
+    pub replicated: Vec<String>,
+    /// Set if the group follows a primary that another manager chooses. During a switchover, two nodes
+    /// may appear to be the primary for this long.
+    pub claim_overlap: Option<Nanos>,
     pub constraints: Constraints,
     /// How long a node refuses the group after it has failed there.
     pub refused_for: Nanos,
@@ -130,6 +135,8 @@ impl GroupSettings {
             migrates_live: false,
             storage: false,
             disown_after: None,
+            replicated: Vec::new(),
+            claim_overlap: None,
             constraints: Constraints::default(),
             refused_for: FAILURE_EXPIRES,
             connection_grace: 0,

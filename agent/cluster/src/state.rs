@@ -17,6 +17,7 @@ use crate::{
     ids::{Epoch, GroupId, Incarnation, Index, Nanos, Role, VoterId},
     mutations::Mutations,
     refusal::Refusal,
+    replication::ReplicaSet,
     timing::majority,
 };
 
@@ -30,6 +31,7 @@ mod effect;
 mod group;
 mod ownership;
 mod replacement;
+mod replication;
 mod revisions;
 mod storage;
 #[cfg(test)]
@@ -74,6 +76,9 @@ pub struct State {
     /// an unfenced node or an outdated replica.
     #[serde(default)]
     pub storage: BTreeMap<GroupId, Storage>,
+    /// The replica sets of each group, by resource (rule 14). Those of a removed group are kept.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub replication: BTreeMap<GroupId, BTreeMap<String, ReplicaSet>>,
     #[serde(default, skip_serializing_if = "Directives::is_empty")]
     #[serde(rename = "standing")]
     pub directives: Directives,
@@ -363,9 +368,11 @@ impl State {
         self.storage.get(group)?.unfenced
     }
 
-    /// Whether the replica of the group's storage on `node` is outdated.
+    /// Whether the node's replica of the group's storage or database is outdated.
     pub fn outdated(&self, group: &GroupId, node: VoterId) -> bool {
+        let is_node = || self.check_is_node(node).is_ok();
         self.outdated_since(group, node).is_some()
+            || self.replica_sets(group).any(|set| !set.current.contains(&node) && is_node())
     }
 
     /// Returns the index of the last entry that marked the replica as outdated.

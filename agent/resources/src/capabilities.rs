@@ -46,6 +46,10 @@ pub trait Capabilities {
         None
     }
 
+    fn switchover(&mut self) -> Option<&mut dyn Switchover> {
+        None
+    }
+
     fn network_aware(&mut self) -> Option<&mut dyn NetworkAware> {
         None
     }
@@ -125,6 +129,36 @@ pub trait Promotable: Send {
 
     /// Leaves the active role. This succeeds if the resource is passive or stopped.
     fn demote(&mut self, context: &Context) -> Work<'_, ()>;
+
+    /// Returns whether a failure should move the group, because a restart in place could lose writes
+    /// that a replica has, or would take longer.
+    fn prefers_failover(&self) -> bool {
+        false
+    }
+}
+
+/// How a resource leaves its owner in a planned move.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Departure {
+    /// It stops after the gate has closed.
+    #[default]
+    Normal,
+    /// It stops while the move can still be undone, because the stop may fail.
+    StopFirst,
+    /// [`Switchover::hand_over`] runs while the VIPs are still served.
+    HandOver,
+}
+
+/// A resource that can refuse a planned move, or have it undone.
+pub trait Switchover: Send {
+    /// Checks on the owner, without disturbing clients, that the move can succeed. An error refuses it.
+    fn check_move(&mut self, to: VoterId) -> Work<'_, Departure>;
+
+    /// Stops accepting writes, and returns once `to` has all of them. A stop follows, or a start if the
+    /// move is undone.
+    fn hand_over(&mut self, _to: VoterId) -> Work<'_, ()> {
+        Work::ok(())
+    }
 }
 
 /// The state of another node's replica. The variants are ordered from best to worst.

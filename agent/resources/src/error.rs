@@ -58,7 +58,7 @@ impl Operation {
             Self::StartStandby => "standby start",
             Self::Readiness => "readiness check",
             Self::Receive => "switchover preparation",
-            Self::Export => "state export",
+            Self::Export => "handover",
             Self::Import => "state import",
             Self::Migrate => "live migration",
             Self::AbortMigration => "switchover rollback",

@@ -5,6 +5,7 @@ use std::{fmt, sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 
 use super::{check::CheckState, ocf::peers::AttributeStore};
+use crate::replica_set::ReplicaLog;
 use baton_cluster::{
     ids::GroupId,
     storage_requests::{StorageRequest, StorageRequestRefused},
@@ -54,6 +55,7 @@ pub struct Notifier {
     report: Arc<dyn Fn(ResourceEvent) + Send + Sync>,
     query_log: Arc<LogQueryFn>,
     memory: Option<AttributeStore>,
+    replica_log: Option<Arc<dyn ReplicaLog>>,
 }
 
 type LogQueryFn =
@@ -65,7 +67,7 @@ impl Notifier {
         let ask = |group, _| -> BoxFuture<'static, _> {
             Box::pin(std::future::ready(Err(StorageRequestRefused::NotOwner(group))))
         };
-        Self { report: Arc::new(report), query_log: Arc::new(ask), memory: None }
+        Self { report: Arc::new(report), query_log: Arc::new(ask), memory: None, replica_log: None }
     }
 
     /// Adds access to the Raft log.
@@ -84,6 +86,16 @@ impl Notifier {
     #[must_use]
     pub fn with_memory(self, memory: AttributeStore) -> Self {
         Self { memory: Some(memory), ..self }
+    }
+
+    /// Adds access to the replica sets and to the servers on other nodes.
+    #[must_use]
+    pub fn with_replica_log(self, log: Arc<dyn ReplicaLog>) -> Self {
+        Self { replica_log: Some(log), ..self }
+    }
+
+    pub(crate) fn replica_log(&self) -> Option<Arc<dyn ReplicaLog>> {
+        self.replica_log.clone()
     }
 
     /// Returns a notifier that passes each event to `observe` before it reports it.

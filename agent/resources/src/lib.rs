@@ -9,6 +9,7 @@ mod blocking_calls;
 mod capabilities;
 pub mod command_runner;
 pub mod common;
+pub mod databases;
 pub mod error;
 pub mod event;
 mod everywhere;
@@ -18,12 +19,13 @@ mod finding;
 pub mod isolation;
 mod kinds;
 pub mod output;
+pub mod replica_set;
 pub mod requirements;
 mod resource;
 
 pub use capabilities::{
-    Announced, Capabilities, Drainable, EXPORT_BYTES_MAX, Migratable, Milestones, NetworkAware, Promotable, ReloadStep,
-    Reloadable, Replica, Replicated, Restartable, Standby, StandbyMode, Stateful,
+    Announced, Capabilities, Departure, Drainable, EXPORT_BYTES_MAX, Migratable, Milestones, NetworkAware, Promotable,
+    ReloadStep, Reloadable, Replica, Replicated, Restartable, Standby, StandbyMode, Stateful, Switchover,
 };
 pub use common::{PeerNode, PeerNodes, ResourceInfo};
 pub use error::{Operation, ResourceError};

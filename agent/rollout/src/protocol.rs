@@ -9,10 +9,7 @@ use crate::{
     effects::Effect,
     store::{Object, Store},
 };
-use baton_cluster::{
-    entry::Revision,
-    ids::{GroupId, VoterId},
-};
+use baton_cluster::{entry::Revision, ids::GroupId, ids::VoterId, replication::Instance};
 pub use baton_config::SecretText as Secret;
 
 /// The part of the cluster state that the commands need, as the local agent has applied it.
@@ -80,6 +77,9 @@ pub enum MemberRequest {
     /// Fetches a bundle and its inverse, so that the member needs no other to install or revert it.
     /// Then checks that a reload would succeed. The reply is [`MemberReply::Valid`].
     Validate { bundle: String, previous: String },
+    /// Queries the member's database server. With `detach`, the server first stops following the sender.
+    /// The reply is [`MemberReply::Instance`].
+    Observe { group: GroupId, resource: String, detach: bool },
     /// Adds a new key to the key file, unless it has one.
     GenerateKey,
     /// Reads the cluster key with this fingerprint. The reply is [`MemberReply::Key`].
@@ -91,7 +91,13 @@ pub enum MemberRequest {
 impl MemberRequest {
     /// Whether the cluster key suffices even in a cluster with an admin key.
     pub const fn is_unprivileged(&self) -> bool {
-        matches!(self, Self::Inspect | Self::ReadKey(_) | Self::Read { object: Object::Configuration(_), .. })
+        matches!(
+            self,
+            Self::Inspect
+                | Self::Observe { .. }
+                | Self::ReadKey(_)
+                | Self::Read { object: Object::Configuration(_), .. }
+        )
     }
 }
 
@@ -105,6 +111,7 @@ pub enum MemberReply {
     Chunk(Secret),
     Key(Secret),
     Valid(Validation),
+    Instance(Instance),
     Sealed(String),
 }
 

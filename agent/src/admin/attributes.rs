@@ -30,7 +30,7 @@ pub async fn set(node: &NodeHandle, attribute: Attribute) -> Result<(), String> 
     if !state.voters.keys().all(supports) {
         return Err("a member has not been seen yet, or runs a version that does not support attributes".to_owned());
     }
-    let index = node.propose(Entry::Attribute(attribute)).await?;
+    let index = node.propose_repeatable(Entry::Attribute(attribute)).await?;
     let mut snapshots = node.subscribe();
     let applied = snapshots.wait_for(|last| last.as_ref().is_some_and(|last| last.core.state().applied >= index));
     applied.await.map(drop).map_err(|_| "the agent is stopping".to_owned())

@@ -25,6 +25,8 @@ pub struct DesiredState {
     pub owned: Option<Epoch>,
     /// Whether another node owns the group. A stop must then release the storage unconditionally.
     pub owned_elsewhere: bool,
+    /// Whether the owner has a version that confirms a switchover to its target.
+    pub owner_confirms: bool,
     /// The planned move away from this node that is in progress, and its target.
     pub leaving: Option<(Index, VoterId)>,
     /// The admin flags, or `None` until the Raft log is known.

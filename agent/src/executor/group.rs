@@ -132,14 +132,16 @@ impl GroupReconciler {
         inbox.begin(desired.generation);
         match &desired.stage {
             Stage::Untouched | Stage::Stopped => {}
-            Stage::Receiving(movement) => match planned_move::receive(group, inbox, *movement).await {
-                None => {}
-                Some(Ok(())) => group.report(Report::Received(group.id.clone(), *movement)),
-                Some(Err(reason)) => {
-                    self.monitor.assume_unready(reason.clone());
-                    group.report(Report::ReceiveFailed(group.id.clone(), *movement, reason));
+            Stage::Receiving(movement) => {
+                match planned_move::receive(group, inbox, *movement, desired.owner_confirms).await {
+                    None => {}
+                    Some(Ok(())) => group.report(Report::Received(group.id.clone(), *movement)),
+                    Some(Err(reason)) => {
+                        self.monitor.assume_unready(reason.clone());
+                        group.report(Report::ReceiveFailed(group.id.clone(), *movement, reason));
+                    }
                 }
-            },
+            }
             Stage::Fenced(target) => storage::fence(group, inbox, target).await,
             Stage::Draining(epoch) => {
                 self.addresses.stop_announcing();

@@ -13,6 +13,7 @@ use super::{
     local_group::LocalGroup,
     slot::Condition,
     starting,
+    switchover::{self, EarlySteps},
 };
 use baton_cluster::{
     backoff::Backoff,
@@ -24,8 +25,8 @@ use baton_netlink::watch::Event;
 use baton_resources::{Health, Operation, ResourceError, Work};
 use baton_telemetry::mark::Mark;
 
-/// The bounds of the delay after a failed migration, which doubles each time. Each attempt slows
-/// down the guest.
+/// The bounds of the delay after a failed migration or switchover, which doubles each time. Each
+/// attempt disturbs the clients.
 const BACKOFF: Backoff<Nanos> = Backoff { first: 10_000 * MILLISECOND, longest: 600_000 * MILLISECOND };
 
 #[derive(Debug, Default)]
@@ -47,7 +48,7 @@ impl Migrator {
 
     /// Migrates the group's migratable resource if it has a running one, and returns its name. The
     /// outer `None` means that the move ended or a stop was requested. After an error, the caller
-    /// must call [`resume`].
+    /// must call [`resume`]. A group without such a resource performs its [`EarlySteps`] instead.
     pub async fn migrate(
         &mut self,
         group: &mut LocalGroup,
@@ -55,6 +56,10 @@ impl Migrator {
         addresses: &mut AddressTracker,
         (movement, to): (Index, VoterId),
     ) -> Option<Result<Option<String>, String>> {
+        if group.stack.switches_over {
+            let work = self.switch_over(group, (movement, to));
+            return Some(inbox.run_cancellable(CancelOn::MoveEnded(movement), work).await?.map(|()| None));
+        }
         // A resource that is not running is simply started on the target.
         let running = group.stack.migrating().filter(|at| group.stack.slots[*at].condition == Condition::Running);
         let (Some(epoch), Some(at)) = (group.state.running, running) else { return Some(Ok(None)) };
@@ -62,10 +67,8 @@ impl Migrator {
         if !group.managed().contains(&at) {
             return Some(Err(format!("{name} is unmanaged; run `baton resource manage {id} {name}`")));
         }
-        let now = clock::now();
-        if let Some(Pause { until, reason, .. }) = self.backoff.as_ref().filter(|backoff| now < backoff.until) {
-            let remaining = duration::show((until - now).next_multiple_of(1_000 * MILLISECOND));
-            return Some(Err(format!("{reason}; will retry in {remaining}, or after `baton group cleanup {id}`")));
+        if let Err(reason) = self.check_backoff(group) {
+            return Some(Err(reason));
         }
         let shared = Rc::clone(&group.shared);
         let Ok(_permit) = shared.migrations.try_acquire() else {
@@ -82,11 +85,36 @@ impl Migrator {
             }
             Err(error) => {
                 group.record_failure(at, &error);
-                let delay = BACKOFF.after(self.backoff.take().map_or(0, |before| before.delay));
-                self.backoff = Some(Pause { until: clock::now() + delay, delay, reason: error.to_string() });
-                Some(Err(error.to_string()))
+                Some(Err(self.back_off(&error)))
             }
         }
+    }
+
+    async fn switch_over(&mut self, group: &mut LocalGroup, (movement, to): (Index, VoterId)) -> Result<(), String> {
+        let Some(epoch) = group.state.running else { return Ok(()) };
+        let steps = EarlySteps::plan(group, to).await.map_err(|error| error.to_string())?;
+        if !steps.is_empty() {
+            self.check_backoff(group)?;
+            (group.state.sent, group.state.running) = (Some((movement, epoch)), None);
+            steps.run(group, epoch, to).await.map_err(|error| self.back_off(&error))?;
+        }
+        self.backoff = None;
+        Ok(())
+    }
+
+    fn check_backoff(&self, group: &LocalGroup) -> Result<(), String> {
+        let now = clock::now();
+        let Some(Pause { until, reason, .. }) = self.backoff.as_ref().filter(|backoff| now < backoff.until) else {
+            return Ok(());
+        };
+        let remaining = duration::show((until - now).next_multiple_of(1_000 * MILLISECOND));
+        Err(format!("{reason}; will retry in {remaining}, or after `baton group cleanup {}`", group.id))
+    }
+
+    fn back_off(&mut self, error: &ResourceError) -> String {
+        let delay = BACKOFF.after(self.backoff.take().map_or(0, |before| before.delay));
+        self.backoff = Some(Pause { until: clock::now() + delay, delay, reason: error.to_string() });
+        error.to_string()
     }
 }
 
@@ -130,7 +158,7 @@ async fn send(
 /// Resumes or restarts the resource that was sent for a move that will not complete.
 pub(super) async fn resume(group: &mut LocalGroup, inbox: &mut Inbox, movement: Index) {
     let Some((_, epoch)) = group.state.sent.filter(|(sent_for, _)| *sent_for == movement) else { return };
-    let Some(at) = group.stack.migrating() else { return };
+    let Some(at) = group.stack.migrating() else { return switchover::undo(group, epoch) };
     group.state.running = Some(epoch);
     let work = group.stack.slots[at]
         .run(Operation::AbortMigration, |r| r.migratable().map_or(Work::ok(Health::Stopped), |r| r.abort_migration()));

@@ -52,7 +52,9 @@ impl Monitor {
             group.monitor_now();
         }
         self.check_health(group, inbox).await;
-        poll_standbys(group, inbox).await;
+        if poll_standbys(group, inbox).await {
+            self.check_readiness_now();
+        }
         self.check_readiness(group, inbox).await;
     }
 
@@ -145,17 +147,21 @@ fn is_polled(group: &LocalGroup, slot: &Slot) -> bool {
     group.state.at_rest && !group.mode.maintenance && slot.standby_mode.is_polled() && !group.is_unmanaged(slot)
 }
 
-/// Restarts the standby instances that should be running and are not.
-async fn poll_standbys(group: &mut LocalGroup, inbox: &mut Inbox) {
+/// Restarts the standby instances that should be running and are not. Returns whether it has
+/// checked any.
+async fn poll_standbys(group: &mut LocalGroup, inbox: &mut Inbox) -> bool {
+    let mut has_polled = false;
     for at in 0..group.stack.slots.len() {
         if group.stack.slots[at].monitor_due > clock::now() || !is_polled(group, &group.stack.slots[at]) {
             continue;
         }
         // A hung standby instance must not delay a takeover.
-        let Some(()) = inbox.run_cancellable(CancelOn::NewStage, group.start_standby(at)).await else { return };
+        let Some(()) = inbox.run_cancellable(CancelOn::NewStage, group.start_standby(at)).await else { return false };
+        has_polled = true;
         let slot = &mut group.stack.slots[at];
         slot.monitor_due = clock::now() + slot.interval_ns();
     }
+    has_polled
 }
 
 /// Returns why a resource is not ready for a takeover by this node, if it is not.

@@ -15,7 +15,10 @@ use super::{
 };
 use crate::peer_message::{FLOWS_MAX, PeerMessage};
 use baton_backplane::channel::MESSAGE_BYTES_MAX;
-use baton_cluster::ids::{Epoch, Index, MILLISECOND, Nanos, VoterId};
+use baton_cluster::{
+    ids::{Epoch, Index, MILLISECOND, Nanos, VoterId},
+    placement::OWNER_REFUSAL,
+};
 use baton_host::clock;
 use baton_kernel::Flow;
 use baton_resources::{Context, EXPORT_BYTES_MAX, Operation, ResourceError, Work};
@@ -84,7 +87,9 @@ impl OutgoingMove {
             live_migration::resume(group, inbox, movement).await;
         }
         let Some((movement, to)) = desired.leaving else { return };
-        if self.exported.replace(movement) == Some(movement) || !group.stack.transfers_state {
+        if self.exported.replace(movement) == Some(movement)
+            || !(group.stack.transfers_state || group.stack.switches_over)
+        {
             return;
         }
         let (resources, refused) = match export(group).await {
@@ -142,7 +147,12 @@ async fn export(group: &mut LocalGroup) -> Result<BTreeMap<String, String>, Stri
 
 /// Prepares the target of a move, using the state from the owner. An error refuses the move, and
 /// `None` means that the move has ended.
-pub(super) async fn receive(group: &mut LocalGroup, inbox: &mut Inbox, movement: Index) -> Option<Result<(), String>> {
+pub(super) async fn receive(
+    group: &mut LocalGroup,
+    inbox: &mut Inbox,
+    movement: Index,
+    owner_confirms: bool,
+) -> Option<Result<(), String>> {
     let context = group.context(0);
     let migration_timeout =
         group.stack.migrating().map(|at| group.stack.slots[at].resource.timeouts().of(Operation::Migrate));
@@ -160,12 +170,15 @@ pub(super) async fn receive(group: &mut LocalGroup, inbox: &mut Inbox, movement:
         }
     }
     let mut states = BTreeMap::new();
-    if group.stack.transfers_state {
-        let timeout = HANDOVER_TIMEOUT + migration_timeout.unwrap_or_default();
+    let awaits_switchover = group.stack.switches_over && owner_confirms;
+    if group.stack.transfers_state || awaits_switchover {
+        // A switchover must not proceed unconfirmed. The leader ends a move that takes too long.
+        let timeout =
+            if awaits_switchover { Duration::MAX } else { HANDOVER_TIMEOUT + migration_timeout.unwrap_or_default() };
         let handover = group.shared.handovers.take(&group.id, movement, timeout);
         match inbox.run_cancellable(CancelOn::NewStage, handover).await? {
             Some(Ok(resources)) => states = resources,
-            Some(Err(why)) => return Some(Err(format!("the owner cannot hand over the group now: {why}"))),
+            Some(Err(why)) => return Some(Err(format!("{OWNER_REFUSAL}: {why}"))),
             // The resource may or may not have left the owner.
             None if migration_timeout.is_some() => {
                 return Some(Err("the owner did not confirm the result of the live migration".to_owned()));

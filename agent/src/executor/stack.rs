@@ -25,6 +25,8 @@ pub struct Stack {
     pub announce_interval: Nanos,
     /// Whether the target of a planned move waits for a handover message from the owner.
     pub transfers_state: bool,
+    /// Whether the owner can refuse or undo a planned move, other than by a live migration.
+    pub switches_over: bool,
     /// The other nodes that have a replica of the group's storage.
     pub replicas: Vec<VoterId>,
     /// The fences that keep a previous owner from writing to the group's storage.

@@ -243,7 +243,8 @@ fn count_failure(group: &mut LocalGroup, at: usize, reason: &str) -> Result<(), 
         return Ok(());
     }
     let slot = &mut group.stack.slots[at];
-    if matches!(slot.policy, Policy::SelfManaged | Policy::Move) {
+    let prefers_failover = slot.resource.promotable().is_some_and(|resource| resource.prefers_failover());
+    if prefers_failover || matches!(slot.policy, Policy::SelfManaged | Policy::Move) {
         return Err(reason.to_owned());
     }
     let failures = slot.failures.record(clock::now(), group.stack.failure_timeout);

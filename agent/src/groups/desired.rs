@@ -5,6 +5,7 @@ use baton_cluster::{
     core::Core,
     entry::{AdminFlag, Scope},
     ids::{Epoch, GroupId},
+    protocol::Protocol,
 };
 
 /// Returns the epoch in which this node owns a group.
@@ -28,6 +29,8 @@ pub(super) fn update_from_log(core: &Core, id: &GroupId, desired: &mut DesiredSt
     let mut changed = set(&mut desired.owned, owned);
     changed |= set(&mut desired.owned_elsewhere, owned.is_none() && group.is_some_and(|group| group.owner.is_some()));
     changed |= set(&mut desired.leaving, leaving);
+    let report = group.and_then(|group| core.report_of(group.owner?));
+    desired.owner_confirms = report.is_none_or(|report| report.protocol >= Protocol::OPERATIONS);
     // Before its barrier, this node may not have the latest admin flags.
     if core.is_started() {
         let mode = AdminMode { maintenance: in_maintenance(core, id), unmanaged: state.unmanaged(id) };

@@ -3,6 +3,7 @@
 
 mod desired;
 mod isolator;
+pub mod replica_log;
 mod reports;
 
 use std::{

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use baton_resources::ocf::config::Ocf;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
@@ -61,8 +62,8 @@ async fn with_quorum(service: &AdminService) -> Option<StatusReport> {
     timeout(TIMEOUT, service.status()).await.ok().filter(|status| status.quorum)
 }
 
-/// Returns a move for each group whose open connections can be preserved. The targets are those
-/// that `baton standby` would choose.
+/// Returns a move for each group whose open connections or last writes it preserves. The targets are
+/// those that `baton standby` would choose.
 fn moves(service: &AdminService, status: &StatusReport) -> Vec<(GroupId, AdminRequest)> {
     let config = service.config();
     let (shared, me) = (&config.shared, config.this.id);
@@ -70,8 +71,11 @@ fn moves(service: &AdminService, status: &StatusReport) -> Vec<(GroupId, AdminRe
     let mut in_use = TcpSockets::open().and_then(|mut sockets| sockets.in_use(&vips)).unwrap_or_default();
     drop(conntrack::for_each(|flow| in_use.extend(flow.translated_address().filter(|to| vips.contains(to)))));
     let drains = |id: &GroupId| {
-        let group = shared.groups.get(id).filter(|group| group.stop_limit().is_none());
-        group.is_some_and(|group| group.vips.iter().any(|vip| in_use.contains(&vip.address)))
+        shared.groups.get(id).is_some_and(|group| {
+            let has_database =
+                group.resources.iter().filter_map(|resource| resource.kind.get::<Ocf>()).any(Ocf::may_be_database);
+            has_database || (group.stop_limit().is_none() && group.vips.iter().any(|vip| in_use.contains(&vip.address)))
+        })
     };
     let mut world = world(shared, Some(status), ConfigSource::Running);
     world.put_on_standby(me);

@@ -1,6 +1,6 @@
 //! The handle through which all other threads reach the event loop.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
@@ -13,6 +13,7 @@ use crate::{
     executor::{Job, Report},
     groups::GroupUpdate,
     peer_message::PeerMessage,
+    rollout::exchange::Exchange,
 };
 use baton_api::status::StatusReport;
 use baton_cluster::{
@@ -29,6 +30,9 @@ use baton_restart_helper::HelperProcess;
 
 /// The most calls that wait for a snapshot. Further callers wait for a free place, and time out.
 const CALLS_MAX: usize = 1_024;
+/// For how long, and how often, a proposal is repeated while there is no leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
+const PROPOSAL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An item in the core thread's queue.
 ///
@@ -70,12 +74,19 @@ pub struct NodeHandle {
     snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
     calls: Arc<Semaphore>,
     stop: Arc<Notify>,
+    pub exchange: Arc<Exchange>,
 }
 
 impl NodeHandle {
     pub fn new() -> (Self, Inbox) {
         let ((sender, receiver), (publisher, snapshots)) = (mpsc::unbounded_channel(), watch::channel(None));
-        let handle = Self { sender, snapshots, calls: Arc::new(Semaphore::new(CALLS_MAX)), stop: Arc::default() };
+        let handle = Self {
+            sender,
+            snapshots,
+            calls: Arc::new(Semaphore::new(CALLS_MAX)),
+            stop: Arc::default(),
+            exchange: Arc::default(),
+        };
         (handle, Inbox { receiver, snapshots: publisher })
     }
 
@@ -157,6 +168,18 @@ impl NodeHandle {
         let (reply, response) = oneshot::channel();
         self.enqueue(Envelope::Propose(entry, reply));
         response.await.unwrap_or_else(|_| Err("the agent is stopping".to_owned()))
+    }
+
+    /// Like [`Self::propose`], for an entry that may be applied twice. It outlasts a change of the
+    /// leader, which often follows a takeover.
+    pub async fn propose_repeatable(&self, entry: Entry) -> Result<Index, String> {
+        let deadline = tokio::time::Instant::now() + ELECTION_TIMEOUT;
+        loop {
+            match self.propose(entry.clone()).await {
+                Err(_) if tokio::time::Instant::now() < deadline => tokio::time::sleep(PROPOSAL_INTERVAL).await,
+                result => return result,
+            }
+        }
     }
 
     /// Asks the log for a decision about a group's storage (rule 11).
@@ -245,5 +268,6 @@ impl NodeHandle {
         Notifier::new(move |event| events.enqueue(Envelope::Resource(event)))
             .with_log_queries(request_storage)
             .with_memory(attributes)
+            .with_replica_log(Arc::new(self.clone()))
     }
 }

@@ -14,6 +14,8 @@ use baton_node::RELEASE_TIMEOUT;
 /// A stop that times out kills its processes. This is the time allowed for that before the node is
 /// fenced.
 const STOP_GRACE: Nanos = 5_000 * MILLISECOND;
+/// What is added to the time in which a check notices that its node is no longer the primary.
+const CLAIM_MARGIN: Nanos = 2_000 * MILLISECOND;
 
 /// The core's settings. `adopted` is the current state of the gates, `pair` the other node of a
 /// two-node cluster, and `has_gate` whether the kernel enforces the lease on this node.
@@ -59,6 +61,18 @@ pub fn groups(config: &Config, has_gate: bool) -> Vec<GroupSettings> {
             .stop_limit()
             .filter(|_| g.fence.iter().any(|fence| fence.is_automatic()))
             .map(|limit| limit.saturating_add(STOP_GRACE)),
+        replicated: g.resources.iter().filter(|r| r.kind.properties().replicates).map(|r| r.name.clone()).collect(),
+        claim_overlap: g
+            .resources
+            .iter()
+            .filter(|r| r.follows_primary())
+            .filter_map(|r| {
+                let check = r.kind.properties().check.as_ref()?;
+                let interval =
+                    check.interval_ns.max(if check.has_monitor_interval { r.monitor_interval_ns } else { 0 });
+                Some((interval + check.timeout_ns) * u64::from(check.fall) + CLAIM_MARGIN)
+            })
+            .max(),
         constraints: g.constraints.clone(),
         connection_grace: g.connection_grace(&config.shared.timing),
         refused_for: if g.resources.is_empty() { FAILURE_EXPIRES } else { g.failure_timeout_ns },

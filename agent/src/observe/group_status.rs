@@ -56,14 +56,7 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
         serving_here: matches!(snapshot.gate(id), GateRole::Owner { .. }) && snapshot.holds_lease(),
         why: String::new(),
         fence: fence(snapshot, id),
-        outdated: cluster
-            .storage
-            .get(id)
-            .into_iter()
-            .flat_map(|storage| storage.outdated.keys())
-            .copied()
-            .map(name)
-            .collect(),
+        outdated: super::replication::outdated(snapshot, id).map(name).collect(),
         stopped: cluster.stopped(id),
         maintenance: cluster.admin_flags.contains(&AdminFlag::Maintenance(Scope::Group(id.clone()))),
         bans: bans.map(|(node, until)| (name(*node), *until)).collect(),

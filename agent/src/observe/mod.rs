@@ -13,5 +13,6 @@ pub mod metrics;
 pub mod move_history;
 pub mod notify;
 pub mod rejected_traffic;
+mod replication;
 pub mod start_events;
 pub mod status;

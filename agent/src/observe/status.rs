@@ -78,6 +78,7 @@ pub fn report(components: &Components, context: &Context<'_>) -> StatusReport {
         Some(format!("{} uses tc instead of XDP: {}", hook.interface.name, hook.fallback.as_ref()?))
     }));
     report.add_advisories(components.recovery.advisories());
+    super::replication::add_findings(&mut report, snapshot);
     report.warnings.extend(lease_log::send_failure(snapshot));
     report.warnings.extend(gate_warnings(sources, snapshot));
     let alive = report.voters.iter().filter(|voter| voter.liveness == Liveness::Alive);

@@ -63,7 +63,7 @@ impl Exchange {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) async fn call(&self, node: &NodeHandle, peer: VoterId, request: MemberRequest) -> Result<MemberReply> {
+    pub async fn call(&self, node: &NodeHandle, peer: VoterId, request: MemberRequest) -> Result<MemberReply> {
         // Every request can be repeated, so one that a restart in place has swallowed is sent again.
         for _ in 0..ATTEMPTS {
             if let Some(reply) = self.attempt(node, peer, request.clone()).await? {
@@ -120,7 +120,7 @@ pub async fn serve(rollouts: Arc<Rollouts>, mut inbox: mpsc::Receiver<(VoterId, 
     while let Some((from, message)) = inbox.recv().await {
         match message {
             RolloutMessage::Reply(number, answer) => {
-                drop(rollouts.exchange.pending().remove(&(from, number)).map(|caller| caller.send(answer)));
+                drop(rollouts.node.exchange.pending().remove(&(from, number)).map(|caller| caller.send(answer)));
             }
             RolloutMessage::Request(number, request) => {
                 let (rollouts, Ok(slot)) = (Arc::clone(&rollouts), Arc::clone(&slots).try_acquire_owned()) else {

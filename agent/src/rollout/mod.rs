@@ -20,7 +20,6 @@ use std::{
 use anyhow::{Result, anyhow, bail, ensure};
 use tokio::{sync::mpsc, task::spawn_blocking};
 
-use self::exchange::Exchange;
 pub use self::journal::Journal;
 use crate::{
     admin::in_time,
@@ -54,7 +53,7 @@ pub struct Rollouts {
     pub is_privileged: bool,
     pub reloads: mpsc::UnboundedSender<ReloadRequest>,
     pub reconfigurer: Arc<Reconfigurer>,
-    pub exchange: Exchange,
+
     pub journal: Journal,
     /// The last installed configuration. If only its comments are new, the agent has not reloaded.
     pub installed: Mutex<Option<Arc<Config>>>,

@@ -30,9 +30,9 @@ impl Rollouts {
             }
             let needs_key = is_node(&config, member) && !request.is_unprivileged();
             let key = if needs_key { self.blocking(Self::admin_key).await? } else { None };
-            let Some(key) = key else { return self.exchange.call(&self.node, member, request).await };
+            let Some(key) = key else { return self.node.exchange.call(&self.node, member, request).await };
             let sealed = key.seal(&request, REQUEST)?;
-            match self.exchange.call(&self.node, member, MemberRequest::Sealed(sealed.clone())).await? {
+            match self.node.exchange.call(&self.node, member, MemberRequest::Sealed(sealed.clone())).await? {
                 MemberReply::Sealed(reply) => {
                     key.open::<Result<_, String>>(&reply, &sealed)?.map_err(anyhow::Error::msg)
                 }
@@ -64,7 +64,7 @@ impl Rollouts {
 
     async fn execute(self: &Arc<Self>, from: VoterId, request: MemberRequest) -> Result<MemberReply> {
         let config = self.store.config();
-        if request != MemberRequest::Inspect
+        if !matches!(request, MemberRequest::Inspect | MemberRequest::Observe { .. })
             && let Some(refusal) = config.this.refusal_of_changes()
         {
             bail!(refusal);
@@ -76,6 +76,11 @@ impl Rollouts {
                     .ok()
                     .context("it has not joined the cluster; see `baton status`")?;
                 self.blocking(|this| Ok(MemberReply::State(this.inspect()))).await
+            }
+            MemberRequest::Observe { group, resource, detach } => {
+                crate::groups::replica_log::answer(&config, from, (&group, &resource), detach)
+                    .await
+                    .map(MemberReply::Instance)
             }
             MemberRequest::Capture { like } => self.capture(like).await.map(MemberReply::Bundle),
             MemberRequest::Fetch { bundle } => self.fetch_bundle(&bundle).await.map(|_| MemberReply::Done),

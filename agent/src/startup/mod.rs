@@ -181,7 +181,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         file: std::path::absolute(file)?,
         is_privileged,
         reloads: reloads.clone(),
-        exchange: exchange::Exchange::default(),
+
         installed: Mutex::default(),
         reconfigurer: Arc::clone(&reconfigurer),
         journal,

@@ -97,11 +97,8 @@ fn simulated_changes_alter_the_plan() {
     let (_dir, file) = file();
     let file = file.to_str().unwrap();
     let down = text(&baton(&["plan", file, "--down", "n2"]).stdout);
-    assert!(
-        down.contains("db     not placed: n1: the node runs batch, which the group must be kept apart from"),
-        "{down}"
-    );
-    assert!(down.contains("app    not placed: must be colocated with db, which is not running"), "{down}");
+    assert!(down.contains("db     on n1") && down.contains("batch  not placed"), "{down}");
+    assert!(down.contains("app    on n1: colocated with db"), "{down}");
     let standby = text(&baton(&["plan", file, "--standby", "n1"]).stdout);
     assert!(standby.contains("n1: the node is in standby mode"), "{standby}");
     let json = baton(&["plan", file, "--json", "--empty"]);

@@ -68,10 +68,14 @@ fn a_command_that_is_undone_during_a_partition_never_takes_effect() -> Result<()
     // The owner is not the leader, so its requests do not reach any log.
     let machine = &lab.nodes[owner];
     lab.network_faults().cut_off(&machine.name, &lab.backplanes())?;
-    Baton::command(lab, machine, &["group", "stop", "--no-wait", GROUP])?;
-    assert_refused(&scene, machine, &["group", "start", "--no-wait", GROUP], "did not commit the command")?;
-    Baton::command(lab, machine, &["standby", "--force", "--no-wait"])?;
-    assert_refused(&scene, machine, &["online"], "did not commit the command")?;
+    for command in [
+        &["group", "stop", "--no-wait", GROUP][..],
+        &["group", "start", "--no-wait", GROUP],
+        &["standby", "--force", "--no-wait"],
+        &["online"],
+    ] {
+        assert_refused(&scene, machine, command, "did not commit the command")?;
+    }
 
     lab.network_faults().heal()?;
     scene.wait_until_steady(TIMEOUT)?;

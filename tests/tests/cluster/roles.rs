@@ -1,4 +1,4 @@
-//! Tests a promotable OCF resource that runs on every node and is promoted on the owner.
+//! Tests services with a primary: a promotable OCF resource, and a primary that Baton only follows.
 
 use std::{fs, path::PathBuf};
 
@@ -112,4 +112,37 @@ fn a_replica_waits_on_the_other_node_and_is_promoted_with_the_group() -> Result<
     let log = pair.log()?;
     ensure!(log == [format!("promote {}", old_owner.name), format!("demote {}", new_owner.name)], "{log:?}");
     Ok(())
+}
+
+#[test]
+fn a_replaced_primary_is_reported_and_gets_the_vip_only_after_it_was_a_replica() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let check = "[[group.resource]]\nname = \"role\"\nkind = \"check\"\nscope = \"primary\"\ncommand = [\"/bin/sh\", \"-c\", \"test -e {lab}/primary-$BATON_NODE\"]\n";
+    let mut scene = Scene::new(Spec::standard("stale-primary"), Box::new(default_agents().with_resources(check)))?;
+    let claims = [0, 1].map(|node| scene.lab.dir().path().join(format!("primary-{}", scene.lab.nodes[node].name)));
+    let wait_for_status = |scene: &Scene, text: &str, is_shown: bool| {
+        wait::until(TIMEOUT, text, || {
+            Ok(Baton::status(&scene.lab, &scene.lab.nodes[1])?
+                .is_some_and(|status| status.to_string().contains(text) == is_shown))
+        })
+    };
+    fs::write(&claims[0], "")?;
+    scene.wait_for_other_owner(1, 10 * STEADY_WINDOW, TIMEOUT)?;
+    scene.system.kill(0)?;
+    fs::write(&claims[1], "")?;
+    scene.wait_for_other_owner(0, STEADY_WINDOW, TIMEOUT)?;
+    scene.system.start(&scene.lab)?;
+    wait_for_status(&scene, "each claim to be the primary", true)?;
+
+    // The real primary restarts.
+    fs::remove_file(&claims[1])?;
+    wait_for_status(&scene, "baton group accept-loss web lb1", true)?;
+    fs::write(&claims[1], "")?;
+    scene.wait_for_other_owner(0, STEADY_WINDOW, TIMEOUT)?;
+
+    fs::remove_file(&claims[0])?;
+    wait_for_status(&scene, "until its replica is in sync", false)?;
+    fs::remove_file(&claims[1])?;
+    fs::write(&claims[0], "")?;
+    scene.wait_for_other_owner(1, STEADY_WINDOW, TIMEOUT).map(drop)
 }

@@ -4,7 +4,15 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use baton_lab::{disk::Disk, lock::Exclusive, postgresql::Clients, wait};
+use baton_lab::{
+    baton::{Baton, GROUP},
+    disk::Disk,
+    example,
+    lock::Exclusive,
+    postgresql::Clients,
+    topology::Spec,
+    wait,
+};
 
 use super::{TIMEOUT, site::Site};
 
@@ -52,4 +60,35 @@ fn no_acknowledged_transaction_is_lost() -> Result<()> {
     clients.wait_for_progress()?;
     clients.finish()?;
     Ok(())
+}
+
+#[test]
+fn a_hung_server_moves_and_a_busy_mount_does_not_end_the_service() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let disk = Disk::new("ext4", 1 << 30)?;
+    disk.populate(MOUNT_POINT, PREPARE)?;
+    let strict = example::shipped("postgresql.toml")?.replace("create = true", "create = true\nbusy = \"fail\"");
+    let mut site = Site::with_spec(Spec::standard("busy"), &strict, Some((&disk, DEVICE)), |machines| machines)?;
+    let owner = site.owner()?;
+    let clients = Clients::start(&site.scene.lab.client()?.ns, CONNECT_TIMEOUT, TIMEOUT)?;
+
+    site.node(owner)?.run(&[
+        "systemd-run",
+        "--unit=holder",
+        "--service-type=exec",
+        "--working-directory",
+        MOUNT_POINT,
+        "sleep",
+        "600",
+    ])?;
+    let refusal = Baton::move_group(&site.scene.lab, &site.scene.lab.nodes[owner], GROUP, site.name(1 - owner), &[]);
+    ensure!(format!("{refusal:?}").contains("in use by sleep"), "{refusal:?}");
+    clients.wait_for_progress()?;
+    ensure!(site.owner()? == owner);
+    site.node(owner)?.run(&["systemctl", "stop", "holder"])?;
+
+    site.node(owner)?.run(&["pkill", "-STOP", "--exact", "postgres"])?;
+    site.scene.wait_for_other_owner(owner, 50_000_000, 2 * TIMEOUT)?;
+    clients.wait_for_progress()?;
+    clients.finish().map(drop)
 }

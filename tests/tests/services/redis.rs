@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
+    baton::{Baton, GROUP},
     lock::Exclusive,
     topology::{Spec, VIP4},
     wait,
@@ -56,12 +57,15 @@ fn redis_replicas_follow_the_promoted_node() -> Result<()> {
         writeln!(hosts, "10.77.0.{node} lb{node}")?;
     }
     let spec = Spec { nodes: 3, arbiter: false, ..Spec::standard("redis") };
-    let mut site = Site::with_spec(spec, "redis.toml", None, |machines| {
+    let mut site = Site::with_spec(spec, &crate::example::shipped("redis.toml")?, None, |machines| {
         machines.with_file("/etc/hosts", &hosts).with_file("/etc/redis/redis.conf", CONFIGURATION)
     })?;
     let first = site.owner()?;
     write(&mut site, "one", 2)?;
 
+    for node in (0..3).filter(|node| *node != first) {
+        Baton::wait_until_eligible(&site.scene.lab, &site.scene.lab.nodes[first], GROUP, site.name(node))?;
+    }
     // Cut off the owner and kill its agent and Redis.
     site.crash(first, "redis-server")?;
     let second = site.scene.wait_for_other_owner(first, 50_000_000, TIMEOUT)?;

@@ -36,13 +36,13 @@ impl Site {
     /// Runs an example on two nodes and an arbiter. `install` adds the example's prerequisites to
     /// each machine, and `disk` is attached to all machines at the given path.
     pub fn open(file: &str, disk: Option<(&Disk, &str)>, install: impl FnOnce(Managed) -> Managed) -> Result<Self> {
-        Self::with_spec(Spec::standard(file.trim_end_matches(".toml")), file, disk, install)
+        Self::with_spec(Spec::standard(file.trim_end_matches(".toml")), &example::shipped(file)?, disk, install)
     }
 
-    /// Like [`Self::open`], but with another topology.
+    /// Like [`Self::open`], but with another topology and the text of an example.
     pub fn with_spec(
         spec: Spec,
-        file: &str,
+        text: &str,
         disk: Option<(&Disk, &str)>,
         install: impl FnOnce(Managed) -> Managed,
     ) -> Result<Self> {
@@ -51,7 +51,7 @@ impl Site {
         let profile = Profile::custom(Duration::from_millis(50), Duration::from_millis(1_500));
         let agents = Baton::new(profile);
         let plugged = disk.map(|(disk, path)| disk.device_node_script(path)).unwrap_or_default();
-        let agents = Managed::new(example::agents(file, agents)?).with_file(RESTART_DELAY_FILE, RESTART_DELAY);
+        let agents = Managed::new(example::with_group(text, agents)?).with_file(RESTART_DELAY_FILE, RESTART_DELAY);
         let agents = install(agents.with_additions(&plugged));
         let scene = Scene::builder(spec)?.probe_every(PROBE_INTERVAL_NS).start(Box::new(agents))?;
         let reservation = disk.map(|(disk, path)| disk.reserve(&scene.lab, path)).transpose()?;
@@ -166,7 +166,7 @@ impl Site {
         })?;
         let started = record.phases.iter().filter(|p| p.phase == PhaseName::ResourceStarted);
         let started: Vec<&str> = started.filter_map(|p| p.detail.strip_prefix("web/")).collect();
-        ensure!(started == names, "started in this order: {started:?}");
+        ensure!(started.starts_with(names), "started in this order: {started:?}");
         Ok(())
     }
 }

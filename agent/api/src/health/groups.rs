@@ -251,8 +251,15 @@ fn readiness(status: &StatusReport, group: &GroupStatus) -> Vec<Problem> {
     let name = &group.name;
     let mut found = Vec::new();
     for node in &group.outdated {
-        let cause = format!("{node} cannot run {name} until its storage replica is in sync");
-        found.push(group_problem(group, ProblemKind::NotReady, cause).next("Check the replication link"));
+        let cause = format!("{node} cannot run {name} until its replica is in sync");
+        let next = if group.owner.as_ref().is_some_and(|owner| owner != node) || group.stopped {
+            "Check the replication link".to_owned()
+        } else {
+            format!(
+                "Bring back the last owner, or run `baton group accept-loss {name} {node}` to give up the writes that {node} lacks"
+            )
+        };
+        found.push(group_problem(group, ProblemKind::NotReady, cause).next(next));
     }
     let online = |node: &str| status.voters.iter().any(|v| v.name == node && !v.is_unreachable());
     for (node, why) in

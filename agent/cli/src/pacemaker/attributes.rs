@@ -25,7 +25,7 @@ struct AttributeArgs {
     #[arg(short = 'D', long)]
     delete: bool,
     /// Show the attribute (the default operation)
-    #[arg(short = 'G', long)]
+    #[arg(short = 'G', long, alias = "get-value")]
     query: bool,
     /// Value to show if the attribute is not set
     #[arg(short = 'd', long, allow_hyphen_values = true)]
@@ -61,7 +61,7 @@ struct MasterArgs {
     #[arg(short = 'D', long)]
     delete: bool,
     /// Show the score
-    #[arg(short = 'G', long)]
+    #[arg(short = 'G', long, alias = "get-value")]
     query: bool,
     /// "reboot" or "forever"
     #[arg(short = 'l', long)]
@@ -108,6 +108,9 @@ struct UpdaterArgs {
     /// Accepted and ignored; all attributes are visible on all nodes
     #[arg(short = 'p', long)]
     private: bool,
+    /// Accepted and ignored
+    #[arg(short = 'l', long)]
+    lifetime: Option<String>,
     /// Accepted and ignored
     #[arg(short = 'q', long)]
     quiet: bool,

@@ -4,6 +4,7 @@ use crate::{
     entry::{Entry, FenceProof, MoveReason, StorageEntry},
     leader_duties::{membership, moves},
     message::AdminRequest,
+    replication::ReplicationEntry,
     step::context::Context,
 };
 
@@ -26,10 +27,10 @@ pub(super) fn next(ctx: &Context<'_>, request: &AdminRequest) -> Option<NextEntr
             let (writer, by) = (ctx.state.unfenced(&group)?, FenceProof::Operator(ctx.state.incarnation(node)?));
             Entry::Storage { group, what: StorageEntry::Fenced { writer, by } }
         }
-        AdminRequest::AcceptOutdated { group, node } => {
-            let since = ctx.state.outdated_since(&group, node)?;
-            Entry::Storage { group, what: StorageEntry::Accept { replica: node, since } }
-        }
+        AdminRequest::AcceptOutdated { group, node } => match ctx.state.outdated_since(&group, node) {
+            Some(since) => Entry::Storage { group, what: StorageEntry::Accept { replica: node, since } },
+            None => Entry::Replication { group, what: ReplicationEntry::Accept(node) },
+        },
         AdminRequest::Move { group, to, .. } => {
             let state = ctx.state.groups.get(&group)?;
             // Only a forced move is valid while a third node is draining.

@@ -83,8 +83,11 @@ pub(crate) fn validate_request(ctx: &Context<'_>, request: &AdminRequest) -> Res
                 }
                 _ => why.to_string(),
             };
-            let reason = reasons.iter().map(text).collect::<Vec<_>>().join(", ");
-            let refuses = reasons.contains(&Ineligibility::Refuses);
+            // A target that only relays the owner's refusal has no fault of its own.
+            let relayed = placement::unready_reason(ctx, group, *to)
+                .filter(|reason| reason.starts_with(placement::OWNER_REFUSAL));
+            let reason = relayed.map_or_else(|| reasons.iter().map(text).collect::<Vec<_>>().join(", "), str::to_owned);
+            let refuses = relayed.is_none() && reasons.contains(&Ineligibility::Refuses);
             Err(RequestRefused::Ineligible {
                 group: group.clone(),
                 node: *to,
@@ -96,8 +99,11 @@ pub(crate) fn validate_request(ctx: &Context<'_>, request: &AdminRequest) -> Res
     }
 }
 
-/// The writes that a replica is missing may be discarded only while the group has no owner.
+/// The writes that a replica is missing may be discarded only while no node serves the group.
 fn validate_accept(ctx: &Context<'_>, group: &GroupId, node: VoterId) -> Result<(), RequestRefused> {
+    if ctx.state.is_unproven(group, node) {
+        return Ok(());
+    }
     if !ctx.state.outdated(group, node) {
         return Err(RequestRefused::NotOutdated(group.clone(), node));
     }

@@ -6,6 +6,7 @@ use crate::{
     ids::{GroupId, VoterId},
     message::Report,
     protocol::Protocol,
+    replication::{EXTERNAL, ReplicationEntry},
     settings::GroupSettings,
     state::GroupState,
     step::{context::Context, output::StepOutput},
@@ -73,4 +74,21 @@ fn is_stopped_on_other_nodes(ctx: &Context<'_>, group: &GroupSettings, state: &G
         let stopped = |r: &Report| r.applied >= since && !r.refuses(&group.id);
         state.owner == Some(*id) || !group.allows(*id) || ctx.report(*id).is_some_and(stopped)
     })
+}
+
+/// Removes the replica sets of resources that no reachable member has in its configuration.
+pub(super) fn forget_replica_sets(ctx: &Context<'_>, out: &mut StepOutput<'_>) {
+    let agrees = |voter: &VoterId| {
+        !ctx.is_reachable(*voter) || ctx.report(*voter).is_some_and(|report| report.same_configuration)
+    };
+    for (id, sets) in &ctx.state.replication {
+        let Some(group) = ctx.settings.group(id) else { continue };
+        let is_configured =
+            |name: &String| group.replicated.contains(name) || (name == EXTERNAL && group.claim_overlap.is_some());
+        if let Some(removed) = sets.keys().find(|name| !is_configured(name))
+            && ctx.state.voters.keys().all(agrees)
+        {
+            out.propose(Entry::Replication { group: id.clone(), what: ReplicationEntry::Forget(removed.clone()) });
+        }
+    }
 }

@@ -34,6 +34,11 @@ pub(crate) fn needs_plan(ctx: &Context<'_>) -> bool {
     })
 }
 
+/// Whether a group should run, and has no owner.
+pub(crate) fn seeks_node(ctx: &Context<'_>, id: &GroupId) -> bool {
+    ctx.state.stay_reason(id).is_none() && ctx.state.groups.get(id).is_some_and(|group| group.owner.is_none())
+}
+
 /// Returns the groups on this node that have no valid place. Either they cannot join a group that
 /// they must be colocated with, or they must leave the node to a group that they are kept apart
 /// from. Only the owner can release them.
@@ -44,7 +49,7 @@ pub(crate) fn unplaceable_groups(ctx: &Context<'_>) -> BTreeSet<GroupId> {
     let broken = |g: &GroupSettings| {
         let Constraints { with, apart, .. } = &g.constraints;
         let with = with.iter().any(|p| ctx.state.groups.contains_key(p) && !here(p));
-        let apart = apart.iter().any(|o| here(o) && here(&g.id));
+        let apart = apart.iter().any(|o| here(&g.id) && (here(o) || seeks_node(ctx, o)));
         (mine(&g.id) && with) || apart
     };
     if !ctx.settings.groups.iter().any(broken) {

@@ -59,7 +59,8 @@ pub struct Constraints {
     pub after: Vec<GroupId>,
     /// The group runs on the same node as these groups, or not at all.
     pub with: Vec<GroupId>,
-    /// The group never shares a node with one of these groups. This applies in both directions.
+    /// The group never shares a node with one of these groups. It gives way to one that has no other
+    /// node, unless that group names this one too.
     pub apart: Vec<GroupId>,
     /// The capacity that the group needs on its node.
     pub needs: Amount,

@@ -24,11 +24,14 @@ mod tests;
 pub mod text;
 mod working_plan;
 
-pub(super) use self::from_context::{needs_plan, plan_input, unplaceable_groups};
+pub(super) use self::from_context::{needs_plan, plan_input, seeks_node, unplaceable_groups};
 pub use self::{
     input::{Amount, Constraints, NodeCapacity, PlanInput},
     plan::{Obstacle, Placement, PlacementReason, Plan, Step, Wait, obstacles_to_move, plan},
 };
+
+/// The start of the reason that the target of a move reports when the owner has refused the move.
+pub const OWNER_REFUSAL: &str = "the owner cannot hand over the group now";
 
 /// Why a node cannot own a group now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -70,7 +73,7 @@ pub enum Ineligibility {
     NotPrimary,
     /// A resource of the group is not ready for a takeover on the node.
     Unready,
-    /// The node's replica of the group's storage is outdated.
+    /// The node's replica of the group's storage or database is outdated.
     Outdated,
     /// The node holds no lease.
     NoLease,
@@ -110,7 +113,7 @@ impl fmt::Display for Ineligibility {
             Self::CheckFailed => "a health check is failing",
             Self::NotPrimary => "the node is not the primary",
             Self::Unready => "a resource is not ready",
-            Self::Outdated => "the node's storage replica is outdated",
+            Self::Outdated => "the node's replica is outdated",
             Self::NoLease => "the node holds no lease",
             Self::NoRoom => "the node has insufficient capacity",
             Self::Apart => "the node runs a group that this group must be kept apart from",

@@ -53,8 +53,10 @@ impl<'w> Relations<'w> {
         let mut apart = vec![Vec::new(); ids.len()];
         for (i, g) in groups.iter().enumerate() {
             for other in find(&g.constraints.apart).into_iter().filter(|o| *o != i) {
-                apart[i].push(other);
-                apart[other].push(i);
+                if !apart[i].contains(&other) {
+                    apart[i].push(other);
+                    apart[other].push(i);
+                }
             }
         }
         let mut bundles = bundles(&groups, &with, &after);

@@ -26,6 +26,8 @@ pub(super) struct WorkingPlan<'w> {
     used: BTreeMap<VoterId, Amount>,
     load: BTreeMap<VoterId, usize>,
     relocated: BTreeSet<usize>,
+    /// The bundles that have no node unless a group gives way to them.
+    displacing: BTreeSet<usize>,
     /// Whether any group has left a node in this pass.
     freed: bool,
     /// The node of each group that may have to stop. The group uses capacity there until that is
@@ -57,6 +59,7 @@ impl<'w> WorkingPlan<'w> {
             used,
             load: input.nodes.iter().map(|(n, node)| (*n, node.load)).collect(),
             relocated: BTreeSet::new(),
+            displacing: BTreeSet::new(),
             freed: false,
             leaving: vec![None; relations.ids.len()],
             gone: vec![false; relations.ids.len()],
@@ -174,6 +177,14 @@ impl<'w> WorkingPlan<'w> {
                 best = Some(trial);
             }
         }
+        let number = self.relations.bundle_of[lead];
+        let may_displace = best.is_none() && self.relations.groups[lead].owner.is_none();
+        if may_displace
+            && self.relations.apart[lead].iter().any(|other| self.gives_way(*other, lead))
+            && self.displacing.insert(number)
+        {
+            return self.choose(bundle, from);
+        }
         match (best, from) {
             (Some(best), _) if from.is_none() || !self.must_stay(lead, best.node) => {
                 self.why[lead] = PlacementReason::Chosen { score: best.score };
@@ -286,7 +297,25 @@ impl<'w> WorkingPlan<'w> {
     fn has_priority(&self, other: usize, number: usize) -> bool {
         let of = self.relations.bundle_of[other];
         let fixed = self.relations.groups[other].target.is_some() || self.must_stay(other, VoterId(0));
-        of < number || (of > number && fixed)
+        let lead = self.relations.bundles[number].lead();
+        let displaces = self.relations.bundles[number].members.iter().any(|member| self.is_displaced(*member, other));
+        displaces || (!self.is_displaced(other, lead) && (of < number || (of > number && fixed)))
+    }
+
+    /// Whether `group` has declared that it is kept apart from `other`, which has not, and can leave.
+    fn gives_way(&self, group: usize, other: usize) -> bool {
+        let Relations { groups, ids, after, .. } = self.relations;
+        let names = |a: usize, b: usize| groups[a].constraints.apart.contains(ids[b]);
+        names(group, other)
+            && !names(other, group)
+            && !after[other].contains(&group)
+            && groups[group].target.is_none()
+            && !self.must_stay(group, VoterId(0))
+    }
+
+    fn is_displaced(&self, group: usize, by: usize) -> bool {
+        let number = self.relations.bundle_of[by];
+        self.displacing.contains(&number) && self.relations.bundles[number].lead() == by && self.gives_way(group, by)
     }
 
     /// Applies a trial, or removes the whole bundle for `None`. Returns whether any group's place

@@ -63,6 +63,7 @@ pub(super) fn apply(
         Entry::Standby { node, on } => standby(state, *node, *on),
         Entry::AdminFlag { what, on } => admin_flags::apply(state, what, *on),
         Entry::Directive(what) => directives::apply(state, what),
+        Entry::Replication { group, what } => super::replication::apply(state, index, group, what),
         Entry::Attribute(what) => attributes::apply(state, what),
         Entry::Revision(what) => state.revisions.apply(what),
         Entry::Storage { group, what } => storage::apply(state, index, group, what, mutations),

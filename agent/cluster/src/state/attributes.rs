@@ -50,7 +50,13 @@ impl Attributes {
     pub fn promotions(&self, group: &GroupId) -> BTreeMap<VoterId, i64> {
         let is_of = |name: &str| name.strip_prefix(SCORE).and_then(group_of).is_some_and(|of| *of == *group.0);
         let scores = |of: &NodeAttributes| {
-            of.transient.iter().filter(|(name, _)| is_of(name)).filter_map(|(_, value)| score(value)).sum()
+            let permanent = of.forever.iter().filter(|(name, _)| !of.transient.contains_key(*name));
+            of.transient
+                .iter()
+                .chain(permanent)
+                .filter(|(name, _)| is_of(name))
+                .filter_map(|(_, value)| score(value))
+                .sum()
         };
         self.nodes.iter().map(|(node, of)| (*node, scores(of))).collect()
     }

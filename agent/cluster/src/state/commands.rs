@@ -52,6 +52,7 @@ pub(super) fn apply(
             | Entry::AdminFlag { .. }
             | Entry::Directive(_)
             | Entry::Storage { .. }
+            | Entry::Replication { .. }
             | Entry::Voters { .. }
     );
     let is_repeated =

@@ -45,6 +45,7 @@ pub(super) fn begin(state: &mut State, voter: VoterId) -> Result<OpenChange, Ref
     state.replaced.insert(voter, skipped);
     // The new machine gets its files when it joins, and has none of the old one's data.
     state.attributes.nodes.remove(&voter);
+    super::replication::forget_node(state, voter);
     state.revisions.forget_member(voter);
     let changing_voter = if let Some(member) = state.voters.get_mut(&voter) {
         member.incarnation = skipped;

@@ -161,7 +161,7 @@ fn outdate(
 }
 
 /// Checks that `of` describes the group's current owner, incarnation and epoch.
-fn check_tenure(state: &State, group: &GroupId, of: &Tenure) -> Result<(), Refusal> {
+pub(super) fn check_tenure(state: &State, group: &GroupId, of: &Tenure) -> Result<(), Refusal> {
     state.check_incarnation(of.node, of.incarnation)?;
     if state.group(group, of.epoch)?.owner == Some(of.node) { Ok(()) } else { Err(Refusal::OtherOwner(group.clone())) }
 }

@@ -192,5 +192,6 @@ fn forget_voter(state: &mut State, voter: VoterId) {
     state.waiting.retain(|_, of| *of != voter);
     state.directives.forget_node(voter);
     state.attributes.nodes.remove(&voter);
+    super::replication::forget_node(state, voter);
     state.revisions.forget_member(voter);
 }

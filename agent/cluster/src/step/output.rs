@@ -51,6 +51,7 @@ enum Step {
     Storage,
     Fenced,
     UpToDate(VoterId),
+    Replication,
 }
 
 impl Subject {
@@ -71,6 +72,7 @@ impl Subject {
             Entry::Directive(what) => Self::Directive(what.clone()),
             Entry::Attribute(what) => Self::Attribute(what.clone()),
             Entry::Release { group: id, .. } | Entry::ReleaseTo { group: id, .. } => group(id, Step::Release),
+            Entry::Replication { group: id, .. } => group(id, Step::Replication),
             Entry::Assign { group: id, .. } => group(id, Step::Assign),
             Entry::Prepare { group: id, .. } => group(id, Step::Prepare),
             Entry::Ready { group: id, .. } => group(id, Step::Ready),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{
     connections::{self, OnRelease},
-    release::{UNPLACEABLE_TIMEOUT, disown, release_entry},
+    release::{disown, release_entry, unplaceable_timeout},
     retry, storage,
 };
 use crate::{
@@ -15,6 +15,7 @@ use crate::{
     ids::{Epoch, GroupId, Index, Nanos, VoterId},
     message::Veto,
     mutations::Mutation,
+    replication::claims::ClaimWatch,
     state::{GroupState, Movement},
     step::{context::Context, output::StepOutput},
 };
@@ -33,6 +34,7 @@ pub(super) struct LocalGroup {
     /// Whether the gate drains only TCP connections.
     only_tcp: bool,
     grace: GraceTimer,
+    claims: ClaimWatch,
     /// The move for which the gate accepts no new flows (rule 7), and whether it forwards them.
     diverting: Option<(Index, bool)>,
     /// The move for which the resources' state has been exported.
@@ -167,7 +169,7 @@ impl LocalGroup {
         out.wake_at(self.refused_until);
         let owned = group.filter(|g| g.owner == Some(ctx.me()));
         if let Some(since) = self.unplaceable_since {
-            out.wake_at(since + UNPLACEABLE_TIMEOUT);
+            out.wake_at(since + unplaceable_timeout(ctx, id));
         }
         self.is_stuck = self.cannot_stop(ctx, id, out);
         let reason = self.reason_to_release(ctx, id, shutting_down).or(self.is_stuck.then_some(Cause::Resource));
@@ -214,6 +216,8 @@ impl LocalGroup {
         }
         self.set_gate(id, gate, actions);
         actions.proposals.extend(self.grace.step(ctx, id, want, out));
+        let running = want.map(|g| g.epoch).filter(|epoch| self.stage == Stage::Running(*epoch));
+        actions.proposals.extend(self.claims.step(ctx, id, running, out));
 
         if let (Some(g), Some((_, reason))) = (owned, released)
             && may_hand_over

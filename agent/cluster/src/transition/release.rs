@@ -8,13 +8,22 @@ use crate::{
     entry::{Cause, Entry, StorageEntry, Tenure},
     ids::{Epoch, GroupId, MILLISECOND, Nanos},
     message::Veto,
+    placement,
     settings::GroupSettings,
     step::context::Context,
 };
 
 /// A group that its constraints leave without a place is released after this long. A group that it
 /// must be colocated with may still be on its way.
-pub(super) const UNPLACEABLE_TIMEOUT: Nanos = 5_000 * MILLISECOND;
+const UNPLACEABLE_TIMEOUT: Nanos = 5_000 * MILLISECOND;
+/// The same for a group that keeps another one from running. The delay only outlasts a node that is
+/// ineligible for a moment.
+const GIVE_WAY_TIMEOUT: Nanos = 500 * MILLISECOND;
+
+pub(super) fn unplaceable_timeout(ctx: &Context<'_>, id: &GroupId) -> Nanos {
+    let mut apart = ctx.settings.group(id).into_iter().flat_map(|group| &group.constraints.apart);
+    if apart.any(|other| placement::seeks_node(ctx, other)) { GIVE_WAY_TIMEOUT } else { UNPLACEABLE_TIMEOUT }
+}
 
 impl LocalGroup {
     pub(super) fn reason_to_release(&self, ctx: &Context<'_>, id: &GroupId, shutting_down: bool) -> Option<Cause> {
@@ -31,7 +40,8 @@ impl LocalGroup {
         } else if ctx.view.has_interface_down(id) && !stays() {
             Some(Cause::InterfaceDown)
         } else if !ctx.settings.may_run(id)
-            || self.unplaceable_since.is_some_and(|s| ctx.now >= s + UNPLACEABLE_TIMEOUT)
+            || ctx.state.replica_sets(id).any(|set| !set.current.contains(&ctx.me()))
+            || self.unplaceable_since.is_some_and(|s| ctx.now >= s + unplaceable_timeout(ctx, id))
             || (self.veto(ctx, id).is_some_and(|(veto, _)| *veto != Veto::Pending) && !stays())
         {
             Some(Cause::Resource)

@@ -77,6 +77,8 @@ pub enum Probe {
     Process(String),
     /// A file exists.
     File(PathBuf),
+    /// A directory has free space, and a write to it reaches the disk.
+    Writable(PathBuf),
     /// The routing daemon has a BGP session for these address families. `announce = "bgp"` adds this
     /// probe.
     Bgp {
@@ -134,7 +136,7 @@ pub enum Scope {
 
 /// Reads the keys that describe the probe.
 pub(crate) fn read_probe(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Probe> {
-    let known = ["ping", "tcp", "http", "https", "command", "link", "process", "file"];
+    let known = ["ping", "tcp", "http", "https", "command", "link", "process", "file", "writable"];
     let given: Vec<(&str, std::ops::Range<usize>)> =
         known.iter().filter_map(|key| Some((*key, t.any(key)?.span))).collect();
     let help = "set one of `ping = \"192.0.2.1\"`, `tcp = \"192.0.2.1:443\"`, `http = \"http://192.0.2.1/health\"`, \
@@ -164,6 +166,9 @@ pub(crate) fn read_probe(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Opti
         }),
         "process" => t.string(m, "process").and_then(|name| process(&name, m)).map(Probe::Process),
         "file" => t.string(m, "file").map(|path| Probe::File(absolute(&path, "file", "/run/ready", m))),
+        "writable" => {
+            t.string(m, "writable").map(|path| Probe::Writable(absolute(&path, "writable", "/var/lib/redis", m)))
+        }
         _ => values::command(t, "command", "/usr/local/bin/check", m).map(Probe::Command),
     }
 }

@@ -79,16 +79,20 @@ impl Drbd {
     }
 
     /// Returns a resource's fencing policy, or `None` if it has no disk or connection that defines
-    /// one.
+    /// one. Only the connections to the peers in `resource` count.
     ///
     /// The resource must exist (see [`Self::resource`]). For an unknown resource, DRBD 8.4 repeats
     /// its error message endlessly.
-    pub fn fencing(&mut self, name: &str) -> Result<Option<Fencing>, DrbdError> {
+    pub fn fencing(&mut self, name: &str, resource: &Resource) -> Result<Option<Fencing>, DrbdError> {
         let version = self.family.version;
         let command = if version < 2 { Command::Devices } else { Command::Connections };
         let mut found = None;
         // With several volumes, the weakest policy applies.
-        self.list(command, name, |notification| found = found.into_iter().chain(notification.fencing(version)).min())?;
+        self.list(command, name, |notification| {
+            if version < 2 || notification.context.node.is_none_or(|node| resource.peers.contains_key(&node)) {
+                found = found.into_iter().chain(notification.fencing(version)).min();
+            }
+        })?;
         Ok(found.map(|policy| match policy {
             0 => Fencing::DontCare,
             1 => Fencing::ResourceOnly,

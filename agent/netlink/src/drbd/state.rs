@@ -205,6 +205,11 @@ impl Peer {
             && self.volumes.values().any(|(replication, _)| *replication != Replication::Off)
     }
 
+    /// Returns whether reads can go to the peer's disks. A diskless peer is connected too.
+    pub fn has_data(&self) -> bool {
+        self.replicates() && self.volumes.values().all(|(_, disk)| *disk == Disk::UpToDate)
+    }
+
     /// Returns whether the peer has all writes so far and receives new ones.
     pub fn is_up_to_date(&self) -> bool {
         self.replicates() && self.volumes.values().all(|v| *v == (Replication::Established, Disk::UpToDate))

@@ -48,6 +48,7 @@ impl Lab {
             parameters: parameters.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect(),
             role: OcfRole::Started,
             replicas: false,
+            max_lag_ns: None,
             given: ExplicitTimes { start: true, stop: true, monitor: true, interval: true },
         }
     }

@@ -37,6 +37,11 @@ impl Trial {
         let relations = plan.relations;
         let number = relations.bundle_of[bundle.lead()];
         let mut used = plan.used.get(&node).copied().unwrap_or_default();
+        for &other in &relations.apart[bundle.lead()] {
+            if plan.at[other].or(plan.leaving[other]) == Some(node) && plan.is_displaced(other, bundle.lead()) {
+                used = used.minus(relations.groups[other].constraints.needs);
+            }
+        }
         let capacity = plan.input.nodes.get(&node).map(|n| n.capacity).unwrap_or_default();
         let mut trial = Self {
             node,
@@ -67,7 +72,8 @@ impl Trial {
             };
             // A group that is already on the node stays if the conflicting group has to leave.
             let yields = |o: &usize| here && relations.bundle_of[*o] != number && !plan.has_priority(*o, number);
-            let conflicts = relations.apart[m].iter().filter(|o| is_there(o) && !yields(o));
+            let conflicts =
+                relations.apart[m].iter().filter(|o| is_there(o) && !yields(o) && !plan.is_displaced(**o, m));
             obstacles.extend(conflicts.map(|o| Obstacle::Apart(relations.ids[*o].clone())));
             if plan.blocked.contains(&(m, node)) {
                 obstacles.push(Obstacle::Cycle);

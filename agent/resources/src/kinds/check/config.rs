@@ -21,6 +21,7 @@ impl Kind for Check {
             | Probe::Tcp(_)
             | Probe::Process(_)
             | Probe::File(_)
+            | Probe::Writable(_)
             | Probe::Bgp { .. } => Vec::new(),
         }
     }

@@ -3,8 +3,9 @@
 //! They run on blocking threads, because a kernel lock or an unresponsive disk can stall any of
 //! them.
 
-use std::{fs, io, path::Path};
+use std::{fs, io, path::Path, time::Duration};
 
+use crate::{ResourceInfo, blocking_calls::BlockingCalls, filesystem::access_test};
 use baton_netlink::{RequestSocket, link};
 
 /// Checks that a network interface can carry traffic.
@@ -39,6 +40,26 @@ pub(super) async fn process(name: &str) -> Result<(), String> {
 pub(super) async fn file(path: &Path) -> Result<(), String> {
     let path = path.to_owned();
     run_blocking(move || fs::metadata(&path).map(drop).map_err(|error: io::Error| error.to_string())).await
+}
+
+/// Checks that a service could write to a directory. A hung disk blocks only one thread.
+pub(super) async fn writable(
+    calls: &BlockingCalls,
+    dir: &Path,
+    check: &ResourceInfo,
+    timeout: Duration,
+) -> Result<(), String> {
+    /// The test runs as root, which can still write when the disk is full for everyone else.
+    const FREE_BYTES_MIN: u64 = 16 << 20;
+    let (dir, name) = (dir.to_owned(), format!(".baton-{}", check.file_stem()));
+    let test = move || {
+        let space = rustix::fs::statvfs(&dir).map_err(|error| error.to_string())?;
+        if space.f_bavail.saturating_mul(space.f_frsize) < FREE_BYTES_MIN {
+            return Err(format!("the disk is full (less than {} MiB are free)", FREE_BYTES_MIN >> 20));
+        }
+        access_test::check_access(&dir, Some(&name))
+    };
+    calls.run("the write test", tokio::time::Instant::now() + timeout, test).await.map_err(|hung| hung.to_string())?
 }
 
 async fn run_blocking(probe: impl FnOnce() -> Result<(), String> + Send + 'static) -> Result<(), String> {

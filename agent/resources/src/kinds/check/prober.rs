@@ -6,7 +6,7 @@ use tokio::{net::TcpStream, time::timeout};
 
 use super::config::{self, Probe};
 use super::{http, local, ping};
-use crate::{ResourceInfo, command_runner::CommandRunner};
+use crate::{ResourceInfo, blocking_calls::BlockingCalls, command_runner::CommandRunner};
 use baton_host::process::ExitReason;
 
 /// Runs the probes of one check, one at a time.
@@ -15,19 +15,20 @@ pub struct Prober {
     pub(super) common: ResourceInfo,
     pub(super) spec: config::Check,
     pub(super) caller: CommandRunner,
+    calls: BlockingCalls,
 }
 
 impl Prober {
     /// Creates the prober of a `[[group.resource]]`.
     pub(super) fn for_resource(common: ResourceInfo, spec: config::Check) -> Self {
         let caller = CommandRunner::new(common.file("log"), common.file("action")).as_user(spec.user.clone());
-        Self { common, spec, caller }
+        Self { common, spec, caller, calls: BlockingCalls::default() }
     }
 
     /// Creates the prober of a `[[group.track]]`.
     pub fn for_track(common: ResourceInfo, spec: config::Check) -> Self {
         let caller = CommandRunner::new(common.file("track.log"), common.file("track")).as_user(spec.user.clone());
-        Self { common, spec, caller }
+        Self { common, spec, caller, calls: BlockingCalls::default() }
     }
 
     /// Probes once, within the check's timeout. A probe that times out is repeated if it alone would fail
@@ -56,6 +57,7 @@ impl Prober {
             Probe::Link(interface) => format!("check of interface {interface}"),
             Probe::Process(name) => format!("check for process {name}"),
             Probe::Bgp { .. } => "check of the BGP sessions".to_owned(),
+            Probe::Writable(path) => format!("write test in {}", path.display()),
             Probe::File(path) => format!("check for {}", path.display()),
         };
         let times = if count == 1 { "once".to_owned() } else { format!("{count} times in a row") };
@@ -71,6 +73,9 @@ impl Prober {
             Probe::Process(name) => local::process(name).await,
             Probe::Bgp { ipv4, ipv6, settings } => {
                 crate::bgp::check_sessions(settings.as_ref().ok_or("[this.bgp] is missing")?, *ipv4, *ipv6).await
+            }
+            Probe::Writable(dir) => {
+                local::writable(&self.calls, dir, &self.common, Duration::from_nanos(self.spec.timeout_ns)).await
             }
             Probe::File(path) => local::file(path).await,
             Probe::Command(argv) => {

@@ -1,7 +1,7 @@
 //! Validates DRBD's configuration, as `drbdadm dump-xml` prints it, for groups that use DRBD as
 //! their fence.
 
-use std::{path::Path, time::Duration};
+use std::{net::IpAddr, path::Path, time::Duration};
 
 use roxmltree::{Document, Node};
 
@@ -26,7 +26,12 @@ pub fn validate_local(config: &Config) -> (Vec<String>, Vec<String>) {
             let name = format!("{}/{}", group.id, resource.name);
             match dump.get_or_insert_with(dump_config) {
                 Ok(text) => {
-                    errors.extend(config_errors(text, &spec.resource).into_iter().map(|m| format!("{name}: {m}")))
+                    let members = group.nodes.iter().filter_map(|node| config.shared.voters.get(node));
+                    let nodes: Vec<Vec<IpAddr>> =
+                        members.map(|node| node.links.iter().map(|link| link.address).collect()).collect();
+                    let found = findings(text, &spec.resource, &nodes);
+                    errors.extend(found.0.into_iter().map(|error| format!("{name}: {error}")));
+                    warnings.extend(found.1.into_iter().map(|warning| format!("{name}: {warning}")));
                 }
                 Err(reason) => warnings.push(format!("{name}: could not check the DRBD configuration ({reason})")),
             }
@@ -41,21 +46,60 @@ fn dump_config() -> Result<String, String> {
     if done.success { Ok(done.output) } else { Err(format!("`{DRBDADM} dump-xml` failed: {}", done.output.trim())) }
 }
 
-/// Returns the errors in the configuration of the named resource.
-fn config_errors(dump: &str, name: &str) -> Vec<String> {
+/// Returns the errors and the warnings for the named resource. `nodes` has the backplane addresses
+/// of each node of its group.
+fn findings(dump: &str, name: &str, nodes: &[Vec<IpAddr>]) -> (Vec<String>, Vec<String>) {
     // The output may also contain warnings.
     let body = dump.find("<config").and_then(|at| dump.get(at..)).unwrap_or_default();
     let end = "</config>";
     let body = body.rfind(end).and_then(|at| body.get(..at + end.len())).unwrap_or_default();
     let Ok(document) = Document::parse(body) else {
-        return vec!["cannot parse the output of `drbdadm dump-xml`; check the DRBD version".to_owned()];
+        return (vec!["cannot parse the output of `drbdadm dump-xml`; check the DRBD version".to_owned()], Vec::new());
     };
     let tagged = |tag: &'static str| document.root_element().children().filter(move |n| n.has_tag_name(tag));
     let Some(resource) = tagged("resource").find(|n| n.attribute("name") == Some(name)) else {
-        return vec![format!("DRBD resource \"{name}\" is not configured on this node; see /etc/drbd.d")];
+        return (vec![format!("DRBD resource \"{name}\" is not configured on this node; see /etc/drbd.d")], Vec::new());
     };
     let common = tagged("common").next();
-    let option = |key: &str| option(resource, key).or_else(|| option(common?, key));
+    let general = |key: &str| option(resource, key).or_else(|| option(common?, key));
+    // Only the tools for DRBD 9 print connections.
+    let mut connections: Vec<Node<'_, '_>> = resource.children().filter(|n| n.has_tag_name("connection")).collect();
+    if connections.is_empty() {
+        return (connection_errors(name, general), Vec::new());
+    }
+    let hosts = resource.children().filter(|n| n.has_tag_name("host")).count();
+    let mut errors = Vec::new();
+    if hosts > nodes.len() {
+        connections.retain(|connection| {
+            let ends = || {
+                connection.descendants().filter(|n| n.has_tag_name("address")).filter_map(|n| n.text()?.parse().ok())
+            };
+            nodes.iter().filter(|addresses| ends().any(|end| addresses.contains(&end))).count() == 2
+        });
+        if connections.len() < nodes.len() * nodes.len().saturating_sub(1) / 2 {
+            errors.push(format!("\"{name}\" has hosts outside the group, which Baton cannot tell from its nodes; connect the nodes through their backplane addresses"));
+        }
+    }
+    errors.extend(
+        connections
+            .iter()
+            .flat_map(|connection| connection_errors(name, |key| option(*connection, key).or_else(|| general(key)))),
+    );
+    errors.sort();
+    errors.dedup();
+    let mut warnings = vec!["Baton has not been tested with DRBD 9; test a failover before you rely on it".to_owned()];
+    if general("auto-promote") != Some("no") {
+        warnings.push(format!("any program that opens \"{name}\" on a standby can make it primary and block a failover; set `options {{ auto-promote no; }}`"));
+    }
+    if hosts < 3 && general("quorum").is_some_and(|quorum| !["off", "1"].contains(&quorum)) {
+        warnings
+            .push(format!("\"{name}\" loses its own quorum when either node fails; set `options {{ quorum off; }}`"));
+    }
+    (errors, warnings)
+}
+
+/// Returns the errors in the options of a connection between two nodes.
+fn connection_errors<'d>(name: &str, option: impl Fn(&str) -> Option<&'d str>) -> Vec<String> {
     let mut errors = Vec::new();
     if option("fencing") != Some("resource-and-stonith") {
         let now = option("fencing").unwrap_or("dont-care");
@@ -86,14 +130,43 @@ fn config_errors(dump: &str, name: &str) -> Vec<String> {
     errors
 }
 
-/// Finds an option in any section below a node.
+/// Finds an option in any section below a node, except in its connections.
 fn option<'d>(section: Node<'d, 'd>, key: &str) -> Option<&'d str> {
-    section.descendants().find(|n| n.has_tag_name("option") && n.attribute("name") == Some(key))?.attribute("value")
+    section
+        .children()
+        .filter(|n| !n.has_tag_name("connection"))
+        .flat_map(|n| n.descendants())
+        .find(|n| n.has_tag_name("option") && n.attribute("name") == Some(key))?
+        .attribute("value")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn config_errors(dump: &str, name: &str) -> Vec<String> {
+        findings(dump, name, &[]).0
+    }
+
+    #[test]
+    fn only_the_connection_between_the_nodes_is_judged() {
+        let net = |protocol| format!("<section name='net'><option name='protocol' value='{protocol}'/></section>");
+        let link = |to, protocol| {
+            format!(
+                "<connection><host><address>10.0.0.1</address></host><host><address>10.0.0.{to}</address></host>{}</connection>",
+                net(protocol)
+            )
+        };
+        let common = "<section><option name='fencing' value='resource-and-stonith'/><option name='fence-peer' value='drbd-fence-peer'/></section>";
+        let judge = |remote, between, node| {
+            let nodes = [1, node].map(|host| vec![IpAddr::from([10, 0, 0, host])]);
+            findings(&dump(common, &format!("<host/><host/>{}{}", link(9, remote), link(2, between))), "r0", &nodes)
+        };
+        let (errors, warnings) = judge("A", "C", 2);
+        assert!(errors.is_empty() && warnings[0].contains("DRBD 9") && warnings[1].contains("auto-promote"));
+        assert!(judge("C", "A", 2).0[0].contains("protocol A"));
+        assert!(judge("C", "C", 3).0[0].contains("backplane addresses"));
+    }
 
     /// Builds a dump in the format that drbdadm 9.22 prints for DRBD 8.4.
     fn dump(common: &str, sections: &str) -> String {

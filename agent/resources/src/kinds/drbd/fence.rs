@@ -84,11 +84,9 @@ impl DisconnectFence {
     async fn disconnect_peers(&self) -> Result<(Option<Fencing>, Option<Resource>), CallError<DrbdError>> {
         let side = Arc::clone(&self.0.side);
         let disconnect = move |drbd: &mut Drbd| {
-            if side.query(drbd)?.is_none() {
-                return Ok((None, None));
-            }
+            let Some(resource) = side.query(drbd)? else { return Ok((None, None)) };
             // All nodes share one DRBD configuration, so the local policy is also the peer's.
-            let fencing = drbd.fencing(&side.name)?;
+            let fencing = drbd.fencing(&side.name, &resource)?;
             role::disconnect_peers(drbd, &side)?;
             Ok((fencing, side.query(drbd)?))
         };

@@ -14,6 +14,7 @@ use std::{
 
 use tracing::{error, info, warn};
 
+use super::peer::Outsiders;
 use baton_host::files::AtomicFile;
 use baton_netlink::drbd::{
     Drbd, DrbdError,
@@ -32,6 +33,7 @@ pub(super) struct LocalReplica {
     written: AtomicBool,
     /// Whether the state has been queried since the agent started.
     queried_before: AtomicBool,
+    outsiders: Option<Outsiders>,
 }
 
 impl LocalReplica {
@@ -39,7 +41,19 @@ impl LocalReplica {
     pub fn new(name: String, data_dir: &Path) -> Self {
         let file = data_dir.join(format!("drbd-{name}.behind"));
         let behind = may_exist(&file);
-        Self { name, marker: file, behind: behind.into(), written: behind.into(), queried_before: false.into() }
+        Self {
+            name,
+            marker: file,
+            behind: behind.into(),
+            written: behind.into(),
+            queried_before: false.into(),
+            outsiders: None,
+        }
+    }
+
+    /// Hides the peers that are not nodes of the group.
+    pub fn without(self, outsiders: Outsiders) -> Self {
+        Self { outsiders: Some(outsiders), ..self }
     }
 
     /// Returns the path of the marker if the disk is missing writes.
@@ -53,8 +67,11 @@ impl LocalReplica {
     /// Call this before every state change, because disconnecting or taking the resource down
     /// destroys the evidence that a disk is stale.
     pub fn query(&self, drbd: &mut Drbd) -> Result<Option<Resource>, DrbdError> {
-        let resource = drbd.resource(&self.name)?;
+        let mut resource = drbd.resource(&self.name)?;
         self.update_stale_marker(resource.as_ref());
+        if let (Some(outsiders), Some(resource)) = (&self.outsiders, &mut resource) {
+            outsiders.remove_from(resource);
+        }
         Ok(resource)
     }
 

@@ -23,7 +23,7 @@ use std::{
 
 use tokio::{task::JoinHandle, time::Instant};
 
-pub use self::peer::find_peer;
+pub use self::peer::{find_peer, is_outsider};
 use self::{
     eligibility::{PromotionBlocker, promotion_blocker},
     fence::DisconnectFence,
@@ -72,10 +72,11 @@ impl Drop for Drbd {
 impl Drbd {
     /// Creates the resource without accessing DRBD. Dropping it leaves DRBD unchanged.
     pub fn new(common: &ResourceInfo, spec: config::Drbd, notifier: &Notifier) -> Self {
+        let outsiders = peer::Outsiders::new(&common.run_dir, &spec.resource, common.peers.clone());
         let shared = DrbdHandle {
             common: common.clone(),
             label: common.name(),
-            side: Arc::new(LocalReplica::new(spec.resource, &common.data_dir)),
+            side: Arc::new(LocalReplica::new(spec.resource, &common.data_dir).without(outsiders)),
             calls: BlockingCalls::default(),
             kernel: Arc::default(),
             drbdadm: CommandRunner::new(common.file("log"), common.file("json")),
@@ -228,14 +229,13 @@ impl Drbd {
     async fn replica_state(&mut self, node: VoterId) -> Replica {
         // The cached state may predate a lost connection.
         let Ok(Some(resource)) = supervisor::refresh(&self.shared).await else { return Replica::Unknown };
-        let mut peers = resource.peers.values();
         let others = &self.shared.common.peers;
-        let is_target = |peer: &&state::Peer| others.by_any_address(peer.ips()) == Some(node);
-        match peers.find(is_target) {
-            Some(peer) if peer.is_up_to_date() => Replica::UpToDate,
-            Some(_) => Replica::Behind,
-            None => Replica::Unknown,
-        }
+        // Several peers match if none has the node's backplane address, and the worst one counts.
+        let matching = resource.peers.values().filter(|peer| others.by_any_address(peer.ips()) == Some(node));
+        matching
+            .map(|peer| if peer.is_up_to_date() { Replica::UpToDate } else { Replica::Behind })
+            .max()
+            .unwrap_or(Replica::Unknown)
     }
 
     fn health(&self, resource: Option<state::Resource>) -> Health {
@@ -248,7 +248,7 @@ impl Drbd {
             let seconds = frozen.as_secs();
             return Health::Failed(format!("writes have been suspended for {seconds} s ({resource})"));
         }
-        let reachable = resource.disk() == state::Disk::UpToDate || resource.connected();
+        let reachable = resource.disk() == state::Disk::UpToDate || resource.peers.values().any(state::Peer::has_data);
         if reachable { Health::Running } else { Health::Failed(format!("no usable data is accessible ({resource})")) }
     }
 }

@@ -154,7 +154,12 @@ pub(super) fn abort_suspended_io(drbd: &mut Drbd, side: &LocalReplica, deadline:
 /// Returns whether an error is caused by a concurrent state change, so that a retry may succeed.
 fn is_transient(error: &DrbdError) -> bool {
     const REFUSED_BY_PEER: i32 = -10;
-    matches!(error.code(), Some(error::TWO_PRIMARIES | error::TRANSIENT | error::CONCURRENT | REFUSED_BY_PEER))
+    // DRBD 9 regains its quorum once the other peers have noticed the loss of the primary.
+    const NO_QUORUM: i32 = -25;
+    matches!(
+        error.code(),
+        Some(error::TWO_PRIMARIES | error::TRANSIENT | error::CONCURRENT | REFUSED_BY_PEER | NO_QUORUM)
+    )
 }
 
 #[cfg(test)]

@@ -34,8 +34,9 @@ pub fn check_access(dir: &Path, file: Option<&str>) -> Result<(), String> {
 
 fn write(path: &Path, text: &str) -> io::Result<()> {
     let options = libc::O_NOFOLLOW | libc::O_CLOEXEC;
-    let mut file =
-        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).custom_flags(options).open(path)?;
+    // The owner of the directory may have put a link to another file here.
+    fs::remove_file(path).ok();
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).custom_flags(options).open(path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()
 }

@@ -141,6 +141,18 @@ pub fn uses_of(pid: u32, scope: &SearchScope) -> Vec<&'static str> {
     uses
 }
 
+/// Returns whether a process belongs to someone's terminal session on this machine. The console of
+/// a container does not count, and neither does a terminal that the agent itself was started from.
+pub fn is_interactive(pid: u32) -> bool {
+    let terminal = |pid: u32| {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(4)?.parse::<i64>().ok().filter(|device| *device != 0)
+    };
+    let namespace = |pid: u32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
+    let agent = std::process::id();
+    terminal(pid).is_some_and(|device| Some(device) != terminal(agent)) && namespace(pid) == namespace(agent)
+}
+
 /// Describes the swap files, loop devices and kernel NFS exports on the filesystem, each with the
 /// command that releases it.
 pub fn kernel_holders(scope: &SearchScope) -> Vec<String> {

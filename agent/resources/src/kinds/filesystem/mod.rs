@@ -3,7 +3,7 @@
 
 pub mod config;
 
-mod access_test;
+pub(crate) mod access_test;
 mod holders;
 pub(crate) mod mountinfo;
 mod mounting;
@@ -12,6 +12,7 @@ mod options;
 mod snapshot;
 mod source_name;
 mod stop;
+mod switchover;
 pub(crate) mod target;
 mod tools;
 mod unmount;
@@ -27,7 +28,8 @@ use self::{
     target::Target,
 };
 use crate::{
-    Capabilities, Context, Health, Operation, Readiness, Resource, ResourceError, ResourceInfo, Timeouts, Work,
+    Capabilities, Context, Health, Operation, Readiness, Resource, ResourceError, ResourceInfo, Switchover, Timeouts,
+    Work,
     blocking_calls::{BlockingCalls, deadline},
     command_runner::CommandRunner,
 };
@@ -313,4 +315,8 @@ impl Resource for Filesystem {
     }
 }
 
-impl Capabilities for Filesystem {}
+impl Capabilities for Filesystem {
+    fn switchover(&mut self) -> Option<&mut dyn Switchover> {
+        Some(self)
+    }
+}

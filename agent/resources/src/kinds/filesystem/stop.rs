@@ -10,13 +10,13 @@ use rustix::{
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
 
-use super::config::Busy;
 use super::{
     Filesystem,
     holders::{Holder, describe_holders, uses_of},
     mounting::Failure,
     unmount::{BusyReport, UnmountOutcome, try_unmount},
 };
+use super::{config::Busy, holders::is_interactive};
 use crate::{Operation, ResourceError, blocking_calls::deadline};
 use baton_host::process::Process;
 
@@ -24,6 +24,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to tolerate a busy filesystem. A process that is exiting, or udev, often holds it
 /// briefly.
 const BUSY_GRACE: Duration = Duration::from_secs(2);
+/// When the remaining holders are killed. The group's own services have already stopped, and
+/// clients are waiting.
+const KILL_AFTER: Duration = Duration::from_secs(5);
 /// The interval between forced unmounts of a network filesystem.
 const FORCE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -105,7 +108,7 @@ pub(super) async fn run(filesystem: &mut Filesystem) -> Result<(), ResourceError
         }
         busy_error = Some(refusal);
         if filesystem.spec.busy == Busy::Kill && waited >= BUSY_GRACE.min(timeout / 20) {
-            let signal = if waited >= timeout / 2 { Signal::KILL } else { Signal::TERM };
+            let signal = if waited >= KILL_AFTER.min(timeout / 2) { Signal::KILL } else { Signal::TERM };
             signal_holders(filesystem, report, signal, &mut signaled).await?;
         }
         sleep(RETRY_INTERVAL).await;
@@ -153,7 +156,9 @@ async fn signal_holders(
             if let Ok(process) = Process::open(holder.pid)
                 && !uses_of(holder.pid, &scope).is_empty()
             {
-                drop(process.signal(signal));
+                // A shell ignores SIGTERM.
+                let hangs_up = signal == Signal::TERM && is_interactive(holder.pid);
+                drop(process.signal(if hangs_up { Signal::HUP } else { signal }));
             }
         }
     };

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
+use baton_cluster::ids::{MILLISECOND, Nanos};
 use serde::Serialize;
 
 use crate::{BuildContext, Kind, Resource, ResourceInfo, requirements::Requirement};
@@ -15,6 +16,9 @@ use baton_config::{
 
 /// The default of `ocf_root`.
 pub const OCF_ROOT: &str = "/usr/lib/ocf";
+/// The default of `max_lag`, and its range. The replicas are checked once per second.
+pub const MAX_LAG: Nanos = 10_000 * MILLISECOND;
+const MAX_LAG_RANGE: (Nanos, Nanos) = (1_000 * MILLISECOND, 86_400_000 * MILLISECOND);
 
 /// Agents for storage that only one node may write to at a time. Each entry has the agent, a phrase
 /// for messages, and the parameter that names the storage.
@@ -51,6 +55,9 @@ pub struct Ocf {
     /// Whether the resource runs on every node of the group, and is promoted on the owner.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub replicas: bool,
+    /// For how long a replica may lack writes and still be promoted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_lag_ns: Option<Nanos>,
     /// The times that the configuration sets. The others come from the agent's metadata.
     pub given: ExplicitTimes,
 }
@@ -87,6 +94,18 @@ impl Ocf {
     /// Returns the full name of the agent, such as "ocf:heartbeat:IPaddr2".
     pub fn full_name(&self) -> String {
         format!("ocf:{}:{}", self.provider, self.agent)
+    }
+
+    /// Returns a parameter, or the resource agent's default if it is missing or empty.
+    pub(crate) fn parameter<'a>(&'a self, name: &str, default: &'a str) -> &'a str {
+        self.parameters.get(name).filter(|value| !value.is_empty()).map_or(default, String::as_str)
+    }
+
+    /// Whether this is a stock agent for a replicated database. See [`crate::databases`].
+    pub fn may_be_database(&self) -> bool {
+        self.replicas
+            && self.provider == "heartbeat"
+            && ["pgsql", "pgsqlms", "mysql", "redis"].contains(&self.agent.as_str())
     }
 
     /// Describes the agent's use of exclusive storage, such as "mounts /dev/sdb", if it is known to
@@ -128,6 +147,11 @@ impl KindConfig for Ocf {
             m.error(&setting.span, "`replicas` requires `role = \"promoted\"`", help);
         }
         let replicas = replicas.is_some_and(|r| r.value);
+        let max_lag = t.string(m, "max_lag");
+        if let Some(setting) = max_lag.as_ref().filter(|_| !replicas) {
+            m.error(&setting.span, "`max_lag` requires `replicas = true`", "remove `max_lag`");
+        }
+        let max_lag_ns = max_lag.and_then(|given| values::check_duration(&given, "max_lag", MAX_LAG_RANGE, m));
         let given = ExplicitTimes {
             start: t.any("start_timeout").is_some(),
             stop: t.any("stop_timeout").is_some(),
@@ -147,7 +171,7 @@ impl KindConfig for Ocf {
             m.error(&written.span, message, help);
         }
         let ocf_root = root.map_or_else(|| PathBuf::from(OCF_ROOT), |r| PathBuf::from(r.value));
-        Some(Self { provider, agent, ocf_root, parameters, role, replicas, given })
+        Some(Self { provider, agent, ocf_root, parameters, role, replicas, max_lag_ns, given })
     }
 
     fn properties(&self) -> Properties {

@@ -61,6 +61,8 @@ pub fn variables(common: &ResourceInfo, spec: &Ocf, call: Invocation) -> Vec<(St
         ("HOME", "/root".into()),
         ("USER", "root".into()),
     ];
+    // PAF starts PostgreSQL with its own environment, and libpq would look for its files in root's home.
+    list.retain(|(name, _)| *name != "HOME" || spec.agent != "pgsqlms");
     if promotable {
         // These are Pacemaker's clone variables, under both their old and new names.
         let instances = if spec.replicas { common.nodes.len() } else { 1 };

@@ -105,7 +105,7 @@ pub(super) async fn publish_role(ocf: &mut Ocf, role: Option<Epoch>) {
 /// Notifies the local instance of all role changes since the last notification, including its
 /// own.
 pub(super) async fn notify_changes(ocf: &mut Ocf, operation: Operation, until: Instant) {
-    if !notifies(ocf) {
+    if !notifies(ocf) || ocf.database().is_some() {
         return;
     }
     let now = ocf.peers.running(&ocf.common.file_stem());
@@ -121,9 +121,12 @@ pub(super) async fn notify_changes(ocf: &mut Ocf, operation: Operation, until: I
 
 /// Notifies the local instance that its own role is about to change.
 pub(super) async fn notify_before(ocf: &Ocf, operation: Operation, action: &'static str) {
-    if notifies(ocf) {
+    // Of the databases, only PAF needs this, and its promotion fails unless the notification completes.
+    let is_paf = ocf.spec.agent == "pgsqlms";
+    if notifies(ocf) && (is_paf || ocf.database().is_none()) {
         let notification = Notification { when: "pre", action, node: &ocf.common.node };
-        notify(ocf, operation, notification, Instant::now() + DELAY_MAX).await;
+        let limit = if is_paf { ocf.common.timeouts.of(operation) / 2 } else { DELAY_MAX };
+        notify(ocf, operation, notification, Instant::now() + limit).await;
     }
 }
 
@@ -177,11 +180,13 @@ pub(super) fn has_positive_score(ocf: &Ocf, node: &str) -> bool {
 /// Returns the reason if the agent does not allow promotion on this node.
 pub(super) fn promotion_blocker(ocf: &Ocf) -> Option<String> {
     let node = &ocf.common.node;
-    (notifies(ocf) && !has_positive_score(ocf, node)).then(|| match ocf.peers.score(&ocf.common.file_stem(), node) {
-        Some(score) => {
-            format!("the resource agent does not allow promotion on this node (promotion score {score})")
+    (notifies(ocf) && ocf.database().is_none() && !has_positive_score(ocf, node)).then(|| {
+        match ocf.peers.score(&ocf.common.file_stem(), node) {
+            Some(score) => {
+                format!("the resource agent does not allow promotion on this node (promotion score {score})")
+            }
+            None => "the resource agent has not set a promotion score yet".to_owned(),
         }
-        None => "the resource agent has not set a promotion score yet".to_owned(),
     })
 }
 
@@ -194,7 +199,14 @@ pub(super) fn notify_variables(
 ) -> Vec<(String, String)> {
     let instance = ocf.common.file_stem();
     // A notification describes a change relative to the previously notified state.
-    let running = if notification.is_some() { ocf.notified_roles.clone() } else { ocf.peers.running(&instance) };
+    let running = if ocf.database().is_some() {
+        // Baton compares and connects the servers, so the resource agent sees only its own.
+        [(ocf.common.node.clone(), false)].into()
+    } else if notification.is_some() {
+        ocf.notified_roles.clone()
+    } else {
+        ocf.peers.running(&instance)
+    };
     let of = |promoted: bool| {
         let here =
             running.iter().filter(move |(_, is_promoted)| **is_promoted == promoted).map(|(node, _)| node.as_str());

@@ -6,6 +6,7 @@ pub mod config;
 
 mod check;
 mod codes;
+mod database;
 mod environment;
 pub mod instances;
 pub mod metadata;
@@ -29,15 +30,24 @@ use self::{
 };
 use crate::{
     Capabilities, Context, Health, Notifier, Operation, Promotable, Readiness, ReloadStep, Reloadable, Resource,
-    ResourceError, ResourceInfo, Standby, StandbyMode, Timeouts, Work,
+    ResourceError, ResourceInfo, Standby, StandbyMode, Switchover, Timeouts, Work,
     command_runner::{CommandResult, CommandRunner},
+    databases::Server,
+    replica_set::{Follower, Replicas, Task},
 };
-use baton_cluster::ids::Epoch;
+use baton_cluster::{
+    ids::Epoch,
+    ids::VoterId,
+    replication::{Durability, ReplicaSet},
+};
 use baton_host::secrets;
 
 /// An action is killed this long before the operation's timeout, so that the error can name the
 /// action.
 const MARGIN: Duration = Duration::from_millis(500);
+
+/// The default `monitor_interval` of a replicated database, whose replicas rejoin at that pace.
+const DATABASE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// An OCF resource.
 #[derive(Debug)]
@@ -64,6 +74,18 @@ pub struct Ocf {
     notified_roles: BTreeMap<String, bool>,
     /// The epoch of the last promotion on this node.
     epoch: Epoch,
+    /// Set with `replicas = true`.
+    replicas: Option<Replicas>,
+    /// Runs while the instance is the primary.
+    tracker: Option<Task<()>>,
+    follower: Follower,
+    /// The replica set before a promotion that has not completed.
+    before_promotion: Option<ReplicaSet>,
+    /// The target of the planned move for which the primary has stopped its writes.
+    handed_to: Option<VoterId>,
+    /// Whether the server was started as a replica, and has not been promoted since.
+    is_replica: bool,
+    durability: Durability,
 }
 
 impl Ocf {
@@ -83,6 +105,19 @@ impl Ocf {
             joined: false,
             notified_roles: BTreeMap::new(),
             epoch: 0,
+            replicas: Replicas::new(
+                common,
+                notifier,
+                Server::of(common, spec),
+                spec.max_lag_ns.unwrap_or(config::MAX_LAG),
+            )
+            .filter(|_| spec.replicas),
+            tracker: None,
+            follower: Follower::default(),
+            before_promotion: None,
+            handed_to: None,
+            is_replica: false,
+            durability: Durability::None,
         }
     }
 
@@ -123,7 +158,7 @@ impl Ocf {
         }
         let interval = meta.action("monitor", promoted).and_then(|a| a.interval).filter(|i| !i.is_zero());
         if let (false, Some(interval)) = (given.interval, interval) {
-            self.common.monitor_interval = Some(interval);
+            self.common.monitor_interval = Some(if self.spec.may_be_database() { DATABASE_INTERVAL } else { interval });
         }
     }
 
@@ -157,6 +192,9 @@ impl Ocf {
             variables(&self.common, &self.spec, Invocation { action, interval, timeout, notify, passive });
         if notify {
             environment.extend(instances::notify_variables(self, action, notification));
+        }
+        if action == "start" && self.database().is_some_and(|database| database.starts_without_role()) {
+            environment.retain(|(name, _)| !name.ends_with("_meta_promotable") && !name.ends_with("_meta_master_max"));
         }
         let called = timeout_at(until, self.caller.call(vec![path, action.to_owned()], environment)).await;
         match called {
@@ -226,7 +264,10 @@ impl Ocf {
         let until = action_deadline(self.common.timeouts.start);
         // Agents expect this directory, and report an error themselves if it is missing.
         drop(tokio::fs::create_dir_all(RSCTMP_DIR).await);
-        self.started = true;
+        (self.started, self.follower) = (true, Follower::default());
+        if let Some(database) = self.database() {
+            return database.start(self, start, until).await.map(drop);
+        }
         if self.promoted() {
             return roles::run_in_any_role(self, start, until).await;
         }
@@ -304,6 +345,11 @@ impl Ocf {
         // A resource that is not installed counts as stopped.
         if operation == Operation::Probe && code.is_absent() {
             return Ok(Health::Stopped);
+        }
+        if let Some(database) = self.database().filter(|_| operation == Operation::Monitor)
+            && let Some(problem) = database.problem(code).await
+        {
+            return Ok(Health::Failed(problem));
         }
         let health = self.health(code, &outcome);
         self.started |= health != Health::Stopped;
@@ -408,6 +454,10 @@ impl Capabilities for Ocf {
         if self.promoted() { Some(self) } else { None }
     }
 
+    fn switchover(&mut self) -> Option<&mut dyn Switchover> {
+        if self.spec.may_be_database() { Some(self) } else { None }
+    }
+
     fn reloadable(&mut self) -> Option<&mut dyn Reloadable> {
         Some(self)
     }
@@ -416,6 +466,12 @@ impl Capabilities for Ocf {
 impl Standby for Ocf {
     fn standby_mode(&self) -> StandbyMode {
         if self.spec.replicas { StandbyMode::PolledReplica } else { StandbyMode::Idle }
+    }
+
+    fn set_unmanaged(&mut self, unmanaged: bool) {
+        if unmanaged {
+            self.follower = Follower::default();
+        }
     }
 
     fn start_standby(&mut self) -> Work<'_, ()> {
@@ -448,6 +504,10 @@ impl Promotable for Ocf {
 
     fn demote(&mut self, _context: &Context) -> Work<'_, ()> {
         Work::pending(roles::demote_instance(self))
+    }
+
+    fn prefers_failover(&self) -> bool {
+        self.replicas.as_ref().is_some_and(|replicas| replicas.prefers_failover(self.durability))
     }
 }
 

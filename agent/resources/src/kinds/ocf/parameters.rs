@@ -93,6 +93,7 @@ mod tests {
             parameters: given.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect::<BTreeMap<_, _>>(),
             role: OcfRole::Started,
             replicas: false,
+            max_lag_ns: None,
             given: ExplicitTimes::default(),
         };
         assert_eq!(validate(&spec(&[("ip", "x"), ("count", "-3"), ("flag", "Yes"), ("mode", "b")]), &meta), [""; 0]);

@@ -57,7 +57,8 @@ impl Peers {
 
     /// Returns the promotion score of an instance on a node, if the agent has set one.
     pub fn score(&self, instance: &str, node: &str) -> Option<i64> {
-        score(self.nodes.get(node)?.transient.get(&format!("{SCORE}{instance}"))?)
+        let (peer, name) = (self.nodes.get(node)?, format!("{SCORE}{instance}"));
+        score(peer.transient.get(&name).or_else(|| peer.forever.get(&name))?)
     }
 }
 

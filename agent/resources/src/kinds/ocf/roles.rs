@@ -4,6 +4,7 @@
 //! left running as a replica.
 
 use tokio::time::Instant;
+use tracing::warn;
 
 use super::{Code, Ocf, RSCTMP_DIR, action_deadline};
 use crate::{Health, Operation, ResourceError};
@@ -19,9 +20,7 @@ pub(super) const PASSIVE: &str = "running, but not promoted";
 /// promoted instance.
 pub(super) async fn run_in_any_role(ocf: &mut Ocf, operation: Operation, until: Instant) -> Result<(), ResourceError> {
     let runs = |code| matches!(code, Code::Success | Code::Degraded | Code::Promoted | Code::DegradedPromoted);
-    // Agents expect this directory, and report an error themselves if it is missing.
-    drop(tokio::fs::create_dir_all(RSCTMP_DIR).await);
-    super::instances::join(ocf, operation).await?;
+    join(ocf, operation).await?;
     let (code, _) = ocf.probe_code(operation, until).await?;
     if runs(code) {
         return Ok(());
@@ -36,22 +35,50 @@ pub(super) async fn run_in_any_role(ocf: &mut Ocf, operation: Operation, until: 
     if runs(code) { Ok(()) } else { Err(ocf.action_error(operation, "monitor", code, &outcome)) }
 }
 
+/// Prepares this node for the first action of a replica.
+pub(super) async fn join(ocf: &mut Ocf, operation: Operation) -> Result<(), ResourceError> {
+    // Agents expect this directory, and report an error themselves if it is missing.
+    drop(tokio::fs::create_dir_all(RSCTMP_DIR).await);
+    super::instances::join(ocf, operation).await
+}
+
 pub(super) async fn promote_instance(ocf: &mut Ocf) -> Result<(), ResourceError> {
-    let promote = Operation::Promote;
     let until = action_deadline(ocf.common.timeouts.promote);
+    ocf.tracker = None;
+    match ocf.database() {
+        Some(database) => database.promote(ocf, until).await?,
+        None => promote_by_score(ocf, until).await?,
+    }
+    if let Some(replicas) = &ocf.replicas {
+        ocf.tracker =
+            Some(replicas.track(ocf.epoch).await.map_err(|cause| ocf.database_error(Operation::Promote, cause))?);
+    }
+    (ocf.before_promotion, ocf.replica_error) = (None, None);
+    super::instances::publish_role(ocf, Some(ocf.epoch)).await;
+    Ok(())
+}
+
+/// Waits for the log's permission to promote a replica (rule 14).
+pub(super) async fn permit_promotion(ocf: &mut Ocf, until: Instant) -> Result<(), ResourceError> {
+    if let Some(replicas) = ocf.replicas.as_ref().filter(|replicas| !replicas.awaits_upgrade()) {
+        let permitted = replicas.permit_promotion(ocf.epoch, until).await;
+        ocf.before_promotion = Some(permitted.map_err(|cause| ocf.database_error(Operation::Promote, cause))?);
+    }
+    Ok(())
+}
+
+async fn promote_by_score(ocf: &mut Ocf, until: Instant) -> Result<(), ResourceError> {
+    let promote = Operation::Promote;
     if matches!(ocf.probe_code(promote, until).await?.0, Code::Promoted | Code::DegradedPromoted) {
-        super::instances::publish_role(ocf, Some(ocf.epoch)).await;
         return Ok(());
     }
     super::instances::wait_for_promotion_score(ocf, until).await?;
+    permit_promotion(ocf, until).await?;
     super::instances::notify_before(ocf, promote, "promote").await;
     ocf.require_success(promote, "promote", until).await?;
     let (code, outcome) = ocf.probe_code(promote, until).await?;
     let cause = match ocf.health(code, &outcome) {
-        Health::Running => {
-            super::instances::publish_role(ocf, Some(ocf.epoch)).await;
-            return Ok(());
-        }
+        Health::Running => return Ok(()),
         Health::Stopped => "not running after a successful promotion".to_owned(),
         Health::Failed(cause) => cause,
     };
@@ -59,11 +86,25 @@ pub(super) async fn promote_instance(ocf: &mut Ocf) -> Result<(), ResourceError>
 }
 
 pub(super) async fn demote_instance(ocf: &mut Ocf) -> Result<(), ResourceError> {
-    let demote = Operation::Demote;
     let until = action_deadline(ocf.common.timeouts.demote);
-    if !ocf.prepare_to_stop(demote, until).await? {
+    ocf.tracker = None;
+    if !ocf.prepare_to_stop(Operation::Demote, until).await? {
         return Ok(());
     }
+    match ocf.database() {
+        Some(database) => database.demote(ocf).await?,
+        None => demote_by_agent(ocf, until).await?,
+    }
+    if let (Some(replicas), Some(previous)) = (&ocf.replicas, ocf.before_promotion.take())
+        && let Err(error) = replicas.undo_promotion(ocf.epoch, previous).await
+    {
+        warn!(resource = ocf.label, error, "the other replicas stay outdated after a failed promotion");
+    }
+    Ok(())
+}
+
+async fn demote_by_agent(ocf: &mut Ocf, until: Instant) -> Result<(), ResourceError> {
+    let demote = Operation::Demote;
     let (code, _) = ocf.probe_code(demote, until).await?;
     if !code.is_promoted() {
         return ensure_unpromoted(ocf, code, until).await;
@@ -107,11 +148,14 @@ async fn ensure_unpromoted(ocf: &mut Ocf, code: Code, until: Instant) -> Result<
 pub(super) async fn ensure_replica_running(ocf: &mut Ocf) -> Result<(), ResourceError> {
     ocf.started = true;
     let until = action_deadline(ocf.common.timeouts.start);
-    let result = run_in_any_role(ocf, Operation::StartStandby, until).await;
-    ocf.replica_error = result.as_ref().err().map(ToString::to_string);
+    let result = match ocf.database() {
+        Some(database) => database.replicate(ocf, until).await,
+        None => run_in_any_role(ocf, Operation::StartStandby, until).await.map(|()| None),
+    };
+    ocf.replica_error = result.clone().unwrap_or_else(|error| Some(error.to_string()));
     super::instances::publish_role(ocf, result.is_ok().then_some(0)).await;
     if result.is_ok() {
         super::instances::notify_changes(ocf, Operation::StartStandby, until).await;
     }
-    result
+    result.map(drop)
 }

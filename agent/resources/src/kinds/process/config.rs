@@ -128,7 +128,7 @@ impl KindConfig for Process {
                 let tool = argv.first().and_then(|path| path.rsplit('/').next());
                 matches!(tool, Some("pidof" | "pgrep")) && argv.last().is_some_and(|name| executable == Some(name))
             }
-            Probe::Ping(_) | Probe::Link(_) | Probe::File(_) | Probe::Bgp { .. } => false,
+            Probe::Ping(_) | Probe::Link(_) | Probe::File(_) | Probe::Writable(_) | Probe::Bgp { .. } => false,
         }
     }
 }

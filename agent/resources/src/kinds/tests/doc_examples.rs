@@ -149,7 +149,7 @@ fn lxc_ceph_example_parses() {
     for (id, group) in &loaded.config.shared.groups {
         let kinds: Vec<&ResourceKind> = group.resources.iter().map(|resource| &resource.kind).collect();
         let all = kinds;
-        let [disk, volume, container] = &all[..] else { panic!("{all:?}") };
+        let [disk, volume, container, _space] = &all[..] else { panic!("{all:?}") };
         let disk = get::<Rbd>(disk);
         let volume = get::<Filesystem>(volume);
         let container = get::<Lxc>(container);

@@ -3,8 +3,8 @@
 
 use std::{fmt::Write as _, fs, path::Path};
 
+use crate::baton::Baton;
 use anyhow::{Context, Result, ensure};
-use baton_lab::baton::Baton;
 
 /// Reads a file from `config/`.
 pub fn shipped(name: &str) -> Result<String> {
@@ -13,15 +13,14 @@ pub fn shipped(name: &str) -> Result<String> {
 }
 
 /// Configures the agents with the only group of an example.
-pub fn agents(name: &str, agents: Baton) -> Result<Baton> {
-    let text = shipped(name)?;
+pub fn with_group(text: &str, agents: Baton) -> Result<Baton> {
     let (_, group) = text.split_once("\n[[group]]\n").context("the example has no group")?;
     let mut sections = group.split("\n[[");
     let keys = sections.next().unwrap_or_default().lines().filter(|line| !line.starts_with("name = "));
     let placement = keys.fold(String::new(), |text, line| text + line + "\n");
     let mut resources = String::new();
     for section in sections {
-        ensure!(!section.starts_with("group]]"), "{name} has more than one group");
+        ensure!(!section.starts_with("group]]"), "the example has more than one group");
         if section.starts_with("group.resource]]") {
             writeln!(resources, "[[{section}")?;
         }

@@ -1,0 +1,148 @@
+//! Which nodes of a replicated service have every confirmed write (docs/internals/safety.md, rule
+//! 14).
+//!
+//! The log holds one [`ReplicaSet`] per replicated resource, and gives the group to no node outside
+//! it. The owner maintains the set: [`promotion`] decides whether it may become the primary, and
+//! [`watch`] follows the replicas afterward.
+
+pub(crate) mod claims;
+pub mod promotion;
+#[cfg(test)]
+mod simulation;
+pub mod watch;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    entry::Tenure,
+    ids::{Index, VoterId},
+};
+
+/// The resource name under which the log records a primary that another manager chooses.
+pub const EXTERNAL: &str = "@external";
+
+/// What the log knows about the instances of one resource.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReplicaSet {
+    /// The index of the entry that wrote the set, or 0 before the first one.
+    pub version: Index,
+    /// The node that was promoted last.
+    pub primary: Option<VoterId>,
+    /// The nodes that may get the group.
+    pub current: BTreeSet<VoterId>,
+    pub mode: Mode,
+    /// The node that may be promoted without a comparison, after a verified handover or because an
+    /// operator has accepted the loss.
+    pub approved: Option<VoterId>,
+    /// The owner, while it cannot show that it has every confirmed write.
+    pub unproven: Option<VoterId>,
+    /// The nodes that another manager has replaced as the primary at some time.
+    pub former: BTreeSet<VoterId>,
+}
+
+impl ReplicaSet {
+    /// Returns the set of a resource that has never been promoted.
+    pub fn initial(nodes: impl IntoIterator<Item = VoterId>) -> Self {
+        Self { current: nodes.into_iter().collect(), ..Self::default() }
+    }
+
+    /// Returns the set that must be in the log before `node` accepts a write.
+    #[must_use]
+    pub fn promoting(&self, node: VoterId, mode: Mode) -> Self {
+        Self { version: self.version, primary: Some(node), mode, ..Self::initial([node]) }
+    }
+
+    /// Returns the set with which `node` gives up the group, in favor of `to` if that is given.
+    #[must_use]
+    pub fn yielding(&self, node: VoterId, to: Option<VoterId>) -> Self {
+        let current = self.current.iter().copied().filter(|other| *other != node).chain(to).collect();
+        Self { current, unproven: None, ..self.clone() }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Mode {
+    /// Only the resource agent or another manager knows.
+    #[default]
+    Unknown,
+    Asynchronous,
+    /// While the set has a replica, each commit waits until some replica has it.
+    Synchronous,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicationEntry {
+    /// The owner replaces a set, provided that it still has the version in `set`.
+    Write { by: Tenure, resource: String, set: Box<ReplicaSet> },
+    /// An operator gives up the writes that this node lacks.
+    Accept(VoterId),
+    /// The group no longer has this replicated resource.
+    Forget(String),
+}
+
+/// What a database server reports about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Instance {
+    pub is_primary: bool,
+    /// Whether a replica is connected to a primary and applies its writes.
+    pub is_following: bool,
+    /// Positions in the stream of writes. They are comparable only within one history.
+    pub received: u64,
+    pub applied: u64,
+    /// The oldest position from which a replica can still follow this server.
+    pub oldest: u64,
+    /// The furthest position that the server has on each branch of its history, such as a
+    /// PostgreSQL timeline.
+    pub history: BTreeMap<String, u64>,
+    /// The part of `history` that implies the rest.
+    pub tips: BTreeMap<String, u64>,
+    pub mode: Mode,
+    /// Whether commits wait for a replica now.
+    pub waits_for_replica: bool,
+    /// Whether the process has started since the server last caught up with a primary or was promoted.
+    pub has_restarted: bool,
+    pub durability: Durability,
+}
+
+/// Which confirmed writes survive a crash of the server.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Durability {
+    #[default]
+    None,
+    /// Its own commits survive, but not what it has only received.
+    AsPrimary,
+    Always,
+}
+
+impl Instance {
+    /// Whether this server has every write that the other one has.
+    pub fn contains(&self, other: &Self) -> bool {
+        other.tips.iter().all(|(branch, position)| self.history.get(branch).is_some_and(|own| own >= position))
+    }
+
+    /// Whether the server still has everything that it has confirmed.
+    pub fn is_intact(&self, was_primary: bool) -> bool {
+        !self.has_restarted
+            || self.durability == Durability::Always
+            || (self.durability == Durability::AsPrimary && was_primary)
+    }
+}
+
+/// Another node of the group, as the owner sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Peer {
+    pub is_online: bool,
+    /// Whether the node reports that its resources could take over.
+    pub is_ready: bool,
+    /// Whether the group could fail over to the node.
+    pub is_eligible: bool,
+    /// The response of its server, if there was one.
+    pub instance: Option<Instance>,
+}

@@ -1,0 +1,160 @@
+//! Applies rule 14 to one replicated resource on this node. [`baton_cluster::replication`] makes
+//! the decisions, and this module gathers their evidence and records them in the Raft log.
+
+mod following;
+mod handover;
+mod promotion;
+mod tracking;
+
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+
+use baton_cluster::{
+    ids::{Epoch, Nanos, VoterId},
+    replication::{Durability, Instance, Mode, Peer, ReplicaSet},
+};
+use futures::future::{BoxFuture, join_all};
+use tokio::{task::JoinHandle, time::timeout};
+
+pub(crate) use self::following::Follower;
+use crate::{
+    HealthEvent, Notifier, ResourceInfo,
+    databases::{Outcome, Server},
+};
+
+/// How long a server may take to describe itself.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval between queries while clients wait for a replica to catch up. No database notifies
+/// another process of that.
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Access to the Raft log, and to the servers on other nodes. No call has a timeout.
+pub trait ReplicaLog: fmt::Debug + Send + Sync {
+    /// Waits until [`Self::view`] reflects everything that this node has applied.
+    fn refresh(&self) -> BoxFuture<'_, ()>;
+
+    /// Returns `None` until the agent has joined the cluster.
+    fn view(&self, resource: &ResourceInfo) -> Option<ReplicaView>;
+
+    /// Replaces the set, if it still has the version in `set` and this node owns the group in `epoch`.
+    fn write<'a>(&'a self, resource: &'a ResourceInfo, epoch: Epoch, set: ReplicaSet) -> BoxFuture<'a, Outcome>;
+
+    /// With `detach`, the server first stops following this node.
+    fn observe<'a>(
+        &'a self,
+        resource: &'a ResourceInfo,
+        node: VoterId,
+        detach: bool,
+    ) -> BoxFuture<'a, Option<Instance>>;
+}
+
+#[derive(Clone, Debug)]
+pub struct ReplicaView {
+    pub me: VoterId,
+    /// False while some member has a version without replica sets.
+    pub is_supported: bool,
+    pub set: ReplicaSet,
+    pub peers: BTreeMap<VoterId, Peer>,
+}
+
+/// A background task that ends when it is dropped.
+#[derive(Debug)]
+pub(crate) struct Task<T>(JoinHandle<T>);
+
+impl<T> Drop for Task<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// The instances of one resource, as this node reaches them.
+#[derive(Clone, Debug)]
+pub(crate) struct Replicas {
+    info: ResourceInfo,
+    log: Arc<dyn ReplicaLog>,
+    notifier: Notifier,
+    max_lag: Nanos,
+    /// `None` if only the resource agent knows the state of the data.
+    pub server: Option<Server>,
+}
+
+impl Replicas {
+    /// Returns `None` for a resource outside a cluster.
+    pub fn new(info: &ResourceInfo, notifier: &Notifier, server: Option<Server>, max_lag: Nanos) -> Option<Self> {
+        Some(Self { info: info.clone(), log: notifier.replica_log()?, notifier: notifier.clone(), max_lag, server })
+    }
+
+    /// Whether the resource agent must still manage the replication alone, during an upgrade.
+    pub fn awaits_upgrade(&self) -> bool {
+        self.log.view(&self.info).is_some_and(|view| !view.is_supported)
+    }
+
+    /// Whether a failed primary should leave the group to a replica. The exception is a server that
+    /// keeps writes which its replicas may lack.
+    pub fn prefers_failover(&self, durability: Durability) -> bool {
+        self.log.view(&self.info).is_some_and(|ReplicaView { me, set, peers, .. }| {
+            let has_more = set.mode == Mode::Asynchronous && durability != Durability::None;
+            set.primary == Some(me) && !has_more && peers.values().any(|peer| peer.is_eligible && peer.is_ready)
+        })
+    }
+
+    /// Whether a running primary on this node is the one that the log knows, if it knows any.
+    pub fn is_serving(&self, own: &Instance) -> bool {
+        self.log.view(&self.info).is_some_and(|ReplicaView { me, set, .. }| {
+            set.version == 0 || (set.primary == Some(me) && set.approved.is_none() && !own.has_restarted)
+        })
+    }
+
+    /// Whether the log shows that this node has followed another one since it was last promoted.
+    pub async fn is_current_replica(&self) -> bool {
+        within(QUERY_TIMEOUT, self.view()).await.is_ok_and(|ReplicaView { me, set, .. }| {
+            set.primary.is_some_and(|primary| primary != me) && set.current.contains(&me)
+        })
+    }
+
+    async fn view(&self) -> Outcome<ReplicaView> {
+        self.log.refresh().await;
+        self.log.view(&self.info).ok_or_else(|| "this node has not joined the cluster yet".to_owned())
+    }
+
+    async fn write(&self, epoch: Epoch, set: ReplicaSet) -> Outcome {
+        self.log
+            .write(&self.info, epoch, set)
+            .await
+            .map_err(|cause| format!("cannot record the replicas in the cluster state ({cause})"))
+    }
+
+    async fn observe(&self, node: VoterId, detach: bool) -> Option<Instance> {
+        timeout(QUERY_TIMEOUT, self.log.observe(&self.info, node, detach)).await.ok().flatten()
+    }
+
+    /// Queries the servers of the online peers.
+    async fn observe_all(&self, peers: &mut BTreeMap<VoterId, Peer>, except: Option<VoterId>) {
+        let asked: Vec<VoterId> = peers
+            .iter()
+            .filter(|(node, peer)| peer.is_online && Some(**node) != except)
+            .map(|(node, _)| *node)
+            .collect();
+        for (instance, node) in
+            join_all(asked.iter().map(|node| self.observe(*node, false))).await.into_iter().zip(asked)
+        {
+            peers.entry(node).or_default().instance = instance;
+        }
+    }
+
+    async fn objection(&self) -> Option<&'static str> {
+        self.server.as_ref()?.objection(&self.notifier.memory()?.view().await?)
+    }
+
+    fn name_of(&self, node: VoterId) -> &str {
+        self.info.peers.0.get(&node).map_or("another node", |peer| &peer.name)
+    }
+
+    fn report(&self, event: HealthEvent) {
+        self.notifier.report(self.info.event(event));
+    }
+}
+
+/// Limits the time that a server may take.
+pub(crate) async fn within<T>(limit: Duration, call: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    timeout(limit, call).await.unwrap_or_else(|_| Err(format!("the server did not respond within {limit:?}")))
+}

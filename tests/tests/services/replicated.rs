@@ -1,0 +1,160 @@
+//! The replicated databases of docs/how-to/replicated-databases.md lose no confirmed write.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use baton_lab::{
+    baton::{GROUP, Profile},
+    databases::{DatabaseSite, Engine, Fault, TIMEOUT},
+    ensure_safe,
+    lock::Exclusive,
+    wait,
+};
+
+/// Runs a scenario with the first primary, and then requires a complete pair without lost writes.
+fn scenario(engine: Engine, steps: impl FnOnce(&mut DatabaseSite, usize) -> Result<()>) -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut site =
+        DatabaseSite::with_baton(engine, Profile::custom(Duration::from_millis(50), Duration::from_millis(1_500)))?;
+    let result =
+        site.wait_for_redundancy().and_then(|primary| steps(&mut site, primary)).and_then(|()| audit(&mut site));
+    site.with_logs(result)
+}
+
+fn audit(site: &mut DatabaseSite) -> Result<()> {
+    site.wait_for_redundancy()?;
+    let lost = site.writer.take_lost()?;
+    ensure_safe!(lost == 0, "{lost} confirmed writes are lost");
+    Ok(())
+}
+
+fn survive(site: &mut DatabaseSite, faults: &[Fault]) -> Result<()> {
+    faults.iter().try_for_each(|fault| {
+        ensure!(site.trial(*fault, TIMEOUT)?.is_some(), "no write was accepted after {fault:?}");
+        audit(site)
+    })
+}
+
+fn wait_for_status(site: &DatabaseSite, node: usize, text: &str) -> Result<()> {
+    wait::until(TIMEOUT, text, || Ok(site.run(node, "sleep 0.2; baton status --json || true")?.contains(text)))
+}
+
+/// Leaves only a replica that lacks writes, and checks that the group waits.
+fn lose_the_only_copy(site: &DatabaseSite, primary: usize) -> Result<()> {
+    site.inject(Fault::ReplicaLost, primary)?;
+    site.writer.wait_for_writes(TIMEOUT)?;
+    site.inject(Fault::PowerCut, primary)?;
+    site.restore(1 - primary)?;
+    wait_for_status(site, 1 - primary, "baton group accept-loss")?;
+    ensure_safe!(site.writer.wait_for_writes(Duration::from_secs(3)).is_err(), "an outdated replica was promoted");
+    Ok(())
+}
+
+const FAULTS: [Fault; 5] = [Fault::Move, Fault::Crash, Fault::Freeze, Fault::PowerCut, Fault::Partition];
+
+#[test]
+fn postgresql_survives_each_fault() -> Result<()> {
+    scenario(Engine::PostgreSql, |site, _| survive(site, &FAULTS))
+}
+
+#[test]
+fn mariadb_survives_each_fault() -> Result<()> {
+    scenario(Engine::MariaDb, |site, _| survive(site, &FAULTS))
+}
+
+#[test]
+fn redis_survives_each_fault() -> Result<()> {
+    scenario(Engine::Redis, |site, _| survive(site, &FAULTS))
+}
+
+#[test]
+fn asynchronous_postgresql_under_paf_loses_nothing_while_its_machine_lives() -> Result<()> {
+    scenario(Engine::Paf, |site, primary| {
+        wait_for_status(site, primary, "replicates asynchronously")?;
+        survive(site, &[Fault::Move, Fault::Crash])?;
+        // Stopping the agent hands over too, so the old primary needs no new copy.
+        let primary = site.wait_for_redundancy()?;
+        site.take_diverged(primary)?;
+        site.run(primary, "systemctl stop baton; systemctl start baton")?;
+        ensure!(site.wait_for_redundancy()? != primary && site.take_diverged(primary)?.is_empty());
+        Ok(())
+    })
+}
+
+#[test]
+fn an_outdated_replica_waits_for_the_primary() -> Result<()> {
+    scenario(Engine::PostgreSql, |site, primary| {
+        lose_the_only_copy(site, primary)?;
+        site.restore(primary)
+    })
+}
+
+#[test]
+fn an_accepted_loss_sets_the_newer_data_aside() -> Result<()> {
+    scenario(Engine::MariaDb, |site, primary| {
+        lose_the_only_copy(site, primary)?;
+        site.baton(&["group", "accept-loss", GROUP, &site.scene.lab.nodes[1 - primary].name])?;
+        site.writer.wait_for_writes(TIMEOUT)?;
+        site.restore(primary)?;
+        ensure!(site.wait_for_redundancy()? != primary && site.writer.take_lost()? > 0);
+        site.run(primary, "grep -q 'INSERT INTO `ledger`' /var/lib/mysql.diverged-*.sql")?;
+        survive(site, &[Fault::Move])
+    })
+}
+
+#[test]
+fn a_restarted_redis_waits_for_the_replica_that_has_its_writes() -> Result<()> {
+    scenario(Engine::Redis, |site, primary| {
+        site.inject(Fault::Partition, 1 - primary)?;
+        wait_for_status(site, primary, "until its replica is in sync")?;
+        site.inject(Fault::Crash, primary)?;
+        wait_for_status(site, primary, "may have newer writes")?;
+        site.restore(1 - primary)
+    })
+}
+
+#[test]
+fn a_move_to_a_lagging_or_stopped_replica_is_refused() -> Result<()> {
+    scenario(Engine::MariaDb, |site, primary| {
+        site.run(1 - primary, "systemd-run --unit backup mariadb -e 'LOCK TABLES app.ledger READ; DO SLEEP(600)'")?;
+        wait::until(TIMEOUT, "the lock", || {
+            Ok(site.run(1 - primary, "mariadb -e 'SHOW PROCESSLIST'")?.contains("SLEEP"))
+        })?;
+        let refusal = site.inject(Fault::Move, primary);
+        ensure!(format!("{refusal:?}").contains("has not applied the latest writes"), "{refusal:?}");
+        site.writer.wait_for_confirmations(TIMEOUT)?;
+        site.run(1 - primary, "systemctl stop backup; mariadb -e 'STOP SLAVE'")?;
+        wait_for_status(site, primary, "until its replica is in sync")?;
+        ensure!(site.inject(Fault::Move, primary).is_err());
+        site.writer.wait_for_confirmations(TIMEOUT)?;
+        site.run(1 - primary, "mariadb -e 'START SLAVE'")?;
+        survive(site, &[Fault::Move])
+    })
+}
+
+/// A wrong diagnosis must not cost a failover, and a failed move must not cost the service.
+#[test]
+fn a_reload_a_short_freeze_and_a_hung_shutdown_leave_the_primary_in_place() -> Result<()> {
+    scenario(Engine::PostgreSql, |site, primary| {
+        let server = |site: &DatabaseSite| site.run(primary, "pgrep -ox postgres");
+        let before = server(site)?;
+        site.run(primary, "cp /usr/bin/baton /usr/bin/new; mv /usr/bin/new /usr/bin/baton; baton reload")?;
+        audit(site)?;
+        site.run(primary, "pkill -STOP -x postgres; sleep 3; pkill -CONT -x postgres")?;
+        ensure!(site.wait_for_redundancy()? == primary && server(site)? == before);
+        site.run(primary, "pkill -STOP -f '^postgres.*autovacuum launcher'")?;
+        ensure!(site.inject(Fault::Move, primary).is_err() && site.wait_for_redundancy()? == primary);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_full_disk_moves_the_primary() -> Result<()> {
+    scenario(Engine::Redis, |site, primary| {
+        site.run(primary, "mount -t tmpfs -o size=1M none /var/lib/redis")?;
+        wait_for_status(site, 1 - primary, "the disk is full")?;
+        let other = 1 - primary;
+        wait::until(TIMEOUT, "the failover", || Ok(site.scene.system.owner(&site.scene.lab)? == Some(other)))?;
+        site.run(primary, "umount -l /var/lib/redis").map(drop)
+    })
+}
