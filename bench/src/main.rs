@@ -2,6 +2,7 @@
 //! stacks, and the cost of an idle agent and of the BPF programs.
 
 mod browser;
+mod database;
 mod evacuate;
 mod failover;
 mod idle;
@@ -51,6 +52,8 @@ enum Benchmark {
     Move(moves::Arguments),
     /// Measure what a good and a bad `baton config apply` cost a client.
     Rollout(rollout::Arguments),
+    /// Measure lost writes and downtime of replicated databases, compared with Patroni and Sentinel.
+    Database(database::Arguments),
     /// Measure how long `baton standby` takes with up to 256 groups and 4,096 VIPs.
     Evacuate(evacuate::Arguments),
     /// Measure client downtime in a two-node cluster with fencing, compared with Pacemaker.
@@ -75,6 +78,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Takeover(arguments) => takeover::run(&arguments),
         Benchmark::Move(arguments) => moves::run(&arguments),
         Benchmark::Evacuate(arguments) => evacuate::run(&arguments),
+        Benchmark::Database(arguments) => database::run(&arguments),
         Benchmark::Rollout(arguments) => rollout::run(&arguments),
         Benchmark::Pair(arguments) => pair::run(&arguments),
         Benchmark::Stack(arguments) => stack::run(&arguments),

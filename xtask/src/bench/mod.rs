@@ -22,7 +22,7 @@ pub struct Arguments {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// Benchmark to run, followed by its options: failover, stalls, recovery, takeover, move, evacuate, pair,
-    /// rollout, stack, placement, page, programs or idle. Add `--help` after the name to list the options.
+    /// rollout, database, stack, placement, page, programs or idle. Add `--help` after the name to list the options.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
     arguments: Vec<String>,
 }

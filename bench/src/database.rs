@@ -1,0 +1,111 @@
+//! `database`: the writes that a replicated database loses, and for how long it accepts none.
+
+use std::{io::Write as _, time::Duration};
+
+use anyhow::{Result, ensure};
+use baton_lab::{
+    baton::Profile,
+    databases::{DatabaseSite, Engine, Fault},
+    lock::Exclusive,
+};
+use comfy_table::{Table, presets::UTF8_FULL_CONDENSED};
+
+/// A fault is repaired after this long, even if the writes have not resumed.
+const LIMIT: Duration = Duration::from_secs(60);
+
+/// Options of `database`.
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// Number of faults of each kind under Baton.
+    #[arg(long, default_value_t = 5)]
+    trials: usize,
+    /// Number of faults of each kind under Patroni and Sentinel.
+    #[arg(long, default_value_t = 1)]
+    peer_trials: usize,
+    #[arg(long, value_delimiter = ',', default_value = "postgresql,mariadb,redis")]
+    databases: Vec<Engine>,
+    #[arg(long, value_delimiter = ',', default_value = "move,crash,freeze,power-cut,partition,replica-lost")]
+    faults: Vec<Fault>,
+    /// Baton's timing profile.
+    #[arg(long, default_value = "default")]
+    profile: String,
+    /// Print one JSON object on standard output.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(serde::Serialize)]
+struct Row {
+    database: String,
+    manager: &'static str,
+    fault: String,
+    confirmed: usize,
+    lost: usize,
+    /// The longest time without a write in each trial, in ascending order. It is infinite if the
+    /// writes resumed only after the repair.
+    gaps_s: Vec<f64>,
+}
+
+fn measure(site: &mut DatabaseSite, manager: &'static str, fault: Fault, trials: usize) -> Result<Row> {
+    let (database, before) = (format!("{:?}", site.engine), site.writer.confirmed());
+    let (mut lost, mut gaps_s) = (0, Vec::new());
+    for _ in 0..trials {
+        let gap = site.trial(fault, LIMIT)?.map_or(f64::INFINITY, |gap| gap.as_secs_f64());
+        lost += site.writer.take_lost()?;
+        eprintln!("{database} under {manager}, {fault:?}: {gap:.2} s without writes, {lost} lost so far");
+        gaps_s.push(gap);
+        (0..2).try_for_each(|node| site.take_diverged(node).map(drop))?;
+    }
+    gaps_s.sort_by(f64::total_cmp);
+    Ok(Row {
+        database,
+        manager,
+        fault: format!("{fault:?}"),
+        confirmed: site.writer.confirmed() + lost - before,
+        lost,
+        gaps_s,
+    })
+}
+
+/// Runs the benchmark, and fails if Baton has lost a confirmed write.
+pub fn run(arguments: &Arguments) -> Result<()> {
+    let (_lock, mut rows) = (Exclusive::take()?, Vec::new());
+    for &engine in &arguments.databases {
+        let peer = match engine {
+            Engine::PostgreSql => Some(("Patroni", arguments.peer_trials)),
+            Engine::Redis => Some(("Sentinel", arguments.peer_trials)),
+            Engine::Paf | Engine::MariaDb => None,
+        };
+        for (manager, trials) in [("Baton", arguments.trials)].into_iter().chain(peer).filter(|(_, trials)| *trials > 0)
+        {
+            let mut site = if manager == "Baton" {
+                DatabaseSite::with_baton(engine, Profile::named(&arguments.profile)?)?
+            } else {
+                DatabaseSite::with_peer(engine)?
+            };
+            for &fault in &arguments.faults {
+                let row = measure(&mut site, manager, fault, trials);
+                rows.push(site.with_logs(row)?);
+            }
+        }
+    }
+    let mut table = Table::new();
+    table.load_preset(UTF8_FULL_CONDENSED).set_header([
+        "database",
+        "manager",
+        "fault",
+        "lost writes",
+        "median gap, s",
+        "worst gap, s",
+    ]);
+    for Row { database, manager, fault, confirmed, lost, gaps_s } in &rows {
+        let [median, worst] = [gaps_s.len() / 2, gaps_s.len() - 1].map(|at| format!("{:.2}", gaps_s[at]));
+        table.add_row([database, *manager, fault, &format!("{lost} of {confirmed}"), &median, &worst]);
+    }
+    eprintln!("{table}");
+    if arguments.json {
+        writeln!(std::io::stdout(), "{}", serde_json::json!({ "rows": rows }))?;
+    }
+    ensure!(rows.iter().all(|row| row.manager != "Baton" || row.lost == 0), "confirmed writes were lost under Baton");
+    Ok(())
+}
