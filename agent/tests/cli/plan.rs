@@ -106,8 +106,8 @@ fn simulated_changes_alter_the_plan() {
     assert_eq!(plan["from"], "all nodes online and no groups running");
     assert_eq!(plan["places"]["app"]["node"], "n2");
     assert_eq!(plan["steps"][2]["waits"][0], "db is running");
-    let moved = text(&baton(&["plan", file, "--down", "n1", "--move", "db", "n2"]).stderr);
-    assert!(moved.starts_with("baton: cannot move db to n2: the group has no owner"), "{moved}");
+    let moved = text(&baton(&["plan", file, "--down", "n1", "--move", "batch", "n2"]).stderr);
+    assert!(moved.starts_with("baton: cannot move batch to n2: the group has no owner"), "{moved}");
 }
 
 #[test]
