@@ -6,7 +6,7 @@ mod handover;
 mod promotion;
 mod tracking;
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, sync::Arc, sync::atomic::AtomicU64, time::Duration};
 
 use baton_cluster::{
     ids::{Epoch, Nanos, VoterId},
@@ -75,12 +75,21 @@ pub(crate) struct Replicas {
     max_lag: Nanos,
     /// `None` if only the resource agent knows the state of the data.
     pub server: Option<Server>,
+    /// When the local primary last answered the tracker.
+    answered_at: Arc<AtomicU64>,
 }
 
 impl Replicas {
     /// Returns `None` for a resource outside a cluster.
     pub fn new(info: &ResourceInfo, notifier: &Notifier, server: Option<Server>, max_lag: Nanos) -> Option<Self> {
-        Some(Self { info: info.clone(), log: notifier.replica_log()?, notifier: notifier.clone(), max_lag, server })
+        Some(Self {
+            info: info.clone(),
+            log: notifier.replica_log()?,
+            notifier: notifier.clone(),
+            max_lag,
+            server,
+            answered_at: Arc::default(),
+        })
     }
 
     /// Whether the resource agent must still manage the replication alone, during an upgrade.

@@ -1,6 +1,6 @@
 //! The primary's task that keeps the replica set in line with the replicas.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use baton_cluster::{
     ids::{Epoch, Nanos, VoterId},
@@ -19,7 +19,15 @@ use crate::{
 const INTERVAL: Duration = Duration::from_secs(1);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A primary that has answered within this time is not hung.
+const RESPONSIVE_FOR: Duration = Duration::from_secs(4);
+
 impl Replicas {
+    /// Whether the local primary has just answered a query.
+    pub fn is_responsive(&self) -> bool {
+        Duration::from_nanos(clock::now().saturating_sub(self.answered_at.load(Ordering::Relaxed))) < RESPONSIVE_FOR
+    }
+
     /// Tracks the replicas, and reports the exit of the primary's process immediately.
     pub async fn track(&self, epoch: Epoch) -> Outcome<Task<()>> {
         let (this, mut process) = (self.clone(), None);
@@ -77,6 +85,7 @@ impl Replicas {
             return Err("the server was restarted or demoted outside Baton".to_owned());
         }
 
+        self.answered_at.store(clock::now(), Ordering::Relaxed);
         // Before the first promotion, the set lists nodes that nothing has verified.
         let listed = set.current.iter().copied().filter(|_| set.primary.is_some()).collect();
         let (found, mut next) = (watch.assess(clock::now(), &own, &listed, &peers), set.promoting(me, own.mode));

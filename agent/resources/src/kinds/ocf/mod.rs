@@ -341,7 +341,14 @@ impl Ocf {
             warn!(resource = self.label, %error, "cannot read OCF agent metadata");
         }
         let until = action_deadline(self.common.timeouts.of(operation));
-        let (code, outcome) = self.run_action(operation, "monitor", interval, until).await?;
+        let result = self.run_action(operation, "monitor", interval, until).await;
+        // On an overloaded machine, the agent's many processes are much slower than the database.
+        let is_slow = operation == Operation::Monitor && result.is_err() && Instant::now() >= until;
+        if is_slow && self.replicas.as_ref().is_some_and(|replicas| replicas.is_responsive()) {
+            warn!(resource = self.label, "the monitor action timed out, but the database responds");
+            return Ok(Health::Running);
+        }
+        let (code, outcome) = result?;
         // A resource that is not installed counts as stopped.
         if operation == Operation::Probe && code.is_absent() {
             return Ok(Health::Stopped);
