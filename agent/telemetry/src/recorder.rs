@@ -260,9 +260,10 @@ impl RecorderThread {
             }
             _ => false,
         };
-        let mut recent =
-            self.requests.iter().filter(|(at, _)| *at <= draft.changed_at && began < at + REQUEST_RETENTION);
-        recent.find(|(_, request)| caused(request)).map(|(_, request)| request.operator.clone())
+        let recent = || self.requests.iter().filter(|(at, request)| began < at + REQUEST_RETENTION && caused(request));
+        // The log can overtake another member's message about the request.
+        let request = recent().find(|(at, _)| *at <= draft.changed_at).or_else(|| recent().next_back());
+        request.map(|(_, request)| request.operator.clone())
     }
 
     fn finish_record(&mut self, mut draft: Draft) -> FailoverRecord {
