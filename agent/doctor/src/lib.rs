@@ -9,6 +9,7 @@ mod budget;
 mod disk;
 mod grace;
 mod host;
+mod kernel_options;
 mod latency;
 mod network;
 mod path_mtu;
@@ -34,6 +35,9 @@ pub fn run_checks(config: Option<&Config>) -> Vec<Finding> {
     let is_node = config.and_then(Config::me).is_none_or(|me| me.role == Role::Node);
     let bpffs = config.map_or_else(|| "/sys/fs/bpf".into(), |c| c.this.bpffs.clone());
     let mut findings = host::findings(is_node, &bpffs, config.is_none_or(|c| c.this.realtime));
+    if is_node {
+        findings.extend(kernel_options::findings());
+    }
     if let Some(config) = config {
         findings.extend(disk::findings(config));
         findings.extend(network::findings(config));
