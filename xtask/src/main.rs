@@ -16,6 +16,7 @@ mod features;
 mod fuzz;
 mod lint;
 mod package;
+mod release;
 mod run;
 mod setup;
 mod simulate;
@@ -65,6 +66,10 @@ enum Task {
     Vm(vm::Arguments),
     /// Build the .deb and .rpm packages.
     Package(package::Arguments),
+    /// Check the dependencies for advisories and forbidden licenses.
+    Audit,
+    /// Build the packages of a clean, tagged commit, with checksums.
+    Release(package::Arguments),
 }
 
 /// Prints an error without a backtrace, which would push the reason for a failed test out of the
@@ -94,6 +99,8 @@ fn run(task: Task) -> anyhow::Result<()> {
         Task::Versions(arguments) => versions::execute(&arguments),
         Task::Fuzz(arguments) => fuzz::execute(&arguments),
         Task::Vm(arguments) => vm::execute(&arguments),
-        Task::Package(arguments) => package::execute(&arguments),
+        Task::Package(arguments) => package::execute(&arguments).map(drop),
+        Task::Audit => release::audit(),
+        Task::Release(arguments) => release::execute(&arguments),
     }
 }

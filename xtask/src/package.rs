@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The version that all crates of the workspace share.
-const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The glibc version that the binary is linked against and the packages depend on. This is the
 /// version of RHEL 8; Debian 11 has 2.31.
 const GLIBC: (u32, u32) = (2, 28);
@@ -79,7 +79,7 @@ impl Arch {
 }
 
 /// Builds the packages, and tests them on request.
-pub fn execute(arguments: &Arguments) -> Result<()> {
+pub fn execute(arguments: &Arguments) -> Result<[PathBuf; 2]> {
     let (arch, target) = (arguments.arch, arguments.arch.target());
     ensure!(
         !arguments.test || arguments.arch == Arch::default(),
@@ -106,7 +106,10 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
     fs::create_dir_all(package_dir()).with_context(|| format!("cannot create {}", package_dir().display()))?;
     let first = [deb(arch, "1")?, rpm(arch, "1")?];
     println!("{}\n{}", first[0].display(), first[1].display());
-    if arguments.test { test(&first, &[deb(arch, "2")?, rpm(arch, "2")?]) } else { Ok(()) }
+    if arguments.test {
+        test(&first, &[deb(arch, "2")?, rpm(arch, "2")?])?;
+    }
+    Ok(first)
 }
 
 fn package_dir() -> PathBuf {

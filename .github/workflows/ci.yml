@@ -1,0 +1,41 @@
+name: CI
+
+on:
+  push:
+  pull_request:
+  schedule:
+    - cron: "17 3 * * 1"
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    # The lab needs Debian's packages, network namespaces, loop devices and eBPF.
+    container:
+      image: rust:1.91-bookworm
+      options: --privileged --init --volume /dev:/dev
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [default, cluster, services, chaos, guests, models, upgrades]
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The upgrade tests build the released commits.
+          fetch-depth: 0
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$PWD"
+      - run: rustup component add clippy rustfmt
+      - run: .ci/run --shard ${{ matrix.shard }}
+
+  audit:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: cargo xtask audit
