@@ -200,6 +200,33 @@ groups:
             `baton fence test {{ $labels.device }}` on {{ $labels.instance }}.
           runbook_url: docs/troubleshooting/alerts.md#batonfencedeviceunusable
 
+      # The series appears with the first event, which increase() does not count.
+      - alert: BatonSplitBrain
+        expr: |
+          (increase(baton_events_total{event="split_brain"}[15m]) > 0
+            or (baton_events_total{event="split_brain"} unless baton_events_total{event="split_brain"} offset 15m))
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
+        labels: {severity: critical}
+        annotations:
+          summary: "Both nodes of cluster {{ $labels.cluster_name }} have run alone"
+          description: >-
+            The nodes lost contact, but both reached a probe target. One owner remains. Run `baton events`, and find
+            out why no packet passed between them.
+          runbook_url: docs/troubleshooting/alerts.md#batonsplitbrain
+
+      - alert: BatonNodeCutOff
+        expr: |
+          (max by (job, instance, cluster) (baton_group_unreachable) == 1)
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Clients cannot reach {{ $labels.instance }}"
+          description: >-
+            The node's client network, routing daemon or cloud credentials do not work. Run `baton status` for the
+            evidence.
+          runbook_url: docs/troubleshooting/alerts.md#batonnodecutoff
+
       - alert: BatonAnnouncementUnverified
         expr: |
           (baton_group_announcement_unverified == 1)

@@ -263,7 +263,11 @@ pub struct TenureRow {
     /// Until this time, the new owner waits for the old owner's list of the connectionless flows
     /// that it keeps.
     pub flows_awaited: Word,
-    pub reserved: [Word; 2],
+    /// Roughly when a client's packet last arrived without being steered. The value is odd until the
+    /// owner sends a packet from the VIP. ICMP counts for neither.
+    pub last_delivery: Word,
+    /// When an ICMP packet last arrived without being steered.
+    pub last_echo: Word,
 }
 
 /// A copy of the timestamps in a [`TenureRow`]. A value of 0 means never.

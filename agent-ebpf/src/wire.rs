@@ -42,6 +42,10 @@ pub const FLAG_NODE: u8 = 2;
 /// Flag: in this acknowledgment, `progress` is the incarnation of the acknowledging voter. Earlier
 /// versions echo the heartbeat, which never has this flag.
 pub const FLAG_INCARNATION: u8 = 4;
+/// Flag: the sender uses the network as the tie-breaker of its pair.
+pub const FLAG_LIMITED: u8 = 8;
+/// Flag: the sender does so, and is alone.
+pub const FLAG_ALONE: u8 = 16;
 
 /// An encoded heartbeat: eight signed words and the tag.
 pub type Words = [u64; WORDS];

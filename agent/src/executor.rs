@@ -13,6 +13,7 @@
 
 mod addresses;
 mod admin;
+mod assignment;
 mod benchmark;
 mod desired;
 mod failures;
@@ -65,7 +66,7 @@ use self::{
     inbox::{Inbox, Outbox},
 };
 use crate::peer_message::HandoverInbox;
-use baton_cluster::{ids::GroupId, settings::MIGRATIONS_PER_NODE_MAX};
+use baton_cluster::{ids::Epoch, ids::GroupId, settings::MIGRATIONS_PER_NODE_MAX};
 use baton_host::realtime;
 use baton_kernel::{Flow, KernelError};
 use baton_telemetry::recorder::Recorder;
@@ -82,6 +83,9 @@ pub type FlowSource = Arc<dyn Fn(u32) -> Result<Vec<Flow>, KernelError> + Send +
 /// Returns whether this node holds its lease.
 pub type LeaseCheck = Box<dyn Fn() -> bool + Send>;
 
+/// For a group whose gate is closed, returns its next epoch and how many packets the gate has refused.
+pub type ClosedGate = Box<dyn Fn(&GroupId) -> Option<(Epoch, u64)> + Send>;
+
 /// What the executor needs from the rest of the agent.
 pub struct ExecutorContext {
     pub reports: ReportSink,
@@ -90,6 +94,7 @@ pub struct ExecutorContext {
     pub handovers: Arc<HandoverInbox>,
     pub flows: FlowSource,
     pub holds_lease: LeaseCheck,
+    pub closed_gate: ClosedGate,
     /// The groups that the previous agent handed over. Their running resources are not stopped.
     pub adopted: BTreeSet<GroupId>,
     /// The number of groups with exclusive resources that may start concurrently.
@@ -105,6 +110,7 @@ struct SharedContext {
     handovers: Arc<HandoverInbox>,
     flows: FlowSource,
     holds_lease: LeaseCheck,
+    closed_gate: ClosedGate,
     starts: Semaphore,
     resets: Semaphore,
     migrations: Semaphore,
@@ -139,6 +145,7 @@ impl Executor {
             handovers: context.handovers,
             flows: context.flows,
             holds_lease: context.holds_lease,
+            closed_gate: context.closed_gate,
             starts: Semaphore::new(context.max_concurrent_starts),
             resets: Semaphore::new(CONCURRENT_RESETS),
             migrations: Semaphore::new(MIGRATIONS_PER_NODE_MAX),

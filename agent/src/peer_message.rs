@@ -32,6 +32,7 @@ const HANDOVERS_MAX: usize = 512;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(clippy::large_enum_variant, reason = "the largest variant is the most frequent one")]
 pub enum PeerMessage {
     Core(Message),
     /// The connectionless (UDP) flows that the old owner keeps serving, which the new owner must
@@ -137,6 +138,28 @@ pub struct ProbeReply {
     /// The VIPs that were pinged, and whether each answered.
     #[serde(default)]
     pub pinged: Vec<(IpAddr, bool)>,
+    /// The VIPs to which a router has no route.
+    #[serde(default)]
+    pub no_route: Vec<IpAddr>,
+    /// The VIPs that the sender knows to have answered pings before, under any owner.
+    #[serde(default)]
+    pub known_to_answer: Vec<IpAddr>,
+}
+
+impl ProbeReply {
+    /// Returns the reply before any echo request.
+    pub fn new(request: &ProbeRequest, found: Vec<(IpAddr, Vec<[u8; 6]>)>) -> Self {
+        let (pinged, no_route, known_to_answer) = Default::default();
+        Self {
+            group: request.group.clone(),
+            epoch: request.epoch,
+            number: request.number,
+            found,
+            pinged,
+            no_route,
+            known_to_answer,
+        }
+    }
 }
 
 /// Passes received handovers from the core thread to the reconcilers that wait for them.

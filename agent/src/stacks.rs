@@ -136,6 +136,10 @@ impl StackBuilder {
             replicas: group.nodes.iter().copied().filter(|other| is_replicated && *other != node).collect(),
             fences: fencing::build(group, own_fences, &self.power, &self.watchdog),
             stops_first: group.stop_limit().is_some(),
+            assigns_first: !group.providers.is_empty()
+                && !group.vips.is_empty()
+                && group.stop_limit().is_none()
+                && has_gate,
             isolates: !group.fence.iter().any(|fence| matches!(fence, Fence::Manual | Fence::Device | Fence::Watchdog)),
             threshold: group.migration_threshold,
             failure_timeout: group.failure_timeout_ns,
@@ -148,6 +152,7 @@ impl StackBuilder {
 
 fn policy(resource: &config::Resource) -> Policy {
     match resource.on_failure {
+        _ if resource.checks_sessions() => Policy::Ignore,
         // Restarting a check would only remove the addresses.
         FailurePolicy::Restart if resource.is_health_check() => Policy::Move,
         FailurePolicy::Restart => Policy::Restart,

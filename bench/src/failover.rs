@@ -90,7 +90,7 @@ fn run_rows(contender: Contender, rows: &[Row], load: Duration, cells: &mut Cell
         if scene.is_none() {
             let system = contender.system()?;
             cell.system = contender.labels(system.as_ref());
-            scene = Some(Scene::new(contender.spec(), system)?);
+            scene = Some(contender.lab()?.start(system)?);
         }
         let Some(current) = &mut scene else { continue };
         cell.system = contender.labels(current.system.as_ref());

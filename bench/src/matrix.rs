@@ -7,6 +7,8 @@ use baton_lab::{
     baton::{Baton, Profile},
     keepalived::Keepalived,
     routed::{Daemon, Routing},
+    scene::Builder,
+    scene::Scene,
     system::System,
     topology::Spec,
     trial::Fault,
@@ -21,6 +23,8 @@ pub enum Contender {
     BatonQuick,
     /// Baton with a heartbeat every 1 ms and a lease of 4 ms.
     BatonFast,
+    /// Baton with its default timing on two nodes, whose tie-breaker is the network.
+    BatonPair,
     /// keepalived with an advertisement every 10 ms, at real-time priority.
     KeepalivedFastest,
     /// keepalived with an advertisement every 10 ms, at normal priority.
@@ -32,10 +36,11 @@ pub enum Contender {
     Routed(Routing),
 }
 
-const CONTENDERS: [(Contender, &str); 14] = [
+const CONTENDERS: [(Contender, &str); 15] = [
     (Contender::BatonDefault, "baton-default"),
     (Contender::BatonQuick, "baton-quick"),
     (Contender::BatonFast, "baton-fast"),
+    (Contender::BatonPair, "baton-pair"),
     (Contender::KeepalivedFastest, "keepalived-floor"),
     (Contender::KeepalivedFastestNormal, "keepalived-floor-normal"),
     (Contender::KeepalivedDefault, "keepalived-default"),
@@ -66,25 +71,28 @@ impl Contender {
             Self::BatonDefault | Self::Routed(_) => baton("default"),
             Self::BatonQuick => baton("quick"),
             Self::BatonFast => baton("fast"),
+            Self::BatonPair => Ok(Box::new(Baton::new(Profile::named("default")?).network_pair())),
             Self::KeepalivedFastest => Ok(Box::new(Keepalived::fastest_realtime())),
             Self::KeepalivedFastestNormal => Ok(Box::new(Keepalived::fastest())),
             Self::KeepalivedDefault => Ok(Box::new(Keepalived::default_setting())),
         }
     }
 
-    /// Returns the lab topology for the system. Only Baton uses an arbiter.
-    pub fn spec(self) -> Spec {
+    /// Creates the lab for the system.
+    pub fn lab(self) -> Result<Builder> {
         let routing = if let Self::Routed(routing) = self { Some(routing) } else { None };
-        Spec { routing, arbiter: self.is_baton(), ..Spec::standard("bench") }
+        let builder = Scene::builder(Spec { routing, arbiter: self.has_arbiter(), ..Spec::standard("bench") })?;
+        if self == Self::BatonPair { builder.with_gateway() } else { Ok(builder) }
     }
 
     /// Returns the names of the system and its setting in the results.
     pub fn labels(self, system: &dyn System) -> (String, String) {
-        let name = if matches!(self, Self::Routed(_)) { self.to_string() } else { system.name().to_owned() };
+        let name =
+            if matches!(self, Self::Routed(_) | Self::BatonPair) { self.to_string() } else { system.name().to_owned() };
         (name, system.profile().to_owned())
     }
 
-    fn is_baton(self) -> bool {
+    fn has_arbiter(self) -> bool {
         matches!(
             self,
             Self::BatonDefault | Self::BatonQuick | Self::BatonFast | Self::Routed(Routing { by_address: false, .. })
@@ -97,7 +105,7 @@ impl Contender {
             (Self::KeepalivedFastestNormal, row) => row == Row::Load,
             (Self::BatonFast | Self::Routed(_), row) => row == Row::Fault(Fault::CutOff),
             (Self::BatonDefault, row) => matches!(row, Row::Fault(Fault::CutOff) | Row::Load),
-            (Self::KeepalivedDefault, row) => matches!(row, Row::Fault(_)),
+            (Self::KeepalivedDefault | Self::BatonPair, row) => matches!(row, Row::Fault(_)),
             (Self::BatonQuick | Self::KeepalivedFastest, _) => true,
         }
     }

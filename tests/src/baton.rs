@@ -171,6 +171,14 @@ impl Baton {
         self.with_power_switch()
     }
 
+    /// Configures two nodes whose tie-breaker is the network. See [`crate::scene::Builder::with_gateway`].
+    #[must_use]
+    pub fn network_pair(mut self) -> Self {
+        self.two_nodes = true;
+        self.profile.line.push_str("tie_breaker = \"network\"\n");
+        self
+    }
+
     /// Lets each node fence the others through [`crate::power`].
     #[must_use]
     pub fn with_power_switch(mut self) -> Self {

@@ -24,6 +24,8 @@ pub enum Fault {
     Stop,
     /// The owner's client-facing link goes down.
     ClientLinkDown,
+    /// The owner's client-facing link passes nothing, but keeps its carrier.
+    ClientLinkSilent,
     /// The owner is cut off from the backplane, but not from the client network.
     Backplane,
     /// The two nodes cannot reach each other on the backplane, but both reach the arbiter.
@@ -53,11 +55,12 @@ pub enum Expectation {
     Serves,
 }
 
-const NAMES: [(Fault, &str); 12] = [
+const NAMES: [(Fault, &str); 13] = [
     (Fault::CutOff, "cut-off"),
     (Fault::Kill, "sigkill"),
     (Fault::Stop, "sigstop"),
     (Fault::ClientLinkDown, "front-down"),
+    (Fault::ClientLinkSilent, "silent-link"),
     (Fault::Backplane, "backplane"),
     (Fault::Partition, "partition"),
     (Fault::OneLink, "one-link"),
@@ -95,6 +98,7 @@ impl Fault {
             Self::Kill => system.kill(owner),
             Self::Stop => scene.pause(owner),
             Self::ClientLinkDown => wires.link_down(name, CLIENT_NETWORK),
+            Self::ClientLinkSilent => wires.cut_off(name, &[CLIENT_NETWORK]),
             Self::Backplane => wires.cut_off(name, &backplanes),
             Self::Partition => wires.cut_between(name, &lab.nodes[other].name, &backplanes),
             Self::OneLink => wires.cut_off(name, &backplanes[..1]),
@@ -179,7 +183,10 @@ pub fn run(scene: &mut Scene, fault: Fault, options: TrialOptions) -> Result<Out
     let start = clock::now();
     fault.apply(scene, before).with_context(|| format!("cannot inject `{}`", fault.name()))?;
     let timeout = scene.system.failover_timeout();
-    let after = match fault.expectation() {
+    // Heartbeats on the client network outlive the backplane.
+    let has_client_link = scene.lab.nodes[before].backplane.len() > scene.lab.backplanes().len();
+    let is_masked = has_client_link && matches!(fault, Fault::Backplane | Fault::DropInbound | Fault::DropOutbound);
+    let after = match if is_masked { Expectation::Stays } else { fault.expectation() } {
         Expectation::Moves => scene.wait_for_other_owner(before, SERVED_NS, timeout).ok(),
         Expectation::Stays | Expectation::Serves => {
             thread::sleep(options.linger);

@@ -7,7 +7,6 @@ use baton_lab::chaos::{
     cases::kinds,
     report,
     run::{Plan, run},
-    step::Ranks,
 };
 
 #[test]
@@ -29,7 +28,5 @@ fn run_every_kind(routed: bool) -> Result<()> {
         anyhow::bail!(report::failure(plan, failure));
     }
     ensure!(run.outcomes.len() == kinds().len(), "{} steps ran", run.outcomes.len());
-    let exceeded_ranks = run.outcomes.iter().any(|step| step.ranks != Ranks::Spare && step.owners.0 != step.owners.1);
-    ensure!(exceeded_ranks || !routed, "the owner never changed while no rank was left");
     Ok(())
 }

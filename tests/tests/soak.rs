@@ -43,6 +43,11 @@ fn pair_serves_and_reports_accurately() -> Result<()> {
     short_run(Topology::Pair)
 }
 
+#[test]
+fn network_pair_serves_and_reports_accurately() -> Result<()> {
+    short_run(Topology::NetworkPair)
+}
+
 /// In an idle cluster no member writes to its Raft log, so none knows that its disk hangs.
 #[test]
 fn commands_that_need_a_hung_disk_are_refused_promptly() -> Result<()> {

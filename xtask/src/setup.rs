@@ -70,6 +70,8 @@ const FOR_PACKAGE_TESTS: &[Dependency] = &[("debootstrap", "debootstrap")];
 const FOR_TESTS: &[Dependency] = &[
     ("ocf-tester", "resource-agents"),
     ("crm", "crmsh"),
+    ("wg", "wireguard-tools"),
+    ("wireguard-go", "wireguard-go"),
     ("busybox", "busybox-static"),
     ("lxc-start", "lxc"),
     ("mkfs.ext4", "e2fsprogs"),

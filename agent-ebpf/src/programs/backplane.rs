@@ -47,10 +47,17 @@ struct Udp {
     header: [[u8; 2]; 4],
 }
 
+/// Reads a packet that begins with its IP header.
+#[inline(always)]
+fn bare_head<F: Frame>(frame: &F) -> Option<Head> {
+    let ip: [u8; 20] = frame.get(0)?;
+    Some(Head { macs: [[0; 6]; 2], ethertype: if ip[0] >> 4 == 4 { ETHERTYPE_IPV4 } else { ETHERTYPE_IPV6 }, ip })
+}
+
 /// Finds the UDP header. Returns `None` for other protocols and for fragments.
 #[inline(always)]
-fn udp<F: Frame>(frame: &F) -> Option<Udp> {
-    let (network, head) = head(frame)?;
+fn udp<F: Frame>(frame: &F, is_tunnel: bool) -> Option<Udp> {
+    let (network, head) = if is_tunnel { (0, bare_head(frame)?) } else { head(frame)? };
     let (transport, ipv6) = if head.ethertype == ETHERTYPE_IPV4 {
         let fragment = u16::from_be_bytes([head.ip[6], head.ip[7]]) & 0x3fff;
         if head.ip[9] != UDP || fragment != 0 {
@@ -110,14 +117,14 @@ fn is_not_heartbeat<F: Frame>(frame: &F, control: &Control, port_at: usize) -> b
 }
 
 #[inline(always)]
-fn ingress<F: Frame>(frame: &F) -> F::Action {
+fn ingress<F: Frame>(frame: &F, is_tunnel: bool) -> F::Action {
     let Some(control) = CONTROL.get(0) else {
         return frame.pass();
     };
-    if is_not_heartbeat(frame, control, 2) {
+    if !is_tunnel && is_not_heartbeat(frame, control, 2) {
         return frame.pass();
     }
-    let Some(udp) = udp(frame) else {
+    let Some(udp) = udp(frame, is_tunnel) else {
         return frame.pass();
     };
     let port = u64::from(u16::from_be_bytes(udp.header[1]));
@@ -195,7 +202,7 @@ fn reflect<F: Frame>(frame: &F, udp: &Udp, datagram: &mut Datagram, changed: [u6
     };
     let [to, from] = udp.head.macs;
     datagram.ports.swap(0, 1);
-    if !done || !frame.put(0, &[from, to]) || !frame.put(udp.transport, datagram) {
+    if !done || (udp.network != 0 && !frame.put(0, &[from, to])) || !frame.put(udp.transport, datagram) {
         return None;
     }
     let now = changing_words(&datagram.words);
@@ -214,8 +221,8 @@ fn fix_udp_checksum<F: Frame>(frame: &F, udp: &Udp, check: u16, mut from: [u64; 
 }
 
 #[inline(always)]
-fn egress(frame: &TcContext) -> i32 {
-    match sign(frame) {
+fn egress(frame: &TcContext, is_tunnel: bool) -> i32 {
+    match sign(frame, is_tunnel) {
         Some(counters) => {
             counters.signed.add(1);
             frame.pass()
@@ -228,12 +235,12 @@ fn egress(frame: &TcContext) -> i32 {
 /// nothing to do or the packet is too short. A forwarded packet, such as a client's packet that is
 /// steered to the peer, is never signed, whatever it contains.
 #[inline(always)]
-fn sign(frame: &TcContext) -> Option<&'static Counters> {
+fn sign(frame: &TcContext, is_tunnel: bool) -> Option<&'static Counters> {
     let control = CONTROL.get(0)?;
-    if is_not_heartbeat(frame, control, 0) || is_forwarded(frame) {
+    if (!is_tunnel && is_not_heartbeat(frame, control, 0)) || is_forwarded(frame) {
         return None;
     }
-    let udp = udp(frame)?;
+    let udp = udp(frame, is_tunnel)?;
     let port = u64::from(u16::from_be_bytes(udp.header[0]));
     if port != control.port.load() || udp.header[2] != UDP_LENGTH {
         return None;
@@ -262,17 +269,29 @@ fn sign(frame: &TcContext) -> Option<&'static Counters> {
 /// tc ingress of a backplane link.
 #[classifier]
 pub fn beat_ingress(ctx: TcContext) -> i32 {
-    ingress(&ctx)
+    ingress(&ctx, false)
 }
 
 /// The XDP variant of `beat_ingress`, which runs in the driver.
 #[xdp]
 pub fn beat_xdp(ctx: XdpContext) -> u32 {
-    ingress(&ctx)
+    ingress(&ctx, false)
 }
 
 /// tc egress of a backplane link.
 #[classifier]
 pub fn beat_egress(ctx: TcContext) -> i32 {
-    egress(&ctx)
+    egress(&ctx, false)
+}
+
+/// `beat_ingress` for a link without an Ethernet header.
+#[classifier]
+pub fn beat_ip_ingress(ctx: TcContext) -> i32 {
+    ingress(&ctx, true)
+}
+
+/// `beat_egress` for a link without an Ethernet header.
+#[classifier]
+pub fn beat_ip_egress(ctx: TcContext) -> i32 {
+    egress(&ctx, true)
 }

@@ -15,7 +15,7 @@ use baton_ebpf::{
 use super::{
     fast_path::{self, UNDECIDED},
     flow,
-    frame::{Frame, TCP, discard, mark},
+    frame::{Frame, ICMP, ICMPV6, TCP, discard, mark},
     maps::{CONTROL, GATE, TENURES},
     origin::only_forwarded,
     policy,
@@ -27,6 +27,9 @@ use super::{
 /// retries without backing off, and so resumes quickly. It also gives the connection up after about
 /// 7 s of such errors, so later segments are lost silently, as on a broken cable.
 const REPORTED_DROPS_NS: u64 = 2_000_000_000;
+
+/// Deliveries are recorded only this often, so that the CPUs do not compete for the cache line.
+const DELIVERY_INTERVAL_NS: u64 = 200_000_000;
 
 /// The direction and the kind of interface.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -85,6 +88,7 @@ fn gate(frame: &TcContext, side: Side) -> i32 {
         return if owner { frame.pass() } else { block(frame, group, side, &parsed) };
     }
     if owner && gate_peer(word) == 0 && parsed.tracked == 0 && !is_steering_mark(mark(frame)) {
+        record_delivery(&parsed, word, now);
         return frame.pass();
     }
     policy::ingress(frame, &parsed.opaque(frame), group, control, word, now)
@@ -103,6 +107,7 @@ fn egress_with_role(frame: &TcContext, group: &GateGroup, side: Side, parsed: &V
         } else if parsed.tracked != 0 && parsed.protocol == TCP {
             flow::record_outgoing(frame, parsed, now);
         }
+        record_reply(parsed, word);
         return frame.pass();
     }
     if parsed.neighbour || (parsed.tracked != 0 && parsed.protocol == TCP) {
@@ -151,6 +156,35 @@ pub fn record_tenure(slot: u32, word: u64, answer: bool, now: u64) {
         first.store(now);
     }
     last.store(now);
+}
+
+/// Records that the network has delivered a packet for the VIP to this node.
+#[inline(always)]
+pub fn record_delivery(parsed: &VipPacket, word: u64, now: u64) {
+    let Some(tenure) = TENURES.get(tenure_row(parsed.slot(), gate_epoch(word))) else {
+        return;
+    };
+    if is_icmp(parsed) {
+        tenure.last_echo.store(now);
+    } else if now > tenure.last_delivery.load() + DELIVERY_INTERVAL_NS {
+        tenure.last_delivery.store(now | 1);
+    }
+}
+
+#[inline(always)]
+fn record_reply(parsed: &VipPacket, word: u64) {
+    let Some(tenure) = TENURES.get(tenure_row(parsed.slot(), gate_epoch(word))) else {
+        return;
+    };
+    let delivery = tenure.last_delivery.load();
+    if delivery & 1 == 1 && !parsed.neighbour && !is_icmp(parsed) {
+        tenure.last_delivery.store(delivery - 1);
+    }
+}
+
+#[inline(always)]
+fn is_icmp(parsed: &VipPacket) -> bool {
+    parsed.protocol == ICMP || parsed.protocol == ICMPV6
 }
 
 /// tc ingress of a client-facing interface.

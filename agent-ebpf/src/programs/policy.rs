@@ -25,7 +25,7 @@ use super::{
         tcp_flow_owner,
     },
     frame::{Frame, UDP, is_untagged_unicast, mark},
-    gate::record_tenure,
+    gate::{record_delivery, record_tenure},
     maps::TENURES,
     socket,
     steer::{self, copy, is_link, origin_kind, send},
@@ -362,6 +362,9 @@ impl Packet<'_> {
         let (control, verdict) = (self.control, decision.verdict);
         if verdict & ACCEPTED != 0 && self.parsed.tracked != 0 {
             record_tenure(self.parsed.slot(), self.word, false, self.now);
+        }
+        if decision.from_client {
+            record_delivery(self.parsed, self.word, self.now);
         }
         let flow_owner = verdict >> 3 & 7;
         if verdict & UPDATE_RECORD != 0 {

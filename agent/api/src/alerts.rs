@@ -56,10 +56,12 @@ struct Rule(AlertKind, &'static str, &'static str, u64);
 
 const NO_QUORUM: Rule = Rule(AlertKind::Outage, "BatonNoQuorum", "critical", 5);
 const NOT_SERVED: Rule = Rule(AlertKind::Outage, "BatonGroupNotServed", "critical", 10);
+const SPLIT_BRAIN: Rule = Rule(AlertKind::Outage, "BatonSplitBrain", "critical", 0);
 const FAILED_OVER: Rule = Rule(AlertKind::Failover, "BatonFailover", "info", 0);
 const ONE_FAILURE: Rule = Rule(AlertKind::NoStandby, "BatonOneFailureFromOutage", "warning", 60);
 const FENCE_DEVICE: Rule = Rule(AlertKind::FenceDevice, "BatonFenceDeviceUnusable", "warning", 60);
 const ANNOUNCEMENT: Rule = Rule(AlertKind::NoStandby, "BatonAnnouncementUnverified", "warning", 60);
+const UNREACHABLE: Rule = Rule(AlertKind::NoStandby, "BatonNodeCutOff", "warning", 60);
 const CONFIGURATION: Rule = Rule(AlertKind::Configuration, "BatonConfigurationDiffers", "warning", 60);
 const FLAPPING_RULE: Rule = Rule(AlertKind::Flapping, "BatonFlapping", "warning", 0);
 const FALSE_ALARMS: Rule = Rule(AlertKind::Flapping, "BatonFalseAlarms", "warning", 0);
@@ -87,6 +89,10 @@ pub fn evaluate(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Ve
         let text = describe(health.problems_of(&g.name).filter(|problem| problem.severity == Severity::Critical));
         make(&NOT_SERVED, &[("group", &g.name)], format!("Group {} is not served", g.name), text)
     }));
+    found.extend(
+        of_kind(&[ProblemKind::SplitBrain])
+            .map(|problem| make(&SPLIT_BRAIN, &[], "Both nodes have run alone".to_owned(), problem.to_string())),
+    );
     found.extend(report.risks.iter().map(|risk| {
         let verb = if risk.outcome == Outcome::Stops { "stop" } else { "degrade" };
         let summary = format!("One more failure would {verb} {}", health::join_names(&risk.groups, LISTED_MAX));
@@ -112,6 +118,12 @@ pub fn evaluate(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Ve
         found.extend(problem.subject.group().map(|group| {
             let summary = format!("The announcement of {group} cannot be verified");
             make(&ANNOUNCEMENT, &[("group", group)], summary, problem.to_string())
+        }));
+    }
+    for node in report.voters.iter().map(|member| &member.name) {
+        let cut_off = report.groups.iter().find_map(|group| group.cut_off(node));
+        found.extend(cut_off.map(|it| {
+            make(&UNREACHABLE, &[("node", node)], format!("Clients cannot reach {node}"), it.reason.clone())
         }));
     }
     for problem in of_kind(&[ProblemKind::FalseAlarms]) {

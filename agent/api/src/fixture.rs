@@ -165,6 +165,7 @@ pub fn healthy() -> StatusReport {
             flapping: BTreeMap::new(),
             probe: None,
             spare_ranks: None,
+            reachability: Default::default(),
             vips: vec![VipStatus {
                 address: "192.0.2.10/24".into(),
                 device: "eth0".into(),

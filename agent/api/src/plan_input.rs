@@ -107,7 +107,9 @@ fn against(
         add_if(seen.maintenance, Ineligibility::Maintenance);
         add_if(matches!(seen.liveness, Liveness::Unreachable | Liveness::NeverSeen), Ineligibility::Unreachable);
         add_if(seen.liveness == Liveness::Hung, Ineligibility::Hung);
-        add_if(seen.interfaces_up == Some(false) && group.required_interfaces.is_all(), Ineligibility::InterfaceDown);
+        // A routed group may have another uplink.
+        let needs_all = group.required_interfaces.is_all() && group.announce != config::Announce::Bgp;
+        add_if(seen.interfaces_up == Some(false) && needs_all, Ineligibility::InterfaceDown);
     }
     // The planner recomputes the obstacles that follow from constraints.
     let applies = |why: &&Ineligibility| match why {

@@ -68,7 +68,7 @@ pub fn for_obstacle(why: Ineligibility, node: &str, group: &str) -> Option<Remed
             "clears the failures once their cause is fixed; until then or `failure_timeout`, the node is only a last resort",
         ),
         Ineligibility::Unready | Ineligibility::Outdated => {
-            Remedy::on(node, format!("baton group show {group}"), "shows which resource is not ready")
+            Remedy::on(node, format!("baton group show {group}"), "shows what is not ready")
         }
         Ineligibility::NoLease => Remedy::on(node, "baton status", "shows which members are unreachable"),
     };

@@ -166,12 +166,18 @@ fn unfenceable_owner(shared: &ClusterConfig, status: &StatusReport, owner: &str)
         groups.filter(|g| status.pair.is_some() || only_device(&g.name)).map(|g| g.name.clone()).collect();
     let names: Vec<&str> = others().map(|v| &*v.name).collect();
     let stuck = !names.is_empty() && others().all(|v| v.cannot_fence.iter().any(|node| node == owner));
+    let (names, uses_network) =
+        (names.join(" and "), status.pair.as_ref().is_some_and(|pair| pair.network_tie_breaker));
     (stuck && !groups.is_empty()).then(|| Risk {
         failure: owner.to_owned(),
         groups,
         outcome: Outcome::Stops,
-        why: format!("{} cannot fence {owner}", names.join(" and ")),
-        next: format!("Run `baton status` and `baton fence test` on {}", names.join(" and ")),
+        why: if uses_network {
+            format!("no probe target answers {names}")
+        } else {
+            format!("{names} cannot fence {owner}")
+        },
+        next: format!("Run `baton status`{} on {names}", if uses_network { "" } else { " and `baton fence test`" }),
     })
 }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use self::{
     fence_device::FenceDeviceStatus,
-    group::{CheckStatus, FenceStatus, GroupStatus, MoveStage, MoveStatus, NodeRun},
+    group::{CheckStatus, FenceStatus, GroupStatus, MoveStage, MoveStatus, NodeRun, ReachabilityStatus},
     member::{FalseAlarm, InterfaceStatus, LeaseMargin, LeaseStatus, LinkStatus, Liveness, VoterStatus},
     pair::{PairBlocker, PairStatus},
     vip::{AddressConflict, ProbeStatus, VipStatus},

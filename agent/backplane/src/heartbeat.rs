@@ -194,7 +194,7 @@ impl HeartbeatLoop {
             self.shared.observed_window.store(smallest.window, Release);
             self.shared.last_tick.store(now, Release);
             if !self.shared.paused.load(Acquire) {
-                self.renew_alone();
+                self.renew_alone(now);
                 self.send_heartbeats(now);
             }
             self.detect_changes(now, interval, stall);
@@ -210,12 +210,15 @@ impl HeartbeatLoop {
 
     /// Renews the lease of a node that runs alone in a two-node cluster. After a suspend this is
     /// unsafe, because the other node may have concluded that this one is off.
-    fn renew_alone(&self) {
+    fn renew_alone(&self, now: Nanos) {
         if clock::suspended_time().saturating_sub(self.config.suspended_ns) > SUSPEND_THRESHOLD {
             self.shared.suspended.store(true, Relaxed);
         }
-        if !self.shared.suspended.load(Relaxed) {
-            self.tables.renew_alone();
+        let is_within_limit = self.shared.lease_limit().is_none_or(|limit| {
+            now < limit.until(self.tables.lease_basis(limit.partner), self.tables.peer_view(limit.partner).is_alone)
+        });
+        if is_within_limit && !self.shared.suspended.load(Relaxed) {
+            self.tables.renew_alone(now);
         }
     }
 
@@ -227,7 +230,11 @@ impl HeartbeatLoop {
         let fields = HeartbeatFields {
             incarnation: Some(self.config.incarnation),
             flags: if holds_lease { wire::FLAG_LEASE } else { 0 }
-                | if self.config.is_node { wire::FLAG_NODE } else { 0 },
+                | if self.config.is_node { wire::FLAG_NODE } else { 0 }
+                | self
+                    .shared
+                    .lease_limit()
+                    .map_or(0, |limit| wire::FLAG_LIMITED | if limit.is_alone { wire::FLAG_ALONE } else { 0 }),
             leader: (leader != 0).then_some(VoterId(leader)),
             unreachable: self.shared.unreachable.load(Relaxed) as u8,
             token: self.shared.progress.load(Relaxed),
@@ -306,8 +313,15 @@ impl HeartbeatLoop {
 /// Hashes the fields of a peer's heartbeat whose change must wake the core immediately.
 fn fingerprint(peer: &PeerView) -> u64 {
     let leader = peer.leader.map_or(0, |l| u64::from(l.0));
-    let parts =
-        [peer.incarnation, u64::from(peer.holds_lease), leader, peer.term, peer.log_index, u64::from(peer.digest)];
+    let parts = [
+        peer.incarnation,
+        u64::from(peer.holds_lease),
+        u64::from(peer.is_alone),
+        leader,
+        peer.term,
+        peer.log_index,
+        u64::from(peer.digest),
+    ];
     parts
         .iter()
         .fold(0xcbf2_9ce4_8422_2325, |value, part| (value ^ part).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(23))

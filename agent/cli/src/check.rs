@@ -54,7 +54,12 @@ pub(super) fn run(args: &Args, default: &Path, agent: Agent) -> Result<Exit, Cli
         return Ok(Exit::Usage);
     }
     let (lease, tolerance) = (config.shared.timing.lease_ns, config.shared.pair_fencing.stall_tolerance_ns);
-    if config.shared.two_nodes && config.shared.timing != baton_cluster::timing::Timing::DEFAULT && lease < tolerance {
+    let uses_network = config.shared.pair_fencing.uses_network;
+    if config.shared.two_nodes
+        && !uses_network
+        && config.shared.timing != baton_cluster::timing::Timing::DEFAULT
+        && lease < tolerance
+    {
         let (lease, tolerance) = (config::duration::show(lease), config::duration::show(tolerance));
         eprintln!(
             "{}: warning: a stall longer than the lease ({lease}) interrupts traffic. A two-node cluster waits for \

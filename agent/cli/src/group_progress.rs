@@ -49,6 +49,6 @@ pub(super) fn blocked_reason(group: &GroupStatus) -> Option<String> {
 
 /// Returns the failure that `node` reports for the group.
 pub(super) fn failure(group: &GroupStatus, node: &str) -> Option<String> {
-    let NodeRun { run, .. } = group.runs.iter().find(|r| r.node == node)?;
-    run.failure()
+    let run = group.runs.iter().find(|r| r.node == node);
+    run.and_then(|NodeRun { run, .. }| run.failure()).or_else(|| Some(group.cut_off(node)?.reason.clone()))
 }

@@ -57,6 +57,9 @@ struct Keepalived {
     /// Replace a template placeholder with a value, such as '{{ vip }}=192.0.2.10/24'
     #[arg(long = "replace", value_name = "TEXT=VALUE", value_parser = parse_replacement)]
     replacements: Vec<(String, String)>,
+    /// Run two nodes without an arbiter or fence devices, for groups that may run twice
+    #[arg(long, value_name = "KIND", value_parser = ["network"], conflicts_with_all = ["arbiters"])]
+    tie_breaker: Option<String>,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -136,6 +139,7 @@ pub(super) fn run(args: &Args, default_config: &Path) -> Result<Exit, CliError> 
             let options = ImportOptions {
                 priorities: args.priorities.clone(),
                 replacements: args.replacements.clone(),
+                network_tie_breaker: args.tie_breaker.is_some(),
                 ..args.common.options()
             };
             (keepalived::import(&sources, &options)?, &args.common)

@@ -17,7 +17,7 @@ use baton_api::{
     protocol::Request,
     status::{GroupStatus, MoveStage, MoveStatus},
 };
-use baton_cluster::ids::Nanos;
+use baton_cluster::{ids::Nanos, reachability::Finding};
 use baton_config::duration;
 use baton_telemetry::timestamp;
 
@@ -50,6 +50,9 @@ pub(super) struct Args {
 
 /// How long to wait until the cluster state shows that the move has begun.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long to wait for the cluster to undo a move after which clients cannot reach the target.
+const UNDO_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Requests the move, then waits until the group runs on the target and the old owner has drained.
 /// Ctrl-C does not cancel the move.
@@ -96,6 +99,7 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
     let (mut last_stage, mut last_progress) = (None, None);
     // Whether the target has been the owner at any time during this move.
     let mut owner_changed = false;
+    let mut reachable_at = start;
     loop {
         let status = client.group_status(group)?;
         let Some(current) = status.groups.into_iter().find(|g| g.name == *group) else {
@@ -133,7 +137,20 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
             last_progress = progress;
         }
         let drains = stage == Some(MoveStage::Draining) || current.draining_on.is_some();
-        if owned && group_progress::is_up(&current) {
+        let cut_off = current.cut_off(node).filter(|_| owned);
+        match cut_off {
+            None => reachable_at = Instant::now(),
+            Some(found) if reachable_at.elapsed() >= UNDO_TIMEOUT => {
+                return Err(CliError::Failed(format!(
+                    "{group} is on {node}, but clients cannot reach it: {}; see `baton status`",
+                    found.reason
+                )));
+            }
+            Some(_) => {}
+        }
+        let is_confirmed = cut_off.is_none()
+            && current.reachability.get(node).is_none_or(|found| found.finding != Finding::Confirming);
+        if owned && group_progress::is_up(&current) && is_confirmed {
             if !drains || *no_drain {
                 return print_result(group, &current);
             }
@@ -208,6 +225,13 @@ fn print_stage(group: &str, m: &MoveStatus, no_drain: bool) -> Result<(), CliErr
 fn print_result(group: &str, current: &GroupStatus) -> Result<Exit, CliError> {
     let owner = current.owner.as_deref().unwrap_or("no node");
     writeln!(io::stdout().lock(), "{group} is running on {owner}")?;
+    if let Some(found) = current
+        .reachability
+        .get(owner)
+        .filter(|found| found.finding == Finding::Unverified && current.spare_ranks.is_some())
+    {
+        eprintln!("baton: warning: the route to {owner} is unverified: {}", found.reason);
+    }
     Ok(Exit::Success)
 }
 

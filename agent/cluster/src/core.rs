@@ -41,6 +41,7 @@ use crate::{
     view::{RaftView, View},
 };
 
+use super::reachability::Reachability;
 use shutdown::Shutdown;
 
 pub use super::{
@@ -165,6 +166,7 @@ impl Core {
         let local_status =
             LocalStatus { left, is_frozen: ctx.pair().is_some_and(|pair| self.storage_requests.waits_for(pair.other)) };
         self.two_node.step(&ctx, local_status, &mut out);
+        self.promises.withheld = self.two_node.withheld(&ctx);
         let promises_to_self = self.promises.step(&ctx, &mut out);
         for peer in ctx.others().filter(|v| !ctx.hold_has_expired(*v)) {
             out.wake_at_expiry(ctx.hold_expires_at(peer));
@@ -174,8 +176,13 @@ impl Core {
         let report = reporting::own_report(&ctx, &self.promises, &self.transitions, self.shutdown.refuses_groups());
         let never_fences_early = ctx.pair().is_some() && !self.two_node.may_fence_early();
         let stopped = report.stopped | if releases_groups { settings.me.bit() } else { 0 };
-        let report =
-            Report { never_fences_early, stopped, warnings: self.warnings.values().cloned().collect(), ..report };
+        let report = Report {
+            never_fences_early,
+            stopped,
+            cannot_fence: report.cannot_fence | self.two_node.without_target_mask(),
+            warnings: self.warnings.values().cloned().collect(),
+            ..report
+        };
         let report = self.reporter.step(&ctx, report, &mut out);
         reports.insert(settings.me, report);
 
@@ -429,6 +436,12 @@ impl Core {
         self.transitions.set_readiness(group, unready);
     }
 
+    /// Records whether clients can reach this node.
+    pub fn on_reachability(&mut self, now: Nanos, reachability: Reachability) {
+        self.wake = Some(now);
+        self.transitions.reachability = reachability;
+    }
+
     /// Sets or clears the veto with which a health check keeps the group off this node. An owner
     /// releases a vetoed group.
     pub fn on_veto(&mut self, now: Nanos, group: &GroupId, check: &str, veto: Option<(Veto, String)>) {
@@ -588,6 +601,12 @@ impl Core {
     /// vote too.
     pub fn raft_members(&self) -> (BTreeSet<VoterId>, bool) {
         membership::raft_members(&self.context(self.now))
+    }
+
+    /// Returns the limit that the driver must apply to a self-renewed lease, before it executes the
+    /// commands of the step (rule 15).
+    pub fn lease_limit(&self) -> Option<crate::pair::LeaseLimit> {
+        self.two_node.lease_limit()
     }
 
     /// Returns the status of the pair, or `None` in clusters of three or more members.

@@ -27,6 +27,7 @@ mod leader_duties;
 mod leadership;
 pub mod pair;
 pub mod placement;
+pub mod reachability;
 pub mod replication;
 mod reporting;
 pub mod storage_requests;

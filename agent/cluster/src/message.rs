@@ -7,6 +7,7 @@ use super::{
     entry::{AdminFlag, Directive},
     ids::{GroupId, Incarnation, Index, VoterId},
     protocol::Protocol,
+    reachability::{Finding, Reachability},
 };
 
 /// A message between two cores. The channel adds the sender's identity.
@@ -78,6 +79,9 @@ pub struct Report {
     /// The groups that the sender cannot own because of a health check.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vetoes: Vec<(GroupId, Veto)>,
+    /// Whether clients can reach the sender. Where they cannot, `unready` lists the group too.
+    #[serde(default, skip_serializing_if = "Reachability::is_unknown")]
+    pub reachability: Reachability,
     /// Warnings from the sender's resources. Every member shows them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -174,7 +178,9 @@ impl Report {
     /// Whether a link or a health check of the group has failed on the sender. Unlike a dead service,
     /// such a fault leaves the sockets intact.
     pub(crate) fn is_impaired(&self, group: &GroupId) -> bool {
-        self.has_interface_down(group) || self.vetoes.iter().any(|(id, veto)| id == group && *veto == Veto::Failed)
+        self.has_interface_down(group)
+            || self.reachability.of(group).finding == Finding::Silent
+            || self.vetoes.iter().any(|(id, veto)| id == group && *veto == Veto::Failed)
     }
 
     /// Whether the sender refuses a group. The core keeps `refused_groups` sorted.

@@ -12,22 +12,26 @@ use crate::{
     backoff::Backoff,
     command::Command,
     entry::{AdminFlag, Entry, Scope, TieBreakerEntry},
-    ids::{Incarnation, Index, MILLISECOND, Nanos, VoterId},
+    ids::{Index, MILLISECOND, Nanos, VoterId},
     mutations::Mutation,
     step::{context::Context, output::StepOutput},
 };
 
 mod lone_start;
+mod network;
 mod observations;
 #[cfg(test)]
 mod tests;
 mod turns;
 mod types;
+mod unfenced;
 
 pub use self::{
     lone_start::LoneStart,
+    network::LeaseLimit,
     observations::{ClientProbe, ClientSide},
     types::{ConfirmationRefused, FenceAttempt, PairCommand, PairSettings, PairStatus, ThirdVote, TieBreakerView},
+    unfenced::REJOIN,
 };
 use self::{observations::Observations, turns::Evidence};
 
@@ -81,6 +85,12 @@ pub(super) struct TwoNode {
     /// How long the other node must be healthy before it rejoins.
     rejoin_delay: Nanos,
     paired_at: Nanos,
+    network: network::NetworkTieBreaker,
+    /// Set if the network is the tie-breaker.
+    limit: Option<LeaseLimit>,
+    /// Since when both nodes have been alone, and when that last ended.
+    rival_since: Option<Nanos>,
+    split_at: Option<Nanos>,
 }
 
 impl TwoNode {
@@ -96,7 +106,9 @@ impl TwoNode {
             fence_at: self.fence_at,
             may_fence_early: self.may_fence_early(),
             maintenance: in_maintenance(ctx, pair.other),
-            client_probe: self.observations.client_probe,
+            client_probe: self.observations.client_probe.or(self.network.last_result),
+            uses_network: pair.uses_network,
+            split_at: self.split_at,
             lone_start: self.lone_start,
         })
     }
@@ -111,6 +123,7 @@ impl TwoNode {
 
     pub(super) fn on_client_probe(&mut self, now: Nanos, number: u64, probe: ClientProbe) {
         self.observations.on_client_probe(now, number, probe);
+        self.network.on_probe(number, probe);
     }
 
     pub(super) fn on_power_state(&mut self, now: Nanos, number: u64, off: bool) {
@@ -146,7 +159,12 @@ impl TwoNode {
         if tie_breaker.mine && self.lone_start == LoneStart::Clear {
             return Err(ConfirmationRefused::Alone);
         }
-        if self.observations.client_probe.is_some_and(|probe| probe.vip_answered == Some(true)) {
+        if self
+            .observations
+            .client_probe
+            .or(self.network.last_result)
+            .is_some_and(|probe| probe.vip_answered == Some(true))
+        {
             return Err(ConfirmationRefused::Serving);
         }
         let behind = !tie_breaker.may_fence || tie_breaker.alone.is_some();
@@ -195,10 +213,11 @@ impl TwoNode {
             // It takes a hold to notice the loss.
             self.contact_lost_at.get_or_insert(ctx.now.saturating_sub(ctx.hold_ns()));
         }
-        if self.check_lone_start(ctx, pair, out) {
+        if pair.uses_network {
+            self.step_network(ctx, pair.other, out);
+        } else if self.check_lone_start(ctx, pair, out) {
             return;
-        }
-        if !ctx.view.tie_breaker.mine && (!contact || ctx.state.owns_any(pair.other)) {
+        } else if !ctx.view.tie_breaker.mine && (!contact || ctx.state.owns_any(pair.other)) {
             self.observations.probe_client_network(pair, out);
         }
         if let FenceAttempt::Fenced(number, incarnation, forced) = self.attempt {
@@ -223,7 +242,16 @@ impl TwoNode {
                 // `alone` must be the first entry that is committed without the other node.
                 if ctx.leads() && tie_breaker.alone != Some(ctx.me()) {
                     let forced = matches!(self.attempt, FenceAttempt::TakingTieBreaker(_, true));
-                    out.propose(alone(ctx.me(), pair.other, tie_breaker.other_incarnation, false, forced));
+                    let (node, other, incarnation, grace) =
+                        (ctx.me(), pair.other, tie_breaker.other_incarnation, self.grants_grace(ctx, pair.other));
+                    out.propose(Entry::TieBreaker(TieBreakerEntry::Alone {
+                        node,
+                        other,
+                        incarnation,
+                        left: false,
+                        forced,
+                        grace,
+                    }));
                 } else if tie_breaker.third == ThirdVote::Joint {
                     // If the third voter's log is longer, no leader can be elected until the other
                     // node is back.
@@ -307,7 +335,11 @@ impl TwoNode {
 
     fn step_alone(&mut self, ctx: &Context<'_>, other: VoterId, out: &mut StepOutput<'_>) {
         let fenced = matches!(self.attempt, FenceAttempt::TakingTieBreaker(..));
-        if std::mem::take(&mut self.attempt) != FenceAttempt::None && fenced && !self.confirmed_off {
+        if std::mem::take(&mut self.attempt) != FenceAttempt::None
+            && fenced
+            && !self.confirmed_off
+            && self.limit.is_none()
+        {
             out.push(Command::Pair(PairCommand::PowerOn));
         }
         if !ctx.leads() || !has_caught_up(ctx, other) {
@@ -330,11 +362,11 @@ impl TwoNode {
             // The entry must be in the other node's log first. If only this node had it, neither
             // could become the leader.
             if local.left && !tie_breaker.may_fence && ctx.view.raft.leader == Some(pair.other) {
-                out.propose(alone(pair.other, ctx.me(), ctx.incarnation(), true, false));
+                out.propose(leaving(ctx, pair.other));
             }
             return;
         };
-        if self.attempt != FenceAttempt::None || tie_breaker.alone.is_some() || local.left {
+        if self.attempt != FenceAttempt::None || tie_breaker.alone.is_some() || local.left || pair.uses_network {
             return;
         }
         if !tie_breaker.may_fence && !ctx.mutated(Mutation::FenceUnpermitted) {
@@ -392,7 +424,7 @@ impl TwoNode {
     /// Powers the other node on at intervals. This node can do nothing until the other is back, and
     /// the other may be off.
     fn power_on_peer_periodically(&mut self, ctx: &Context<'_>, out: &mut StepOutput<'_>) {
-        let paused = ctx.pair().is_some_and(|pair| in_maintenance(ctx, pair.other));
+        let paused = ctx.pair().is_some_and(|pair| pair.uses_network || in_maintenance(ctx, pair.other));
         if self.contact_lost_at.is_none() || self.confirmed_off || paused {
             return;
         }
@@ -412,8 +444,9 @@ fn in_maintenance(ctx: &Context<'_>, other: VoterId) -> bool {
     scopes.into_iter().any(|scope| ctx.state.admin_flags.contains(&AdminFlag::Maintenance(scope)))
 }
 
-fn alone(node: VoterId, other: VoterId, incarnation: Incarnation, left: bool, forced: bool) -> Entry {
-    Entry::TieBreaker(TieBreakerEntry::Alone { node, other, incarnation, left, forced })
+fn leaving(ctx: &Context<'_>, node: VoterId) -> Entry {
+    let (other, incarnation) = (ctx.me(), ctx.incarnation());
+    Entry::TieBreaker(TieBreakerEntry::Alone { node, other, incarnation, left: true, forced: false, grace: false })
 }
 
 /// Whether the other node is back, with its barrier in the log and the whole log on its disk.

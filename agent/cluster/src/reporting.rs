@@ -82,6 +82,7 @@ pub(super) fn own_report(ctx: &Context<'_>, promises: &Promises, transitions: &T
         refused_groups: if is_node { transitions.refused_groups(ctx) } else { Vec::new() },
         unready: if is_node { transitions.unready(ctx) } else { Vec::new() },
         vetoes: transitions.vetoes(ctx),
+        reachability: transitions.reachability.clone(),
         steers: ctx.view.steers,
         routers: ctx.view.routers.clone(),
         running: running_dependencies(ctx, transitions),
@@ -115,7 +116,7 @@ fn stopped_mask(ctx: &Context<'_>) -> u16 {
 
 /// Returns the bit of the other node of a pair, if this node has no permission to fence it.
 fn unpermitted_mask(ctx: &Context<'_>) -> u16 {
-    ctx.pair().filter(|_| !ctx.view.tie_breaker.may_fence).map_or(0, |pair| pair.other.bit())
+    ctx.pair().filter(|pair| !pair.uses_network && !ctx.view.tie_breaker.may_fence).map_or(0, |pair| pair.other.bit())
 }
 
 /// Returns the running groups that other groups depend on. Nothing needs the rest, and listing them

@@ -119,6 +119,8 @@ pub struct GroupSettings {
     pub refused_for: Nanos,
     /// How long the owner waits for a previous owner that has connections and is away (rule 13).
     pub connection_grace: Nanos,
+    /// How long a cloud provider may take to point an address at the target of a planned move.
+    pub assignment_timeout: Nanos,
 }
 
 impl GroupSettings {
@@ -140,6 +142,7 @@ impl GroupSettings {
             constraints: Constraints::default(),
             refused_for: FAILURE_EXPIRES,
             connection_grace: 0,
+            assignment_timeout: 0,
         }
     }
 

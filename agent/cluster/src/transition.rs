@@ -37,6 +37,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
+use super::reachability::Reachability;
 use local::{Actions, LocalGroup, Stage};
 pub use storage::PendingFence;
 
@@ -49,6 +50,8 @@ pub(super) struct Transitions {
     groups: BTreeMap<GroupId, LocalGroup>,
     /// The gates adopted from the previous agent, until the first step after the barrier (rule 10).
     adopted: BTreeMap<GroupId, (Epoch, GateRole)>,
+    /// Whether clients can reach this node.
+    pub(super) reachability: Reachability,
     /// The last published gate index.
     published: Index,
     /// The electorate that was last passed to the BPF programs (rule 9).
@@ -184,7 +187,8 @@ impl Transitions {
             let failed = local.veto(ctx, id).filter(|(veto, _)| *veto == Veto::Failed).map(|(_, why)| why);
             let receive_failure =
                 local.receive_failure.as_ref().filter(|(until, _)| ctx.now < *until).map(|(_, why)| why);
-            failed.or(receive_failure).or(local.unready.as_ref()).cloned()
+            let cut_off = Some(self.reachability.of(id)).filter(|evidence| evidence.is_unreachable());
+            failed.or(receive_failure).or(local.unready.as_ref()).or(cut_off.map(|evidence| &evidence.reason)).cloned()
         };
         self.groups.iter().filter_map(|(id, local)| Some((id.clone(), why(id, local)?))).collect()
     }

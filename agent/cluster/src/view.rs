@@ -83,6 +83,11 @@ pub struct PeerView {
     pub term: u64,
     /// Whether the newest heartbeat reported this machine as unreachable.
     pub cannot_reach_me: bool,
+    /// The send time of this machine's newest heartbeat that the peer has acknowledged.
+    pub lease_basis: Nanos,
+    /// Whether the peer uses the network as its tie-breaker, and whether it is alone by that rule.
+    pub limits_lease: bool,
+    pub is_alone: bool,
 }
 
 /// The state of the local Raft node.

@@ -70,6 +70,7 @@ use self::{
         raw::RawConfig,
     },
 };
+pub use cluster::two_nodes::SPLIT_BRAIN_RISK;
 
 /// The default path of the configuration file.
 pub const CONFIG_FILE: &str = "/etc/baton/baton.toml";
@@ -229,11 +230,17 @@ fn validate(
     let mut groups = group::check_groups(&cluster.name, &raw.groups, &voters, &mut m);
     group::announce::complete(&raw, me, &mut groups, &mut m);
     let fence_devices = fence_device::check(&raw.fence_devices, &voters, &mut m);
-    let pair_fencing = pair_fencing::check(&raw.cluster, &groups, &mut m);
-    two_nodes::check_devices(raw.cluster.two_nodes.as_ref(), &voters, &fence_devices, &mut m);
-    if raw.cluster.two_nodes.as_ref().is_some_and(|two| two.value) {
-        two_nodes::check_fences(&raw.groups, &groups, &mut m);
+    let mut pair_fencing = pair_fencing::check(&raw.cluster, &groups, &mut m);
+    match raw.cluster.two_nodes.as_ref().filter(|two| two.value) {
+        Some(_) if pair_fencing.uses_network => two_nodes::check_stateless(&raw.groups, &groups, &mut m),
+        Some(two) => {
+            two_nodes::check_devices(two, &voters, &fence_devices, &mut m);
+            two_nodes::check_fences(&raw.groups, &groups, &mut m);
+        }
+        None => {}
     }
+    // A cluster of three that has got storage since it was a pair must not become such a pair again.
+    pair_fencing.uses_network &= groups.values().all(|group| two_nodes::state_of(group).is_none());
     fence_device::check_groups(&raw.groups, &groups, &fence_devices, &voters, &mut m);
     placeholders::check(document.get_ref(), &mut m);
     let refused = m.any_error();

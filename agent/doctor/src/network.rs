@@ -28,12 +28,12 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
     found.extend(check_mtu(&client_links, &backplane));
     let client_mtu = client_links.iter().map(|link| link.mtu).max();
     for (number, interface) in interfaces.links.iter().enumerate() {
-        let fits = |mtu: &u32| backplane.iter().any(|link| link.index == interface.ifindex && link.mtu >= *mtu);
+        let own = backplane.iter().find(|link| link.index == interface.ifindex).map_or(0, |link| link.mtu);
         found.extend(
             client_mtu
-                .filter(fits)
+                .filter(|mtu| link::fits_client_packets(own, *mtu))
                 .into_iter()
-                .flat_map(|mtu| super::path_mtu::findings(config, number, &interface.name, mtu)),
+                .flat_map(|mtu| super::path_mtu::findings(config, number, &interface.name, mtu.min(own))),
         );
     }
     for interface in &interfaces.client_interfaces {
@@ -81,7 +81,7 @@ fn check_link(interface: &Interface, role: &str, found: &mut Vec<Finding>) -> Op
 /// Full-size client packets must fit through the backplane, or a switchover breaks connections.
 fn check_mtu(client_links: &[Link], backplane: &[Link]) -> Vec<Finding> {
     let Some(client_link) = client_links.iter().max_by_key(|l| l.mtu) else { return Vec::new() };
-    let narrow = backplane.iter().filter(|link| link.mtu < client_link.mtu);
+    let narrow = backplane.iter().filter(|link| !link::fits_client_packets(link.mtu, client_link.mtu));
     narrow
         .map(|link| {
             Finding::doubtful(

@@ -31,6 +31,8 @@ pub struct ImportOptions {
     /// from the input.
     pub nodes: Vec<Machine>,
     pub arbiters: Vec<Machine>,
+    /// Whether a keepalived pair uses the network as its tie-breaker.
+    pub network_tie_breaker: bool,
     /// The keepalived priorities of nodes whose files are not available.
     pub priorities: Vec<(String, u8)>,
     /// Placeholders in the input, such as `{{ vip }}`, and their values.

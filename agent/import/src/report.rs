@@ -47,6 +47,8 @@ impl Outcome {
 pub struct Report {
     files: Vec<String>,
     notes: BTreeMap<SourceLine, Vec<(Outcome, String)>>,
+    /// The source tool's defaults that apply to the input, and that Baton does not reproduce.
+    defaults: Vec<&'static str>,
 }
 
 impl Report {
@@ -75,6 +77,11 @@ impl Report {
         for notes in self.notes.range_mut(from..=to.max(from)).map(|(_, notes)| notes) {
             notes.push((outcome, text.to_owned()));
         }
+    }
+
+    /// Records the differing defaults whose condition is true.
+    pub fn note_defaults(&mut self, defaults: &[(bool, &'static str)]) {
+        self.defaults.extend(defaults.iter().filter(|(applies, _)| *applies).map(|(_, text)| text));
     }
 
     pub fn file_name(&self, file: usize) -> &str {
@@ -117,6 +124,9 @@ impl Report {
             let colon = if text.is_empty() { "" } else { ": " };
             let file = &self.files[origin.file];
             writeln!(report, "{file}:{lines}: {}{colon}{text}", outcome.as_str()).unwrap_or_default();
+        }
+        for text in &self.defaults {
+            writeln!(report, "different default: {text}").unwrap_or_default();
         }
         let count =
             |of: Outcome| self.notes.values().filter(|n| Self::worst_outcome(n).is_some_and(|(f, _)| f == of)).count();

@@ -124,6 +124,8 @@ pub struct Draft {
     pub arbiters: Vec<Machine>,
     pub vips: Vec<Vip>,
     pub fences: Vec<Fence>,
+    /// Whether a pair uses the network as its tie-breaker.
+    pub network_tie_breaker: bool,
 }
 
 impl Draft {
@@ -191,6 +193,9 @@ impl Draft {
             let comment = "Two nodes without an arbiter. See docs/how-to/two-node-cluster.md.";
             section = section.with_comment("two_nodes", true, comment);
         }
+        if self.network_tie_breaker {
+            section = section.with_comment("tie_breaker", "network", baton_config::SPLIT_BRAIN_RISK);
+        }
         section
     }
 
@@ -239,6 +244,7 @@ mod tests {
             arbiters: vec!["arb=10.0.0.3,10.1.0.3,front=eth2".parse().unwrap()],
             vips: ["web=192.0.2.10/24", "db=192.0.2.11/24", "web=2001:db8::10/64"].map(|v| v.parse().unwrap()).into(),
             fences: Vec::new(),
+            network_tie_breaker: false,
         }
     }
 

@@ -12,7 +12,7 @@ use baton_cluster::{
 
 use crate::{
     DisplacedProgram, ExitMonitor, Flow, Hook, Interface, KernelError, Tables, VipRow, attachments::Attachments, host,
-    lock, maps::GateMaps, start::ethernet_address,
+    lock, maps::GateMaps,
 };
 
 /// The datapath of a running agent. Dropping it leaves the pinned programs, maps and links in
@@ -182,7 +182,7 @@ impl Kernel {
     /// address.
     pub fn move_backplane(&self, link: usize, interface: &Interface) -> Result<(), KernelError> {
         let Some(attachments) = self.attachments() else { return Ok(()) };
-        ethernet_address(interface)?;
+
         attachments.replace_link(link, interface);
         attachments.reattach()?;
         // Only now do the programs treat packets on that interface as heartbeats.

@@ -33,8 +33,8 @@ pub use kernel::Kernel;
 pub use maps::{GroupMac, VipRow, flows::Flow};
 pub use start::{attach, in_memory, validate};
 pub use tables::{
-    Buckets, CountersView, GateCounters, Gates, HeartbeatFields, LinkView, PeerPath, PeerView, Steering, Tables,
-    Tenures, inspect,
+    Buckets, CountersView, Deliveries, GateCounters, Gates, HeartbeatFields, LinkView, PeerPath, PeerView, Steering,
+    Tables, Tenures, inspect,
 };
 
 /// Locks a mutex and ignores poisoning. No state in this crate is left inconsistent by a panic.

@@ -23,9 +23,7 @@ pub fn attach(config: &KernelConfig) -> Result<Kernel, KernelError> {
     config.validate()?;
     host::refuse_time_namespace()?;
     let client_macs = config.client_interfaces.iter().map(ethernet_address).collect::<Result<Vec<_>, _>>()?;
-    for link in config.present_links() {
-        ethernet_address(&link.interface)?;
-    }
+
     bpffs::ensure_mounted(&config.bpffs)?;
     let node = bpffs::node_dir(&config.bpffs, &config.cluster, &config.node);
     let dir = bpffs::version_dir(&node);
@@ -55,7 +53,7 @@ pub fn attach(config: &KernelConfig) -> Result<Kernel, KernelError> {
     Ok(Kernel::with_bpf(tables, maps, attachments, exits))
 }
 
-/// Checks that [`attach`] could use these backplane and client-facing interfaces, and that the
+/// Checks that [`attach`] could use these client-facing interfaces, and that the
 /// kernel accepts the programs. Nothing is attached or pinned.
 pub fn validate<'a>(
     interfaces: impl IntoIterator<Item = &'a Interface>,
@@ -91,7 +89,7 @@ pub(crate) fn ethernet_address(interface: &Interface) -> Result<[u8; 6], KernelE
         .map_err(|source| KernelError::Interface { interface: interface.name.clone(), source })?;
     info.mac.map(|mac| mac.0).ok_or_else(|| {
         KernelError::Config(format!(
-            "{} is not an Ethernet interface; the backplane and VIPs require Ethernet interfaces",
+            "{} is not an Ethernet interface; VIPs require one, so name another in `interfaces`",
             interface.name
         ))
     })

@@ -8,6 +8,7 @@ use baton_cluster::{
     ids::{CommandId, Epoch, GroupId, Index, Nanos, VoterId},
     message::{AdminRequest, Message, Veto},
     pair::{ClientProbe, ConfirmationRefused},
+    reachability::Reachability,
     state::State,
     storage_requests::{StorageRequest, StorageRequestRefused},
 };
@@ -49,6 +50,8 @@ pub enum Input {
     Message(VoterId, Message),
     Group(GroupId, GroupEvent),
     Pair(PairEvent),
+    /// Whether clients can reach this node.
+    Reachability(Reachability),
     /// Sets or clears the warning about a subject, which the other members also show.
     Warning(String, Option<String>),
     /// An operator's command. The reply follows when it is in the log, or is refused.

@@ -214,6 +214,7 @@ impl Node {
             Input::LogFailed(error) => return Err(format!("the Raft log failed: {error}")),
             Input::Message(from, message) => core.on_message(now, from, message),
             Input::Group(group, event) => event.apply(core, now, &group),
+            Input::Reachability(reachability) => core.on_reachability(now, reachability),
             Input::Pair(event) => event.apply(core, now),
             Input::Warning(subject, text) => core.on_warning(now, &subject, text),
             Input::Request(id, request, reply) => {

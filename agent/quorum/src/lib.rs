@@ -79,6 +79,8 @@ pub struct QuorumConfig {
     pub voters: Vec<VoterId>,
     /// Whether this is a two-node cluster, which has a tie-breaker vote instead of an arbiter.
     pub two_nodes: bool,
+    /// Whether both nodes can become alone, because the network is the tie-breaker (rule 15).
+    pub may_split: bool,
     /// Whether this node has rebooted since it was last part of the pair. An operator may then have
     /// started the other node alone.
     pub check_overruled: bool,
@@ -158,6 +160,7 @@ impl Quorum {
             tie_breaker: tie_breaker.clone(),
             voters: voters.clone(),
             is_first_start: first,
+            may_split: config.may_split,
             log: log.clone(),
             snapshots: machine.snapshot_store(),
             view: Arc::clone(&view),
@@ -175,7 +178,7 @@ impl Quorum {
         }
         channel.serve(service.handler());
         if partner.is_some() && config.check_overruled && tie_breaker.is_alone() {
-            resync::ensure_not_overruled(&channel, me, &voters).await?;
+            resync::ensure_not_overruled(&channel, me, &voters, config.may_split).await?;
         }
         if first {
             let origin = first_start::query_peers(&channel, me, &voters, config.two_nodes, &formation).await;

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use crate::{Context, Health, Isolate, Work, fencing::Fence};
-use baton_cluster::ids::{Nanos, VoterId};
+use baton_cluster::{
+    ids::Epoch,
+    ids::{Nanos, VoterId},
+};
 use baton_netlink::watch::Event;
 
 /// The maximum total size of the state that a group's resources [export](Stateful::export).
@@ -277,6 +280,12 @@ pub struct Milestones {
 pub trait Announced: Send {
     /// Repeats the announcement, and resumes a suspended one.
     fn announce(&mut self);
+
+    /// Asks the cloud providers to deliver the VIPs to this node, which is about to own them in `epoch`.
+    fn attract(&mut self, epoch: Epoch) -> Work<'static, ()>;
+
+    /// Records that no earlier owner's route can compete with that of `epoch`.
+    fn set_uncontested(&mut self, epoch: Epoch);
 
     /// Cancels pending announcements and their verification, because the node has lost its lease.
     /// Returns whether there was anything to cancel.

@@ -96,6 +96,8 @@ pub struct HandoverState {
     pub term: u64,
     /// The index of the last Raft log entry.
     pub log_index: u64,
+    #[serde(default)]
+    pub lease_limit: Option<baton_cluster::pair::LeaseLimit>,
 }
 
 /// Returns the path of the helper's socket in a run directory.

@@ -74,6 +74,7 @@ pub fn run() -> anyhow::Result<()> {
     shared.sequence.store(last.sequence, Relaxed);
     shared.progress.store(last.progress.wrapping_add(1), Relaxed);
     shared.term.store(last.term, Relaxed);
+    shared.set_lease_limit(last.lease_limit);
     shared.log_index.store(last.log_index, Relaxed);
     let began = clock::now();
     let sender = HeartbeatSender::start(config, Arc::clone(&tables), Arc::clone(&shared))?;

@@ -22,7 +22,7 @@ use crate::{
         move_history::MoveHistory,
         rejected_traffic::{self, RejectedTraffic},
     },
-    reachability::{Conflicts, NeighborListener, Probes},
+    reachability::{Assessor, Conflicts, NeighborListener, Traffic},
     recovery::ConnectionRecovery,
 };
 use baton_backplane::{channel::Channel, heartbeat::HeartbeatState};
@@ -67,7 +67,7 @@ pub struct Components {
     pub moves: MoveHistory,
     pub config_drift: ConfigDrift,
     pub rejected_traffic: RejectedTraffic,
-    pub probes: Probes,
+    pub reachability: Assessor,
     pub conflicts: Conflicts,
     pub cluster_log: ClusterLog,
     pub scores: Scores,
@@ -82,6 +82,14 @@ pub struct Components {
 impl Components {
     fn new(sources: Sources) -> Self {
         let (tables, channel) = (sources.kernel.tables(), Arc::clone(&sources.channel));
+        let gate = sources.kernel.enforced().then(|| Arc::clone(&tables));
+        let traffic = move |slot, epoch| {
+            let gate = gate.as_ref()?;
+            Some(Traffic {
+                direct: gate.tenures().deliveries(slot, epoch),
+                forwarded: gate.gates().counters(slot)?.taken,
+            })
+        };
         Self {
             lease_log: LeaseLog::default(),
             absences: Absences::default(),
@@ -89,7 +97,7 @@ impl Components {
             moves: MoveHistory::default(),
             config_drift: ConfigDrift::default(),
             rejected_traffic: RejectedTraffic::new(move || rejected_traffic::count(&tables, &channel)),
-            probes: Probes::default(),
+            reachability: Assessor::new(traffic),
             conflicts: Conflicts::default(),
             cluster_log: ClusterLog::default(),
             scores: Scores::default(),
@@ -110,7 +118,7 @@ impl Components {
             &mut self.moves,
             &mut self.config_drift,
             &mut self.rejected_traffic,
-            &mut self.probes,
+            &mut self.reachability,
             &mut self.conflicts,
             &mut self.cluster_log,
             &mut self.scores,
@@ -228,6 +236,11 @@ impl Host {
                 Action::Probe(owner, request) => {
                     self.listener.iter().for_each(|listener| listener.probe(owner, request.clone()))
                 }
+                Action::Examine(examination) => {
+                    let (node, observation) = (self.node.clone(), examination.run(Arc::clone(&snapshot.active.config)));
+                    tokio::spawn(async move { node.emit(Event::Examined(observation.await)) });
+                }
+                Action::Reachability(found) => self.node.send(Input::Reachability(found)),
                 Action::ResetConnections(group) => self.drains.lost(group),
                 Action::Announced(group, epoch) => self.drains.announced(group, epoch),
             }

@@ -18,13 +18,14 @@ use crate::{
     health::weighted_checks::CheckResult,
     lifecycle::withheld,
     node::Snapshot,
-    peer_message::{PeerMessage, ProbeRequest},
-    reachability::VipConflict,
+    peer_message::{PeerMessage, ProbeReply, ProbeRequest},
+    reachability::{Examination, Observation, VipConflict},
 };
 use baton_api::status::NodeRun;
 use baton_cluster::{
     command::ClusterEvent,
     ids::{Epoch, GroupId, Nanos, VoterId},
+    reachability::Reachability,
 };
 use baton_node::GroupEvent;
 use baton_telemetry::{mark::Mark, notice::Notice, outage::ServiceState, recorder::MoveRequest, run::GroupRun};
@@ -48,6 +49,9 @@ pub enum Event {
     ConnectionsReset(baton_recovery::Report),
     WeightedCheck(CheckResult),
     VipConflict(VipConflict),
+    /// This member has probed VIPs for their owner.
+    Probed(VoterId, ProbeReply),
+    Examined(Observation),
     /// An interface, an address or a route has changed.
     NetworkChanged,
     /// The first snapshot has arrived, or a reload has changed the configuration.
@@ -72,6 +76,9 @@ pub enum Action {
     RecordMoveRequest(MoveRequest),
     /// Probes VIPs on the client network for their owner.
     Probe(VoterId, ProbeRequest),
+    Examine(Examination),
+    /// Tells the core whether clients can reach this node.
+    Reachability(Reachability),
     ResetConnections(LostGroup),
     /// Another node serves a group, with its announcements confirmed.
     Announced(GroupId, Epoch),

@@ -179,7 +179,13 @@ impl Fixture {
     pub fn unstarted(text: &str) -> Self {
         let (config, now) = (Arc::new(config(text)), 100 * SECOND);
         let (shared, digest) = (&config.shared, config.digest as u32);
-        let pair = PairSettings { other: B, early_ns: SECOND, first_turn_ns: 2 * SECOND, fence_ns: 12 * SECOND };
+        let pair = PairSettings {
+            other: B,
+            early_ns: SECOND,
+            first_turn_ns: 2 * SECOND,
+            fence_ns: 12 * SECOND,
+            uses_network: false,
+        };
         let settings = Settings {
             me: A,
             role: Role::Node,

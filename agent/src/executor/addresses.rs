@@ -18,6 +18,8 @@ pub(super) struct AddressTracker {
     announced_at: Nanos,
     /// Whether announcements were suspended, and must resume when the lease returns.
     suspended: bool,
+    /// Whether the target of a move may be calling the providers, which this node must not undo.
+    pub is_yielding: bool,
     /// The VIPs that the resource omits, or `None` if it is the one that the stack came with.
     withheld: Option<BTreeSet<IpAddr>>,
     build_failures: Repeats,
@@ -61,7 +63,7 @@ impl AddressTracker {
         }
         let holds_lease = group.holds_lease();
         let announced = group.stack.slots.iter_mut().filter_map(|slot| slot.resource.announced());
-        if !holds_lease {
+        if !holds_lease || self.is_yielding {
             // The gate would drop the frames, and another node may be announcing by now. The core
             // requests a new announcement when the lease returns.
             announced.for_each(|vips| self.suspended |= vips.suspend_announcements());

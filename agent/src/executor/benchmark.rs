@@ -79,6 +79,7 @@ pub fn measure_stack(resources: usize, rounds: u64, realtime: bool) -> anyhow::R
         handovers: Arc::default(),
         flows: Arc::new(|_| Ok(Vec::new())),
         holds_lease: Box::new(|| true),
+        closed_gate: Box::new(|_| None),
         adopted: BTreeSet::new(),
         max_concurrent_starts: 1,
         realtime,

@@ -103,6 +103,7 @@ impl GroupReconciler {
             self.flags.apply(&mut self.group, mode).await;
         }
         self.replicas.set_outdated(&desired.outdated);
+        self.addresses.is_yielding = self.group.stack.assigns_first && desired.leaving.is_some();
         if let Some(withheld) = &desired.withheld {
             self.addresses.withhold(&mut self.group, withheld).await;
         }
@@ -203,6 +204,12 @@ impl GroupReconciler {
                     reply.try_send(results).ok();
                 }
             }
+            Job::Uncontested(_, epoch) => group
+                .stack
+                .slots
+                .iter_mut()
+                .filter_map(|slot| slot.resource.announced())
+                .for_each(|vips| vips.set_uncontested(epoch)),
             Job::PauseStarts(_, until) => inbox.paused_until = until,
             Job::MonitorNow(_) => group.monitor_now(),
             Job::CheckReadiness => self.monitor.check_readiness_now(),

@@ -28,6 +28,8 @@ pub enum Job {
     },
     /// Announce a group's VIPs again, with the quick repeats of a takeover.
     Announce(GroupId),
+    /// No earlier owner's route competes with that of this epoch.
+    Uncontested(GroupId, Epoch),
     /// Report the fitness of each resource.
     Verify(GroupId, super::Evidence, mpsc::Sender<Vec<(String, Fitness)>>),
     /// Interrupt and postpone the start of resources until this time. A start can wait for a long
@@ -73,6 +75,7 @@ impl Job {
         match self {
             Self::SendFlows { group, .. }
             | Self::Announce(group)
+            | Self::Uncontested(group, _)
             | Self::Verify(group, ..)
             | Self::PauseStarts(group, _)
             | Self::MonitorNow(group)
@@ -86,6 +89,7 @@ impl Job {
 
 /// The outcome of a stage or a job, or a change that a reconciler has observed.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "the largest variant is the most frequent one")]
 pub enum Report {
     Started(GroupId, Epoch),
     /// Nothing of the group runs on this node anymore, except standby instances.

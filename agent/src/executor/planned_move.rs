@@ -199,7 +199,11 @@ pub(super) async fn receive(
             return Some(Err(error.to_string()));
         }
     }
-    Some(Ok(()))
+    if group.stack.assigns_first {
+        inbox.run_cancellable(CancelOn::NewStage, super::assignment::attract(group)).await
+    } else {
+        Some(Ok(()))
+    }
 }
 
 /// Imports the owner's state, if there is any, and lets the resource prepare for traffic.

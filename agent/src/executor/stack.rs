@@ -33,6 +33,9 @@ pub struct Stack {
     pub fences: Vec<Box<dyn Fence>>,
     /// Whether the group must not run twice, and is therefore stopped before it is released.
     pub stops_first: bool,
+    /// Whether the target of a planned move without steering calls the cloud providers before the owner
+    /// stops serving.
+    pub assigns_first: bool,
     /// Whether the group is disconnected from the network while this node has no lease, because the
     /// next owner starts it without waiting for this node.
     pub isolates: bool,

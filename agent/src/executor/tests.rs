@@ -155,6 +155,7 @@ pub(super) fn executor_context(history: History) -> (ExecutorContext, UnboundedR
         handovers: Arc::default(),
         flows: Arc::new(|_| Ok(Vec::new())),
         holds_lease: Box::new(|| true),
+        closed_gate: Box::new(|_| None),
         adopted: BTreeSet::new(),
         max_concurrent_starts: 4,
         realtime: false,

@@ -5,13 +5,11 @@
 
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
+use baton_host::{clock, realtime};
 use tokio::{runtime, sync::oneshot};
 use tracing::{debug, error, warn};
 
-use super::{
-    client_probe::{self, ProbePlan},
-    permission::FencePermission,
-};
+use super::{client_probe::ProbePlan, permission::FencePermission};
 use crate::{lifecycle::active_config::ConfigStore, node::NodeHandle};
 use baton_cluster::{
     command::GateRole,
@@ -32,6 +30,9 @@ use baton_telemetry::{
 const FIRST_TURN_MIN: Nanos = 2_000 * MILLISECOND;
 /// The shortest and the longest time that a probe waits for replies in each round.
 const PROBE_ROUND: (Nanos, Nanos) = (5 * MILLISECOND, 100 * MILLISECOND);
+
+/// The same if the network is the tie-breaker, which needs two probes within 150 ms.
+const TIE_BREAKER_ROUND: Nanos = 15 * MILLISECOND;
 
 pub struct PairFencer {
     store: ConfigStore,
@@ -67,7 +68,8 @@ impl PairFencer {
     pub fn set_partner(&mut self, other: Option<VoterId>) -> io::Result<Option<PairSettings>> {
         self.partner = None;
         let (Some(other), config) = (other, self.store.config()) else { return Ok(None) };
-        if !self.power.devices.has_device_for(other) {
+        let uses_network = config.shared.pair_fencing.uses_network;
+        if !uses_network && !self.power.devices.has_device_for(other) {
             // `baton check` requires devices only if the file lists two members, and this one lists
             // three.
             warn!(
@@ -78,7 +80,14 @@ impl PairFencer {
         }
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let (worker, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
-        std::thread::Builder::new().name("power".into()).spawn(move || drop(runtime.block_on(stopped)))?;
+        let is_realtime = uses_network && config.this.realtime;
+        std::thread::Builder::new().name("power".into()).spawn(move || {
+            // The lease depends on the probes.
+            if is_realtime && let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY) {
+                warn!(%error, "cannot set real-time priority for the probes");
+            }
+            drop(runtime.block_on(stopped));
+        })?;
         let permission = FencePermission::open(&config.this.run_dir, self.incarnation)?;
         let settings = settings(&config.shared, other);
         self.partner = Some(Partner { settings, permission, worker, _stop_worker: stop });
@@ -107,10 +116,18 @@ impl PairFencer {
                 // Until its own start is committed, this node does not know what the other one
                 // owns.
                 let is_probed = |id| if core.is_started() { is_owned_there(id) } else { !is_served_here(id) };
+                // After a lapse, the other node may have this one's groups too. A routed VIP would answer locally.
+                let has_lapsed = settings.uses_network && self.tables.lease_end() <= clock::now();
+                let is_probed = |id| {
+                    is_probed(id)
+                        || (has_lapsed
+                            && active.config.shared.groups.get(id).is_some_and(|group| group.is_on_one_segment()))
+                };
                 let groups: BTreeSet<GroupId> =
                     active.config.shared.groups.keys().filter(|id| is_probed(*id)).cloned().collect();
-                let round =
-                    (settings.early_ns / u64::from(4 * client_probe::ROUNDS)).clamp(PROBE_ROUND.0, PROBE_ROUND.1);
+                let round = (settings.early_ns / u64::from(4 * crate::reachability::segment::ROUNDS))
+                    .clamp(PROBE_ROUND.0, PROBE_ROUND.1);
+                let round = if settings.uses_network { TIE_BREAKER_ROUND } else { round };
                 let config = Arc::clone(&active.config);
                 worker.spawn(async move {
                     let plan = ProbePlan::new(&config, |id| groups.contains(id), Duration::from_nanos(round));
@@ -157,6 +174,7 @@ fn settings(cluster: &ClusterConfig, other: VoterId) -> PairSettings {
         early_ns,
         first_turn_ns: FIRST_TURN_MIN.max(early_ns),
         fence_ns: cluster.pair_fencing.delay_ns,
+        uses_network: cluster.pair_fencing.uses_network,
     }
 }
 
@@ -184,7 +202,7 @@ mod tests {
             let [early_ns, first_turn_ns, fence_ns] = [early_ms, first_turn_ms, 7_000].map(|ms| ms * MILLISECOND);
             assert_eq!(
                 settings(&config(&text).shared, B),
-                PairSettings { other: B, early_ns, first_turn_ns, fence_ns }
+                PairSettings { other: B, early_ns, first_turn_ns, fence_ns, uses_network: false }
             );
         }
     }

@@ -10,17 +10,23 @@ pub fn report(snapshot: &Snapshot) -> Option<PairStatus> {
     let answered = pair.client_probe.is_some_and(|probe| probe.vip_answered == Some(true));
     let waits = pair.contact_lost_at.is_some() && pair.fence_at.is_none() && pair.attempt == FenceAttempt::None;
     let is_alone = pair.alone.is_some_and(|(node, _)| node == snapshot.me());
+    let has_target = pair.client_probe.is_none_or(|probe| probe.client_side == baton_cluster::pair::ClientSide::Proven);
     let blocked_by = match pair.lone_start {
         LoneStart::Contested if answered => Some(PairBlocker::VipAnswered),
         LoneStart::Contested => Some(PairBlocker::VipWasAnswered),
         LoneStart::CutOff => Some(PairBlocker::CutOff),
+        _ if pair.uses_network && waits && !has_target && !snapshot.holds_lease() => Some(PairBlocker::CutOff),
+        _ if pair.uses_network && waits && answered && !snapshot.holds_lease() => Some(PairBlocker::VipAnswered),
         _ if !waits || is_alone => None,
         _ if answered => Some(PairBlocker::VipAnswered),
-        _ => (pair.maintenance && pair.may_fence).then_some(PairBlocker::Maintenance),
+        _ => (pair.maintenance && pair.may_fence && !pair.uses_network).then_some(PairBlocker::Maintenance),
     };
     Some(PairStatus {
         blocked_by,
         may_fence_early: pair.may_fence_early,
+        network_tie_breaker: pair.uses_network,
+        lacks_target: pair.uses_network && !has_target,
+        split_ago_ns: pair.split_at.map(|at| now.saturating_sub(at)),
         fence_in_ns: pair.fence_at.map(|at| at.saturating_sub(now)),
         other: snapshot.name(pair.other),
         alone: pair.alone.map(|(node, _)| snapshot.name(node)),

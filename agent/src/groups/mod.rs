@@ -22,6 +22,7 @@ pub use self::{
 use self::{isolator::Isolator, reports::ReportTranslator};
 use crate::{
     drains::{Drain, Drains},
+    executor::ClosedGate,
     executor::{DesiredState, Executor, ExecutorContext, Job, Report, Stack, Stage},
     lifecycle::active_config::ConfigStore,
     node::Parts,
@@ -94,6 +95,7 @@ impl Groups {
             handovers,
             flows: Arc::new(move |slot| kernel.recent_flows(slot)),
             holds_lease: Box::new(move || tables.lease_end() > clock::now()),
+            closed_gate: closed_gate(parts),
             max_concurrent_starts: active.config.this.max_concurrent_starts,
             realtime: active.config.this.realtime,
         };
@@ -280,7 +282,7 @@ impl Groups {
             vips,
             timeout,
             after_failover,
-            awaits_announcement: !after_failover && !configured.providers.is_empty(),
+            awaits_announcement: !after_failover && configured.has_confirmed_path(),
         });
         self.set_stage(core, group, stage);
     }
@@ -313,6 +315,19 @@ impl Groups {
             }
         }
     }
+}
+
+fn closed_gate(parts: &Parts) -> ClosedGate {
+    let (tables, node) = (parts.kernel.tables(), parts.node.clone());
+    Box::new(move |group| {
+        let snapshot = node.latest()?;
+        let slot = snapshot.active.slots.of(group).filter(|slot| tables.gates().state(*slot).1 == GateRole::Closed)?;
+        let counters = tables.gates().counters(slot)?;
+        Some((
+            snapshot.core.state().groups.get(group)?.epoch + 1,
+            counters.dropped_ingress.wrapping_sub(counters.dropped_neighbour),
+        ))
+    })
 }
 
 /// Returns whether this node drains a group after a failover, and not after a planned move.

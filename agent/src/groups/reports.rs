@@ -201,6 +201,11 @@ impl ReportTranslator {
                 self.failing_checks.insert(key.clone());
                 Some((Veto::NotPrimary, reason))
             }
+            CheckState::Failing(error) if resource.checks_sessions() => {
+                notice(NoticeKind::ResourceUnhealthy, &error);
+                self.failing_checks.insert(key.clone());
+                None
+            }
             CheckState::Failing(error) => {
                 notice(
                     if owned.is_some() { NoticeKind::ResourceFailed } else { NoticeKind::ResourceUnhealthy },

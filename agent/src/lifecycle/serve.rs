@@ -161,6 +161,7 @@ fn next_step(
     match result.context("the core thread exited unexpectedly; see the preceding log lines")?? {
         Exit::Stopped => Ok(Next::Exit),
         Exit::Restarting => Ok(after_restart),
+        Exit::Failed(reason) if reason == baton_cluster::pair::REJOIN => Err(crate::node::StartAgain(reason).into()),
         Exit::Failed(reason) => bail!(reason),
     }
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use baton_cluster::ids::GroupId;
-use baton_config::Config;
+use baton_config::{Announce, Config, Group};
 use baton_kernel::Interface;
 use baton_netlink::{
     address::{AssignedAddress, host_prefix, share_network},
@@ -123,7 +123,11 @@ impl NetworkState {
         }
         let down = || self.client_interfaces.iter().filter(|(_, up)| !**up).map(|(name, _)| name);
         let groups = config.shared.groups.values();
-        let unaffected_groups = groups.filter(|group| !down().any(|name| group.needs_interface(config.this.id, name)));
+        // A routed group may have another uplink, so its reachability decides.
+        let has_uplink =
+            |group: &Group| group.announce == Announce::Bgp && down().count() < self.client_interfaces.len();
+        let unaffected_groups =
+            groups.filter(|group| has_uplink(group) || !down().any(|name| group.needs_interface(config.this.id, name)));
         unaffected_groups.map(|group| group.id.clone()).collect()
     }
 

@@ -127,7 +127,7 @@ impl Steering {
                 let is_adjacent = addresses
                     .get(number)
                     .is_some_and(|peer_address| share_network(own_link.address, *peer_address, own_link.prefix));
-                let mtu_fits = self.client_mtu.is_some_and(|mtu| own_link.mtu >= mtu);
+                let mtu_fits = self.client_mtu.is_some_and(|mtu| link::fits_client_packets(own_link.mtu, mtu));
                 let is_up = heartbeats.is_link_up(*peer, number);
                 let (own_mac, peer_mac) = (own_link.mac?, tables.steering().peer_mac(*peer, number)?);
                 (is_adjacent && mtu_fits && is_up).then_some(PeerPath { ifindex: own_link.ifindex, peer_mac, own_mac })
@@ -181,13 +181,20 @@ impl Steering {
             return None;
         }
         let addresses = self.peers.iter().find(|(known, _)| *known == peer).map(|(_, addresses)| addresses)?;
-        let mtu_too_small = self.links.iter().all(|own_link| self.client_mtu.is_none_or(|mtu| own_link.mtu < mtu));
+        let mtu_too_small = self
+            .links
+            .iter()
+            .all(|own_link| self.client_mtu.is_none_or(|mtu| !link::fits_client_packets(own_link.mtu, mtu)));
         let is_routed = self
             .links
             .iter()
             .zip(addresses)
             .all(|(own_link, peer_address)| !share_network(own_link.address, *peer_address, own_link.prefix));
-        if mtu_too_small {
+        if self.links.iter().all(|own_link| own_link.mac.is_none() && own_link.ifindex != 0) {
+            permanent(
+                "packets cannot be forwarded over a tunnel without an Ethernet header; add an Ethernet link to `backplane`",
+            )
+        } else if mtu_too_small {
             permanent(
                 "the backplane MTU is smaller than the VIP interface's; raise it, or open connections will \
                      break during a move",

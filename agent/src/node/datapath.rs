@@ -108,6 +108,10 @@ impl KernelDatapath {
             send_errno: self.heartbeats.send_errno.load(Relaxed),
             network: Arc::clone(&links.network),
             backplane: links.backplane.clone(),
+            acknowledgments: peer_links
+                .clone()
+                .filter_map(|key| Some((key, self.tables.peer(key.0).links.get(key.1)?.ack_received.load())))
+                .collect(),
             link_faults: peer_links.filter_map(|key| Some((key, self.quality.fault(key.0, key.1)?))).collect(),
             steering_obstacles: peers().filter_map(obstacle).collect(),
         };
@@ -153,7 +157,7 @@ impl Datapath for KernelDatapath {
         View {
             now,
             clock_gain,
-            peers: self.peers.iter().map(|peer| (*peer, peer_view(&self.tables.peer_view(*peer), me))).collect(),
+            peers: self.peers.iter().map(|peer| (*peer, peer_view(&self.tables, *peer, me))).collect(),
             lease_end: self.tables.lease_end(),
             stalls: self.heartbeats.stalls(now, self.heartbeats.interval(self.timing.interval_ns)),
             interfaces_up: links.network.all_interfaces_up(),
@@ -171,6 +175,7 @@ impl Datapath for KernelDatapath {
         heartbeats.progress.fetch_add(1, Relaxed);
         heartbeats.leader.store(raft.leader.map_or(0, |leader| u32::from(leader.0)), Relaxed);
         heartbeats.term.store(raft.term, Relaxed);
+        heartbeats.set_lease_limit(core.lease_limit());
         heartbeats.log_index.store(raft.log_index, Relaxed);
         heartbeats.interval_max.store(self.timing.interval_for(core.state().lease_ns), Relaxed);
         // In a heartbeat, a voter's bit is its ID minus one.
@@ -244,7 +249,8 @@ impl Datapath for KernelDatapath {
 }
 
 /// Returns the part of a peer's row that the core uses.
-fn peer_view(row: &baton_kernel::PeerView, me: VoterId) -> PeerView {
+fn peer_view(tables: &Tables, peer: VoterId, me: VoterId) -> PeerView {
+    let row = tables.peer_view(peer);
     PeerView {
         last_acknowledged: row.last_acknowledged,
         floor: row.floor,
@@ -256,6 +262,9 @@ fn peer_view(row: &baton_kernel::PeerView, me: VoterId) -> PeerView {
         progress_changed_at: row.progress_changed_at,
         leader: row.leader,
         term: row.term,
+        lease_basis: tables.lease_basis(peer),
+        limits_lease: row.limits_lease,
+        is_alone: row.is_alone,
         // In a heartbeat, a voter's bit is its ID minus one.
         cannot_reach_me: u16::from(row.unreachable) << 1 & me.bit() != 0,
     }

@@ -49,6 +49,7 @@ impl RaftLog {
             me: config.this.id,
             voters: config.shared.voters.keys().copied().collect(),
             two_nodes: config.shared.two_nodes,
+            may_split: config.shared.pair_fencing.uses_network,
             check_overruled: !may_fence,
             lease_ns: config.shared.timing.lease_ns,
             snapshot_entries: None,

@@ -296,6 +296,7 @@ fn hand_over_heartbeats(helper: Option<HelperProcess>, state: &HeartbeatState) {
         sequence: state.sequence.load(Relaxed),
         progress: state.progress.load(Relaxed),
         term: state.term.load(Relaxed),
+        lease_limit: state.lease_limit(),
         log_index: state.log_index.load(Relaxed),
     };
     if let Some(Err(error)) = helper.map(|helper| helper.hand_over(&last)) {

@@ -9,8 +9,8 @@ use baton_quorum::{QuorumError, incarnation, prepare_resync};
 
 /// The data directory is prepared for a start that will be accepted, so the agent restarts itself.
 #[derive(Debug, thiserror::Error)]
-#[error("the cluster has retired the previous machine with this member ID; restarting to replace it")]
-pub struct StartAgain;
+#[error("{0}")]
+pub struct StartAgain(pub String);
 
 /// Prepares the data directory for the next start, and returns the error for the operator.
 pub fn prepare_next(config: &Config, own: Incarnation, error: QuorumError) -> anyhow::Error {
@@ -25,6 +25,10 @@ pub fn prepare_next(config: &Config, own: Incarnation, error: QuorumError) -> an
             let name = config.shared.name_of(peer);
             let is_lost = matches!(error, QuorumError::DataLost { .. });
             match prepare_resync(dir, incarnation).map(|aside| aside.filter(|_| !is_lost)) {
+                Ok(aside) if config.shared.pair_fencing.uses_network => {
+                    aside.iter().for_each(|aside| warn!(to = %aside.display(), "both nodes have run alone; moved this node's Raft log aside"));
+                    StartAgain(format!("restarting to copy the Raft log from {name}")).into()
+                }
                 Ok(None) => anyhow!("this node's Raft log is missing; the next start copies it from {name}"),
                 Ok(Some(aside)) => anyhow!(
                     "an operator started {name} alone while this node was down. The old state of this node was moved \
@@ -37,7 +41,11 @@ pub fn prepare_next(config: &Config, own: Incarnation, error: QuorumError) -> an
         // Only a replacement skips to such a number. The next start asks the members to confirm it.
         QuorumError::DataLost { incarnation, .. } if incarnation > own && incarnation % REPLACEMENT_STEP == 0 => {
             match incarnation::skip_past(dir, incarnation) {
-                Ok(()) => StartAgain.into(),
+                Ok(()) => StartAgain(
+                    "the cluster has retired the previous machine with this member ID; restarting to replace it"
+                        .to_owned(),
+                )
+                .into(),
                 Err(error) => anyhow::Error::new(error).context("cannot write the start counter in `data_dir`"),
             }
         }

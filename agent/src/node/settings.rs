@@ -74,6 +74,7 @@ pub fn groups(config: &Config, has_gate: bool) -> Vec<GroupSettings> {
             })
             .max(),
         constraints: g.constraints.clone(),
+        assignment_timeout: g.providers.iter().map(|provider| provider.timeout_ns).max().unwrap_or(0),
         connection_grace: g.connection_grace(&config.shared.timing),
         refused_for: if g.resources.is_empty() { FAILURE_EXPIRES } else { g.failure_timeout_ns },
     });
@@ -99,6 +100,6 @@ fn pairs_with(config: &Config) -> u16 {
         .voters
         .keys()
         .copied()
-        .filter(|node| *node != config.this.id && has_fence_device(node))
+        .filter(|node| *node != config.this.id && (shared.pair_fencing.uses_network || has_fence_device(node)))
         .fold(0, |mask, node| mask | node.bit())
 }

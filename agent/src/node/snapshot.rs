@@ -43,6 +43,8 @@ pub struct DatapathState {
     pub backplane: Vec<String>,
     /// The faults of backplane links, by peer and link number.
     pub link_faults: BTreeMap<(VoterId, usize), Fault>,
+    /// The number of acknowledgments that have arrived, by peer and link number.
+    pub acknowledgments: BTreeMap<(VoterId, usize), u64>,
     /// Why packets cannot be steered to a peer.
     pub steering_obstacles: BTreeMap<VoterId, Obstacle>,
 }

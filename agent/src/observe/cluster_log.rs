@@ -20,12 +20,17 @@ impl ClusterLog {
 }
 
 impl Component for ClusterLog {
-    fn on_event(&mut self, event: &Event, _context: &mut Context<'_>) {
+    fn on_event(&mut self, event: &Event, context: &mut Context<'_>) {
         let Event::Cluster(event) = event else { return };
         match event {
             ClusterEvent::EntryRejected(entry) => {
                 self.rejected_entries += 1;
                 debug!(entry, "Raft entry rejected by compare-and-set");
+            }
+            ClusterEvent::TieBreaker(TieBreakerEntry::Alone { node, other, left: false, .. })
+                if context.snapshot.config().shared.pair_fencing.uses_network =>
+            {
+                warn!(node = %node.name(), unreachable = %other.name(), "continuing with one node");
             }
             ClusterEvent::TieBreaker(TieBreakerEntry::Alone { node, other, left: false, .. }) => {
                 warn!(node = %node.name(), fenced = %other.name(), "continuing with one node after fencing");

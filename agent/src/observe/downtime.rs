@@ -23,7 +23,7 @@ use baton_cluster::{
     state::GroupState,
     timing::majority,
 };
-use baton_config::duration::brief;
+use baton_config::{Group, duration::brief};
 use baton_telemetry::{
     notice::{Notice, NoticeKind},
     outage::ServiceState,
@@ -123,6 +123,10 @@ impl Component for ServiceWatch {
                     self.unsent.extend(self.groups.get(group).map(|known| known.report(now, group)));
                 }
             }
+            Event::Cluster(ClusterEvent::SplitBrainEnded(other)) => {
+                let text = format!("both nodes ran alone; {} sets its Raft log aside", other.name());
+                context.act(Action::Notice(Notice::new(NoticeKind::SplitBrain, text)));
+            }
             // An unreachable owner cannot report its outage.
             Event::Cluster(ClusterEvent::OwnerChanged {
                 group,
@@ -134,10 +138,15 @@ impl Component for ServiceWatch {
                 let service = ServiceState::Down(format!("{} was unreachable", owner.name()));
                 self.set(served_until(snapshot, *owner).min(now), group, epoch.saturating_sub(1), service, context);
             }
-            Event::Peer(_, message) => match &**message {
+            Event::Peer(from, message) => match &**message {
                 PeerMessage::Service(reports) => {
                     for report in reports.iter().filter(|report| !snapshot.core.state().must_stop(&report.group)) {
-                        if report.service == ServiceState::Up && has_providers(snapshot, &report.group) {
+                        if report.service == ServiceState::Up
+                            && snapshot.config().shared.groups.get(&report.group).is_some_and(Group::has_confirmed_path)
+                            && !snapshot.supports(*from, Protocol::OPERATIONS)
+                        {
+                            // Later versions report their reachability instead.
+
                             context.act(Action::Announced(report.group.clone(), report.epoch));
                         }
                         self.set(

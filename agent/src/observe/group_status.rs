@@ -7,13 +7,18 @@ use crate::{
     lifecycle::withheld,
     node::Snapshot,
 };
-use baton_api::status::{FenceStatus, GroupStatus, VipStatus};
+use baton_api::{
+    status::ReachabilityStatus,
+    status::{FenceStatus, GroupStatus, VipStatus},
+};
 use baton_cluster::{
     command::GateRole,
     entry::{AdminFlag, Scope},
     ids::{GroupId, VoterId},
     message::Report,
     placement::Ineligibility,
+    protocol::Protocol,
+    reachability::Finding,
     state::StayReason,
 };
 use baton_config::{Announce, Group, Vip};
@@ -72,7 +77,12 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
         weighted_checks: weighted_checks.map(|check| check.name.clone()).collect(),
         checks: components.scores.failed_checks(group),
         flapping: reported(snapshot, id, |report| &report.flapping),
-        probe: components.probes.status(snapshot, id),
+        probe: components.reachability.probes.status(snapshot, id),
+        reachability: group
+            .nodes
+            .iter()
+            .filter_map(|node| Some((name(*node), reachability(snapshot, group, *node)?)))
+            .collect(),
         vips: group.vips.iter().map(vip).collect(),
         spare_ranks: if group.announce == Announce::Bgp { rank::spare(cluster, id) } else { None },
         candidates: eligible.iter().filter(|node| Some(node.node) != owner).map(|node| name(node.node)).collect(),
@@ -85,6 +95,22 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
         (Some(_), Some(owner)) => format!("{} is the owner{}", name(owner), explain_owner(snapshot, id, &status)),
     };
     status
+}
+
+fn reachability(snapshot: &Snapshot, group: &Group, node: VoterId) -> Option<ReachabilityStatus> {
+    let report = snapshot.core.report_of(node).filter(|_| !snapshot.is_unreachable(node))?;
+    let evidence = report.reachability.of(&group.id);
+    let owned = snapshot.core.state().groups.get(&group.id).filter(|state| state.owner == Some(node));
+    let is_from_standby = owned.is_some_and(|state| group.has_confirmed_path() && evidence.epoch != Some(state.epoch));
+    let (finding, reason) = match evidence.finding {
+        _ if report.protocol < Protocol::OPERATIONS => (Finding::Unverified, "the node runs an older version"),
+        finding if is_from_standby && finding != Finding::Silent => (Finding::Confirming, "the group is starting"),
+        _ if evidence.reason.is_empty() => {
+            (Finding::Unverified, "to verify it, add the client network to `backplane`, or set `probe_targets`")
+        }
+        finding => (finding, evidence.reason.as_str()),
+    };
+    Some(ReachabilityStatus { state: finding.verdict(), finding, reason: reason.to_owned() })
 }
 
 /// Returns what each member's report lists for a group, by member name.

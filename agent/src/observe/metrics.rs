@@ -106,6 +106,7 @@ fn group(components: &Components, context: &Context<'_>, group: &GroupStatus, cl
         outdated: group.outdated.clone(),
         stopped: group.stopped || cluster_stopped,
         at_risk: false,
+        unreachable: group.cut_off(&context.snapshot.config().this.name).is_some(),
         conflicts: components.conflicts.count(&id),
         failed_checks: group.checks.iter().map(|check| check.name.clone()).collect(),
         probe_failed: group.probe.as_ref().map(|probe| !probe.problems.is_empty()),

@@ -186,9 +186,9 @@ fn links(sources: &Sources, snapshot: &Snapshot, voter: &Voter) -> Vec<LinkStatu
         let row = tables.link_view(voter.id, number).unwrap_or_default();
         let rtt = Log2Histogram { buckets: row.rtt, sum_ns: Some(row.rtt_sum) };
         let device = snapshot.datapath.backplane.get(number).cloned().unwrap_or_default();
-        let hook = hooks
-            .iter()
-            .find(|hook| hook.interface.name == device && matches!(hook.program, "beat_ingress" | "beat_xdp"));
+        let hook = hooks.iter().find(|hook| {
+            hook.interface.name == device && matches!(hook.program, "beat_ingress" | "beat_ip_ingress" | "beat_xdp")
+        });
         let last_seen_ns = (row.last_seen != 0).then(|| snapshot.now().saturating_sub(row.last_seen));
         LinkStatus {
             address: link.address.to_string(),

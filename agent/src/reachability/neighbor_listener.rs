@@ -28,7 +28,7 @@ use crate::{
     components::Event,
     lifecycle::active_config::ActiveConfig,
     node::NodeHandle,
-    peer_message::{PeerMessage, ProbeReply, ProbeRequest},
+    peer_message::{ProbeReply, ProbeRequest},
 };
 use baton_cluster::{
     command::GateRole,
@@ -42,9 +42,9 @@ use baton_netlink::{
     claim::Claim,
     frame::Frame,
     link::{self, Mac},
-    sysctl,
+    route, sysctl,
 };
-use baton_resources::check::ping::ping;
+use baton_resources::check::ping::has_route;
 
 /// The number of echo requests per address, and the timeout of each.
 const PINGS: u32 = 3;
@@ -328,12 +328,7 @@ impl Worker {
             return debug!(%from, "too many concurrent probes; dropping the request");
         }
         if request.routed {
-            let ProbeRequest { group, epoch, number, addresses, .. } = request;
-            return self.reply(
-                from,
-                ProbeReply { group, epoch, number, found: Vec::new(), pinged: Vec::new() },
-                addresses,
-            );
+            return self.reply(from, ProbeReply::new(&request, Vec::new()), request.addresses);
         }
         // A bond may have changed its MAC address.
         self.refresh_interfaces(clock::now());
@@ -365,11 +360,10 @@ impl Worker {
             }
             let answered = probe.answers.values().all(|macs| !macs.is_empty());
             if probe.times == PROBE_ATTEMPTS || probe.times > 0 && answered {
-                let ProbeRequest { group, epoch, number, ping, .. } = probe.request.clone();
                 let macs = |macs: &BTreeSet<Mac>| macs.iter().map(|mac| mac.0).collect();
                 let found = probe.answers.iter().map(|(ip, claimants)| (*ip, macs(claimants))).collect();
-                let to_ping = probe.answers.keys().copied().filter(|_| ping).collect();
-                self.reply(probe.from, ProbeReply { group, epoch, number, found, pinged: Vec::new() }, to_ping);
+                let to_ping = probe.answers.keys().copied().filter(|_| probe.request.ping).collect();
+                self.reply(probe.from, ProbeReply::new(&probe.request, found), to_ping);
                 return false;
             }
             for (at, frame) in &probe.frames {
@@ -399,20 +393,29 @@ impl Worker {
                 .is_none_or(|location| self.tables.gates().state(location.slot).1 == GateRole::Closed)
         };
         let addresses = to_ping.into_iter().filter(is_remote);
+        let interfaces: Vec<u32> = self.interfaces.iter().map(|interface| interface.index).collect();
         let (pings, node) = (futures::future::join_all(addresses.map(responds_to_ping)), self.node.clone());
         self.runtime.spawn(async move {
-            reply.pinged = pings.await.into_iter().flatten().collect();
-            node.send_message(owner, &PeerMessage::ProbeReply(reply));
+            for (address, response) in pings.await.into_iter().flatten() {
+                reply.pinged.push((address, response == Some(true)));
+                // The routers of another network need not know the VIP.
+                let next_hop = || route::next_hop(&mut RequestSocket::open().ok()?, address, None);
+                let has_no_route =
+                    response == Some(false) && next_hop().is_some_and(|hop| interfaces.contains(&hop.index));
+                reply.no_route.extend(has_no_route.then_some(address));
+            }
+            node.emit(Event::Probed(owner, reply));
         });
     }
 }
 
-/// Returns whether an address responds, or `None` if this machine cannot send to it.
-async fn responds_to_ping(address: IpAddr) -> Option<(IpAddr, bool)> {
+/// Returns the first result of [`has_route`], if there is any. The outer `None` means that this machine
+/// cannot send to the address.
+async fn responds_to_ping(address: IpAddr) -> Option<(IpAddr, Option<bool>)> {
     for _ in 0..PINGS {
-        if let Ok(sent) = tokio::time::timeout(PING_TIMEOUT, ping(address, None)).await {
-            return sent.ok().map(|()| (address, true));
+        if let Ok(response) = tokio::time::timeout(PING_TIMEOUT, has_route(address)).await {
+            return Some((address, Some(response.ok()?)));
         }
     }
-    Some((address, false))
+    Some((address, None))
 }

@@ -138,8 +138,7 @@ fn check_kernel(config: &Config, interfaces: &Interfaces) -> Vec<String> {
     let needs_bpf = config.me().is_some_and(|me| me.role == Role::Node) && !config.this.unenforced_lease;
     if needs_bpf {
         let virtual_macs = config.shared.groups.values().any(|group| group.virtual_mac.is_some());
-        let validated =
-            baton_kernel::validate(interfaces.present_links().chain(&interfaces.client_interfaces), virtual_macs);
+        let validated = baton_kernel::validate(&interfaces.client_interfaces, virtual_macs);
         errors.extend(validated.err().map(|error| causes(&error)));
     }
     errors

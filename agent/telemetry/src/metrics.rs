@@ -245,6 +245,8 @@ impl Scrape {
             None,
             unverified,
         )?;
+        let unreachable = groups().map(|g| ([("group", &*g.name)], flag(g.unreachable)));
+        out.gauges("group_unreachable", "Whether the clients of the group cannot reach this node", None, unreachable)?;
         let conflicts = groups().map(|g| ([("group", &*g.name)], g.conflicts));
         out.counters(
             "address_conflicts",

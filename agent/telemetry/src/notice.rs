@@ -257,6 +257,7 @@ impl Notice {
             NoticeKind::NodeFenced => "node fenced",
             NoticeKind::FenceFailed => "fencing failed",
             NoticeKind::QuorumLost => "quorum lost",
+            NoticeKind::SplitBrain => "split brain ended",
             NoticeKind::QuorumRestored => "quorum restored",
             NoticeKind::AgentStarted => "agent started",
             NoticeKind::AgentReloaded => "agent reloaded",
@@ -308,6 +309,7 @@ impl Notice {
             NoticeKind::ClusterStopped => "an operator stopped all groups".to_owned(),
             NoticeKind::ClusterStarted => "an operator started all groups".to_owned(),
             NoticeKind::QuorumLost
+            | NoticeKind::SplitBrain
             | NoticeKind::QuorumRestored
             | NoticeKind::AgentStarted
             | NoticeKind::AgentReloaded

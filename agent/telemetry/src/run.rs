@@ -49,6 +49,12 @@ pub struct BgpSession {
     pub ipv4: bool,
     /// Whether the session is established and carries IPv6 routes.
     pub ipv6: bool,
+    /// Whether the daemon's configuration keeps all kernel routes out of the session, for IPv4 and IPv6.
+    #[serde(skip)]
+    pub cannot_export: [bool; 2],
+    /// Whether the session has exported no route, for IPv4 and IPv6.
+    #[serde(skip)]
+    pub exports_nothing: [bool; 2],
 }
 
 impl GroupRun {

@@ -258,7 +258,7 @@ fn invalid_options_are_rejected_before_a_token_is_issued() {
     let (_dir, [lb1, new, ..]) = machines();
     for (file, args, expected) in [
         (&new, &["--as", "lb1"][..], "--node lb1=10.0.0.1 --node lb2=10.0.0.2"),
-        (&new, &["--node", "lb1=10.0.0.1", "--node", "lb2=10.0.0.2"], "a small cloud VM"),
+        (&new, &["--node", "lb1=10.0.0.1", "--node", "lb2=10.0.0.2"], "--tie-breaker network"),
         (&new, &["--node", "lb1"], "expected NAME=ADDRESS"),
         (&lb1, &["--only", "lb2"], "copy it from a member that has already joined"),
         (&lb1, &["--only", "lb9"], "invalid `--only lb9`"),

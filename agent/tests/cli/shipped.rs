@@ -47,6 +47,7 @@ fn metric_names() -> BTreeSet<String> {
         unfenced: Some("lb2".into()),
         outdated: vec!["lb2".into()],
         probe_failed: Some(true),
+        unreachable: false,
         failed_checks: vec!["uplink".into()],
         run: Some(run),
         serving: true,

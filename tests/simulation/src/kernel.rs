@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use baton_cluster::{
     command::{Electorate, GateRole},
     ids::{Epoch, Incarnation, Index, Nanos, VoterId},
+    pair::LeaseLimit,
     view::PeerView,
 };
 use baton_ebpf::{
@@ -22,6 +23,7 @@ use super::{mutation::Mutation, network::LINKS_MAX};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Heartbeat {
+    pub limit: Option<LeaseLimit>,
     pub from: VoterId,
     pub incarnation: Incarnation,
     /// Increases with every heartbeat on a link.
@@ -90,6 +92,7 @@ struct Peer {
 /// The control map, which the agent shares with the heartbeat thread.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Control {
+    pub limit: Option<LeaseLimit>,
     pub incarnation: Incarnation,
     pub gate_index: Index,
     /// The progress counter.
@@ -228,7 +231,10 @@ impl Kernel {
     /// expired lease was regained.
     pub fn renew_alone(&mut self, now: Nanos) -> bool {
         let before = self.control.lease_end;
-        if self.electorate.voters == self.me.bit() {
+        let is_within = |limit: LeaseLimit| {
+            self.view().get(&limit.partner).is_some_and(|peer| now < limit.until(peer.lease_basis, peer.is_alone))
+        };
+        if self.electorate.voters == self.me.bit() && self.control.limit.is_none_or(is_within) {
             self.control.lease_end = before.max(now + self.electorate.lease_ns);
         }
         before <= now && self.control.lease_end > now
@@ -264,6 +270,7 @@ impl Kernel {
             gate_index: if late { control.applied } else { control.gate_index },
             holds_lease: now < control.lease_end,
             token: control.token,
+            limit: control.limit,
             leader: control.leader,
             term: control.term,
             log_index: control.log_index,
@@ -320,6 +327,8 @@ impl Kernel {
                     log_index: heartbeat.log_index,
                     leader: (heartbeat.leader != 0).then_some(VoterId(heartbeat.leader)),
                     term: heartbeat.term,
+                    limits_lease: heartbeat.limit.is_some(),
+                    is_alone: heartbeat.limit.is_some_and(|limit| limit.is_alone),
                     cannot_reach_me: heartbeat.unreachable & self.me.bit() != 0,
                     ..PeerView::default()
                 });
@@ -327,6 +336,7 @@ impl Kernel {
                     last_acknowledged: row.acknowledged,
                     floor: row.floor,
                     last_seen: row.seen,
+                    lease_basis: row.stamp,
                     progress_changed_at: row.progress_changed_at,
                     ..view
                 };

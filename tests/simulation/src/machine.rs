@@ -38,6 +38,8 @@ pub struct Machine {
     /// A bitmask of the peers to which packets can be steered.
     pub steers: u16,
     pub client_link_up: bool,
+    /// Whether that link passes nothing although it has a carrier.
+    pub is_silent: bool,
     pub starts_fail: bool,
     /// The probability, in permille, that the event loop is preempted after a turn.
     pub preempted: u64,
@@ -70,6 +72,10 @@ pub struct Machine {
 }
 
 impl Machine {
+    pub const fn is_on_client_network(&self) -> bool {
+        self.client_link_up && !self.is_silent
+    }
+
     /// Converts true time to this machine's time.
     pub fn local(&self, now: Instant) -> Nanos {
         self.clock.local(now)

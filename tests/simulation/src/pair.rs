@@ -27,13 +27,26 @@ pub struct Pair {
     reboots: bool,
     /// Whether the client network has a gateway to probe.
     gateway: bool,
+    /// Whether that gateway is the tie-breaker (rule 15).
+    uses_network: bool,
 }
 
 impl Pair {
     pub fn of(seed: u64, hold_ns: Nanos) -> Self {
         let mut random = Random::new(seed, 12);
         let (fence_ns, reboots) = (random.range(4, 12) * hold_ns, random.per_mille(500));
-        Self { fence_ns, timeout_ns: random.range(2, 5) * hold_ns, reboots, gateway: random.per_mille(500), random }
+        Self {
+            fence_ns,
+            timeout_ns: random.range(2, 5) * hold_ns,
+            reboots,
+            gateway: random.per_mille(500),
+            uses_network: false,
+            random,
+        }
+    }
+
+    pub fn with_network_tie_breaker(self, uses_network: bool) -> Self {
+        Self { uses_network, gateway: self.gateway || uses_network, ..self }
     }
 
     /// The longest that a healthy node waits for its turn and for the fence.
@@ -46,7 +59,13 @@ impl Pair {
         // The turns must be further apart than the device's time, even if one of them is the early
         // one.
         let fence_ns = self.fence_ns + self.timeout_ns;
-        PairSettings { other: other(me), early_ns: self.timeout_ns * 5 / 8, first_turn_ns: self.timeout_ns, fence_ns }
+        PairSettings {
+            other: other(me),
+            early_ns: self.timeout_ns * 5 / 8,
+            first_turn_ns: self.timeout_ns,
+            fence_ns,
+            uses_network: self.uses_network,
+        }
     }
 }
 
@@ -146,9 +165,9 @@ impl World {
             let serves = |slot| matches!(machine.role(slot, self.now), GateRole::Owner { .. });
             // The periodic stalls of a run with lasting faults are shorter than a probe.
             let runs = machine.powered && (!machine.stalled || self.lasting.is_some());
-            machine.client_link_up && runs && (0..self.group_ids.len()).any(serves)
+            machine.is_on_client_network() && runs && (0..self.group_ids.len()).any(serves)
         };
-        let link_up = self.machines.get(position).is_some_and(|machine| machine.client_link_up);
+        let link_up = self.machines.get(position).is_some_and(Machine::is_on_client_network);
         let answered = self.machines.iter().enumerate().any(|(at, machine)| at != position && answers(machine));
         let client_side = match (link_up, self.pair.as_ref().is_some_and(|pair| pair.gateway)) {
             (true, true) => ClientSide::Proven,

@@ -108,6 +108,7 @@ impl World {
         restart_helper.number += 1;
         restart_helper.token += 1;
         let heartbeat = Heartbeat {
+            limit: None,
             from: machine.id,
             incarnation: restart_helper.incarnation,
             sequence: sequence_number(restart_helper.incarnation, restart_helper.number),

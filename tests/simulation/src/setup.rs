@@ -232,6 +232,7 @@ pub fn machine(id: VoterId, role: Role, preempted: u64, random: &mut Random) -> 
         hung: false,
         steers: 0,
         client_link_up: true,
+        is_silent: false,
         starts_fail: false,
         preempted,
         promises_late: (0, 0),

@@ -12,6 +12,7 @@ use super::{Baton, CLUSTER, GROUP};
 use crate::{
     load::proxy,
     power,
+    routed::Sessions,
     topology::{Lab, Machine},
 };
 
@@ -36,6 +37,9 @@ impl Baton {
     pub fn section(lab: &Lab, voter: &Machine) -> String {
         let backplane: Vec<_> = voter.backplane.iter().map(|a| format!("\"{a}\"")).collect();
         let (role, interface_line) = match (lab.is_node(voter), voter.client_addresses) {
+            (true, _) if lab.spec.routing.is_some_and(|routing| routing.sessions == Sessions::SecondUplink) => {
+                ("node", "front = [\"front0\", \"up1\"]\n")
+            }
             (true, _) => ("node", "front = [\"front0\"]\n"),
             (false, Some(_)) => ("arbiter", "asks = \"front0\"\n"),
             (false, None) => ("arbiter", ""),

@@ -103,8 +103,10 @@ pub fn run(
         thread::sleep(if n == 0 { Duration::ZERO } else { step.spacing });
         active_faults.inject(scene, *fault, *victim)?;
         if *fault == FaultKind::Rehearsal {
-            ranks = check_ranks(scene, before)?;
-            ensure!(ranks == Ranks::Exhausted || scene.lab.fabric.is_none(), "the moves did not use up the ranks");
+            wait::until(RECOVERY_TIMEOUT, "the ranks of the planned moves to be returned", || {
+                Ok(check_ranks(scene, before)? == Ranks::Spare)
+            })?;
+            ranks = Ranks::Spare;
         }
     }
     let outage_start = if ranks == Ranks::Exhausted && expected != Expected::Stops {

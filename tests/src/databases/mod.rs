@@ -80,7 +80,7 @@ impl DatabaseSite {
     pub fn with_logs<T>(&mut self, result: Result<T>) -> Result<T> {
         result.with_context(|| {
             let tail = "tail -n 15 /run/baton/web@*.log /var/log/postgresql/* /var/log/mysql/* /var/log/redis/* 2>/dev/null; \
-                journalctl -o cat -n 50 -u baton -u 'peer*'";
+                journalctl -o cat -n 50 -u baton -u 'peer*' || true";
             [self.run(0, tail), self.run(1, tail), self.baton(&["status"])].map(Result::unwrap_or_default).join("\n---\n")
         })
     }

@@ -49,6 +49,7 @@ fn patroni(machine: &Booted, position: usize) -> Result<[&'static str; 2]> {
         bootstrap: {{dcs: {{synchronous_mode: true, postgresql: {{use_pg_rewind: true}}}}}}\n\
         postgresql:\n  listen: '0.0.0.0:5432'\n  connect_address: '{name}:5432'\n  data_dir: /var/lib/postgresql/peer\n  \
         bin_dir: /usr/lib/postgresql/15/bin\n  parameters: {{unix_socket_directories: ''}}\n  \
+        remove_data_directory_on_rewind_failure: true\n  remove_data_directory_on_diverged_timelines: true\n  \
         pg_hba: ['host all,replication all all trust']\n  \
         authentication: {{superuser: {{username: postgres}}, replication: {{username: replicator}}}}\n"
     );

@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _, process::Command, time::Duratio
 
 use anyhow::Result;
 
-use super::{Daemon, NODE_AS, Routing, addresses, dir};
+use super::{Daemon, NODE_AS, Routing, Sessions, addresses, dir};
 use crate::{
     lab_dir::LabDir,
     netns::NetNs,
@@ -15,6 +15,7 @@ use crate::{
 
 const BIRD: &str = include_str!("../../../config/bgp/bird.conf");
 const FRR: &str = include_str!("../../../config/bgp/frr.conf");
+const ZEBRA: &str = include_str!("../../../config/bgp/zebra.conf");
 const FRR_BFD: &str = "bfd\n profile fast\n  receive-interval 50\n  transmit-interval 50\n exit\nexit\n";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -31,6 +32,12 @@ pub(super) fn node_configuration(routing: Routing, id: u8, router_as: u32) -> St
     if !routing.by_address {
         let shipped = if routing.daemon == Daemon::Bird { BIRD } else { FRR };
         let text = shipped.replace("10.1.1.", &format!("10.1.{id}.")).replace("fd01:1:", &format!("fd01:{id}:"));
+        let enable = |label| text.replace(&format!("# {label}:"), "").replace(&format!("! {label}:"), "");
+        let text = match routing.sessions {
+            Sessions::Bfd => enable("BFD"),
+            Sessions::SecondUplink => enable("unnumbered").replace("eth0", "up1"),
+            Sessions::Ebgp | Sessions::Ibgp => text,
+        };
         return text.replace("65001", &router_as.to_string());
     }
     let neighbor = Neighbor { local: addresses(1, id, 2), remote: addresses(1, id, 1), number: router_as, bfd: true };
@@ -55,15 +62,20 @@ pub(super) fn router_configuration(daemon: Daemon, own_as: u32, neighbors: &[Nei
     let sessions = neighbors.iter().flat_map(|n| [(n, 0, "ipv4"), (n, 1, "ipv6")]);
     let sessions = sessions.map(|(Neighbor { local, remote, number, bfd }, at, family)| {
         let (local, remote) = (&local[at], &remote[at]);
+let reflector = match daemon {
+_ if *number != own_as => String::new(),
+Daemon::Bird => "direct; rr client; ".to_owned(),
+Daemon::Frr => format!("  neighbor {remote} route-reflector-client\n  neighbor {remote} next-hop-self force\n"),
+};
         match daemon {
             Daemon::Bird => format!(
                 "protocol bgp {{ local {local} as {own_as}; neighbor {remote} as {number}; bfd {}; error wait time 1, 1; \
-                 connect delay time 1; connect retry time 1; {family} {{ import all; export all; next hop self; }}; }}\n",
+                 connect delay time 1; connect retry time 1; {reflector}{family} {{ import all; export all; next hop self; }}; }}\n",
                 if *bfd { "on" } else { "off" }
             ),
             Daemon::Frr => format!(
                 " neighbor {remote} remote-as {number}\n neighbor {remote} timers connect 1\n{} \
-                 address-family {family} unicast\n  neighbor {remote} activate\n exit-address-family\n",
+                 address-family {family} unicast\n  neighbor {remote} activate\n{reflector} exit-address-family\n",
                 if *bfd { format!(" neighbor {remote} bfd\n neighbor {remote} bfd profile fast\n") } else { String::new() }
             ),
         }
@@ -82,6 +94,23 @@ pub(super) fn router_configuration(daemon: Daemon, own_as: u32, neighbors: &[Nei
     head + &sessions.collect::<String>()
 }
 
+/// Returns a router's side of an unnumbered session, which follows [`router_configuration`].
+pub(super) fn unnumbered_session(daemon: Daemon, own_as: u32, interface: &str) -> String {
+    let activate =
+        |family| format!(" address-family {family} unicast\n  neighbor {interface} activate\n exit-address-family\n");
+    match daemon {
+        Daemon::Bird => format!(
+            "protocol bgp {{ local as {own_as}; neighbor fe80::2 as {NODE_AS}; interface \"{interface}\"; \
+             ipv4 {{ import all; export none; extended next hop on; }}; ipv6 {{ import all; export none; }}; }}\n"
+        ),
+        Daemon::Frr => format!(
+            " neighbor {interface} interface v6only remote-as {NODE_AS}\n{}{}",
+            activate("ipv4"),
+            activate("ipv6")
+        ),
+    }
+}
+
 /// Starts the daemons of one machine. The one that speaks BGP is the last.
 pub(super) fn start(lab_dir: &LabDir, routing: Routing, name: &str, ns: &NetNs, text: &str) -> Result<Vec<Proc>> {
     let dir = dir(lab_dir, name);
@@ -90,23 +119,40 @@ pub(super) fn start(lab_dir: &LabDir, routing: Routing, name: &str, ns: &NetNs, 
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o777))?;
     if routing.daemon == Daemon::Bird {
         fs::write(dir.join("bird.conf"), text)?;
-        let mut command = Command::new("bird");
-        command.arg("-d").arg("-c").arg(dir.join("bird.conf")).arg("-s").arg(dir.join("bird.ctl"));
-        return Ok(vec![Proc::spawn(lab_dir, ns, &format!("bird-{name}"), command)?]);
+        return Ok(vec![start_bird(lab_dir, name, ns, &[])?]);
     }
-    let daemons = [("zebra", ""), ("bfdd", FRR_BFD), ("bgpd", text)];
+    let daemons = [("zebra", ZEBRA), ("bfdd", FRR_BFD), ("bgpd", text)];
     let start = |(daemon, text): (&str, &str)| {
-        let file = |extension: &str| dir.join(format!("{daemon}.{extension}"));
-        fs::write(file("conf"), text)?;
-        let mut command = Command::new(format!("/usr/lib/frr/{daemon}"));
-        command.arg("-f").arg(file("conf")).arg("-i").arg(file("pid")).arg("-z").arg(dir.join("zserv"));
-        command.arg("--vty_socket").arg(&dir).args(["-P", "0", "--log", "stdout"]);
-        if daemon == "bfdd" {
-            command.arg("--bfdctl").arg(dir.join("bfdctl"));
-        }
-        let process = Proc::spawn(lab_dir, ns, &format!("{daemon}-{name}"), command)?;
-        wait::until(START_TIMEOUT, &format!("{daemon} to start on {name}"), || Ok(file("vty").exists()))?;
-        Ok(process)
+        fs::write(dir.join(format!("{daemon}.conf")), text)?;
+        start_frr(lab_dir, name, ns, daemon)
     };
-    daemons.into_iter().filter(|(daemon, _)| *daemon != "bfdd" || routing.by_address).map(start).collect()
+    daemons.into_iter().filter(|(daemon, _)| *daemon != "bfdd" || routing.has_bfd()).map(start).collect()
+}
+
+/// Starts the daemon that speaks BGP for a graceful restart.
+pub(super) fn restart(lab_dir: &LabDir, daemon: Daemon, name: &str, ns: &NetNs) -> Result<Proc> {
+    match daemon {
+        Daemon::Bird => start_bird(lab_dir, name, ns, &["-R"]),
+        Daemon::Frr => start_frr(lab_dir, name, ns, "bgpd"),
+    }
+}
+
+fn start_bird(lab_dir: &LabDir, name: &str, ns: &NetNs, options: &[&str]) -> Result<Proc> {
+    let (dir, mut command) = (dir(lab_dir, name), Command::new("bird"));
+    command.args(options).arg("-d").arg("-c").arg(dir.join("bird.conf")).arg("-s").arg(dir.join("bird.ctl"));
+    Proc::spawn(lab_dir, ns, &format!("bird-{name}"), command)
+}
+
+fn start_frr(lab_dir: &LabDir, name: &str, ns: &NetNs, daemon: &str) -> Result<Proc> {
+    let dir = dir(lab_dir, name);
+    let file = |extension: &str| dir.join(format!("{daemon}.{extension}"));
+    let mut command = Command::new(format!("/usr/lib/frr/{daemon}"));
+    command.arg("-f").arg(file("conf")).arg("-i").arg(file("pid")).arg("-z").arg(dir.join("zserv"));
+    command.arg("--vty_socket").arg(&dir).args(["-P", "0", "--log", "stdout"]);
+    if daemon == "bfdd" {
+        command.arg("--bfdctl").arg(dir.join("bfdctl"));
+    }
+    let process = Proc::spawn(lab_dir, ns, &format!("{daemon}-{name}"), command)?;
+    wait::until(START_TIMEOUT, &format!("{daemon} to start on {name}"), || Ok(file("vty").exists()))?;
+    Ok(process)
 }

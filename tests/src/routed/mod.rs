@@ -27,11 +27,24 @@ pub enum Daemon {
     Frr,
 }
 
+/// The variants of the shipped configurations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Sessions {
+    Ebgp,
+    /// All routers are route reflectors in the nodes' AS.
+    Ibgp,
+    Bfd,
+    /// Each node also has an unnumbered session on `up1`, a direct link to its router.
+    SecondUplink,
+}
+
 /// The routers of a lab, and what the nodes announce to them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Routing {
     /// The software on all nodes and routers.
     pub daemon: Daemon,
+    pub sessions: Sessions,
+
     /// Whether each node has its own leaf below a spine, instead of one router for all.
     pub leaf_spine: bool,
     /// Whether the nodes announce the VIPs that they have as addresses, with BFD at 3 × 50 ms. This
@@ -43,11 +56,26 @@ pub struct Routing {
 
 impl Routing {
     pub const fn one_router(daemon: Daemon) -> Self {
-        Self { daemon, leaf_spine: false, by_address: false, settle_time: Duration::from_secs(300) }
+        Self {
+            daemon,
+            sessions: Sessions::Ebgp,
+            leaf_spine: false,
+            by_address: false,
+            settle_time: Duration::from_secs(300),
+        }
     }
 
     pub const fn leaf_spine(daemon: Daemon) -> Self {
         Self { leaf_spine: true, ..Self::one_router(daemon) }
+    }
+
+    fn has_bfd(self) -> bool {
+        self.by_address || self.sessions == Sessions::Bfd
+    }
+
+    /// Returns the AS number of a leaf, or of the spine for 0.
+    fn router_as(self, number: u8) -> u32 {
+        if self.sessions == Sessions::Ibgp { NODE_AS } else { SPINE_AS + u32::from(number) }
     }
 
     /// Returns the number of routers that the nodes are connected to.
@@ -68,6 +96,8 @@ impl Routing {
 pub struct Fabric {
     /// The BGP daemon of each node.
     pub node_daemons: Vec<Proc>,
+    /// The BGP daemon of each leaf.
+    pub leaf_daemons: Vec<Proc>,
     _others: Vec<Proc>,
     /// The routers that the nodes are connected to.
     pub leaves: Vec<Machine>,
@@ -75,7 +105,8 @@ pub struct Fabric {
     pub top: NetNs,
 }
 
-fn dir(lab_dir: &LabDir, machine: &str) -> PathBuf {
+/// Returns the directory with the configuration and the sockets of a machine's daemons.
+pub fn dir(lab_dir: &LabDir, machine: &str) -> PathBuf {
     lab_dir.path().join(format!("{machine}.routing"))
 }
 
@@ -101,6 +132,35 @@ fn connect(upper: &NetNs, lower: &NetNs, tier: u8, link: u8) -> Result<()> {
     add_addresses(upper, &name, &addresses(tier, link, 1))?;
     add_addresses(lower, "up0", &addresses(tier, link, 2))?;
     add_default_routes(lower, &addresses(tier, link, 1))
+}
+
+/// Adds the second uplink of a node, and returns the name of the router's end.
+fn connect_unnumbered(leaf: &NetNs, node: &Machine) -> Result<String> {
+    let name = format!("direct{}", node.id);
+    leaf.ip(&format!("link add name {name} type veth peer name up1 netns {}\n", node.ns.path().display()))?;
+    for (ns, end, host) in [(leaf, &*name, 1), (&node.ns, "up1", 2)] {
+        ns.ip(&format!(
+            "link set {end} addrgenmode none\nlink set {end} up\naddress add fe80::{host}/64 dev {end} nodad\n"
+        ))?;
+        for interface in ["all", end] {
+            ns.sysctl(&format!("net/ipv4/conf/{interface}/rp_filter"), "0")?;
+        }
+    }
+    for family in ["ipv4", "ipv6"] {
+        node.ns.sysctl(&format!("net/{family}/conf/front0/ignore_routes_with_linkdown"), "1")?;
+    }
+    node.ns.ip(
+        "route add 0.0.0.0/0 via inet6 fe80::1 dev up1 metric 2000\nroute add ::/0 via fe80::1 dev up1 metric 2000\n",
+    )?;
+    Ok(name)
+}
+
+/// Starts the BGP daemon of a node again after it was killed.
+pub fn restart_daemon(lab: &mut Lab, node: usize) -> Result<()> {
+    let routing = lab.spec.routing.context("the lab is not routed")?;
+    let daemon = daemons::restart(lab.dir(), routing.daemon, &lab.nodes[node].name, &lab.nodes[node].ns)?;
+    lab.fabric.as_mut().context("the lab is not routed")?.node_daemons[node] = daemon;
+    Ok(())
 }
 
 fn make_router(ns: &NetNs) -> Result<()> {
@@ -140,18 +200,23 @@ impl Fabric {
         connect(&top, &client.ns, 9, 1)?;
 
         let (mut node_daemons, mut others, mut spine_neighbors) = (Vec::new(), Vec::new(), Vec::new());
+        let mut leaf_daemons = Vec::new();
         for (leaf, number) in leaves.iter().zip(1..) {
-            let (leaf_as, mut neighbors) = (SPINE_AS + u32::from(number), Vec::new());
+            let (leaf_as, mut neighbors, mut unnumbered) = (routing.router_as(number), Vec::new(), String::new());
             for node in nodes.iter().filter(|node| !routing.leaf_spine || node.id == number) {
                 let (router, own) = (addresses(1, node.id, 1), addresses(1, node.id, 2));
                 add_addresses(&leaf.ns, "front0", &router)?;
                 add_addresses(&node.ns, "front0", &own)?;
                 add_default_routes(&node.ns, &router)?;
+                if routing.sessions == Sessions::SecondUplink {
+                    unnumbered +=
+                        &daemons::unnumbered_session(routing.daemon, leaf_as, &connect_unnumbered(&leaf.ns, node)?);
+                }
                 let text = daemons::node_configuration(routing, node.id, leaf_as);
                 let mut started = daemons::start(lab_dir, routing, &node.name, &node.ns, &text)?;
                 node_daemons.extend(started.pop());
                 others.extend(started);
-                neighbors.push(Neighbor { local: router, remote: own, number: NODE_AS, bfd: routing.by_address });
+                neighbors.push(Neighbor { local: router, remote: own, number: NODE_AS, bfd: routing.has_bfd() });
             }
             if routing.leaf_spine {
                 connect(&top, &leaf.ns, 2, number)?;
@@ -162,18 +227,19 @@ impl Fabric {
                 neighbors.push(Neighbor {
                     local: [v4.clone(), v6.clone()],
                     remote: up.clone(),
-                    number: SPINE_AS,
+                    number: routing.router_as(0),
                     bfd: false,
                 });
                 spine_neighbors.push(Neighbor { local: up, remote: [v4, v6], number: leaf_as, bfd: false });
             }
-            let text = daemons::router_configuration(routing.daemon, leaf_as, &neighbors);
+            let text = daemons::router_configuration(routing.daemon, leaf_as, &neighbors) + &unnumbered;
             others.extend(daemons::start(lab_dir, routing, &leaf.name, &leaf.ns, &text)?);
+            leaf_daemons.extend(others.pop());
         }
         if routing.leaf_spine {
-            let text = daemons::router_configuration(routing.daemon, SPINE_AS, &spine_neighbors);
+            let text = daemons::router_configuration(routing.daemon, routing.router_as(0), &spine_neighbors);
             others.extend(daemons::start(lab_dir, routing, "spine", &top, &text)?);
         }
-        Ok(Self { node_daemons, _others: others, leaves, top })
+        Ok(Self { node_daemons, leaf_daemons, _others: others, leaves, top })
     }
 }

@@ -73,6 +73,12 @@ impl Builder {
         self
     }
 
+    /// Gives the nodes a default gateway, and heartbeats on the client network.
+    pub fn with_gateway(self) -> Result<Self> {
+        self.lab.add_gateway()?;
+        Ok(self.with_client_link())
+    }
+
     /// Includes another VIP in the safety checks.
     #[must_use]
     pub fn watching(mut self, vip: IpAddr) -> Self {

@@ -28,6 +28,7 @@ use crate::{
     periodic::Periodic,
     power,
     scene::Scene,
+    topology::CLIENT_NETWORK,
     topology::{Machine, Spec},
     wait,
 };
@@ -136,9 +137,12 @@ impl Soak {
             Topology::Three => (usual, baton),
             Topology::Five => (Spec { nodes: 3, spare: true, ..usual }, baton),
             Topology::Pair => (Spec { arbiter: false, ..usual }, baton.two_nodes()),
+            Topology::NetworkPair => (Spec { arbiter: false, ..usual }, baton.network_pair()),
         };
-        let builder = Scene::builder(spec)?;
-        if topology == Topology::Pair && seed % 2 == 1 {
+        let mut builder = Scene::builder(spec)?;
+        if topology == Topology::NetworkPair {
+            builder = builder.with_gateway()?;
+        } else if topology != Topology::Pair || seed % 2 == 1 {
             builder.lab.add_gateway()?;
         }
         let disks = Disk::for_raft_logs(&builder.lab)?;
@@ -181,6 +185,9 @@ impl Soak {
             thread::sleep(episode.length / 4);
         }
         thread::sleep(episode.length.saturating_sub(began.elapsed()));
+        if episode.faults.iter().any(|(fault, _)| *fault == Fault::SilentLink) {
+            thread::sleep(self.topology.bound().min(Duration::from_secs(3)));
+        }
         // A short episode must not end a failover that would have exceeded the bound.
         let bound = self.topology.bound();
         let served = || {
@@ -208,7 +215,8 @@ impl Soak {
 
     fn inject(&mut self, fault: Fault, voter: usize, active: &mut Active) -> Result<()> {
         let Scene { lab, system, .. } = &mut self.scene;
-        let (machine, wires, backplanes) = (&self.voters[voter], lab.network_faults(), lab.backplanes());
+        let (machine, wires) = (&self.voters[voter], lab.network_faults());
+        let backplanes = if self.topology == Topology::NetworkPair { lab.networks() } else { lab.backplanes() };
         let milliseconds = Duration::from_millis;
         match fault {
             Fault::Dead => {
@@ -227,6 +235,8 @@ impl Soak {
                 thread::sleep(length);
                 paused.resume(lab)?;
             }
+            Fault::SilentLink if lab.is_node(machine) => wires.cut_off(&machine.name, &[CLIENT_NETWORK])?,
+            Fault::SilentLink => {}
             Fault::Stalls => {
                 let pid = system.process(voter).context("no agent is running on that machine")?.pid();
                 active.periodic.push(Periodic::stall(pid, milliseconds(20), milliseconds(70))?);
@@ -243,7 +253,7 @@ impl Soak {
             Fault::Dead | Fault::Killed | Fault::Paused | Fault::Isolated | Fault::DropOutbound => Condition::Down,
             Fault::DropInbound => Condition::Deaf,
             Fault::DiskHangs => Condition::DiskHangs,
-            Fault::MachinePaused(_) | Fault::Stalls | Fault::SlowDisk => Condition::Healthy,
+            Fault::MachinePaused(_) | Fault::SilentLink | Fault::Stalls | Fault::SlowDisk => Condition::Healthy,
         };
         let cuts_backplane = matches!(fault, Fault::Isolated | Fault::DropOutbound | Fault::DropInbound);
         active.is_split |= cuts_backplane && self.topology == Topology::Pair;

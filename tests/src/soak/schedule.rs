@@ -13,6 +13,8 @@ pub enum Topology {
     Five,
     /// Two nodes that fence each other.
     Pair,
+    /// Two nodes whose tie-breaker is the network.
+    NetworkPair,
 }
 
 impl Topology {
@@ -21,7 +23,7 @@ impl Topology {
         match self {
             Self::Three => 3,
             Self::Five => 5,
-            Self::Pair => 2,
+            Self::Pair | Self::NetworkPair => 2,
         }
     }
 
@@ -29,6 +31,8 @@ impl Topology {
     pub const fn bound(self) -> Duration {
         match self {
             Self::Three | Self::Five => Duration::from_secs(3),
+            // A node that has just started waits for the longest lease that its partner can have.
+            Self::NetworkPair => Duration::from_secs(6),
             // One second is for the lab's fence device.
             Self::Pair => Duration::from_secs(16),
         }
@@ -54,6 +58,8 @@ pub enum Fault {
     DiskHangs,
     /// The whole machine is paused for this long, as during a snapshot.
     MachinePaused(Duration),
+    /// The client-facing link passes nothing, but keeps its carrier.
+    SilentLink,
     /// The agent stalls regularly. The machine still counts as healthy.
     Stalls,
     /// The disk blocks regularly. The machine still counts as healthy.
@@ -106,11 +112,13 @@ enum Kind {
     Mild,
     /// One machine is paused.
     Pause,
+    /// Clients cannot reach one node.
+    Unreachable,
 }
 
-const KINDS: [Kind; ROUND] = [Kind::Failure, Kind::Failure, Kind::Mild, Kind::Pause];
+const KINDS: [Kind; ROUND] = [Kind::Failure, Kind::Failure, Kind::Mild, Kind::Pause, Kind::Unreachable];
 /// The number of episodes within which every kind of episode occurs, and every task follows a repair.
-pub const ROUND: usize = 4;
+pub const ROUND: usize = 5;
 const TASKS_AFTER_REPAIR: usize = TASKS.len().div_ceil(ROUND);
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
@@ -177,6 +185,7 @@ pub fn episodes(topology: Topology, seed: u64, longest: Duration) -> impl Iterat
                 let factor = LONGEST_PAUSE.div_duration_f64(SHORTEST_PAUSE).powf(random.random());
                 faults.push((Fault::MachinePaused(SHORTEST_PAUSE.mul_f64(factor)), take(random, true)));
             }
+            Kind::Unreachable => faults.push((Fault::SilentLink, take(random, true))),
             Kind::Mild => {}
         }
         if kind == Kind::Mild || random.random_bool(0.6) {
@@ -186,7 +195,7 @@ pub fn episodes(topology: Topology, seed: u64, longest: Duration) -> impl Iterat
         let mut draw = |deck: &mut Deck<Task>, count: usize| -> Vec<(Task, usize)> {
             (0..count).map(|_| (deck.draw(random), random.random_range(0..10_000))).collect()
         };
-        let during = draw(&mut tasks_during, if kind == Kind::Pause { 0 } else { 3 });
+        let during = draw(&mut tasks_during, if matches!(kind, Kind::Pause | Kind::Unreachable) { 0 } else { 3 });
         let after = draw(&mut tasks_after, TASKS_AFTER_REPAIR);
         // A node in standby mode is not eligible, so that could prevent the failover.
         let may_race = kind == Kind::Failure && during.first().is_some_and(|(task, _)| *task != Task::Standby);

@@ -58,6 +58,9 @@ fn read_request(stream: &TcpStream) -> Result<Request> {
 #[derive(Debug, Default)]
 pub struct Faults {
     pub is_throttling: bool,
+    /// This node fails the check of its permissions.
+    pub denies: Option<usize>,
+
     /// Changes from this node are kept in `delayed`, and their callers wait.
     pub delays: Option<usize>,
     pub delayed: Vec<String>,
@@ -87,6 +90,16 @@ impl Ec2 {
             if faults.is_throttling {
                 let error = "<Error><Code>RequestLimitExceeded</Code><Message>Slow down</Message></Error>";
                 return (503, format!("<Response><Errors>{error}</Errors></Response>"));
+            }
+            // moto ignores `DryRun` in some calls.
+            if body.contains("DryRun=true") {
+                let code = if faults.denies == Some(node) { "UnauthorizedOperation" } else { "DryRunOperation" };
+                return (
+                    412,
+                    format!(
+                        "<Response><Errors><Error><Code>{code}</Code><Message>-</Message></Error></Errors></Response>"
+                    ),
+                );
             }
             if is_change && faults.delays == Some(node) {
                 faults.delayed.push(body);

@@ -99,20 +99,30 @@ fn aws_route_survives_a_late_call_and_throttling() -> Result<()> {
     let (second, faults) = (1 - first, || ec2.faults.lock().unwrap());
     ensure!(location()? == targets[first]);
 
-    // The second node's call hangs. It is not serving, and the first node keeps draining.
+    // A standby without permissions is not ready.
+    let (lab, first_node) = (&scene.lab, scene.lab.nodes[first].clone());
+    let wait_for_standby = |state: &str| {
+        Baton::wait_for_status(lab, &first_node, state, |status| {
+            status["groups"][0]["reachability"][&lab.nodes[second].name]["state"] == state
+        })
+    };
+    faults().denies = Some(second);
+    wait_for_standby("unreachable")?;
+    ensure!(
+        Baton::command(lab, &first_node, &["move", GROUP, &lab.nodes[second].name]).is_err(),
+        "the move was accepted"
+    );
+    faults().denies = None;
+    wait_for_standby("reachable")?;
+
+    // The second node's call hangs, so the first node keeps serving.
     faults().delays = Some(second);
-    let first_node = scene.lab.nodes[first].clone();
-    // Without the probe's flows, only the missing confirmation can keep the drain open.
-    scene.probe = baton_lab::probe::Probe::start(&scene.lab.client()?.ns, [192, 0, 2, 99].into(), 100_000_000)?;
     Baton::command(&scene.lab, &first_node, &["move", "--no-wait", GROUP])?;
     wait::until(TIMEOUT, "the second node's call", || Ok(!faults().delayed.is_empty()))?;
     thread::sleep(Duration::from_secs(3));
-    for node in &scene.lab.nodes {
-        ensure!(group_state(&scene.lab, node)? == "unreachable", "{:#}", status(&scene.lab, node)?);
-    }
-    ensure!(status(&scene.lab, &first_node)?["groups"][0]["draining_on"] == *first_node.name, "the drain has ended");
+    ensure!(scene.wait_for_other_owner(second, 20_000_000, TIMEOUT)? == first);
 
-    // The first node takes the group back, and then the delayed call arrives.
+    // The move is canceled, and then the delayed call arrives.
     Fault::Kill.apply(&mut scene, second)?;
     wait::until(TIMEOUT, "the failover", || {
         Ok(status(&scene.lab, &first_node)?["groups"][0]["owner"] == *first_node.name)

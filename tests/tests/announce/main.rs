@@ -6,6 +6,7 @@
 mod api;
 mod cloud;
 mod routed;
+mod sessions;
 
 use std::time::Duration;
 

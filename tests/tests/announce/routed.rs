@@ -15,7 +15,7 @@ use baton_lab::{
     lock::Exclusive,
     netns::NetNs,
     probe::Probe,
-    routed::{Daemon, Fabric, Routing, ranks},
+    routed::{Daemon, Fabric, Routing},
     scene::{Builder, Scene},
     stall::repeat_if_stalled,
     topology::{Lab, Spec, VIP4, VIP6},
@@ -28,13 +28,13 @@ use super::{PROBE_INTERVAL_NS, TIMEOUT, agents, group_state, status};
 /// Far below the hold time.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
 /// This spans 60 flows, so that half of an ECMP route cannot pass for the whole.
-const SERVED_NS: u64 = 300_000_000;
+pub(super) const SERVED_NS: u64 = 300_000_000;
 
-fn routed(routing: Routing, spec: Spec) -> Result<Builder> {
+pub(super) fn routed(routing: Routing, spec: Spec) -> Result<Builder> {
     Scene::builder(Spec { routing: Some(routing), ..spec })
 }
 
-fn start(builder: Builder, agents: Baton) -> Result<(Scene, usize)> {
+pub(super) fn start(builder: Builder, agents: Baton) -> Result<(Scene, usize)> {
     let mut scene = builder.probe_every(PROBE_INTERVAL_NS).dual_stack().start(Box::new(agents))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     Ok((scene, owner))
@@ -45,7 +45,7 @@ fn fabric(lab: &Lab) -> Result<&Fabric> {
 }
 
 /// Waits until one node other than `old` serves all flows of the client and of `others`.
-fn wait_for_other(scene: &Scene, old: usize, others: &[Probe]) -> Result<usize> {
+pub(super) fn wait_for_other(scene: &Scene, old: usize, others: &[Probe]) -> Result<usize> {
     wait::until_some(FAILOVER_TIMEOUT, "another node to serve all flows", || {
         let owner = scene.probe.steady_owner(SERVED_NS).filter(|owner| usize::from(*owner) != old);
         let agree = scene.probe6.iter().chain(others).all(|probe| probe.steady_owner(SERVED_NS) == owner);
@@ -131,24 +131,14 @@ fn routes_of_a_hung_or_killed_agent_are_gone_before_the_owner_settles() -> Resul
 }
 
 #[test]
-fn every_member_warns_from_the_last_rank_until_the_owner_has_settled() -> Result<()> {
+fn any_number_of_moves_leaves_the_next_failover_working() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let routing = Routing { settle_time: Duration::from_secs(10), ..Routing::leaf_spine(Daemon::Bird) };
-    let (mut scene, mut owner) =
-        start(routed(routing, Spec::standard("routed-ranks"))?, agents().with_drain_timeout(1))?;
-    let (lab, members) = (&scene.lab, scene.lab.voters().cloned().collect::<Vec<_>>());
-    ensure!(!ranks::warns(lab, &lab.nodes[owner])?, "the first owner has no spare rank");
-    for _ in 0..5 {
-        Baton::command(lab, &lab.nodes[owner], &["move", "--no-drain", GROUP, &lab.nodes[1 - owner].name])?;
+    let builder = routed(Routing::leaf_spine(Daemon::Bird), Spec::standard("routed-ranks"))?;
+    let (mut scene, mut owner) = start(builder, agents().with_drain_timeout(1))?;
+    let lab = &scene.lab;
+    for _ in 0..13 {
+        Baton::move_group(lab, &lab.nodes[owner], GROUP, &lab.nodes[1 - owner].name, &["--no-drain"])?;
         owner = 1 - owner;
-    }
-    ensure!(ranks::check_warning(lab, &lab.nodes[owner], &members)?, "five moves left a spare rank");
-    let text = String::from_utf8(Baton::build_command(lab, &members[2], &["status"])?.output()?.stdout)?;
-    let expected = ["DEGRADED", "web has no spare route rank", "settle_time", "BFD"];
-    ensure!(expected.iter().all(|part| text.contains(part)), "{text}");
-
-    for member in &members {
-        wait::until(TIMEOUT, "the warning to end", || Ok(!ranks::warns(lab, member)?))?;
     }
     Fault::CutOff.apply(&mut scene, owner)?;
     wait_for_other(&scene, owner, &[]).map(drop)
@@ -172,6 +162,8 @@ fn follows_the_sessions(daemon: Daemon) -> Result<()> {
     ensure!(scene.wait_until_steady(TIMEOUT)? == old, "the group has moved");
 
     scene.lab.fabric.as_mut().context("the lab is not routed")?.node_daemons[old].kill()?;
+    // The router keeps the route for a graceful restart, so the owner waits for its daemon first.
+    scene.wait_for_other_owner(old, SERVED_NS, TIMEOUT)?;
     wait_for_other(&scene, old, &[])?;
     wait::until(TIMEOUT, "the group to be serving", || Ok(group_state(&scene.lab, &new_node)? == "serving"))?;
     let refused = Baton::command(&scene.lab, &new_node, &["move", GROUP, &old_node.name]).err();

@@ -156,6 +156,18 @@ fn a_pair_gains_and_loses_an_arbiter_and_replaces_a_node() -> Result<()> {
 }
 
 #[test]
+fn a_pair_with_the_network_as_its_tie_breaker_gains_an_arbiter() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let builder = Scene::builder(Spec::standard("network-arbiter"))?.with_gateway()?;
+    let mut scene = builder.with_load(Proxied::No).start(Box::new(agents().network_pair().without("arb")))?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    under_load(&mut scene, server::PORT, |scene| add(scene, owner, 2))?;
+    // A majority needs no probe target.
+    scene.lab.network_faults().cut_off(&scene.lab.observer.name, &[baton_lab::topology::CLIENT_NETWORK])?;
+    fail_over(&mut scene, owner, 1 - owner)
+}
+
+#[test]
 fn a_new_node_gets_its_address_on_the_client_network_as_a_link() -> Result<()> {
     let _lock = Exclusive::take()?;
     let builder = Scene::builder(Spec { nodes: 3, ..Spec::standard("add-link") })?.with_client_link();

@@ -37,6 +37,7 @@ fn quorum(status: &StatusReport) -> Vec<Problem> {
         let outage = || status.groups.iter().any(|group| GroupState::evaluate(status, group).is_outage());
         let critical = status.is_stalled() && outage();
         found.extend(pair.problems(&status.node).into_iter().map(|problem| problem.critical_if(critical)));
+        found.extend(pair.tie_breaker_problems(&status.node));
     } else if status.lacks_majority() {
         found.push(no_quorum(status));
     }

@@ -7,7 +7,7 @@ use crate::{
     risks::Outcome,
     status::{CheckStatus, GroupStatus, Liveness, NodeRun, PairBlocker, StatusReport, VipStatus, VoterStatus},
 };
-use baton_cluster::placement::Ineligibility;
+use baton_cluster::{placement::Ineligibility, reachability::Finding};
 use baton_telemetry::{run::RunState, timestamp};
 
 /// Whether a group is served anywhere in the cluster, and if not, why.
@@ -71,14 +71,21 @@ impl GroupState {
         // Only the owner knows whether the interface that is down has a VIP of this group.
         let uncertain =
             owner.liveness == Liveness::Hung || group.has_obstacle(&owner.name, Ineligibility::InterfaceDown);
-        Self::from_resources(group).unwrap_or(if uncertain { Self::Unknown } else { Self::Serving })
+        Self::from_resources(group).unwrap_or(if group.cut_off(&owner.name).is_some() {
+            Self::Unreachable
+        } else if uncertain {
+            Self::Unknown
+        } else {
+            Self::Serving
+        })
     }
 
     fn on_this_node(status: &StatusReport, group: &GroupStatus) -> Self {
         if !group.serving_here {
             return Self::Down;
         }
-        let unreachable = group.vips.iter().any(|vip| vip.is_missing() || link_is_down(status, vip))
+        let unreachable = group.vips.iter().any(|vip| vip.is_missing() || link_is_down(status, group, vip))
+            || group.cut_off(&status.node).is_some()
             || group.probe.iter().any(|probe| !probe.problems.is_empty());
         Self::from_resources(group).unwrap_or(if unreachable { Self::Unreachable } else { Self::Serving })
     }
@@ -127,8 +134,9 @@ fn may_be_running(status: &StatusReport, owner: &VoterStatus) -> bool {
     status.lacks_majority() || others.any(|v| !v.cannot_reach.contains(&owner.name))
 }
 
-fn link_is_down(status: &StatusReport, vip: &VipStatus) -> bool {
-    status.interfaces.iter().any(|front| !front.up && front.device == vip.device)
+/// A routed VIP does not depend on its own interface, because the node may have another uplink.
+fn link_is_down(status: &StatusReport, group: &GroupStatus, vip: &VipStatus) -> bool {
+    group.spare_ranks.is_none() && status.interfaces.iter().any(|front| !front.up && front.device == vip.device)
 }
 
 fn group_problem(group: &GroupStatus, kind: ProblemKind, cause: String) -> Problem {
@@ -153,12 +161,32 @@ pub(super) fn problems(status: &StatusReport, group: &GroupStatus) -> Vec<Proble
             group_problem(group, ProblemKind::Announcement, cause).next(next).critical_if(!problem.was_confirmed),
         );
     }
+    let is_explained = found.iter().any(|problem| problem.severity == Severity::Critical);
+    found.extend(reachability(group, state, is_explained));
     let explained = stalled || found.iter().any(|problem| problem.severity == Severity::Critical);
     found.extend(service(status, group, state).map(|problem| problem.redundant_if(explained)));
     found.extend(exhausted_ranks(group));
     found.extend(readiness(status, group));
     found.extend(operator_requests(group));
     found
+}
+
+fn reachability(group: &GroupStatus, state: GroupState, is_explained: bool) -> impl Iterator<Item = Problem> {
+    let name = &group.name;
+    group.reachability.keys().filter_map(move |node| {
+        let (found, is_owner) = (group.cut_off(node)?, group.owner.as_ref() == Some(node));
+        let next = match found.finding {
+            Finding::Silent => format!("Check the switch port and the VLAN of {node}"),
+            Finding::NoRoute => format!("Check the routing daemon on {node}, and its router"),
+            Finding::ProviderFails => format!("Check the cloud credentials and permissions of {node}"),
+            Finding::FailedBefore => format!("Fix the cause, then test it with `baton move {name} {node}`"),
+            _ => format!("Check the routes and filters between the clients and {node}"),
+        };
+        let cause = format!("clients of {name} cannot reach {node}: {}", found.reason);
+        let problem = group_problem(group, ProblemKind::Unreachable, cause).next(next);
+        let is_redundant = if is_owner { is_explained } else { group.has_obstacle(node, Ineligibility::InterfaceDown) };
+        Some(problem.critical_if(is_owner && state == GroupState::Unreachable).redundant_if(is_redundant))
+    })
 }
 
 /// The fact that the group is not served, for when no more specific cause is known.
@@ -267,7 +295,8 @@ fn readiness(status: &StatusReport, group: &GroupStatus) -> Vec<Problem> {
     {
         let in_risk = status.risks.iter().any(|risk| risk.outcome == Outcome::Degrades && risk.groups.contains(name));
         let problem = group_problem(group, ProblemKind::NotReady, format!("{name} is not ready on {node}: {why}"));
-        let redundant = in_risk && group.owner.as_ref() != Some(node);
+        let redundant = (in_risk && group.owner.as_ref() != Some(node))
+            || group.cut_off(node).is_some_and(|found| found.reason == *why);
         found.push(problem.next(format!("Run `baton group show {name}`")).redundant_if(redundant));
     }
     for CheckStatus { name: check, weight, why } in &group.checks {
@@ -288,7 +317,7 @@ fn vips(status: &StatusReport, group: &GroupStatus, unreachable: bool) -> Vec<Pr
     let name = &group.name;
     let problem = |cause: String| group_problem(group, ProblemKind::Vip, cause);
     let mut found = Vec::new();
-    if let Some(vip) = group.vips.iter().find(|vip| link_is_down(status, vip)) {
+    if let Some(vip) = group.vips.iter().find(|vip| link_is_down(status, group, vip)) {
         let cause = format!("clients cannot reach {name} because {} is down", vip.device);
         found.push(problem(cause).next(format!("Run `baton explain {name}`")).critical_if(unreachable));
     }

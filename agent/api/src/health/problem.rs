@@ -69,6 +69,10 @@ pub enum ProblemKind {
     NoLeader,
     /// One node of a two-node cluster is missing.
     PeerMissing,
+    /// The network is the tie-breaker, and no probe target answers.
+    TieBreaker,
+    /// Both nodes of a pair have recently run alone.
+    SplitBrain,
     /// A member is not admitted, or the number of members is even.
     Membership,
     /// A key rotation is not finished.
@@ -109,6 +113,8 @@ pub enum ProblemKind {
     CheckFailed,
     /// A VIP is missing, unreachable, withheld or used by another machine.
     Vip,
+    /// Clients cannot reach a node.
+    Unreachable,
     /// A route or a provider's assignment is not confirmed, or cannot be verified.
     Announcement,
     /// The next owner of a routed group could not announce a better route than the current one.

@@ -80,7 +80,8 @@ fn rows(status: &StatusReport, group: &GroupStatus) -> Vec<ResourceHealth> {
         for resource in &run.run.resources {
             set(&resource.name, &resource.kind, &run.node, resource_state(group, &run.node, resource));
             if resource.class() == Proxy {
-                let unready = group.has_obstacle(&run.node, Ineligibility::Unready);
+                let unready =
+                    group.has_obstacle(&run.node, Ineligibility::Unready) && group.cut_off(&run.node).is_none();
                 let state = if unready { (Level::Degraded, "not ready") } else { (Level::Ok, "ready") };
                 set(&resource.name, "backends", &run.node, state);
             }
@@ -130,7 +131,9 @@ pub fn resource_state(group: &GroupStatus, node: &str, resource: &ResourceState)
         (Check, RunState::Running | RunState::Replica) => (Level::Ok, "passing"),
         // A proxy runs on every node. "Stopped" only means that the group is not started on this
         // one.
-        (Proxy, RunState::Stopped) if !owns && group.has_obstacle(node, Ineligibility::Unready) => {
+        (Proxy, RunState::Stopped)
+            if !owns && group.has_obstacle(node, Ineligibility::Unready) && group.cut_off(node).is_none() =>
+        {
             (Level::Degraded, "not ready")
         }
         (Proxy, RunState::Stopped) if !owns => (Level::Ok, "running (standby)"),

@@ -9,6 +9,7 @@ use baton_cluster::{
     entry::{Cause, DrainSummary, MoveReason},
     ids::{Epoch, Nanos, UnixSeconds},
     placement::Ineligibility,
+    reachability::{Finding, Verdict},
 };
 use baton_telemetry::run::{AnnouncementProblem, GroupRun};
 
@@ -81,6 +82,9 @@ pub struct GroupStatus {
     #[serde(default)]
     #[serde(rename = "seen")]
     pub probe: Option<ProbeStatus>,
+    /// Whether clients can reach each of the group's nodes that is online.
+    #[serde(default)]
+    pub reachability: BTreeMap<String, ReachabilityStatus>,
     pub vips: Vec<VipStatus>,
     /// For a group that is announced over BGP, the number of further changes of owner for which the
     /// new owner's route has a shorter AS path than the previous one.
@@ -108,6 +112,11 @@ impl GroupStatus {
         self.runs.iter().find(|run| Some(&run.node) == self.owner.as_ref())?.run.announcement.as_ref()
     }
 
+    /// The evidence that clients cannot reach a node, if there is any.
+    pub fn cut_off(&self, node: &str) -> Option<&ReachabilityStatus> {
+        self.reachability.get(node).filter(|found| found.state == Verdict::Unreachable)
+    }
+
     /// Short remarks to show next to the group's state.
     pub fn remarks(&self) -> Vec<String> {
         let mut found: Vec<String> = self.blocked().map(|(node, _)| format!("blocked on {node}")).collect();
@@ -131,6 +140,13 @@ impl GroupStatus {
         runs.sort_by(|a, b| a.node.cmp(&b.node));
         self.runs.extend(runs);
     }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReachabilityStatus {
+    pub state: Verdict,
+    pub finding: Finding,
+    pub reason: String,
 }
 
 /// A weighted check that is failing on this node.

@@ -7,6 +7,8 @@ use baton_cluster::ids::Nanos;
 use baton_config::duration;
 
 const SECOND: Nanos = 1_000_000_000;
+/// How long a split brain is reported after its end.
+const SPLIT_REPORT_TIME: Nanos = 900 * SECOND;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PairStatus {
@@ -36,6 +38,15 @@ pub struct PairStatus {
     /// Why this node neither fences nor takes over, other than a missing permission.
     #[serde(default)]
     pub blocked_by: Option<PairBlocker>,
+    /// Whether the network is the tie-breaker, so that nothing is fenced.
+    #[serde(default)]
+    pub network_tie_breaker: bool,
+    /// Whether it is, and no probe target answers.
+    #[serde(default)]
+    pub lacks_target: bool,
+    /// How long ago this node outlasted a split brain.
+    #[serde(default)]
+    pub split_ago_ns: Option<Nanos>,
 }
 
 /// A reason for which a node of a pair waits indefinitely.
@@ -65,7 +76,13 @@ impl PairStatus {
         let mut found = Vec::new();
         match self.alone.as_deref() {
             Some(alone) if alone == me && self.blocked_by.is_none() => {
-                let how = if self.left { "has left" } else { "was fenced" };
+                let how = if self.left {
+                    "has left"
+                } else if self.network_tie_breaker {
+                    "was unreachable"
+                } else {
+                    "was fenced"
+                };
                 let next = format!("No failover is possible until you start {other} and its agent");
                 return vec![problem(format!("{me} is alone: {other} {how}")).next(next)];
             }
@@ -82,6 +99,26 @@ impl PairStatus {
         found
     }
 
+    /// The problems of the network as the tie-breaker.
+    pub(crate) fn tie_breaker_problems(&self, me: &str) -> impl Iterator<Item = Problem> {
+        let other = &self.other;
+        let no_target = self.lacks_target.then(|| {
+            let cause = format!("no probe target answers {me}, so it cannot serve without {other}");
+            Problem::new(ProblemKind::TieBreaker, Subject::Cluster, cause)
+                .next("Check the default gateway, or set `probe_targets` in [cluster]")
+        });
+        let split = self.split_ago_ns.filter(|ago| *ago < SPLIT_REPORT_TIME).map(|ago| {
+            let cause = format!(
+                "a split brain ended {} ago: both nodes ran alone, and {other} has set its Raft log aside",
+                duration::show_truncated(ago, SECOND)
+            );
+            Problem::new(ProblemKind::SplitBrain, Subject::Cluster, cause).next(format!(
+                "Find out why the nodes lost contact, and repeat the commands that were given on {other} meanwhile"
+            ))
+        });
+        no_target.into_iter().chain(split)
+    }
+
     /// Why this node waits, and the next step.
     fn describe_wait(&self, me: &str, unreachable_for: Nanos) -> (String, String) {
         let Self { other, .. } = self;
@@ -89,6 +126,16 @@ impl PairStatus {
         let missing = format!("{other} has been unreachable for {}", duration::show_truncated(unreachable_for, SECOND));
         let time_left = self.fence_in_ns.map(|left| duration::show(left.div_ceil(SECOND) * SECOND));
         match (&self.failed, self.blocked_by) {
+            (_, blocker) if self.network_tie_breaker => {
+                let consequence = match blocker {
+                    Some(PairBlocker::VipAnswered) => {
+                        format!("but another machine answers for a VIP, so {me} does not take over")
+                    }
+                    Some(_) => format!("and no probe target responds, so {me} serves nothing"),
+                    None => format!("and {me} continues alone once that node's lease has ended"),
+                };
+                (format!("{missing}, {consequence}"), format!("Check the network and the agent on {other}"))
+            }
             (_, Some(PairBlocker::VipAnswered)) => (
                 format!("{missing}, but another machine answers for a VIP, so {me} does not take over"),
                 format!("Repair the backplane, or power {other} off and run `baton fence confirm {other}`"),

@@ -2,12 +2,13 @@
 
 use std::sync::atomic::{
     AtomicBool, AtomicI64, AtomicU32, AtomicU64,
-    Ordering::{Acquire, Relaxed},
+    Ordering::{Acquire, Relaxed, Release},
 };
 
 use super::clock_gain;
 use baton_cluster::{
     ids::{Nanos, VoterId},
+    pair::LeaseLimit,
     stalls::Stalls,
 };
 
@@ -70,9 +71,30 @@ pub struct HeartbeatState {
     /// when this becomes false.
     pub(super) steady: AtomicBool,
     pub(super) stop: AtomicBool,
+    /// The fields of a [`LeaseLimit`], in order. The partner is 0 if there is no limit.
+    limit: [AtomicU64; 5],
 }
 
 impl HeartbeatState {
+    pub fn set_lease_limit(&self, limit: Option<LeaseLimit>) {
+        let Some(LeaseLimit { partner, hold, extension, is_alone }) = limit else {
+            return self.limit[0].store(0, Release);
+        };
+        // In this order, a reader never combines the begin of an extension with the end of an earlier one.
+        let values = [partner.0.into(), hold, extension.0, extension.1, is_alone.into()];
+        self.limit.iter().zip(values).rev().for_each(|(field, value)| field.store(value, Release));
+    }
+
+    pub fn lease_limit(&self) -> Option<LeaseLimit> {
+        let [partner, hold, from, until, is_alone] = self.limit.each_ref().map(|field| field.load(Acquire));
+        (partner != 0).then_some(LeaseLimit {
+            partner: VoterId(partner as u8),
+            hold,
+            extension: (from, until),
+            is_alone: is_alone != 0,
+        })
+    }
+
     /// Returns whether this member's hold on `voter` has expired.
     pub fn is_unreachable(&self, voter: VoterId) -> bool {
         // In a heartbeat, a voter's bit is its ID minus one.

@@ -35,6 +35,16 @@ use baton_rollout::admin_key::AdminKey;
 /// on the client network. Waiting for all of them would block a script that joins one at a time.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(3);
 
+const PAIR_CHOICES: &str = "two nodes cannot distinguish a failed peer from a failed link. Choose one of these \
+    (docs/how-to/two-node-cluster.md):
+  --arbiter arb=10.0.0.3
+      Any third Linux machine votes. There are never two owners.
+  --fence lb1=fence_ipmilan,ip=10.9.0.1,username=baton,password=/etc/baton/ipmi.password --fence lb2=…
+      A node powers the other off before it takes over. There are never two owners.
+  --tie-breaker network
+      A node serves alone while its gateway answers. There are two owners only if both nodes reach
+      the gateway but not each other, so this is not for storage or databases.";
+
 /// Arguments of `baton cluster init`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -49,11 +59,14 @@ pub(crate) struct Args {
     /// A VIP and its group, such as web=192.0.2.10/24 (repeatable)
     #[arg(long = "vip", value_name = "GROUP=ADDRESS/PREFIX")]
     vips: Vec<Vip>,
-    /// Fence agent of a node, required in a two-node cluster without an arbiter (repeatable).
+    /// Fence agent of a node, for a two-node cluster without an arbiter (repeatable).
     /// Append its parameters as ,NAME=VALUE. For a password, give the path of a file that contains
     /// it
     #[arg(long = "fence", value_name = "NODE=AGENT")]
     fences: Vec<Fence>,
+    /// Run two nodes without an arbiter or fence devices, for groups that may run twice
+    #[arg(long, value_name = "KIND", value_parser = ["network"], conflicts_with_all = ["arbiters", "fences", "backplane_only"])]
+    tie_breaker: Option<String>,
     /// Cluster name [default: baton]
     #[arg(long, value_name = "CLUSTER")]
     name: Option<String>,
@@ -85,6 +98,7 @@ impl Args {
         let Self { nodes, arbiters, vips, fences, name, profile, cluster_port, own: local_member, .. } = self;
         !(nodes.is_empty() && arbiters.is_empty() && vips.is_empty() && fences.is_empty())
             || name.is_some()
+            || self.tie_breaker.is_some()
             || profile.is_some()
             || cluster_port.is_some()
             || local_member.is_given()
@@ -104,6 +118,7 @@ impl Args {
             arbiters: self.arbiters.clone(),
             vips: self.vips.clone(),
             fences: self.fences.clone(),
+            network_tie_breaker: self.tie_breaker.is_some(),
         }
     }
 }
@@ -120,6 +135,9 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
     }
     if !args.only.is_empty() {
         invitation.invitees.invite_only(&args.only);
+    }
+    if args.tie_breaker.is_some() {
+        writeln!(io::stdout().lock(), "{}", baton_config::SPLIT_BRAIN_RISK)?;
     }
     let deadline = Instant::now() + Duration::from_nanos(args.invite.timeout);
     let join_options = if invitation.admin_key.is_some() { " --accept-changes" } else { "" };
@@ -277,14 +295,13 @@ fn invite_with_new_config(args: &Args, file: &Path) -> Result<Invitation, CliErr
             file.display()
         )));
     }
-    if draft.is_two_node() && draft.fences.is_empty() {
+    if draft.network_tie_breaker && !draft.is_two_node() {
         return Err(CliError::Usage(
-            "two nodes cannot distinguish a failed peer from a failed link. Either add an arbiter, which can \
-             be any Linux machine, even a small cloud VM:\n  --arbiter arb=10.0.0.3\nor configure fencing for \
-             both nodes (see docs/how-to/two-node-cluster.md):\n  --fence \
-             lb1=fence_ipmilan,ip=10.9.0.1,username=baton,password=/etc/baton/ipmi.password --fence lb2=…"
-                .to_owned(),
+            "`--tie-breaker` is for exactly two nodes; three members do not need it".to_owned(),
         ));
+    }
+    if draft.is_two_node() && draft.fences.is_empty() && !draft.network_tie_breaker {
+        return Err(CliError::Usage(PAIR_CHOICES.to_owned()));
     }
     let key_at =
         |path: std::path::PathBuf| if is_missing(&path) { ClusterKey::random() } else { ClusterKey::read(&path) };

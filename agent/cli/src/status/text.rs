@@ -6,10 +6,14 @@ use baton_api::{
     health::{self, GroupHealth, GroupState, Health, Level, Problem, ResourceTable, Severity},
     status::{GroupStatus, LinkStatus, StatusReport, VoterStatus},
 };
-use baton_cluster::ids::{Nanos, Role};
+use baton_cluster::{
+    ids::{Nanos, Role},
+    reachability::Verdict,
+};
 use baton_config::duration::{self, age, brief};
 use baton_host::wrap;
 use baton_telemetry::record::describe_cause;
+use std::collections::BTreeMap;
 
 /// The number of VIPs per group that are shown without `--verbose`.
 const VIPS_MAX: usize = 6;
@@ -27,10 +31,16 @@ pub(crate) fn render(status: &StatusReport, verbose: bool, terminal: Terminal) -
         view.groups(&health),
         view.resources(),
         view.members(),
+        view.reachability(),
         view.bgp_sessions(),
         if verbose { view.links() } else { String::new() },
         if verbose { view.internals() } else { String::new() },
         view.problems(&others),
+        if status.pair.as_ref().is_some_and(|pair| pair.network_tie_breaker) {
+            view.wrap(baton_config::SPLIT_BRAIN_RISK)
+        } else {
+            String::new()
+        },
         view.wrap(&format!(
             "Cluster {}, seen from {}. Baton {}, up {}.",
             status.cluster,
@@ -94,6 +104,24 @@ impl View<'_> {
             }
         };
         problems.iter().map(render).collect::<Vec<_>>().join("\n")
+    }
+
+    fn reachability(&self) -> String {
+        let mut rows = BTreeMap::<_, Vec<String>>::new();
+        for group in &self.status.groups {
+            for (node, found) in &group.reachability {
+                rows.entry((node, found.state, &found.reason)).or_default().push(group.name.clone());
+            }
+        }
+        let rows = rows.into_iter().map(|((node, state, reason), groups)| {
+            let state = match state {
+                Verdict::Reachable => Cell::with_level((Level::Ok, "reachable")),
+                Verdict::Unverified => Cell::plain("unverified"),
+                Verdict::Unreachable => Cell::with_level((Level::Down, "unreachable")),
+            };
+            vec![Cell::plain(node), state, Cell::plain(health::join_names(&groups, VIPS_MAX)), Cell::plain(reason)]
+        });
+        self.table(&["NODE", "FOR CLIENTS", "GROUPS", "EVIDENCE"], &rows.collect::<Vec<_>>())
     }
 
     fn bgp_sessions(&self) -> String {

@@ -7,6 +7,7 @@ use crate::{
     message::AdminRequest,
     placement::{self, Ineligibility, input::Failback},
     protocol::Protocol,
+    reachability::Finding,
     settings::RequestRefused,
     state::StayReason,
     step::context::Context,
@@ -69,6 +70,9 @@ pub(crate) fn validate_request(ctx: &Context<'_>, request: &AdminRequest) -> Res
                 return Err(RequestRefused::Draining(group.clone(), node));
             }
             let mut reasons = placement::ineligibility(ctx, settings, *to);
+            if may_try_unreachable(ctx, group, state.owner, *to) {
+                reasons.retain(|why| *why != Ineligibility::Unready);
+            }
             // A node with a different configuration is a last resort, which a group that has an
             // owner does not need.
             if reasons.is_empty() && ctx.report(*to).is_some_and(|report| !report.same_configuration) {
@@ -93,10 +97,22 @@ pub(crate) fn validate_request(ctx: &Context<'_>, request: &AdminRequest) -> Res
                 node: *to,
                 reason,
                 refuses,
-                transient: reasons.iter().all(Ineligibility::may_be_transient),
+                transient: reasons.iter().all(|why| {
+                    why.may_be_transient()
+                        || (*why == Ineligibility::Unready && ctx.finding(group, *to) == Finding::Silent)
+                }),
             })
         }
     }
+}
+
+/// Whether a move may be requested to a node whose only fault is its reachability. Only a move can show
+/// that an earlier failure is repaired, and of two unreachable nodes an operator may know the better one.
+fn may_try_unreachable(ctx: &Context<'_>, group: &GroupId, owner: Option<VoterId>, to: VoterId) -> bool {
+    ctx.evidence(group, to).is_some_and(|evidence| {
+        placement::unready_reason(ctx, group, to) == Some(&evidence.reason)
+            && (evidence.finding == Finding::FailedBefore || owner.is_some_and(|owner| ctx.is_cut_off(group, owner)))
+    })
 }
 
 /// The writes that a replica is missing may be discarded only while no node serves the group.

@@ -19,6 +19,8 @@ pub enum MoveReason {
     /// A temporary move expired.
     #[serde(rename = "time_over")]
     Expired,
+    /// Clients could not reach the owner.
+    Unreachable,
     /// An earlier version wrote no reason, or a later version wrote one that is unknown here.
     #[default]
     #[serde(other)]

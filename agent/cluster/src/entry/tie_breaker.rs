@@ -23,6 +23,9 @@ pub enum TieBreakerEntry {
         /// while it was alone.
         #[serde(default)]
         forced: bool,
+        /// Whether the other node may still be running, and keeps its connections (rule 13).
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        grace: bool,
     },
     /// No node casts the tie-breaker vote, so every entry needs both nodes.
     Pair,

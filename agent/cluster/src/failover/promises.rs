@@ -24,6 +24,8 @@ pub(crate) struct Promises {
     /// At most one request per node, which is new or does not match the local state yet.
     requested: BTreeMap<VoterId, RequestedPromise>,
     active: BTreeMap<VoterId, ActivePromise>,
+    /// The partner that must not be acknowledged (rule 15).
+    pub(crate) withheld: Option<VoterId>,
 }
 
 #[derive(Clone, Debug)]
@@ -134,7 +136,7 @@ impl Promises {
         if !ctx.started() {
             return if ctx.mutated(Mutation::FloorZeroAfterRestart) { 0 } else { Index::MAX };
         }
-        if self.is_promising(node) && !ctx.mutated(Mutation::SkipFloorRaise) {
+        if (self.is_promising(node) || self.withheld == Some(node)) && !ctx.mutated(Mutation::SkipFloorRaise) {
             return Index::MAX;
         }
         if ctx.mutated(Mutation::SkipConclusionFloor) { 0 } else { concluded }

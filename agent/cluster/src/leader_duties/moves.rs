@@ -96,7 +96,8 @@ impl MoveSupervisor {
             *progress = now;
         }
         // The owner must stop exclusive resources first, which extends the timeout.
-        let timeout = if m.ready { MOVE_TIMEOUT } else { PREPARE_TIMEOUT };
+        let assignment = ctx.settings.group(id).map_or(0, |group| group.assignment_timeout);
+        let timeout = if m.ready { MOVE_TIMEOUT } else { PREPARE_TIMEOUT + assignment };
         let deadline = progress.since + timeout + ctx.settings.exclusive_stop_timeout(id).unwrap_or(0);
         out.wake_at(deadline);
         let target = ctx.report(m.to);
@@ -153,8 +154,9 @@ pub(super) fn propose_drained(id: &GroupId, group: &GroupState, node: VoterId, o
     out.propose(Entry::Drained { group: id.clone(), epoch: group.epoch, node, summary: None });
 }
 
-/// Begins a planned move, unless the state would reject it now. Proposing it repeatedly would keep
-/// renewing the voters' Raft leases for this leader, so that no other voter could replace it.
+/// Begins a planned move, unless clients cannot reach the target or the state would reject it now.
+/// Proposing it repeatedly would keep renewing the voters' Raft leases for this leader, so that no
+/// other voter could replace it.
 pub(super) fn propose_prepare(
     ctx: &Context<'_>,
     id: &GroupId,
@@ -163,7 +165,7 @@ pub(super) fn propose_prepare(
     reason: MoveReason,
     out: &mut StepOutput<'_>,
 ) {
-    if let Some(entry) = prepare_entry(ctx, id, group, to, reason) {
+    if let Some(entry) = prepare_entry(ctx, id, group, to, reason).filter(|_| !ctx.is_cut_off(id, to)) {
         out.propose(entry);
     }
 }

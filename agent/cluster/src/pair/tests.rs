@@ -35,7 +35,13 @@ fn bench(me: VoterId) -> Bench {
         incarnation: 1,
         adopted: BTreeMap::new(),
         keys: Vec::new(),
-        pair: Some(PairSettings { other, early_ns: EARLY, fence_ns: FENCE, first_turn_ns: TIMEOUT }),
+        pair: Some(PairSettings {
+            other,
+            early_ns: EARLY,
+            fence_ns: FENCE,
+            first_turn_ns: TIMEOUT,
+            uses_network: false,
+        }),
         pairs_with: other.bit(),
         mutations: Default::default(),
     });
@@ -133,8 +139,14 @@ fn an_owner_that_loses_contact_fences_its_peer_and_takes_the_tie_breaker() {
 
     bench.view.tie_breaker.mine = true;
     bench.view.raft = RaftView { leader: Some(A), term: 2, log_index: 5 };
-    let alone =
-        Entry::TieBreaker(TieBreakerEntry::Alone { node: A, other: B, incarnation: 1, left: false, forced: false });
+    let alone = Entry::TieBreaker(TieBreakerEntry::Alone {
+        node: A,
+        other: B,
+        incarnation: 1,
+        left: false,
+        forced: false,
+        grace: false,
+    });
     assert_eq!(proposals(&bench.settle()), std::slice::from_ref(&alone), "`alone` is the first proposal");
     bench.apply(&alone);
     let commands = bench.settle();
@@ -145,6 +157,7 @@ fn an_owner_that_loses_contact_fences_its_peer_and_takes_the_tie_breaker() {
         incarnation: 1,
         left: false,
         forced: false,
+        grace: false,
     }))));
 }
 
@@ -224,6 +237,7 @@ fn a_node_that_an_operator_confirmed_as_off_is_not_powered_on() {
         incarnation: 1,
         left: false,
         forced: false,
+        grace: false,
     }));
     assert_eq!(after(&mut bench, 2 * POWER_ON_INTERVAL), []);
 }
@@ -238,6 +252,7 @@ fn a_node_that_boots_alone_does_not_start_after_another_machine_has_answered() {
             incarnation: 1,
             left: false,
             forced: false,
+            grace: false,
         }));
         let (settings, state) =
             (Settings { incarnation: 2, ..bench.core.settings().clone() }, bench.core.state().clone());
@@ -285,8 +300,14 @@ fn a_stopping_node_drops_its_permission_before_its_peer_appends_alone() {
     bench.view.raft.leader = Some(B);
     let commands = bench.settle();
     assert!(pair_commands(&commands).contains(&PairCommand::Permit(false)), "{commands:?}");
-    let left =
-        Entry::TieBreaker(TieBreakerEntry::Alone { node: A, other: B, incarnation: 1, left: true, forced: false });
+    let left = Entry::TieBreaker(TieBreakerEntry::Alone {
+        node: A,
+        other: B,
+        incarnation: 1,
+        left: true,
+        forced: false,
+        grace: false,
+    });
     assert!(!proposals(&commands).contains(&left));
     bench.view.tie_breaker.may_fence = false;
     assert!(!proposals(&bench.settle()).contains(&left), "it leads itself");
@@ -326,6 +347,7 @@ fn a_fenced_node_that_still_appears_reachable_is_not_eligible() {
         incarnation: 1,
         left: false,
         forced: false,
+        grace: false,
     }));
     let web = GroupId::new("web");
     assert_eq!(proposals(&bench.settle()), [Entry::Assign { group: web, epoch: 2, to: B, cause: Cause::Unreachable }]);

@@ -64,8 +64,13 @@ mod tests {
     use super::*;
     use crate::ids::VoterId;
 
-    const PAIR: PairSettings =
-        PairSettings { other: VoterId(2), early_ns: 1_250, first_turn_ns: 2_000, fence_ns: 12_000 };
+    const PAIR: PairSettings = PairSettings {
+        other: VoterId(2),
+        early_ns: 1_250,
+        first_turn_ns: 2_000,
+        fence_ns: 12_000,
+        uses_network: false,
+    };
     const SIDES: [ClientSide; 4] =
         [ClientSide::Proven, ClientSide::Unreachable, ClientSide::Traffic, ClientSide::Quiet];
 

@@ -13,6 +13,8 @@ pub struct PairSettings {
     pub first_turn_ns: Nanos,
     /// The time between two turns, which must exceed the time that a device takes to cut the power.
     pub fence_ns: Nanos,
+    /// Whether the network is the tie-breaker, so that nothing is fenced (rule 15).
+    pub uses_network: bool,
 }
 
 /// Who has Raft's third vote, according to the newest membership in the local log.
@@ -118,4 +120,7 @@ pub struct PairStatus {
     pub client_probe: Option<ClientProbe>,
     /// Whether and why a node that starts alone still waits.
     pub lone_start: LoneStart,
+    pub uses_network: bool,
+    /// When this node last outlasted a split brain.
+    pub split_at: Option<Nanos>,
 }

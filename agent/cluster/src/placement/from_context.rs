@@ -109,7 +109,8 @@ pub(crate) fn plan_input(
             by_checks: !settings.failback || ctx.state.directives.temporary_moves.contains_key(&settings.id),
             constraints: settings.constraints.clone(),
             pin: ctx.state.stay_reason(&settings.id).map(pin_reason).or_else(|| pin(&settings.id, state)),
-            requested_node: if owner.is_none() { natural_successor(state, lost) } else { None },
+            requested_node: natural_successor(state, lost)
+                .filter(|node| owner.is_none() && !ctx.is_cut_off(&settings.id, *node)),
         };
         Some((settings.id.clone(), group))
     });
@@ -139,7 +140,7 @@ fn runs(ctx: &Context<'_>, id: &GroupId, state: &GroupState) -> bool {
 
 /// Returns the constraints that keep a group off a node that does not own it, based on the owners
 /// in the log.
-pub(super) fn violated_constraints(ctx: &Context<'_>, group: &GroupSettings, node: VoterId) -> Vec<Ineligibility> {
+pub(crate) fn violated_constraints(ctx: &Context<'_>, group: &GroupSettings, node: VoterId) -> Vec<Ineligibility> {
     let state = ctx.state;
     let on = |id: &GroupId| {
         state.groups.get(id).is_some_and(|g| g.owner == Some(node) || g.movement.is_some_and(|m| m.to == node))

@@ -24,7 +24,7 @@ mod tests;
 pub mod text;
 mod working_plan;
 
-pub(super) use self::from_context::{needs_plan, plan_input, seeks_node, unplaceable_groups};
+pub(super) use self::from_context::{needs_plan, plan_input, seeks_node, unplaceable_groups, violated_constraints};
 pub use self::{
     input::{Amount, Constraints, NodeCapacity, PlanInput},
     plan::{Obstacle, Placement, PlacementReason, Plan, Step, Wait, obstacles_to_move, plan},
@@ -71,7 +71,7 @@ pub enum Ineligibility {
     CheckFailed,
     /// The group follows a primary, and the node is a replica.
     NotPrimary,
-    /// A resource of the group is not ready for a takeover on the node.
+    /// A resource of the group is not ready for a takeover on the node, or clients cannot reach it.
     Unready,
     /// The node's replica of the group's storage or database is outdated.
     Outdated,
@@ -112,7 +112,7 @@ impl fmt::Display for Ineligibility {
             Self::Refuses => "a resource failed on the node or is still stopping (see `baton group show`)",
             Self::CheckFailed => "a health check is failing",
             Self::NotPrimary => "the node is not the primary",
-            Self::Unready => "a resource is not ready",
+            Self::Unready => "the node is not ready",
             Self::Outdated => "the node's replica is outdated",
             Self::NoLease => "the node holds no lease",
             Self::NoRoom => "the node has insufficient capacity",

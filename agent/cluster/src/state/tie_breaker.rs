@@ -93,9 +93,9 @@ pub(super) fn apply(state: &mut State, index: Index, what: TieBreakerEntry) -> R
     let mut effects = vec![Effect::TieBreaker(what)];
     match what {
         TieBreakerEntry::Pair => state.alone = None,
-        TieBreakerEntry::Alone { node, other, left, .. } => {
+        TieBreakerEntry::Alone { node, other, left, grace, .. } => {
             state.alone = Some(Alone { node, left, since: index });
-            effects.extend(revoke_all(state, index, node, other, left));
+            effects.extend(revoke_all(state, index, node, other, left, grace));
         }
     }
     Ok(effects)
@@ -103,7 +103,7 @@ pub(super) fn apply(state: &mut State, index: Index, what: TieBreakerEntry) -> R
 
 /// Takes all groups, moves and drains from the other node. Its groups have no owner until the
 /// leader assigns them.
-fn revoke_all(state: &mut State, index: Index, node: VoterId, other: VoterId, left: bool) -> Vec<Effect> {
+fn revoke_all(state: &mut State, index: Index, node: VoterId, other: VoterId, left: bool, grace: bool) -> Vec<Effect> {
     let mut effects = vec![Effect::Concluded { node: other, lost: true }];
     let concerned: Vec<GroupId> = state.groups_involving(other).map(|(id, _)| id.clone()).collect();
     for id in concerned {
@@ -113,13 +113,16 @@ fn revoke_all(state: &mut State, index: Index, node: VoterId, other: VoterId, le
         let Some(g) = state.groups.get_mut(&id) else { continue };
         g.movement = None;
         effects.push(if g.owner == Some(other) {
+            g.last_owner = grace.then_some(other);
             g.hand_over(&id, index, None, if left { Cause::Shutdown } else { Cause::Unreachable })
         } else {
             Effect::Abandoned(id, other, AbortReason::Unreachable)
         });
     }
     for (id, g) in &mut state.groups {
-        if g.forget_flows(other) {
+        if grace {
+            g.grace = g.drain.take_if(|draining| *draining == other).or(g.grace);
+        } else if g.forget_flows(other) {
             effects.push(Effect::Drained(id.clone(), other, None));
         }
     }
@@ -148,7 +151,7 @@ mod tests {
     const B: VoterId = VoterId(2);
 
     fn alone(node: VoterId, other: VoterId, incarnation: Incarnation) -> Entry {
-        Entry::TieBreaker(TieBreakerEntry::Alone { node, other, incarnation, left: false, forced: false })
+        Entry::TieBreaker(TieBreakerEntry::Alone { node, other, incarnation, left: false, forced: false, grace: false })
     }
 
     fn formed() -> Vec<Entry> {
@@ -211,7 +214,8 @@ mod tests {
 
     #[test]
     fn a_forced_alone_overrides_the_node_that_was_alone() {
-        let word = TieBreakerEntry::Alone { node: A, other: B, incarnation: 1, left: false, forced: true };
+        let word =
+            TieBreakerEntry::Alone { node: A, other: B, incarnation: 1, left: false, forced: true, grace: false };
         let (state, taken) =
             apply(&[formed(), vec![alone(B, A, 1), Entry::TieBreaker(word), Entry::TieBreaker(word)]].concat());
         assert_eq!(taken[4..], [true, true, false]);

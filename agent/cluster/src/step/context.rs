@@ -12,6 +12,7 @@ use crate::{
     message::Report,
     mutations::Mutation,
     pair::{PairSettings, ThirdVote},
+    reachability::{Evidence, Finding},
     settings::Settings,
     state::State,
     timing::majority,
@@ -212,6 +213,20 @@ impl<'a> Context<'a> {
     pub(crate) fn check_weight(&self, group: &GroupId, id: VoterId) -> i64 {
         let report = self.report(id);
         report.and_then(|r| r.checks.iter().find(|(of, _)| of == group)).map_or(0, |(_, weight)| *weight)
+    }
+
+    /// Returns what `id` has reported about whether the group's clients can reach it.
+    pub(crate) fn evidence(&self, group: &GroupId, id: VoterId) -> Option<&'a Evidence> {
+        self.report(id).map(|report| report.reachability.of(group))
+    }
+
+    pub(crate) fn finding(&self, group: &GroupId, id: VoterId) -> Finding {
+        self.evidence(group, id).map(|evidence| evidence.finding).unwrap_or_default()
+    }
+
+    /// Whether there is evidence that the group's clients cannot reach `id`.
+    pub(crate) fn is_cut_off(&self, group: &GroupId, id: VoterId) -> bool {
+        self.evidence(group, id).is_some_and(Evidence::is_unreachable)
     }
 
     /// Whether any node reports a weight for the group.

@@ -15,6 +15,7 @@ use crate::{
     ids::{Epoch, GroupId, Index, Nanos, VoterId},
     message::Veto,
     mutations::Mutation,
+    reachability::departure::{Departure, DepartureTimer},
     replication::claims::ClaimWatch,
     state::{GroupState, Movement},
     step::{context::Context, output::StepOutput},
@@ -35,6 +36,7 @@ pub(super) struct LocalGroup {
     only_tcp: bool,
     grace: GraceTimer,
     claims: ClaimWatch,
+    departure: DepartureTimer,
     /// The move for which the gate accepts no new flows (rule 7), and whether it forwards them.
     diverting: Option<(Index, bool)>,
     /// The move for which the resources' state has been exported.
@@ -172,12 +174,23 @@ impl LocalGroup {
             out.wake_at(since + unplaceable_timeout(ctx, id));
         }
         self.is_stuck = self.cannot_stop(ctx, id, out);
-        let reason = self.reason_to_release(ctx, id, shutting_down).or(self.is_stuck.then_some(Cause::Resource));
+        let mut reason = self.reason_to_release(ctx, id, shutting_down).or(self.is_stuck.then_some(Cause::Resource));
+        match self.departure.step(
+            ctx,
+            id,
+            owned.filter(|g| self.stage == Stage::Running(g.epoch) && reason.is_none()),
+            out,
+        ) {
+            Some(Departure::Move(entry)) => actions.proposals.push(*entry),
+            Some(Departure::Release) => reason = Some(Cause::InterfaceDown),
+            None => {}
+        }
         if let (Some(g), Some(reason)) = (owned, reason)
             && self.released.is_none_or(|(e, _)| e != g.epoch)
         {
             self.released = Some((g.epoch, reason));
-            let may_recover = matches!(reason, Cause::InterfaceDown | Cause::Resource) && self.is_impaired(ctx, id);
+            let may_recover = (matches!(reason, Cause::InterfaceDown | Cause::Resource) && self.is_impaired(ctx, id))
+                || (reason == Cause::InterfaceDown && ctx.is_cut_off(id, ctx.me()));
             self.on_release = if may_recover { connections::on_impairment(ctx, id) } else { OnRelease::Reset };
             if self.veto(ctx, id).is_some_and(|(veto, _)| *veto == Veto::Failed) {
                 // A leader of an earlier version knows no vetoes, and would assign the group to

@@ -320,12 +320,12 @@ fn a_target_that_cannot_receive_refuses_and_stops_what_it_prepared() {
     bench.apply(&Entry::Abandon { group: web(), epoch: 1, movement, why: AbortReason::TimedOut });
     bench.settle();
     let refused = bench.core.check_request(bench.now, &request).unwrap_err().to_string();
-    assert!(refused.contains("a resource is not ready: no back end is up"), "{refused}");
+    assert!(refused.contains("the node is not ready: no back end is up"), "{refused}");
     // An ordinary readiness check finds nothing wrong, because a move has stricter requirements.
     bench.core.on_readiness(bench.now, &web(), None);
     bench.settle();
     let refused = bench.core.check_request(bench.now, &request).unwrap_err().to_string();
-    assert!(refused.contains("a resource is not ready: no back end is up"), "{refused}");
+    assert!(refused.contains("the node is not ready: no back end is up"), "{refused}");
     bench.stopped(0);
     assert!(!group_commands(bench.pass_ms(1_000)).contains(&Command::Receive { group: web(), movement }));
 }
@@ -342,7 +342,7 @@ fn a_target_that_timed_out_still_reports_the_reason() {
     bench.settle();
     let request = AdminRequest::Move { group: web(), to: B, force: false };
     let refused = bench.core.check_request(bench.now, &request).unwrap_err().to_string();
-    assert!(refused.contains("a resource is not ready: stick tables are still being learnt"), "{refused}");
+    assert!(refused.contains("the node is not ready: stick tables are still being learnt"), "{refused}");
 }
 
 #[test]

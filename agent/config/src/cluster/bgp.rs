@@ -14,6 +14,8 @@ const SECOND: Nanos = 1_000 * MILLISECOND;
 const DEFAULT_SETTLE_TIME: Nanos = 300 * SECOND;
 /// The route of a hung agent must have been removed by then.
 const SETTLE_TIME_RANGE: (Nanos, Nanos) = (5 * SECOND, 24 * 3_600 * SECOND);
+const DEFAULT_CONFIRM_TIME: Nanos = 4 * SECOND;
+const CONFIRM_TIME_RANGE: (Nanos, Nanos) = (SECOND, 600 * SECOND);
 const BIRD_TABLE: u32 = 212;
 const MAIN_TABLE: u32 = 254;
 const LOCAL_TABLE: u32 = 255;
@@ -35,6 +37,8 @@ pub struct BgpSettings {
     pub sessions: Vec<String>,
     /// The time after which a previous owner's route is certain to be gone.
     pub settle_time_ns: Nanos,
+    /// The time within which the routers must follow a change of owner.
+    pub confirm_time_ns: Nanos,
 }
 
 pub(crate) fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> BgpSettings {
@@ -57,6 +61,8 @@ pub(crate) fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> BgpSettings
     let sessions = t.strings(m, "sessions", "[\"uplink\"]").map(|list| list.value).unwrap_or_default();
     let settle_time =
         t.string(m, "settle_time").and_then(|given| check_duration(&given, "settle_time", SETTLE_TIME_RANGE, m));
+    let confirm_time =
+        t.string(m, "confirm_time").and_then(|given| check_duration(&given, "confirm_time", CONFIRM_TIME_RANGE, m));
     t.finish(m);
     BgpSettings {
         daemon,
@@ -64,5 +70,6 @@ pub(crate) fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> BgpSettings
         table,
         sessions: sessions.into_iter().map(|name| name.value).collect(),
         settle_time_ns: settle_time.unwrap_or(DEFAULT_SETTLE_TIME),
+        confirm_time_ns: confirm_time.unwrap_or(DEFAULT_CONFIRM_TIME),
     }
 }

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use crate::{
     model::Group,
+    parse::values::choice_or,
     parse::{diagnostic::Diagnostics, raw::RawCluster, values::check_duration},
 };
 use baton_cluster::ids::{GroupId, MILLISECOND, Nanos};
@@ -22,12 +23,15 @@ pub struct PairFencing {
     pub stall_tolerance_ns: Nanos,
     /// `probe_targets`: hosts on the clients' side. If the list is empty, the gateways are probed.
     pub probe_targets: Vec<IpAddr>,
+    /// `tie_breaker = "network"`: a node continues alone without a fence.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub uses_network: bool,
 }
 
 impl Default for PairFencing {
     fn default() -> Self {
         // The delay allows 10 s for the device and 2 s for its agent.
-        Self { delay_ns: 12 * SECOND, stall_tolerance_ns: SECOND, probe_targets: Vec::new() }
+        Self { delay_ns: 12 * SECOND, stall_tolerance_ns: SECOND, probe_targets: Vec::new(), uses_network: false }
     }
 }
 
@@ -38,7 +42,8 @@ impl PairFencing {
 }
 
 pub(crate) fn check(raw: &RawCluster, groups: &BTreeMap<GroupId, Group>, m: &mut Diagnostics<'_>) -> PairFencing {
-    let mut fencing = PairFencing::default();
+    let uses_network = choice_or(&raw.tie_breaker, "tie_breaker", &[("fence", false), ("network", true)], false, m);
+    let mut fencing = PairFencing { uses_network, ..PairFencing::default() };
     if let Some(delay) =
         raw.fence_delay.as_ref().and_then(|t| check_duration(t, "fence_delay", (SECOND, 600 * SECOND), m))
     {

@@ -1,10 +1,11 @@
-//! Validates `[cluster] two_nodes`: two nodes without an arbiter, each of which can power off the
-//! other.
+//! Validates `[cluster] two_nodes`: two nodes without an arbiter, which either power each other off
+//! or use the network as their tie-breaker.
 
 use std::collections::BTreeMap;
 
 use crate::{
     cluster::fence_device::FenceDevice,
+    kind::Storage,
     model::{Fence, Group, Voter},
     parse::{
         diagnostic::Diagnostics,
@@ -17,6 +18,43 @@ use baton_cluster::ids::{GroupId, VoterId};
 /// Describes the alternative to two-node mode, for help texts.
 const ARBITER: &str = "an arbiter, which is a [[voter]] with `role = \"arbiter\"` on any third Linux machine that both \
     nodes can reach, such as a small cloud VM";
+
+/// The risk that remains with `tie_breaker = "network"`.
+pub const SPLIT_BRAIN_RISK: &str = "The network is the tie-breaker. If both nodes reach a probe target but no packet passes \
+    between them, both serve until contact returns (split brain). An arbiter removes this risk.";
+
+/// Describes what a second owner could damage in a group.
+pub(crate) fn state_of(group: &Group) -> Option<String> {
+    let describe = |resource: &crate::Resource| {
+        let properties = resource.kind.properties();
+        let what = if properties.replicates || properties.needs_demotion {
+            "promotable resource"
+        } else if properties.storage != Storage::None {
+            "storage resource"
+        } else {
+            return None;
+        };
+        Some(format!("the {what} \"{}\"", resource.name))
+    };
+    group
+        .resources
+        .iter()
+        .find_map(describe)
+        .or_else(|| group.fence.iter().any(|fence| fence.is_awaited()).then(|| "a fence".to_owned()))
+}
+
+/// Rejects the groups that must never run twice, if the network is the tie-breaker.
+pub(crate) fn check_stateless(raw: &[RawGroup], groups: &BTreeMap<GroupId, Group>, m: &mut Diagnostics<'_>) {
+    for name in raw.iter().filter_map(|group| group.name.as_ref()) {
+        if let Some(state) = groups.get(&GroupId::new(&name.value)).and_then(state_of) {
+            let message = format!(
+                "group \"{}\" has {state}, but with `tie_breaker = \"network\"` it may run on both nodes",
+                name.value
+            );
+            m.error(&name.span, message, format!("replace `tie_breaker` with fence devices, or add {ARBITER}"));
+        }
+    }
+}
 
 /// Checks that a two-node cluster has exactly two members and no arbiter.
 pub(crate) fn check_count(two: &Located<bool>, voters: &[RawVoter], m: &mut Diagnostics<'_>) {
@@ -50,18 +88,17 @@ pub(crate) fn check_fences(raw: &[RawGroup], groups: &BTreeMap<GroupId, Group>, 
 /// Checks that both nodes have a fence device. Nothing else can distinguish a dead node from an
 /// unreachable one.
 pub(crate) fn check_devices(
-    two: Option<&Located<bool>>,
+    two: &Located<bool>,
     voters: &BTreeMap<VoterId, Voter>,
     devices: &[FenceDevice],
     m: &mut Diagnostics<'_>,
 ) {
-    let Some(two) = two.filter(|two| two.value) else { return };
     for voter in voters.values().filter(|voter| !devices.iter().any(|device| device.nodes.contains_key(&voter.id))) {
         let name = &voter.name;
         let message = format!("`two_nodes` is set, but no fence device can power off {name}");
         let help = format!(
             "add a [[fence_device]] with `nodes = [\"{name}\"]` (see docs/how-to/fencing.md), or replace `two_nodes` \
-             with {ARBITER}"
+             with {ARBITER}. Groups that may run twice can use `tie_breaker = \"network\"` instead"
         );
         m.error(&two.span, message, help);
     }

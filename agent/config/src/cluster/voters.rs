@@ -88,7 +88,7 @@ fn check_count(raw: &[RawVoter], m: &mut Diagnostics<'_>) {
     if count < VOTERS_MIN {
         let help = "with two members, the failure of one stops the other. Add an arbiter on a third machine (it needs \
             no VIP and very few resources), or set `two_nodes = true` in [cluster] and add a [[fence_device]] for \
-            each node";
+            each node, or `tie_breaker = \"network\"`";
         m.error(&last.span, format!("too few members: {count} (tolerating one failure requires {VOTERS_MIN})"), help);
     } else if count > usize::from(VoterId::MAX) {
         m.error(&last.span, format!("too many members: {count}"), format!("the maximum is {}", VoterId::MAX));

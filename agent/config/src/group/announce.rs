@@ -138,6 +138,13 @@ impl RawProvider {
     }
 }
 
+impl Resource {
+    /// Whether this is the check of a routed group's BGP sessions.
+    pub fn checks_sessions(&self) -> bool {
+        self.kind.properties().check.as_ref().is_some_and(|check| matches!(check.probe, Probe::Bgp { .. }))
+    }
+}
+
 /// Validates the providers of one group.
 pub(crate) fn check_providers(
     raw: &[RawProvider],
@@ -167,14 +174,6 @@ pub(crate) fn complete(
         let Some(group) = group.filter(|group| !group.is_on_one_segment()) else { continue };
         let span = r.providers.first().map(|provider| &provider.span).or(r.announce.as_ref().map(|it| &it.span));
         let span = span.unwrap_or(&r.span);
-        if raw.cluster.two_nodes.as_ref().is_some_and(|two| two.value) {
-            let message = format!(
-                "group \"{}\" does not rely on ARP, which a two-node cluster needs to find out whether the other \
-                 node still serves",
-                group.id
-            );
-            m.error(span, message, "add an arbiter, and remove `two_nodes`");
-        }
         if group.virtual_mac.is_some() && group.announce != Announce::Arp {
             m.error(span, "`virtual_mac` needs `announce = \"arp\"`", "remove one of the two");
         }
@@ -207,7 +206,8 @@ fn check_bgp(raw: &RawGroup, group: &Group, span: &Range<usize>, m: &mut Diagnos
     }
 }
 
-/// Returns the check that makes a node without a BGP session ineligible.
+/// Returns the check that reports the state of the BGP sessions. Whether the group moves depends on
+/// the node's reachability instead.
 fn session_check(group: &Group, settings: Option<&BgpSettings>) -> Resource {
     let has = |ipv4| group.addresses().any(|address| address.is_ipv4() == ipv4);
     let check = Check {
@@ -278,9 +278,9 @@ mod tests {
     }
 
     #[test]
-    fn a_two_node_cluster_needs_arp() {
+    fn a_two_node_cluster_does_not_need_arp() {
         let pair = include_str!("../../../../config/haproxy-two-machines.toml");
         let found = diagnostics(&format!("{pair}[[group]]\nname = \"far\"\nannounce = \"none\"\n{VIP}"));
-        assert!(found.iter().any(|it| it.contains("does not rely on ARP")), "{found:?}");
+        assert!(found.iter().all(|it| !it.contains("\"far\"")), "{found:?}");
     }
 }

@@ -225,6 +225,11 @@ impl Group {
         self.announce == Announce::Arp && self.providers.is_empty()
     }
 
+    /// Returns whether routers or a provider must follow a change of owner, which Baton then confirms.
+    pub fn has_confirmed_path(&self) -> bool {
+        self.announce == Announce::Bgp || !self.providers.is_empty()
+    }
+
     /// Returns the names of the group's resources, in start order.
     pub fn resource_names(&self) -> Vec<&str> {
         let haproxy = (!self.haproxies.is_empty()).then_some(crate::HAPROXY);

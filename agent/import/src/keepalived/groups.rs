@@ -118,7 +118,12 @@ impl Translation<'_> {
                 interfaces: self.interfaces.client_interfaces(number).to_vec(),
             });
         }
-        self.document.voters = machines::voters(&nodes, self.options, false, &mut self.questions);
+        if self.options.network_tie_breaker {
+            let cluster = std::mem::take(&mut self.document.cluster).with("two_nodes", true);
+            self.document.cluster = cluster.with_comment("tie_breaker", "network", baton_config::SPLIT_BRAIN_RISK);
+        }
+        self.document.voters =
+            machines::voters(&nodes, self.options, self.options.network_tie_breaker, &mut self.questions);
         self.report_peer_addresses(&nodes);
     }
 
@@ -223,6 +228,10 @@ impl Translation<'_> {
         for (group, spans) in document.groups.iter_mut().zip(&self.spans) {
             group.settings.comments = report.comments(spans);
         }
+        report.note_defaults(&super::defaults::differences(
+            &document.groups,
+            settings().all(|own| own.script_user.is_some()),
+        ));
         Imported { toml: document.render(), secret: false, report, questions }
     }
 }

@@ -8,6 +8,7 @@ mod blocks;
 mod checks;
 mod command;
 mod contents;
+mod defaults;
 mod groups;
 mod interfaces;
 mod ipvs;

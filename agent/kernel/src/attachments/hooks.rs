@@ -241,7 +241,7 @@ pub(crate) fn remove_filters(interface: &Interface, voter: FilterOwner) {
 /// Returns the priority of a clsact filter. The gate runs first, then heartbeats, then steering.
 fn priority(program: &str) -> u16 {
     match program {
-        HEARTBEAT_INGRESS | HEARTBEAT_EGRESS => 2,
+        HEARTBEAT_INGRESS | HEARTBEAT_EGRESS | object::HEARTBEAT_IP_INGRESS | object::HEARTBEAT_IP_EGRESS => 2,
         STEER_INGRESS => 3,
         _ => 1,
     }

@@ -93,6 +93,16 @@ fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig) -> Result<(), 
     }
     let features = Features::detect();
     for link in config.present_links() {
+        // A tunnel carries heartbeats, but no steered packets.
+        if link.interface.ifindex != interfaces::LOOPBACK
+            && interfaces::query(link.interface.ifindex).is_ok_and(|found| found.mac.is_none())
+        {
+            if features.atomic_exchange {
+                attacher.tc(object::HEARTBEAT_IP_EGRESS, &link.interface, TcAttachType::Egress, None)?;
+                attacher.tc(object::HEARTBEAT_IP_INGRESS, &link.interface, TcAttachType::Ingress, None)?;
+            }
+            continue;
+        }
         // Attach this before the heartbeat program, so that the heartbeat program runs first in a
         // TCX chain.
         attacher.tc(STEER_INGRESS, &link.interface, TcAttachType::Ingress, None)?;

@@ -44,6 +44,9 @@ pub const ORIGIN_INGRESS: &str = "origin_ingress";
 pub const TUNNEL_INGRESS: &str = "tunnel_ingress";
 /// Runs at tc egress of an interface without an Ethernet header.
 pub const TUNNEL_EGRESS: &str = "tunnel_egress";
+/// The heartbeat programs for such an interface.
+pub const HEARTBEAT_IP_INGRESS: &str = "beat_ip_ingress";
+pub const HEARTBEAT_IP_EGRESS: &str = "beat_ip_egress";
 /// Runs at tc ingress of a backplane link, for packets that a peer steers here.
 pub const STEER_INGRESS: &str = "steer_ingress";
 
@@ -59,7 +62,7 @@ pub const MAC_EGRESS: &str = "mac_egress";
 pub(crate) const PROCESS_EXIT: &str = "process_exit";
 
 /// The tc programs that every machine uses.
-pub(crate) const CLASSIFIERS: [&str; 10] = [
+pub(crate) const CLASSIFIERS: [&str; 12] = [
     HEARTBEAT_INGRESS,
     HEARTBEAT_EGRESS,
     GATE_INGRESS,
@@ -70,6 +73,8 @@ pub(crate) const CLASSIFIERS: [&str; 10] = [
     STEER_LOCAL,
     TUNNEL_INGRESS,
     TUNNEL_EGRESS,
+    HEARTBEAT_IP_INGRESS,
+    HEARTBEAT_IP_EGRESS,
 ];
 /// The tc programs that are loaded only if a group has a virtual MAC address.
 pub(crate) const MAC_CLASSIFIERS: [&str; 2] = [MAC_INGRESS, MAC_EGRESS];
@@ -122,7 +127,7 @@ pub(crate) fn load(dir: Option<&Path>, macs: bool) -> Result<Ebpf, KernelError> 
 fn classifiers(macs: bool) -> impl Iterator<Item = &'static str> {
     let exchange = Features::detect().atomic_exchange;
     let all = CLASSIFIERS.into_iter().chain(MAC_CLASSIFIERS.into_iter().filter(move |_| macs));
-    all.filter(move |name| exchange || ![HEARTBEAT_INGRESS, HEARTBEAT_EGRESS].contains(name))
+    all.filter(move |name| exchange || !name.starts_with("beat_"))
 }
 
 /// Returns the programs that [`load`] loads, which excludes [`PROCESS_EXIT`].

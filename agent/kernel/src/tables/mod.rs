@@ -31,7 +31,7 @@ use self::region::Region;
 pub use self::{
     gates::{GateCounters, Gates},
     steering::{PeerPath, Steering},
-    tenures::Tenures,
+    tenures::{Deliveries, Tenures},
     view::{Buckets, CountersView, LinkView, PeerView},
 };
 use crate::{KernelConfig, KernelError};
@@ -169,6 +169,11 @@ impl Tables {
         PeerView::of(self.peer(voter))
     }
 
+    /// Returns the send time of the newest heartbeat that a peer has acknowledged.
+    pub fn lease_basis(&self, voter: VoterId) -> Nanos {
+        self.control().acked.get(usize::from(voter.0)).map_or(0, |stamp| stamp.load())
+    }
+
     /// Returns a peer's statistics on a link, or `None` if the link number is out of range.
     pub fn link_view(&self, voter: VoterId, link: usize) -> Option<LinkView> {
         self.peer(voter).links.get(link).map(LinkView::of)
@@ -228,11 +233,11 @@ impl Tables {
 
     /// Renews the lease if this voter is its own majority, and otherwise does nothing. The
     /// heartbeat thread calls this.
-    pub fn renew_alone(&self) {
+    pub fn renew_alone(&self, now: Nanos) {
         // A restart helper from a three-member cluster has a read-only mapping, and may see its
         // successor become one of two nodes.
         if self.rows.control.is_writable() {
-            lease::renew_alone(self.control(), clock::now());
+            lease::renew_alone(self.control(), now);
         }
     }
 

@@ -4,6 +4,16 @@ use baton_cluster::ids::{Epoch, Nanos};
 use baton_ebpf::layout::{TENURES_PER_GROUP, Tenure, TenureRow, tenure_row};
 use baton_host::clock;
 
+/// When packets for a group's VIPs last arrived without being steered, or 0 for never.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Deliveries {
+    /// The last packet other than ICMP, and whether the owner has sent one since.
+    pub client_at: Nanos,
+    pub is_answered: bool,
+    /// The last ICMP packet.
+    pub echo_at: Nanos,
+}
+
 /// The tenure table, indexed by [`tenure_row`].
 #[derive(Clone, Copy, Debug)]
 pub struct Tenures<'a> {
@@ -21,9 +31,7 @@ impl<'a> Tenures<'a> {
         let Some(row) = self.rows.get(tenure_row(slot, epoch) as usize).filter(|r| r.epoch.load() != epoch) else {
             return;
         };
-        for word in [&row.first_answer, &row.last_answer, &row.first_flow, &row.last_flow, &row.flows_awaited] {
-            word.store(0);
-        }
+        clear_records(row);
         row.epoch.store(epoch);
     }
 
@@ -48,9 +56,16 @@ impl<'a> Tenures<'a> {
     pub(super) fn clear(&self, slot: u32) {
         let first = slot as usize * TENURES_PER_GROUP;
         for row in self.rows.iter().skip(first).take(TENURES_PER_GROUP) {
-            let tenure = [&row.first_answer, &row.last_answer, &row.first_flow, &row.last_flow];
-            tenure.into_iter().chain([&row.epoch, &row.flows_awaited]).for_each(|word| word.store(0));
+            clear_records(row);
+            row.epoch.store(0);
         }
+    }
+
+    /// Returns what the network has delivered to this node in an epoch.
+    pub fn deliveries(&self, slot: u32, epoch: Epoch) -> Deliveries {
+        let row = self.rows.get(tenure_row(slot, epoch) as usize).filter(|row| row.epoch.load() == epoch);
+        let (client_at, echo_at) = row.map_or((0, 0), |row| (row.last_delivery.load(), row.last_echo.load()));
+        Deliveries { client_at, is_answered: client_at & 1 == 0, echo_at }
     }
 
     /// Returns a group's tenure at an epoch, or `None` if no traffic passed or the row was reused.
@@ -64,6 +79,11 @@ impl<'a> Tenures<'a> {
         let rows = self.rows.chunks(TENURES_PER_GROUP).zip(0..);
         rows.flat_map(|(rows, slot)| rows.iter().filter_map(read).map(move |(epoch, t)| (slot, epoch, t))).collect()
     }
+}
+
+fn clear_records(row: &TenureRow) {
+    let tenure = [&row.first_answer, &row.last_answer, &row.first_flow, &row.last_flow];
+    tenure.into_iter().chain([&row.flows_awaited, &row.last_delivery, &row.last_echo]).for_each(|word| word.store(0));
 }
 
 /// Returns a row's epoch and tenure, or `None` if no traffic passed or the row is being reused.

@@ -25,6 +25,9 @@ pub struct PeerView {
     pub holds_lease: bool,
     /// Whether the peer is a node rather than an arbiter.
     pub is_node: bool,
+    /// See [`wire::FLAG_LIMITED`] and [`wire::FLAG_ALONE`].
+    pub limits_lease: bool,
+    pub is_alone: bool,
     pub gate_index: Index,
     /// The peer's last Raft log index.
     pub log_index: Index,
@@ -53,6 +56,8 @@ impl PeerView {
             incarnation: peer.incarnation.load(),
             holds_lease: flags & wire::FLAG_LEASE != 0,
             is_node: flags & wire::FLAG_NODE != 0,
+            limits_lease: flags & wire::FLAG_LIMITED != 0,
+            is_alone: flags & wire::FLAG_ALONE != 0,
             gate_index: peer.gate_index.load(),
             log_index: peer.log_index.load(),
             token: peer.progress.load() as u32,

@@ -51,6 +51,12 @@ pub struct Link {
     pub peer_netns_id: Option<u32>,
 }
 
+/// Whether a backplane can carry what clients send to an interface. An interface below a tunnel has
+/// up to 70 bytes more than the clients, for the encapsulation.
+pub fn fits_client_packets(backplane_mtu: u32, client_mtu: u32) -> bool {
+    backplane_mtu >= client_mtu || (backplane_mtu >= 1500 && client_mtu - backplane_mtu <= 70)
+}
+
 impl Link {
     /// Returns whether `name` is the interface's name or one of its alternative names.
     pub fn has_name(&self, name: &str) -> bool {

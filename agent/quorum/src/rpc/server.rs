@@ -37,6 +37,8 @@ pub(crate) struct RpcService {
     pub voters: Vec<VoterId>,
     /// Whether this voter's log was empty when it started.
     pub is_first_start: bool,
+    /// See [`crate::QuorumConfig::may_split`].
+    pub may_split: bool,
     pub log: Log,
     pub snapshots: SnapshotStore,
     pub view: SharedAppliedState,
@@ -94,6 +96,10 @@ impl RpcService {
             return wire::encode(&answer).map_err(text);
         }
         let raft = self.raft.get().ok_or("this member is starting")?;
+        // The other node's entries would overwrite committed ones.
+        if self.may_split && matches!(method, method::APPEND | method::SNAPSHOT) && self.tie_breaker.is_alone() {
+            return Err("this node is running alone".to_owned());
+        }
         let is_vote = matches!(method, method::VOTE | method::PRE_VOTE);
         let catch_up = self.catch_up.get().copied().unwrap_or_default();
         if is_vote {

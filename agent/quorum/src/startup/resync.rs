@@ -52,11 +52,14 @@ pub(crate) async fn ensure_not_overruled(
     channel: &Arc<Channel>,
     me: VoterId,
     voters: &[VoterId],
+    may_split: bool,
 ) -> Result<(), QuorumError> {
     let query =
         wire::encode(&IdentityQuery { voters: voters.to_vec() }).map_err(|source| QuorumError::Encoding { source })?;
     let began = Instant::now();
-    while began.elapsed() < OVERRULE_CHECK_TIMEOUT {
+    // A pair that may split also finds out later.
+    let timeout = if may_split { 2 * QUERY_TIMEOUT } else { OVERRULE_CHECK_TIMEOUT };
+    while began.elapsed() < timeout {
         for peer in voters.iter().copied().filter(|voter| *voter != me) {
             if let Ok(answer) = channel.call(peer, method::IDENTITY, query.clone(), QUERY_TIMEOUT).await {
                 let answer: IdentityResponse =

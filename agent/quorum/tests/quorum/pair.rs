@@ -17,7 +17,7 @@ const ONE: VoterId = VoterId(1);
 const TWO: VoterId = VoterId(2);
 
 fn alone(node: VoterId, other: VoterId, incarnation: u64) -> Entry {
-    Entry::TieBreaker(TieBreakerEntry::Alone { node, other, incarnation, left: false, forced: false })
+    Entry::TieBreaker(TieBreakerEntry::Alone { node, other, incarnation, left: false, forced: false, grace: false })
 }
 
 /// Returns an entry that configures the cluster with only this group.
@@ -224,7 +224,8 @@ async fn overruled_node_discards_its_own_entries() {
     cluster.restart(2).await;
     cluster.voter(2).quorum.take_tie_breaker(ONE, one, true).await.expect("taken");
     cluster.elect(2).await;
-    let confirmation = TieBreakerEntry::Alone { node: TWO, other: ONE, incarnation: one, left: false, forced: true };
+    let confirmation =
+        TieBreakerEntry::Alone { node: TWO, other: ONE, incarnation: one, left: false, forced: true, grace: false };
     assert!(commits(&cluster, 2, Entry::TieBreaker(confirmation)).await);
 
     resync_and_restart(&mut cluster, 1).await;

@@ -4,4 +4,4 @@ pub mod guard;
 pub mod rank;
 mod sessions;
 
-pub use sessions::{check_sessions, sessions};
+pub use sessions::{check_exports, check_sessions, sessions};

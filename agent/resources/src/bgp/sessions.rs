@@ -49,7 +49,23 @@ pub async fn sessions(settings: &BgpSettings) -> Sessions {
 /// # Errors
 /// Names the family that has no session, and the states of all sessions.
 pub async fn check_sessions(settings: &BgpSettings, ipv4: bool, ipv6: bool) -> Result<(), String> {
-    let sessions = sessions(settings).await?;
+    check_exports(&sessions(settings).await?, [ipv4, ipv6], false)
+}
+
+/// Checks that some session can export routes of each family that is needed. With `has_routes`, it
+/// must have done so.
+pub fn check_exports(sessions: &[BgpSession], needed: [bool; 2], has_routes: bool) -> Result<(), String> {
+    check_established(sessions, needed)?;
+    for (at, family) in ["IPv4", "IPv6"].into_iter().enumerate().filter(|(at, _)| needed[*at]) {
+        let mut established = sessions.iter().filter(|session| [session.ipv4, session.ipv6][at]);
+        if established.all(|session| session.cannot_export[at] || (has_routes && session.exports_nothing[at])) {
+            return Err(format!("the routing daemon exports no {family} route from the kernel; check its filters"));
+        }
+    }
+    Ok(())
+}
+
+fn check_established(sessions: &[BgpSession], [ipv4, ipv6]: [bool; 2]) -> Result<(), String> {
     let family = match (ipv4 && !sessions.iter().any(|s| s.ipv4), ipv6 && !sessions.iter().any(|s| s.ipv6)) {
         (true, _) => "IPv4",
         (_, true) => "IPv6",
@@ -70,10 +86,26 @@ async fn query(settings: &BgpSettings) -> io::Result<Vec<BgpSession>> {
         stream.write_all(b"show protocols all\n").await?;
         return Ok(parse_bird(&read_response(&mut stream, is_bird_response_complete).await?));
     }
-    stream.write_all(b"show bgp summary json\0").await?;
+    let mut sessions = parse_frr(&ask_frr(&mut stream, "show bgp summary json").await?)?;
+    ask_frr(&mut stream, "enable").await?;
+    // The text may contain passwords, so it is only searched.
+    let configuration = ask_frr(&mut stream, "show running-config").await?;
+    for (at, family) in ["address-family ipv4 unicast", "address-family ipv6 unicast"].into_iter().enumerate() {
+        let mut sections =
+            configuration.split(family).skip(1).filter_map(|rest| rest.split("exit-address-family").next());
+        let has_source = sections.any(|section| section.contains("redistribute ") || section.contains("network "));
+        sessions
+            .iter_mut()
+            .for_each(|session| session.cannot_export[at] |= !has_source && configuration.contains("router bgp"));
+    }
+    Ok(sessions)
+}
+
+async fn ask_frr(stream: &mut UnixStream, command: &str) -> io::Result<String> {
+    stream.write_all(format!("{command}\0").as_bytes()).await?;
     // Three zero bytes and a status byte end the response.
-    let response = read_response(&mut stream, |bytes| matches!(bytes, [.., 0, 0, 0, _])).await?;
-    parse_frr(response.split('\0').next().unwrap_or_default())
+    let response = read_response(stream, |bytes| matches!(bytes, [.., 0, 0, 0, _])).await?;
+    Ok(response.split('\0').next().unwrap_or_default().to_owned())
 }
 
 async fn read_response(stream: &mut UnixStream, is_complete: fn(&[u8]) -> bool) -> io::Result<String> {
@@ -94,6 +126,7 @@ fn is_bird_response_complete(bytes: &[u8]) -> bool {
 
 fn parse_bird(response: &str) -> Vec<BgpSession> {
     let (mut sessions, mut code, mut is_bgp, mut channel) = (Vec::<BgpSession>::new(), "", false, "");
+    let (mut is_kernel, mut learns) = (false, [false; 2]);
     for line in response.lines() {
         // A line that begins with a space has the code of the line before it.
         let text = line.strip_prefix(' ').unwrap_or_else(|| {
@@ -101,9 +134,11 @@ fn parse_bird(response: &str) -> Vec<BgpSession> {
             line.get(5..).unwrap_or_default()
         });
         let words: Vec<&str> = text.split_whitespace().collect();
+        let family = ["ipv4", "ipv6"].into_iter().position(|name| name == channel);
         match (code, words.as_slice(), sessions.last_mut().filter(|_| is_bgp)) {
             ("1002", [name, protocol, ..], _) => {
                 (is_bgp, channel) = (*protocol == "BGP", "");
+                is_kernel = *protocol == "Kernel" && words.get(3) != Some(&"down");
                 sessions.extend(is_bgp.then(|| BgpSession { name: strip_controls(name), ..BgpSession::default() }));
             }
             (_, ["BGP", "state:", state, ..], Some(session)) => session.state = strip_controls(state),
@@ -113,8 +148,20 @@ fn parse_bird(response: &str) -> Vec<BgpSession> {
                 session.ipv4 |= channel == "ipv4";
                 session.ipv6 |= channel == "ipv6";
             }
+            (_, ["Input", "filter:", filter], _) if is_kernel => {
+                family.into_iter().for_each(|at| learns[at] |= *filter != "REJECT")
+            }
+            (_, ["Output", "filter:", "REJECT"], Some(session)) => {
+                family.into_iter().for_each(|at| session.cannot_export[at] = true)
+            }
+            (_, ["Routes:", ..], Some(session)) => {
+                family.into_iter().for_each(|at| session.exports_nothing[at] = text.contains(" 0 exported"))
+            }
             _ => {}
         }
+    }
+    for session in &mut sessions {
+        session.cannot_export = [0, 1].map(|at| session.cannot_export[at] || !learns[at]);
     }
     sessions
 }
@@ -147,6 +194,7 @@ fn parse_frr(response: &str) -> io::Result<Vec<BgpSession>> {
             let session = sessions.entry(name).or_insert(new);
             *if is_ipv4 { &mut session.ipv4 } else { &mut session.ipv6 } =
                 peer.state == ESTABLISHED && peer.pfx_snt.is_some();
+            session.exports_nothing[usize::from(!is_ipv4)] = peer.pfx_snt == Some(0);
         }
     }
     Ok(sessions.into_values().collect())

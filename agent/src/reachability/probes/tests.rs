@@ -29,7 +29,15 @@ impl Owner {
         self.node.receive(
             &mut self.probes,
             by,
-            PeerMessage::ProbeReply(ProbeReply { group, epoch, number, found, pinged }),
+            PeerMessage::ProbeReply(ProbeReply {
+                group,
+                epoch,
+                number,
+                found,
+                pinged,
+                no_route: Vec::new(),
+                known_to_answer: Vec::new(),
+            }),
         )
     }
 
@@ -53,7 +61,7 @@ fn announces(actions: &[Action]) -> bool {
 }
 
 #[test]
-fn a_reachable_vip_is_probed_at_once_then_with_a_ping_and_then_rarely() {
+fn a_reachable_vip_is_probed_at_once_then_with_a_ping_and_then_regularly() {
     let mut owner = Owner::new(&cluster());
     assert_eq!((owner.next_probe_in(), owner.problems()), (FIRST_DELAY, None));
     let first = owner.next_request();

@@ -145,6 +145,8 @@ pub struct GroupMetrics {
     /// Whether the last probe got no response from this node, or one from another machine; `None`
     /// if there was no probe.
     pub probe_failed: Option<bool>,
+    /// Whether clients cannot reach this node.
+    pub unreachable: bool,
     /// Whether one more failure would stop or degrade the group.
     pub at_risk: bool,
     /// The resource states on this node, if the executor has reported them.

@@ -55,6 +55,7 @@ fn full_snapshot() -> (MetricsSnapshot, Stats) {
         stopped: true,
         conflicts: 2,
         probe_failed: Some(true),
+        unreachable: false,
         failed_checks: vec!["uplink".into()],
         at_risk: true,
         run: Some(run),

@@ -77,11 +77,13 @@ pub enum NoticeKind {
     OwnerReturned,
     /// Such a node has not returned within the grace period.
     OwnerLost,
+    /// Both nodes of a pair have run alone.
+    SplitBrain,
 }
 
 impl NoticeKind {
     /// All kinds of notices.
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 36] = [
         Self::ResourceFailed,
         Self::ResourceRestarted,
         Self::ResourceUnhealthy,
@@ -117,6 +119,7 @@ impl NoticeKind {
         Self::ConnectionsReset,
         Self::OwnerReturned,
         Self::OwnerLost,
+        Self::SplitBrain,
     ];
 
     /// The name in metrics and JSON.
@@ -146,6 +149,7 @@ impl NoticeKind {
             Self::NodeFenced => "node_fenced",
             Self::FenceFailed => "fence_failed",
             Self::QuorumLost => "quorum_lost",
+            Self::SplitBrain => "split_brain",
             Self::QuorumRestored => "quorum_restored",
             Self::AgentStarted => "agent_started",
             Self::AgentReloaded => "agent_reloaded",
@@ -169,6 +173,7 @@ impl NoticeKind {
                 | Self::GroupBlocked
                 | Self::FenceFailed
                 | Self::QuorumLost
+                | Self::SplitBrain
                 | Self::ReloadFailed
         )
     }

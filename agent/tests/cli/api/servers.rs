@@ -487,6 +487,7 @@ pub fn report() -> StatusReport {
             flapping: std::collections::BTreeMap::new(),
             probe: None,
             spare_ranks: None,
+            reachability: Default::default(),
             vips: vec![VipStatus {
                 address: "192.0.2.10/24".into(),
                 device: "eth0".into(),

@@ -29,6 +29,8 @@ pub enum Cluster {
     Plain,
     /// Two nodes that fence each other.
     Pair,
+    /// Two nodes with the network as their tie-breaker.
+    NetworkPair,
     /// A pair, and an arbiter that is off and not configured until the scenario installs it.
     GrowingPair,
     /// Two nodes and an arbiter. The group writes to a shared disk that only watchdogs protect.
@@ -41,7 +43,7 @@ impl Cluster {
         let (timing, mut random) = (Timing::DEFAULT, Random::new(seed, 1));
         let hold = timing.hold_ns();
         let mut voters = vec![(VoterId(1), Role::Node), (VoterId(2), Role::Node)];
-        if self != Self::Pair {
+        if !matches!(self, Self::Pair | Self::NetworkPair) {
             voters.push((THIRD, Role::Arbiter));
         }
         let mut machines: Vec<_> = voters.iter().map(|(id, role)| setup::machine(*id, *role, 0, &mut random)).collect();
@@ -88,7 +90,8 @@ impl Cluster {
             admin_flags: None,
             membership_changes: None,
             storage,
-            pair: matches!(self, Self::Pair | Self::GrowingPair).then(|| Pair::of(seed, hold)),
+            pair: matches!(self, Self::Pair | Self::GrowingPair | Self::NetworkPair)
+                .then(|| Pair::of(seed, hold).with_network_tie_breaker(self == Self::NetworkPair)),
             third_member: (self == Self::GrowingPair).then(|| ThirdMember::permanent(seed)),
             replacements: None,
         }

@@ -1,9 +1,15 @@
 //! The faults that a scenario can inject. Each lasts until the scenario ends it or returns.
 
-use baton_cluster::ids::VoterId;
+use baton_cluster::{
+    ids::MILLISECOND,
+    ids::VoterId,
+    reachability::{Evidence, Finding, Reachability},
+};
+use baton_node::Input;
 
 use super::Script;
 use crate::{
+    agent::Stimulus,
     pair::PairResult,
     raft::RaftMessage,
     world::{Event, Payload, World},
@@ -60,6 +66,29 @@ impl Script {
             self.drop_traffic(Traffic::All, id, other);
             self.drop_traffic(Traffic::All, other, id);
         }
+    }
+
+    /// Makes a node's client network pass nothing, or repairs it. The agent finds out within 250 ms.
+    pub fn set_silent(&mut self, id: VoterId, is_silent: bool) {
+        self.trace_fault(id, || format!("! client network is silent: {is_silent}"));
+        self.world.machines[World::position(id)].is_silent = is_silent;
+        let evidence = Evidence::new(if is_silent { Finding::Silent } else { Finding::Connected }, "simulated");
+        let found =
+            Reachability::new(self.world.group_ids.iter().map(|group| (group.clone(), evidence.clone())).collect());
+        let at = self.world.now + self.below(250 * MILLISECOND);
+        self.world
+            .queue
+            .push(at, Event::Deliver(World::position(id), Box::new(Stimulus::Input(Input::Reachability(found)))));
+    }
+
+    /// Ends the loss of traffic.
+    pub fn reconnect(&mut self) {
+        self.faults.dropped.clear();
+    }
+
+    /// Returns a number below `limit` that depends on the seed.
+    pub fn below(&mut self, limit: u64) -> u64 {
+        self.world.random.below(limit)
     }
 
     /// Kills an agent, and immediately starts another with the current configuration.

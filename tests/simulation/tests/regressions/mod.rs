@@ -4,6 +4,7 @@
 //! checks that the cluster recovers.
 
 mod growth;
+mod network;
 mod pair;
 mod rollout;
 mod watchdog;

@@ -67,7 +67,7 @@ fn a_majority_during_a_change_is_a_majority_of_both_lists() {
 fn adding_a_third_voter_ends_the_pair() {
     let voters = vec![(A, Role::Node), (B, Role::Node)];
     let tie_breaker = |what| Entry::TieBreaker(what);
-    let alone = TieBreakerEntry::Alone { node: A, other: B, incarnation: 1, left: false, forced: false };
+    let alone = TieBreakerEntry::Alone { node: A, other: B, incarnation: 1, left: false, forced: false, grace: false };
     let pair = applied(
         &State::default(),
         &[

@@ -94,6 +94,7 @@ impl Launcher {
         });
         let (channel, incoming) = channel.expect("channel");
         let config = QuorumConfig {
+            may_split: false,
             data_dir: self.data_dir.join("quorum"),
             cluster: "test".to_owned(),
             me,

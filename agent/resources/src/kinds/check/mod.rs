@@ -151,6 +151,11 @@ impl Check {
         self.shared.prober.spec.scope
     }
 
+    /// Routers may keep a route without a session, so that check holds no group back.
+    fn is_advisory(&self) -> bool {
+        matches!(self.shared.prober.spec.probe, baton_config::Probe::Bgp { .. })
+    }
+
     /// Starts the background task if it is needed and is not running.
     fn resume_probing(&mut self) {
         if self.shared.is_needed() && self.task.as_ref().is_none_or(JoinHandle::is_finished) {
@@ -207,7 +212,7 @@ impl Resource for Check {
     fn start(&mut self, _context: &Context) -> Work<'_, ()> {
         let passing = self.shared.status().state == CheckState::Passing;
         // The cluster releases the group on a replica, which is not a failed start.
-        if self.scope() == Scope::Primary || (self.scope() == Scope::Node && passing) {
+        if self.scope() == Scope::Primary || (self.scope() == Scope::Node && passing) || self.is_advisory() {
             self.shared.status().started = true;
             return Work::ok(());
         }
@@ -241,7 +246,9 @@ impl Resource for Check {
 
     fn readiness(&mut self) -> Work<'_, Readiness> {
         Work::ok(match &self.shared.status().state {
-            CheckState::Failing(reason) if self.scope() == Scope::Node => Readiness::NotReady(reason.clone()),
+            CheckState::Failing(reason) if self.scope() == Scope::Node && !self.is_advisory() => {
+                Readiness::NotReady(reason.clone())
+            }
             _ => Readiness::Ready,
         })
     }

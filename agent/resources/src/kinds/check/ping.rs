@@ -5,7 +5,7 @@
 
 use std::{
     io,
-    net::{IpAddr, SocketAddr, UdpSocket},
+    net::{IpAddr, UdpSocket},
     sync::atomic::{AtomicU16, Ordering::Relaxed},
 };
 
@@ -25,12 +25,20 @@ const REPLY_BYTES_MAX: usize = 60 + 8 + PAYLOAD_BYTES;
 /// # Errors
 /// Fails if the socket cannot be opened, or if sending or receiving fails.
 pub async fn ping(address: IpAddr, interface: Option<&str>) -> io::Result<()> {
-    exchange(address, open(address, interface)?, 0).await
+    let (socket, raw) = open(address, interface)?;
+    socket.connect((address, 0))?;
+    exchange(address, (socket, raw), 0).await.map(drop)
+}
+
+/// Like [`ping`], but returns false if a router replies that it has no route to the address.
+pub async fn has_route(address: IpAddr) -> io::Result<bool> {
+    exchange(address, open(address, None)?, 0).await
 }
 
 /// Like [`ping`], with an IP packet of `bytes` that must not be fragmented.
 pub async fn ping_unfragmented(address: IpAddr, interface: &str, bytes: usize) -> io::Result<()> {
     let (socket, raw) = open(address, Some(interface))?;
+    socket.connect((address, 0))?;
     let header = if address.is_ipv4() {
         sockopt::set_ip_mtu_discover(&socket, sockopt::Ipv4PathMtuDiscovery::DO)?;
         20
@@ -38,10 +46,10 @@ pub async fn ping_unfragmented(address: IpAddr, interface: &str, bytes: usize) -
         sockopt::set_ipv6_mtu_discover(&socket, sockopt::Ipv6PathMtuDiscovery::DO)?;
         40
     };
-    exchange(address, (socket, raw), bytes.saturating_sub(header + 8 + PAYLOAD_BYTES)).await
+    exchange(address, (socket, raw), bytes.saturating_sub(header + 8 + PAYLOAD_BYTES)).await.map(drop)
 }
 
-async fn exchange(address: IpAddr, (socket, raw): (UdpSocket, bool), padding: usize) -> io::Result<()> {
+async fn exchange(address: IpAddr, (socket, raw): (UdpSocket, bool), padding: usize) -> io::Result<bool> {
     static SEQUENCE: AtomicU16 = AtomicU16::new(0);
     let sequence = SEQUENCE.fetch_add(1, Relaxed);
     let mut payload = [0; PAYLOAD_BYTES];
@@ -53,13 +61,16 @@ async fn exchange(address: IpAddr, (socket, raw): (UdpSocket, bool), padding: us
     let mut request = echo_request(address, sequence, &payload);
     // Zeros do not change the checksum.
     request.resize(request.len() + padding, 0);
-    socket.send(&request).await?;
+    socket.send_to(&request, (address, 0)).await?;
     let mut bytes = [0; REPLY_BYTES_MAX];
     loop {
         let length = socket.recv(&mut bytes).await?;
         let message = bytes.get(..length).unwrap_or_default();
         if is_echo_reply(message, address, raw, &payload) {
-            return Ok(());
+            return Ok(true);
+        }
+        if raw && is_no_route(message, address, &request) {
+            return Ok(false);
         }
     }
 }
@@ -80,7 +91,7 @@ fn open(address: IpAddr, interface: Option<&str>) -> io::Result<(UdpSocket, bool
     if let Some(interface) = interface {
         socket.bind_device(Some(interface.as_bytes()))?;
     }
-    socket.connect(&SocketAddr::new(address, 0).into())?;
+
     Ok((socket.into(), raw))
 }
 
@@ -106,10 +117,18 @@ fn is_echo_reply(message: &[u8], address: IpAddr, raw: bool, payload: &[u8; PAYL
     message.first() == Some(&reply_type) && message.get(8..8 + PAYLOAD_BYTES) == Some(payload)
 }
 
+/// Whether a message says that the request's network is unreachable. A firewall uses other codes.
+fn is_no_route(message: &[u8], address: IpAddr, request: &[u8]) -> bool {
+    let (start, kind, quoted_header) = if address.is_ipv4() { (20, 3, 20) } else { (0, 1, 40) };
+    let identifier = start + 8 + quoted_header + 4;
+    message.get(start..start + 2) == Some(&[kind, 0]) && message.get(identifier..identifier + 4) == request.get(4..8)
+}
+
 #[cfg(any(test, fuzzing))]
 baton_parsers::parser!("ping", |bytes| {
     for address in [IpAddr::from([127, 0, 0, 1]), IpAddr::from([0; 16])] {
         is_echo_reply(bytes, address, true, &[0; PAYLOAD_BYTES]);
+        is_no_route(bytes, address, &[0; 8]);
     }
 });
 

@@ -30,7 +30,7 @@ use rustix::io::Errno;
 use tracing::warn;
 
 pub use self::{
-    announcer::{Announcer, Selection},
+    announcer::{Announcer, Selection, check_provider},
     backlog::{INLINE_IPV4_MAX, INLINE_IPV6_MAX},
     check::{check_local_addresses, enslaved_interface_warning},
     routes::RoutingSpec,
@@ -247,7 +247,7 @@ impl Vip {
     fn drain_now(&mut self) -> Result<(), ResourceError> {
         let was_stopped = std::mem::replace(&mut self.expected, Expected::Absent) == Expected::Absent;
         // A route stays until the stop, because the new owner's may not have reached all routers.
-        self.announcers.suspend();
+        self.announcers.retreat();
         let mut errors = ErrorList::default();
         self.loopback.add(&mut self.requests, &mut errors);
         // After a failover, a stop has removed what the routes depend on.
@@ -439,6 +439,7 @@ impl NetworkAware for Vip {
         // The kernel removes routes together with their interface or source address.
         let mut lost_routes = match event {
             Event::Link { now, before } => {
+                self.announcers.for_each(|announcer| announcer.link_changed());
                 let changed = self.routing.link_changed(now, before.as_ref(), &mut self.requests);
                 changed.map_err(|error| errors.push(error)).unwrap_or(false)
             }
@@ -463,6 +464,14 @@ impl Announced for Vip {
         if self.started() {
             self.announcers.announce(self.epoch, Selection::All);
         }
+    }
+
+    fn attract(&mut self, epoch: Epoch) -> Work<'static, ()> {
+        self.announcers.attract(epoch)
+    }
+
+    fn set_uncontested(&mut self, epoch: Epoch) {
+        self.announcers.for_each(|announcer| announcer.set_uncontested(epoch));
     }
 
     fn suspend_announcements(&mut self) -> bool {

@@ -6,6 +6,8 @@
 //!
 //! Once an owner has lasted for `settle_time`, older routes are gone. It then returns to
 //! [`rank::AT_REST`], and records its epoch in the log as the one from which the next owners count.
+//! If the earlier owners are known to have given up their routes, it returns to the next better rank
+//! immediately, so that planned moves use up no ranks.
 //!
 //! When the agent dies or hangs, the [route guard](crate::bgp::guard) removes its routes.
 
@@ -32,6 +34,8 @@ use baton_netlink::{
 /// FRR takes the top byte of a metric as the administrative distance.
 const METRIC_MAX: u32 = 0x00ff_ffff;
 const VERIFY_INTERVAL: Duration = Duration::from_millis(500);
+/// The new owner's route has reached the routers by then.
+const RETREAT_DELAY: Duration = Duration::from_millis(200);
 /// Each verification checks this many routes in turn. If one is missing, all are written again.
 const VERIFIED_ROUTES: usize = 16;
 
@@ -58,7 +62,11 @@ pub struct BgpAnnouncer {
     settings: BgpSettings,
     requests: RequestSocket,
     vips: Vec<VipSpec>,
-    /// The last known index of each interface.
+    /// The client interfaces. They carry the routes of an interface that is down.
+    fallbacks: Vec<String>,
+    /// The last epoch that no earlier route competes with.
+    uncontested: Option<Epoch>,
+    /// The index that the routes of each interface use.
     indexes: BTreeMap<Arc<str>, u32>,
     attributes: Option<AttributeStore>,
     /// The cluster attribute with the last epoch that has settled.
@@ -88,14 +96,24 @@ impl BgpAnnouncer {
             tenure: None,
             published: None,
             next_to_verify: 0,
+            fallbacks: Vec::new(),
+            uncontested: None,
         };
         announcer.find_interfaces();
         Ok(announcer)
     }
 
+    pub fn with_fallbacks(mut self, fallbacks: Vec<String>) -> Self {
+        self.fallbacks = fallbacks;
+        self.find_interfaces();
+        self
+    }
+
     fn find_interfaces(&mut self) {
         for (name, index) in &mut self.indexes {
-            *index = link::by_name(&mut self.requests, name).map_or(*index, |link| link.index);
+            let names = std::iter::once(&**name).chain(self.fallbacks.iter().map(String::as_str));
+            let links = names.filter_map(|name| link::by_name(&mut self.requests, name).ok());
+            *index = links.min_by_key(|link| (!link.ready(), link.index != *index)).map_or(*index, |link| link.index);
         }
     }
 
@@ -108,8 +126,19 @@ impl BgpAnnouncer {
         self.tenure.is_some_and(|(_, since)| since.elapsed() >= Duration::from_nanos(self.settings.settle_time_ns))
     }
 
+    /// Returns the epoch from which the ranks count, if this node knows a later one than the log.
+    fn newly_settled_epoch(&self, epoch: Epoch) -> Option<Epoch> {
+        let recorded = self.recorded_settled_epoch();
+        let settled = if self.has_settled() {
+            epoch
+        } else {
+            self.uncontested.filter(|known| *known == epoch)?.saturating_sub(1)
+        };
+        (!(settled..=epoch).contains(&recorded)).then_some(settled)
+    }
+
     fn preference(&self, epoch: Epoch) -> Preference {
-        Preference::of(epoch, if self.has_settled() { epoch } else { self.recorded_settled_epoch() })
+        Preference::of(epoch, self.newly_settled_epoch(epoch).unwrap_or_else(|| self.recorded_settled_epoch()))
     }
 
     fn routes<'a>(&self, vips: impl Iterator<Item = &'a VipSpec>, preference: Preference) -> Vec<Route> {
@@ -159,6 +188,34 @@ impl Announcer for BgpAnnouncer {
         Work::Done(self.publish(self.preference(epoch)).map_err(|failure| self.error(Operation::Announce, failure)))
     }
 
+    fn retreat(&mut self) -> Work<'static, ()> {
+        let Some(published) = self.published.filter(|_| self.tenure.take().is_some()) else { return Work::ok(()) };
+        let (routes, resource) =
+            (self.routes(self.vips.iter(), Preference { rank: rank::AT_REST, ..published }), self.resource.clone());
+        Work::pending(async move {
+            tokio::time::sleep(RETREAT_DELAY).await;
+            let replaced = RequestSocket::open().and_then(|mut requests| exported::replace(&mut requests, &routes));
+            replaced.map_err(|failure| ResourceError::Network {
+                resource,
+                operation: Operation::Drain,
+                failures: vec![failure],
+            })
+        })
+    }
+
+    fn set_uncontested(&mut self, epoch: Epoch) {
+        self.uncontested = Some(epoch);
+    }
+
+    fn link_changed(&mut self) {
+        let before = self.indexes.clone();
+        self.find_interfaces();
+        if let Some(preference) = self.published.filter(|_| self.tenure.is_some() && self.indexes != before) {
+            // The next verification repeats a failed attempt.
+            drop(self.publish(preference));
+        }
+    }
+
     fn withdraw(&mut self) -> Work<'static, ()> {
         (self.tenure, self.published) = (None, None);
         let vips = self.addresses();
@@ -167,9 +224,10 @@ impl Announcer for BgpAnnouncer {
     }
 
     fn verify(&mut self, epoch: Epoch) -> Work<'static, bool> {
-        let preference = self.preference(epoch);
-        if self.published != Some(preference) {
-            return Work::ok(self.publish(preference).is_ok());
+        // In this order, the log never records a later epoch than the routes reflect.
+        let (settled, preference) = (self.newly_settled_epoch(epoch), self.preference(epoch));
+        if self.published != Some(preference) && self.publish(preference).is_err() {
+            return Work::ok(false);
         }
         let sample = self.vips.iter().cycle().skip(self.next_to_verify).take(VERIFIED_ROUTES.min(self.vips.len()));
         let routes = self.routes(sample, preference);
@@ -177,10 +235,8 @@ impl Announcer for BgpAnnouncer {
         if exported::restore(&mut self.requests, &routes) != Ok(0) {
             return Work::ok(false);
         }
-        // The settling time may have ended during this call, while the routes still have a lower rank.
-        let is_unrecorded = preference.rank == rank::AT_REST && self.recorded_settled_epoch() != epoch;
-        let Some(store) = self.attributes.clone().filter(|_| is_unrecorded) else { return Work::ok(true) };
-        let (name, value) = (self.settled_attribute.clone(), Some(epoch.to_string()));
+        let Some((store, settled)) = self.attributes.clone().zip(settled) else { return Work::ok(true) };
+        let (name, value) = (self.settled_attribute.clone(), Some(settled.to_string()));
         Work::pending(async move {
             // The next verification tries again. Until then, the next owner only uses a lower rank.
             let write = store.write(Attribute::Set { node: None, name, value, reboot: false });
@@ -223,6 +279,7 @@ mod tests {
         };
         let store = AttributeStore::new(|| Box::pin(ready(None)), write).with_latest(latest);
         let settings = BgpSettings {
+            confirm_time_ns: 0,
             daemon: baton_config::RoutingDaemon::Bird,
             socket: "bird.ctl".into(),
             table: 212,

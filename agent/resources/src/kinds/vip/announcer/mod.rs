@@ -20,6 +20,7 @@ use baton_cluster::ids::Epoch;
 use baton_config::{Announce, Config, Group};
 use baton_netlink::{NetlinkError, link::Link};
 
+pub use self::provider::check_provider;
 pub(super) use self::{neighbor::NeighborAnnouncer, set::Announcers};
 
 /// Returns the announcers of a group.
@@ -33,7 +34,10 @@ pub(super) fn configured(
     match (group.announce, &config.this.bgp) {
         (Announce::Arp, _) => announcers.push(Box::new(NeighborAnnouncer::new(resource))),
         (Announce::Bgp, Some(settings)) => {
-            announcers.push(Box::new(bgp::BgpAnnouncer::new(&group.id, vips.to_vec(), settings, notifier.memory())?));
+            let announcer = bgp::BgpAnnouncer::new(&group.id, vips.to_vec(), settings, notifier.memory())?;
+            announcers.push(Box::new(
+                announcer.with_fallbacks(config.me().map(|me| me.interfaces.clone()).unwrap_or_default()),
+            ));
         }
         (Announce::Bgp | Announce::None, _) => {}
     }
@@ -60,9 +64,8 @@ pub enum Selection<'a> {
 /// the node's lease or epoch ends.
 ///
 /// A group counts as started once its VIPs accept packets, whether or not the announcement is
-/// confirmed. An unconfirmed announcement never fails the group, because no other node could do
-/// better if, for example, a provider's API is down. It is retried with backoff, logged, and
-/// shown in the status, where the group is not `serving` until then.
+/// confirmed. An unconfirmed announcement is retried with backoff, and the group is not `serving`
+/// until then. It leaves the node only if another one is better off.
 ///
 /// Each implementation must document what happens to its announcement when the agent dies.
 pub trait Announcer: fmt::Debug + Send {
@@ -77,6 +80,23 @@ pub trait Announcer: fmt::Debug + Send {
     /// Announces the VIPs, which already accept packets on this node. Success confirms the
     /// announcement. Epochs increase with every change of owner.
     fn announce(&mut self, epoch: Epoch, selection: Selection<'_>) -> Work<'static, ()>;
+
+    /// Directs the traffic to the target of a planned move while the old owner still serves. Only a
+    /// slow announcer needs this, and only if the old owner cannot forward packets afterward.
+    fn attract(&mut self, _epoch: Epoch) -> Work<'static, ()> {
+        Work::ok(())
+    }
+
+    /// Gives this node's announcement the lowest preference, at the start of a drain.
+    fn retreat(&mut self) -> Work<'static, ()> {
+        Work::ok(())
+    }
+
+    /// Records that every owner before `epoch` has withdrawn its announcement or has retreated.
+    fn set_uncontested(&mut self, _epoch: Epoch) {}
+
+    /// Adapts the announcement after an interface has gone up or down.
+    fn link_changed(&mut self) {}
 
     /// Withdraws this node's announcement, if there is one. The next owner may already have made
     /// its own, which must stay in effect. After a planned move, this comes at the end of the drain.

@@ -10,7 +10,10 @@ use std::{
     fs,
     net::IpAddr,
     path::PathBuf,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -54,9 +57,24 @@ struct Client {
     target: String,
     vips: String,
     runner: CommandRunner,
+    /// Whether the address was requested for this node ahead of a planned move.
+    is_attracted: AtomicBool,
 }
 
 impl Client {
+    fn new(config: &Config, group: &Group, provider: &Provider, purpose: &str) -> Self {
+        // No resource can have this name.
+        let info = ResourceInfo::of_track(config, group, &format!("{purpose}:{}", provider.name));
+        Self {
+            runner: CommandRunner::new(info.file("log"), info.file("action")),
+            info,
+            provider: provider.clone(),
+            target: provider.targets.get(&config.this.id).cloned().unwrap_or_default(),
+            vips: group.addresses().map(|vip| vip.to_string()).collect::<Vec<_>>().join(" "),
+            is_attracted: AtomicBool::new(false),
+        }
+    }
+
     /// The file that records the confirmed epoch for the next agent.
     fn record_path(&self) -> PathBuf {
         self.info.file("confirmed")
@@ -108,10 +126,13 @@ impl Client {
     async fn assign(self: Arc<Self>, epoch: Epoch) -> Result<(), ResourceError> {
         let path = self.record_path();
         drop(spawn_blocking(move || fs::remove_file(path)).await);
-        self.call("assign", epoch).await?;
+        let has_arrived = self.is_attracted.swap(false, Relaxed) && self.is_here(epoch).await?;
+        if !has_arrived {
+            self.call("assign", epoch).await?;
+        }
         for pause in CONFIRMATION_PAUSES {
             sleep(pause).await;
-            if self.is_here(epoch).await? {
+            if has_arrived || self.is_here(epoch).await? {
                 // Without the record, the next agent only assigns the address again.
                 drop(
                     spawn_blocking(move || fs::write(self.record_path(), format!("{}{epoch}", self.record_prefix())))
@@ -124,17 +145,21 @@ impl Client {
     }
 }
 
+/// Tests whether this node could take over the address, without moving it.
+pub fn check_provider(
+    config: &Config,
+    group: &Group,
+    provider: &Provider,
+    epoch: Epoch,
+) -> impl Future<Output = Result<(), String>> + use<> {
+    let mut client = Client::new(config, group, provider, "provider-check");
+    client.provider.environment.insert("BATON_CHECK".to_owned(), "1".to_owned());
+    async move { client.is_here(epoch).await.map(drop).map_err(|error| error.to_string()) }
+}
+
 impl ProviderAnnouncer {
     pub fn new(config: &Config, group: &Group, provider: &Provider) -> Self {
-        // No resource can have this name.
-        let info = ResourceInfo::of_track(config, group, &format!("provider:{}", provider.name));
-        let client = Client {
-            runner: CommandRunner::new(info.file("log"), info.file("action")),
-            info,
-            provider: provider.clone(),
-            target: provider.targets.get(&config.this.id).cloned().unwrap_or_default(),
-            vips: group.addresses().map(|vip| vip.to_string()).collect::<Vec<_>>().join(" "),
-        };
+        let client = Client::new(config, group, provider, "provider");
         let record = fs::read_to_string(client.record_path()).unwrap_or_default();
         let inherited = record.strip_prefix(&client.record_prefix()).and_then(|epoch| epoch.parse().ok());
         Self {
@@ -164,8 +189,16 @@ impl Announcer for ProviderAnnouncer {
         Work::pending(Arc::clone(&self.client).assign(epoch))
     }
 
+    fn attract(&mut self, epoch: Epoch) -> Work<'static, ()> {
+        let client = Arc::clone(&self.client);
+        // The call is dropped if the traffic arrives before the response.
+        client.is_attracted.store(true, Relaxed);
+        Work::pending(async move { client.call("assign", epoch).await.map(drop) })
+    }
+
     /// A release could take effect after the next owner's assignment, so there is none.
     fn withdraw(&mut self) -> Work<'static, ()> {
+        self.client.is_attracted.store(false, Relaxed);
         Work::ok(())
     }
 

@@ -148,14 +148,32 @@ impl Announcers {
         supervised.fold(false, |any, entry| entry.cancel() | any)
     }
 
-    /// Withdraws all announcements without waiting. A failure is only logged, because the next
-    /// owner's announcement takes precedence.
+    pub fn for_each(&self, action: impl Fn(&mut dyn Announcer)) {
+        self.entries.iter().for_each(|entry| action(&mut *entry.state.lock().announcer));
+    }
+
+    pub fn attract(&self, epoch: Epoch) -> Work<'static, ()> {
+        let calls: Vec<_> =
+            self.entries.iter().map(|entry| entry.state.lock().announcer.attract(epoch).done()).collect();
+        Work::pending(async { futures::future::try_join_all(calls).await.map(drop) })
+    }
+
+    pub fn retreat(&mut self) {
+        self.end(|announcer| announcer.retreat());
+    }
+
     pub fn withdraw(&mut self) {
+        self.end(|announcer| announcer.withdraw());
+    }
+
+    /// Ends all announcements without waiting. A failure is only logged, because the next owner's
+    /// announcement takes precedence.
+    fn end(&mut self, how: fn(&mut dyn Announcer) -> Work<'static, ()>) {
         for entry in &mut self.entries {
             entry.cancel();
             let mut state = entry.state.lock();
             (state.confirmed, state.error) = (None, None);
-            let withdrawal = state.announcer.withdraw();
+            let withdrawal = how(&mut *state.announcer);
             if matches!(withdrawal, Work::Done(Ok(()))) {
                 continue;
             }

@@ -1,0 +1,115 @@
+//! Whether clients can reach a node, and when an owner leaves a group to a node that is better off
+//! (docs/concepts/reachability.md).
+//!
+//! Each node derives its own findings from outside evidence, and reports them. They cause only
+//! ordinary releases and planned moves, so they never open a gate or extend a lease.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Epoch, GroupId};
+
+pub(crate) mod departure;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    Unreachable,
+    Unverified,
+    Reachable,
+}
+
+/// The decisive evidence about one node and one group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Finding {
+    /// The client network passes no packets.
+    Silent,
+    /// The routing daemon cannot export a route.
+    NoRoute,
+    /// The cloud provider rejects the calls of a standby.
+    ProviderFails,
+    /// The network does not deliver the VIPs to their owner.
+    NotDelivered,
+    /// The node has given up the group as [`Self::NotDelivered`]. Only another move can disprove that.
+    FailedBefore,
+    /// A probe of the VIPs fails, but nothing shows that another node would do better.
+    Unanswered,
+    /// The node has become the owner, and waits for the network to follow.
+    Confirming,
+    /// The BGP sessions are down, but the routers still use the owner's route.
+    StaleRoute,
+    /// The node passes every test that is possible without taking traffic.
+    Connected,
+    /// The VIPs' traffic arrives at their owner.
+    Delivered,
+    /// There is no evidence. This also stands for the findings of other versions.
+    #[default]
+    #[serde(other)]
+    Unverified,
+}
+
+impl Finding {
+    pub const fn verdict(self) -> Verdict {
+        match self {
+            Self::Silent
+            | Self::NoRoute
+            | Self::ProviderFails
+            | Self::NotDelivered
+            | Self::FailedBefore
+            | Self::Unanswered => Verdict::Unreachable,
+            Self::Confirming | Self::Unverified => Verdict::Unverified,
+            Self::StaleRoute | Self::Connected | Self::Delivered => Verdict::Reachable,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Evidence {
+    pub finding: Finding,
+    /// The explanation for operators.
+    pub reason: String,
+    /// The ownership that the finding is about, unless it also applies to a standby.
+    pub epoch: Option<Epoch>,
+}
+
+impl Evidence {
+    pub fn new(finding: Finding, reason: impl Into<String>) -> Self {
+        Self { finding, reason: reason.into(), epoch: None }
+    }
+
+    pub fn is_unreachable(&self) -> bool {
+        self.finding.verdict() == Verdict::Unreachable
+    }
+}
+
+/// One node's evidence for all its groups. Most of them share it, which keeps reports small.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Reachability {
+    usual: Evidence,
+    exceptions: BTreeMap<GroupId, Evidence>,
+}
+
+impl Reachability {
+    pub fn new(mut groups: BTreeMap<GroupId, Evidence>) -> Self {
+        let usual = groups.values().find(|evidence| evidence.epoch.is_none()).cloned().unwrap_or_default();
+        groups.retain(|_, evidence| *evidence != usual);
+        Self { usual, exceptions: groups }
+    }
+
+    pub fn is_unknown(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub fn of(&self, group: &GroupId) -> &Evidence {
+        self.exceptions.get(group).unwrap_or(&self.usual)
+    }
+
+    /// Whether any group has this finding.
+    pub fn has(&self, finding: Finding) -> bool {
+        self.exceptions.values().chain([&self.usual]).any(|evidence| evidence.finding == finding)
+    }
+}
