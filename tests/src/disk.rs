@@ -60,6 +60,10 @@ impl Disk {
         Ok(Self { device, _held: held })
     }
 
+    pub fn device(&self) -> &Path {
+        &self.device
+    }
+
     /// Mounts the disk on a directory below /srv in a private mount namespace, and runs a shell
     /// script.
     pub fn populate(&self, dir: &str, script: &str) -> Result<()> {

@@ -46,8 +46,8 @@ pub struct Pacemaker {
     logs: Vec<PathBuf>,
     /// The fence devices, as CIB resources.
     devices: String,
-    /// The TCP port whose clients portblock tickles after a failover.
-    portblock: Option<u16>,
+    /// The group's resources after the VIPs.
+    resources: String,
 }
 
 impl Pacemaker {
@@ -59,15 +59,35 @@ impl Pacemaker {
             moved_from: None,
             logs: Vec::new(),
             devices: String::new(),
-            portblock: None,
+            resources: String::new(),
         }
     }
 
     /// Adds a portblock resource after the VIPs, which tickles the clients of a port of the IPv4 VIP.
     #[must_use]
     pub fn with_portblock(mut self, port: u16) -> Self {
-        self.portblock = Some(port);
+        self.resources += &portblock(port);
         self
+    }
+
+    /// Adds a resource with an `ocf:heartbeat` agent to the end of the group.
+    #[must_use]
+    pub fn with_resource(mut self, id: &str, agent: &str, parameters: &[(&str, &str)]) -> Self {
+        self.resources += &primitive(id, agent, parameters);
+        self
+    }
+
+    /// Stops a member and its resources, as `crm cluster stop` does.
+    pub fn shut_down(&mut self, node: usize) -> Result<()> {
+        self.run_tool(node, &["pacemakerd", "--shutdown"])?;
+        crate::wait::until(Duration::from_secs(90), "Pacemaker to stop", || {
+            Ok(self.process(node).is_none_or(|member| !member.is_running()))
+        })
+    }
+
+    /// Returns the output of `cibadmin --query`.
+    pub fn export(&self) -> Result<Vec<u8>> {
+        Ok(self.run_tool(0, &["cibadmin", "--query"])?.stdout)
     }
 
     /// Fences each node through its BMC, with the parameters of [`Bmc::fence_device_config`].
@@ -85,7 +105,7 @@ impl Pacemaker {
         let (machine, dir) = (&lab.nodes[node], Self::dir(lab, node));
         fs::create_dir_all(&dir)?;
         fs::write(dir.join("corosync.conf"), corosync(lab)?)?;
-        fs::write(dir.join("cib.xml"), cib(&self.devices, self.portblock))?;
+        fs::write(dir.join("cib.xml"), cib(&self.devices, &self.resources))?;
         let mut command = Command::new("unshare");
         command.args(["--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]);
         command.args(["sh", "-c", MEMBER, "member", &machine.name]).arg(&dir);
@@ -171,16 +191,19 @@ fn device(node: &str, bmc: &Bmc) -> String {
 fn portblock(port: u16) -> String {
     let (action, ip, port) = ("unblock", VIP4.to_string(), port.to_string());
     let parameters = [("protocol", "tcp"), ("portno", &port), ("ip", &ip), ("action", action), ("tickle_dir", "/srv")];
+    primitive(action, "portblock", &parameters)
+}
+
+fn primitive(id: &str, agent: &str, parameters: &[(&str, &str)]) -> String {
     format!(
-        "<primitive id=\"{action}\" class=\"ocf\" provider=\"heartbeat\" type=\"portblock\"><instance_attributes \
-         id=\"{action}-a\">{}</instance_attributes><operations><op id=\"{action}-m\" name=\"monitor\" interval=\"2s\"/>\
+        "<primitive id=\"{id}\" class=\"ocf\" provider=\"heartbeat\" type=\"{agent}\"><instance_attributes \
+         id=\"{id}-a\">{}</instance_attributes><operations><op id=\"{id}-m\" name=\"monitor\" interval=\"2s\"/>\
          </operations></primitive>",
-        parameters.iter().map(|(name, value)| nvpair(&format!("{action}-{name}"), name, value)).collect::<String>()
+        parameters.iter().map(|(name, value)| nvpair(&format!("{id}-{name}"), name, value)).collect::<String>()
     )
 }
 
-fn cib(devices: &str, tickled_port: Option<u16>) -> String {
-    let unblock = tickled_port.map(portblock).unwrap_or_default();
+fn cib(devices: &str, resources: &str) -> String {
     let vip = |id: &str, address: String, bits: &str| {
         let (ip, mask, nic) = (format!("{id}-ip"), format!("{id}-mask"), format!("{id}-nic"));
         format!(
@@ -195,7 +218,7 @@ fn cib(devices: &str, tickled_port: Option<u16>) -> String {
     format!(
         "<cib validate-with=\"pacemaker-3.8\" admin_epoch=\"1\" epoch=\"1\" num_updates=\"0\"><configuration><crm_config>\
          <cluster_property_set id=\"options\">{}{}{}{}{}</cluster_property_set></crm_config><nodes/><resources>{devices}\
-         <group id=\"{GROUP}\">{}{}{unblock}</group></resources><constraints/><rsc_defaults><meta_attributes id=\"defaults\">{}\
+         <group id=\"{GROUP}\">{}{}{resources}</group></resources><constraints/><rsc_defaults><meta_attributes id=\"defaults\">{}\
          </meta_attributes></rsc_defaults></configuration></cib>\n",
         nvpair("options-f", "stonith-enabled", &(!devices.is_empty()).to_string()),
         // Power off instead of rebooting, as Baton does, so that neither waits for the power to

@@ -26,4 +26,6 @@ until corosync-cfgtool -s >/dev/null 2>&1; do
     fi
     sleep 0.05
 done
+# The Filesystem agent insists on modprobe, which the lab does not need.
+export MODPROBE=true
 PCMK_logfile=/mnt/pacemaker.log PCMK_logpriority=notice exec pacemakerd -f

@@ -2,6 +2,7 @@
 
 mod differential;
 mod ipvs;
+mod pacemaker_cutover;
 
 use std::{path::Path, process::Command};
 

@@ -239,11 +239,6 @@ impl<'c> Builder<'_, 'c> {
                 element.note(LeftOut, "other constraints keep these two resources together");
             }
         } else if score == -INFINITY {
-            let text = format!(
-                "if only one node is left, the group that already runs there keeps it; Pacemaker gave it to {}",
-                self.units[primary].name
-            );
-            element.note(Changed, text);
             self.bundles[own].apart.insert(other);
         } else {
             let sum = self.bundles[own].prefer_with.entry(other).or_default();
@@ -260,9 +255,11 @@ impl<'c> Builder<'_, 'c> {
             element.note(Changed, "each node starts cloned services independently, and retries until they run");
         } else if own == other {
             if is_optional {
-                return element.note(LeftOut, "optional ordering within one group is not supported");
-            }
-            if !is_symmetrical {
+                element.note(
+                    Changed,
+                    "within one group, the ordering is mandatory, so the resources also restart together",
+                );
+            } else if !is_symmetrical {
                 element.note(Changed, "the resources also stop in reverse order, and restart together");
             }
             self.bundles[own].orders.push((first, then));

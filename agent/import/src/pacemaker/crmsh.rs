@@ -1,17 +1,55 @@
 //! Converts the output of `crm configure show` to XML, using crmsh.
 
 use std::{
+    collections::HashMap,
     fs, io,
     process::{Command, Stdio},
 };
 
 use super::document::EXPORT_HELP;
 use crate::source::{self, ImportError};
+use roxmltree::Node;
 
 /// An empty CIB with the oldest schema that has promotable clones, so that any Pacemaker 2 or later
 /// accepts it.
 const EMPTY_CIB: &str = "<cib validate-with=\"pacemaker-3.0\" admin_epoch=\"0\" epoch=\"0\" num_updates=\"0\">\
     <configuration><crm_config/><nodes/><resources/><constraints/></configuration><status/></cib>";
+
+/// The line at which each statement of a crmsh text begins, by its ID and by its keyword.
+pub(super) struct Statements {
+    by_id: HashMap<String, usize>,
+    by_keyword: HashMap<String, usize>,
+}
+
+impl Statements {
+    pub fn find(text: &str) -> Self {
+        let (mut by_id, mut by_keyword, mut continues) = (HashMap::new(), HashMap::new(), false);
+        for (line, number) in text.lines().zip(1..) {
+            let mut words = line.split_whitespace();
+            let is_start = !std::mem::replace(&mut continues, line.trim_end().ends_with('\\'));
+            let Some(keyword) = words.next().filter(|word| is_start && !word.starts_with('#')) else { continue };
+            let id = words.next().unwrap_or_default().trim_start_matches("$id=").trim_matches([':', '"']);
+            by_keyword.entry(keyword.to_owned()).or_insert(number);
+            by_id.entry(id.to_owned()).or_insert(number);
+        }
+        Self { by_id, by_keyword }
+    }
+
+    /// Returns the line of the statement from which crmsh generated an element.
+    pub fn line_of(&self, element: Node<'_, '_>) -> Option<usize> {
+        let own = |node: Node<'_, '_>| {
+            let by_id = ["id", "uname"].into_iter().find_map(|name| self.by_id.get(node.attribute(name)?));
+            let keyword = match node.tag_name().name() {
+                "cluster_property_set" => "property",
+                "fencing-topology" => "fencing_topology",
+                tag @ ("rsc_defaults" | "op_defaults") => tag,
+                _ => "",
+            };
+            by_id.or_else(|| self.by_keyword.get(keyword)).copied()
+        };
+        element.ancestors().find_map(own)
+    }
+}
 
 /// Returns whether `text` is in the syntax of crmsh.
 pub(super) fn is_crmsh_text(text: &str) -> bool {

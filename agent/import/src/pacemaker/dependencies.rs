@@ -39,6 +39,9 @@ struct Added<'u, 'c> {
     name: String,
     primitive: &'u Primitive<'c>,
     replicates: bool,
+    /// Whether it is of use without the resources after it, unlike storage.
+    is_service: bool,
+
     is_after_vip: bool,
 }
 
@@ -130,6 +133,13 @@ fn add_resource<'u, 'c>(
         requires.push(VIP.to_owned());
         (before.has_pending_vip, before.is_after_vip) = (false, true);
     }
+    let follows_service = added.iter().any(|other| before.all.contains(&other.name) && other.is_service);
+    if !resource.replicates && (before.is_after_vip || follows_service) && section.text("on_failure") != Some("ignore")
+    {
+        let text = "if this resource can run on no node, the whole group stops, whereas Pacemaker kept the earlier members \
+            running; if it is optional, move it to a group that runs `with` this one";
+        primitive.element.note(Outcome::Changed, text);
+    }
     if let Some(uri) = &resource.migration_uri {
         let has_migration = group.sections("resource").any(|other| other.text("migrate").is_some());
         if requires.is_empty() && !has_migration {
@@ -151,7 +161,13 @@ fn add_resource<'u, 'c>(
     }
     before.direct.insert(name.clone());
     before.all.insert(name.clone());
-    added.push(Added { name, primitive, replicates: resource.replicates, is_after_vip: before.is_after_vip });
+    added.push(Added {
+        name,
+        primitive,
+        is_service: resource.storage == Storage::None && primitive.agent != "Filesystem",
+        replicates: resource.replicates,
+        is_after_vip: before.is_after_vip,
+    });
 }
 
 /// Adds the checks for the clones that the bundle needs and for its connectivity rules.

@@ -11,6 +11,7 @@ use std::{
 
 use roxmltree::{Document, Node, NodeId, ParsingOptions};
 
+use super::crmsh::Statements;
 use crate::{
     report::{Outcome, Report, SourceLine},
     source::ImportError,
@@ -31,6 +32,9 @@ pub(super) struct Cib<'t> {
     line_starts: Vec<usize>,
     /// The number of lines in the file before the XML.
     skipped_lines: usize,
+    /// Set if the XML was generated from the text of crmsh, whose lines the report then cites.
+    statements: Option<Statements>,
+
     /// The byte offsets of the elements and attributes that have been read.
     used: RefCell<HashSet<usize>>,
     report: RefCell<Report>,
@@ -72,9 +76,15 @@ impl<'t> Cib<'t> {
             file: report.add_file(name),
             line_starts: std::iter::once(0).chain(xml.match_indices('\n').map(|(at, _)| at + 1)).collect(),
             skipped_lines: text[..range.start].matches('\n').count(),
+            statements: None,
             used: RefCell::default(),
             report: RefCell::new(report),
         })
+    }
+
+    #[must_use]
+    pub fn converted_from(self, statements: Statements) -> Self {
+        Self { statements: Some(statements), ..self }
     }
 
     pub fn configuration(&self) -> Element<'_> {
@@ -175,13 +185,28 @@ impl<'c> Element<'c> {
 
     /// Returns the first and last line of the element.
     pub fn span(self) -> (SourceLine, SourceLine) {
+        if let Some(statements) = &self.cib.statements {
+            let line = SourceLine { file: self.cib.file, line: statements.line_of(self.node).unwrap_or(1) };
+            return (line, line);
+        }
         let range = self.node.range();
+
         (self.cib.line_at(range.start), self.cib.line_at(range.end.saturating_sub(1)))
     }
 
     /// Reports an outcome for the lines of the element's start tag.
     pub fn note(self, outcome: Outcome, text: impl AsRef<str>) {
         let first = self.span().0;
+        if let Some(statements) = &self.cib.statements {
+            // A statement is one entry, which its unneeded details must not label.
+            let is_detail =
+                self.node.parent().and_then(|parent| statements.line_of(parent)) == statements.line_of(self.node);
+            if outcome >= Outcome::Changed || !is_detail {
+                self.cib.report.borrow_mut().note(first, outcome, text.as_ref());
+            }
+            return;
+        }
+
         let last = self.node.attributes().map(|a| self.cib.line_at(a.range().end)).max().unwrap_or(first);
         for line in first.line..=last.line {
             self.cib.report.borrow_mut().note(SourceLine { line, ..first }, outcome, text.as_ref());

@@ -53,7 +53,7 @@ pub(super) fn translate(cluster: &Cluster<'_>, questions: &mut Vec<String>) -> F
     let levels = levels(cluster.configuration);
     let mut fencing =
         Fencing { devices: Vec::new(), covers_all_nodes: false, has_watchdog: cluster.properties.uses_watchdog };
-    let mut covered = Vec::new();
+    let mut found = Vec::new();
     for (unit, p) in cluster.units.iter().flat_map(|unit| unit.primitives.iter().map(move |p| (unit, p))) {
         if p.class != "stonith" {
             continue;
@@ -65,16 +65,23 @@ pub(super) fn translate(cluster: &Cluster<'_>, questions: &mut Vec<String>) -> F
         } else {
             let is_taken = |name: &str| fencing.devices.iter().any(|other| other.text("name") == Some(name));
             match device(p, &names::unique(p.element.id(), is_taken), &cluster.members, questions) {
-                Ok((mut device, nodes)) => {
-                    device.keys.extend(levels.get(p.element.id()).filter(|l| **l > 1).map(|l| ("level", (*l).into())));
+                Ok((device, nodes)) => {
                     fencing.devices.push(device);
-                    covered.extend(nodes);
+                    found.push((nodes, levels.get(p.element.id()).copied()));
                 }
                 Err(reason) => p.element.note_tree(Outcome::LeftOut, reason),
             }
         }
     }
-    fencing.covers_all_nodes = cluster.members.iter().all(|member| covered.contains(&member.name));
+    // Without a topology, Pacemaker tries a node's devices in turn, and one success is enough.
+    for (at, device) in fencing.devices.iter_mut().enumerate() {
+        let alternatives = found.iter().filter(|(nodes, _)| nodes.iter().any(|node| found[at].0.contains(node)));
+        let next = alternatives.filter_map(|(_, level)| *level).max().map_or(1, |last| LEVELS_MAX.min(last + 1));
+        let level = *found[at].1.get_or_insert(next);
+        device.keys.extend((level > 1).then(|| ("level", level.into())));
+    }
+    fencing.covers_all_nodes =
+        cluster.members.iter().all(|member| found.iter().any(|(nodes, _)| nodes.contains(&member.name)));
     fencing
 }
 
@@ -196,7 +203,14 @@ fn plugs(p: &Primitive<'_>, agent: &str, members: &[Member<'_>]) -> Vec<(String,
 }
 
 impl Fencing {
-    /// Returns the `fence` method for the storage of a bundle, if it has any.
+    /// Returns whether Pacemaker fenced a lost node before it started that node's resources elsewhere.
+    pub fn was_used(&self, cluster: &Cluster<'_>) -> bool {
+        !cluster.properties.disables_fencing
+            && (self.has_watchdog
+                || cluster.units.iter().flat_map(|unit| &unit.primitives).any(|p| p.class == "stonith"))
+    }
+
+    /// Returns the `fence` method of a bundle, if it needs one.
     pub fn method(&self, cluster: &Cluster<'_>, bundle: &Bundle<'_>) -> Option<&'static str> {
         let using = |storage| {
             let uses =
@@ -209,7 +223,19 @@ impl Fencing {
             _ => "manual",
         };
         if using(Storage::Replicated).next().is_none() {
-            return using(Storage::Shared).next().map(|_| for_shared);
+            // Any resource that runs on only one node may have data that the importer does not recognize.
+            let units = bundle.units.iter().map(|unit| &cluster.units[*unit]).filter(|unit| !unit.is_everywhere());
+            let exclusive =
+                units.flat_map(|unit| &unit.primitives).find(|p| matches!(p.translated, Translated::Resource(_)));
+            let (has_storage, fenced) =
+                (using(Storage::Shared).next().is_some(), exclusive.filter(|_| self.was_used(cluster)));
+            if let Some(p) = fenced.filter(|_| !has_storage && for_shared == "manual") {
+                let text = "the failover no longer waits for fencing, because some node has no imported fence device; add one, \
+                    and set `fence = [\"device\"]`";
+                p.element.note(Outcome::Changed, text);
+                return None;
+            }
+            return (has_storage || fenced.is_some()).then_some(for_shared);
         }
         // DRBD fencing protects only what is on DRBD. A volume manager hides what its devices are on.
         let has_volumes = using(Storage::Shared).any(|p| ["LVM", "LVM-activate", "crypt"].contains(&p.agent));

@@ -85,7 +85,8 @@ pub(super) fn translate(cib: &Cib<'_>, cluster: &Cluster<'_>, options: &ImportOp
         groups.push(group);
     }
     nodes::report_unused_attributes(&cluster.members);
-    let report = cib.finish();
+    let mut report = cib.finish();
+    report.note_defaults(&super::defaults::differences(cluster, fencing.was_used(cluster)));
 
     let own_name = cluster.properties.name.map(names::sanitize);
     let mut document = machines::document("pacemaker", options.cluster.as_deref().or(own_name.as_deref()));
@@ -102,7 +103,12 @@ pub(super) fn translate(cib: &Cib<'_>, cluster: &Cluster<'_>, options: &ImportOp
     }
     document.fence_devices = fencing.devices;
     for (bundle, mut group) in bundles.iter().zip(groups) {
-        let spans: Vec<_> = bundle.units.iter().map(|unit| cluster.units[*unit].element.span()).collect();
+        let mut spans: Vec<_> = bundle.units.iter().map(|unit| cluster.units[*unit].element.span()).collect();
+        // In the text of crmsh, the members of a group are separate statements.
+        let members = cluster.primitives(bundle).map(|p| p.element.span());
+        let outside: Vec<_> =
+            members.filter(|(line, _)| !spans.iter().any(|(from, to)| (from..=to).contains(&line))).collect();
+        spans.extend(outside);
         group.settings.comments = report.comments(&spans);
         if bundle.is_stopped() { &mut document.disabled_groups } else { &mut document.groups }.push(group);
     }

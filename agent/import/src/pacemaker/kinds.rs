@@ -106,6 +106,13 @@ fn try_translate(p: &Primitive<'_>, clone_mode: CloneMode) -> Result<Translated,
         ("ocf", agent) if PACEMAKER_ONLY.contains(&agent) => {
             return Err(format!("{agent} works only with Pacemaker; use a [[group.track]] or an alert instead"));
         }
+        ("ocf", "IPsrcaddr") => {
+            return Err(
+                "IPsrcaddr cannot stop with a VIP that Baton manages; to keep the VIP as the source address, add a \
+                [[group.route]] with `source` (docs/how-to/virtual-ips.md)"
+                    .into(),
+            );
+        }
         ("ocf", "remote") => return Err(NO_REMOTE_NODES.into()),
         ("ocf", "drbd") => {
             let section = kind("drbd").with("resource", parameter(p, &["drbd_resource"]));

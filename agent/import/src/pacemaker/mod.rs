@@ -8,6 +8,7 @@ mod bundles;
 mod connectivity;
 mod constraints;
 mod crmsh;
+mod defaults;
 mod dependencies;
 mod document;
 mod fencing;
@@ -40,14 +41,18 @@ const PRIMITIVES_MAX: usize = 4096;
 pub fn import(path: &Path, options: &ImportOptions) -> Result<Imported, ImportError> {
     let (text, name) = (source::read(path)?, path.display().to_string());
     if crmsh::is_crmsh_text(&text) {
-        return import_text(&crmsh::to_xml(&text, &name)?, &format!("{name} (as XML)"), options);
+        let xml = crmsh::to_xml(&text, &name)?;
+        return translate(&Cib::parse(&xml, &name)?.converted_from(crmsh::Statements::find(&text)), &name, options);
     }
     import_text(&text, &name, options)
 }
 
 /// Translates the text of a CIB; `name` is the file name for the report.
 pub(crate) fn import_text(text: &str, name: &str, options: &ImportOptions) -> Result<Imported, ImportError> {
-    let cib = Cib::parse(text, name)?;
+    translate(&Cib::parse(text, name)?, name, options)
+}
+
+fn translate(cib: &Cib<'_>, name: &str, options: &ImportOptions) -> Result<Imported, ImportError> {
     let configuration = cib.configuration();
     let primitives = configuration.peek_tree().filter(|element| element.tag() == "primitive").count();
     if primitives > PRIMITIVES_MAX {
@@ -60,5 +65,5 @@ pub(crate) fn import_text(text: &str, name: &str, options: &ImportOptions) -> Re
     let units = resources::read(configuration, &properties);
     let constraints = constraints::read(configuration, &units, &members, properties.opt_in);
     let cluster = groups::Cluster { configuration, properties, members, units, constraints };
-    Ok(groups::translate(&cib, &cluster, options))
+    Ok(groups::translate(cib, &cluster, options))
 }

@@ -43,6 +43,8 @@ pub(super) struct Properties<'c> {
     pub opt_in: bool,
     pub uses_utilization: bool,
     pub uses_watchdog: bool,
+    pub disables_fencing: bool,
+
     pub default_stickiness: Option<i64>,
     /// In milliseconds.
     pub default_timeout: Option<u64>,
@@ -111,7 +113,10 @@ impl<'c> Properties<'c> {
             }
             "no-quorum-policy" if ["stop", "demote"].contains(&value) => (Converted, "Baton always requires a quorum"),
             "no-quorum-policy" => (Changed, "a node without a quorum always stops its groups"),
-            "stonith-enabled" | "fencing-enabled" => (Changed, FENCES),
+            "stonith-enabled" | "fencing-enabled" => {
+                self.disables_fencing = !is_true(value);
+                (Changed, FENCES)
+            }
             "stonith-action" | "fencing-action" if value == "reboot" => (Changed, "a fenced node stays powered off"),
             "stonith-action" | "fencing-action" => (Converted, "a fenced node stays powered off"),
             "stonith-timeout" | "fencing-timeout" => (LeftOut, "set `timeout` in [[fence_device]]"),

@@ -51,6 +51,71 @@ fn unread_elements_attributes_and_pairs_are_reported() {
     }
 }
 
+fn controllers() -> String {
+    ["a", "b"]
+        .map(|node| {
+            primitive(&format!("bmc-{node}"), "stonith:fence_ipmilan", &[("pcmk_host_list", node), ("ip", node)])
+        })
+        .concat()
+}
+
+#[test]
+fn alternative_fence_devices_get_separate_levels() {
+    let strip = primitive("strip", "stonith:fence_apc_snmp", &[("pcmk_host_map", "a:1;b:2")]);
+    let (config, _) =
+        import_with(&cib(&(controllers() + &strip + &service("app")), ""), &NODES).expect("a configuration");
+    assert_eq!(
+        [0, 1, 2].map(|at| config["fence_device"][at].get("level").and_then(Value::as_integer)),
+        [None, None, Some(2)]
+    );
+}
+
+#[test]
+fn services_wait_for_fencing_if_they_did_under_pacemaker() {
+    let fenced = cib(&(controllers() + &service("app") + &address("ip", "192.0.2.1")), "");
+    let fences = |text: &str| [0, 1].map(|at| groups(text).0[at].get("fence").cloned());
+    assert_eq!(fences(&fenced), [Some(list(&["device"])), None]);
+    assert_eq!(fences(&with_properties(&fenced, &[("stonith-enabled", "false")])), [None, None]);
+    let report = groups(&fenced.replace("fence_ipmilan", "fence_scsi")).1;
+    assert!(report.contains("no longer waits for fencing"), "{report}");
+}
+
+#[test]
+fn an_optional_order_within_a_group_is_kept() {
+    let constraints = "<rsc_colocation rsc='app' with-rsc='disk-clone' with-rsc-role='Master' score='INFINITY'/>\n\
+        <rsc_order first='disk-clone' first-action='promote' then='app' then-action='start' kind='Optional'/>";
+    let resources = promotable("disk", "ocf:linbit:drbd", &[("drbd_resource", "r0")]) + &service("app");
+    let app = &groups(&cib(&resources, constraints)).0[0]["resource"][1];
+    assert_eq!(
+        (app["name"].as_str(), app.get("requires")),
+        (Some("app"), None),
+        "it must require the resource above it"
+    );
+}
+
+#[test]
+fn differences_that_no_line_shows_are_reported() {
+    let source = primitive("source", "ocf:heartbeat:IPsrcaddr", &[("ipaddress", "192.0.2.1")]);
+    let members = [address("ip", "192.0.2.1"), source, service("statistics")].join("\n");
+    let report = groups(&cib(&format!("<group id='web'>{members}</group>"), "")).1;
+    for expected in
+        ["left out: IPsrcaddr", "the whole group stops", "different default: a group moves after 3 failures"]
+    {
+        assert!(report.contains(expected), "{expected}: {report}");
+    }
+    assert!(!report.contains("fenced"), "{report}");
+}
+
+#[test]
+fn the_report_cites_the_lines_of_a_crmsh_text() {
+    let text = "node 1: a\nnode 2: b\nprimitive first Dummy \\\n  op monitor interval=10s on-fail=block\nprimitive second Dummy\n";
+    let report = groups(text).1;
+    assert!(
+        report.contains(":3: changed: on-fail=block") && report.contains(":5: changed: Pacemaker did not"),
+        "{report}"
+    );
+}
+
 #[test]
 fn properties_are_reported_according_to_their_value() {
     for (name, harmless, different) in [
@@ -77,7 +142,7 @@ fn colocation_without_ordering_creates_no_dependency() {
     let (all, report) = groups(&cib(&resources, &ordered));
     let requires = |number: usize| &all[0]["resource"][number]["requires"];
     assert_eq!((requires(0), requires(1)), (&list(&["vip"]), &list(&["vip"])), "{report}");
-    assert!(report.contains(" 0 changed, 0 left out"), "{report}");
+    assert!(report.contains(" 2 changed, 0 left out") && report.contains("the whole group stops"), "{report}");
 }
 
 #[test]
