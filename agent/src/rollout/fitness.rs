@@ -84,7 +84,13 @@ impl Baseline {
         let is_known = |group: &GroupId, part: &Part| {
             [Part::Whole, part.clone()].into_iter().any(|part| self.broken.contains(&(group.clone(), part)))
         };
+        // A group that the change adds may need every node to have it, so the last node waits for its start.
+        let awaits_others = |group: &GroupId| {
+            let is_added = self.digest != 0 && !self.weights.contains_key(group);
+            is_added && !whole_cluster && snapshot.owned_epoch(group).is_some() && !snapshot.core.is_running(group)
+        };
         let new = findings.filter(|(group, part, _)| !is_known(group, part));
+        let new = new.filter(|(group, _, fitness)| matches!(fitness, Fitness::Failed(_)) || !awaits_others(group));
         // A resource gives the most precise reason, followed by the findings of this node.
         let worst = new.rev().max_by_key(|(_, part, fitness)| (matches!(fitness, Fitness::Failed(_)), part.clone()));
         let Some((group, part, mut fitness)) = worst else { return Ok(Fitness::Healthy) };

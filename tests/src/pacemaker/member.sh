@@ -28,4 +28,6 @@ until corosync-cfgtool -s >/dev/null 2>&1; do
 done
 # The Filesystem agent insists on modprobe, which the lab does not need.
 export MODPROBE=true
-PCMK_logfile=/mnt/pacemaker.log PCMK_logpriority=notice exec pacemakerd -f
+PCMK_logfile=/mnt/pacemaker.log PCMK_logpriority=notice pacemakerd -f &
+# As process 1, the shell reaps the daemons that resource agents start.
+wait $!

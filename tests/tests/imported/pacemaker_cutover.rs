@@ -19,6 +19,7 @@ use baton_lab::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(90);
+const OWN_INIT: &str = r#"exec unshare --pid --fork --kill-child --mount-proc sh -c '"$0" "$@" & wait $!'"#;
 const HAPROXY: &str = "frontend web\n mode http\n timeout client 5s\n bind :80\n http-request return status 200";
 
 fn wait_until_served(client: &HttpClient, by: &str) -> Result<()> {
@@ -64,6 +65,10 @@ fn a_vip_haproxy_and_a_filesystem_move_to_baton_and_back() -> Result<()> {
     }
     let profile = Profile::custom(Duration::from_millis(50), Duration::from_secs(1));
     let agents = Baton::new(profile).accepting_changes().with_vips(vec![[198, 51, 100, 1].into()]);
+    // An agent mounts filesystems only in the mount namespace of its process 1.
+    let launcher = format!("#!/bin/sh\n{OWN_INIT} '{}' \"$@\"\n", Baton::binary()?.display());
+    let agents =
+        agents.with_script("launcher", &launcher).with_initial_binary(builder.lab.dir().path().join("launcher"));
     let mut scene = builder.without_probe().start(Box::new(agents))?;
     // Pacemaker holds the VIP without a lease.
     scene.claimants = Claimants::Any;
@@ -89,6 +94,7 @@ fn a_vip_haproxy_and_a_filesystem_move_to_baton_and_back() -> Result<()> {
     let spare = fs::read_to_string(Baton::dir(lab, &lab.nodes[0]).join("baton.toml"))?;
     apply(lab, &(spare.clone() + &groups))?;
     wait_until_served(&client, "Baton").with_context(|| scene.system.logs())?;
+
     for node in &lab.nodes {
         Baton::move_group(lab, node, "site", &node.name, &[])?;
         wait_until_served(&client, &node.name)?;
@@ -100,5 +106,6 @@ fn a_vip_haproxy_and_a_filesystem_move_to_baton_and_back() -> Result<()> {
     wait::until(TIMEOUT, "Baton to stop serving", || Ok(client.report(from, clock::now()).failed > 0))?;
     pacemaker.start(lab)?;
     wait_until_served(&client, "Pacemaker after the rollback").with_context(|| pacemaker.logs())?;
+    (0..3).try_for_each(|member| scene.system.kill(member))?;
     pacemaker.stop()
 }
