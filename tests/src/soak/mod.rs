@@ -35,6 +35,8 @@ use crate::{
 
 /// How long the cluster may take to become healthy again after an episode.
 const RECOVERY: Duration = Duration::from_secs(90);
+/// Without heartbeats on the client network, only the periodic probes notice a silent link.
+const SILENCE_DETECTION: Duration = Duration::from_secs(3);
 /// The number of lines of each agent's log that a failure shows.
 const LOG_LINES: usize = 60;
 
@@ -185,11 +187,11 @@ impl Soak {
             thread::sleep(episode.length / 4);
         }
         thread::sleep(episode.length.saturating_sub(began.elapsed()));
-        if episode.faults.iter().any(|(fault, _)| *fault == Fault::SilentLink) {
-            thread::sleep(self.topology.bound().min(Duration::from_secs(3)));
-        }
+        let is_silent = episode.faults.iter().any(|(fault, _)| *fault == Fault::SilentLink);
+        let detection = if is_silent { SILENCE_DETECTION } else { Duration::ZERO };
+        thread::sleep(2 * detection);
         // A short episode must not end a failover that would have exceeded the bound.
-        let bound = self.topology.bound();
+        let bound = self.topology.bound() + detection;
         let served = || {
             self.oracles.client.attempts(clock::now() - 200 * MILLISECOND, u64::MAX).iter().any(|(_, by)| by.is_some())
         };
@@ -203,7 +205,7 @@ impl Soak {
 
         let now = clock::now();
         self.scene.check_safety()?;
-        self.oracles.check_honesty(from)?;
+        self.oracles.check_honesty(from + u64::try_from(detection.as_nanos())?)?;
         // No node can serve while the whole test machine is stalled.
         let outage =
             self.oracles.check_liveness(from, bound + Duration::from_nanos(self.scene.stall.worst(from, now)))?;

@@ -115,14 +115,19 @@ fn aws_route_survives_a_late_call_and_throttling() -> Result<()> {
     faults().denies = None;
     wait_for_standby("reachable")?;
 
-    // The second node's call hangs, so the first node keeps serving.
+    // The second node's call hangs. It is not serving, and the first node keeps draining.
     faults().delays = Some(second);
+    // Without the probe's flows, only the missing confirmation can keep the drain open.
+    scene.probe = baton_lab::probe::Probe::start(&scene.lab.client()?.ns, [192, 0, 2, 99].into(), 100_000_000)?;
     Baton::command(&scene.lab, &first_node, &["move", "--no-wait", GROUP])?;
     wait::until(TIMEOUT, "the second node's call", || Ok(!faults().delayed.is_empty()))?;
     thread::sleep(Duration::from_secs(3));
-    ensure!(scene.wait_for_other_owner(second, 20_000_000, TIMEOUT)? == first);
+    for node in &scene.lab.nodes {
+        ensure!(group_state(&scene.lab, node)? == "unreachable", "{:#}", status(&scene.lab, node)?);
+    }
+    ensure!(status(&scene.lab, &first_node)?["groups"][0]["draining_on"] == *first_node.name, "the drain has ended");
 
-    // The move is canceled, and then the delayed call arrives.
+    // The first node takes the group back, and then the delayed call arrives.
     Fault::Kill.apply(&mut scene, second)?;
     wait::until(TIMEOUT, "the failover", || {
         Ok(status(&scene.lab, &first_node)?["groups"][0]["owner"] == *first_node.name)

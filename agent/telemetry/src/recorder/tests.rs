@@ -156,6 +156,15 @@ fn a_lossless_move_has_no_downtime_and_names_the_operator() {
 }
 
 #[test]
+fn a_request_that_arrives_after_its_move_still_names_the_operator() {
+    let ((history, recorder, _), group) = (observer(), GroupId::new("web"));
+    recorder.fact(clock::now(), moved(Cause::Request));
+    recorder.request(MoveRequest { operator: "root on lb1".into(), group: Some(group.clone()), standby: None });
+    recorder.service(clock::now(), group, 2, ServiceState::Up);
+    assert_eq!(first_record(&history).operator.as_deref(), Some("root on lb1"));
+}
+
+#[test]
 fn a_failed_start_is_a_failure_on_every_member() {
     let (history, recorder, start) = observer();
     recorder.fact(clock::now(), moved(Cause::Unreachable));
