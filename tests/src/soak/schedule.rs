@@ -32,7 +32,7 @@ impl Topology {
         match self {
             Self::Three | Self::Five => Duration::from_secs(3),
             // A node that has just started waits for the longest lease that its partner can have.
-            Self::NetworkPair => Duration::from_secs(6),
+            Self::NetworkPair => Duration::from_secs(7),
             // One second is for the lab's fence device.
             Self::Pair => Duration::from_secs(16),
         }

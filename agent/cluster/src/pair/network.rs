@@ -101,9 +101,9 @@ pub(super) struct NetworkTieBreaker {
     gone_since: Option<Nanos>,
 }
 
-/// Adds the margin for clocks of different speeds.
+/// Adds the margin for a partner's clock that is 22.6% slow while this one is as much too fast (rule 2).
 const fn with_margin(time: Nanos) -> Nanos {
-    time + 3 * time / 10
+    time + 6 * time / 10
 }
 
 impl NetworkTieBreaker {

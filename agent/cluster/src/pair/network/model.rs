@@ -7,7 +7,7 @@ const TICK: Nanos = 10 * MILLISECOND;
 const LEASE: Nanos = 50 * MILLISECOND;
 const HOLD: Nanos = 66 * MILLISECOND;
 /// In ticks.
-const DELAYS: [u32; 6] = [0, 10, 24, 40, 250, 460];
+const DELAYS: [u32; 6] = [0, 10, 24, 48, 250, 550];
 
 /// A part of the rule that a run leaves out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -236,7 +236,7 @@ fn a_survivor_serves_again_after_a_reboot() {
     let mut world = World::new(None);
     for fault in [Fault::Power(0), Fault::Power(1), Fault::Power(1)] {
         world.toggle(fault);
-        world.run(500);
+        world.run(600);
     }
     assert!(world.serves(1));
 }
