@@ -90,7 +90,9 @@ impl World {
         match command {
             PairCommand::Permit(on) => machine.permitted = on,
             PairCommand::ProbeClientNetwork(number) => {
-                let duration = self.random.spread(self.timing.interval_ns, 2 * self.timing.hold_ns());
+                // A probe of the network tie-breaker has three rounds of 15 ms.
+                let holds = if self.pair.as_ref().is_some_and(|pair| pair.uses_network) { 1 } else { 2 };
+                let duration = self.random.spread(self.timing.interval_ns, holds * self.timing.hold_ns());
                 self.queue
                     .push(self.now + duration, Event::Pair(position, generation, PairResult::ClientProbe(number)));
             }

@@ -158,6 +158,9 @@ fn a_lossless_move_has_no_downtime_and_names_the_operator() {
 #[test]
 fn a_request_that_arrives_after_its_move_still_names_the_operator() {
     let ((history, recorder, _), group) = (observer(), GroupId::new("web"));
+    let reason = MoveReason::Requested;
+    let moving = ClusterEvent::Moving { group: group.clone(), epoch: 1, to: B, ready: false, steers: true, reason };
+    recorder.fact(clock::now(), moving);
     recorder.fact(clock::now(), moved(Cause::Request));
     recorder.request(MoveRequest { operator: "root on lb1".into(), group: Some(group.clone()), standby: None });
     recorder.service(clock::now(), group, 2, ServiceState::Up);
