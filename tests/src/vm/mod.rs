@@ -8,6 +8,9 @@
 //! [`guest::Guest`] sends commands over a virtio-serial port ([`channel`]), so it needs no network.
 //! A guest's networks are bridges in a namespace ([`network::Network`]). [`cluster::Cluster`] runs
 //! a complete Baton cluster on guests, in a lab with clients and observers.
+//!
+//! Guests run the output of `cargo build`, so there is no separate static build. A guest enforces a
+//! command's timeout by killing its process group.
 
 pub mod ceph_cluster;
 pub mod channel;

@@ -1,5 +1,9 @@
 //! Tests a group on shared storage: a thin LVM volume on a Ceph image, in guests with the real
 //! kernel drivers. The scenarios include pausing the owner's machine and cutting its power.
+//!
+//! Synced data must also survive a move, a hung Ceph monitor, a thin pool that stays active for
+//! another volume, and a volume group that belongs to another host. Ceph runs on the host. So does
+//! the tool that blocklists clients, because it is too slow to start under emulation.
 
 use std::path::Path;
 

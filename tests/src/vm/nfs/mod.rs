@@ -1,4 +1,8 @@
 //! Tests the `filesystem` resource kind on an NFS export, including a server that stops responding.
+//!
+//! One guest without an agent mounts an export of NFS-Ganesha. If the server of a `hard` mount
+//! hangs, the health check must finish within `monitor_timeout`, and a stop must abort the pending
+//! requests after half of `stop_timeout`. The resource must work again when the server returns.
 
 pub mod commands;
 
