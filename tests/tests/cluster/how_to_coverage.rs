@@ -1,0 +1,70 @@
+//! Checks that a test runs each shell block of the how-to pages, unless the block is listed here.
+//!
+//! agent/tests/cli validates the TOML blocks and parses the `baton` commands of all pages, including
+//! those in the listed blocks.
+
+use std::{fs, path::Path};
+
+use anyhow::{Context, Result, ensure};
+
+use super::page;
+
+/// The sources that run the shell blocks of the pages that they include.
+const RUNNERS: [&str; 2] = [include_str!("how_to.rs"), include_str!("../../src/databases/engine.rs")];
+
+/// The blocks that no test runs as printed: the page, and a text from each block.
+const EXEMPT: &[(&str, &[&str])] = &[
+    // These need a management controller for each node. `storage_fencing`, `pair` and
+    // `pair_fencing` test the procedures with simulated devices.
+    ("fencing", &["apt-get install", "baton fence reboot", "baton fence confirm"]),
+    ("two-node-cluster", &["--fence", "fence test", "fence confirm", "member add", "member remove"]),
+    // These need disks, and the kernel's DRBD or RBD driver. tests/src/vm runs the pages'
+    // configuration files in guests.
+    ("kvm-on-drbd", &["drbdadm create-md", "drbdadm primary"]),
+    ("postgresql-on-drbd", &["drbdadm create-md", "drbdadm primary"]),
+    ("lxc-on-ceph", &["ceph auth", "lxc-create"]),
+    // The lab has neither program, and the blocks contain no Baton command.
+    ("firewalls-and-network-managers", &["ufw allow", "firewall-cmd"]),
+    // These need routed networks, whose lab machines have no systemd and other addresses.
+    // `moves::router` runs the page's files, and `announce::routed` builds such a tunnel.
+    ("nat-router", &["enable nftables", "enable conntrackd", "conntrack -L", "baton move gateway"]),
+    ("routed-networks", &["type vxlan"]),
+    // These start from the reader's own cluster. The tests in `imported` import the configurations
+    // of a keepalived and a Pacemaker that the lab starts.
+    ("migrate-from-keepalived", &["baton import", "baton cluster init", "--now baton", "--now keepalived"]),
+    ("migrate-from-pacemaker", &["cibadmin"]),
+];
+
+/// Fails if one of the blocks that were not run is missing from [`EXEMPT`].
+pub fn ensure_only_exempt_blocks_remain(name: &str, remaining: &[String]) -> Result<()> {
+    for block in remaining {
+        let is_exempt =
+            EXEMPT.iter().any(|(page, texts)| *page == name && texts.iter().any(|text| block.contains(text)));
+        ensure!(is_exempt, "no test runs this block of {name}.md; run it in how_to.rs, or add it to EXEMPT:\n{block}");
+    }
+    Ok(())
+}
+
+#[test]
+fn every_shell_block_is_run_or_exempt() -> Result<()> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/how-to");
+    for entry in fs::read_dir(&directory)? {
+        let path = entry?.path();
+        let name = path.file_stem().and_then(|name| name.to_str()).context("invalid file name")?;
+        let text = fs::read_to_string(&path)?;
+        ensure!(page::blocks(&text, &["", "bash", "shell", "console"]).is_empty(), "{name}.md: mark commands as `sh`");
+        if !RUNNERS.iter().any(|source| source.contains(&format!("/docs/how-to/{name}.md\")"))) {
+            ensure_only_exempt_blocks_remain(name, &page::blocks(&text, &["sh"]))?;
+        }
+    }
+    for (name, texts) in EXEMPT {
+        let blocks = page::blocks(&fs::read_to_string(directory.join(format!("{name}.md")))?, &["sh"]);
+        for text in *texts {
+            ensure!(
+                blocks.iter().any(|block| block.contains(text)),
+                "{name}.md has no `{text}`; remove it from EXEMPT"
+            );
+        }
+    }
+    Ok(())
+}
