@@ -75,6 +75,23 @@ fn long_connection_survives_a_soft_stop() {
     });
 }
 
+/// `grace` prolongs the overlap of two workers, which HAProxy 3.1 and later have at every reload.
+#[test]
+fn runtime_state_reaches_the_new_worker_while_the_old_one_still_listens() {
+    isolated(|lab| {
+        lab.write("lb1.cfg", &CFG.replace("global", "global\n    grace 1s"));
+        let mut node = lab.node("lb1", lab.spec("lb1"));
+        lab.complete(node.haproxy.start_standby()).unwrap();
+        node.query("set server b/s1 weight 42");
+        let old = format!("\nPid: {}\n", node.worker());
+        lab.complete(node.haproxy.drain(&context())).unwrap();
+        for _ in 0..100 {
+            assert!(!node.query("show info").contains(&old), "the old worker still responds");
+            assert_eq!(node.query("get weight b/s1").trim(), "42 (initial 5)");
+        }
+    });
+}
+
 #[test]
 fn queued_connections_pass_to_the_new_worker() {
     isolated(|lab| {

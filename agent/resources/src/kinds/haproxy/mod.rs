@@ -12,6 +12,7 @@ mod files;
 mod gather;
 mod invocation;
 mod launch;
+mod listener;
 mod outdated;
 mod peers;
 mod phase;

@@ -7,6 +7,7 @@ use std::{
 };
 
 use rustix::process::Signal;
+use tracing::warn;
 
 use super::{
     Setup,
@@ -14,6 +15,7 @@ use super::{
     check,
     gather::{gather, out_of_service, servers},
     launch::{Running, START_TIMEOUT, log_tail, query_worker},
+    listener::StatsListener,
     outdated,
     runtime::{Client, RuntimeError},
     state::{Admin, Server},
@@ -23,6 +25,8 @@ use baton_host::process::Process;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The delay before the signal is repeated to a master that has not begun to reload.
 const RESIGNAL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the old worker may keep the stats socket open once the new one responds.
+const OVERLAP_TIMEOUT: Duration = Duration::from_secs(5);
 /// From this release on, the master passes listeners between workers without `expose-fd listeners`.
 const FIRST_RELEASE_WITH_LISTENER_HANDOVER: (u32, u32) = (2, 6);
 
@@ -92,9 +96,26 @@ fn keep_out_of_service(client: &Client, before: &[Server]) -> Result<(), Runtime
 fn replace_worker(setup: &Setup, running: &Running) -> Result<Running, String> {
     // Another program may have reloaded HAProxy a moment ago.
     let old = query_worker(&running.client, &running.master).map_or(running.worker.pid(), |(worker, _)| worker.pid());
+    let listener = StatsListener::find(old, running.client.path());
     reload(&running.master)?;
     let (worker, release) = wait_for_new_worker(setup, running, old)?;
+    if let Some(listener) = listener {
+        wait_until_closed(setup, &listener);
+    }
     Ok(running.with_worker(setup, worker, release))
+}
+
+/// Waits until commands can reach only the new worker. The old one already has the runtime state, so
+/// its responses would make a transfer appear complete.
+fn wait_until_closed(setup: &Setup, listener: &StatsListener) {
+    let deadline = Instant::now() + OVERLAP_TIMEOUT;
+    while listener.is_open() {
+        if Instant::now() > deadline {
+            warn!(resource = setup.name, "old HAProxy worker still has the stats socket; runtime state may be lost");
+            return;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
 }
 
 fn reload(master: &Process) -> Result<(), String> {
@@ -112,9 +133,7 @@ fn wait_for_new_worker(setup: &Setup, running: &Running, old: u32) -> Result<(Pr
             Ok((worker, release)) if worker.pid() != old => return Ok((worker, release)),
             _ if running.master.has_exited() => return Err("the HAProxy master exited during the reload".to_owned()),
             _ if Instant::now() > deadline => {
-                let log = log_tail(setup);
-                let start = log.rfind("Reloading HAProxy").unwrap_or(0);
-                let message = check::message(log.get(start..).unwrap_or(""), "no reason given");
+                let message = check::message(since_last_reload(&log_tail(setup)), "no reason given");
                 return Err(format!("HAProxy started no new worker within {START_TIMEOUT:?} of the reload: {message}"));
             }
             _ => {}
@@ -129,9 +148,16 @@ fn wait_for_new_worker(setup: &Setup, running: &Running, old: u32) -> Result<(Pr
     }
 }
 
+/// Returns the part of HAProxy's output that belongs to its latest reload.
+fn since_last_reload(log: &str) -> &str {
+    // HAProxy 2.4 uses the second wording, and repeats it with a suffix after a failure.
+    let start = log.rfind("Reloading HAProxy").max(log.rfind("Reexecuting Master process\n"));
+    log.get(start.unwrap_or(0)..).unwrap_or(log)
+}
+
 /// Returns whether the master is replacing this worker. For a reload, the master re-executes itself
-/// with `-sf` and the IDs of the workers that should finish, and again without them once the next
-/// worker has started.
+/// with `-sf` and the IDs of the workers that should finish. Versions 2.6 to 3.0 do so again without
+/// them once the next worker has started.
 pub fn is_reloading(master: &Process, worker: u32) -> bool {
     let line = fs::read(format!("/proc/{}/cmdline", master.pid())).unwrap_or_default();
     lists_worker_to_finish(&line, worker)
@@ -147,6 +173,20 @@ fn lists_worker_to_finish(line: &[u8], worker: u32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_reload_is_reported_without_earlier_alerts() {
+        for (begin, end) in [
+            ("[NOTICE]   (7) : Reloading HAProxy", "[WARNING]  (7) : Failed to load worker!"),
+            (
+                "[WARNING]  (7) : Reexecuting Master process",
+                "[WARNING]  (7) : Reexecuting Master process in waitpid mode",
+            ),
+        ] {
+            let log = format!("[ALERT]    (8) : earlier\n{begin}\n[ALERT]    (7) : cannot bind socket\n{end}\n");
+            assert_eq!(check::message(since_last_reload(&log), ""), "cannot bind socket");
+        }
+    }
 
     #[test]
     fn a_reload_that_has_begun_is_seen_by_the_masters_arguments() {
