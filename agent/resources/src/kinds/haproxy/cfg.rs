@@ -49,10 +49,12 @@ pub struct Cfg {
     pub hard_stop_after: Option<String>,
     /// Whether `option idle-close-on-response` appears in any section.
     pub idle_close_on_response: bool,
-    /// The certificate files, lists and directories that `bind` lines name.
+    /// The certificate files, lists and directories that `bind`, `ssl-f-use` and `crt-store` name.
     pub certificates: Vec<PathBuf>,
     /// `crt-base` of `global`.
     crt_base: PathBuf,
+    /// `crt-base` of the `crt-store` section that is being read.
+    store_base: Option<PathBuf>,
 }
 
 /// One `stats socket`.
@@ -95,6 +97,7 @@ impl Cfg {
                 [] => {}
                 [kind, rest @ ..] if SECTIONS.contains(kind) => {
                     section = ((*kind).to_owned(), rest.first().map_or(String::new(), |n| (*n).to_owned()));
+                    cfg.store_base = None;
                     if *kind == "peers" {
                         cfg.peers.entry(section.1.clone()).or_default();
                     }
@@ -114,9 +117,11 @@ impl Cfg {
                 exposes_listeners: pair("expose-fd", "listeners"),
             }),
             ("global", ["crt-base", directory, ..]) => self.crt_base = PathBuf::from(directory),
-            (_, ["bind", options @ ..]) => {
+            ("crt-store", ["crt-base", directory, ..]) => self.store_base = Some(PathBuf::from(directory)),
+            (_, ["bind" | "ssl-f-use", options @ ..]) | ("crt-store", ["load", options @ ..]) => {
+                let base = self.store_base.as_ref().unwrap_or(&self.crt_base);
                 let named = options.windows(2).filter(|pair| matches!(pair[0], "crt" | "crt-list" | "ca-file"));
-                self.certificates.extend(named.map(|pair| self.crt_base.join(pair[1])));
+                self.certificates.extend(named.map(|pair| base.join(pair[1])));
             }
             ("global", ["localpeer", peer, ..]) => self.local_peer = Some((*peer).to_owned()),
             ("global", ["hard-stop-after", time, ..]) => self.hard_stop_after = Some((*time).to_owned()),
@@ -183,6 +188,15 @@ mod tests {
         assert!(cfg.idle_close_on_response && cfg.names_peer("lb2") && !cfg.names_peer("lb9"));
         assert_eq!(cfg.peers.keys().collect::<Vec<_>>(), ["mesh", "other"]);
         assert_eq!(Cfg::parse("global\n stats socket $DIR/a.sock\n stats socket rel.sock").socket(), None);
+    }
+
+    #[test]
+    fn finds_certificates_in_the_syntax_of_haproxy_3() {
+        let cfg = Cfg::parse(
+            "global\n crt-base /ssl\ncrt-store own\n crt-base /store\n load crt a.pem alias a\n\
+             crt-store other\n load crt b.pem\nfrontend web\n ssl-f-use crt c.pem\n",
+        );
+        assert_eq!(cfg.certificates, ["/store/a.pem", "/ssl/b.pem", "/ssl/c.pem"].map(PathBuf::from));
     }
 
     proptest::proptest! {
