@@ -14,6 +14,7 @@ mod demo;
 #[cfg(test)]
 mod features;
 mod fuzz;
+mod haproxy;
 mod lint;
 mod package;
 mod release;
@@ -60,6 +61,8 @@ enum Task {
     Soak(chaos::Arguments),
     /// Test clusters that mix this version with an earlier one.
     Versions(versions::Arguments),
+    /// Test the HAProxy versions of other Debian suites.
+    Haproxy(haproxy::Arguments),
     /// Fuzz the parsers of external input using libFuzzer.
     Fuzz(fuzz::Arguments),
     /// Run tests in QEMU virtual machines, including on other kernels.
@@ -97,6 +100,7 @@ fn run(task: Task) -> anyhow::Result<()> {
         Task::Chaos(arguments) => chaos::execute("baton-chaos", &arguments),
         Task::Soak(arguments) => chaos::execute("baton-soak", &arguments),
         Task::Versions(arguments) => versions::execute(&arguments),
+        Task::Haproxy(arguments) => haproxy::execute(&arguments),
         Task::Fuzz(arguments) => fuzz::execute(&arguments),
         Task::Vm(arguments) => vm::execute(&arguments),
         Task::Package(arguments) => package::execute(&arguments).map(drop),

@@ -7,7 +7,7 @@ mod shards;
 
 use std::{collections::BTreeSet, ffi::OsStr, process::Command, thread, time::Instant};
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use clap::ValueEnum as _;
 
 use self::{nextest::TestId, results::Results, shards::Shard};
@@ -38,6 +38,15 @@ pub struct Arguments {
 const SEEDS: u64 = 4_000;
 /// The prefix of the tests that upgrade a cluster.
 const UPGRADE_TESTS: &str = "cluster::versions::";
+/// The prefixes of the tests that depend on HAProxy's version. The machines of `moves::systemd` boot
+/// from an overlay, which does not show a binary that is mounted over the installed one.
+const HAPROXY_TESTS: [&str; 5] = [
+    "baton-resources::haproxy::",
+    "changes::files::files_refer_",
+    "moves::haproxy::a_killed_",
+    "moves::keepalive::moves_under_load_over_ipv4",
+    "moves::reloads::",
+];
 
 impl Arguments {
     fn shards(&self) -> Result<BTreeSet<Shard>> {
@@ -79,6 +88,18 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
 pub fn upgrade_from(revisions: &[String]) -> Result<()> {
     let (tests, mut results) = (build()?, Results::default());
     revisions.iter().try_for_each(|revision| run_upgrade(revision, &tests, &mut results))?;
+    results.finish()
+}
+
+/// Runs the HAProxy tests, and labels their results with this version.
+pub fn with_haproxy(version: &str) -> Result<()> {
+    let (all, mut tests, mut results) = (build()?, Vec::new(), Results::default());
+    for prefix in HAPROXY_TESTS {
+        let selected = select(&all, |test| test.name().starts_with(prefix));
+        ensure!(!selected.is_empty(), "no test begins with `{prefix}`; update xtask/src/test/mod.rs");
+        tests.extend(selected);
+    }
+    results.run_as(&format!("_with_{version}"), &tests, &[])?;
     results.finish()
 }
 
