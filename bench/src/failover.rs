@@ -3,7 +3,10 @@
 //! In every round, each system gets a new cluster and runs each of its rows once. The order is
 //! shuffled per round, so that a slow period of the test machine affects all systems equally.
 
-use std::{thread, time::Duration};
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Result, ensure};
 use baton_host::clock;
@@ -23,6 +26,10 @@ use crate::{
 
 const MILLISECOND: u64 = 1_000_000;
 const BURNERS: usize = 8;
+/// The probe keeps about four minutes of history, so a long trial reads it at this interval.
+const READ_INTERVAL: Duration = Duration::from_secs(30);
+/// The time after which a probe without a response counts as lost.
+const IN_FLIGHT_NS: u64 = 20 * MILLISECOND;
 
 /// Options of `failover`.
 #[derive(clap::Args)]
@@ -155,6 +162,23 @@ fn run_fault_trial(scene: &mut Scene, fault: Fault) -> Result<Sample> {
     })
 }
 
+/// Waits for `span`, and returns the longest time without a response and the number of lost probes.
+fn watch_probe(scene: &Scene, span: Duration) -> (u64, u64) {
+    let deadline = Instant::now() + span;
+    let mut from = clock::now();
+    let mut previous_from = from;
+    let (mut gap_ns, mut lost) = (0, 0);
+    while let Some(remaining) = deadline.checked_duration_since(Instant::now()) {
+        thread::sleep(remaining.min(READ_INTERVAL));
+        let to = clock::now() - IN_FLIGHT_NS;
+        lost += scene.probe.report(from, to).lost;
+        // A gap may have begun in the previous window.
+        gap_ns = gap_ns.max(scene.probe.report(previous_from, to).gap_ns);
+        (previous_from, from) = (from, to);
+    }
+    (gap_ns, lost)
+}
+
 /// Runs busy loops without injecting a fault, so that every failover is a false one.
 fn run_load_trial(scene: &mut Scene, span: Duration) -> Result<Sample> {
     let limit = TrialOptions::default().steady_timeout;
@@ -162,18 +186,17 @@ fn run_load_trial(scene: &mut Scene, span: Duration) -> Result<Sample> {
     let before = scene.system.failover_count(&scene.lab)?;
     let start = clock::now();
     let burners = Burners::start(scene.lab.dir(), &scene.lab.observer.ns, BURNERS)?;
-    thread::sleep(span);
+    let (gap_ns, lost) = watch_probe(scene, span);
     let end = clock::now();
     drop(burners);
-    let probe_report = scene.probe.report(start, end - 20 * MILLISECOND);
     let overlap = scene.overlap(start, end)?;
     let stall_ns = scene.stall.worst(start, end);
     scene.wait_until_steady(limit)?;
     let false_failovers = scene.system.failover_count(&scene.lab)? - before;
     Ok(Sample {
-        gap_ns: probe_report.gap_ns,
+        gap_ns,
         failover_ns: None,
-        lost: probe_report.lost,
+        lost,
         overlap_ns: overlap.ns(),
         false_failovers,
         stall_ns,

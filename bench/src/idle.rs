@@ -1,4 +1,4 @@
-//! `idle`: the CPU and memory usage of the agents in a healthy, idle cluster, read from /proc.
+//! `idle`: the CPU and memory usage of the agents in a healthy, idle cluster.
 //!
 //! The CPU time is the user and system time of the process. With network namespaces on one machine,
 //! the sender is charged for a packet's entire path: the receiver's BPF programs and the returning
@@ -6,12 +6,11 @@
 
 use std::{io::Write, thread, time::Duration};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, Profile},
     lock::Exclusive,
-    process::Proc,
     scene::Scene,
     topology::Spec,
 };
@@ -19,15 +18,17 @@ use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The targets for the `quick` profile.
-const CPU_TARGET_PERCENT: f64 = 1.5;
+/// The pause that keeps the work of starting out of the measurement.
+const SETTLE: Duration = Duration::from_secs(2);
+/// The targets for the `default` profile and two backplane links.
+const CPU_TARGET_PERCENT: f64 = 1.2;
 const RESIDENT_TARGET_MIB: f64 = 20.0;
 
 /// Options of `idle`.
 #[derive(clap::Args)]
 pub struct Arguments {
     /// Timing profile: default, quick or fast.
-    #[arg(long, default_value = "quick")]
+    #[arg(long, default_value = "default")]
     profile: String,
     /// Duration of the measurement, in seconds.
     #[arg(long, default_value_t = 30)]
@@ -41,12 +42,11 @@ pub struct Arguments {
 pub fn run(arguments: &Arguments) -> Result<()> {
     let _lock = Exclusive::take()?;
     let program = Baton::binary()?;
-    if cfg!(debug_assertions) {
-        eprintln!("the benchmark and the agent were built without optimizations; use `cargo xtask bench`");
-    }
     let baton = Baton::new(Profile::named(&arguments.profile)?);
-    let mut scene = Scene::builder(Spec::standard("idle"))?.without_probe().start(Box::new(baton))?;
+    let spec = Spec { backplanes: 2, ..Spec::standard("idle") };
+    let mut scene = Scene::builder(spec)?.without_probe().start(Box::new(baton))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
+    thread::sleep(SETTLE);
     let began = clock::now();
     let before = usages(&mut scene)?;
     eprintln!("measuring {} for {} s", program.display(), arguments.seconds);
@@ -74,7 +74,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     }
     eprintln!("{table}");
     eprintln!(
-        "targets with the quick profile: at most {CPU_TARGET_PERCENT}% CPU and {RESIDENT_TARGET_MIB} MiB.\n\
+        "targets with the default profile: at most {CPU_TARGET_PERCENT}% CPU and {RESIDENT_TARGET_MIB} MiB.\n\
          CPU: user and system time of the agent. All machines share one kernel, so the sender of a heartbeat\n\
          is also charged for the receiver's BPF programs and for the acknowledgment."
     );
@@ -90,6 +90,22 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 fn usages(scene: &mut Scene) -> Result<Vec<(u64, u64)>> {
     let agents = 0..scene.lab.voters().count();
     agents
-        .map(|n| scene.system.process(n).map(|agent: &mut Proc| agent.usage()).context("an agent is missing")?)
+        .map(|n| {
+            let agent = scene.system.process(n).context("an agent is missing")?;
+            ensure!(agent.is_running(), "{} exited unexpectedly", agent.name());
+            let (_, resident) = agent.usage()?;
+            Ok((cpu_time_ns(agent.pid())?, resident))
+        })
         .collect()
+}
+
+/// Reads the CPU clock of a process. /proc/PID/stat rounds the same time to ticks of 10 ms.
+fn cpu_time_ns(pid: u32) -> Result<u64> {
+    let pid = libc::pid_t::try_from(pid)?;
+    let (mut id, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    // SAFETY: Both calls write only to the local variable that they are given.
+    let has_succeeded =
+        unsafe { libc::clock_getcpuclockid(pid, &raw mut id) == 0 && libc::clock_gettime(id, &raw mut time) == 0 };
+    ensure!(has_succeeded, "cannot read the CPU clock of process {pid}");
+    Ok(u64::try_from(time.tv_sec * 1_000_000_000 + time.tv_nsec)?)
 }

@@ -1,6 +1,7 @@
 //! Baton's benchmarks: failovers and switchovers compared with keepalived and Pacemaker, resource
 //! stacks, and the cost of an idle agent and of the BPF programs.
 
+mod affinity;
 mod browser;
 mod database;
 mod evacuate;
@@ -11,10 +12,12 @@ mod moves;
 mod moves_killed;
 mod moves_report;
 mod moves_steering;
+mod overhead;
 mod page;
 mod pair;
 mod placement;
 mod programs;
+mod publish;
 mod recovery;
 mod recovery_scale;
 mod report;
@@ -28,6 +31,7 @@ mod stats;
 mod takeover;
 mod takeover_report;
 mod timeline;
+mod wrk;
 
 use clap::{Parser, Subcommand};
 
@@ -40,6 +44,8 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Benchmark {
+    /// Run every published benchmark, and rewrite the results in the manual and the README.
+    All(publish::Arguments),
     /// Measure client downtime during a failover, compared with keepalived.
     Failover(failover::Arguments),
     /// Measure how long TCP clients take to recover from a failover, compared with keepalived and Pacemaker.
@@ -62,6 +68,8 @@ enum Benchmark {
     Stack(stack::Arguments),
     /// Measure the CPU and memory usage of idle agents.
     Idle(idle::Arguments),
+    /// Measure HAProxy's request rate and latency with and without Baton.
+    Overhead(overhead::Arguments),
     /// Measure the time to plan the placement of hundreds of groups after a node fails.
     Placement(placement::Arguments),
     /// Measure the size, rendering time, update delay and CPU cost of the status page.
@@ -72,6 +80,7 @@ enum Benchmark {
 
 fn main() -> anyhow::Result<()> {
     match Arguments::parse().verb {
+        Benchmark::All(arguments) => publish::run(&arguments),
         Benchmark::Failover(arguments) => failover::run(&arguments),
         Benchmark::Recovery(arguments) => recovery::run(&arguments),
         Benchmark::Stalls(arguments) => stalls::run(&arguments),
@@ -83,6 +92,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Pair(arguments) => pair::run(&arguments),
         Benchmark::Stack(arguments) => stack::run(&arguments),
         Benchmark::Idle(arguments) => idle::run(&arguments),
+        Benchmark::Overhead(arguments) => overhead::run(&arguments),
         Benchmark::Placement(arguments) => placement::run(&arguments),
         Benchmark::Page(arguments) => page::run(&arguments),
         Benchmark::Programs(arguments) => programs::run(&arguments),

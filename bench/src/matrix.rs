@@ -103,8 +103,8 @@ impl Contender {
     pub fn runs_by_default(self, row: Row) -> bool {
         match (self, row) {
             (Self::KeepalivedFastestNormal, row) => row == Row::Load,
-            (Self::BatonFast | Self::Routed(_), row) => row == Row::Fault(Fault::CutOff),
-            (Self::BatonDefault, row) => matches!(row, Row::Fault(Fault::CutOff) | Row::Load),
+            (Self::Routed(_), row) => row == Row::Fault(Fault::CutOff),
+            (Self::BatonDefault | Self::BatonFast, row) => matches!(row, Row::Fault(Fault::CutOff) | Row::Load),
             (Self::KeepalivedDefault | Self::BatonPair, row) => matches!(row, Row::Fault(_)),
             (Self::BatonQuick | Self::KeepalivedFastest, _) => true,
         }

@@ -34,7 +34,12 @@ use crate::{
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The time between opening the last connection and the start of the baseline.
-const SETTLE: Duration = Duration::from_secs(1);
+const SETTLE: Duration = Duration::from_millis(500);
+/// The time over which the persistent connections are opened.
+const RAMP: Duration = Duration::from_secs(1);
+/// Requests time out after the default of `--seconds`. Measuring this much longer counts those that
+/// the switchover leaves without a response.
+const OVERTIME: Duration = Duration::from_millis(500);
 
 /// Options of `move`.
 #[derive(clap::Args)]
@@ -151,6 +156,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             match trial(row, &profile, arguments) {
                 Ok(sample) => {
                     eprintln!("round {round} of {}: {row}: {}", arguments.trials, sample.moved);
+                    eprintln!("  {}", sample.latency());
                     cell.samples.push(sample);
                 }
                 Err(error) => {
@@ -200,7 +206,7 @@ fn trial(row: Row, profile: &Profile, arguments: &Arguments) -> Result<Sample> {
     let mut scene = Scene::builder(spec)?.with_load(proxied).start(row.system(profile))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let usual = http::Spec::standard((VIP4, proxy::PORT).into());
-    let spec = http::Spec { persistent: arguments.kept, new_per_second: arguments.new, ..usual };
+    let spec = http::Spec { persistent: arguments.kept, new_per_second: arguments.new, ramp: RAMP, ..usual };
     let load = Load::start(&scene.client()?, spec.clone())?;
     load.ready(&spec, TIMEOUT)?;
     thread::sleep(SETTLE);
@@ -210,7 +216,7 @@ fn trial(row: Row, profile: &Profile, arguments: &Arguments) -> Result<Sample> {
     thread::sleep(span);
     let requested = clock::now();
     scene.system.planned_move(&scene.lab, owner, 1 - owner)?;
-    thread::sleep(span);
+    thread::sleep(span + OVERTIME);
     let moved = |report: &Report| report.nodes(Kind::New).contains(&(1 - owner));
     // Extend the measurement until a slow switchover has completed.
     let end =
@@ -227,6 +233,7 @@ fn trial(row: Row, profile: &Profile, arguments: &Arguments) -> Result<Sample> {
         connections: spec.persistent,
         baseline: load.report(begin, requested)?,
         moved: load.report(requested, end)?,
+        baseline_stall_ns: scene.stall.worst(begin, requested),
         stall_ns: scene.stall.worst(requested, end),
     })
 }

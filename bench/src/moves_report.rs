@@ -1,6 +1,6 @@
 //! The output of the `move` benchmark: a table on standard error and JSON on standard output.
 
-use std::{collections::BTreeMap, io::Write};
+use std::{collections::BTreeMap, fmt, io::Write};
 
 use anyhow::Result;
 use baton_cluster::ids::Nanos;
@@ -17,6 +17,8 @@ use crate::{
 const BASELINE: &str = "none";
 /// The method name of the row in which HAProxy is killed.
 const KILLED: &str = "haproxy-killed";
+/// By how much the slowest request may exceed that of the baseline, in every trial.
+const ABOVE_BASELINE_TARGET_MS: f64 = 10.0;
 
 /// The result of one trial.
 #[derive(Clone, Debug)]
@@ -29,6 +31,42 @@ pub struct Sample {
     pub moved: Report,
     /// The longest stall of the test machine after the switchover was requested.
     pub stall_ns: Nanos,
+    /// The longest stall of the test machine during the baseline.
+    pub baseline_stall_ns: Nanos,
+}
+
+impl Sample {
+    pub fn latency(&self) -> Latency {
+        let (slowest_ms, baseline_ms) = (ms(self.moved.slowest_ns()), ms(self.baseline.slowest_ns()));
+        Latency {
+            slowest_ms,
+            baseline_ms,
+            above_baseline_ms: slowest_ms - baseline_ms,
+            stall_ms: ms(self.stall_ns),
+            baseline_stall_ms: ms(self.baseline_stall_ns),
+        }
+    }
+}
+
+/// The slowest request of one trial, and what may explain it.
+#[derive(Debug, PartialEq, Serialize)]
+pub struct Latency {
+    slowest_ms: f64,
+    baseline_ms: f64,
+    /// Negative if the baseline had the slower request.
+    above_baseline_ms: f64,
+    stall_ms: f64,
+    baseline_stall_ms: f64,
+}
+
+impl fmt::Display for Latency {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "slowest request {:+.1} ms above the baseline of {:.1} ms; worst stall {:.1} ms, in the baseline {:.1} ms",
+            self.above_baseline_ms, self.baseline_ms, self.stall_ms, self.baseline_stall_ms
+        )
+    }
 }
 
 /// The samples of a row.
@@ -80,6 +118,7 @@ impl KilledRow {
             failed_requests: quantile(&self.values(|r| r.failed), 1.0),
             slowest_ms: ms(median(&self.values(Report::slowest_ns))),
             gap_ms: ms(median(&self.durations())),
+            trials: Vec::new(),
         })
     }
 }
@@ -87,6 +126,7 @@ impl KilledRow {
 #[derive(Serialize)]
 struct Json {
     rows: Vec<JsonRow>,
+    failed_trials: u64,
 }
 
 /// A row of the JSON output. Counts are from the worst trial, and times are medians.
@@ -99,6 +139,9 @@ struct JsonRow {
     failed_requests: u64,
     slowest_ms: f64,
     gap_ms: f64,
+    /// Each switchover, in the order of the run.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    trials: Vec<Latency>,
 }
 
 /// Returns one row for the switchovers and one for their baseline.
@@ -115,16 +158,19 @@ fn rows(row: Row, cell: &Cell) -> Vec<JsonRow> {
             failed_requests: quantile(&all(|r| r.failed), 1.0),
             slowest_ms: ms(median(&all(Report::slowest_ns))),
             gap_ms: ms(median(&all(|r| r.gap_ns))),
+            trials: Vec::new(),
         }
     };
-    vec![line(method, |s| &s.moved), line(BASELINE, |s| &s.baseline)]
+    let trials = cell.samples.iter().map(Sample::latency).collect();
+    vec![JsonRow { trials, ..line(method, |s| &s.moved) }, line(BASELINE, |s| &s.baseline)]
 }
 
 /// Prints one JSON object on standard output.
 pub fn print_json(cells: &Cells, killed: Option<&KilledRow>) -> Result<()> {
     let moves = cells.iter().flat_map(|(row, cell)| rows(*row, cell));
     let rows = moves.chain(killed.and_then(KilledRow::row)).collect();
-    writeln!(std::io::stdout(), "{}", serde_json::to_string(&Json { rows })?)?;
+    let failed_trials = cells.values().map(|cell| cell.failed).chain(killed.map(|row| row.failed)).sum();
+    writeln!(std::io::stdout(), "{}", serde_json::to_string(&Json { rows, failed_trials })?)?;
     Ok(())
 }
 
@@ -152,6 +198,10 @@ pub fn print_table(cells: &Cells, killed: Option<&KilledRow>) {
         "failed\ntrials",
     ]);
     for (row, cell) in cells {
+        if cell.samples.is_empty() {
+            eprintln!("{row}: all {} trials failed", cell.failed);
+            continue;
+        }
         let (system, method) = row.names();
         let moved = |metric: fn(&Report) -> u64| cell.samples.iter().map(|s| metric(&s.moved)).collect::<Vec<_>>();
         let baseline =
@@ -189,7 +239,19 @@ pub fn print_table(cells: &Cells, killed: Option<&KilledRow>) {
          pause: the longest time without a response on any connection.\n\
          baseline: the same load without a switchover."
     );
+    if let Some(cell) = cells.get(&Row::Baton) {
+        let within = cell.samples.iter().filter(|s| s.latency().above_baseline_ms <= ABOVE_BASELINE_TARGET_MS);
+        eprintln!(
+            "baton/move: at most {ABOVE_BASELINE_TARGET_MS} ms above the baseline in {} of {} trials (target: all)",
+            within.count(),
+            cell.samples.len() as u64 + cell.failed
+        );
+    }
     if let Some(row) = killed {
+        if row.killed.is_empty() {
+            eprintln!("{KILLED}: all {} trials failed", row.failed);
+            return;
+        }
         let (took, broken, failed) = (row.durations(), row.values(Report::lost), row.values(|r| r.failed));
         eprintln!(
             "HAProxy killed on the owner ({} trials completed, {} failed):\n  \
@@ -225,7 +287,21 @@ mod tests {
         let mut records = vec![record(Event::Broken(Reason::Reset)); broken];
         let baseline = Report::of(&[], 0, 1_000_000).unwrap();
         records.push(record(Event::Answered { took_ns, by: 0 }));
-        Sample { connections: 7, baseline, moved: Report::of(&records, 0, 10).unwrap(), stall_ns: 0 }
+        Sample {
+            connections: 7,
+            baseline,
+            moved: Report::of(&records, 0, 10).unwrap(),
+            stall_ns: 0,
+            baseline_stall_ns: 0,
+        }
+    }
+
+    #[test]
+    fn each_trial_is_compared_with_its_own_baseline() {
+        let trial = |took_ns, baseline_ns| Sample { baseline: sample(0, baseline_ns).moved, ..sample(0, took_ns) };
+        let samples = vec![trial(9_000_000, 2_000_000), trial(3_000_000, 4_000_000)];
+        let found = rows(Row::Baton, &Cell { samples, failed: 0 });
+        assert_eq!(found[0].trials.iter().map(|trial| trial.above_baseline_ms).collect::<Vec<_>>(), [7.0, -1.0]);
     }
 
     #[test]

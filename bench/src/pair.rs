@@ -35,7 +35,7 @@ pub struct Arguments {
     /// Number of owner failures per system.
     #[arg(long, default_value_t = 10)]
     trials: u32,
-    /// Seconds to run a healthy Baton pair alongside eight busy loops, to detect false fencing.
+    /// Seconds to run a healthy Baton pair alongside eight busy loops, to detect false fencing; 0 skips this test.
     #[arg(long, default_value_t = 600)]
     load_seconds: u64,
     /// Print one JSON object on standard output.
@@ -150,8 +150,11 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         remainders.push(gap.saturating_sub(fence));
     }
     let lost = FencedPair::new(baton)?.measure_standby_failure()?;
-    eprintln!("{BURNERS} busy loops for {} s", arguments.load_seconds);
-    let (false_fences, stall) = FencedPair::new(baton)?.under_load(Duration::from_secs(arguments.load_seconds))?;
+    let mut under_load = None;
+    if arguments.load_seconds > 0 {
+        eprintln!("{BURNERS} busy loops for {} s", arguments.load_seconds);
+        under_load = Some(FencedPair::new(baton)?.under_load(Duration::from_secs(arguments.load_seconds))?);
+    }
 
     let ms = |ns: Nanos| ns as f64 / 1e6;
     let mut table = Table::new();
@@ -168,8 +171,11 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         rows.push(json!({ "name": name, "median_ms": median, "min_ms": min, "max_ms": max }));
     }
     eprintln!("{table}\nstandby failure: {lost} probes lost (target 0)");
-    eprintln!("under load: {false_fences} false fencing actions (target 0); worst stall {:.1} ms", ms(stall));
+    if let Some((false_fences, stall)) = under_load {
+        eprintln!("under load: {false_fences} false fencing actions (target 0); worst stall {:.1} ms", ms(stall));
+    }
     if arguments.json {
+        let false_fences = under_load.map(|(count, _)| count);
         let all = json!({ "rows": rows, "standby_dies_lost": lost, "false_fences": false_fences });
         writeln!(std::io::stdout(), "{all}")?;
     }

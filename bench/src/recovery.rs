@@ -232,6 +232,7 @@ fn print_table(samples: &BTreeMap<Row, Samples>) -> Vec<serde_json::Value> {
             rows.push(json!({
                 "name": format!("{}: {}", labels[0], labels[1]),
                 "hanging": hanging,
+                "hanging_percent": 100.0 * hanging as f64 / times.len() as f64,
                 "p50_ms": figures[0],
                 "p99_ms": figures[1],
                 "gap_ms": figures[2],

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, io::Write};
 
 use anyhow::Result;
 use baton_cluster::ids::Nanos;
+use baton_lab::trial::Fault;
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use serde::Serialize;
 
@@ -50,10 +51,14 @@ pub type Cells = BTreeMap<(Row, Contender), Cell>;
 #[derive(Serialize)]
 struct Json {
     rows: Vec<JsonRow>,
+    /// The trials without a result, and those with a missing or unnecessary failover.
+    failed_trials: u64,
 }
 
 #[derive(Serialize)]
 struct JsonRow {
+    /// The name in `--systems`.
+    contender: String,
     system: String,
     profile: String,
     fault: String,
@@ -61,6 +66,8 @@ struct JsonRow {
     gap_ms: Gap,
     lost_probes: u64,
     overlap_ms: f64,
+    max_overlap_ms: f64,
+    max_stall_ms: f64,
     false_failovers: u64,
 }
 
@@ -75,16 +82,22 @@ struct Gap {
 ///
 /// The row of a fault includes all trials, and the row `<fault>/calm` excludes those in which the
 /// test machine stalled. Lost probes are the median per trial. Overlap and false failovers are
-/// totals.
+/// totals. A row without trials is omitted.
 pub fn print_json(cells: &Cells) -> Result<()> {
     let mut rows = Vec::new();
-    for ((row, _), cell) in cells {
+    let mut failed_trials = 0;
+    for ((row, contender), cell) in cells {
+        failed_trials += cell.failed + cell.samples.iter().filter(|s| s.unexpected).count() as u64;
         for (fault, samples) in
             [(row.to_string(), cell.samples.clone()), (format!("{row}/calm"), stall_free_samples(cell))]
         {
+            if samples.is_empty() {
+                continue;
+            }
             let gaps: Vec<_> = samples.iter().map(|s| s.gap_ns).collect();
             let lost: Vec<_> = samples.iter().map(|s| s.lost).collect();
             rows.push(JsonRow {
+                contender: contender.to_string(),
                 system: cell.system.0.clone(),
                 profile: cell.system.1.clone(),
                 fault,
@@ -96,12 +109,14 @@ pub fn print_json(cells: &Cells) -> Result<()> {
                 },
                 lost_probes: median(&lost),
                 overlap_ms: ms(samples.iter().map(|s| s.overlap_ns).sum()),
+                max_overlap_ms: ms(samples.iter().map(|s| s.overlap_ns).fold(0, u64::max)),
+                max_stall_ms: ms(samples.iter().map(|s| s.stall_ns).fold(0, u64::max)),
                 false_failovers: samples.iter().map(|s| s.false_failovers).sum(),
             });
         }
     }
     // Use structs, because `json!` would sort the keys.
-    writeln!(std::io::stdout(), "{}", serde_json::to_string(&Json { rows })?)?;
+    writeln!(std::io::stdout(), "{}", serde_json::to_string(&Json { rows, failed_trials })?)?;
     Ok(())
 }
 
@@ -129,13 +144,18 @@ pub fn print_table(cells: &Cells) {
         "unexpected\nresults",
         "failed\ntrials",
     ]);
-    for ((row, _), cell) in cells {
+    for ((row, contender), cell) in cells {
         let all = &cell.samples;
+        if all.is_empty() {
+            eprintln!("{row}, {contender}: all {} trials failed", cell.failed);
+            continue;
+        }
         let stall_free = stall_free_samples(cell);
         let column = |samples: &[Sample], f: fn(&Sample) -> u64| samples.iter().map(f).collect::<Vec<_>>();
         let (gaps, stall_free_gaps) = (column(all, |s| s.gap_ns), column(&stall_free, |s| s.gap_ns));
         let overlaps = column(all, |s| s.overlap_ns);
         let failovers: Vec<_> = all.iter().filter_map(|s| s.failover_ns).collect();
+        let format_stall_free = |ns| if stall_free.is_empty() { "–".to_owned() } else { format_ms(ns) };
         table.add_row([
             row.to_string(),
             cell.system.0.clone(),
@@ -145,8 +165,8 @@ pub fn print_table(cells: &Cells) {
             format_ms(quantile(&gaps, 0.95)),
             format_ms(quantile(&gaps, 1.0)),
             stall_free.len().to_string(),
-            format_ms(median(&stall_free_gaps)),
-            format_ms(quantile(&stall_free_gaps, 0.95)),
+            format_stall_free(median(&stall_free_gaps)),
+            format_stall_free(quantile(&stall_free_gaps, 0.95)),
             if failovers.is_empty() { "–".to_owned() } else { format_ms(median(&failovers)) },
             median(&column(all, |s| s.lost)).to_string(),
             format_ms(median(&overlaps)),
@@ -167,6 +187,24 @@ pub fn print_table(cells: &Cells) {
          failover: time from fault injection to the first response from another node. Injecting a network\n\
          fault takes up to 20 ms."
     );
+    print_targets(cells);
+}
+
+fn print_targets(cells: &Cells) {
+    let downtime = |contender| {
+        let cell = cells.get(&(Row::Fault(Fault::CutOff), contender))?;
+        let gaps: Vec<_> = cell.samples.iter().map(|s| s.gap_ns).collect();
+        (!gaps.is_empty()).then(|| median(&gaps) as f64)
+    };
+    if let (Some(baton), Some(keepalived)) = (downtime(Contender::BatonFast), downtime(Contender::KeepalivedFastest)) {
+        eprintln!(
+            "cut-off: baton-fast has {:.3} of the median downtime of keepalived-floor (target ≤ 0.22)",
+            baton / keepalived
+        );
+    }
+    if cells.keys().any(|(row, _)| *row == Row::Load) {
+        eprintln!("load: the target is no false failover in 600 s, even with baton-fast");
+    }
 }
 
 fn stall_free_samples(cell: &Cell) -> Vec<Sample> {

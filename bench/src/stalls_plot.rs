@@ -70,6 +70,9 @@ pub fn draw(file: &Path, cells: &[Cell], faults: &[Interruption], lengths: &[Len
             .y_desc(axis.title)
             .draw()?;
         for (position, (system, name, color, width)) in (0..).zip(LINES) {
+            if !cells.iter().any(|cell| cell.system == system) {
+                continue;
+            }
             // A small offset keeps equal results from hiding each other.
             let offset = (f64::from(position) - 1.5) * 0.07;
             let own = cells.iter().filter(|cell| cell.system == system && cell.fault == fault);

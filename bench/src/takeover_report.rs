@@ -43,6 +43,7 @@ pub type Cells = BTreeMap<Row, Cell>;
 struct Json<'a> {
     profile: &'a str,
     rows: Vec<JsonRow>,
+    failed_trials: u64,
 }
 
 #[derive(Serialize)]
@@ -92,7 +93,8 @@ pub fn print_json(profile: &str, cells: &Cells) -> Result<()> {
             });
         }
     }
-    writeln!(std::io::stdout(), "{}", serde_json::to_string(&Json { profile, rows })?)?;
+    let failed_trials = cells.values().map(|cell| cell.failed).sum();
+    writeln!(std::io::stdout(), "{}", serde_json::to_string(&Json { profile, rows, failed_trials })?)?;
     Ok(())
 }
 

@@ -35,6 +35,9 @@ const FOR_DEMO: &[Dependency] =
 const KEEPALIVED: &[Dependency] = &[("keepalived", "keepalived")];
 const PACEMAKER: &[Dependency] =
     &[("corosync", "corosync"), ("pacemakerd", "pacemaker"), ("crm_resource", "pacemaker-cli-utils")];
+/// What Pacemaker's portblock agent calls.
+const IPTABLES: &[Dependency] = &[("iptables", "iptables")];
+const WRK: &[Dependency] = &[("wrk", "wrk")];
 const ROUTERS: &[Dependency] = &[("bird", "bird2"), ("/usr/lib/frr/bgpd", "frr")];
 /// The tools that the cloud providers call, the linter for their scripts, and what installs moto.
 const CLOUDS: &[Dependency] = &[
@@ -259,10 +262,12 @@ pub fn ensure_for_demo() -> Result<()> {
 /// Installs the dependencies of a benchmark, including the systems that it compares Baton with.
 pub fn ensure_for_bench(name: &str) -> Result<()> {
     let programs: &[&[Dependency]] = match name {
+        "all" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER, IPTABLES, IPMI, ROUTERS, WRK, FOR_TESTS],
+        "overhead" => &[FOR_BUILDING, FOR_DEMO, WRK],
         "failover" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, ROUTERS],
         "stalls" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED],
         "move" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER],
-        "recovery" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER, &[("iptables", "iptables")]],
+        "recovery" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER, IPTABLES],
         "database" => &[FOR_BUILDING, FOR_DEMO, PACEMAKER, FOR_TESTS],
         "pair" => &[FOR_BUILDING, FOR_DEMO, PACEMAKER, IPMI],
         "stack" => &[FOR_BUILDING, FOR_DEMO, &[("lxc-start", "lxc"), ("busybox", "busybox-static")]],

@@ -4,7 +4,7 @@ pub mod against;
 
 use std::{num::NonZeroU32, process::Command};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::{
     package,
@@ -21,8 +21,9 @@ pub struct Arguments {
     /// Number of runs per agent with `--against`.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Benchmark to run, followed by its options: failover, stalls, recovery, takeover, move, evacuate, pair,
-    /// rollout, database, stack, placement, page, programs or idle. Add `--help` after the name to list the options.
+    /// Benchmark to run, followed by its options: all, failover, stalls, recovery, takeover, move, evacuate, pair,
+    /// rollout, database, stack, placement, page, programs, idle or overhead. Add `--help` after the name to list
+    /// the options.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
     arguments: Vec<String>,
 }
@@ -49,14 +50,21 @@ fn split_arguments(arguments: &Arguments) -> Result<(Option<String>, u32, Vec<St
 pub fn execute(arguments: &Arguments) -> Result<()> {
     let (against, rounds, bench_arguments) = split_arguments(arguments)?;
     let name = bench_arguments.first().map_or("", String::as_str);
+    ensure!(name != "all" || against.is_none(), "--against needs a single benchmark, not `all`");
+    // Rendering needs neither an agent nor optimizations.
+    if bench_arguments.iter().any(|argument| argument == "--render") {
+        return exec(cargo("run").args(["--package", "baton-bench", "--"]).args(&bench_arguments));
+    }
     setup::ensure_for_bench(name)?;
     run(cargo("build").args(["--release", "--package", "baton", "--package", "baton-bench", "--bins"]))?;
     if let Some(revision) = &against {
         return against::run(revision, rounds, &bench_arguments);
     }
     let mut agent = release_dir().join("baton");
-    // The packages' profile changes the memory usage, but not the times.
-    if name == "idle" {
+    if let Some(chosen) = std::env::var_os("BATON_BIN") {
+        agent = std::path::absolute(chosen)?;
+    } else if matches!(name, "idle" | "all") {
+        // The packages' profile changes the memory usage, but not the times.
         run(cargo("build").args(["--profile", package::PROFILE, "--package", "baton"]))?;
         agent = target_dir().join(package::PROFILE).join("baton");
     }
