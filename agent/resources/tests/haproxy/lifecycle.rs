@@ -112,9 +112,16 @@ fn assert_exit_is_detected(early: bool) {
 /// Reloads HAProxy as an operator would, and returns the PID of the new worker.
 fn reload(lab: &Lab, node: &Node) -> u32 {
     let before = node.worker();
+    begin_reload(lab, before);
+    until(|| node.haproxy.worker().is_some_and(|worker| worker != before), || "the worker was not replaced".into());
+    node.worker()
+}
+
+/// Signals the master of a worker, and waits until it begins to reload.
+fn begin_reload(lab: &Lab, worker: u32) {
     let log = || fs::read_to_string(lab.path("run/web-haproxy-lb1.log")).unwrap();
     let reloads = || log().matches("Reloading HAProxy").count();
-    let master = Process::open(before).unwrap().parent().unwrap();
+    let master = Process::open(worker).unwrap().parent().unwrap();
     let (master, done) = (Process::open(master).unwrap(), reloads());
     // A master that has just started misses the signal. One that receives it logs that immediately.
     let mut signaled_at = std::time::Instant::now();
@@ -129,8 +136,6 @@ fn reload(lab: &Lab, node: &Node) -> u32 {
         },
         log,
     );
-    until(|| node.haproxy.worker().is_some_and(|worker| worker != before), || "the worker was not replaced".into());
-    node.worker()
 }
 
 /// Delays each fork of the master by 300 ms, as on a loaded machine, until this is dropped.
@@ -182,6 +187,37 @@ fn old_worker_exit_after_an_external_reload_is_not_a_failure() {
         kill(third);
         let HealthEvent::Died { status, .. } = node.lifecycle_event() else { panic!("expected an exit event") };
         assert!(status.contains(&format!("worker (process {third})")), "{status}");
+    });
+}
+
+#[test]
+fn a_response_from_a_stopping_worker_does_not_fail_the_monitor() {
+    isolated(|lab| {
+        lab.write("lb1.cfg", &CFG.replace("global", "global\n    grace 1s"));
+        let mut node = lab.node("lb1", lab.spec("lb1"));
+        lab.complete(node.haproxy.start_standby()).unwrap();
+        let old = Process::open(node.worker()).unwrap();
+        begin_reload(lab, old.pid());
+        until(
+            || {
+                assert_eq!(lab.complete(node.haproxy.monitor()), Ok(Health::Running));
+                old.has_exited()
+            },
+            || "the old worker did not exit".into(),
+        );
+    });
+}
+
+#[test]
+fn a_soft_stop_waits_for_an_external_reload() {
+    isolated(|lab| {
+        let mut node = up(lab, |_| {});
+        let _slow = SlowMaster::of(node.worker());
+        begin_reload(lab, node.worker());
+        lab.complete(node.haproxy.drain(&context())).unwrap();
+        let log = fs::read_to_string(lab.path("run/web-haproxy-lb1.log")).unwrap();
+        assert_eq!(log.matches("Reloading HAProxy").count(), 2, "{log}");
+        assert!(!log.contains("Failed to get"), "{log}");
     });
 }
 

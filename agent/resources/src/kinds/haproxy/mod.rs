@@ -13,6 +13,7 @@ mod gather;
 mod invocation;
 mod launch;
 mod listener;
+mod monitor;
 mod outdated;
 mod peers;
 mod phase;
@@ -267,18 +268,11 @@ impl Resource for Haproxy {
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
-        let running = match self.running() {
-            Ok(running) => running,
-            Err(_) => return Work::ok(Health::Stopped),
-        };
-        let failure = self.failure(Operation::Monitor);
+        let (Some(supervisor), Ok(_)) = (&self.supervisor, self.running()) else { return Work::ok(Health::Stopped) };
+        let (shared, failure) = (Arc::clone(&supervisor.shared), self.failure(Operation::Monitor));
         Work::pending(async move {
-            let queried =
-                tokio::task::spawn_blocking(move || launch::query_worker(&running.client, &running.master)).await;
-            Ok(match queried.map_err(|e| failure(format!("the drain query did not finish ({e})")))? {
-                Ok(_) => Health::Running,
-                Err(reason) => Health::Failed(reason.to_string()),
-            })
+            let queried = tokio::task::spawn_blocking(move || monitor::health(&shared)).await;
+            queried.map_err(|e| failure(format!("the health query did not finish ({e})")))
         })
     }
 

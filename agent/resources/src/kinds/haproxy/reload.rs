@@ -27,6 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const RESIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the old worker may keep the stats socket open once the new one responds.
 const OVERLAP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for a reload that another program has requested.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// From this release on, the master passes listeners between workers without `expose-fd listeners`.
 const FIRST_RELEASE_WITH_LISTENER_HANDOVER: (u32, u32) = (2, 6);
 
@@ -94,8 +96,7 @@ fn keep_out_of_service(client: &Client, before: &[Server]) -> Result<(), Runtime
 }
 
 fn replace_worker(setup: &Setup, running: &Running) -> Result<Running, String> {
-    // Another program may have reloaded HAProxy a moment ago.
-    let old = query_worker(&running.client, &running.master).map_or(running.worker.pid(), |(worker, _)| worker.pid());
+    let old = settled_worker(running);
     let listener = StatsListener::find(old, running.client.path());
     reload(&running.master)?;
     let (worker, release) = wait_for_new_worker(setup, running, old)?;
@@ -103,6 +104,27 @@ fn replace_worker(setup: &Setup, running: &Running) -> Result<Running, String> {
         wait_until_closed(setup, &listener);
     }
     Ok(running.with_worker(setup, worker, release))
+}
+
+/// Returns the current worker once no reload is in progress. HAProxy 3.2 queues a signal that arrives
+/// during a reload, and then fails to pass on its listeners.
+fn settled_worker(running: &Running) -> u32 {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    loop {
+        let (loading, overdue) = (is_loading(&running.master), Instant::now() > deadline);
+        match query_worker(&running.client, &running.master) {
+            Ok((worker, _)) if !loading || overdue => return worker.pid(),
+            _ if overdue || running.master.has_exited() => return running.worker.pid(),
+            _ => std::thread::sleep(POLL_INTERVAL),
+        }
+    }
+}
+
+/// Returns whether the master blocks the reload signal, which it does while a configuration loads.
+pub fn is_loading(master: &Process) -> bool {
+    let status = fs::read_to_string(format!("/proc/{}/status", master.pid())).unwrap_or_default();
+    let blocked = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigBlk:")?.trim(), 16).ok());
+    blocked.is_some_and(|mask| mask & (1 << (Signal::USR2.as_raw() - 1)) != 0)
 }
 
 /// Waits until commands can reach only the new worker. The old one already has the runtime state, so
