@@ -22,7 +22,7 @@ use std::{
 
 use rustix::{
     event::{EventfdFlags, eventfd},
-    time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime},
+    time::Timespec,
 };
 use thiserror::Error;
 
@@ -71,7 +71,7 @@ pub enum HeartbeatError {
         #[source]
         source: io::Error,
     },
-    /// The timer or the thread could not be created.
+    /// The eventfd or the thread could not be created.
     #[error("cannot start the heartbeat thread")]
     Start(#[source] io::Error),
     #[error(transparent)]
@@ -94,7 +94,7 @@ impl HeartbeatSender {
         shared: Arc<HeartbeatState>,
     ) -> Result<Self, HeartbeatError> {
         let wake = Arc::new(eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC).map_err(start_error)?);
-        let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC).map_err(start_error)?;
+
         let (now, raw) = (clock::now(), clock::raw());
         shared.digest.store(config.digest, Relaxed);
         shared.last_tick.store(now, Relaxed);
@@ -111,7 +111,7 @@ impl HeartbeatSender {
                         if config.realtime { realtime::become_fifo(realtime::HEARTBEAT_PRIORITY) } else { Ok(()) };
                     let is_ready = realtime.is_ok();
                     if result_sender.send(realtime).is_ok() && is_ready {
-                        HeartbeatLoop::new(config, tables, shared, wake).run(&timer);
+                        HeartbeatLoop::new(config, tables, shared, wake).run();
                     }
                 }
             })
@@ -167,7 +167,7 @@ impl HeartbeatLoop {
         Self { config, tables, shared, wake, arrivals, fingerprints: [0; VoterId::MAX as usize + 1], held_lease: false }
     }
 
-    fn run(&mut self, timer: &OwnedFd) {
+    fn run(&mut self) {
         let mut due = clock::now();
         let mut smallest = MinLeadWindow::new(0, due, clock::raw());
         while !self.shared.stop.load(Relaxed) {
@@ -201,7 +201,7 @@ impl HeartbeatLoop {
             // Missed ticks are skipped. The next tick is one interval after the last due time, or
             // after now.
             due = if now.saturating_sub(due) > interval { now + interval } else { due + interval };
-            if arm_timer(timer, due).is_err() || wait_for_timer(timer).is_err() {
+            if sleep_until(due).is_err() {
                 self.shared.unsent.fetch_add(1, Relaxed);
                 std::thread::sleep(std::time::Duration::from_nanos(interval));
             }
@@ -327,13 +327,7 @@ fn fingerprint(peer: &PeerView) -> u64 {
         .fold(0xcbf2_9ce4_8422_2325, |value, part| (value ^ part).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(23))
 }
 
-fn arm_timer(timer: &OwnedFd, due: Nanos) -> rustix::io::Result<()> {
+fn sleep_until(due: Nanos) -> rustix::io::Result<()> {
     let value = Timespec { tv_sec: (due / 1_000_000_000) as i64, tv_nsec: (due % 1_000_000_000) as _ };
-    let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
-    timerfd_settime(timer, TimerfdTimerFlags::ABSTIME, &Itimerspec { it_interval: zero, it_value: value }).map(drop)
-}
-
-fn wait_for_timer(timer: &OwnedFd) -> rustix::io::Result<()> {
-    let mut expirations = [0u8; 8];
-    rustix::io::retry_on_intr(|| rustix::io::read(timer, &mut expirations)).map(drop)
+    rustix::io::retry_on_intr(|| rustix::thread::clock_nanosleep_absolute(rustix::time::ClockId::Boottime, &value))
 }

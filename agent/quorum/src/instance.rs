@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use super::{
     error::QuorumError,
     log::Log,
+    pulse::Pulse,
     rpc::client::Network,
     state_machine::StateMachine,
     types::{Raft, node_id, voter_id},
@@ -40,13 +41,16 @@ pub(super) fn raft_view(raft: &Raft) -> RaftView {
 }
 
 /// Publishes changes of the [`RaftView`], and resumes Raft heartbeats once another voter leads.
-pub(super) async fn watch_raft(raft: Raft, me: VoterId, changed: watch::Sender<RaftView>) {
+pub(super) async fn watch_raft(raft: Raft, me: VoterId, pulse: Arc<Pulse>, changed: watch::Sender<RaftView>) {
     let mut metrics = raft.metrics();
     while metrics.changed().await.is_ok() {
         let view = raft_view(&raft);
         changed.send_if_modified(|last| {
             if view.leader.is_some_and(|leader| leader != me) {
-                raft.runtime_config().heartbeat(true);
+                pulse.set_paused(&raft, false);
+            }
+            if *last != view {
+                pulse.burst();
             }
             std::mem::replace(last, view) != view
         });

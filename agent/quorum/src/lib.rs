@@ -8,6 +8,7 @@ pub mod incarnation;
 mod instance;
 pub mod log;
 mod members;
+mod pulse;
 mod rpc;
 mod settings;
 pub mod snapshot;
@@ -108,7 +109,8 @@ pub struct Quorum {
     log: Log,
     view: SharedAppliedState,
     changes: watch::Receiver<RaftView>,
-    watcher: AbortHandle,
+    pulse: Arc<pulse::Pulse>,
+    tasks: [AbortHandle; 2],
 }
 
 impl Quorum {
@@ -206,7 +208,11 @@ impl Quorum {
             return Err(QuorumError::Raft("already started".to_owned()));
         }
         let (changed, changes) = watch::channel(raft_view(&raft));
-        let watcher = tokio::spawn(watch_raft(raft.clone(), me, changed)).abort_handle();
+        let pulse = Arc::<pulse::Pulse>::default();
+        let tasks = [
+            tokio::spawn(watch_raft(raft.clone(), me, Arc::clone(&pulse), changed)).abort_handle(),
+            tokio::spawn(Arc::clone(&pulse).run(raft.clone())).abort_handle(),
+        ];
         Ok((
             Self {
                 me,
@@ -220,7 +226,8 @@ impl Quorum {
                 log,
                 view,
                 changes,
-                watcher,
+                pulse,
+                tasks,
             },
             events,
         ))
@@ -344,12 +351,18 @@ impl Quorum {
     /// lease expires. They resume with [`Self::resume_heartbeats`], or automatically once another
     /// voter leads.
     pub fn pause_heartbeats(&self) {
-        self.raft.runtime_config().heartbeat(false);
+        self.pulse.set_paused(&self.raft, true);
     }
 
     /// Undoes [`Self::pause_heartbeats`] if no other voter has become the leader.
     pub fn resume_heartbeats(&self) {
-        self.raft.runtime_config().heartbeat(true);
+        self.pulse.set_paused(&self.raft, false);
+        self.pulse.burst();
+    }
+
+    /// Reports that a peer has come, gone or restarted, so that a leader contacts it soon.
+    pub fn peers_changed(&self) {
+        self.pulse.burst();
     }
 
     /// Returns the current leader, term and last log index.
@@ -465,7 +478,7 @@ impl Quorum {
 
 impl Drop for Quorum {
     fn drop(&mut self) {
-        self.watcher.abort();
+        self.tasks.iter().for_each(AbortHandle::abort);
     }
 }
 

@@ -20,15 +20,15 @@
 //! to L. `election_timeout_min` must be smaller and has no other effect, because Baton sets its own
 //! request timeouts (see [`super::types::Runtime`]).
 //!
-//! **The tick** is one and a half heartbeat intervals, and wakes the thread about ten times per
-//! second.
+//! **The tick** is one and a half heartbeat intervals, and wakes the thread twice per second.
+//! [`super::pulse`] adds heartbeats after a change.
 
 use openraft::{Config, SnapshotPolicy};
 
 use baton_cluster::ids::{MILLISECOND, Nanos};
 
-/// The interval of Raft's heartbeats.
-const HEARTBEAT_MS: u64 = 70;
+/// The minimum interval of Raft's heartbeats in an idle cluster.
+const HEARTBEAT_MS: u64 = 330;
 /// The default number of entries between snapshots.
 const SNAPSHOT_ENTRIES: u64 = 1024;
 /// The number of entries that are kept although a snapshot covers them, so that a briefly absent

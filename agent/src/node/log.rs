@@ -35,6 +35,8 @@ pub struct RaftLog {
     heartbeats: Arc<HeartbeatState>,
     changing_members: Rc<Cell<bool>>,
     throttle: LogThrottle,
+    /// The live links and the incarnation of each member, when the loop last read its view.
+    peers: [(u32, Incarnation); VoterId::MAX as usize + 1],
 }
 
 impl RaftLog {
@@ -82,7 +84,14 @@ impl RaftLog {
             }
         });
         let (node, heartbeats) = (parts.node.clone(), Arc::clone(&parts.heartbeats));
-        Ok(Self { quorum, node, heartbeats, changing_members: Rc::default(), throttle: LogThrottle::new() })
+        Ok(Self {
+            quorum,
+            node,
+            heartbeats,
+            changing_members: Rc::default(),
+            throttle: LogThrottle::new(),
+            peers: Default::default(),
+        })
     }
 
     pub fn quorum(&self) -> Arc<Quorum> {
@@ -92,6 +101,13 @@ impl RaftLog {
 
 impl Log for RaftLog {
     fn view(&mut self, core: &Core) -> LogView {
+        for (member, _) in &core.settings().voters {
+            let now =
+                (self.heartbeats.live_links(*member), core.report_of(*member).map_or(0, |report| report.incarnation));
+            if self.peers.get_mut(usize::from(member.0)).is_some_and(|known| std::mem::replace(known, now) != now) {
+                self.quorum.peers_changed();
+            }
+        }
         // Reading Raft's membership takes time, which only current and former pairs need to spend.
         let pair = core.settings().pair;
         let is_pair = pair.is_some() || core.state().pair().is_some();
