@@ -5,6 +5,8 @@
 use std::{
     ffi::c_int,
     mem,
+    net::Ipv4Addr,
+    ops::RangeInclusive,
     os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
 };
 
@@ -57,6 +59,15 @@ impl Listener {
         Ok(Self { socket })
     }
 
+    /// Like [`Self::open`] for ARP, but the kernel drops claims outside a range of addresses. Every ARP
+    /// broadcast of the network would otherwise wake the reader.
+    pub fn for_arp_from(index: u32, senders: RangeInclusive<Ipv4Addr>) -> Result<Self, NetlinkError> {
+        let listener = Self::open(index, Family::Arp)?;
+        attach_filter(&listener.socket, &sender_filter(&senders))
+            .map_err(setup_error("the listening packet socket's filter"))?;
+        Ok(listener)
+    }
+
     /// Reads up to `limit` frames and calls `each` for every claim. Returns whether more frames may
     /// be queued.
     pub fn receive(&self, limit: usize, mut each: impl FnMut(Claim)) -> bool {
@@ -107,6 +118,18 @@ fn advertisement_filter() -> [libc::sock_filter; 6] {
         instruction(IF_EQUAL, 0, 3, 58),
         instruction(LOAD_BYTE, 0, 0, KIND),
         instruction(IF_EQUAL, 0, 1, 136),
+        instruction(RETURN, 0, 0, FRAME_BYTES as u32),
+        instruction(RETURN, 0, 0, 0),
+    ]
+}
+
+/// Returns a socket filter that passes only ARP packets whose sender is in a range.
+fn sender_filter(senders: &RangeInclusive<Ipv4Addr>) -> [libc::sock_filter; 5] {
+    const SENDER: u32 = 14 + 14;
+    [
+        instruction((libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16, 0, 0, SENDER),
+        instruction((libc::BPF_JMP | libc::BPF_JGE) as u16, 0, 2, senders.start().to_bits()),
+        instruction((libc::BPF_JMP | libc::BPF_JGT) as u16, 1, 0, senders.end().to_bits()),
         instruction(RETURN, 0, 0, FRAME_BYTES as u32),
         instruction(RETURN, 0, 0, 0),
     ]

@@ -55,15 +55,19 @@ pub(super) fn open_interfaces(locations: &HashMap<IpAddr, VipLocation>) -> Vec<C
         let mac = found.mac.ok_or_else(|| NetlinkError::NoEthernet { device: device.to_owned(), why })?;
         let has_family =
             |v4: bool| locations.iter().any(|(ip, location)| location.device == device && ip.is_ipv4() == v4);
-        let families = [(has_family(true), Family::Arp), (has_family(false), Family::Advertisements)];
-        let listeners = families.into_iter().filter(|(wanted, _)| *wanted);
+        let ipv4 = locations.keys().filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(*ip) } else { None });
+        let range = ipv4.clone().min().zip(ipv4.max()).filter(|_| has_family(true));
+        let listeners = [
+            range.map(|(first, last)| Listener::for_arp_from(found.index, first..=last)),
+            has_family(false).then(|| Listener::open(found.index, Family::Advertisements)),
+        ];
         Ok(ClientInterface {
             device: device.to_owned(),
             name: found.name,
             index: found.index,
             mac,
             sender: PacketSocket::open(found.index)?,
-            listeners: listeners.map(|(_, family)| Listener::open(found.index, family)).collect::<Result<_, _>>()?,
+            listeners: listeners.into_iter().flatten().collect::<Result<_, _>>()?,
         })
     };
     let opened = devices.into_iter().filter_map(|device| {
