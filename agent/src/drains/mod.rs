@@ -4,6 +4,7 @@
 //! [`Progress`] finds the other traffic quiet. At its timeout the remaining sockets are reset, so
 //! that their clients notice immediately.
 
+mod census;
 mod local_clients;
 mod move_settings;
 mod progress;
@@ -25,6 +26,7 @@ use tracing::{info, warn};
 
 pub use self::stale::{LostGroup, StaleConnections};
 use self::{
+    census::Census,
     local_clients::LocalClients,
     progress::{Counters, Progress},
 };
@@ -36,7 +38,7 @@ use baton_cluster::{
 use baton_config::Config;
 use baton_host::clock;
 use baton_kernel::Kernel;
-use baton_netlink::{NetlinkError, conntrack, sock_diag::TcpSockets};
+use baton_netlink::{NetlinkError, sock_diag::TcpSockets};
 use baton_node::{GroupEvent, Input};
 
 /// The interval between checks of the draining flows.
@@ -65,7 +67,8 @@ pub struct Drain {
 
 #[derive(Debug)]
 enum Task {
-    Begin(Drain),
+    /// A drain, and when it began.
+    Begin(Drain, Nanos),
     End(GroupId),
     Announced(GroupId, Epoch),
     LostGroup(LostGroup),
@@ -83,7 +86,15 @@ impl Drains {
         let (sender, tasks) = mpsc::channel();
         let thread = std::thread::Builder::new().name("drains".into()).stack_size(STACK_BYTES);
         thread.spawn(move || {
-            DrainWorker { kernel, node, drains: BTreeMap::new(), announced: BTreeMap::new(), local_clients }.run(&tasks)
+            DrainWorker {
+                kernel,
+                node,
+                drains: BTreeMap::new(),
+                announced: BTreeMap::new(),
+                local_clients,
+                census: Census::default(),
+            }
+            .run(&tasks)
         })?;
         Ok(Self(sender))
     }
@@ -91,7 +102,7 @@ impl Drains {
     /// Starts watching a drain, which replaces any earlier drain of the group.
     pub fn begin(&self, drain: Drain) {
         // The thread runs for as long as a handle exists.
-        self.0.send(Task::Begin(drain)).ok();
+        self.0.send(Task::Begin(drain, clock::now())).ok();
     }
 
     /// Resets the connections of a lost group, unless the group has returned by then.
@@ -141,6 +152,7 @@ struct DrainWorker {
     /// The last epoch of each group whose announcements are confirmed.
     announced: BTreeMap<GroupId, Epoch>,
     local_clients: LocalClients,
+    census: Census,
 }
 
 impl DrainWorker {
@@ -150,7 +162,7 @@ impl DrainWorker {
         loop {
             let task = schedule.next(tasks, !self.drains.is_empty() || self.local_clients.is_busy());
             match task {
-                Ok(Task::Begin(drain)) => self.begin(drain, &mut sockets),
+                Ok(Task::Begin(drain, at)) => self.begin(drain, at, &mut sockets),
                 Ok(Task::Announced(group, epoch)) => drop(self.announced.insert(group, epoch)),
                 Ok(Task::End(group)) => drop(self.drains.remove(&group)),
                 Ok(Task::LostGroup(lost)) => self.reset_stale_connections(&lost, &mut sockets),
@@ -164,9 +176,9 @@ impl DrainWorker {
         }
     }
 
-    fn begin(&mut self, drain: Drain, sockets: &mut Option<TcpSockets>) {
+    fn begin(&mut self, drain: Drain, at: Nanos, sockets: &mut Option<TcpSockets>) {
         let (group, counters, now) = (&drain.group, counters(&self.kernel, drain.slot), clock::now());
-        let connections = count_connections(sockets, &drain.vips).unwrap_or_else(|error| {
+        let connections = self.census.count(&drain.vips, at).unwrap_or_else(|error| {
             warn!(%group, %error, "cannot count open connections; the drain may last until its timeout");
             0
         });
@@ -207,6 +219,7 @@ impl DrainWorker {
     }
 
     fn check_drains(&mut self, sockets: &mut Option<TcpSockets>) {
+        let began = clock::now();
         self.drains.retain(|group, (drain, progress)| {
             let (counters, now) = (counters(&self.kernel, drain.slot), clock::now());
             let is_announced =
@@ -214,8 +227,8 @@ impl DrainWorker {
             if !progress.should_count(now, counters) || !(is_announced || progress.is_overdue(now)) {
                 return true;
             }
-            let counted = count_connections(sockets, &drain.vips);
-            progress.counted(now, clock::now());
+            let counted = self.census.count(&drain.vips, began);
+            progress.counted(self.census.listed.start, self.census.listed.end);
             let reset = match counted {
                 Ok(0) => 0,
                 _ if !progress.is_overdue(now) => return true,
@@ -252,18 +265,8 @@ fn opened(sockets: &mut Option<TcpSockets>) -> Result<&mut TcpSockets, NetlinkEr
     }
 }
 
-/// Counts both local and translated connections.
-fn count_connections(sockets: &mut Option<TcpSockets>, vips: &BTreeSet<IpAddr>) -> Result<usize, NetlinkError> {
-    let count = opened(sockets)?.count_connections(vips);
-    if count.is_err() {
-        *sockets = None;
-    }
-    Ok(count? + conntrack::count_translated(vips)?)
-}
-
 fn reset(sockets: &mut Option<TcpSockets>, drain: &Drain) -> u64 {
-    let Some(open) = sockets else { return 0 };
-    match open.reset(&drain.vips) {
+    match opened(sockets).and_then(|open| open.reset(&drain.vips)) {
         Ok(0) => {
             warn!(group = %drain.group, "drain timed out; connections forwarded through this node will break");
             0
@@ -278,6 +281,7 @@ fn reset(sockets: &mut Option<TcpSockets>, drain: &Drain) -> u64 {
             reset as u64
         }
         Err(error) => {
+            *sockets = None;
             warn!(group = %drain.group, %error, "drain timed out; cannot reset the remaining connections");
             0
         }

@@ -1,7 +1,7 @@
 //! Counts and resets TCP connections by address, using sock_diag(7).
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, HashMap},
     net::{IpAddr, SocketAddr},
 };
 
@@ -47,9 +47,15 @@ impl TcpSockets {
     /// Counts the TCP connections with one of these local addresses, including those that are
     /// opening or closing.
     pub fn count_connections(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<usize, NetlinkError> {
-        let mut count = 0;
-        self.for_each(|socket| count += usize::from(addresses.contains(&socket.local.ip())))?;
-        Ok(count)
+        let counts = self.count_by_address()?;
+        Ok(addresses.iter().filter_map(|address| counts.get(address)).sum())
+    }
+
+    /// Like [`Self::count_connections`], for each local address.
+    pub fn count_by_address(&mut self) -> Result<HashMap<IpAddr, usize>, NetlinkError> {
+        let mut counts = HashMap::new();
+        self.for_each(|socket| *counts.entry(socket.local.ip()).or_default() += 1)?;
+        Ok(counts)
     }
 
     /// Calls `visit` with the local and the remote address of each connection that has completed its
