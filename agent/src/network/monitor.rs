@@ -107,17 +107,22 @@ impl NetworkMonitor {
         for (interface, up) in Arc::make_mut(network).apply(&event) {
             info!(%interface, up, "interface state changed");
         }
-        // A failover adds thousands of host addresses, which concern neither the core nor the
-        // probes.
-        let adds_host = matches!(&event, watch::Event::Address(address) if address.prefix == host_prefix(address.ip));
-        if !adds_host || network.changes_own_addresses(&event) {
-            self.node.emit(Event::NetworkChanged);
-        }
         let is_served = |group: &GroupId| {
             let slot = self.store.active().slots.of(group);
             slot.is_some_and(|slot| matches!(self.tables.gates().state(slot).1, GateRole::Owner { .. }))
         };
-        if network.concerns_resources(&event, is_served) {
+        let concerns_resources = network.concerns_resources(&event, is_served);
+        // A change of owner adds and removes thousands of VIPs, which concerns neither the core nor the
+        // probes.
+        let is_expected = match &event {
+            watch::Event::Address(address) => address.prefix == host_prefix(address.ip),
+            watch::Event::AddressRemoved(_) => !concerns_resources,
+            _ => false,
+        };
+        if !is_expected || network.changes_own_addresses(&event) {
+            self.node.emit(Event::NetworkChanged);
+        }
+        if concerns_resources {
             self.node.send_job(Job::Network(Arc::new(event)));
         }
     }

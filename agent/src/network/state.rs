@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
+    sync::Arc,
 };
 
 use baton_cluster::ids::GroupId;
@@ -28,8 +29,10 @@ pub struct NetworkState {
     links: BTreeMap<u32, Link>,
     /// The interface index, address and prefix length of each assigned address.
     present: BTreeSet<(u32, IpAddr, u8)>,
+    /// Those of them that have a network prefix, which are few even with thousands of VIPs.
+    networks: BTreeSet<(u32, IpAddr, u8)>,
     /// The VIPs of all groups.
-    vips: BTreeMap<IpAddr, GroupId>,
+    vips: Arc<BTreeMap<IpAddr, GroupId>>,
 }
 
 impl NetworkState {
@@ -42,9 +45,9 @@ impl NetworkState {
             gated: gated.iter().copied().flatten().map(|interface| interface.ifindex).collect(),
             backplane: me.iter().flat_map(|me| &me.links).map(|link| link.address).collect(),
             links: watch.links().map(|link| (link.index, link.clone())).collect(),
-            present: watch.addresses().map(|found| (found.index, found.ip, found.prefix)).collect(),
-            vips: BTreeMap::new(),
+            ..Self::default()
         };
+        watch.addresses().for_each(|address| network.add(address));
         network.update_interface_states();
         network.set_vips(config);
         network
@@ -52,7 +55,14 @@ impl NetworkState {
 
     pub fn set_vips(&mut self, config: &Config) {
         let groups = config.shared.groups.values();
-        self.vips = groups.flat_map(|group| group.vips.iter().map(|vip| (vip.address, group.id.clone()))).collect();
+        let vips = groups.flat_map(|group| group.vips.iter().map(|vip| (vip.address, group.id.clone())));
+        self.vips = Arc::new(vips.collect());
+    }
+
+    fn add(&mut self, address: &AssignedAddress) {
+        let key = (address.index, address.ip, address.prefix);
+        self.present.insert(key);
+        self.networks.extend((address.prefix < host_prefix(address.ip)).then_some(key));
     }
 
     /// Applies an event, and returns the client interfaces that went up or down.
@@ -65,14 +75,16 @@ impl NetworkState {
             Event::LinkRemoved(link) => {
                 self.links.remove(&link.index);
                 self.present.retain(|(index, ..)| *index != link.index);
+                self.networks.retain(|(index, ..)| *index != link.index);
                 self.update_interface_states()
             }
             Event::Address(address) => {
-                self.present.insert((address.index, address.ip, address.prefix));
+                self.add(address);
                 Vec::new()
             }
             Event::AddressRemoved(address) => {
                 self.present.remove(&(address.index, address.ip, address.prefix));
+                self.networks.remove(&(address.index, address.ip, address.prefix));
                 Vec::new()
             }
             // The changes that a resync finds arrive as separate events.
@@ -169,9 +181,7 @@ impl NetworkState {
     /// Whether an interface has an address of the node's own in a VIP's network.
     pub fn has_own_address(&self, name: &str, vip: IpAddr) -> bool {
         let Some(link) = self.find(name) else { return false };
-        let lowest = IpAddr::from([0; 4]);
-        let on_link = self.present.range((link.index, lowest, 0)..(link.index + 1, lowest, 0));
-        let mut own = on_link.filter(|(_, ip, prefix)| *prefix < host_prefix(*ip) && !self.vips.contains_key(ip));
+        let mut own = self.networks.iter().filter(|(index, ip, _)| *index == link.index && !self.vips.contains_key(ip));
         own.any(|(_, ip, prefix)| share_network(*ip, vip, *prefix))
     }
 

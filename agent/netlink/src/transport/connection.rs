@@ -52,7 +52,7 @@ impl fmt::Debug for RequestSocket {
 /// The response to one request, as decoded by `rtnetlink`.
 struct Response<T> {
     value: T,
-    /// The number of objects that the kernel sent.
+    /// The number of objects that were passed on for decoding.
     objects: usize,
     interrupted: bool,
 }
@@ -96,7 +96,7 @@ impl RequestSocket {
         harmless: &[Errno],
         request: impl Future<Output = Result<(), rtnetlink::Error>>,
     ) -> Result<(), NetlinkError> {
-        match self.run(action, object, request) {
+        match self.run(action, object, request, &|_| true) {
             Err(error @ NetlinkError::Refused { errno, .. }) => harmless.contains(&errno).then_some(()).ok_or(error),
             result => result.map(drop),
         }
@@ -108,7 +108,7 @@ impl RequestSocket {
         object: &str,
         request: impl Stream<Item = Result<T, rtnetlink::Error>>,
     ) -> Result<T, NetlinkError> {
-        self.run("find", object, request.try_collect::<Vec<T>>())?.value.pop().ok_or(UNDECODABLE)
+        self.run("find", object, request.try_collect::<Vec<T>>(), &|_| true)?.value.pop().ok_or(UNDECODABLE)
     }
 
     /// Executes a dump, and repeats it if it was interrupted. A dump that fails halfway or has an
@@ -118,9 +118,19 @@ impl RequestSocket {
         object: &str,
         request: impl Fn(Handle) -> S,
     ) -> Result<Vec<T>, NetlinkError> {
+        self.dump_filtered(object, request, &|_| true)
+    }
+
+    /// Like [`Self::dump`], but decodes only the messages whose payload `is_wanted` accepts.
+    pub(crate) fn dump_filtered<T, S: Stream<Item = Result<T, rtnetlink::Error>>>(
+        &mut self,
+        object: &str,
+        request: impl Fn(Handle) -> S,
+        is_wanted: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<Vec<T>, NetlinkError> {
         retry_interrupted(|| {
             let Response { value, objects, interrupted } =
-                self.run("list", object, request(self.handle()).try_collect::<Vec<T>>())?;
+                self.run("list", object, request(self.handle()).try_collect::<Vec<T>>(), is_wanted)?;
             if value.len() == objects { Ok((value, interrupted)) } else { Err(UNDECODABLE) }
         })
     }
@@ -130,6 +140,7 @@ impl RequestSocket {
         action: &'static str,
         object: &str,
         request: impl Future<Output = Result<T, rtnetlink::Error>>,
+        is_wanted: &dyn Fn(&[u8]) -> bool,
     ) -> Result<Response<T>, NetlinkError> {
         // The first poll hands the request to the connection, which then encodes it.
         let mut request = pin!(request);
@@ -142,8 +153,10 @@ impl RequestSocket {
         let Queues { outgoing, incoming } = queues.get_mut().unwrap_or_else(PoisonError::into_inner);
         let mut objects = 0;
         let exchanged = socket.exchange(&std::mem::take(outgoing), action, object, |message| {
-            objects += usize::from(!is_final(message));
-            incoming.push_back(sanitize(message));
+            if is_final(message) || is_wanted(message.payload()) {
+                objects += usize::from(!is_final(message));
+                incoming.push_back(sanitize(message));
+            }
         });
         // Let the connection retire the request, even if it has failed.
         (&mut self.connection).now_or_never();

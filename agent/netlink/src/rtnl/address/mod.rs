@@ -30,10 +30,12 @@ use netlink_packet_route::{
 };
 use rustix::io::Errno;
 
-use crate::{NetlinkError, RequestSocket, route::Route};
+use crate::{NetlinkError, RequestSocket, route::Route, transport::wire};
 
 pub use set::{AddressSet, Outcome};
 
+/// The size of `struct ifaddrmsg`.
+const HEADER_LEN: usize = 8;
 /// The infinite lifetime in `struct ifa_cacheinfo`.
 const INFINITE_LIFETIME: u32 = u32::MAX;
 /// IFNAMSIZ - 1. Labels have the same limit as interface names.
@@ -214,12 +216,36 @@ pub fn list(socket: &mut RequestSocket, index: u32) -> Result<BTreeSet<AssignedA
 /// Like [`list`], but in the kernel's order. An interface's first IPv4 address is the source
 /// address unless a route specifies another.
 pub fn list_in_order(socket: &mut RequestSocket, index: u32) -> Result<Vec<AssignedAddress>, NetlinkError> {
-    let dump = socket.dump("addresses", |handle| {
+    dump(socket, index, &|_| true)
+}
+
+/// Like [`list`], but only for these addresses. Decoding all others would take most of the time.
+pub fn find(
+    socket: &mut RequestSocket,
+    index: u32,
+    wanted: &BTreeSet<IpAddr>,
+) -> Result<BTreeSet<AssignedAddress>, NetlinkError> {
+    let is_wanted = |payload: &[u8]| {
+        let attribute = |kind| wire::attribute(payload, HEADER_LEN, kind);
+        let bytes = attribute(libc::IFA_LOCAL).or_else(|| attribute(libc::IFA_ADDRESS)).unwrap_or_default();
+        let ip =
+            <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+        ip.is_ok_and(|ip| wanted.contains(&ip))
+    };
+    Ok(dump(socket, index, &is_wanted)?.into_iter().collect())
+}
+
+fn dump(
+    socket: &mut RequestSocket,
+    index: u32,
+    is_wanted: &dyn Fn(&[u8]) -> bool,
+) -> Result<Vec<AssignedAddress>, NetlinkError> {
+    let request = |handle: rtnetlink::Handle| {
         let mut request = handle.address().get();
         request.message_mut().header.index = index;
         request.execute()
-    });
-    let messages = match dump {
+    };
+    let messages = match socket.dump_filtered("addresses", request, is_wanted) {
         // An interface that has been removed has no addresses.
         Err(error) if error.errno() == Some(Errno::NODEV) => Vec::new(),
         result => result?,

@@ -15,14 +15,14 @@ pub(super) fn check(
     requests: &mut RequestSocket,
 ) -> Result<Health, NetlinkError> {
     let (mut assigned, mut mismatched, mut all, mut problem) = (0, 0, 0, None);
-    let on_loopback = loopback.count(requests)?;
+
     for interface in interfaces {
         all += interface.specs.len();
         let Some(ready) = &interface.prepared else {
             problem.get_or_insert_with(|| format!("interface {} does not exist", interface.name));
             continue;
         };
-        let present = address::list(requests, ready.link.index)?;
+        let present = address::find(requests, ready.link.index, &interface.ips)?;
         // If an address exists several times, the correct form is listed last and wins.
         let present = present.iter().filter(|found| !interface.subnets.is_twin(found));
         let found: BTreeMap<IpAddr, &AssignedAddress> = present.map(|found| (found.ip, found)).collect();
@@ -44,6 +44,7 @@ pub(super) fn check(
             }
         }
     }
+    let on_loopback = if assigned == 0 { loopback.count(requests)? } else { 0 };
     Ok(match (assigned, problem) {
         (_, None) => Health::Running,
         (0, _) if on_loopback == 0 && mismatched == 0 => Health::Stopped,

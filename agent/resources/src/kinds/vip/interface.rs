@@ -29,6 +29,7 @@ use baton_netlink::{
 pub(super) struct VipInterface {
     pub(super) name: Arc<str>,
     pub(super) specs: Vec<VipSpec>,
+    pub(super) ips: BTreeSet<IpAddr>,
     pub(super) subnets: Subnets,
     /// `None` while the interface does not exist.
     pub(super) prepared: Option<PreparedInterface>,
@@ -59,6 +60,7 @@ impl VipInterface {
         Self {
             subnets: Subnets::new(resource, &specs),
             name: device,
+            ips: specs.iter().map(|spec| spec.ip).collect(),
             specs,
             prepared: None,
             gated: None,
@@ -176,7 +178,7 @@ impl VipInterface {
     }
 
     /// Removes all VIPs. Those that are slow to remove go to the backlog, and with `later`, all of
-    /// them do.
+    /// them do. Mismatched VIPs need a [`Self::sweep`], with which a backlog ends.
     pub(super) fn take_down(&mut self, later: bool, requests: &mut RequestSocket, errors: &mut ErrorList) {
         let inline = if later { 0 } else { self.inline_count() };
         self.backlog = None;
@@ -196,19 +198,24 @@ impl VipInterface {
         errors.collect(ready.set.delete_range(requests, 0..inline));
         if inline < count {
             self.backlog = Some(Backlog::Delete(inline..count));
-        } else {
-            self.sweep(requests, errors);
         }
+    }
+
+    /// Records that a probe has found no VIP, so that the first takeover need not list all addresses.
+    pub(super) fn set_inspected(&mut self) {
+        self.inspected = self.prepared.is_some();
     }
 
     /// Removes VIPs that were added with another prefix length, which the prepared batch does not
     /// match. Returns their number.
     pub(super) fn sweep(&mut self, requests: &mut RequestSocket, errors: &mut ErrorList) -> usize {
         let Some(ready) = &self.prepared else { return 0 };
-        let ours: BTreeSet<IpAddr> = self.specs.iter().map(|spec| spec.ip).collect();
-        let strays = address::list(requests, ready.link.index).map(|present| {
-            let stray = present.into_iter().filter(|found| ours.contains(&found.ip));
-            stray.map(|found| Address::vip(found.ip, found.prefix, &self.name, found.index)).collect::<Vec<_>>()
+
+        let strays = address::find(requests, ready.link.index, &self.ips).map(|present| {
+            present
+                .iter()
+                .map(|found| Address::vip(found.ip, found.prefix, &self.name, found.index))
+                .collect::<Vec<_>>()
         });
         match strays {
             Ok(strays) => {
@@ -250,7 +257,7 @@ impl VipInterface {
     /// never retries a duplicate, and a subnet prefix can make the node's own address secondary.
     pub(super) fn recreate_mismatched(&mut self, requests: &mut RequestSocket, errors: &mut ErrorList) {
         let Some(ready) = &mut self.prepared else { return };
-        let present = match address::list(requests, ready.link.index) {
+        let present = match address::find(requests, ready.link.index, &self.ips) {
             Ok(present) => present,
             Err(error) => return errors.push(error),
         };
@@ -351,7 +358,7 @@ impl VipInterface {
         let Some(ready) = self.prepared.as_ref().filter(|ready| ready.link.up) else {
             return Ok(Repair::Nothing);
         };
-        let present = address::list(requests, ready.link.index)?;
+        let present = address::find(requests, ready.link.index, &self.ips)?;
         let (mismatched, there): (Vec<_>, Vec<_>) =
             present.iter().filter(|found| !self.subnets.is_twin(found)).partition(|found| is_mismatched(found));
         let has = |found: &[&AssignedAddress], ip: IpAddr| found.binary_search_by_key(&ip, |found| found.ip).is_ok();

@@ -113,6 +113,6 @@ impl Loopback {
     /// Returns the number of VIPs on the loopback interface.
     pub(super) fn count(&self, requests: &mut RequestSocket) -> Result<usize, NetlinkError> {
         let ours: BTreeSet<IpAddr> = self.set.addresses().iter().map(|address| address.ip).collect();
-        Ok(address::list(requests, INDEX)?.into_iter().filter(|present| ours.contains(&present.ip)).count())
+        Ok(address::find(requests, INDEX, &ours)?.len())
     }
 }

@@ -227,6 +227,9 @@ impl Vip {
         self.apply_subnets(VipUsage::Stopped, &mut errors);
         for interface in &mut self.interfaces {
             interface.take_down(false, &mut self.requests, &mut errors);
+            if !interface.unfinished() {
+                interface.sweep(&mut self.requests, &mut errors);
+            }
         }
         self.loopback.remove(&mut self.requests, &mut errors);
         errors.into_result(&self.name, Operation::Stop)
@@ -358,6 +361,7 @@ impl Resource for Vip {
     fn probe(&mut self) -> Work<'_, Health> {
         let found = self.health(Operation::Probe);
         if !self.started() && found == Ok(Health::Stopped) {
+            self.interfaces.iter_mut().for_each(VipInterface::set_inspected);
             self.expected = Expected::Absent;
         }
         Work::Done(found)
