@@ -22,7 +22,7 @@ pub fn find(status: &StatusReport, config: &Config) -> Vec<String> {
             let holds = holds.as_ref().map(|what| format!(" {what}")).unwrap_or_default();
             format!(
                 "{group}/{name} ({kind}{holds}) is running on this node and could not be stopped with the new \
-                 configuration. Run `baton group stop {group}` before you reload, and start the group again when all \
+                 configuration. Run `baton group stop {group}` before the change, and start the group again when all \
                  members have the new file"
             )
         })

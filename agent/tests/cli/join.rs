@@ -215,6 +215,21 @@ fn configuration_is_written_after_all_nodes_report_their_interfaces() {
 }
 
 #[test]
+fn init_names_the_keys_that_an_existing_file_needs_to_accept_changes() {
+    let (_dir, [lb1, ..]) = machines();
+    let options = ["--accept-changes", "--admin-key", "--within", "1ms"];
+    let (refused, original) =
+        (cluster_command(&lb1, &["init"]).args(options).output().unwrap(), fs::read_to_string(&lb1).unwrap());
+    let (accept, key) = ("accept_changes = true", "admin_key_file = \"admin.key\"");
+    assert_eq!(refused.status.code(), Some(2));
+    assert!([accept, key].iter().all(|line| text(&refused.stderr).contains(line)), "{refused:?}");
+
+    fs::write(&lb1, original.replace("[this]", &format!("{key}\n[this]\n{accept}"))).unwrap();
+    assert_eq!(Init::start(&lb1, &options).wait().0, Some(5), "only the wait for the members may fail");
+    assert!(lb1.with_file_name("admin.key").exists());
+}
+
+#[test]
 fn each_node_of_a_pair_tests_the_fence_device_of_its_peer() {
     let (dir, [_, lb1, lb2, _]) = machines();
     let agent = dir.path().join("fence_strip");

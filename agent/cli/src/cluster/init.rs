@@ -234,6 +234,18 @@ fn invite_with_existing_config(args: &Args, file: &Path) -> Result<Invitation, C
             file.display()
         )));
     }
+    let missing = [
+        (args.own.accept_changes && !candidate.this.accept_changes).then_some("`accept_changes = true` in [this]"),
+        (args.admin_key && candidate.shared.admin_key_file.is_none())
+            .then_some("`admin_key_file = \"admin.key\"` in [cluster]"),
+    ];
+    let missing = missing.into_iter().flatten().collect::<Vec<_>>().join(" and ");
+    if !missing.is_empty() {
+        return Err(CliError::Usage(format!(
+            "{} already exists and was not changed. Set {missing}, and run the command again",
+            file.display()
+        )));
+    }
     check_holds_admin_key(&candidate, &candidate.this.name)?;
     let key_files = [("cluster", config::key_file_of(file, &text)), ("admin", candidate.admin_key_path(file))];
     for (kind, key_file) in key_files {
@@ -281,7 +293,10 @@ fn matches_existing_config(args: &Args, config: &Config, text: &str) -> bool {
             invitee.interfaces.clone_from(&voter.interfaces);
         }
     }
-    with_local_section(&draft.text(me, &invitees), me, &args.own.settings()) == text
+    // Another version may have written other comments.
+    let is_setting = |line: &&str| !line.starts_with('#');
+    let expected = with_local_section(&draft.text(me, &invitees), me, &args.own.settings());
+    expected.lines().filter(is_setting).eq(text.lines().filter(is_setting))
 }
 
 /// Prepares to distribute a new configuration that is built from the options.

@@ -34,7 +34,7 @@ pub(super) struct LocalArgs {
     /// Let other members change this machine's configuration and key. Anyone who has the admin
     /// key, or the cluster key if there is none, can then run programs on it as root
     #[arg(long)]
-    accept_changes: bool,
+    pub accept_changes: bool,
 }
 
 fn parse_setting(text: &str) -> Result<(String, String), String> {
@@ -43,9 +43,9 @@ fn parse_setting(text: &str) -> Result<(String, String), String> {
 }
 
 impl LocalArgs {
-    /// Returns whether any of these options was given.
+    /// Returns whether an option other than `--accept-changes` was given.
     pub fn is_given(&self) -> bool {
-        self.machine.is_some() || !self.interfaces.is_empty() || !self.settings().is_empty()
+        self.machine.is_some() || !self.interfaces.is_empty() || !self.settings.is_empty()
     }
 
     /// Returns the keys to set in `[this]`.
