@@ -142,7 +142,7 @@ fn a_dead_voter_is_replaced_and_the_lease_shortened_under_load() -> Result<()> {
     })
 }
 
-/// Follows "A disk was wiped" in docs/troubleshooting/messages.md.
+/// Follows docs/operations/replace-a-failed-node.md after a disk was wiped.
 #[test]
 fn member_with_a_wiped_disk_rejoins_under_a_new_id() -> Result<()> {
     repeat_if_stalled(|| {

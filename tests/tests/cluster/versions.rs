@@ -3,12 +3,14 @@
 use std::{env, fs, os::unix::fs::symlink, path::PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use baton_host::clock;
 use baton_lab::{
     baton::{Baton, GROUP},
+    load::{Proxied, at_vips, http, proxy, record::Kind},
     lock::Exclusive,
     scene::Scene,
     stall::repeat_if_stalled,
-    topology::Machine,
+    topology::{Machine, Spec},
     trial::Fault,
     wait,
 };
@@ -87,14 +89,44 @@ fn assert_every_node_can_serve(scene: &mut Scene, state: &str) -> Result<()> {
     Ok(())
 }
 
-/// Without an earlier binary, this upgrades from the current one and so tests only the procedure.
+/// Without an earlier binary, the tests upgrade from the current one, and cover only the procedure.
+fn earlier_binary() -> Result<PathBuf> {
+    env::var_os(EARLIER).map_or_else(Baton::binary, |path| Ok(PathBuf::from(path)))
+}
+
+/// Follows docs/operations/upgrade.md. The final move shows that the connections from before the
+/// upgrade still drain.
+#[test]
+fn an_upgrade_under_load_loses_no_request() -> Result<()> {
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let agents = default_agents().with_drain_timeout(60).with_initial_binary(earlier_binary()?);
+        let mut scene = Scene::builder(Spec::standard("upgrade"))?.with_load(Proxied::ByLab).start(Box::new(agents))?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.arbiter.clone().context("the lab has no arbiter")?);
+        let (spec, from) = (http::Spec::standard(at_vips(proxy::PORT)[0]).scaled(0.2), clock::now());
+        let load = http::Load::start(&scene.client()?, spec.clone())?;
+        load.ready(&spec, TIMEOUT)?;
+
+        for machine in [&arbiter, &nodes[1 - owner], &nodes[owner]] {
+            upgrade_in_place(&mut scene, machine).with_context(|| format!("the upgrade of {}", machine.name))?;
+        }
+        move_to(&scene, &nodes[1 - owner])?;
+        wait::until(TIMEOUT, "a response from the new owner", || {
+            Ok(load.first_response(from, Kind::New, 1 - owner).is_some())
+        })?;
+        let report = load.finish(from)?;
+        eprintln!("{report}");
+        report.ensure_no_loss()
+    })
+}
+
 #[test]
 fn a_cluster_is_upgraded_machine_by_machine() -> Result<()> {
     repeat_if_stalled(|| {
-        let earlier = env::var_os(EARLIER).map_or_else(Baton::binary, |path| Ok(PathBuf::from(path)))?;
         let _lock = Exclusive::take()?;
         // The maps of another version cannot be read, so only the wire observer identifies the owner.
-        let mut scene = scene("versions", default_agents().with_initial_binary(earlier))?;
+        let mut scene = scene("versions", default_agents().with_initial_binary(earlier_binary()?))?;
         let owner = scene.wait_until_steady(TIMEOUT)?;
         let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.arbiter.clone().context("the lab has no arbiter")?);
         upgrade(&mut scene, &arbiter)?;

@@ -22,7 +22,7 @@ fn voters(lab: &Lab) -> Vec<u8> {
 }
 
 #[test]
-fn a_voter_is_removed_and_readmitted_submit_if_valid() {
+fn a_voter_is_removed_and_readmitted_on_request() {
     let mut lab = four();
     let owner = lab.server().expect("a node serves");
     let refused = request_membership(&mut lab, owner.0, false).unwrap_err().to_string();
