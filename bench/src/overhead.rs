@@ -35,7 +35,7 @@ use crate::{
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause in which the agents finish starting, and the kernel removes the previous lab.
-const SETTLE: Duration = Duration::from_millis(300);
+const SETTLE: Duration = Duration::from_millis(2_200);
 /// The values of the `Connection` header.
 const MODES: [&str; 2] = ["keep-alive", "close"];
 /// The fewest trials that give a 95% confidence interval.

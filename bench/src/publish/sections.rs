@@ -119,7 +119,7 @@ pub const SECTIONS: [Section; 12] = [
     Section { name: "idle", commands: &["idle --seconds 20"], packages: &[], plot: None, table: tables::idle },
     Section {
         name: "overhead",
-        commands: &["overhead --trials 20"],
+        commands: &["overhead --trials 16"],
         packages: &["haproxy", "wrk"],
         plot: None,
         table: tables::overhead,
