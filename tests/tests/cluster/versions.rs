@@ -109,7 +109,9 @@ fn an_upgrade_under_load_loses_no_request() -> Result<()> {
         load.ready(&spec, TIMEOUT)?;
 
         for machine in [&arbiter, &nodes[1 - owner], &nodes[owner]] {
-            upgrade_in_place(&mut scene, machine).with_context(|| format!("the upgrade of {}", machine.name))?;
+            install(&scene, machine)?;
+            reload_in_place(machine)(&mut scene).with_context(|| format!("the upgrade of {}", machine.name))?;
+            ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "the upgrade of {} moved the group", machine.name);
         }
         move_to(&scene, &nodes[1 - owner])?;
         wait::until(TIMEOUT, "a response from the new owner", || {
