@@ -113,9 +113,16 @@ fn an_upgrade_under_load_loses_no_request() -> Result<()> {
             reload_in_place(machine)(&mut scene).with_context(|| format!("the upgrade of {}", machine.name))?;
             ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "the upgrade of {} moved the group", machine.name);
         }
-        move_to(&scene, &nodes[1 - owner])?;
+        // The clients never close their connections, so waiting for the drain would end in a reset.
+        let target = &nodes[1 - owner];
+        Baton::wait_until_eligible(&scene.lab, target, GROUP, &target.name)?;
+        run_own_binary(&scene, target, &["move", "--no-wait", GROUP, &target.name])?;
         wait::until(TIMEOUT, "a response from the new owner", || {
             Ok(load.first_response(from, Kind::New, 1 - owner).is_some())
+        })?;
+        let moved = clock::now();
+        wait::until(TIMEOUT, "a response on an old connection", || {
+            Ok(load.first_response(moved, Kind::Persistent, owner).is_some())
         })?;
         let report = load.finish(from)?;
         eprintln!("{report}");
