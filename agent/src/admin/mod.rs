@@ -271,6 +271,12 @@ impl Backend for AdminService {
         if let Some(already_there) = self.check_target(&request).await? {
             return Ok(already_there);
         }
+        // An owner regains its ranks within a second, unless a node is missing. The move then
+        // proceeds anyway, and the status warns when no rank is left.
+        drop(
+            timeout(TRANSIENT_TIMEOUT, self.node.wait_for(|snapshot| move_plan::leaves_ranks(snapshot, &request)))
+                .await,
+        );
         if let AdminRequest::Move { force: false, .. } = &request {
             self.plan(&request).await?.ensure_lossless("")?;
         }

@@ -1,16 +1,16 @@
-//! Predicts whether a move would break open connections.
+//! Predicts what a move would cost: open connections, or the last route ranks.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use crate::{network::steering::Obstacle, node::Snapshot};
+use crate::{drains::Census, network::steering::Obstacle, node::Snapshot};
 use baton_api::{RequestError, protocol::ErrorKind};
 use baton_cluster::{
     core::RequestRefused,
     ids::{GroupId, VoterId},
     message::{AdminRequest, Routing},
 };
-use baton_config::Group;
-use baton_netlink::{conntrack, sock_diag::TcpSockets};
+use baton_config::{Announce, Group};
+use baton_resources::bgp::rank;
 
 const NOT_REPLICATED: &str =
     "the owner forwards them with NAT or connection tracking, and no conntrackd copies that state to the other node";
@@ -18,6 +18,9 @@ const ALSO_SERVES: &str =
     "the group of a router or transparent proxy moves in one step, which closes connections that end on the owner";
 const CANNOT_STEER: &str = "one of the two nodes cannot forward packets to the other (see its agent log)";
 const STOPS_FIRST: &str = "the resources must stop before they can start on the target";
+
+/// The number of route ranks that planned moves leave for failovers.
+const RESERVED_RANKS: u8 = 2;
 
 /// What a request would do to open connections.
 #[derive(Debug, Default)]
@@ -103,9 +106,25 @@ impl Plan {
 
     fn count_connections(&self) -> Option<usize> {
         let vips = self.local_vips.as_ref().filter(|_| !self.forwards)?;
-        let local = TcpSockets::open().and_then(|mut sockets| sockets.count_connections(vips)).ok()?;
-        Some(local + conntrack::count_translated(vips).unwrap_or(0))
+        Census::default().count(vips, 0).ok()
     }
+}
+
+/// Returns whether a request would leave the reserved ranks of the routed groups that it moves.
+pub fn leaves_ranks(snapshot: &Snapshot, request: &AdminRequest) -> bool {
+    let state = snapshot.core.state();
+    let is_moved = |id: &GroupId| match request {
+        AdminRequest::Move { group, .. } => group == id,
+        AdminRequest::Standby { node, on: true } => {
+            state.groups.get(id).is_some_and(|group| group.owner == Some(*node))
+        }
+        _ => false,
+    };
+    let routed = snapshot.config().shared.groups.values().filter(|group| group.announce == Announce::Bgp);
+    routed
+        .filter(|group| is_moved(&group.id))
+        .filter_map(|group| rank::spare(state, &group.id))
+        .all(|spare| spare > RESERVED_RANKS)
 }
 
 fn counted(open: Option<usize>) -> String {

@@ -14,7 +14,7 @@ use baton_host::clock;
 use baton_netlink::{NetlinkError, conntrack, sock_diag::TcpSockets};
 
 #[derive(Debug, Default)]
-pub(super) struct Census {
+pub struct Census {
     /// The number of local and translated connections of each address.
     counts: HashMap<IpAddr, usize>,
     /// When the last listing began and ended.

@@ -24,9 +24,11 @@ use std::{
 
 use tracing::{info, warn};
 
-pub use self::stale::{LostGroup, StaleConnections};
-use self::{
+pub use self::{
     census::Census,
+    stale::{LostGroup, StaleConnections},
+};
+use self::{
     local_clients::LocalClients,
     progress::{Counters, Progress},
 };
@@ -38,7 +40,7 @@ use baton_cluster::{
 use baton_config::Config;
 use baton_host::clock;
 use baton_kernel::Kernel;
-use baton_netlink::{NetlinkError, sock_diag::TcpSockets};
+use baton_netlink::sock_diag::TcpSockets;
 use baton_node::{GroupEvent, Input};
 
 /// The interval between checks of the draining flows.
@@ -157,18 +159,17 @@ struct DrainWorker {
 
 impl DrainWorker {
     fn run(&mut self, tasks: &Receiver<Task>) {
-        let mut sockets = None;
         let mut schedule = CheckSchedule::default();
         loop {
             let task = schedule.next(tasks, !self.drains.is_empty() || self.local_clients.is_busy());
             match task {
-                Ok(Task::Begin(drain, at)) => self.begin(drain, at, &mut sockets),
+                Ok(Task::Begin(drain, at)) => self.begin(drain, at),
                 Ok(Task::Announced(group, epoch)) => drop(self.announced.insert(group, epoch)),
                 Ok(Task::End(group)) => drop(self.drains.remove(&group)),
-                Ok(Task::LostGroup(lost)) => self.reset_stale_connections(&lost, &mut sockets),
+                Ok(Task::LostGroup(lost)) => self.reset_stale_connections(&lost),
                 Ok(Task::Role(group, vips, role)) => self.local_clients.role_changed(group, vips, role),
                 Err(RecvTimeoutError::Timeout) => {
-                    self.check_drains(&mut sockets);
+                    self.check_drains(clock::now());
                     self.local_clients.check();
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -176,7 +177,7 @@ impl DrainWorker {
         }
     }
 
-    fn begin(&mut self, drain: Drain, at: Nanos, sockets: &mut Option<TcpSockets>) {
+    fn begin(&mut self, drain: Drain, at: Nanos) {
         let (group, counters, now) = (&drain.group, counters(&self.kernel, drain.slot), clock::now());
         let connections = self.census.count(&drain.vips, at).unwrap_or_else(|error| {
             warn!(%group, %error, "cannot count open connections; the drain may last until its timeout");
@@ -197,29 +198,29 @@ impl DrainWorker {
         let may_be_over = drain.after_failover && connections == 0;
         self.drains.insert(group.clone(), (drain, progress));
         if may_be_over {
-            self.check_drains(sockets);
+            self.check_drains(at);
         }
     }
 
-    fn reset_stale_connections(&self, lost: &LostGroup, sockets: &mut Option<TcpSockets>) {
+    fn reset_stale_connections(&self, lost: &LostGroup) {
         let closed = || self.kernel.tables().gates().state(lost.slot).1 == GateRole::Closed;
         // If the gate is closed both before and after the listing, no listed connection belongs to
         // a later epoch on this node.
-        let cleared = opened(sockets).and_then(|open| if closed() { open.reset_if(&lost.vips, closed) } else { Ok(0) });
+        let cleared =
+            TcpSockets::open().and_then(|mut open| if closed() { open.reset_if(&lost.vips, closed) } else { Ok(0) });
         match cleared {
             Ok(0) => {}
             Ok(connections) => {
                 info!(group = %lost.group, connections, "reset stale connections after failover")
             }
             Err(error) => {
-                *sockets = None;
                 warn!(group = %lost.group, %error, "cannot reset stale connections after failover");
             }
         }
     }
 
-    fn check_drains(&mut self, sockets: &mut Option<TcpSockets>) {
-        let began = clock::now();
+    /// Ends the drains that are over, according to a listing of the connections after `since`.
+    fn check_drains(&mut self, since: Nanos) {
         self.drains.retain(|group, (drain, progress)| {
             let (counters, now) = (counters(&self.kernel, drain.slot), clock::now());
             let is_announced =
@@ -227,12 +228,12 @@ impl DrainWorker {
             if !progress.should_count(now, counters) || !(is_announced || progress.is_overdue(now)) {
                 return true;
             }
-            let counted = self.census.count(&drain.vips, began);
+            let counted = self.census.count(&drain.vips, since);
             progress.counted(self.census.listed.start, self.census.listed.end);
             let reset = match counted {
                 Ok(0) => 0,
                 _ if !progress.is_overdue(now) => return true,
-                Ok(_) => reset(sockets, drain),
+                Ok(_) => reset(drain),
                 Err(error) => {
                     warn!(%group, %error, "drain timed out; cannot reset the remaining connections");
                     0
@@ -257,16 +258,8 @@ fn has_ipvs_connections() -> bool {
     File::open("/proc/thread-self/net/ip_vs_conn").is_ok_and(|file| BufReader::new(file).lines().nth(1).is_some())
 }
 
-/// Returns the netlink socket, which is opened on first use and after an error.
-fn opened(sockets: &mut Option<TcpSockets>) -> Result<&mut TcpSockets, NetlinkError> {
-    match sockets {
-        Some(open) => Ok(open),
-        None => Ok(sockets.insert(TcpSockets::open()?)),
-    }
-}
-
-fn reset(sockets: &mut Option<TcpSockets>, drain: &Drain) -> u64 {
-    match opened(sockets).and_then(|open| open.reset(&drain.vips)) {
+fn reset(drain: &Drain) -> u64 {
+    match TcpSockets::open().and_then(|mut open| open.reset(&drain.vips)) {
         Ok(0) => {
             warn!(group = %drain.group, "drain timed out; connections forwarded through this node will break");
             0
@@ -281,7 +274,6 @@ fn reset(sockets: &mut Option<TcpSockets>, drain: &Drain) -> u64 {
             reset as u64
         }
         Err(error) => {
-            *sockets = None;
             warn!(group = %drain.group, %error, "drain timed out; cannot reset the remaining connections");
             0
         }
