@@ -1,6 +1,6 @@
 //! Tests a crash of HAProxy on the owner: the group fails over, and every client is served again.
 
-use std::{collections::BTreeSet, io, thread, time::Duration};
+use std::{io, thread, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use baton_host::clock;
@@ -68,8 +68,8 @@ fn kill(scene: &mut Scene) -> Result<()> {
     let ns = scene.lab.nodes[owner].ns.clone();
     wait::until(TIMEOUT, "the connections of the dead process to be gone", || {
         thread::sleep(Duration::from_millis(20));
-        let vips: BTreeSet<_> = Lab::vips().into_iter().collect();
-        Ok(ns.run(move || TcpSockets::open()?.count_connections(&vips))?? == 0)
+        let counts = ns.run(|| TcpSockets::open()?.count_by_address())??;
+        Ok(!Lab::vips().iter().any(|vip| counts.contains_key(vip)))
     })?;
     clear_failures(scene)
 }

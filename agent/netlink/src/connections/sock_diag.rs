@@ -44,14 +44,7 @@ impl TcpSockets {
         NetlinkSocket::open(NETLINK_SOCK_DIAG).map(Self)
     }
 
-    /// Counts the TCP connections with one of these local addresses, including those that are
-    /// opening or closing.
-    pub fn count_connections(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<usize, NetlinkError> {
-        let counts = self.count_by_address()?;
-        Ok(addresses.iter().filter_map(|address| counts.get(address)).sum())
-    }
-
-    /// Like [`Self::count_connections`], for each local address.
+    /// Counts the TCP connections of each local address, including those that are opening or closing.
     pub fn count_by_address(&mut self) -> Result<HashMap<IpAddr, usize>, NetlinkError> {
         let mut counts = HashMap::new();
         self.for_each(|socket| *counts.entry(socket.local.ip()).or_default() += 1)?;
@@ -217,12 +210,15 @@ mod tests {
     fn connections_are_counted_by_address_and_reset() {
         let here: BTreeSet<IpAddr> = [[127, 83, 17, 9].into()].into();
         let mut sockets = TcpSockets::open().unwrap();
-        assert_eq!(sockets.count_connections(&here).unwrap(), 0);
+        let count = |sockets: &mut TcpSockets| -> usize {
+            let counts = sockets.count_by_address().unwrap();
+            counts.iter().filter(|(ip, _)| BTreeSet::contains(&here, *ip)).map(|(_, count)| count).sum()
+        };
+        assert_eq!(count(&mut sockets), 0);
         let listener = TcpListener::bind("127.83.17.9:0").unwrap();
         let mut clients: Vec<_> = (0..3).map(|_| TcpStream::connect(listener.local_addr().unwrap()).unwrap()).collect();
         let _accepted: Vec<_> = (0..3).map(|_| listener.accept().unwrap()).collect();
-        assert_eq!(sockets.count_connections(&here).unwrap(), 3, "the listener is not counted");
-        assert_eq!(sockets.count_connections(&["127.83.17.8".parse().unwrap()].into()).unwrap(), 0);
+        assert_eq!(count(&mut sockets), 3, "the listener is not counted");
         assert_eq!(sockets.connected_to(&here).unwrap(), here);
         assert_eq!(sockets.reset_without_server(&here, || true).unwrap(), 0);
         assert_eq!(sockets.reset(&here).unwrap(), 3);
@@ -230,7 +226,7 @@ mod tests {
             let error = client.read(&mut [0; 1]).unwrap_err();
             assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
         }
-        assert_eq!(sockets.count_connections(&here).unwrap(), 0);
+        assert_eq!(count(&mut sockets), 0);
     }
 
     #[test]

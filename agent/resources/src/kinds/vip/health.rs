@@ -15,14 +15,13 @@ pub(super) fn check(
     requests: &mut RequestSocket,
 ) -> Result<Health, NetlinkError> {
     let (mut assigned, mut mismatched, mut all, mut problem) = (0, 0, 0, None);
-
     for interface in interfaces {
         all += interface.specs.len();
         let Some(ready) = &interface.prepared else {
             problem.get_or_insert_with(|| format!("interface {} does not exist", interface.name));
             continue;
         };
-        let present = address::find(requests, ready.link.index, &interface.ips)?;
+        let present = address::find(requests, ready.link.index, &interface.subnets.vips)?;
         // If an address exists several times, the correct form is listed last and wins.
         let present = present.iter().filter(|found| !interface.subnets.is_twin(found));
         let found: BTreeMap<IpAddr, &AssignedAddress> = present.map(|found| (found.ip, found)).collect();

@@ -29,7 +29,6 @@ use baton_netlink::{
 pub(super) struct VipInterface {
     pub(super) name: Arc<str>,
     pub(super) specs: Vec<VipSpec>,
-    pub(super) ips: BTreeSet<IpAddr>,
     pub(super) subnets: Subnets,
     /// `None` while the interface does not exist.
     pub(super) prepared: Option<PreparedInterface>,
@@ -60,7 +59,6 @@ impl VipInterface {
         Self {
             subnets: Subnets::new(resource, &specs),
             name: device,
-            ips: specs.iter().map(|spec| spec.ip).collect(),
             specs,
             prepared: None,
             gated: None,
@@ -210,8 +208,7 @@ impl VipInterface {
     /// match. Returns their number.
     pub(super) fn sweep(&mut self, requests: &mut RequestSocket, errors: &mut ErrorList) -> usize {
         let Some(ready) = &self.prepared else { return 0 };
-
-        let strays = address::find(requests, ready.link.index, &self.ips).map(|present| {
+        let strays = address::find(requests, ready.link.index, &self.subnets.vips).map(|present| {
             present
                 .iter()
                 .map(|found| Address::vip(found.ip, found.prefix, &self.name, found.index))
@@ -257,7 +254,7 @@ impl VipInterface {
     /// never retries a duplicate, and a subnet prefix can make the node's own address secondary.
     pub(super) fn recreate_mismatched(&mut self, requests: &mut RequestSocket, errors: &mut ErrorList) {
         let Some(ready) = &mut self.prepared else { return };
-        let present = match address::find(requests, ready.link.index, &self.ips) {
+        let present = match address::find(requests, ready.link.index, &self.subnets.vips) {
             Ok(present) => present,
             Err(error) => return errors.push(error),
         };
@@ -358,7 +355,7 @@ impl VipInterface {
         let Some(ready) = self.prepared.as_ref().filter(|ready| ready.link.up) else {
             return Ok(Repair::Nothing);
         };
-        let present = address::find(requests, ready.link.index, &self.ips)?;
+        let present = address::find(requests, ready.link.index, &self.subnets.vips)?;
         let (mismatched, there): (Vec<_>, Vec<_>) =
             present.iter().filter(|found| !self.subnets.is_twin(found)).partition(|found| is_mismatched(found));
         let has = |found: &[&AssignedAddress], ip: IpAddr| found.binary_search_by_key(&ip, |found| found.ip).is_ok();

@@ -34,7 +34,7 @@ pub(super) enum VipUsage {
 #[derive(Debug)]
 pub(super) struct Subnets {
     subnets: Vec<Subnet>,
-    vips: BTreeSet<IpAddr>,
+    pub(super) vips: BTreeSet<IpAddr>,
     metric: u32,
     /// The interface, while it exists.
     index: Option<u32>,
