@@ -130,6 +130,11 @@ impl Verifier<'_> {
             let missing = format!("not assigned to this machine; add it, or check that this is {}", me.name);
             self.record(&format!("backplane address {}", link.address), result.ok_or(missing));
         }
+        if me.links.len() == 1 {
+            let text = "backplane: only one link; if its switch fails, all nodes stop serving. Import again, and \
+                        also give each member its address on the client network";
+            self.findings.push((Level::Warn, text.to_owned()));
+        }
         for name in &me.interfaces {
             let result = match link::by_name(&mut self.socket, name) {
                 Ok(link) => link.problem().map_or(Ok("up"), |problem| Err(problem.to_owned())),
