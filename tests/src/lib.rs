@@ -31,6 +31,7 @@ pub mod load;
 pub mod lock;
 pub mod managed;
 pub mod manual;
+pub mod manual_page;
 pub mod many_groups;
 pub mod metrics;
 pub mod netns;

@@ -85,11 +85,6 @@ impl Pacemaker {
         })
     }
 
-    /// Returns the output of `cibadmin --query`.
-    pub fn export(&self) -> Result<Vec<u8>> {
-        Ok(self.run_tool(0, &["cibadmin", "--query"])?.stdout)
-    }
-
     /// Fences each node through its BMC, with the parameters of [`Bmc::fence_device_config`].
     #[must_use]
     pub fn fenced_by(mut self, lab: &Lab, bmcs: &[Bmc]) -> Self {
@@ -124,7 +119,7 @@ impl Pacemaker {
     }
 
     /// Runs a Pacemaker command that must succeed.
-    fn run_checked(&self, node: usize, args: &[&str]) -> Result<()> {
+    pub fn run_checked(&self, node: usize, args: &[&str]) -> Result<()> {
         let output = self.run_tool(node, args)?;
         let stderr = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "`{}` failed ({}): {}", args.join(" "), output.status, stderr.trim_end());

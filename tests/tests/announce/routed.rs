@@ -13,6 +13,7 @@ use baton_host::clock;
 use baton_lab::{
     baton::{Baton, GROUP},
     lock::Exclusive,
+    manual_page::Page,
     netns::NetNs,
     probe::Probe,
     routed::{Daemon, Fabric, Routing},
@@ -184,16 +185,17 @@ fn a_node_without_frr_is_not_eligible() -> Result<()> {
 
 /// Moves the backplane into a VXLAN tunnel over its link, whose MTU is 1500.
 fn tunnel_the_backplane(lab: &Lab) -> Result<()> {
+    let mut page = Page::commands(include_str!("../../../docs/how-to/routed-networks.md"));
+    let block = page.take("type vxlan")?.replace("mtu 1500", "mtu 1450");
+    ensure!(page.remaining().is_empty(), "no test runs {:?}", page.remaining());
+    let entry = block.lines().find(|line| line.contains("for each other member")).context("no line for the peers")?;
+    let outer = |id| format!("172.16.0.{id}");
     for member in lab.voters() {
-        let (id, address) = (member.id, member.backplane[0]);
-        member.ns.ip(&format!(
-            "address flush dev bp0\naddress add 172.16.0.{id}/24 dev bp0\n\
-             link add vx0 mtu 1450 type vxlan id 7 local 172.16.0.{id} dstport 4789\n\
-             address add {address}/24 dev vx0\nlink set vx0 up\n"
-        ))?;
-        let peers = lab.voters().filter(|peer| peer.id != id);
-        let entries = peers.map(|peer| format!("fdb append 00:00:00:00:00:00 dev vx0 dst 172.16.0.{}\n", peer.id));
-        member.ns.run_with_input("bridge", &["-batch", "-"], &entries.collect::<String>())?;
+        member.ns.ip(&format!("address flush dev bp0\naddress add {}/24 dev bp0\n", outer(member.id)))?;
+        let peers = lab.voters().filter(|peer| peer.id != member.id);
+        let entries: String = peers.map(|peer| entry.replace("10.1.2.2", &outer(peer.id)) + "\n").collect();
+        let script = block.replace(entry, &entries).replace("10.1.1.2", &outer(member.id));
+        member.ns.run_with_input("sh", &["-e"], &script.replace("10.77.0.1", &member.backplane[0].to_string()))?;
     }
     lab.nodes.iter().try_for_each(|node| node.ns.ip("link set front0 mtu 1450\n"))
 }

@@ -10,14 +10,18 @@ use anyhow::{Context, Result, ensure};
 use super::page;
 
 /// The sources that run the shell blocks of the pages that they include.
-const RUNNERS: [&str; 2] = [include_str!("how_to.rs"), include_str!("../../src/databases/engine.rs")];
+const RUNNERS: [&str; 5] = [
+    include_str!("how_to.rs"),
+    include_str!("how_to_setups.rs"),
+    include_str!("../announce/routed.rs"),
+    include_str!("../imported/pacemaker_cutover.rs"),
+    include_str!("../../src/databases/engine.rs"),
+];
 
 /// The blocks that no test runs as printed: the page, and a text from each block.
 const EXEMPT: &[(&str, &[&str])] = &[
-    // These need a management controller for each node. `storage_fencing`, `pair` and
-    // `pair_fencing` test the procedures with simulated devices.
-    ("fencing", &["apt-get install", "baton fence reboot", "baton fence confirm"]),
-    ("two-node-cluster", &["--fence", "fence test", "fence confirm", "member add", "member remove"]),
+    // The lab already has these packages.
+    ("fencing", &["apt-get install"]),
     // These need disks, and the kernel's DRBD or RBD driver. tests/src/vm runs the pages'
     // configuration files in guests.
     ("kvm-on-drbd", &["drbdadm create-md", "drbdadm primary"]),
@@ -25,14 +29,6 @@ const EXEMPT: &[(&str, &[&str])] = &[
     ("lxc-on-ceph", &["ceph auth", "lxc-create"]),
     // The lab has neither program, and the blocks contain no Baton command.
     ("firewalls-and-network-managers", &["ufw allow", "firewall-cmd"]),
-    // These need routed networks, whose lab machines have no systemd and other addresses.
-    // `moves::router` runs the page's files, and `announce::routed` builds such a tunnel.
-    ("nat-router", &["enable nftables", "enable conntrackd", "conntrack -L", "baton move gateway"]),
-    ("routed-networks", &["type vxlan"]),
-    // These start from the reader's own cluster. The tests in `imported` import the configurations
-    // of a keepalived and a Pacemaker that the lab starts.
-    ("migrate-from-keepalived", &["baton import", "baton cluster init", "--now baton", "--now keepalived"]),
-    ("migrate-from-pacemaker", &["cibadmin"]),
 ];
 
 /// Fails if one of the blocks that were not run is missing from [`EXEMPT`].

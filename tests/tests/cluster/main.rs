@@ -19,6 +19,7 @@ mod group_changes;
 mod health;
 mod how_to;
 mod how_to_coverage;
+mod how_to_setups;
 mod idle;
 mod interfaces;
 mod join;
@@ -34,7 +35,6 @@ mod networks;
 mod notifications;
 mod owners;
 mod packages;
-mod page;
 mod pair;
 mod pair_fencing;
 mod placement;
@@ -62,6 +62,7 @@ use anyhow::{Context, Result, ensure};
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, Profile},
+    manual_page as page,
     scene::Scene,
     topology::{Machine, Spec},
     trial::{self, Fault, Outcome, TrialOptions},

@@ -10,6 +10,7 @@ use baton_lab::{
     disk::Disk,
     http::HttpClient,
     lock::Exclusive,
+    manual_page::Page,
     pacemaker::{Method, Pacemaker},
     safety::Claimants,
     scene::Scene,
@@ -29,14 +30,16 @@ fn wait_until_served(client: &HttpClient, by: &str) -> Result<()> {
 
 /// Imports the CIB, verifies the result on both nodes, and returns its groups.
 fn import(lab: &Lab, pacemaker: &Pacemaker) -> Result<String> {
-    let [cib, output] = ["cib.xml", "imported.toml"].map(|name| lab.dir().path().join(name).display().to_string());
-    fs::write(&cib, pacemaker.export()?)?;
-    let option = |member| if lab.is_node(member) { "--node" } else { "--arbiter" };
-    let members: Vec<_> =
-        lab.voters().map(|member| format!("{}={}={}", option(member), member.name, member.backplane[0])).collect();
-    let arguments =
-        ["import", "pacemaker", &cib, "--output", &output].into_iter().chain(members.iter().map(String::as_str));
-    Baton::command(lab, &lab.nodes[0], &arguments.collect::<Vec<_>>())?;
+    let mut page = Page::commands(include_str!("../../../docs/how-to/migrate-from-pacemaker.md"));
+    let block = page.take("cibadmin")?.replace("node1", "lb1").replace("node2", "lb2");
+    ensure!(page.remaining().is_empty(), "no test runs {:?}", page.remaining());
+    let block = lab
+        .voters()
+        .fold(block, |block, member| block.replace(&format!("10.0.0.{}", member.id), &member.backplane[0].to_string()));
+    let (dir, binary) = (lab.dir().path().display(), Baton::binary()?);
+    let script = format!("cd '{dir}'\n{}", block.replace("baton ", &format!("'{}' ", binary.display())));
+    pacemaker.run_checked(0, &["sh", "-ec", &script])?;
+    let output = format!("{dir}/baton.toml");
     for node in &lab.nodes {
         let verified =
             Baton::build_command(lab, node, &["import", "verify", &output, "--name", &node.name])?.output()?;

@@ -68,6 +68,7 @@ const PREFIXES: &[(Shard, &[&str])] = &[
             "cluster::downtime::",
             "cluster::firewall::",
             "cluster::group_changes::",
+            "cluster::how_to_setups::",
             "cluster::join::",
             "cluster::keys::",
             "cluster::live_reload::",

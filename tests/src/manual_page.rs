@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result};
 
-pub const QUICK_START: &str = include_str!("../../../docs/getting-started/quick-start.md");
-pub const TUTORIAL: &str = include_str!("../../../docs/getting-started/haproxy-pair.md");
+pub const QUICK_START: &str = include_str!("../../docs/getting-started/quick-start.md");
+pub const TUTORIAL: &str = include_str!("../../docs/getting-started/haproxy-pair.md");
 
 /// Returns the blocks in one of `languages`, without the indentation that they have in a list.
 pub fn blocks(page: &str, languages: &[&str]) -> Vec<String> {
@@ -35,6 +35,11 @@ pub struct Page {
 impl Page {
     pub fn new(page: &str) -> Self {
         Self { remaining: blocks(page, &["sh", "toml", "nft"]) }
+    }
+
+    /// Returns only the shell blocks.
+    pub fn commands(page: &str) -> Self {
+        Self { remaining: blocks(page, &["sh"]) }
     }
 
     /// Removes and returns the first block that contains `text`.
