@@ -1,12 +1,16 @@
 //! Tests announcements as the peer receives them, and their effect on its neighbor cache.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::{
+    net::{IpAddr, Ipv6Addr},
+    time::{Duration, Instant},
+};
 
 use baton_netlink::{
     RequestSocket,
     address::{Address, AddressSet},
     announce::{FrameSender, SendReport},
     link::{self, Mac},
+    listener::Listener,
     membership::{Membership, solicited_node},
 };
 use etherparse::{Icmpv6Type, NetSlice, SlicedPacket, TransportSlice};
@@ -64,6 +68,23 @@ fn the_other_end_sees_every_announcement() {
                 lab::receive_frame(&peer, |frame| announced(frame).filter(|(received, _)| !received.is_loopback()));
             assert_eq!(received, (ip, interface.mac.unwrap()));
         }
+    });
+}
+
+#[test]
+fn a_listener_receives_only_the_claims_in_its_range() {
+    lab::run(|lab| {
+        let listener = lab.in_peer(|| {
+            let index = link::by_name(&mut RequestSocket::open().unwrap(), "peer").unwrap().index;
+            Listener::for_arp_from(index, [198, 51, 100, 10].into()..=[198, 51, 100, 20].into()).unwrap()
+        });
+        let ips = [9, 21, 10, 15, 20].map(|host| IpAddr::from([198, 51, 100, host]));
+        assert_eq!(FrameSender::new(&lab::link(), &ips).unwrap().send().sent, ips.len());
+        let (mut received, began) = (Vec::new(), Instant::now());
+        while received.len() < 3 && began.elapsed() < Duration::from_secs(10) {
+            listener.receive(ips.len(), |claim| received.push(claim.address));
+        }
+        assert_eq!(received, ips[2..]);
     });
 }
 
