@@ -20,8 +20,10 @@ const RUNNERS: [&str; 5] = [
 
 /// The blocks that no test runs as printed: the page, and a text from each block.
 const EXEMPT: &[(&str, &[&str])] = &[
-    // The lab already has these packages.
-    ("fencing", &["apt-get install"]),
+    // These need a management controller for each node. `storage_fencing`, `pair` and
+    // `pair_fencing` test the procedures with simulated devices.
+    ("fencing", &["apt-get install", "baton fence reboot", "baton fence confirm"]),
+    ("two-node-cluster", &["--fence", "fence test", "fence confirm", "member add", "member remove"]),
     // These need disks, and the kernel's DRBD or RBD driver. tests/src/vm runs the pages'
     // configuration files in guests.
     ("kvm-on-drbd", &["drbdadm create-md", "drbdadm primary"]),

@@ -102,11 +102,11 @@ impl Site {
                 "/etc/baton/baton.toml",
             ])?;
         }
-        if !["baton cluster init", "baton member add"].iter().any(|command| script.starts_with(command)) {
+        if !script.starts_with("baton cluster init") {
             let output = member.run(&["sh", "-ec", &script.replace("TOKEN", &self.token)]);
             return output.with_context(|| member.journal("baton"));
         }
-        member.run(&["sh", "-c", &format!("rm -f /root/init.log; ({script}) </dev/null >/root/init.log 2>&1 &")])?;
+        member.run(&["sh", "-c", &format!("({script}) </dev/null >/root/init.log 2>&1 &")])?;
         self.token = wait::until_some(TIMEOUT, "the token", || {
             let output = member.run(&["cat", "/root/init.log"]).unwrap_or_default();
             Ok(output

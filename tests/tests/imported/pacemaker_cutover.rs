@@ -37,9 +37,9 @@ fn import(lab: &Lab, pacemaker: &Pacemaker) -> Result<String> {
         .voters()
         .fold(block, |block, member| block.replace(&format!("10.0.0.{}", member.id), &member.backplane[0].to_string()));
     let (dir, binary) = (lab.dir().path().display(), Baton::binary()?);
-    let script = format!("cd '{dir}'\n{}", block.replace("baton ", &format!("'{}' ", binary.display())));
+    let script = format!("cd /srv\n{}", block.replace("baton ", &format!("'{}' ", binary.display())));
     pacemaker.run_checked(0, &["sh", "-ec", &script])?;
-    let output = format!("{dir}/baton.toml");
+    let output = format!("{dir}/pacemaker-shared/baton.toml");
     for node in &lab.nodes {
         let verified =
             Baton::build_command(lab, node, &["import", "verify", &output, "--name", &node.name])?.output()?;
