@@ -36,8 +36,10 @@ fn import(lab: &Lab, pacemaker: &Pacemaker) -> Result<String> {
     let block = lab
         .voters()
         .fold(block, |block, member| block.replace(&format!("10.0.0.{}", member.id), &member.backplane[0].to_string()));
-    let (dir, binary) = (lab.dir().path().display(), Baton::binary()?);
-    let script = format!("cd /srv\n{}", block.replace("baton ", &format!("'{}' ", binary.display())));
+    // A member's private mounts may hide the binary.
+    let dir = lab.dir().path().display();
+    fs::copy(Baton::binary()?, format!("{dir}/pacemaker-shared/baton"))?;
+    let script = format!("cd /srv; PATH=/srv:$PATH\n{block}");
     pacemaker.run_checked(0, &["sh", "-ec", &script])?;
     let output = format!("{dir}/pacemaker-shared/baton.toml");
     for node in &lab.nodes {
