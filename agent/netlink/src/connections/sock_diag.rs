@@ -219,6 +219,7 @@ mod tests {
         let mut clients: Vec<_> = (0..3).map(|_| TcpStream::connect(listener.local_addr().unwrap()).unwrap()).collect();
         let _accepted: Vec<_> = (0..3).map(|_| listener.accept().unwrap()).collect();
         assert_eq!(count(&mut sockets), 3, "the listener is not counted");
+        assert_eq!(sockets.count_by_address().unwrap().get(&IpAddr::from([127, 83, 17, 8])), None);
         assert_eq!(sockets.connected_to(&here).unwrap(), here);
         assert_eq!(sockets.reset_without_server(&here, || true).unwrap(), 0);
         assert_eq!(sockets.reset(&here).unwrap(), 3);
