@@ -46,7 +46,7 @@ use baton_cluster::{
     pair::ConfirmationRefused,
     storage_requests::{StorageRequest, StorageRequestRefused},
 };
-use baton_config::Config;
+use baton_config::{Announce, Config};
 use baton_host::causes::causes;
 use baton_node::{Input, PairEvent};
 use baton_quorum::Formation;
@@ -273,10 +273,10 @@ impl Backend for AdminService {
         }
         // An owner regains its ranks within a second, unless a node is missing. The move then
         // proceeds anyway, and the status warns when no rank is left.
-        drop(
-            timeout(TRANSIENT_TIMEOUT, self.node.wait_for(|snapshot| move_plan::leaves_ranks(snapshot, &request)))
-                .await,
-        );
+        if self.config().shared.groups.values().any(|group| group.announce == Announce::Bgp) {
+            let regained = self.node.wait_for(|snapshot| move_plan::leaves_ranks(snapshot, &request));
+            drop(timeout(TRANSIENT_TIMEOUT, regained).await);
+        }
         if let AdminRequest::Move { force: false, .. } = &request {
             self.plan(&request).await?.ensure_lossless("")?;
         }

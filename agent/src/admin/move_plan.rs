@@ -6,6 +6,7 @@ use crate::{drains::Census, network::steering::Obstacle, node::Snapshot};
 use baton_api::{RequestError, protocol::ErrorKind};
 use baton_cluster::{
     core::RequestRefused,
+    entry::Directive,
     ids::{GroupId, VoterId},
     message::{AdminRequest, Routing},
 };
@@ -113,11 +114,11 @@ impl Plan {
 /// Returns whether a request would leave the reserved ranks of the routed groups that it moves.
 pub fn leaves_ranks(snapshot: &Snapshot, request: &AdminRequest) -> bool {
     let state = snapshot.core.state();
+    let owns = |node: &VoterId, id: &GroupId| state.groups.get(id).is_some_and(|group| group.owner == Some(*node));
     let is_moved = |id: &GroupId| match request {
         AdminRequest::Move { group, .. } => group == id,
-        AdminRequest::Standby { node, on: true } => {
-            state.groups.get(id).is_some_and(|group| group.owner == Some(*node))
-        }
+        AdminRequest::Standby { node, on: true } => owns(node, id),
+        AdminRequest::Directive(Directive::Ban { group, node, .. }) => group == id && owns(node, id),
         _ => false,
     };
     let routed = snapshot.config().shared.groups.values().filter(|group| group.announce == Announce::Bgp);

@@ -145,6 +145,43 @@ fn any_number_of_moves_leaves_the_next_failover_working() -> Result<()> {
     wait_for_other(&scene, owner, &[]).map(drop)
 }
 
+#[test]
+fn rapid_bans_keep_the_reserved_ranks() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let builder = routed(Routing::leaf_spine(Daemon::Bird), Spec::standard("routed-bans"))?;
+    let (mut scene, mut owner) = start(builder, agents().with_drain_timeout(1))?;
+    let lab = &scene.lab;
+    for _ in 0..9 {
+        let (old, new) = (&lab.nodes[owner], &lab.nodes[1 - owner]);
+        Baton::command(lab, old, &["ban", GROUP, &old.name])?;
+        let group = wait::until_some(TIMEOUT, "the group to move", || {
+            Ok(Some(status(lab, new)?["groups"][0].take()).filter(|group| group["owner"] == *new.name))
+        })?;
+        ensure!(group["spare_ranks"].as_u64() >= Some(2), "{group:#}");
+        Baton::command(lab, new, &["unban", GROUP, &old.name])?;
+        owner = 1 - owner;
+    }
+    Fault::CutOff.apply(&mut scene, owner)?;
+    wait_for_other(&scene, owner, &[]).map(drop)
+}
+
+#[test]
+fn a_missing_node_does_not_block_a_move_that_needs_a_reserved_rank() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let spec = Spec { nodes: 3, arbiter: false, ..Spec::standard("routed-reserve") };
+    let (mut scene, lost) = start(routed(Routing::one_router(Daemon::Bird), spec)?, agents().with_drain_timeout(1))?;
+    Fault::CutOff.apply(&mut scene, lost)?;
+    let (lab, mut owner) = (&scene.lab, wait_for_other(&scene, lost, &[])?);
+    for _ in 0..3 {
+        let target = &lab.nodes[3 - lost - owner];
+        Baton::move_group(lab, &lab.nodes[owner], GROUP, &target.name, &["--no-drain", "--force"])?;
+        owner = wait_for_other(&scene, owner, &[])?;
+    }
+    let spare = status(lab, &lab.nodes[owner])?["groups"][0]["spare_ranks"].as_u64();
+    ensure!(matches!(spare, Some(0 | 1)), "the moves did not use the reserve: {spare:?}");
+    Ok(())
+}
+
 fn follows_the_sessions(daemon: Daemon) -> Result<()> {
     let _lock = Exclusive::take()?;
     let (mut scene, old) = start(routed(Routing::one_router(daemon), Spec::standard("routed-sessions"))?, agents())?;
