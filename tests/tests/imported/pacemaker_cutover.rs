@@ -33,9 +33,10 @@ fn import(lab: &Lab, pacemaker: &Pacemaker) -> Result<String> {
     let mut page = Page::commands(include_str!("../../../docs/how-to/migrate-from-pacemaker.md"));
     let block = page.take("cibadmin")?.replace("node1", "lb1").replace("node2", "lb2");
     ensure!(page.remaining().is_empty(), "no test runs {:?}", page.remaining());
-    let block = lab
-        .voters()
-        .fold(block, |block, member| block.replace(&format!("10.0.0.{}", member.id), &member.backplane[0].to_string()));
+    let block = lab.voters().fold(block, |block, member| {
+        let links = format!("{},{}", member.backplane[0], member.backplane[1]);
+        block.replace(&format!("10.0.0.{0},192.0.2.1{0}", member.id), &links)
+    });
     // A member's private mounts may hide the binary.
     let dir = lab.dir().path().display();
     fs::copy(Baton::binary()?, format!("{dir}/pacemaker-shared/baton"))?;

@@ -131,8 +131,8 @@ impl Verifier<'_> {
             self.record(&format!("backplane address {}", link.address), result.ok_or(missing));
         }
         if me.links.len() == 1 {
-            let text = "backplane: only one link; if its switch fails, all nodes stop serving. Import again, and \
-                        also give each member its address on the client network";
+            let text = "backplane: only one link, which is a single point of failure; import again, and also give \
+                        each member its address on the client network";
             self.findings.push((Level::Warn, text.to_owned()));
         }
         for name in &me.interfaces {
