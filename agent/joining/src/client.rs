@@ -40,8 +40,8 @@ pub enum JoinError {
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error(
-        "lost contact with the first member (if `baton cluster init` is still running there, repeat this \
-         command to resume)"
+        "lost contact with the first member (see the output of the command that printed the token; if it is still \
+         running there, repeat this command to resume)"
     )]
     ConnectionLost(#[from] ChannelError),
 }
