@@ -9,6 +9,7 @@ mod fence;
 mod import;
 mod join;
 mod manual;
+mod manual_messages;
 mod manual_toml;
 mod plan;
 mod shared_mechanisms;

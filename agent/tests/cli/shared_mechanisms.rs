@@ -83,7 +83,7 @@ fn doubles_a_delay(line: &str) -> bool {
 }
 
 /// Returns the Rust files below a directory, except those of tests.
-fn source_files(dir: &Path) -> Vec<PathBuf> {
+pub fn source_files(dir: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
