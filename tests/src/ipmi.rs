@@ -58,7 +58,11 @@ impl Bmc {
     /// client network address of `host`, and `number` selects its port.
     pub fn start(lab_dir: &LabDir, host: &Machine, name: &str, number: u16) -> Result<Self> {
         let (address, _) = host.client_addresses.context("the BMC's host is not on the client network")?;
-        let address = SocketAddr::new(IpAddr::from(address), PORT + number);
+        Self::start_at(lab_dir, host, name, SocketAddr::new(IpAddr::from(address), PORT + number))
+    }
+
+    /// Like [`Self::start`], on any address of `host`.
+    pub fn start_at(lab_dir: &LabDir, host: &Machine, name: &str, address: SocketAddr) -> Result<Self> {
         let dir = lab_dir.path().join(format!("bmc-{name}"));
         fs::create_dir_all(dir.join("state"))?;
         let chassis = dir.join("chassis");
@@ -72,7 +76,7 @@ impl Bmc {
              chassis_control \"{}\"\nuser 2 true \"{USER}\" \"{PASSWORD}\" admin 10 md5\n",
             address.ip(),
             address.port(),
-            0xba70_0000_u128 + u128::from(number),
+            0xba70_0000_u128 + u128::from(address.port()),
             chassis.display()
         );
         fs::write(dir.join("lan.conf"), lan)?;

@@ -112,6 +112,8 @@ const FOR_TESTS: &[Dependency] = &[
     ("libvirtd", "libvirt-daemon-system"),
     ("virsh", "libvirt-clients"),
     ("qemu-system-x86_64", "qemu-system-x86"),
+    ("qemu-img", "qemu-utils"),
+    ("udevadm", "udev"),
     ("teamd", "libteam-utils"),
     ("strip", "binutils"),
     ("ldd", "libc-bin"),

@@ -46,6 +46,8 @@ pub struct Spec {
     /// The raw disk images, which appear as `/dev/vda`, `/dev/vdb` and so on. Data that the guest
     /// has written survives a simulated power failure.
     pub disks: Vec<PathBuf>,
+    /// The socket of a virtiofsd, whose directory the guest can mount with the tag `host`.
+    pub shared_files: Option<PathBuf>,
     /// The nice value of the QEMU process.
     pub nice: i8,
 }
@@ -54,7 +56,17 @@ impl Spec {
     /// Returns a spec with one CPU, 512 MiB of memory, no network and no disk.
     pub fn new(name: &str, kernel: &Kernel, initramfs: PathBuf) -> Self {
         let (name, kernel) = (name.to_owned(), kernel.clone());
-        Self { name, kernel, initramfs, memory_mib: 512, cpus: 1, nics: Vec::new(), disks: Vec::new(), nice: 0 }
+        Self {
+            name,
+            kernel,
+            initramfs,
+            memory_mib: 512,
+            cpus: 1,
+            nics: Vec::new(),
+            disks: Vec::new(),
+            shared_files: None,
+            nice: 0,
+        }
     }
 }
 
@@ -283,6 +295,11 @@ fn arguments(spec: &Spec, socket: &Path, console: &Path) -> Result<Vec<OsString>
         add("-drive", format!("{options},file={}", disk.display()).into());
         add("-device", format!("virtio-blk-pci,drive=disk{number}").into());
     }
-
+    if let Some(socket) = &spec.shared_files {
+        add("-object", format!("memory-backend-memfd,id=memory,size={memory_mib}M,share=on").into());
+        add("-numa", "node,memdev=memory".into());
+        add("-chardev", format!("socket,id=files,path={}", socket.display()).into());
+        add("-device", "vhost-user-fs-pci,chardev=files,tag=host".into());
+    }
     Ok(args)
 }

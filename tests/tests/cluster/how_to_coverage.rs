@@ -10,25 +10,19 @@ use anyhow::{Context, Result, ensure};
 use super::page;
 
 /// The sources that run the shell blocks of the pages that they include.
-const RUNNERS: [&str; 5] = [
+const RUNNERS: [&str; 6] = [
     include_str!("how_to.rs"),
     include_str!("how_to_setups.rs"),
     include_str!("../announce/routed.rs"),
     include_str!("../imported/pacemaker_cutover.rs"),
+    include_str!("../storage_guides.rs"),
     include_str!("../../src/databases/engine.rs"),
 ];
 
 /// The blocks that no test runs as printed: the page, and a text from each block.
 const EXEMPT: &[(&str, &[&str])] = &[
-    // These need a management controller for each node. `storage_fencing`, `pair` and
-    // `pair_fencing` test the procedures with simulated devices.
-    ("fencing", &["apt-get install", "baton fence reboot", "baton fence confirm"]),
-    ("two-node-cluster", &["--fence", "fence test", "fence confirm", "member add", "member remove"]),
-    // These need disks, and the kernel's DRBD or RBD driver. tests/src/vm runs the pages'
-    // configuration files in guests.
-    ("kvm-on-drbd", &["drbdadm create-md", "drbdadm primary"]),
-    ("postgresql-on-drbd", &["drbdadm create-md", "drbdadm primary"]),
-    ("lxc-on-ceph", &["ceph auth", "lxc-create"]),
+    // The lab already has these packages.
+    ("fencing", &["apt-get install"]),
     // The lab has neither program, and the blocks contain no Baton command.
     ("firewalls-and-network-managers", &["ufw allow", "firewall-cmd"]),
 ];

@@ -1,8 +1,9 @@
-//! Follows the how-to pages that need more than the quick start's machines: a keepalived pair or
-//! an internal network.
+//! Follows the how-to pages that need more than the quick start's machines: a keepalived pair,
+//! management controllers, or an internal network.
 
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
+    ipmi::{Bmc, PASSWORD},
     load::{
         server::{self, Server},
         session::HttpSession,
@@ -13,6 +14,7 @@ use baton_lab::{
     topology::Spec,
     wait,
 };
+use serde_json::Value;
 
 use super::{
     TIMEOUT,
@@ -22,6 +24,8 @@ use super::{
 };
 
 const START: &str = "systemctl enable --now baton";
+/// Ends an agent without notice, and without a restart by systemd.
+const CRASH: &str = "systemctl kill -s STOP baton; systemctl stop --no-block baton; systemctl kill -s KILL baton";
 
 fn run_on(site: &mut Site, machines: &[&str], script: &str) -> Result<()> {
     machines.iter().try_for_each(|machine| site.run(machine, script).map(drop))
@@ -29,6 +33,16 @@ fn run_on(site: &mut Site, machines: &[&str], script: &str) -> Result<()> {
 
 fn wait_for_owner(site: &Site, node: usize) -> Result<()> {
     wait::until(TIMEOUT, &format!("{} to serve", NODES[node]), || Ok(site.pinged_node()? == node))
+}
+
+/// Repeats a command that is refused until the agent has noticed a change.
+fn run_when_accepted(site: &mut Site, machine: &str, script: &str) -> Result<()> {
+    let mut last = Ok(String::new());
+    let accepted = wait::until(TIMEOUT, script, || {
+        last = site.run(machine, script);
+        Ok(last.is_ok())
+    });
+    last.and(accepted)
 }
 
 #[test]
@@ -75,6 +89,12 @@ fn a_keepalived_pair_is_cut_over_and_rolled_back() -> Result<()> {
         wait_for_owner(site, node)?;
     }
 
+    // keepalived did not depend on the backplane's switch, so the imported cluster must not either.
+    let lab = &site.scene.lab;
+    lab.voters().try_for_each(|member| lab.network_faults().cut_off(&member.name, &lab.backplanes()))?;
+    site.on_client(&format!("ping -c 15 -i 0.2 {VIP} | grep ' 0% packet loss'"))?;
+    lab.network_faults().heal()?;
+
     site.run("lb2", &page.take("disable --now baton")?)?;
     site.run("lb1", &page.take("enable --now keepalived")?)?;
     site.run("lb2", "systemctl enable --now keepalived")?;
@@ -83,6 +103,80 @@ fn a_keepalived_pair_is_cut_over_and_rolled_back() -> Result<()> {
     site.run("lb1", "systemctl stop keepalived")?;
     wait_for_owner(site, 1)?;
     ensure_only_exempt_blocks_remain("migrate-from-keepalived", page.remaining())
+}
+
+/// Gives a node a management controller at the manual's address. Its power switch ends or starts
+/// the agent.
+fn controller(site: &Site, number: u8) -> Result<Bmc> {
+    let (lab, index) = (&site.scene.lab, usize::from(number - 1));
+    let (host, member) = (&lab.backends[0], &site.members[NODES[index]]);
+    host.ns.ip(&format!("address add 10.9.0.{number}/32 dev front0"))?;
+    lab.nodes[index].ns.ip("route add 10.9.0.0/24 dev front0")?;
+    member.write("/etc/baton/ipmi.password", 0o600, PASSWORD)?;
+    let bmc = Bmc::start_at(lab.dir(), host, NODES[index], ([10, 9, 0, number], 623).into())?;
+    let shell = format!("nsenter -t {} -m -p sh -c", member.init());
+    bmc.on_power_change(&format!("if [ $1 = 0 ]; then {shell} '{CRASH}'; else {shell} 'systemctl start baton'; fi"))?;
+    Ok(bmc)
+}
+
+fn wait_until_paired(site: &Site) -> Result<()> {
+    site.wait_for_health("OK")?;
+    NODES.iter().try_for_each(|node| {
+        wait::until(TIMEOUT, "the nodes to form a pair", || {
+            let status = site.members[*node].run(&["baton", "status", "--json"]).unwrap_or_default();
+            let pair = &serde_json::from_str::<Value>(&status).unwrap_or_default()["pair"];
+            Ok(pair["alone"].is_null() && pair["may_fence"] == true)
+        })
+    })
+}
+
+#[test]
+fn a_fenced_pair_is_created_resized_and_recovered() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut page = Page::commands(include_str!("../../../docs/how-to/two-node-cluster.md"));
+    let fencing = include_str!("../../../docs/how-to/fencing.md").replace("db1", "lb1").replace("db2", "lb2");
+    let mut fencing = Page::commands(&fencing);
+    let site = &mut Site::new(Spec::standard("fenced-pair"), "")?;
+    site.scene.lab.add_gateway()?;
+    let controllers = [controller(site, 1)?, controller(site, 2)?];
+    // The simulator supports no newer cipher suite.
+    site.run("lb1", &page.take("baton cluster init")?.replace("lanplus=1", "lanplus=1,cipher=3"))?;
+    site.run("lb2", "baton cluster join TOKEN --accept-changes")?;
+    run_on(site, &NODES, START)?;
+    wait_until_paired(site)?;
+    run_on(site, &NODES, &page.take("baton fence test")?)?;
+    site.run("lb1", &fencing.take("baton fence reboot")?.replace("reboot lb2", "reboot lb2 --yes"))?;
+    ensure!(controllers[1].power_off_count() > 0, "lb2 was not powered off");
+    wait_until_paired(site)?;
+
+    site.run("lb1", &page.take("baton member add")?)?;
+    site.run("arb", "baton cluster join TOKEN --accept-changes")?;
+    site.run("arb", START)?;
+    run_when_accepted(site, "lb1", "grep 'arb is now a voting member' /root/init.log")?;
+    site.wait_for_health("OK")?;
+    site.run("lb1", &page.take("baton member remove")?)?;
+    site.run("arb", "systemctl disable --now baton")?;
+    wait_until_paired(site)?;
+    wait_for_owner(site, 0)?;
+
+    controllers[0].pause()?;
+    site.run("lb1", CRASH)?;
+    let confirm = page.take("baton fence confirm")?;
+    ensure!(confirm == fencing.take("baton fence confirm")?, "the pages give different commands");
+    run_when_accepted(site, "lb2", &confirm)?;
+    wait_for_owner(site, 1)?;
+    controllers[0].resume()?;
+    site.run("lb1", START)?;
+    wait_until_paired(site)?;
+
+    run_on(site, &NODES, CRASH)?;
+    // A reboot clears the run directory.
+    site.run("lb2", "systemctl stop baton; rm -rf /run/baton/*; systemctl start baton")?;
+    run_when_accepted(site, "lb2", &page.take("--forget")?)?;
+    run_when_accepted(site, "lb2", "baton status | grep 'serving  *lb2'")?;
+    wait_for_owner(site, 1)?;
+    ensure_only_exempt_blocks_remain("fencing", fencing.remaining())?;
+    ensure_only_exempt_blocks_remain("two-node-cluster", page.remaining())
 }
 
 #[test]

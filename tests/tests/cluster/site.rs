@@ -1,6 +1,12 @@
 //! The machines of a reader of the manual. They run systemd, and have the quick start's addresses.
 
-use std::{collections::BTreeMap, fs, path::Path, process::Command, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::Path,
+    process::Command,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
@@ -25,6 +31,7 @@ pub struct Site {
     pub members: BTreeMap<String, Booted>,
     processes: Vec<Proc>,
     token: String,
+    began: Instant,
     pub scene: Scene,
 }
 
@@ -45,12 +52,20 @@ impl Site {
             assign(machine, "bp0", &format!("10.0.0.{}/24", machine.id))?;
             let (process, booted) = Booted::boot(lab, machine, Path::new("/"), "mount -t bpf bpf sys/fs/bpf\n")?;
             booted.write("/usr/bin/baton", 0o755, fs::read(Baton::binary()?)?)?;
+            booted.write("/etc/hosts", 0o644, format!("127.0.0.1 localhost\n127.0.1.1 {}\n", machine.name))?;
             booted.write("/etc/systemd/system/baton.service", 0o644, UNIT)?;
             booted.run(&["systemctl", "daemon-reload"])?;
             members.insert(machine.name.clone(), booted);
             processes.push(process);
         }
-        Ok(Self { remaining: page::blocks(page, &["sh"]).into_iter(), members, processes, token: String::new(), scene })
+        Ok(Self {
+            remaining: page::blocks(page, &["sh"]).into_iter(),
+            members,
+            processes,
+            token: String::new(),
+            began: Instant::now(),
+            scene,
+        })
     }
 
     /// Runs the page's blocks up to the next one that contains `command`, and returns the output of
@@ -77,6 +92,7 @@ impl Site {
     }
 
     pub fn run(&mut self, machine: &str, script: &str) -> Result<String> {
+        eprintln!("{:.1} {machine}# {script}", self.began.elapsed().as_secs_f64());
         // The machines already have Baton and HAProxy. `cargo xtask package --test` covers the
         // installation.
         if script.starts_with("apt install") {
@@ -102,11 +118,12 @@ impl Site {
                 "/etc/baton/baton.toml",
             ])?;
         }
-        if !script.starts_with("baton cluster init") {
+        if !["baton cluster init", "baton member add"].iter().any(|command| script.starts_with(command)) {
             let output = member.run(&["sh", "-ec", &script.replace("TOKEN", &self.token)]);
-            return output.with_context(|| member.journal("baton"));
+            let invitation = || self.members["lb1"].run(&["cat", "/root/init.log"]).unwrap_or_default();
+            return output.with_context(|| invitation() + &member.journal("baton"));
         }
-        member.run(&["sh", "-c", &format!("({script}) </dev/null >/root/init.log 2>&1 &")])?;
+        member.run(&["sh", "-c", &format!("rm -f /root/init.log; ({script}) </dev/null >/root/init.log 2>&1 &")])?;
         self.token = wait::until_some(TIMEOUT, "the token", || {
             let output = member.run(&["cat", "/root/init.log"]).unwrap_or_default();
             Ok(output

@@ -29,7 +29,7 @@ pub enum Shard {
 
 /// The prefixes of test names, with their shards. The first match applies.
 const PREFIXES: &[(Shard, &[&str])] = &[
-    (Shard::Guests, &["drbd::", "guests::", "imported::ipvs::", "storage::"]),
+    (Shard::Guests, &["drbd::", "guests::", "imported::ipvs::", "storage::", "storage_guides::"]),
     (Shard::Chaos, &["chaos::", "demo::", "soak::"]),
     (
         Shard::Models,
