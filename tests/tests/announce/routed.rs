@@ -158,7 +158,7 @@ fn rapid_bans_keep_the_reserved_ranks() -> Result<()> {
             Ok(Some(status(lab, new)?["groups"][0].take()).filter(|group| group["owner"] == *new.name))
         })?;
         ensure!(group["spare_ranks"].as_u64() >= Some(2), "{group:#}");
-        Baton::command(lab, new, &["unban", GROUP, &old.name])?;
+        Baton::command(lab, new, &["unban", GROUP])?;
         owner = 1 - owner;
     }
     Fault::CutOff.apply(&mut scene, owner)?;
