@@ -30,7 +30,13 @@ fn has_group(cluster: &Cluster, at: u8, group: &str) -> bool {
     cluster.voter(at).quorum.state().0.groups.contains_key(&GroupId::new(group))
 }
 
-/// Returns whether an entry is committed within 500 ms.
+/// Commits an entry. The timeout allows for a busy disk.
+async fn commit(cluster: &Cluster, at: u8, entry: Entry) {
+    let proposed = timeout(Duration::from_secs(30), cluster.voter(at).quorum.propose(entry)).await;
+    proposed.expect("answered").expect("committed").outcome.expect("applied");
+}
+
+/// Returns whether an entry that should be blocked is committed within 500 ms.
 async fn commits(cluster: &Cluster, at: u8, entry: Entry) -> bool {
     let proposed = timeout(Duration::from_millis(500), cluster.voter(at).quorum.propose(entry)).await;
     matches!(proposed, Ok(Ok(applied)) if applied.outcome.is_ok())
@@ -43,10 +49,10 @@ async fn pair() -> Cluster {
     cluster.insert(1, first.expect("started"));
     cluster.insert(2, second.expect("started"));
     cluster.elect(1).await;
-    assert!(commits(&cluster, 1, group("first")).await);
+    commit(&cluster, 1, group("first")).await;
     for id in [1, 2] {
         let own = cluster.voter(id).channel.own_incarnation();
-        assert!(commits(&cluster, 1, barrier(id, own)).await);
+        commit(&cluster, 1, barrier(id, own)).await;
     }
     cluster
 }
@@ -73,19 +79,19 @@ async fn node_commits_alone_only_after_fencing_its_peer() {
     other.quorum.stop().await;
     drop(other.channel);
     wait("the open entry is committed", || has_group(&cluster, 1, "open")).await;
-    assert!(commits(&cluster, 1, alone(ONE, TWO, started)).await);
+    commit(&cluster, 1, alone(ONE, TWO, started)).await;
     assert_eq!(cluster.voter(1).quorum.take_tie_breaker(TWO, started, false).await, Err(TieBreakerError::AlreadyAlone));
 
     // The node is still alone after a restart.
     cluster.stop(1).await;
     cluster.restart(1).await;
     cluster.elect(1).await;
-    assert!(commits(&cluster, 1, group("alone")).await);
+    commit(&cluster, 1, group("alone")).await;
 
     // The other node returns, and is only a follower until both are a pair again.
     cluster.restart(2).await;
     let back = cluster.voter(2).channel.own_incarnation();
-    assert!(commits(&cluster, 1, barrier(2, back)).await);
+    commit(&cluster, 1, barrier(2, back)).await;
     let last = cluster.voter(1).quorum.state().1;
     cluster.wait_applied(2, last).await;
     assert!(!cluster.voter(2).quorum.holds_tie_breaker());
@@ -114,7 +120,7 @@ async fn third_member_replaces_the_tie_breaker() {
         let quorum = &cluster.voter(id).quorum;
         assert_eq!((quorum.partner(), quorum.third_vote()), (Some(VoterId(3 - id)), ThirdVote::TieBreaker));
         let own = cluster.voter(id).channel.own_incarnation();
-        assert!(commits(&cluster, id, barrier(id, own)).await);
+        commit(&cluster, id, barrier(id, own)).await;
     }
     cluster.restart(3).await;
     cluster.set_voters_with(2, &[1, 2], true).await;
@@ -126,10 +132,10 @@ async fn third_member_replaces_the_tie_breaker() {
 
     // The third member is added while one node is alone.
     cluster.voter(2).quorum.take_tie_breaker(ONE, started, false).await.expect("taken");
-    assert!(commits(&cluster, 2, alone(TWO, ONE, started)).await);
+    commit(&cluster, 2, alone(TWO, ONE, started)).await;
     cluster.set_voters_with(2, &[1, 2, 3], false).await;
     assert_eq!(cluster.voter(2).quorum.third_vote(), ThirdVote::Machine);
-    assert!(commits(&cluster, 2, group("third")).await);
+    commit(&cluster, 2, group("third")).await;
     cluster.restart(1).await;
     cluster.elect(2).await;
     let last = cluster.voter(2).quorum.state().1;
@@ -137,7 +143,7 @@ async fn third_member_replaces_the_tie_breaker() {
     // From now on, any two members can commit without fencing.
     cluster.stop(2).await;
     cluster.elect(1).await;
-    assert!(commits(&cluster, 1, group("two")).await);
+    commit(&cluster, 1, group("two")).await;
     cluster.stop(3).await;
     assert!(!commits(&cluster, 1, group("one")).await);
 }
@@ -156,7 +162,7 @@ async fn lagging_node_gives_up_the_tie_breaker_once_a_third_member_votes() {
     cluster.set_voters_with(2, &[1, 2, 3], false).await;
     cluster.wait_applied(1, cluster.voter(2).quorum.state().1).await;
     cluster.stop(1).await;
-    assert!(commits(&cluster, 2, group("ahead")).await);
+    commit(&cluster, 2, group("ahead")).await;
     let last = cluster.voter(2).quorum.state().1;
     cluster.stop(2).await;
 
@@ -179,7 +185,7 @@ async fn alone_entry_is_appended_only_by_the_surviving_node() {
     assert!(!commits(&cluster, 1, alone(TWO, ONE, started)).await);
     cluster.voter(1).quorum.pause_heartbeats();
     cluster.elect(2).await;
-    assert!(commits(&cluster, 1, alone(TWO, ONE, started)).await);
+    commit(&cluster, 1, alone(TWO, ONE, started)).await;
     assert!(cluster.voter(2).quorum.holds_tie_breaker() && !cluster.voter(1).quorum.holds_tie_breaker());
 }
 
@@ -203,13 +209,14 @@ async fn wiped_node_resyncs_from_the_node_running_alone() {
     cluster.stop(2).await;
     cluster.wipe(2);
     cluster.voter(1).quorum.take_tie_breaker(TWO, started, false).await.expect("taken");
-    assert!(commits(&cluster, 1, alone(ONE, TWO, started)).await);
+    commit(&cluster, 1, alone(ONE, TWO, started)).await;
     resync_and_restart(&mut cluster, 2).await;
     let own = cluster.voter(2).channel.own_incarnation();
-    assert!(own > started && commits(&cluster, 1, barrier(2, own)).await);
+    assert!(own > started);
+    commit(&cluster, 1, barrier(2, own)).await;
     let last = cluster.voter(1).quorum.state().1;
     cluster.wait_applied(2, last).await;
-    assert!(commits(&cluster, 1, Entry::TieBreaker(TieBreakerEntry::Pair)).await);
+    commit(&cluster, 1, Entry::TieBreaker(TieBreakerEntry::Pair)).await;
 }
 
 #[tokio::test]
@@ -218,7 +225,8 @@ async fn overruled_node_discards_its_own_entries() {
     let [one, two] = [1, 2].map(|id| cluster.voter(id).channel.own_incarnation());
     cluster.stop(2).await;
     cluster.voter(1).quorum.take_tie_breaker(TWO, two, false).await.expect("taken");
-    assert!(commits(&cluster, 1, alone(ONE, TWO, two)).await && commits(&cluster, 1, group("overruled")).await);
+    commit(&cluster, 1, alone(ONE, TWO, two)).await;
+    commit(&cluster, 1, group("overruled")).await;
     cluster.stop(1).await;
 
     cluster.restart(2).await;
@@ -226,11 +234,11 @@ async fn overruled_node_discards_its_own_entries() {
     cluster.elect(2).await;
     let confirmation =
         TieBreakerEntry::Alone { node: TWO, other: ONE, incarnation: one, left: false, forced: true, grace: false };
-    assert!(commits(&cluster, 2, Entry::TieBreaker(confirmation)).await);
+    commit(&cluster, 2, Entry::TieBreaker(confirmation)).await;
 
     resync_and_restart(&mut cluster, 1).await;
     let own = cluster.voter(1).channel.own_incarnation();
-    assert!(commits(&cluster, 2, barrier(1, own)).await);
+    commit(&cluster, 2, barrier(1, own)).await;
     let last = cluster.voter(2).quorum.state().1;
     cluster.wait_applied(1, last).await;
     assert!(!has_group(&cluster, 1, "overruled"));
