@@ -49,7 +49,7 @@ impl Plan {
             **to != node && !snapshot.is_unreachable(**to) && state.voters.get(to).is_some_and(|voter| !voter.standby)
         };
         let groups = snapshot.config().shared.groups.values().filter(|group| only.is_none_or(|only| *only == group.id));
-        let owned = groups.filter(|group| state.groups.get(&group.id).is_some_and(|group| group.owner == Some(node)));
+        let owned = groups.filter(|group| owns(snapshot, node, &group.id));
         let best = |group: &Group| {
             let plans = group.nodes.iter().filter(is_target).map(|to| Self::for_move(snapshot, &group.id, *to));
             Some((group.id.clone(), plans.min_by_key(|plan| plan.breaks.is_some())?))
@@ -114,11 +114,10 @@ impl Plan {
 /// Returns whether a request would leave the reserved ranks of the routed groups that it moves.
 pub fn leaves_ranks(snapshot: &Snapshot, request: &AdminRequest) -> bool {
     let state = snapshot.core.state();
-    let owns = |node: &VoterId, id: &GroupId| state.groups.get(id).is_some_and(|group| group.owner == Some(*node));
     let is_moved = |id: &GroupId| match request {
         AdminRequest::Move { group, .. } => group == id,
-        AdminRequest::Standby { node, on: true } => owns(node, id),
-        AdminRequest::Directive(Directive::Ban { group, node, .. }) => group == id && owns(node, id),
+        AdminRequest::Standby { node, on: true } => owns(snapshot, *node, id),
+        AdminRequest::Directive(Directive::Ban { group, node, .. }) => group == id && owns(snapshot, *node, id),
         _ => false,
     };
     let routed = snapshot.config().shared.groups.values().filter(|group| group.announce == Announce::Bgp);
@@ -126,6 +125,10 @@ pub fn leaves_ranks(snapshot: &Snapshot, request: &AdminRequest) -> bool {
         .filter(|group| is_moved(&group.id))
         .filter_map(|group| rank::spare(state, &group.id))
         .all(|spare| spare > RESERVED_RANKS)
+}
+
+fn owns(snapshot: &Snapshot, node: VoterId, group: &GroupId) -> bool {
+    snapshot.core.state().groups.get(group).is_some_and(|group| group.owner == Some(node))
 }
 
 fn counted(open: Option<usize>) -> String {
