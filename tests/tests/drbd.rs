@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use baton_lab::{
     lock::Exclusive,
     trial::Fault,
@@ -17,8 +17,7 @@ use baton_lab::{
 };
 
 fn kernel() -> Result<Kernel> {
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().context("CARGO_TARGET_TMPDIR has no parent")?;
-    Kernel::get(&target.join("vm"), "6.1", false)
+    Kernel::for_test(env!("CARGO_TARGET_TMPDIR"), "6.1")
 }
 
 #[test]

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use baton_lab::{
     lock::Exclusive,
     trial::Fault,
@@ -15,8 +15,7 @@ use baton_lab::{
 const GUEST: &str = env!("CARGO_BIN_EXE_baton-guest");
 
 fn kernel(series: &str) -> Result<Kernel> {
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().context("CARGO_TARGET_TMPDIR has no parent")?;
-    Kernel::get(&target.join("vm"), series, false)
+    Kernel::for_test(env!("CARGO_TARGET_TMPDIR"), series)
 }
 
 fn survive(series: &str, faults: &[Fault]) -> Result<()> {

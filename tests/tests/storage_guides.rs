@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use baton_lab::{
     ceph::Ceph,
     lab_dir::LabDir,
@@ -51,8 +51,7 @@ struct Host {
 
 impl Host {
     fn boot(dir: &LabDir, network: &mut Network, name: &str, address: &str) -> Result<Self> {
-        let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().context("CARGO_TARGET_TMPDIR has no parent")?;
-        let kernel = Kernel::get(&target.join("vm"), "6.1", false)?;
+        let kernel = Kernel::for_test(env!("CARGO_TARGET_TMPDIR"), "6.1")?;
         let [initramfs, disk, socket] =
             ["initramfs", "disk", "files"].map(|kind| dir.path().join(format!("{name}.{kind}")));
         Image::new(&kernel, Path::new(env!("CARGO_BIN_EXE_baton-guest")))?.modules(&MODULES).write(&initramfs)?;

@@ -49,6 +49,13 @@ impl Kernel {
         Self::open(&link, series)
     }
 
+    /// Like [`Self::get`], with the cache in the target directory. Only an integration test knows its
+    /// `CARGO_TARGET_TMPDIR`, so it passes that path.
+    pub fn for_test(target_tmpdir: &str, series: &str) -> Result<Self> {
+        let target = Path::new(target_tmpdir).parent().context("CARGO_TARGET_TMPDIR has no parent")?;
+        Self::get(&target.join("vm"), series, false)
+    }
+
     fn open(link: &Path, series: &str) -> Result<Self> {
         let dir = fs::canonicalize(link).with_context(|| format!("cannot read {}", link.display()))?;
         let release =

@@ -104,8 +104,7 @@ fn virtual_servers_accept_connections_after_a_switchover_and_a_failover() -> Res
     let resource = &imported[imported.find("[[group.resource]]").context("the import has no resource")?..];
     start_real_servers(lab)?;
 
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().context("CARGO_TARGET_TMPDIR has no parent")?;
-    let kernel = Kernel::get(&target.join("vm"), "6.1", false)?;
+    let kernel = Kernel::for_test(env!("CARGO_TARGET_TMPDIR"), "6.1")?;
     let mut image = Image::new(&kernel, Path::new(env!("CARGO_BIN_EXE_baton-guest")))?;
     image.modules(&["ip_vs", "ip_vs_rr"]).binary("/usr/sbin/keepalived", Path::new("/usr/sbin/keepalived"))?;
     image.file("/etc/keepalived/keepalived.conf", &dir.join("lb1.conf"), 0o644);
