@@ -102,7 +102,7 @@ fn run_rows(contender: Contender, rows: &[Row], load: Duration, cells: &mut Cell
         let Some(current) = &mut scene else { continue };
         cell.system = contender.labels(current.system.as_ref());
         cell.stall_limit_ns = system::stall_limit_ns(current.system.as_ref());
-        match try_row(current, *row, load) {
+        match settle(current, contender).and_then(|()| try_row(current, *row, load)) {
             Ok(sample) => {
                 eprintln!(
                     "  {row}: downtime {:.1} ms, {} probes lost, split brain {:.1} ms, stall {:.1} ms",
@@ -121,6 +121,16 @@ fn run_rows(contender: Contender, rows: &[Row], load: Duration, cells: &mut Cell
                 scene = None;
             }
         }
+    }
+    Ok(())
+}
+
+/// Waits until a network pair is established. One that has only just formed fails over slowly,
+/// because the owner may still have the extended lease from its start.
+fn settle(scene: &mut Scene, contender: Contender) -> Result<()> {
+    if contender == Contender::BatonPair {
+        scene.wait_until_steady(TrialOptions::default().steady_timeout)?;
+        thread::sleep(Duration::from_secs(1));
     }
     Ok(())
 }

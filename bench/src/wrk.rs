@@ -1,7 +1,10 @@
 //! Runs the load generator wrk and parses its report.
 
+use std::{process::Stdio, thread, time::Duration};
+
 use anyhow::{Context, Result, ensure};
 use baton_lab::netns::NetNs;
+use rustix::process::{Pid, Signal, kill_process};
 
 /// The result of a run in which no request failed.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize)]
@@ -12,11 +15,24 @@ pub struct Report {
 
 /// Sends requests on 32 connections as fast as the server responds. `connection` is the value of
 /// the `Connection` header.
-pub fn run(client: &NetNs, url: &str, connection: &str, seconds: u64) -> Result<Report> {
+pub fn run(client: &NetNs, url: &str, connection: &str, duration: Duration) -> Result<Report> {
     let mut command = client.command("wrk");
-    command.args(["--threads", "1", "--connections", "32", "--latency", "--duration", &seconds.to_string()]);
+    command.args([
+        "--threads",
+        "1",
+        "--connections",
+        "32",
+        "--latency",
+        "--duration",
+        &(duration.as_secs() + 1).to_string(),
+    ]);
     command.args(["--header", &format!("Connection: {connection}"), url]);
-    let output = command.output().context("cannot run wrk; install the package `wrk`")?;
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let child = command.spawn().context("cannot run wrk; install the package `wrk`")?;
+    // wrk accepts only whole seconds, but also reports when it is interrupted.
+    thread::sleep(duration);
+    kill_process(Pid::from_child(&child), Signal::INT)?;
+    let output = child.wait_with_output()?;
     ensure!(output.status.success(), "wrk failed: {}", String::from_utf8_lossy(&output.stderr));
     parse(&String::from_utf8_lossy(&output.stdout))
 }

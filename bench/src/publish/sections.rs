@@ -1,4 +1,4 @@
-//! The published sections and their commands. The numbers of trials keep the whole run under half
+//! The published sections and their commands. The numbers of trials keep the whole run to about half
 //! an hour on two CPUs.
 
 use super::{markdown::wrap, results::Results, tables};
@@ -77,6 +77,7 @@ pub const SECTIONS: [Section; 12] = [
         name: "switchover",
         commands: &[
             "move --trials 20 --kills 0 --questions 0 --profile default --rows baton/move",
+            "move --trials 10 --kills 0 --questions 0 --profile default --rows baton/move-leave",
             "move --trials 1 --kills 0 --questions 0 --rows keepalived-0.01s/priority,pacemaker/move",
         ],
         packages: &["haproxy", "keepalived", "pacemaker"],
@@ -119,7 +120,7 @@ pub const SECTIONS: [Section; 12] = [
     Section { name: "idle", commands: &["idle --seconds 20"], packages: &[], plot: None, table: tables::idle },
     Section {
         name: "overhead",
-        commands: &["overhead --trials 16"],
+        commands: &["overhead"],
         packages: &["haproxy", "wrk"],
         plot: None,
         table: tables::overhead,

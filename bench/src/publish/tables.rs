@@ -110,6 +110,7 @@ pub fn takeover(results: &Results) -> String {
 pub fn switchover(results: &Results) -> String {
     let cases = [
         ("Baton `default`: `baton move`", "baton", "move"),
+        ("The same with `drain = \"leave\"`", "baton", "move-leave"),
         ("keepalived 10 ms: lower the priority", "keepalived-0.01s", "priority"),
         ("Pacemaker: move the resource", "pacemaker", "move"),
     ];
