@@ -165,7 +165,13 @@ fn notes(status: &StatusReport, health: &Health, group: &GroupStatus) -> Vec<Str
     notes.extend(suspected.map(|v| format!("the members are voting on whether {} has failed", v.name)));
     notes.extend(group.moving_to.iter().map(|to| format!("a move to {to} is in progress")));
     notes.extend(group.draining_on.iter().map(|on| {
-        format!("connections are still draining on {on}; the group cannot move to a third node until they have closed")
+        if group.has_obstacle(on, Ineligibility::Unreachable) {
+            format!("{on} is unreachable; its connections are held for the grace period, in case it has only paused")
+        } else {
+            format!(
+                "connections are still draining on {on}; the group cannot move to a third node until they have closed"
+            )
+        }
     }));
     notes
 }

@@ -173,6 +173,15 @@ fn a_group_is_served_when_all_required_resources_run() {
 }
 
 #[test]
+fn an_unreachable_node_is_not_reported_as_draining() {
+    let mut group = healthy().groups.remove(0);
+    group.draining_on = Some("v2".into());
+    assert_eq!(group.remarks(), ["draining on v2"]);
+    group.obstacles.insert("v2".into(), vec![Ineligibility::Unreachable]);
+    assert_eq!(group.remarks(), ["holding the connections of v2"]);
+}
+
+#[test]
 fn a_blocked_group_names_the_node_and_the_reason() {
     let report = report(|r| {
         r.groups[0].runs = vec![node_run("v1", &[("data", "script", RunState::Blocked)])];

@@ -122,7 +122,13 @@ impl GroupStatus {
         let mut found: Vec<String> = self.blocked().map(|(node, _)| format!("blocked on {node}")).collect();
         found.extend(self.fence.iter().map(|fence| format!("waiting until {} is fenced", fence.node)));
         found.extend(self.moving_to.iter().map(|node| format!("moving to {node}")));
-        found.extend(self.draining_on.iter().map(|node| format!("draining on {node}")));
+        found.extend(self.draining_on.iter().map(|node| {
+            if self.has_obstacle(node, Ineligibility::Unreachable) {
+                format!("holding the connections of {node}")
+            } else {
+                format!("draining on {node}")
+            }
+        }));
         if self.maintenance {
             found.push("maintenance".to_owned());
         }
