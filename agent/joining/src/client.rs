@@ -24,8 +24,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Error)]
 pub enum JoinError {
     #[error(
-        "cannot connect to the first member ({tried}). Check that `baton cluster init` is still running there \
-         and is reachable from this machine. A token is only valid for one run of `baton cluster init`"
+        "cannot connect to the inviting member ({tried}). Check that `baton cluster init` or `baton member add` is \
+         still running there and is reachable from this machine. A token is only valid while that command runs"
     )]
     Unreachable {
         /// Each address and its error.
@@ -33,8 +33,8 @@ pub enum JoinError {
     },
     /// A server is listening, but it does not know the token.
     #[error(
-        "{address} rejected the token. Copy the token from the current run of `baton cluster init`. After \
-         several failed attempts, wait 10 s before you retry"
+        "{address} rejected the token. Copy the token from the current run of `baton cluster init` or \
+         `baton member add`. After several failed attempts, wait 10 s before you retry"
     )]
     TokenRejected { address: SocketAddr },
     #[error(transparent)]

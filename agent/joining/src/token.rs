@@ -31,10 +31,10 @@ static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
 /// The reason why a token is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum TokenError {
-    #[error("the token contains the invalid character {0:?}; copy it again from the output of `baton cluster init`")]
+    #[error("the token contains the invalid character {0:?}; copy it again from the command that printed it")]
     Character(char),
     /// The token is too short, too long or mistyped.
-    #[error("the token is incomplete or mistyped; copy it again from the output of `baton cluster init`")]
+    #[error("the token is incomplete or mistyped; copy it again from the command that printed it")]
     Malformed,
     #[error(
         "the token has format {0}, but this binary supports format {VERSION}; install the same version on all \

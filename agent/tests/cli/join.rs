@@ -181,7 +181,7 @@ fn machines_join_with_an_existing_configuration() {
     {
         assert!(output.contains(expected), "not \"{expected}\" in {output}");
     }
-    assert_join_refused(&other, &token, &["--as", "lb2"], 4, "cannot connect to the first member");
+    assert_join_refused(&other, &token, &["--as", "lb2"], 4, "cannot connect to the inviting member");
 }
 
 #[test]
@@ -259,7 +259,7 @@ fn token_expires_and_remaining_members_can_be_invited_again() {
     let token = init.token.clone();
     let (code, _) = init.wait();
     assert_eq!(code, Some(5));
-    assert_join_refused(&arb, &token, &["--as", "arb"], 4, "`baton cluster init` is still running there");
+    assert_join_refused(&arb, &token, &["--as", "arb"], 4, "`baton member add` is still running there");
 
     let init = Init::start(&lb1, &["--only", "arb"]);
     assert_ne!(init.token, token);
