@@ -146,3 +146,16 @@ fn killing_baton_terminates_the_fence_agent_and_its_children() {
     wait_until("the fence agent and its children have exited", || !is_running());
     assert!(!dir.path().join("off").exists());
 }
+
+#[test]
+fn validation_starts_a_slow_agent_once_and_warns_about_it() {
+    let (dir, file) = fixture("#!/bin/sh\necho \"$*\" >>\"$0.calls\"\nsleep 5\n");
+    let program = dir.path().join("fence_strip");
+    let second = format!("[[fence_device]]\nname = 'other'\nagent = '{}'\nplugs.lb1 = '1'\n", program.display());
+    fs::write(&file, fs::read_to_string(&file).unwrap() + &second).unwrap();
+
+    let out = Command::new(env!("CARGO_BIN_EXE_baton")).arg("--config").arg(&file).arg("check").output().unwrap();
+    let text = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
+    assert_eq!(fs::read_to_string(program.with_extension("calls")).unwrap(), "-o metadata\n", "{text}");
+    assert_eq!(text.matches("/etc/hosts").count(), 1, "{text}");
+}

@@ -1,6 +1,10 @@
 //! Reads the `metadata` of a fence agent, and validates the configuration against it.
 
-use std::{collections::BTreeSet, path::Path, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use baton_config::{Config, FenceDevice, did_you_mean};
 use baton_host::process;
@@ -14,6 +18,8 @@ use crate::ocf::{
 
 /// The timeout is long because some agents load many Python modules first.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(30);
+/// A start that takes this long is reported. It is the resolver's default timeout.
+const SLOW_START: Duration = Duration::from_secs(5);
 /// The parameters that Baton sets itself.
 const RESERVED_PARAMETERS: [&str; 4] = ["action", "plug", "port", "nodename"];
 
@@ -151,9 +157,14 @@ pub fn missing_requirements(config: &Config) -> Vec<String> {
 pub fn validate_local(config: &Config) -> (Vec<String>, Vec<String>) {
     let (mut errors, mut warnings) = (Vec::new(), Vec::new());
     let is_node = config.me().is_some_and(|me| !me.interfaces.is_empty());
+    // Devices usually share one agent, and a reload limits the time of the whole validation.
+    let mut agents = BTreeMap::new();
     for device in config.shared.fence_devices.iter().filter(|_| is_node) {
         let mut add_warning = |text: String| warnings.push(format!("warning: fence device {}: {text}", device.name));
-        let queried = find(&device.agent).map(|program| (Agent::query(&program, METADATA_TIMEOUT), program));
+        let queried = find(&device.agent).map(|program| {
+            let agent = agents.entry(program.clone()).or_insert_with(|| query_timed(&program, &mut add_warning));
+            (&*agent, program)
+        });
         if config.shared.two_nodes {
             let meta = queried.as_ref().ok().and_then(|(agent, _)| agent.as_ref().ok()).map(|agent| &agent.meta);
             errors.extend(refuse_fabric(device, meta));
@@ -175,13 +186,26 @@ pub fn validate_local(config: &Config) -> (Vec<String>, Vec<String>) {
     (errors, warnings)
 }
 
+/// Queries an agent, and warns if it is slow. The query contacts no device, so every call has this delay.
+fn query_timed(program: &Path, warn: impl FnOnce(String)) -> Result<Agent, MetaDataError> {
+    let began = Instant::now();
+    let agent = Agent::query(program, METADATA_TIMEOUT);
+    if began.elapsed() >= SLOW_START {
+        warn(format!(
+            "{} takes {} s to start, which delays every fence. It may be waiting for DNS; check that this \
+             machine's host name is in /etc/hosts",
+            program.display(),
+            began.elapsed().as_secs()
+        ));
+    }
+    agent
+}
+
 #[cfg(any(test, fuzzing))]
 baton_parsers::parser!("fence_agent", |bytes| drop(Agent::parse(&baton_parsers::text(bytes))));
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
     use baton_cluster::ids::VoterId;
 
