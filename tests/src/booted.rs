@@ -40,7 +40,9 @@ impl Booted {
         let dir = dir(lab, machine);
         let (root, script) = (dir.join("root"), dir.join("additions"));
         fs::create_dir_all(&root)?;
-        fs::write(&script, format!("echo {} >etc/hostname\n{additions}", machine.name))?;
+        // Without the entry, a program that resolves its own host name waits for a DNS timeout.
+        let hosts = format!("printf '127.0.0.1 localhost\\n127.0.1.1 {}\\n' >etc/hosts", machine.name);
+        fs::write(&script, format!("echo {} >etc/hostname\n{hosts}\n{additions}", machine.name))?;
         let group = lab.dir().cgroup()?.join(&machine.name);
         fs::create_dir_all(&group)?;
         let mut command = Command::new("/bin/sh");

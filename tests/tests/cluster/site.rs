@@ -52,7 +52,6 @@ impl Site {
             assign(machine, "bp0", &format!("10.0.0.{}/24", machine.id))?;
             let (process, booted) = Booted::boot(lab, machine, Path::new("/"), "mount -t bpf bpf sys/fs/bpf\n")?;
             booted.write("/usr/bin/baton", 0o755, fs::read(Baton::binary()?)?)?;
-            booted.write("/etc/hosts", 0o644, format!("127.0.0.1 localhost\n127.0.1.1 {}\n", machine.name))?;
             booted.write("/etc/systemd/system/baton.service", 0o644, UNIT)?;
             booted.run(&["systemctl", "daemon-reload"])?;
             members.insert(machine.name.clone(), booted);
