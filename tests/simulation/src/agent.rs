@@ -6,6 +6,7 @@
 //! grow old.
 
 mod executor;
+mod freshness;
 mod platform;
 mod raft_io;
 
@@ -18,9 +19,8 @@ use std::{
 use baton_cluster::{
     core::{RequestRefused, Settings},
     entry::Entry,
-    ids::{CommandId, Index, MILLISECOND, Nanos, VoterId},
+    ids::{CommandId, Index, Nanos, VoterId},
     message::AdminRequest,
-    placement::Ineligibility,
     storage_requests::{StorageRequest, StorageRequestRefused},
 };
 use baton_node::{Exit, Input, Node, Reply, Turn, Wait};
@@ -214,7 +214,11 @@ pub fn run(world: &mut World, position: usize, at: Instant) {
     for _ in 0..TURNS_MAX {
         let turn = node.turn(&mut platform::io(&RefCell::new(platform::Host { world, position, process })));
         while let Ok(response) = process.responses.1.try_recv() {
-            respond(world, position, process, response, was_preempted);
+            // A preempted loop inevitably acts on an old view.
+            if !was_preempted {
+                freshness::check(world, position, node, &response);
+            }
+            respond(world, position, process, response);
         }
         raft_io::flush(world, position, process);
         match turn {
@@ -267,7 +271,7 @@ fn exit_agent(world: &mut World, position: usize, exit: Exit) {
     }
 }
 
-fn respond(world: &mut World, position: usize, process: &mut Process, response: Response, was_preempted: bool) {
+fn respond(world: &mut World, position: usize, process: &mut Process, response: Response) {
     match response {
         Response::Request(id, result) => {
             if let Err(description) = world.checker.commands.check_outcome(id, &result) {
@@ -275,32 +279,10 @@ fn respond(world: &mut World, position: usize, process: &mut Process, response: 
             }
             let Err(refused) = result else { return };
             world.trace_line(Some(position), || format!("  request refused: {refused}"));
-            // A preempted loop inevitably acts on an old view.
-            if !was_preempted {
-                check_refusal(world, position, &refused);
-            }
         }
         Response::Storage(query, answer) => world.storage_answered(position, query, answer),
         Response::Forwarded(from, entry) => {
             process.raft.message(world.machines[position].local(world.now), from, RaftMessage::Forward(entry));
         }
-    }
-}
-
-/// Checks that a request is not refused because of an unreachable node whose heartbeats arrive.
-fn check_refusal(world: &mut World, position: usize, refused: &RequestRefused) {
-    let RequestRefused::Ineligible { node, reason, .. } = refused else { return };
-    let machine = &world.machines[position];
-    let Some(peer) = machine.kernel.as_ref().and_then(|kernel| kernel.view().remove(node)) else { return };
-    // A view may be 1 ms old, so it can lack a newer heartbeat.
-    let recent = 2 * MILLISECOND..world.timing.lease_ns / 2;
-    let is_recent = |at: Nanos| recent.contains(&machine.local(world.now).saturating_sub(at));
-    if is_recent(peer.last_seen)
-        && is_recent(peer.last_acknowledged)
-        && reason.contains(&Ineligibility::Unreachable.to_string())
-    {
-        let description =
-            format!("stale view: {} considers {node} unreachable, although its heartbeats arrive", machine.id);
-        world.checker.record_violation(world.now, description);
     }
 }
