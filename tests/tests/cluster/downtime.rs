@@ -42,7 +42,9 @@ fn events(scene: &Scene, machine: &Machine, scope: &str) -> Result<Vec<Event>> {
 fn record(scene: &Scene, machine: &Machine, owner: usize) -> Result<FailoverRecord> {
     wait::until_some(TIMEOUT, &format!("a record with a downtime on {}", machine.name), || {
         let events = events(scene, machine, "--local")?;
-        let last = events.iter().rev().filter_map(Event::failover).find(|record| record.group.is_some());
+        // A record is written when it is complete, which may be after that of the next epoch.
+        let records = events.iter().filter_map(Event::failover).filter(|record| record.group.is_some());
+        let last = records.max_by_key(|record| record.epoch);
         let is_final = |record: &&FailoverRecord| record.downtime_ns.is_some() && !record.ongoing;
         Ok(last.filter(is_final).filter(|record| record.to.as_ref() == Some(&scene.lab.nodes[owner].name)).cloned())
     })
