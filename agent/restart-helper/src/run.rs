@@ -65,6 +65,9 @@ pub fn run() -> anyhow::Result<()> {
     };
     if settings.realtime {
         realtime::lock_memory()?;
+        // This thread reports progress in place of the core. The new agent starts at a real-time
+        // priority, and would otherwise starve it until the other members consider this node hung.
+        realtime::become_fifo(realtime::CORE_PRIORITY)?;
     }
     write_line(READY)?;
     let last: HandoverState =

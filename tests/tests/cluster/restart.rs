@@ -1,12 +1,12 @@
 //! Tests reloads: the VIPs keep serving and the owner does not change, unless the new agent fails
 //! to start.
 
-use std::{fs, os::unix::fs::symlink, path::Path, thread, time::Duration};
+use std::{fs, os::unix::fs::symlink, path::Path, process::Command, thread, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use baton_host::clock;
 use baton_lab::{
-    baton::{Baton, CLUSTER},
+    baton::{Baton, CLUSTER, Profile},
     lock::Exclusive,
     scene::Scene,
     stall::repeat_if_stalled,
@@ -83,6 +83,22 @@ fn reload_of_the_owner_is_hitless() -> Result<()> {
             Ok(fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?.trim().is_empty())
         })?;
         Ok(())
+    })
+}
+
+/// The new agent loads its BPF programs on the CPU that the restart helper needs.
+#[test]
+fn reload_of_an_owner_with_one_cpu_is_hitless() -> Result<()> {
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = scene("restart-one-cpu", Baton::new(Profile::named("default")?))?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let machine = scene.lab.nodes[owner].clone();
+        let pid = scene.system.process(owner).context("the owner's agent is not running")?.pid();
+        let cpu = rustix::thread::sched_getcpu();
+        let pinned = Command::new("taskset").args(["-acp", &cpu.to_string(), &pid.to_string()]).output()?;
+        ensure!(pinned.status.success(), "{pinned:?}");
+        (0..2).try_for_each(|_| assert_hitless_restart(&mut scene, &machine, reload_in_place(&machine)))
     })
 }
 
