@@ -4,7 +4,7 @@
 use std::{fs, os::unix::fs::symlink, path::Path, process::Command, thread, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use baton_host::clock;
+use baton_host::{clock, realtime::PriorityBoost};
 use baton_lab::{
     baton::{Baton, CLUSTER, Profile},
     lock::Exclusive,
@@ -14,7 +14,10 @@ use baton_lab::{
     topology::Spec,
     wait,
 };
-use rustix::process::Signal;
+use rustix::{
+    process::Signal,
+    thread::{CpuSet, sched_getcpu, sched_setaffinity},
+};
 
 use super::{MILLISECOND, STEADY_WINDOW, TIMEOUT, default_agents, scene, short_lease_agents};
 
@@ -86,7 +89,8 @@ fn reload_of_the_owner_is_hitless() -> Result<()> {
     })
 }
 
-/// The new agent loads its BPF programs on the CPU that the restart helper needs.
+/// A starting agent loads its BPF programs at a real-time priority, which takes a second on a slow
+/// machine. The test occupies the CPU in the same way, so that it does not depend on the machine's speed.
 #[test]
 fn reload_of_an_owner_with_one_cpu_is_hitless() -> Result<()> {
     repeat_if_stalled(|| {
@@ -95,11 +99,26 @@ fn reload_of_an_owner_with_one_cpu_is_hitless() -> Result<()> {
         let owner = scene.wait_until_steady(TIMEOUT)?;
         let machine = scene.lab.nodes[owner].clone();
         let pid = scene.system.process(owner).context("the owner's agent is not running")?.pid();
-        let cpu = rustix::thread::sched_getcpu();
+        let cpu = sched_getcpu();
         let pinned = Command::new("taskset").args(["-acp", &cpu.to_string(), &pid.to_string()]).output()?;
         ensure!(pinned.status.success(), "{pinned:?}");
-        (0..2).try_for_each(|_| assert_hitless_restart(&mut scene, &machine, reload_in_place(&machine)))
+        assert_hitless_restart(&mut scene, &machine, |scene| exit_and_restart(scene, owner, |_| occupy(cpu)))
     })
+}
+
+/// Keeps a CPU busy for 800 ms, or twice the hang timeout, at the priority of a starting agent.
+fn occupy(cpu: usize) -> Result<()> {
+    let busy = thread::spawn(move || {
+        let mut cpus = CpuSet::new();
+        cpus.set(cpu);
+        sched_setaffinity(None, &cpus)?;
+        let (_boost, until) = (PriorityBoost::begin()?, clock::now() + 800 * MILLISECOND);
+        while clock::now() < until {
+            std::hint::spin_loop();
+        }
+        Ok(())
+    });
+    busy.join().expect("the thread does not panic")
 }
 
 #[test]
