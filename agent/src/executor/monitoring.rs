@@ -16,7 +16,11 @@ use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
 use baton_resources::{Health, Operation, Readiness, ResourceError};
 
+/// A readiness check delays a takeover, so its timeout is short.
 const READINESS_TIMEOUT: Duration = Duration::from_millis(250);
+/// A busy machine can miss that timeout. The check is then repeated sooner, and the previous result
+/// stands until the checks have timed out for a whole interval.
+const READINESS_RETRY_INTERVAL: Nanos = 1_000 * MILLISECOND;
 const READINESS_INTERVAL: Nanos = 2_000 * MILLISECOND;
 /// After this many consecutive interruptions, only a stop cancels the monitor operations.
 const INTERRUPTIONS_MAX: u32 = 3;
@@ -26,6 +30,8 @@ pub(super) struct Monitor {
     /// How often in a row other input has canceled the monitor operations.
     interruptions: u32,
     readiness_due: Nanos,
+    /// When the first of the consecutive readiness checks that timed out began.
+    timing_out_since: Option<Nanos>,
     /// The last reported reason why this node cannot take over the group.
     unready: Option<String>,
 }
@@ -123,6 +129,13 @@ impl Monitor {
             None
         };
         let Some(unready) = inbox.run_cancellable(CancelOn::Stop, first_reason).await else { return };
+        let has_timed_out = unready.as_ref().is_some_and(|unready| unready.has_timed_out);
+        self.timing_out_since = has_timed_out.then(|| self.timing_out_since.unwrap_or(now));
+        if self.timing_out_since.is_some_and(|since| now < since + READINESS_INTERVAL) {
+            self.readiness_due = now + READINESS_RETRY_INTERVAL;
+            return;
+        }
+        let unready = unready.map(|unready| unready.reason);
         if self.unready != unready {
             self.unready.clone_from(&unready);
             group.report(Report::Readiness(group.id.clone(), unready));
@@ -164,16 +177,23 @@ async fn poll_standbys(group: &mut LocalGroup, inbox: &mut Inbox) -> bool {
     has_polled
 }
 
+/// The result of a readiness check that did not pass.
+pub(super) struct Unready {
+    pub reason: String,
+    has_timed_out: bool,
+}
+
 /// Returns why a resource is not ready for a takeover by this node, if it is not.
-pub(super) async fn unready_reason(slot: &mut Slot, timeout: Duration) -> Option<String> {
+pub(super) async fn unready_reason(slot: &mut Slot, timeout: Duration) -> Option<Unready> {
     let name = slot.resource.name().to_owned();
-    match slot.resource.readiness().within(timeout, &name, Operation::Readiness).await {
-        Ok(Readiness::Ready) => None,
-        Ok(Readiness::NotReady(why)) => Some(format!("{name}: {why}")),
+    let (reason, has_timed_out) = match slot.resource.readiness().within(timeout, &name, Operation::Readiness).await {
+        Ok(Readiness::Ready) => return None,
+        Ok(Readiness::NotReady(why)) => (format!("{name}: {why}"), false),
         // This limit is not configurable, so the general advice for timeouts does not apply.
         Err(ResourceError::TimedOut { .. }) => {
-            Some(format!("{name}: no response within {timeout:?}; check the node's load"))
+            (format!("{name}: no response within {timeout:?}; check the node's load"), true)
         }
-        Err(error) => Some(error.to_string()),
-    }
+        Err(error) => (error.to_string(), false),
+    };
+    Some(Unready { reason, has_timed_out })
 }

@@ -159,8 +159,8 @@ pub(super) async fn receive(
     // Refuse before the owner migrates a resource, because afterward it could only be restarted.
     for slot in &mut group.stack.slots {
         let timeout = slot.resource.timeouts().of(Operation::Readiness);
-        if let Some(why) = unready_reason(slot, timeout).await {
-            return Some(Err(why));
+        if let Some(unready) = unready_reason(slot, timeout).await {
+            return Some(Err(unready.reason));
         }
         if migration_timeout.is_some()
             && slot.standby_mode.is_symmetric()

@@ -3,6 +3,7 @@
 
 mod migration;
 mod random_failures;
+mod readiness;
 mod reconfiguration;
 mod scripted;
 
