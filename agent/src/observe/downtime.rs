@@ -51,8 +51,9 @@ pub struct ServiceReport {
 #[derive(Debug, Default)]
 pub struct ServiceWatch {
     groups: BTreeMap<GroupId, Known>,
-    /// Changes that the other members have not been sent yet.
-    unsent: Vec<ServiceReport>,
+    /// Changes that the other members have not been sent yet. Their ages are computed when they are
+    /// sent, because this thread may lag behind the events.
+    unsent: Vec<(GroupId, Known)>,
     /// A summary of the peers' state. When it changes, a peer may have missed a report.
     peers: (u16, u16, u64),
     repeat_at: Nanos,
@@ -62,7 +63,7 @@ pub struct ServiceWatch {
     is_cut_off: Option<bool>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Known {
     epoch: Epoch,
     service: ServiceState,
@@ -120,7 +121,7 @@ impl Component for ServiceWatch {
                     other => other.clone(),
                 };
                 if self.set(now, group, *epoch, service, context) {
-                    self.unsent.extend(self.groups.get(group).map(|known| known.report(now, group)));
+                    self.unsent.extend(self.groups.get(group).map(|known| (group.clone(), known.clone())));
                 }
             }
             Event::Cluster(ClusterEvent::SplitBrainEnded(other)) => {
@@ -194,7 +195,7 @@ impl Component for ServiceWatch {
                 && known.update(at, group.epoch, &service)
             {
                 if is_mine && service != ServiceState::Off {
-                    self.unsent.push(known.report(now, id));
+                    self.unsent.push((id.clone(), known.clone()));
                 }
                 context.act(Action::RecordService(at, id.clone(), group.epoch, service));
             }
@@ -225,7 +226,7 @@ impl ServiceWatch {
         let reports = snapshot.peers().filter_map(|peer| core.report_of(peer));
         let incarnations = reports.fold(0, |sum, report| report.incarnation.wrapping_add(sum));
         let peers = (core.unreachable_mask(), core.disconnected_mask(), incarnations);
-        let mut reports = std::mem::take(&mut self.unsent);
+        let mut reports: Vec<_> = self.unsent.drain(..).map(|(id, known)| known.report(now, &id)).collect();
         if std::mem::replace(&mut self.peers, peers) != peers || !reports.is_empty() {
             (self.repeat_at, self.repeat_interval) = (now + REPEAT.first, REPEAT.first);
         } else if now >= self.repeat_at {
@@ -354,6 +355,27 @@ fn shorten(error: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::components::testing::{Fixture, cluster, sent, web};
+
+    #[test]
+    fn a_report_includes_the_delay_of_the_thread_that_sends_it() {
+        const DELAY: Nanos = 700 * MILLISECOND;
+        let (mut node, mut watch) = (Fixture::new(&cluster()), ServiceWatch::default());
+        node.deliver(&mut watch, Event::ConfigChanged);
+        for event in [Event::GroupStarted(web(), 1), Event::GroupFailed(web(), 1, ServiceState::Failed("gone".into()))]
+        {
+            let ((), actions) = node.call(|context| {
+                watch.on_event(&event, context);
+                context.now += DELAY;
+                watch.update(context);
+            });
+            let age = sent(actions).into_iter().find_map(|(_, message)| match message {
+                PeerMessage::Service(reports) => Some(reports[0].for_ns),
+                _ => None,
+            });
+            assert_eq!(age, Some(DELAY));
+        }
+    }
 
     #[test]
     fn a_start_is_an_outage_only_if_the_group_was_served_before() {
