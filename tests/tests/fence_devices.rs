@@ -149,12 +149,14 @@ fn unresponsive_slow_or_refusing_controller_is_bounded_by_the_timeout() -> Resul
     bmc.pause()?;
     let began = Instant::now();
     let error = site.off(&devices)?.unwrap_err().to_string();
-    ensure!(error.contains("no response within 3s"), "{error}");
+    // The attempt and its first call have the same limit, so either of them may expire first.
+    ensure!(error.contains("no response within 3s") || error.contains("`off` timed out after 3s"), "{error}");
     // Allow for a busy machine. A delay of ten more seconds would indicate another timeout.
     ensure!(began.elapsed() < devices.max_duration(LB1) + Duration::from_secs(10), "{:?}", began.elapsed());
     bmc.resume()?;
     ensure!(bmc.has_power()?);
 
+    let devices = site.devices(&["timeout = \"30s\""])?;
     let password = site.lab.dir().path().join("password");
     fs::write(&password, "wr0ng-one\n")?;
     let error = site.off(&devices)?.unwrap_err().to_string();
@@ -165,7 +167,6 @@ fn unresponsive_slow_or_refusing_controller_is_bounded_by_the_timeout() -> Resul
     fs::write(&password, PASSWORD)?;
 
     bmc.set_delay(Duration::from_secs(4))?;
-    let devices = site.devices(&["timeout = \"30s\""])?;
     let fenced = site.off(&devices)?.context("the delayed power-off failed")?;
     ensure!(!bmc.has_power()? && fenced.took >= Duration::from_secs(4), "{fenced:?}");
     Ok(())
