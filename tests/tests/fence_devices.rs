@@ -149,8 +149,7 @@ fn unresponsive_slow_or_refusing_controller_is_bounded_by_the_timeout() -> Resul
     bmc.pause()?;
     let began = Instant::now();
     let error = site.off(&devices)?.unwrap_err().to_string();
-    // The attempt and its first call have the same limit, so either of them may expire first.
-    ensure!(error.contains("no response within 3s") || error.contains("`off` timed out after 3s"), "{error}");
+    ensure!(error.contains("no response within 3s"), "{error}");
     // Allow for a busy machine. A delay of ten more seconds would indicate another timeout.
     ensure!(began.elapsed() < devices.max_duration(LB1) + Duration::from_secs(10), "{:?}", began.elapsed());
     bmc.resume()?;

@@ -24,6 +24,8 @@ use crate::output::last_lines;
 const EXIT_OFF: i32 = 2;
 /// The maximum size of a secret file.
 const SECRET_BYTES_MAX: u64 = 64 << 10;
+/// How long after the device's timeout a fence agent is killed if its caller has stalled.
+const BACKSTOP_MARGIN: Duration = Duration::from_secs(5);
 
 /// The power state of a node or an outlet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,19 +71,14 @@ pub(super) struct Outlet<'a> {
 }
 
 /// Runs the `on` or `off` action for an outlet.
-pub(super) async fn set_power(
-    device: &FenceDevice,
-    outlet: Outlet<'_>,
-    wanted: Power,
-    limit: Duration,
-) -> Result<(), AgentError> {
-    let done = call(device, outlet, wanted.as_str(), limit).await?;
+pub(super) async fn set_power(device: &FenceDevice, outlet: Outlet<'_>, wanted: Power) -> Result<(), AgentError> {
+    let done = call(device, outlet, wanted.as_str()).await?;
     if done.success { Ok(()) } else { Err(action_error(device, wanted.as_str(), &done)) }
 }
 
 /// Queries the power state of an outlet.
-pub(super) async fn status(device: &FenceDevice, outlet: Outlet<'_>, limit: Duration) -> Result<Power, AgentError> {
-    let done = call(device, outlet, "status", limit).await?;
+pub(super) async fn status(device: &FenceDevice, outlet: Outlet<'_>) -> Result<Power, AgentError> {
+    let done = call(device, outlet, "status").await?;
     match done.status {
         ExitReason::Code(0) => Ok(Power::On),
         ExitReason::Code(EXIT_OFF) => Ok(Power::Off),
@@ -89,13 +86,9 @@ pub(super) async fn status(device: &FenceDevice, outlet: Outlet<'_>, limit: Dura
     }
 }
 
-/// Runs the fence agent once. Dropping the future kills the agent and its children.
-async fn call(
-    device: &FenceDevice,
-    outlet: Outlet<'_>,
-    action: &str,
-    limit: Duration,
-) -> Result<CommandOutput, AgentError> {
+/// Runs the fence agent once. The caller enforces the device's timeout by dropping the future, which
+/// kills the agent and its children.
+async fn call(device: &FenceDevice, outlet: Outlet<'_>, action: &str) -> Result<CommandOutput, AgentError> {
     let spawn_error = |error: io::Error| {
         AgentError::new(format!("cannot run the fence agent ({error})"), "check `dmesg` and try again")
     };
@@ -107,17 +100,11 @@ async fn call(
     let blocking = move || {
         let secrets = read_secrets(&device)?;
         let input = input(&device, &secrets, &action, &node, plug.as_deref());
+        let limit = device.timeout() + BACKSTOP_MARGIN;
         let done = run_with_input::<&str>(&program, &[], input.as_bytes(), limit, cancelled.as_fd());
         let known: Vec<String> = secrets.into_iter().map(|(_, secret)| secret).collect();
-        done.map(|done| CommandOutput { output: secrets::redact_values(&known, &done.output), ..done }).map_err(
-            |error| match error.kind() {
-                io::ErrorKind::TimedOut => AgentError::new(
-                    format!("`{action}` timed out after {limit:?}"),
-                    "check that the device is reachable from this node, or increase its `timeout`",
-                ),
-                _ => spawn_error(error),
-            },
-        )
+        let done = done.map_err(spawn_error)?;
+        Ok(CommandOutput { output: secrets::redact_values(&known, &done.output), ..done })
     };
     tokio::task::spawn_blocking(blocking).await.map_err(|error| spawn_error(io::Error::other(error)))?
 }

@@ -54,6 +54,13 @@ pub(super) fn fabric_agent_error(device: &FenceDevice) -> AgentError {
     )
 }
 
+fn no_response(device: &FenceDevice) -> AgentError {
+    AgentError::new(
+        format!("no response within {:?}", device.timeout()),
+        "check that the device is reachable from this node, or increase its `timeout`",
+    )
+}
+
 impl Device {
     pub fn new(spec: FenceDevice) -> Self {
         Self {
@@ -145,17 +152,13 @@ impl Device {
         let spec = self.adjusted().await.spec;
         let all = async {
             let _session = self.session.lock().await;
-            let no_response = format!("no response within {:?}", spec.timeout());
-            timeout_error = AgentError::new(
-                no_response,
-                "check that the device is reachable from this node, or increase its `timeout`",
-            );
+            timeout_error = no_response(&spec);
             for outlet in self.outlets(node, name) {
-                agent::set_power(&spec, outlet, wanted, spec.timeout()).await?;
+                agent::set_power(&spec, outlet, wanted).await?;
             }
             let verify_started = Instant::now();
             for outlet in self.outlets(node, name) {
-                while agent::status(&spec, outlet, spec.timeout()).await? != wanted {
+                while agent::status(&spec, outlet).await? != wanted {
                     let plug = outlet.plug.map(|plug| format!(" of plug {plug}")).unwrap_or_default();
                     let (requested, actual) = if wanted == Power::Off { ("off", "on") } else { ("on", "off") };
                     timeout_error = AgentError::new(
@@ -188,17 +191,14 @@ impl Device {
             let _session = self.session.lock().await;
             let mut found = Power::Off;
             for outlet in self.outlets(node, name) {
-                if agent::status(&spec, outlet, spec.timeout()).await? == Power::On {
+                if agent::status(&spec, outlet).await? == Power::On {
                     found = Power::On;
                 }
             }
             Ok(found)
         };
-        let no_response = || format!("the status query timed out after {:?}", spec.timeout());
         tokio::select! {
-            done = timeout(spec.timeout(), all) => {
-                done.unwrap_or_else(|_| Err(AgentError::new(no_response(), "check that the device is reachable from this node")))
-            }
+            done = timeout(spec.timeout(), all) => done.unwrap_or_else(|_| Err(no_response(&spec))),
             () = urgent => Err(AgentError::new("the status query was interrupted by a power operation", "try again")),
         }
     }
