@@ -64,6 +64,14 @@ impl Mutation {
         core.or_else(|| Self::KERNEL.iter().find(|(known, _)| *known == name).map(|(_, mutation)| *mutation))
     }
 
+    /// Returns the name that [`Self::named`] accepts.
+    pub fn name(self) -> Option<&'static str> {
+        match self {
+            Self::Core(name) => Some(name),
+            _ => Self::KERNEL.iter().find(|(_, mutation)| *mutation == self).map(|(name, _)| *name),
+        }
+    }
+
     /// Returns whether the rule concerns changes of the voters or of the lease (rule 9).
     pub fn concerns_membership(self) -> bool {
         let core_rules = ["skip_settled", "skip_change_conclusion", "shorten_at_once"];

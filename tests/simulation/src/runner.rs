@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{LEGEND, Options, Report, Statistics, Violation, run, run_once};
+use super::{LEGEND, Mutation, Options, Report, Statistics, Violation, run, run_once};
 
 /// The number of trace lines that are printed for a failing seed.
 const LINES_PRINTED: usize = 400;
@@ -151,11 +151,29 @@ fn write_report(out: &mut impl Write, report: &Report, options: &Options) -> io:
             violation.description
         )?;
     }
+    writeln!(out, "to reproduce: {}", command(seed, options))
+}
+
+/// Returns the command that runs one seed with these options.
+fn command(seed: u64, options: &Options) -> String {
+    let without = options.mutation.and_then(Mutation::name).map_or(String::new(), |name| format!(" --without {name}"));
     let lasting = if options.lasting { " --lasting" } else { "" };
     let replacements = if options.replacements { " --replacements" } else { "" };
-    writeln!(
-        out,
-        "to reproduce: cargo xtask simulate --seeds 1 --from {seed} --voters {}{lasting}{replacements}",
-        report.voters
-    )
+    format!("cargo xtask simulate --seeds 1 --from {seed} --voters {}{without}{lasting}{replacements}", options.voters)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_to_reproduce_a_failure_names_the_disabled_rule() {
+        for name in ["skip_settled", "stale_view"] {
+            let options = Options { mutation: Mutation::named(name), ..Options::new(3) };
+            assert_eq!(
+                command(7, &options),
+                format!("cargo xtask simulate --seeds 1 --from 7 --voters 3 --without {name}")
+            );
+        }
+    }
 }
