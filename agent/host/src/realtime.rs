@@ -1,7 +1,7 @@
 //! Real-time scheduling and locked memory, which keep an overloaded machine from being mistaken for
 //! a dead one.
 
-use std::{io, marker::PhantomData};
+use std::{io, marker::PhantomData, sync::mpsc, thread, time::Duration};
 
 use thiserror::Error;
 
@@ -79,6 +79,40 @@ impl Drop for PriorityBoost {
     }
 }
 
+/// Runs CPU-intensive work at normal priority, so that it does not starve services on the same CPU.
+/// The calling thread regains its real-time priority afterwards, or after `limit`, so that a busy
+/// machine cannot delay the work by more than that.
+pub fn share_cpu_for<T>(limit: Duration, work: impl FnOnce() -> T) -> T {
+    let (caller, priority) = (rustix::thread::gettid(), current_priority());
+    if priority == 0 {
+        return work();
+    }
+    thread::scope(|scope| {
+        let (running, finished) = mpsc::channel::<()>();
+        let timer = move || {
+            set_priority(rustix::thread::gettid(), priority);
+            // Nothing is sent. The wait ends when the sender is dropped or the limit expires.
+            finished.recv_timeout(limit).ok();
+            set_priority(caller, priority);
+        };
+        set_priority(caller, 0);
+        if thread::Builder::new().name("priority".into()).spawn_scoped(scope, timer).is_err() {
+            set_priority(caller, priority);
+        }
+        let result = work();
+        drop(running);
+        result
+    })
+}
+
+/// Returns the SCHED_FIFO priority of the calling thread, or 0 if it has normal priority.
+fn current_priority() -> i32 {
+    let mut parameters = libc::sched_param { sched_priority: 0 };
+    // SAFETY: PID 0 is the calling thread, and `parameters` outlives the call.
+    unsafe { libc::sched_getparam(0, &raw mut parameters) };
+    parameters.sched_priority
+}
+
 /// Gives a thread of this process a SCHED_FIFO priority, or normal priority with 0. A failure is
 /// ignored: lowering a priority is always allowed, and raising it is only an optimization.
 pub fn set_priority(thread: rustix::thread::Pid, priority: i32) {
@@ -143,6 +177,24 @@ mod tests {
             assert_eq!(std::thread::spawn(policy).join().unwrap(), libc::SCHED_OTHER);
             drop(boost);
             assert_eq!(policy(), libc::SCHED_OTHER);
+        })
+        .join()
+        .unwrap();
+    }
+
+    #[test]
+    fn shared_work_regains_its_priority_when_it_ends_or_is_overdue() {
+        thread::spawn(|| {
+            assert_eq!((share_cpu_for(Duration::ZERO, current_priority), current_priority()), (0, 0));
+            become_fifo(5).unwrap();
+            assert_eq!((share_cpu_for(Duration::from_secs(600), current_priority), current_priority()), (0, 5));
+            share_cpu_for(Duration::from_millis(10), || {
+                let deadline = std::time::Instant::now() + Duration::from_secs(30);
+                while current_priority() != 5 {
+                    assert!(std::time::Instant::now() < deadline, "the priority was not restored");
+                    thread::sleep(Duration::from_millis(1));
+                }
+            });
         })
         .join()
         .unwrap();

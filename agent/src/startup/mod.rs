@@ -74,8 +74,8 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     if config.this.realtime {
         realtime::lock_memory()?;
     }
-    // Until the start is complete, at most a restart helper sends this member's heartbeats. The BPF
-    // verifier runs on this thread, which would get little CPU time on a busy machine.
+    // Until the start is complete, at most a restart helper sends this member's heartbeats, so a
+    // busy machine must not delay it.
     let boost = config.this.realtime.then(PriorityBoost::begin).transpose()?;
     panics::abort_on_panic();
     let is_privileged = !privileges::drop_unneeded(&config);

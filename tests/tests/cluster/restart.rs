@@ -1,9 +1,17 @@
 //! Tests reloads: the VIPs keep serving and the owner does not change, unless the new agent fails
 //! to start.
 
-use std::{fs, os::unix::fs::symlink, path::Path, process::Command, thread, time::Duration};
+use std::{
+    fs,
+    os::unix::fs::symlink,
+    path::Path,
+    process::Command,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    thread,
+    time::Duration,
+};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use baton_host::{clock, realtime::PriorityBoost};
 use baton_lab::{
     baton::{Baton, CLUSTER, Profile},
@@ -89,8 +97,8 @@ fn reload_of_the_owner_is_hitless() -> Result<()> {
     })
 }
 
-/// A starting agent loads its BPF programs at a real-time priority, which takes a second on a slow
-/// machine. The test occupies the CPU in the same way, so that it does not depend on the machine's speed.
+/// On a busy machine, a starting agent finishes loading its BPF programs at a real-time priority. The
+/// test occupies the CPU in the same way, so that it does not depend on the machine's speed.
 #[test]
 fn reload_of_an_owner_with_one_cpu_is_hitless() -> Result<()> {
     repeat_if_stalled(|| {
@@ -98,20 +106,67 @@ fn reload_of_an_owner_with_one_cpu_is_hitless() -> Result<()> {
         let mut scene = scene("restart-one-cpu", Baton::new(Profile::named("default")?))?;
         let owner = scene.wait_until_steady(TIMEOUT)?;
         let machine = scene.lab.nodes[owner].clone();
-        let pid = scene.system.process(owner).context("the owner's agent is not running")?.pid();
-        let cpu = sched_getcpu();
-        let pinned = Command::new("taskset").args(["-acp", &cpu.to_string(), &pid.to_string()]).output()?;
-        ensure!(pinned.status.success(), "{pinned:?}");
+        let cpu = confine_to_one_cpu(&mut scene, owner)?;
         assert_hitless_restart(&mut scene, &machine, |scene| exit_and_restart(scene, owner, |_| occupy(cpu)))
     })
+}
+
+/// A busy thread stands for a service. Its longest wait is compared with the duration of the reload,
+/// of which the new agent's verification of the BPF programs is a large part on every machine.
+#[test]
+fn reload_of_an_owner_with_one_cpu_does_not_starve_its_services() -> Result<()> {
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = scene("restart-shared-cpu", Baton::new(Profile::named("default")?))?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let machine = scene.lab.nodes[owner].clone();
+        let cpu = confine_to_one_cpu(&mut scene, owner)?;
+        let (began, is_done) = (clock::now(), AtomicBool::new(false));
+        let (reloaded, longest_wait) = thread::scope(|scope| {
+            let service = scope.spawn(|| longest_wait_on(cpu, &is_done));
+            let reloaded = assert_hitless_restart(&mut scene, &machine, reload_in_place(&machine));
+            is_done.store(true, Relaxed);
+            (reloaded, service.join().expect("the thread does not panic"))
+        });
+        reloaded?;
+        let (longest_wait, ended) = (longest_wait?, clock::now());
+        let limit = (ended - began) / 10;
+        let (waited_ms, reload_ms) = (longest_wait / MILLISECOND, (ended - began) / MILLISECOND);
+        let starved = anyhow!("the service waited for {waited_ms} ms during a reload of {reload_ms} ms");
+        scene.stall.explain((began, ended), limit / 2, if longest_wait < limit { Ok(()) } else { Err(starved) })
+    })
+}
+
+/// Restricts a node's agent, and whatever it starts, to one CPU. Returns that CPU.
+fn confine_to_one_cpu(scene: &mut Scene, node: usize) -> Result<usize> {
+    let pid = scene.system.process(node).context("the agent is not running")?.pid();
+    let cpu = sched_getcpu();
+    let pinned = Command::new("taskset").args(["-acp", &cpu.to_string(), &pid.to_string()]).output()?;
+    ensure!(pinned.status.success(), "{pinned:?}");
+    Ok(cpu)
+}
+
+fn move_to_cpu(cpu: usize) -> Result<()> {
+    let mut cpus = CpuSet::new();
+    cpus.set(cpu);
+    Ok(sched_setaffinity(None, &cpus)?)
+}
+
+/// Runs on a CPU at normal priority until `is_done`, and returns the longest time without running.
+fn longest_wait_on(cpu: usize, is_done: &AtomicBool) -> Result<u64> {
+    move_to_cpu(cpu)?;
+    let (mut last, mut longest) = (clock::now(), 0);
+    while !is_done.load(Relaxed) {
+        let now = clock::now();
+        (last, longest) = (now, longest.max(now - last));
+    }
+    Ok(longest)
 }
 
 /// Keeps a CPU busy for 800 ms, or twice the hang timeout, at the priority of a starting agent.
 fn occupy(cpu: usize) -> Result<()> {
     let busy = thread::spawn(move || {
-        let mut cpus = CpuSet::new();
-        cpus.set(cpu);
-        sched_setaffinity(None, &cpus)?;
+        move_to_cpu(cpu)?;
         let (_boost, until) = (PriorityBoost::begin()?, clock::now() + 800 * MILLISECOND);
         while clock::now() < until {
             std::hint::spin_loop();

@@ -1,6 +1,6 @@
 //! Loads the embedded BPF object and looks up its programs and maps.
 
-use std::{os::fd::AsFd, path::Path};
+use std::{os::fd::AsFd, path::Path, time::Duration};
 
 use aya::{
     Ebpf, EbpfLoader,
@@ -12,6 +12,7 @@ use baton_ebpf::{
     vips::VIP_CELLS,
     wire::LINKS_MAX,
 };
+use baton_host::realtime;
 
 use super::{bpffs, features::Features};
 use crate::{
@@ -101,9 +102,17 @@ pub(crate) const WATCHED: &str = "WATCHED";
 pub(crate) const EXITS: &str = "EXITS";
 const MAPS: [&str; 11] = [CONTROL, PEER, COUNTERS, GATE, VIPS, CELLS, MACS, TENURES, STEER, FLOWS, FRAGMENTS];
 
+/// How long the verifier, which needs about a second of CPU time, shares its CPU with the node's
+/// services. Nothing feeds the watchdog during a reload, and its timeout can be as short as 5 s.
+const SHARED_CPU_LIMIT: Duration = Duration::from_secs(2);
+
 /// Loads the object, including the virtual MAC programs if `macs` is set. If a directory is given,
 /// maps that are pinned there are reused and the others are pinned there.
 pub(crate) fn load(dir: Option<&Path>, macs: bool) -> Result<Ebpf, KernelError> {
+    realtime::share_cpu_for(SHARED_CPU_LIMIT, || load_and_verify(dir, macs))
+}
+
+fn load_and_verify(dir: Option<&Path>, macs: bool) -> Result<Ebpf, KernelError> {
     let mut loader = EbpfLoader::new();
     // The programs have no relocations against kernel types, and parsing the kernel's BTF would
     // dominate the load time.
