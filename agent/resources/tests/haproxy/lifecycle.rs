@@ -1,9 +1,6 @@
 //! Tests of HAProxy's start, adoption, exit, invalid configurations and readiness.
 
-use std::{
-    fs,
-    process::{Child, Command, Stdio},
-};
+use std::fs;
 
 use baton_config::HaproxyFailurePolicy;
 use baton_host::process::Process;
@@ -15,9 +12,12 @@ use baton_resources::{Drainable as _, Health, HealthEvent, ReloadStep, Reloadabl
 
 use rustix::process::Signal;
 
-use crate::lab::{Client, Lab, Node, context, echo_server, isolated, kill, until};
+use crate::{
+    lab::{Lab, Node, context, echo_server, isolated, kill, until},
+    reloads::reload,
+};
 
-const CFG: &str = "global
+pub const CFG: &str = "global
     stats socket DIR/lb1.sock mode 600 level admin
 defaults
     mode tcp
@@ -31,7 +31,7 @@ backend b
     server s1 127.0.0.1:9001
 ";
 
-fn up(lab: &Lab, change: impl FnOnce(&mut baton_config::Haproxy)) -> Node {
+pub fn up(lab: &Lab, change: impl FnOnce(&mut baton_config::Haproxy)) -> Node {
     lab.write("lb1.cfg", CFG);
     let mut spec = lab.spec("lb1");
     change(&mut spec);
@@ -106,118 +106,6 @@ fn assert_exit_is_detected(early: bool) {
         assert_eq!(node.lifecycle_event(), HealthEvent::Restarted);
         lab.ready(&mut node);
         assert_eq!(lab.complete(node.haproxy.start(&context())), Ok(()));
-    });
-}
-
-/// Reloads HAProxy as an operator would, and returns the PID of the new worker.
-fn reload(lab: &Lab, node: &Node) -> u32 {
-    let before = node.worker();
-    begin_reload(lab, before);
-    until(|| node.haproxy.worker().is_some_and(|worker| worker != before), || "the worker was not replaced".into());
-    node.worker()
-}
-
-/// Signals the master of a worker, and waits until it begins to reload.
-fn begin_reload(lab: &Lab, worker: u32) {
-    let log = || fs::read_to_string(lab.path("run/web-haproxy-lb1.log")).unwrap();
-    let reloads = || log().matches("Reloading HAProxy").count();
-    let master = Process::open(worker).unwrap().parent().unwrap();
-    let (master, done) = (Process::open(master).unwrap(), reloads());
-    // A master that has just started misses the signal. One that receives it logs that immediately.
-    let mut signaled_at = std::time::Instant::now();
-    master.signal(Signal::USR2).unwrap();
-    until(
-        || {
-            if signaled_at.elapsed() > std::time::Duration::from_secs(2) && reloads() == done {
-                signaled_at = std::time::Instant::now();
-                master.signal(Signal::USR2).unwrap();
-            }
-            reloads() > done
-        },
-        log,
-    );
-}
-
-/// Delays each fork of the master by 300 ms, as on a loaded machine, until this is dropped.
-struct SlowMaster(Child);
-
-impl SlowMaster {
-    fn of(worker: u32) -> Self {
-        let master = Process::open(worker).unwrap().parent().unwrap();
-        let mut strace = Command::new("strace");
-        strace.args(["-e", "trace=clone,clone3,fork,vfork", "-e", "inject=clone,clone3,fork,vfork:delay_enter=300000"]);
-        let child = strace.args(["-o", "/dev/null", "-p", &master.to_string()]).stderr(Stdio::null()).spawn().unwrap();
-        let traced = || {
-            fs::read_to_string(format!("/proc/{master}/status"))
-                .unwrap()
-                .contains(&format!("TracerPid:\t{}", child.id()))
-        };
-        until(traced, || "strace did not attach".into());
-        Self(child)
-    }
-}
-
-impl Drop for SlowMaster {
-    fn drop(&mut self) {
-        // strace detaches on SIGTERM.
-        Process::open(self.0.id()).unwrap().signal(Signal::TERM).unwrap();
-        self.0.wait().unwrap();
-    }
-}
-
-#[test]
-fn old_worker_exit_after_an_external_reload_is_not_a_failure() {
-    isolated(|lab| {
-        echo_server(9001);
-        let mut node = up(lab, |_| {});
-        lab.ready(&mut node);
-        // The first worker has no connections, so it exits before the agent has identified its
-        // successor.
-        let first = node.worker();
-        let slow = SlowMaster::of(first);
-        let second = reload(lab, &node);
-        drop(slow);
-        until(|| Process::open(first).is_err(), || "the old worker did not exit".into());
-        // The second worker has a connection, and is still running when the third dies.
-        let mut client = Client::connect(8001);
-        client.echo("before");
-        let third = reload(lab, &node);
-        client.echo("after");
-        assert!(Process::open(second).is_ok());
-        kill(third);
-        let HealthEvent::Died { status, .. } = node.lifecycle_event() else { panic!("expected an exit event") };
-        assert!(status.contains(&format!("worker (process {third})")), "{status}");
-    });
-}
-
-#[test]
-fn a_response_from_a_stopping_worker_does_not_fail_the_monitor() {
-    isolated(|lab| {
-        lab.write("lb1.cfg", &CFG.replace("global", "global\n    grace 1s"));
-        let mut node = lab.node("lb1", lab.spec("lb1"));
-        lab.complete(node.haproxy.start_standby()).unwrap();
-        let old = Process::open(node.worker()).unwrap();
-        begin_reload(lab, old.pid());
-        until(
-            || {
-                assert_eq!(lab.complete(node.haproxy.monitor()), Ok(Health::Running));
-                old.has_exited()
-            },
-            || "the old worker did not exit".into(),
-        );
-    });
-}
-
-#[test]
-fn a_soft_stop_waits_for_an_external_reload() {
-    isolated(|lab| {
-        let mut node = up(lab, |_| {});
-        let _slow = SlowMaster::of(node.worker());
-        begin_reload(lab, node.worker());
-        lab.complete(node.haproxy.drain(&context())).unwrap();
-        let log = fs::read_to_string(lab.path("run/web-haproxy-lb1.log")).unwrap();
-        assert_eq!(log.matches("Reloading HAProxy").count(), 2, "{log}");
-        assert!(!log.contains("Failed to get"), "{log}");
     });
 }
 

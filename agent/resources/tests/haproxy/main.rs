@@ -5,5 +5,6 @@ mod drain;
 mod handover;
 mod lab;
 mod lifecycle;
+mod reloads;
 
 use baton_testbed::namespace;

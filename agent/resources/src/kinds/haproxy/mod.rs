@@ -13,6 +13,7 @@ mod gather;
 mod invocation;
 mod launch;
 mod listener;
+mod loading;
 mod monitor;
 mod outdated;
 mod peers;
@@ -219,7 +220,7 @@ impl Resource for Haproxy {
     }
 
     fn timeouts(&self) -> Timeouts {
-        Timeouts::new(SHORT_TIMEOUT, LONG_TIMEOUT, LONG_TIMEOUT, SHORT_TIMEOUT)
+        Timeouts::new(SHORT_TIMEOUT, LONG_TIMEOUT, LONG_TIMEOUT, LONG_TIMEOUT)
     }
 
     fn probe(&mut self) -> Work<'_, Health> {

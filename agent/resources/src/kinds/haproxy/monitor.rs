@@ -1,31 +1,31 @@
 //! Checks that a worker responds, without mistaking an operator's reload for a failure.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::{
-    SHORT_TIMEOUT,
-    launch::query_worker,
+    LONG_TIMEOUT,
+    launch::{START_TIMEOUT, query_worker},
+    loading::ResponseTimer,
     phase::{Phase, SupervisorState},
-    reload::is_loading,
     runtime::RESPONSE_TIMEOUT,
 };
 use crate::Health;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
-/// How long to retry during a reload. One that cannot bind a port pauses the old worker for 2 s.
-const LOADING_TIMEOUT: Duration = Duration::from_millis(2_500);
-const _: () = assert!(LOADING_TIMEOUT.as_millis() + RESPONSE_TIMEOUT.as_millis() < SHORT_TIMEOUT.as_millis());
+const _: () = assert!(START_TIMEOUT.as_millis() + RESPONSE_TIMEOUT.as_millis() < LONG_TIMEOUT.as_millis());
 
 /// Queries the worker. Around a reload, a query can be reset, or reach a worker that is stopping or
 /// has not been adopted yet, so it is repeated for as long as a single response may take.
 pub fn health(supervisor: &SupervisorState) -> Health {
-    let begin = Instant::now();
+    let mut timer = None;
     loop {
         let Phase::Up(running) = supervisor.phase() else { return Health::Stopped };
-        let limit = if is_loading(&running.master) { LOADING_TIMEOUT } else { RESPONSE_TIMEOUT };
+        let timer = timer.get_or_insert_with(|| ResponseTimer::start(&running.master));
         match query_worker(&running.client, &running.master) {
             Ok(_) => return Health::Running,
-            Err(reason) if begin.elapsed() + RETRY_INTERVAL >= limit => return Health::Failed(reason),
+            Err(reason) if timer.has_expired(&running.master, RESPONSE_TIMEOUT) => {
+                return Health::Failed(reason);
+            }
             Err(_) => std::thread::sleep(RETRY_INTERVAL),
         }
     }

@@ -16,6 +16,7 @@ use super::{
     gather::{gather, out_of_service, servers},
     launch::{Running, START_TIMEOUT, log_tail, query_worker},
     listener::StatsListener,
+    loading::is_loading,
     outdated,
     runtime::{Client, RuntimeError},
     state::{Admin, Server},
@@ -118,13 +119,6 @@ fn settled_worker(running: &Running) -> u32 {
             _ => std::thread::sleep(POLL_INTERVAL),
         }
     }
-}
-
-/// Returns whether the master blocks the reload signal, which it does while a configuration loads.
-pub fn is_loading(master: &Process) -> bool {
-    let status = fs::read_to_string(format!("/proc/{}/status", master.pid())).unwrap_or_default();
-    let blocked = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigBlk:")?.trim(), 16).ok());
-    blocked.is_some_and(|mask| mask & (1 << (Signal::USR2.as_raw() - 1)) != 0)
 }
 
 /// Waits until commands can reach only the new worker. The old one already has the runtime state, so

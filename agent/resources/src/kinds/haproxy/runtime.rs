@@ -4,11 +4,16 @@
 use std::{
     io::{self, Read as _, Write as _},
     net::Shutdown,
-    os::{fd::OwnedFd, unix::net::UnixStream},
+    os::{
+        fd::{AsRawFd as _, OwnedFd},
+        unix::net::UnixStream,
+    },
     path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
+use rustix::fs::{Mode, OFlags};
 use socket2::{Domain, SockAddr, Socket, Type};
 
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,19 +48,36 @@ impl RuntimeError {
 }
 
 /// A client for one stats socket.
+///
+/// An HAProxy that fails to start or reload can leave its own, dead socket at the path, while the
+/// previous worker keeps serving. The client then uses the socket that last responded, because the
+/// group could otherwise be neither moved nor reloaded.
 #[derive(Clone, Debug)]
 pub struct Client {
     path: PathBuf,
+    last_responsive: Arc<Mutex<Option<SocketFile>>>,
+}
+
+#[derive(Clone, Debug)]
+struct SocketFile {
+    /// An `O_PATH` descriptor, which still leads to the socket when its name is gone.
+    handle: Arc<OwnedFd>,
+    is_displaced: bool,
 }
 
 impl Client {
     /// Creates a client without connecting.
     pub fn new(path: &Path) -> Self {
-        Self { path: path.to_owned() }
+        Self { path: path.to_owned(), last_responsive: Arc::default() }
     }
 
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Returns whether the last response came from a socket that the path no longer leads to.
+    pub fn is_displaced(&self) -> bool {
+        self.last_responsive().as_ref().is_some_and(|file| file.is_displaced)
     }
 
     /// Sends a command, or several separated by `;`, and returns the response.
@@ -87,7 +109,7 @@ impl Client {
         let command = command.chars().take(120).collect::<String>();
         let no_response =
             |source| RuntimeError::NoResponse { path: self.path.clone(), command: command.clone(), source };
-        let mut stream = self.connect().map_err(unreachable)?;
+        let (mut stream, file) = self.connect().map_err(unreachable)?;
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
         stream.set_write_timeout(Some(RESPONSE_TIMEOUT)).map_err(no_response)?;
         stream.write_all(request.as_bytes()).map_err(no_response)?;
@@ -114,6 +136,9 @@ impl Client {
                 return Err(RuntimeError::TooLong { command });
             }
         }
+        if !answer.is_empty() {
+            *self.last_responsive() = Some(file);
+        }
         let answer = String::from_utf8_lossy(&answer).into_owned();
         let first = answer.trim_start().lines().next().unwrap_or("");
         if first.starts_with("Unknown command") || first.starts_with("Permission denied") {
@@ -122,12 +147,35 @@ impl Client {
         Ok(answer)
     }
 
+    fn connect(&self) -> io::Result<(UnixStream, SocketFile)> {
+        let at_path = || SocketFile::open(&self.path)?.connect();
+        match at_path() {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => {
+                let Some(earlier) = self.last_responsive().clone() else { return Err(error) };
+                // The error about the path is the one that an operator can act on.
+                SocketFile { is_displaced: true, ..earlier }.connect().or(Err(error))
+            }
+            result => result,
+        }
+    }
+
+    fn last_responsive(&self) -> MutexGuard<'_, Option<SocketFile>> {
+        self.last_responsive.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl SocketFile {
+    fn open(path: &Path) -> io::Result<Self> {
+        let handle = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+        Ok(Self { handle: Arc::new(handle), is_displaced: false })
+    }
+
     /// Connects without blocking, so that a full listen backlog is an error.
-    fn connect(&self) -> io::Result<UnixStream> {
+    fn connect(self) -> io::Result<(UnixStream, Self)> {
         let socket = Socket::new(Domain::UNIX, Type::STREAM.cloexec(), None)?;
         socket.set_nonblocking(true)?;
-        socket.connect(&SockAddr::unix(&self.path)?)?;
+        socket.connect(&SockAddr::unix(format!("/proc/self/fd/{}", self.handle.as_raw_fd()))?)?;
         socket.set_nonblocking(false)?;
-        Ok(UnixStream::from(OwnedFd::from(socket)))
+        Ok((UnixStream::from(OwnedFd::from(socket)), self))
     }
 }

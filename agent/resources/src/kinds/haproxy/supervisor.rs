@@ -17,6 +17,7 @@ use super::{
     Setup,
     exit_watch::{ExitWatches, death, is_replaced},
     launch::{self, Running, bring_up, log_file, query_worker, truncate_log},
+    loading::ResponseTimer,
     outdated,
     phase::{Phase, SupervisorState},
     readiness::query_readiness,
@@ -275,7 +276,7 @@ impl SupervisorLoop {
     /// Switches to the current worker, which a reload may have replaced. Returns whether a worker
     /// is serving.
     fn track_worker(&self, before: &Running) -> bool {
-        let begin = Instant::now();
+        let mut timer = ResponseTimer::start(&before.master);
         loop {
             if let Ok((worker, release)) = query_worker(&before.client, &before.master) {
                 if worker.pid() != before.worker.pid() {
@@ -288,7 +289,7 @@ impl SupervisorLoop {
                 return true;
             }
             let limit = if is_replaced(before) { RELOADED_WORKER_TIMEOUT } else { NEW_WORKER_TIMEOUT };
-            if before.master.has_exited() || begin.elapsed() >= limit || self.is_shutting_down() {
+            if before.master.has_exited() || timer.has_expired(&before.master, limit) || self.is_shutting_down() {
                 return false;
             }
             std::thread::sleep(NEW_WORKER_POLL_INTERVAL);
@@ -323,13 +324,7 @@ impl SupervisorLoop {
             }
             Err(error) => vec![format!("{error}; {}", error.remedy())],
         };
-        let warning = outdated::changed_file(&self.setup, running).map(|file| {
-            let (node, group) = (&self.setup.node, &self.setup.group);
-            format!(
-                "{} on {node} has changed since HAProxy loaded it; run `baton resource reload {group} haproxy`",
-                file.display()
-            )
-        });
+        let warning = self.current_warning(running);
         if self.warning != warning {
             self.warning.clone_from(&warning);
             self.report(HealthEvent::Warning(warning));
@@ -342,6 +337,20 @@ impl SupervisorLoop {
                 HealthEvent::Recovered
             });
         }
+    }
+
+    fn current_warning(&self, running: &Running) -> Option<String> {
+        let (node, group) = (&self.setup.node, &self.setup.group);
+        let reload = format!("run `baton resource reload {group} haproxy`");
+        if running.client.is_displaced() {
+            return Some(format!(
+                "the HAProxy stats socket {} on {node} was removed or replaced, for example by a failed reload; \
+                 {reload}, and restart HAProxy if this warning remains",
+                running.client.path().display()
+            ));
+        }
+        let file = outdated::changed_file(&self.setup, running)?;
+        Some(format!("{} on {node} has changed since HAProxy loaded it; {reload}", file.display()))
     }
 
     fn set_down(&self, reason: String) {
