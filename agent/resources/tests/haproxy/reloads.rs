@@ -29,25 +29,37 @@ pub fn reload(lab: &Lab, node: &Node) -> u32 {
     node.worker()
 }
 
-/// Signals the master of a worker, and waits until it begins to reload.
+/// Signals the master of a worker, and waits until it is loading or has loaded the configuration.
 fn begin_reload(lab: &Lab, worker: u32) {
-    let log = || fs::read_to_string(lab.path("run/web-haproxy-lb1.log")).unwrap();
-    let reloads = || log().matches("Reloading HAProxy").count();
-    let master = Process::open(worker).unwrap().parent().unwrap();
-    let (master, done) = (Process::open(master).unwrap(), reloads());
-    // A master that has just started misses the signal. One that receives it logs that immediately.
-    let mut signaled_at = std::time::Instant::now();
+    let count = |text| log(lab).matches(text).count();
+    let results = || count("Loading success") + count("Loading failure") + count("Failed to load");
+    let master = idle_master(worker);
+    let (begun, ended) = (count("Reloading HAProxy"), results());
     master.signal(Signal::USR2).unwrap();
-    until(
-        || {
-            if signaled_at.elapsed() > Duration::from_secs(2) && reloads() == done {
-                signaled_at = std::time::Instant::now();
-                master.signal(Signal::USR2).unwrap();
-            }
-            reloads() > done
-        },
-        log,
-    );
+    // The master logs the reload before it blocks the signal.
+    until(|| count("Reloading HAProxy") > begun, || log(lab));
+    until(|| !accepts_reload(&master) || results() > ended, || log(lab));
+}
+
+/// Returns the master of a worker once it accepts a reload. A worker can respond while its master is
+/// still starting.
+fn idle_master(worker: u32) -> Process {
+    let master = Process::open(Process::open(worker).unwrap().parent().unwrap()).unwrap();
+    until(|| accepts_reload(&master), || "the master did not finish loading".into());
+    master
+}
+
+fn accepts_reload(master: &Process) -> bool {
+    let status = fs::read_to_string(format!("/proc/{}/status", master.pid())).unwrap();
+    let has_signal = |field: &str| {
+        let mask = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
+        u64::from_str_radix(mask.trim(), 16).unwrap() & (1 << (Signal::USR2.as_raw() - 1)) != 0
+    };
+    has_signal("SigCgt:") && !has_signal("SigBlk:")
+}
+
+fn log(lab: &Lab) -> String {
+    fs::read_to_string(lab.path("run/web-haproxy-lb1.log")).unwrap()
 }
 
 /// Delays each fork of the master until this is dropped.
@@ -55,7 +67,7 @@ struct SlowMaster(Child);
 
 impl SlowMaster {
     fn of(worker: u32, delay: Duration) -> Self {
-        let master = Process::open(worker).unwrap().parent().unwrap();
+        let master = idle_master(worker).pid();
         let mut strace = Command::new("strace");
         let inject = format!("inject=clone,clone3,fork,vfork:delay_enter={}", delay.as_micros());
         strace.args(["-e", "trace=clone,clone3,fork,vfork", "-e", &inject]);
@@ -116,7 +128,7 @@ fn a_response_from_a_stopping_worker_does_not_fail_the_monitor() {
                 assert_eq!(lab.complete(node.haproxy.monitor()), Ok(Health::Running));
                 old.has_exited()
             },
-            || "the old worker did not exit".into(),
+            || format!("the old worker did not exit: {}", log(lab)),
         );
     });
 }
@@ -128,7 +140,7 @@ fn a_soft_stop_waits_for_an_external_reload() {
         let _slow = SlowMaster::of(node.worker(), SLOW_FORK);
         begin_reload(lab, node.worker());
         lab.complete(node.haproxy.drain(&context())).unwrap();
-        let log = fs::read_to_string(lab.path("run/web-haproxy-lb1.log")).unwrap();
+        let log = log(lab);
         assert_eq!(log.matches("Reloading HAProxy").count(), 2, "{log}");
         assert!(!log.contains("Failed to get"), "{log}");
     });
@@ -172,19 +184,18 @@ fn failed_reloads_leave_haproxy_healthy_and_can_be_repaired() {
     isolated(|lab| {
         let mut node = up(lab, |_| {});
         let (worker, _taken) = (node.worker(), TcpListener::bind("127.0.0.1:8002").unwrap());
-        let log = || fs::read_to_string(lab.path("run/web-haproxy-lb1.log")).unwrap();
         for (line, error) in [("no-such-keyword", "unknown keyword"), ("bind 127.0.0.1:8002", "cannot bind socket")] {
             lab.write("lb1.cfg", &CFG.replace("default_backend", &format!("{line}\n    default_backend")));
             begin_reload(lab, worker);
             let mut is_healthy = || lab.complete(node.haproxy.monitor()) == Ok(Health::Running);
             until(
                 || {
-                    assert!(is_healthy(), "{}", log());
-                    log().contains(error)
+                    assert!(is_healthy(), "{}", log(lab));
+                    log(lab).contains(error)
                 },
-                log,
+                || log(lab),
             );
-            assert!(is_healthy(), "{}", log());
+            assert!(is_healthy(), "{}", log(lab));
         }
         lab.write("lb1.cfg", CFG);
         lab.complete(node.haproxy.reload(ReloadStep::Apply)).unwrap();
