@@ -46,4 +46,5 @@ mod step;
 pub mod storage_right;
 #[cfg(test)]
 mod test_bench;
+pub mod time;
 pub mod timing;
