@@ -38,6 +38,7 @@ pub mod rollout;
 
 // Types and helpers that the components share.
 pub mod backoff;
+pub mod exchange;
 pub mod ids;
 pub mod mutations;
 pub mod names;
