@@ -21,6 +21,7 @@ use crate::{
     command::{ClusterEvent, Command},
     entry::{DrainSummary, Entry, VotersEntry, Writer},
     failover::{detector::Detector, liveness::LivenessTracker, promises::Promises, rounds::Rounds},
+    health::quorum::Quorum,
     ids::{Epoch, GroupId, Index, Nanos, VoterId},
     leader_duties::{LeaderDuties, membership},
     leadership::{election::Election, handover::Handover},
@@ -294,6 +295,11 @@ impl Core {
     /// groups (rule 5).
     pub fn is_started(&self) -> bool {
         self.context(self.now).started()
+    }
+
+    /// Returns the votes that this member could count on at the last step.
+    pub fn quorum(&self) -> Quorum {
+        self.context(self.now).quorum()
     }
 
     /// Returns the voters in the log that this machine's configuration omits or gives another role.

@@ -23,6 +23,7 @@ pub mod state;
 // The components that the core steps.
 mod admin;
 mod failover;
+pub mod health;
 mod leader_duties;
 mod leadership;
 pub mod pair;

@@ -108,8 +108,7 @@ impl Pending {
         }
         let has_leader = ctx.view.raft.leader.ok_or(RequestRefused::NoLeader);
         if let Err(refused) = validate_request(ctx, &self.request).and(has_leader) {
-            let is_hopeless =
-                refused == RequestRefused::NoLeader && ctx.reachable_voters() * 2 <= ctx.state.voters.len();
+            let is_hopeless = refused == RequestRefused::NoLeader && !ctx.quorum().has_majority();
             let is_final = !refused.is_temporary() || is_hopeless || age >= OBSTACLE_TIMEOUT;
             return (is_final && self.stage == Stage::Unsent).then_some(Err(refused));
         }

@@ -1,0 +1,3 @@
+//! What is wrong with a member, and what follows from it.
+
+pub mod quorum;
