@@ -13,6 +13,7 @@ mod lifecycle;
 mod network;
 mod node;
 mod observe;
+mod peer_calls;
 mod peer_message;
 mod reachability;
 mod recovery;

@@ -1,7 +1,7 @@
 //! Sends `baton resource restart`, `baton resource reload` and `baton group cleanup` to the nodes
 //! concerned, executes them there, and collects the answers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{collections::BTreeSet, time::Duration};
 
 use tokio::sync::oneshot;
 
@@ -12,15 +12,19 @@ use crate::{
     peer_message::PeerMessage,
 };
 use baton_api::resource_request::ResourceRequest;
-use baton_cluster::ids::{GroupId, MILLISECOND, Nanos, VoterId};
+use baton_cluster::{
+    exchange::{Exchange, Request},
+    ids::{GroupId, Nanos, VoterId},
+    time::Instant,
+};
 use baton_config::ClusterConfig;
 use baton_node::GroupEvent;
 use baton_resources::ReloadStep;
 use baton_telemetry::notice::{Notice, NoticeKind};
 
-const CLEANUP_TIMEOUT: Nanos = 2_000 * MILLISECOND;
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of an operation on HAProxy or the VIPs, which have no configurable timeouts.
-const BUILT_IN_TIMEOUT: Nanos = 30_000 * MILLISECOND;
+const BUILT_IN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most requests that wait for answers.
 const PENDING_MAX: usize = 16;
 
@@ -28,29 +32,28 @@ const PENDING_MAX: usize = 16;
 pub type Answer = Result<String, String>;
 
 /// Returns how long the nodes may take to execute a request.
-pub fn timeout(cluster: &ClusterConfig, request: &ResourceRequest) -> Nanos {
+fn timeout(cluster: &ClusterConfig, request: &ResourceRequest) -> Duration {
     let resources = cluster.groups.get(request.group()).into_iter().flat_map(|group| &group.resources);
     let restart_all: Nanos = resources.map(|resource| resource.stop_timeout_ns + resource.start_timeout_ns).sum();
     match request {
         ResourceRequest::Cleanup { .. } => CLEANUP_TIMEOUT,
         ResourceRequest::Reload { step: ReloadStep::Validate, .. } => BUILT_IN_TIMEOUT,
-        ResourceRequest::Reload { .. } | ResourceRequest::Restart { .. } => restart_all + 2 * BUILT_IN_TIMEOUT,
+        ResourceRequest::Reload { .. } | ResourceRequest::Restart { .. } => {
+            Duration::from_nanos(restart_all) + 2 * BUILT_IN_TIMEOUT
+        }
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ResourceRequests {
-    /// The requests of this machine's operators that wait for answers, by number.
-    pending: BTreeMap<u64, Pending>,
-    last_number: u64,
+    /// The requests of this machine's operators that wait for answers.
+    exchange: Exchange<oneshot::Sender<Answer>, Answer>,
 }
 
-#[derive(Debug)]
-struct Pending {
-    reply: oneshot::Sender<Answer>,
-    waiting: BTreeSet<VoterId>,
-    answers: BTreeMap<VoterId, Answer>,
-    deadline: Nanos,
+impl Default for ResourceRequests {
+    fn default() -> Self {
+        Self { exchange: Exchange::new(PENDING_MAX) }
+    }
 }
 
 impl ResourceRequests {
@@ -61,13 +64,10 @@ impl ResourceRequests {
         context: &mut Context<'_>,
     ) -> Result<oneshot::Receiver<Answer>, String> {
         let nodes = recipients(context.snapshot, request)?;
-        if self.pending.len() >= PENDING_MAX {
-            return Err(format!("too many pending requests (the limit is {PENDING_MAX}); try again"));
-        }
-        self.last_number += 1;
-        let (number, (reply, result)) = (self.last_number, oneshot::channel());
-        let deadline = context.now + timeout(&context.snapshot.config().shared, request);
-        self.pending.insert(number, Pending { reply, waiting: nodes.clone(), answers: BTreeMap::new(), deadline });
+        let now = Instant::from_nanos(context.now);
+        let timeout = timeout(&context.snapshot.config().shared, request);
+        let (caller, result) = oneshot::channel();
+        let number = self.exchange.begin(now, timeout, nodes.clone(), caller).map_err(|full| full.to_string())?;
         for node in nodes {
             if node == context.snapshot.me() {
                 self.execute(request, Ticket { requester: node, number }, context);
@@ -98,17 +98,15 @@ impl ResourceRequests {
 
     fn answer(&mut self, Ticket { requester, number }: Ticket, answer: Answer, context: &mut Context<'_>) {
         if requester == context.snapshot.me() {
-            self.record_answer(requester, number, answer);
+            self.record_answer(requester, number, answer, context.snapshot);
         } else {
             context.send(requester, PeerMessage::ResourceReply { number, answer });
         }
     }
 
-    fn record_answer(&mut self, from: VoterId, number: u64, answer: Answer) {
-        if let Some(pending) = self.pending.get_mut(&number)
-            && pending.waiting.remove(&from)
-        {
-            pending.answers.insert(from, answer);
+    fn record_answer(&mut self, from: VoterId, number: u64, answer: Answer, snapshot: &Snapshot) {
+        if let Some(request) = self.exchange.record(from, number, answer) {
+            finish(request, snapshot);
         }
     }
 }
@@ -121,7 +119,9 @@ impl Component for ResourceRequests {
                 PeerMessage::ResourceRequest { number, request } => {
                     self.execute(request, Ticket { requester: *from, number: *number }, context);
                 }
-                PeerMessage::ResourceReply { number, answer } => self.record_answer(*from, *number, answer.clone()),
+                PeerMessage::ResourceReply { number, answer } => {
+                    self.record_answer(*from, *number, answer.clone(), context.snapshot)
+                }
                 _ => {}
             },
             _ => {}
@@ -130,25 +130,35 @@ impl Component for ResourceRequests {
 
     fn update(&mut self, context: &mut Context<'_>) {
         let snapshot = context.snapshot;
-        let is_over = |pending: &Pending| {
-            pending.waiting.iter().all(|node| snapshot.is_unreachable(*node)) || pending.deadline <= context.now
-        };
-        for (_, Pending { reply, waiting, mut answers, .. }) in
-            self.pending.extract_if(.., |_, pending| is_over(pending))
-        {
-            let late = "timed out; the node may still be working, or may run an older version of Baton";
-            let missing =
-                |node| (node, Err(if snapshot.is_unreachable(node) { "unreachable" } else { late }.to_owned()));
-            answers.extend(waiting.into_iter().map(missing));
-            let lines = answers.iter().map(|(node, Ok(text) | Err(text))| format!("{}: {text}", snapshot.name(*node)));
-            let text = lines.collect::<Vec<_>>().join("; ");
-            drop(reply.send(if answers.values().any(Result::is_ok) { Ok(text) } else { Err(text) }));
+        let hopeless =
+            self.exchange.end_if(|request| request.missing.iter().all(|node| snapshot.is_unreachable(*node)));
+        let expired = self.exchange.expire(Instant::from_nanos(context.now));
+        for request in hopeless.into_iter().chain(expired) {
+            finish(request, snapshot);
         }
     }
 
     fn deadline(&self) -> Option<Nanos> {
-        self.pending.values().map(|pending| pending.deadline).min()
+        self.exchange.deadline().map(Instant::as_nanos)
     }
+}
+
+/// Tells the operator what each node has answered, or why it has not.
+fn finish(request: Request<oneshot::Sender<Answer>, Answer>, snapshot: &Snapshot) {
+    let mut answers = request.replies;
+    for node in request.missing {
+        let reason = if snapshot.is_unreachable(node) {
+            "unreachable"
+        } else {
+            "timed out; the node may still be working, or may run an older version of Baton"
+        };
+        answers.insert(node, Err(reason.to_owned()));
+    }
+    let lines = answers.iter().map(|(node, Ok(text) | Err(text))| format!("{}: {text}", snapshot.name(*node)));
+    let text = lines.collect::<Vec<_>>().join("; ");
+    let result = if answers.values().any(Result::is_ok) { Ok(text) } else { Err(text) };
+    // The client may have disconnected.
+    request.context.send(result).ok();
 }
 
 /// Returns the nodes that must execute a request.
@@ -160,8 +170,10 @@ fn recipients(snapshot: &Snapshot, request: &ResourceRequest) -> Result<BTreeSet
         return Err(format!("group {group} is not in the cluster state yet; see `baton status`"));
     };
     match request {
-        ResourceRequest::Restart { .. } => (state.owner.map(|owner| BTreeSet::from([owner])))
-            .ok_or_else(|| format!("group {group} is not running on any node; see `baton explain {group}`")),
+        ResourceRequest::Restart { .. } => match state.owner {
+            Some(owner) => Ok(BTreeSet::from([owner])),
+            None => Err(format!("group {group} is not running on any node; see `baton explain {group}`")),
+        },
         ResourceRequest::Reload { node, .. } => Ok(BTreeSet::from([*node])),
         ResourceRequest::Cleanup { .. } => Ok(configured.nodes.iter().copied().collect()),
     }
@@ -173,7 +185,8 @@ fn check_operation(
     resource: &str,
     action: executor::Action,
 ) -> Result<(), String> {
-    let (core, owns) = (&snapshot.core, snapshot.owned_epoch(group).is_some());
+    let core = &snapshot.core;
+    let owns = snapshot.owned_epoch(group).is_some();
     // Such a resource runs whatever the group does, and its reload may be what a start is waiting for.
     let runs_anyway = action != executor::Action::Restart
         && snapshot.config().shared.groups.get(group).is_some_and(|group| group.runs_on_standbys(resource));

@@ -1,54 +1,58 @@
 //! Collects the state of a group's resources from all of its nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 
 use crate::{
     components::{Component, Context, Event},
+    node::Snapshot,
     peer_message::PeerMessage,
 };
 use baton_api::status::NodeRun;
 use baton_cluster::{
-    ids::{GroupId, MILLISECOND, Nanos, VoterId},
+    exchange::{Exchange, Request},
+    ids::{GroupId, Nanos, VoterId},
     protocol::Protocol,
+    time::Instant,
 };
+use baton_telemetry::run::GroupRun;
 
 /// How long the other nodes may take to respond.
-const TIMEOUT: Nanos = 500 * MILLISECOND;
+const TIMEOUT: Duration = Duration::from_millis(500);
 /// The most queries that wait for responses. Further queries return only the local state.
 const PENDING_MAX: usize = 64;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct RunQueries {
-    pending: BTreeMap<u64, Query>,
-    last_number: u64,
+    /// A node replies with `None` if the group has never run there.
+    exchange: Exchange<Query, Option<GroupRun>>,
 }
 
 #[derive(Debug)]
 struct Query {
-    reply: oneshot::Sender<Vec<NodeRun>>,
-    waiting: BTreeSet<VoterId>,
-    runs: Vec<NodeRun>,
-    deadline: Nanos,
+    caller: oneshot::Sender<Vec<NodeRun>>,
+    local: Option<NodeRun>,
+}
+
+impl Default for RunQueries {
+    fn default() -> Self {
+        Self { exchange: Exchange::new(PENDING_MAX) }
+    }
 }
 
 impl RunQueries {
     /// Queries the group's nodes. The result leaves out those that do not respond in time.
     pub fn begin(&mut self, group: &GroupId, context: &mut Context<'_>) -> oneshot::Receiver<Vec<NodeRun>> {
-        let (snapshot, has_room) = (context.snapshot, self.pending.len() < PENDING_MAX);
-        let nodes = snapshot.config().shared.groups.get(group).into_iter().flat_map(|group| &group.nodes).copied();
-        let responds = |node: &VoterId| {
-            *node != snapshot.me() && !snapshot.is_unreachable(*node) && snapshot.supports(*node, Protocol::RELEASED)
+        let nodes = nodes_to_ask(context.snapshot, group);
+        let (caller, result) = oneshot::channel();
+        let query = Query { caller, local: context.local_run(group) };
+        let Ok(number) = self.exchange.begin(Instant::from_nanos(context.now), TIMEOUT, nodes.clone(), query) else {
+            return only_local(context.local_run(group));
         };
-        let waiting: BTreeSet<VoterId> = nodes.filter(|node| has_room && responds(node)).collect();
-        self.last_number += 1;
-        for node in &waiting {
-            context.send(*node, PeerMessage::RunQuery { number: self.last_number, group: group.clone() });
+        for node in nodes {
+            context.send(node, PeerMessage::RunQuery { number, group: group.clone() });
         }
-        let (reply, result) = oneshot::channel();
-        let runs = Vec::from_iter(context.local_run(group));
-        self.pending.insert(self.last_number, Query { reply, waiting, runs, deadline: context.now + TIMEOUT });
         self.update(context);
         result
     }
@@ -59,16 +63,12 @@ impl Component for RunQueries {
         let Event::Peer(from, message) = event else { return };
         match &**message {
             PeerMessage::RunQuery { number, group } => {
-                context.send(
-                    *from,
-                    PeerMessage::RunReply { number: *number, run: context.local_run(group).map(|local| local.run) },
-                );
+                let run = context.local_run(group).map(|local| local.run);
+                context.send(*from, PeerMessage::RunReply { number: *number, run });
             }
             PeerMessage::RunReply { number, run } => {
-                if let Some(query) = self.pending.get_mut(number)
-                    && query.waiting.remove(from)
-                {
-                    query.runs.extend(run.clone().map(|run| NodeRun { node: context.snapshot.name(*from), run }));
+                if let Some(request) = self.exchange.record(*from, *number, run.clone()) {
+                    finish(request, context.snapshot);
                 }
             }
             _ => {}
@@ -76,23 +76,45 @@ impl Component for RunQueries {
     }
 
     fn update(&mut self, context: &mut Context<'_>) {
-        for (_, query) in
-            self.pending.extract_if(.., |_, query| query.waiting.is_empty() || query.deadline <= context.now)
-        {
-            drop(query.reply.send(query.runs));
+        for request in self.exchange.expire(Instant::from_nanos(context.now)) {
+            finish(request, context.snapshot);
         }
     }
 
     fn deadline(&self) -> Option<Nanos> {
-        self.pending.values().map(|query| query.deadline).min()
+        self.exchange.deadline().map(Instant::as_nanos)
     }
+}
+
+/// Returns the other nodes of a group that can respond.
+fn nodes_to_ask(snapshot: &Snapshot, group: &GroupId) -> Vec<VoterId> {
+    let Some(group) = snapshot.config().shared.groups.get(group) else { return Vec::new() };
+    let others = group.nodes.iter().copied().filter(|node| *node != snapshot.me());
+    others.filter(|node| !snapshot.is_unreachable(*node) && snapshot.supports(*node, Protocol::RELEASED)).collect()
+}
+
+fn only_local(local: Option<NodeRun>) -> oneshot::Receiver<Vec<NodeRun>> {
+    let (caller, result) = oneshot::channel();
+    // This cannot fail, because the receiver is still here.
+    caller.send(Vec::from_iter(local)).ok();
+    result
+}
+
+fn finish(request: Request<Query, Option<GroupRun>>, snapshot: &Snapshot) {
+    let mut runs = Vec::from_iter(request.context.local);
+    for (node, run) in request.replies {
+        if let Some(run) = run {
+            runs.push(NodeRun { node: snapshot.name(node), run });
+        }
+    }
+    // The client may have disconnected.
+    request.context.caller.send(runs).ok();
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::components::testing::{B, C, Fixture, sent, three_nodes, web};
-    use baton_telemetry::run::GroupRun;
 
     fn setup() -> (Fixture, RunQueries) {
         let mut node = Fixture::new(&three_nodes());
@@ -100,8 +122,8 @@ mod tests {
         (node, RunQueries::default())
     }
 
-    fn reply() -> PeerMessage {
-        PeerMessage::RunReply { number: 1, run: Some(GroupRun::default()) }
+    fn reply(number: u64) -> PeerMessage {
+        PeerMessage::RunReply { number, run: Some(GroupRun::default()) }
     }
 
     /// Returns the nodes in a query's result, once the query has finished.
@@ -113,20 +135,25 @@ mod tests {
     fn a_query_finishes_when_every_node_has_replied_once() {
         let (mut node, mut queries) = setup();
         let (mut result, actions) = node.call(|context| queries.begin(&web(), context));
-        assert!(matches!(sent(actions)[..], [(B, PeerMessage::RunQuery { number: 1, .. }), (C, _)]));
-        node.receive(&mut queries, B, reply());
-        node.receive(&mut queries, B, reply());
+        let [(B, PeerMessage::RunQuery { number, .. }), (C, _)] = sent(actions)[..] else {
+            panic!("expected two queries")
+        };
+        node.receive(&mut queries, B, reply(number));
+        node.receive(&mut queries, B, reply(number));
         assert_eq!(nodes(&mut result), None);
-        node.receive(&mut queries, C, PeerMessage::RunReply { number: 1, run: None });
+        node.receive(&mut queries, C, PeerMessage::RunReply { number, run: None });
         assert_eq!(nodes(&mut result).unwrap(), "a b");
     }
 
     #[test]
     fn a_node_that_does_not_reply_in_time_is_left_out() {
         let (mut node, mut queries) = setup();
-        let (mut result, _) = node.call(|context| queries.begin(&web(), context));
-        node.receive(&mut queries, C, reply());
-        assert_eq!(queries.deadline(), Some(node.now + TIMEOUT));
+        let (mut result, actions) = node.call(|context| queries.begin(&web(), context));
+        let [(B, PeerMessage::RunQuery { number, .. }), (C, _)] = sent(actions)[..] else {
+            panic!("expected two queries")
+        };
+        node.receive(&mut queries, C, reply(number));
+        assert_eq!(queries.deadline(), Some(node.now + baton_cluster::time::nanos(TIMEOUT)));
         node.await_deadline(&mut queries);
         assert_eq!(nodes(&mut result).unwrap(), "a c");
     }

@@ -13,7 +13,7 @@ use crate::{
     executor::{Job, Report},
     groups::GroupUpdate,
     peer_message::PeerMessage,
-    rollout::exchange::Exchange,
+    rollout::exchange::MemberCalls,
 };
 use baton_api::status::StatusReport;
 use baton_cluster::{
@@ -74,7 +74,7 @@ pub struct NodeHandle {
     snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
     calls: Arc<Semaphore>,
     stop: Arc<Notify>,
-    pub exchange: Arc<Exchange>,
+    pub exchange: Arc<MemberCalls>,
 }
 
 impl NodeHandle {

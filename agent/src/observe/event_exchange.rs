@@ -3,21 +3,15 @@
 //! The work runs on the main thread. The real-time thread only relays small pages, one per peer at
 //! a time.
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{Mutex, mpsc},
     time::{Instant, timeout_at},
 };
 
+use crate::peer_calls::{CallError, PeerCalls};
 use baton_api::protocol::MissingMember;
 use baton_cluster::ids::VoterId;
 use baton_telemetry::{event::Event, history::History};
@@ -73,23 +67,21 @@ impl Page {
     }
 }
 
-type Pending = BTreeMap<VoterId, (u64, oneshot::Sender<Page>)>;
-
 /// This member's end of the exchange.
 pub struct EventExchange {
     history: History,
     send: Box<dyn Fn(VoterId, EventMessage) + Send + Sync>,
-    last_number: AtomicU64,
-    pending: Mutex<Pending>,
+    calls: PeerCalls<Page>,
     /// Held during a collection, so that many clients cannot multiply the traffic.
-    collecting: tokio::sync::Mutex<()>,
+    collecting: Mutex<()>,
 }
 
 impl EventExchange {
     /// Creates the exchange. [`Self::serve`] must run for it to work.
     pub fn new(history: History, send: impl Fn(VoterId, EventMessage) + Send + Sync + 'static) -> Self {
-        let (last_number, pending, collecting) = Default::default();
-        Self { history, send: Box::new(send), last_number, pending, collecting }
+        // One collection runs at a time, and it waits for one page from each member.
+        let calls = PeerCalls::new(usize::from(VoterId::MAX));
+        Self { history, send: Box::new(send), calls, collecting: Mutex::default() }
     }
 
     /// Handles the messages from the other members, until the core thread exits.
@@ -99,15 +91,7 @@ impl EventExchange {
                 EventMessage::Request { number, before } => {
                     (self.send)(from, EventMessage::Response { number, page: Page::of(&self.history, before) });
                 }
-                EventMessage::Response { number, page } => {
-                    let mut pending = self.pending();
-                    if pending.get(&from).is_some_and(|(expected, _)| *expected == number)
-                        && let Some((_, reply)) = pending.remove(&from)
-                    {
-                        // The collection may have timed out.
-                        drop(reply.send(page));
-                    }
-                }
+                EventMessage::Response { number, page } => self.calls.deliver(from, number, page),
             }
         }
     }
@@ -139,10 +123,13 @@ impl EventExchange {
     async fn fetch(&self, peer: VoterId, deadline: Instant, events: &mut Vec<Event>) -> Result<(), &'static str> {
         let mut before = u64::MAX;
         for _ in 0..PAGES_MAX {
-            let (number, (reply, response)) = (self.last_number.fetch_add(1, Relaxed), oneshot::channel());
-            self.pending().insert(peer, (number, reply));
-            (self.send)(peer, EventMessage::Request { number, before });
-            let Ok(Ok(page)) = timeout_at(deadline, response).await else { return Err("timed out") };
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            let send = |number| (self.send)(peer, EventMessage::Request { number, before });
+            let page = match self.calls.call(peer, time_left, send).await {
+                Ok(page) => page,
+                Err(CallError::TimedOut) => return Err("timed out"),
+                Err(CallError::Full(_)) => return Err("too many concurrent requests"),
+            };
             events.extend(page.events());
             match page.next {
                 Some(next) => before = next,
@@ -150,10 +137,6 @@ impl EventExchange {
             }
         }
         Err("too many events; only the newest are shown")
-    }
-
-    fn pending(&self) -> MutexGuard<'_, Pending> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,33 +1,29 @@
 //! Carries [`MemberRequest`]s and their replies between agents.
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::{Duration, Instant},
-};
+use std::{pin::pin, sync::Arc, time::Duration};
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
 use tokio::{
-    sync::{Semaphore, mpsc, oneshot},
-    time::{sleep, timeout},
+    sync::{Semaphore, mpsc},
+    time::{Instant, sleep, timeout},
 };
 
 use super::Rollouts;
 use crate::{
     admin::in_time,
     node::{NodeHandle, Snapshot},
+    peer_calls::{CallError, PeerCalls},
     peer_message::PeerMessage,
 };
 use baton_cluster::{ids::VoterId, protocol::Protocol};
-use baton_host::clock;
 use baton_rollout::protocol::{MemberReply, MemberRequest};
 
 /// The most messages in the inbox, and the most requests that are executed at a time.
 pub const INBOX_MAX: usize = 64;
+/// The most calls that wait for a reply. This lets hundreds of replicated resources query all of
+/// their nodes at the same time. Further calls fail.
+const PENDING_MAX: usize = 4_096;
 const QUICK_TIMEOUT: Duration = Duration::from_secs(6);
 /// The timeout of a request that downloads files, or runs the validation.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,23 +42,17 @@ pub enum RolloutMessage {
 }
 
 #[derive(Debug)]
-pub struct Exchange {
-    next_number: AtomicU64,
-    pending: Mutex<BTreeMap<(VoterId, u64), oneshot::Sender<Answer>>>,
+pub struct MemberCalls {
+    calls: PeerCalls<Answer>,
 }
 
-impl Default for Exchange {
+impl Default for MemberCalls {
     fn default() -> Self {
-        // A late reply to the previous agent must not match a request of this one.
-        Self { next_number: AtomicU64::new(clock::now()), pending: Mutex::default() }
+        Self { calls: PeerCalls::new(PENDING_MAX) }
     }
 }
 
-impl Exchange {
-    fn pending(&self) -> MutexGuard<'_, BTreeMap<(VoterId, u64), oneshot::Sender<Answer>>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
+impl MemberCalls {
     pub async fn call(&self, node: &NodeHandle, peer: VoterId, request: MemberRequest) -> Result<MemberReply> {
         // Every request can be repeated, so one that a restart in place has swallowed is sent again.
         for _ in 0..ATTEMPTS {
@@ -78,21 +68,23 @@ impl Exchange {
         let before = wait_for_connection(node, peer).await?;
         ensure!(before.supports(peer, Protocol::OPERATIONS), "it runs an older version of Baton; upgrade it first");
         let is_quick = matches!(request, MemberRequest::Inspect | MemberRequest::Read { .. });
-        let deadline = Instant::now() + if is_quick { QUICK_TIMEOUT } else { SLOW_TIMEOUT };
-        let (number, (sender, mut reply)) = (self.next_number.fetch_add(1, Relaxed), oneshot::channel());
-        self.pending().retain(|_, waiting| !waiting.is_closed());
-        self.pending().insert((peer, number), sender);
-        node.send_message(peer, &PeerMessage::Rollout(RolloutMessage::Request(number, request)));
+        let time_limit = if is_quick { QUICK_TIMEOUT } else { SLOW_TIMEOUT };
+        let send = |number| node.send_message(peer, &PeerMessage::Rollout(RolloutMessage::Request(number, request)));
+        let mut call = pin!(self.calls.call(peer, time_limit, send));
         loop {
-            if let Ok(answer) = timeout(CHECK_INTERVAL, &mut reply).await {
-                return answer?.map(Some).map_err(|error| anyhow!(error));
+            if let Ok(outcome) = timeout(CHECK_INTERVAL, &mut call).await {
+                match outcome {
+                    Ok(Ok(reply)) => return Ok(Some(reply)),
+                    Ok(Err(refusal)) => bail!(refusal),
+                    Err(CallError::Full(full)) => bail!(full),
+                    Err(CallError::TimedOut) => bail!("it did not respond in time; see its agent log"),
+                }
             }
             let now = in_time(node.snapshot()).await?;
             if now.peer(peer).incarnation != before.peer(peer).incarnation {
                 return Ok(None);
             }
             ensure!(now.receives_heartbeats(peer), "its agent has stopped; try again");
-            ensure!(Instant::now() < deadline, "it did not respond in time; see its agent log");
         }
     }
 }
@@ -119,13 +111,11 @@ pub async fn serve(rollouts: Arc<Rollouts>, mut inbox: mpsc::Receiver<(VoterId, 
     let slots = Arc::new(Semaphore::new(INBOX_MAX));
     while let Some((from, message)) = inbox.recv().await {
         match message {
-            RolloutMessage::Reply(number, answer) => {
-                drop(rollouts.node.exchange.pending().remove(&(from, number)).map(|caller| caller.send(answer)));
-            }
+            RolloutMessage::Reply(number, answer) => rollouts.node.exchange.calls.deliver(from, number, answer),
             RolloutMessage::Request(number, request) => {
-                let (rollouts, Ok(slot)) = (Arc::clone(&rollouts), Arc::clone(&slots).try_acquire_owned()) else {
-                    continue;
-                };
+                // Without a free slot, the request times out on the other member.
+                let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else { continue };
+                let rollouts = Arc::clone(&rollouts);
                 tokio::spawn(async move {
                     let answer = rollouts.receive(from, request).await.map_err(|error| format!("{error:#}"));
                     rollouts.node.send_message(from, &PeerMessage::Rollout(RolloutMessage::Reply(number, answer)));

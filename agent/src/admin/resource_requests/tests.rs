@@ -82,7 +82,7 @@ fn a_request_without_a_reply_times_out() {
     let (mut node, mut requests) = setup();
     node.hand_over(B);
     let (mut result, _) = begin(&mut node, &mut requests, &restart());
-    assert_eq!(requests.deadline(), Some(node.now + 2 * BUILT_IN_TIMEOUT));
+    assert_eq!(requests.deadline(), Some(node.now + baton_cluster::time::nanos(2 * BUILT_IN_TIMEOUT)));
     node.await_deadline(&mut requests);
     assert!(result.try_recv().unwrap().unwrap_err().starts_with("b: timed out"));
 }
