@@ -7,24 +7,22 @@ use std::{
     sync::Arc,
 };
 
-use anyhow::Context as _;
-
 use crate::{
-    executor::{Policy, Slot, Stack},
+    executor::{AddressSource, Policy, Slot, Stack},
     lifecycle::vip_history::Withheld,
     network::slots::GateSlots,
 };
 use baton_cluster::ids::GroupId;
 use baton_config::{self as config, ADDRESSES, Config, FailurePolicy, Fence, Group};
+use baton_host::causes::causes;
 use baton_kernel::{ExitMonitor, GroupMac, Interface, VipRow};
 use baton_resources::{
-    BuildContext, BuiltResource, Notifier, build_resources,
+    BuildContext, BuiltResource, Notifier, build_resources, build_section,
     fencing::{
         self,
         device::PowerControl,
         watchdog::{GUARD, Guard, Watchdog},
     },
-    vip,
 };
 
 /// A gate slot that no group has.
@@ -88,58 +86,29 @@ impl StackBuilder {
 
     /// Builds the stack of one group, without the withheld VIPs.
     pub fn build(&self, config: &Arc<Config>, group: &Group, withheld: &Withheld) -> anyhow::Result<Stack> {
-        // Each slot, with the names of the slots that it requires.
-        let mut slots: Vec<(Slot, Vec<String>)> = Vec::new();
-        let guard = group.fence.contains(&Fence::Watchdog).then(|| GUARD.to_owned());
-        if guard.is_some() {
-            let resource = Guard::new(&group.id, self.watchdog.clone(), self.notifier.clone());
-            slots.push((Slot::plain(GUARD, "watchdog", Box::new(resource)), Vec::new()));
-        }
-        let context = BuildContext { config, group, notifier: &self.notifier, exits: self.exits.as_ref() };
-        for BuiltResource { name, kind, resource, section } in build_resources(&context)? {
-            let (mut slot, mut requires) = (Slot::plain(name, kind, resource), Vec::new());
-            if let Some(section) = section {
-                (slot.policy, slot.holds, slot.is_check) =
-                    (policy(section), section.holds(), section.is_health_check());
-                // Adding a check can change what the next resource requires by default.
-                slot.settings = serde_json::to_value(config::Resource { requires: Vec::new(), ..section.clone() })?;
-                requires.extend(section.requires.iter().cloned().chain(guard.clone()));
-            }
-            slots.push((slot, requires));
-        }
-        let (gated, node, owned_group) = (Arc::clone(&self.gated), config.this.id, group.clone());
-        let (owned_config, notifier) = (Arc::clone(config), self.notifier.clone());
-        let build_vips = move |is_withheld: &dyn Fn(&IpAddr) -> bool| {
-            let gated = gated().map(|interfaces| interfaces.iter().map(|interface| interface.ifindex).collect());
-            vip::build(&owned_config, &owned_group, &notifier, gated.as_ref(), is_withheld)
-                .with_context(|| format!("cannot prepare the VIPs of group {}", owned_group.id))
-        };
-        let addresses = Slot::plain(ADDRESSES, ADDRESSES, Box::new(build_vips(&|vip| withheld.has(vip))?));
-        slots.push((Slot { carries_addresses: true, ..addresses }, Vec::new()));
+        let gated = self.gated_indexes();
+        let has_gate = gated.is_some();
+        let withheld = group.addresses().filter(|vip| withheld.has(vip)).collect();
+        let mut slots = self.build_slots(&self.context(config, group, gated.as_ref(), &withheld))?;
 
-        let names: Vec<_> = slots.iter().map(|(slot, requires)| (slot.name.clone(), requires.clone())).collect();
-        let mut slots: Vec<Slot> =
-            slots.into_iter().zip(order(&names)).map(|((slot, _), requires)| Slot { requires, ..slot }).collect();
         let own_fences = slots.iter_mut().filter_map(|slot| slot.resource.replicated()?.fence()).collect();
         let is_replicated = slots.iter_mut().any(|slot| slot.resource.replicated().is_some());
-        let has_gate = (self.gated)().is_some();
+        let is_stateful = slots.iter_mut().any(|slot| slot.resource.stateful().is_some());
+        let has_switchover = slots.iter_mut().any(|slot| slot.resource.switchover().is_some());
+        let migrates = slots.iter().any(|slot| slot.migrates);
+        let stops_first = group.stop_limit().is_some();
+        let has_provider_addresses = !group.providers.is_empty() && !group.vips.is_empty();
+        let other_nodes = group.nodes.iter().copied().filter(|node| *node != config.this.id);
         Ok(Stack {
-            address_source: Some(Box::new(move |withheld| match build_vips(&|vip| withheld.contains(vip)) {
-                Ok(resource) => Ok(Box::new(resource)),
-                Err(error) => Err(format!("{error:#}")),
-            })),
-            vips: group.addresses().filter(|_| has_gate).collect(),
+            address_source: Some(self.clone().into_address_source(Arc::clone(config), group.clone())),
+            vips: if has_gate { group.addresses().collect() } else { Default::default() },
             announce_interval: group.announce_interval_ns,
-            transfers_state: slots.iter_mut().any(|slot| slot.migrates || slot.resource.stateful().is_some()),
-            switches_over: slots.iter().all(|slot| !slot.migrates)
-                && slots.iter_mut().any(|slot| slot.resource.switchover().is_some()),
-            replicas: group.nodes.iter().copied().filter(|other| is_replicated && *other != node).collect(),
+            transfers_state: migrates || is_stateful,
+            switches_over: has_switchover && !migrates,
+            replicas: if is_replicated { other_nodes.collect() } else { Default::default() },
             fences: fencing::build(group, own_fences, &self.power, &self.watchdog),
-            stops_first: group.stop_limit().is_some(),
-            assigns_first: !group.providers.is_empty()
-                && !group.vips.is_empty()
-                && group.stop_limit().is_none()
-                && has_gate,
+            stops_first,
+            assigns_first: has_provider_addresses && has_gate && !stops_first,
             isolates: !group.fence.iter().any(|fence| matches!(fence, Fence::Manual | Fence::Device | Fence::Watchdog)),
             threshold: group.migration_threshold,
             failure_timeout: group.failure_timeout_ns,
@@ -147,6 +116,65 @@ impl StackBuilder {
             unmanaged: Some(config.this.run_dir.join(format!("{}.unmanaged", group.id))),
             slots,
         })
+    }
+
+    fn build_slots(&self, context: &BuildContext<'_>) -> anyhow::Result<Vec<Slot>> {
+        let mut slots = Vec::new();
+        // The name of each slot, with the names of the slots that it requires.
+        let mut names = Vec::new();
+        let has_guard = context.group.fence.contains(&Fence::Watchdog);
+        if has_guard {
+            let guard = Guard::new(&context.group.id, self.watchdog.clone(), self.notifier.clone());
+            slots.push(Slot::plain(GUARD, "watchdog", Box::new(guard)));
+            names.push((GUARD.to_owned(), Vec::new()));
+        }
+        for BuiltResource { name, kind, resource, section } in build_resources(context)? {
+            let mut slot = Slot::plain(name, kind, resource);
+            slot.carries_addresses = name == ADDRESSES;
+            let mut requires = Vec::new();
+            if let Some(section) = section {
+                slot.policy = policy(section);
+                slot.holds = section.holds();
+                slot.is_check = section.is_health_check();
+                // Adding a check can change what the next resource requires by default.
+                slot.settings = serde_json::to_value(config::Resource { requires: Vec::new(), ..section.clone() })?;
+                requires.clone_from(&section.requires);
+                if has_guard {
+                    requires.push(GUARD.to_owned());
+                }
+            }
+            slots.push(slot);
+            names.push((name.to_owned(), requires));
+        }
+        for (slot, requires) in slots.iter_mut().zip(order(&names)) {
+            slot.requires = requires;
+        }
+        Ok(slots)
+    }
+
+    /// Returns the function that builds a group's VIPs again when the withheld ones change.
+    fn into_address_source(self, config: Arc<Config>, group: Group) -> AddressSource {
+        Box::new(move |withheld| {
+            let gated = self.gated_indexes();
+            let context = self.context(&config, &group, gated.as_ref(), withheld);
+            let mut built = build_section(ADDRESSES, &context).map_err(|error| causes(&error))?;
+            built.pop().ok_or_else(|| format!("group {} has no resource for its VIPs", group.id))
+        })
+    }
+
+    fn context<'a>(
+        &'a self,
+        config: &'a Config,
+        group: &'a Group,
+        gated: Option<&'a BTreeSet<u32>>,
+        withheld: &'a BTreeSet<IpAddr>,
+    ) -> BuildContext<'a> {
+        BuildContext { config, group, notifier: &self.notifier, exits: self.exits.as_ref(), gated, withheld }
+    }
+
+    fn gated_indexes(&self) -> Option<BTreeSet<u32>> {
+        let interfaces = (self.gated)()?;
+        Some(interfaces.iter().map(|interface| interface.ifindex).collect())
     }
 }
 

@@ -36,7 +36,7 @@ use baton_cluster::{
     storage_requests::StorageRequest,
 };
 use baton_host::process::account;
-use baton_resources::drbd;
+use baton_resources::{ReplicaHolder, find_replica};
 use baton_telemetry::{
     metrics::{self, Format},
     notice::Notice,
@@ -406,18 +406,10 @@ async fn execute<B: Backend>(backend: &B, request: Request, id: Option<CommandId
         Request::Outdate { group, node } => {
             outdate_replica(backend, resolve_group_and_voter(backend, &group, &node)?).await
         }
-        Request::OutdateReplica { resource, peer: Some(peer) }
-            if drbd::is_outsider(&backend.config().this.run_dir, &resource, peer) =>
-        {
-            Ok(format!("{peer} is not a node of the group"))
-        }
-        Request::OutdateReplica { resource, peer } => {
-            outdate_replica(
-                backend,
-                drbd::find_peer(&backend.config().shared, backend.config().this.id, &resource, peer)?,
-            )
-            .await
-        }
+        Request::OutdateReplica { resource, peer } => match find_replica(&backend.config(), &resource, peer)? {
+            ReplicaHolder::Node { group, node } => outdate_replica(backend, (group, node)).await,
+            ReplicaHolder::Outsider(peer) => Ok(format!("{peer} is not a node of the group")),
+        },
         Request::SetAttribute { node, name, value, reboot } => {
             let node = node.map(|node| resolve_voter(backend, &node)).transpose()?;
             backend.set_attribute(Attribute::Set { node, name, value, reboot }).await

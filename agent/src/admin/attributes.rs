@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use futures::FutureExt as _;
+
 use crate::{
     components::{Action, Component, Context},
     executor::Job,
@@ -15,8 +17,25 @@ use baton_cluster::{
 };
 use baton_resources::ocf::{
     instances::{ROLE, promoted_in},
-    peers::{Peer, Peers},
+    peers::{AttributeStore, Peer, Peers},
 };
+
+/// Returns the store through which resources read and write attributes.
+pub fn store(node: &NodeHandle) -> AttributeStore {
+    let reader = node.clone();
+    let read = move || {
+        let node = reader.clone();
+        async move { Some(peers(&*node.snapshot().await)) }.boxed()
+    };
+    let writer = node.clone();
+    let write = move |attribute| {
+        let node = writer.clone();
+        async move { set(&node, attribute).await }.boxed()
+    };
+    let node = node.clone();
+    AttributeStore::new(read, write)
+        .with_latest(move |name| node.latest()?.core.state().attributes.cluster.get(name).cloned())
+}
 
 /// Stores an attribute, and returns when this member has applied it.
 pub async fn set(node: &NodeHandle, attribute: Attribute) -> Result<(), String> {

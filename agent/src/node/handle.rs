@@ -25,7 +25,7 @@ use baton_cluster::{
 };
 use baton_host::{causes::causes, clock, repeats::LogThrottle};
 use baton_node::{Input, Reply};
-use baton_resources::{Notifier, ResourceEvent, ocf::peers::AttributeStore};
+use baton_resources::{Notifier, ResourceEvent};
 use baton_restart_helper::HelperProcess;
 
 /// The most calls that wait for a snapshot. Further callers wait for a free place, and time out.
@@ -251,23 +251,15 @@ impl NodeHandle {
 
     /// Returns the notifier through which resources report events and query the cluster.
     pub fn notifier(&self) -> Notifier {
-        let [events, storage, reader, writer, latest] = [(); 5].map(|()| self.clone());
+        let storage = self.clone();
         let request_storage = move |group, request| -> BoxFuture<'static, _> {
             let node = storage.clone();
             Box::pin(async move { node.request_storage(group, request).await })
         };
-        let read = move || -> BoxFuture<'static, _> {
-            let node = reader.clone();
-            Box::pin(async move { Some(attributes::peers(&*node.snapshot().await)) })
-        };
-        let attributes = AttributeStore::new(read, move |attribute| {
-            let node = writer.clone();
-            Box::pin(async move { attributes::set(&node, attribute).await })
-        })
-        .with_latest(move |name| latest.latest()?.core.state().attributes.cluster.get(name).cloned());
+        let events = self.clone();
         Notifier::new(move |event| events.enqueue(Envelope::Resource(event)))
             .with_log_queries(request_storage)
-            .with_memory(attributes)
+            .with_memory(attributes::store(self))
             .with_replica_log(Arc::new(self.clone()))
     }
 }

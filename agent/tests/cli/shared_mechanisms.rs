@@ -122,3 +122,28 @@ fn typical_copies_are_recognized() {
         mechanism.examples.iter().for_each(|line| assert!((mechanism.is_copy)(line), "{line}"));
     }
 }
+
+/// The code that handles resources of every kind, and must reach them through the registry.
+const INDEPENDENT_OF_KINDS: [&str; 4] = ["api/src/control", "src/executor", "src/node/", "src/stacks.rs"];
+
+/// Returns the words of all paths and imports that begin with `baton_resources::`.
+fn names_from_resources(code: &str) -> Vec<&str> {
+    let paths = code.split("baton_resources::").skip(1).filter_map(|rest| rest.split([';', '(']).next());
+    paths.flat_map(|path| path.split(|c: char| !c.is_alphanumeric() && c != '_')).collect()
+}
+
+#[test]
+fn general_code_imports_no_particular_resource_kind() {
+    assert!(names_from_resources("use baton_resources::{\n    Notifier,\n    ocf::Peers,\n};").contains(&"ocf"));
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let is_kind = |name: &str| !name.is_empty() && root.join("resources/src/kinds").join(name).is_dir();
+    assert!(is_kind("ocf"));
+    for path in source_files(root) {
+        let file = path.strip_prefix(root).unwrap().to_str().unwrap();
+        if INDEPENDENT_OF_KINDS.iter().any(|prefix| file.starts_with(prefix)) {
+            let code = fs::read_to_string(&path).unwrap();
+            let kind = names_from_resources(&code).into_iter().find(|name| is_kind(name));
+            assert_eq!(kind, None, "agent/{file} must use the registry of kinds");
+        }
+    }
+}

@@ -4,8 +4,7 @@
 //! [`KindConfig`](baton_config::kind::KindConfig) and [`Kind`]. docs/internals/extending.md shows
 //! how to add one.
 //!
-//! [`haproxy`] and [`vip`] are resources like the others, but are configured in their own sections
-//! instead of `[[group.resource]]`, so they have no entry in the registry.
+//! A kind that has its own section in place of `[[group.resource]]` implements [`SectionKind`].
 
 pub mod check;
 pub mod drbd;
@@ -24,6 +23,8 @@ mod tests;
 pub mod vip;
 
 use std::{
+    collections::BTreeSet,
+    net::IpAddr,
     path::PathBuf,
     sync::{Arc, OnceLock},
 };
@@ -34,30 +35,42 @@ use crate::{
     file_hooks::{FileHooks, FileUser, NamedInSettings},
     requirements::Requirement,
 };
+use baton_cluster::ids::{GroupId, VoterId};
 use baton_config::{self as config, Config, FailurePolicy, Group, KindParser, ResourceKind, kind::KindConfig};
 use baton_kernel::ExitMonitor;
+use baton_netlink::NetlinkError;
 
 macro_rules! registry {
-    ($($name:ident: $config:ident,)*) => {
+    (resources { $($name:ident: $config:ident,)* } sections { $($section:ident: $kind:ident,)* }) => {
         fn built_in() -> Registry {
-            Registry::default()$(.with::<$name::config::$config>(stringify!($name)))*
+            Registry::default()
+                $(.with::<$name::config::$config>(stringify!($name)))*
+                $(.with_section(stringify!($section), &$section::$kind))*
         }
     };
 }
 
-// The directory, which is also the value of `kind` in the file, and the type of the settings.
 registry! {
-    script: Script,
-    process: Process,
-    systemd: Systemd,
-    check: Check,
-    drbd: Drbd,
-    filesystem: Filesystem,
-    ocf: Ocf,
-    lxc: Lxc,
-    libvirt: Libvirt,
-    rbd: Rbd,
-    lvm: Lvm,
+    // The directory, which is also the value of `kind` in the file, and the type of the settings.
+    resources {
+        script: Script,
+        process: Process,
+        systemd: Systemd,
+        check: Check,
+        drbd: Drbd,
+        filesystem: Filesystem,
+        ocf: Ocf,
+        lxc: Lxc,
+        libvirt: Libvirt,
+        rbd: Rbd,
+        lvm: Lvm,
+    }
+    // The directory, which is also the name of the section and of its resources, and the kind. The
+    // VIPs come last, because the executor expects them at the end of a group's stack.
+    sections {
+        haproxy: HaproxyKind,
+        vip: VipKind,
+    }
 }
 
 static REGISTRY: OnceLock<Registry> = OnceLock::new();
@@ -66,12 +79,18 @@ static REGISTRY: OnceLock<Registry> = OnceLock::new();
 struct Registry {
     parsers: Vec<KindParser>,
     entries: Vec<Entry>,
+    sections: Vec<SectionEntry>,
 }
 
 impl Registry {
     fn with<T: Kind + KindConfig + serde::Serialize + PartialEq>(mut self, name: &'static str) -> Self {
         self.parsers.push(KindParser::of::<T>(name));
         self.entries.push(Entry::of::<T>());
+        self
+    }
+
+    fn with_section(mut self, name: &'static str, kind: &'static dyn SectionKind) -> Self {
+        self.sections.push(SectionEntry { name, kind });
         self
     }
 }
@@ -89,6 +108,10 @@ pub fn parsers() -> &'static [KindParser] {
 
 fn entries() -> impl Iterator<Item = &'static Entry> {
     REGISTRY.get_or_init(built_in).entries.iter()
+}
+
+fn sections() -> impl Iterator<Item = &'static SectionEntry> {
+    REGISTRY.get_or_init(built_in).sections.iter()
 }
 
 /// Builds a kind's resources, and checks that they can run on this machine.
@@ -131,6 +154,48 @@ pub trait Kind {
     {
         Vec::new()
     }
+
+    /// Identifies a replica that the kind's storage driver names by a volume and a peer address.
+    /// Returns `None` if the kind has no such driver.
+    fn find_replica(_config: &Config, _volume: &str, _peer: Option<IpAddr>) -> Option<Result<ReplicaHolder, String>>
+    where
+        Self: Sized,
+    {
+        None
+    }
+}
+
+/// A kind that is configured in its own section of a group, such as `[[group.haproxy]]`. Its
+/// resources have the name of the kind, and handle their failures themselves.
+pub trait SectionKind: Sync {
+    /// Builds the group's resources on this machine, without starting anything.
+    fn build(&self, context: &BuildContext<'_>) -> Result<Vec<Box<dyn Resource>>, BuildError>;
+
+    /// Describes what the group's resources are missing on this machine. This may block.
+    fn problems(&self, _config: &Config, _group: &Group) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Returns the hooks for changes of the files that the group's resources use.
+    fn file_hooks(&self, _config: &Config, _group: &Group) -> Vec<Box<dyn FileHooks>> {
+        Vec::new()
+    }
+
+    /// Returns warnings for `baton check`. This may block.
+    fn advise(&self, _config: &Config) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+/// The machine that has a replica of a group's storage.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReplicaHolder {
+    Node {
+        group: GroupId,
+        node: VoterId,
+    },
+    /// A machine that can never own the group, so the state of its replica does not matter.
+    Outsider(IpAddr),
 }
 
 /// What a kind may use to build a resource.
@@ -141,7 +206,18 @@ pub struct BuildContext<'a> {
     pub notifier: &'a Notifier,
     /// Gives early notice of process exits, if the kernel supports that.
     pub exits: Option<&'a Arc<ExitMonitor>>,
+    /// The indexes of the interfaces to which the gate is attached, or `None` if there is no gate.
+    pub gated: Option<&'a BTreeSet<u32>>,
+    /// The VIPs that this node must not serve yet.
+    pub withheld: &'a BTreeSet<IpAddr>,
 }
+
+struct SectionEntry {
+    name: &'static str,
+    kind: &'static dyn SectionKind,
+}
+
+type FindReplica = fn(&Config, &str, Option<IpAddr>) -> Option<Result<ReplicaHolder, String>>;
 
 /// The [`Kind`] implementation of one registered type.
 struct Entry {
@@ -149,6 +225,7 @@ struct Entry {
     validate: fn(&Config) -> (Vec<String>, Vec<String>),
     advise: fn(&Config) -> Vec<String>,
     diagnose: fn(&Config) -> Vec<Finding>,
+    find_replica: FindReplica,
 }
 
 impl Entry {
@@ -158,6 +235,7 @@ impl Entry {
             validate: T::validate,
             advise: T::advise,
             diagnose: T::diagnose,
+            find_replica: T::find_replica,
         }
     }
 }
@@ -172,20 +250,25 @@ pub struct BuiltResource<'a> {
     pub section: Option<&'a config::Resource>,
 }
 
-/// The configuration was not parsed with [`parsers()`].
 #[derive(Debug, thiserror::Error)]
-#[error("resource kind \"{0}\" is not registered")]
-pub struct UnknownKind(&'static str);
-
-pub(crate) fn lookup(kind: &ResourceKind) -> Result<&dyn Kind, UnknownKind> {
-    entries().find_map(|entry| (entry.downcast)(kind)).ok_or(UnknownKind(kind.name()))
+pub enum BuildError {
+    /// The configuration was not parsed with [`parsers()`].
+    #[error("resource kind \"{0}\" is not registered")]
+    UnknownKind(&'static str),
+    #[error("cannot prepare the VIPs of group {group}")]
+    Addresses { group: GroupId, source: NetlinkError },
 }
 
-/// Builds all resources of a group except its VIPs, which [`vip::build`] builds.
-pub fn build_resources<'a>(context: &BuildContext<'a>) -> Result<Vec<BuiltResource<'a>>, UnknownKind> {
+pub(crate) fn lookup(kind: &ResourceKind) -> Result<&dyn Kind, BuildError> {
+    entries().find_map(|entry| (entry.downcast)(kind)).ok_or(BuildError::UnknownKind(kind.name()))
+}
+
+/// Builds all resources of a group. Its VIPs are always the last one, even if it has no address.
+pub fn build_resources<'a>(context: &BuildContext<'a>) -> Result<Vec<BuiltResource<'a>>, BuildError> {
     let mut built = Vec::new();
     for section in &context.group.resources {
-        let (kind, info) = (lookup(&section.kind)?, ResourceInfo::of(context.config, context.group, section));
+        let kind = lookup(&section.kind)?;
+        let info = ResourceInfo::of(context.config, context.group, section);
         let build = |notifier: &Notifier| kind.build(&info, &BuildContext { notifier, ..*context });
         let resource = if section.everywhere {
             Box::new(Everywhere::new(&info, section.on_failure != FailurePolicy::Ignore, context.notifier, build))
@@ -194,8 +277,31 @@ pub fn build_resources<'a>(context: &BuildContext<'a>) -> Result<Vec<BuiltResour
         };
         built.push(BuiltResource { name: &section.name, kind: section.kind.name(), resource, section: Some(section) });
     }
-    built.extend(haproxy::build(context));
+    for entry in sections() {
+        for resource in entry.kind.build(context)? {
+            built.push(BuiltResource { name: entry.name, kind: entry.name, resource, section: None });
+        }
+    }
     Ok(built)
+}
+
+/// Builds only the resources of the named [`SectionKind`].
+pub fn build_section(name: &'static str, context: &BuildContext<'_>) -> Result<Vec<Box<dyn Resource>>, BuildError> {
+    let entry = sections().find(|entry| entry.name == name).ok_or(BuildError::UnknownKind(name))?;
+    entry.kind.build(context)
+}
+
+/// Runs [`Kind::find_replica`] until a kind knows the replica.
+pub fn find_replica(config: &Config, volume: &str, peer: Option<IpAddr>) -> Result<ReplicaHolder, String> {
+    let mut error = "no resource kind replicates storage".to_owned();
+    for entry in entries() {
+        match (entry.find_replica)(config, volume, peer) {
+            Some(Ok(holder)) => return Ok(holder),
+            Some(Err(unknown)) => error = unknown,
+            None => {}
+        }
+    }
+    Err(error)
 }
 
 /// Returns the resources of this node that use one of these files.
@@ -209,8 +315,10 @@ pub fn users_of(config: &Config, paths: &[PathBuf]) -> Vec<FileUser> {
             let own = lookup(&section.kind).ok().and_then(Kind::file_hooks);
             add(&section.name, own.unwrap_or_else(|| Box::new(NamedInSettings(section.clone()))));
         }
-        for setup in haproxy::Setup::of(config, group) {
-            add(config::HAPROXY, Box::new(setup));
+        for entry in sections() {
+            for hooks in entry.kind.file_hooks(config, group) {
+                add(entry.name, hooks);
+            }
         }
     }
     users.retain(|user| !paths.is_empty() && user.uses_any(paths));
@@ -225,7 +333,9 @@ pub fn validate_all(config: &Config) -> (Vec<String>, Vec<String>) {
 
 /// Runs [`Kind::advise`] for all kinds.
 pub fn advise_all(config: &Config) -> Vec<String> {
-    entries().flat_map(|entry| (entry.advise)(config)).chain(vip::check_local_addresses(config)).collect()
+    let mut warnings: Vec<String> = entries().flat_map(|entry| (entry.advise)(config)).collect();
+    warnings.extend(sections().flat_map(|entry| entry.kind.advise(config)));
+    warnings
 }
 
 /// Runs [`Kind::diagnose`] for all kinds.
@@ -235,7 +345,7 @@ pub fn diagnose_all(config: &Config) -> Vec<Finding> {
 
 /// Describes what the kinds with their own section are missing on this machine.
 pub(crate) fn section_problems(config: &Config, group: &Group) -> Vec<String> {
-    haproxy::problems(config, group)
+    sections().flat_map(|entry| entry.kind.problems(config, group)).collect()
 }
 
 #[cfg(any(test, fuzzing))]

@@ -1,8 +1,10 @@
 //! `kind = "drbd"`: a replicated block device that is primary only on the owner.
 
+use std::net::IpAddr;
+
 use serde::Serialize;
 
-use crate::{BuildContext, Finding, Kind, Resource, ResourceInfo, requirements::Requirement};
+use crate::{BuildContext, Finding, Kind, ReplicaHolder, Resource, ResourceInfo, requirements::Requirement};
 use baton_config::{
     Config, Fence,
     kind::{Diagnostics, Exclusive, KindConfig, Located, Properties, Storage, Table},
@@ -55,6 +57,16 @@ impl Kind for Drbd {
 
     fn diagnose(config: &Config) -> Vec<Finding> {
         super::doctor::findings(config)
+    }
+
+    fn find_replica(config: &Config, volume: &str, peer: Option<IpAddr>) -> Option<Result<ReplicaHolder, String>> {
+        if let Some(peer) = peer
+            && super::peer::is_outsider(&config.this.run_dir, volume, peer)
+        {
+            return Some(Ok(ReplicaHolder::Outsider(peer)));
+        }
+        let found = super::find_peer(&config.shared, config.this.id, volume, peer);
+        Some(found.map(|(group, node)| ReplicaHolder::Node { group, node }))
     }
 }
 

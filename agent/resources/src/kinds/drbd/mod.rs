@@ -23,7 +23,7 @@ use std::{
 
 use tokio::{task::JoinHandle, time::Instant};
 
-pub use self::peer::{find_peer, is_outsider};
+pub use self::peer::find_peer;
 use self::{
     eligibility::{PromotionBlocker, promotion_blocker},
     fence::DisconnectFence,

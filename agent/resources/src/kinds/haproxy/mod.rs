@@ -52,10 +52,7 @@ use baton_config::{DrainMode, ManagedBy};
 use baton_host::process::Process;
 use baton_kernel::ExitMonitor;
 
-pub use self::{
-    preflight::problems,
-    setup::{Setup, build},
-};
+pub use self::setup::{HaproxyKind, Setup};
 
 /// How long the owner waits for its peers to acknowledge pending stick table updates.
 const PEER_ACK_TIMEOUT: Duration = Duration::from_secs(2);

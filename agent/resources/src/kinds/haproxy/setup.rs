@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use super::Haproxy;
-use crate::{BuildContext, BuiltResource};
+use super::{Haproxy, preflight};
+use crate::{BuildContext, BuildError, FileHooks, Resource, SectionKind};
 use baton_cluster::ids::GroupId;
-use baton_config::{self as config, Config, Group, HAPROXY};
+use baton_config::{self as config, Config, Group};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
@@ -44,11 +44,23 @@ impl Setup {
     }
 }
 
-/// Builds a group's HAProxy instances on this machine.
-pub fn build(context: &BuildContext<'_>) -> Vec<BuiltResource<'static>> {
-    let build = |setup| {
-        let resource = Box::new(Haproxy::new(setup, context.notifier.clone(), context.exits.cloned()));
-        BuiltResource { name: HAPROXY, kind: HAPROXY, resource, section: None }
-    };
-    Setup::of(context.config, context.group).into_iter().map(build).collect()
+/// The kind of the `[[group.haproxy]]` sections.
+pub struct HaproxyKind;
+
+impl SectionKind for HaproxyKind {
+    fn build(&self, context: &BuildContext<'_>) -> Result<Vec<Box<dyn Resource>>, BuildError> {
+        let mut instances: Vec<Box<dyn Resource>> = Vec::new();
+        for setup in Setup::of(context.config, context.group) {
+            instances.push(Box::new(Haproxy::new(setup, context.notifier.clone(), context.exits.cloned())));
+        }
+        Ok(instances)
+    }
+
+    fn problems(&self, config: &Config, group: &Group) -> Vec<String> {
+        preflight::problems(config, group)
+    }
+
+    fn file_hooks(&self, config: &Config, group: &Group) -> Vec<Box<dyn FileHooks>> {
+        Setup::of(config, group).into_iter().map(|setup| Box::new(setup) as Box<dyn FileHooks>).collect()
+    }
 }

@@ -275,3 +275,9 @@ fn digests_of_the_shipped_examples_match_released_versions() {
     ];
     assert_eq!(expected.map(|line| digests(line.split(' ').next().unwrap())), expected);
 }
+
+#[test]
+fn haproxy_and_the_vips_are_registered_under_their_resource_names_with_the_vips_last() {
+    let names: Vec<_> = super::sections().map(|entry| entry.name).collect();
+    assert_eq!(names, [baton_config::HAPROXY, baton_config::ADDRESSES]);
+}

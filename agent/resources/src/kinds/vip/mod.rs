@@ -34,7 +34,7 @@ pub use self::{
     backlog::{INLINE_IPV4_MAX, INLINE_IPV6_MAX},
     check::{check_local_addresses, enslaved_interface_warning},
     routes::RoutingSpec,
-    spec::{VipSpec, build},
+    spec::{VipKind, VipSpec},
 };
 use self::{
     announcer::{Announcers, NeighborAnnouncer},

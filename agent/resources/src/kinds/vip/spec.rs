@@ -1,11 +1,11 @@
 //! Builds a group's VIP resource from the configuration.
 
-use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
+use std::{net::IpAddr, sync::Arc};
 
 use tracing::warn;
 
-use super::{RoutingSpec, Vip, announcer};
-use crate::{HealthEvent, Notifier, ResourceEvent};
+use super::{RoutingSpec, Vip, announcer, check_local_addresses};
+use crate::{BuildContext, BuildError, HealthEvent, Resource, ResourceEvent, SectionKind};
 use baton_cluster::ids::VoterId;
 use baton_config::{self as config, ADDRESSES, AddressScope, Config, Group, RouteKind};
 use baton_netlink::{
@@ -43,18 +43,29 @@ impl VipSpec {
     }
 }
 
-/// Prepares a group's VIPs, routes and rules on this node. `gated` has the indexes of the interfaces
-/// to which the gate is attached, if there is a gate.
+/// The kind of the `[[group.vip]]` sections, which together form one resource.
+pub struct VipKind;
+
+impl SectionKind for VipKind {
+    fn build(&self, context: &BuildContext<'_>) -> Result<Vec<Box<dyn Resource>>, BuildError> {
+        match prepare(context) {
+            Ok(vips) => Ok(vec![Box::new(vips)]),
+            Err(source) => Err(BuildError::Addresses { group: context.group.id.clone(), source }),
+        }
+    }
+
+    fn advise(&self, config: &Config) -> Vec<String> {
+        check_local_addresses(config)
+    }
+}
+
+/// Prepares a group's VIPs, routes and rules on this node.
 ///
 /// Withheld VIPs are left out, because local programs would treat them as the node's own addresses.
-pub fn build(
-    config: &Config,
-    group: &Group,
-    notifier: &Notifier,
-    gated: Option<&BTreeSet<u32>>,
-    is_withheld: impl Fn(&IpAddr) -> bool,
-) -> Result<Vip, NetlinkError> {
-    let (node, name) = (config.this.id, format!("{}/{ADDRESSES}", group.id));
+fn prepare(context: &BuildContext<'_>) -> Result<Vip, NetlinkError> {
+    let BuildContext { config, group, notifier, gated, withheld, .. } = *context;
+    let node = config.this.id;
+    let name = format!("{}/{ADDRESSES}", group.id);
     let spec = |vip: &config::Vip| {
         let scope = match vip.scope {
             AddressScope::Global => Scope::Universe,
@@ -64,9 +75,13 @@ pub fn build(
         let host = VipSpec::host(vip.address, vip.interface.get(&node)?);
         Some(VipSpec { prefix: vip.prefix, label: vip.label.clone(), scope, ..host })
     };
-    let mut specs: Vec<VipSpec> = group.vips.iter().filter(|vip| !is_withheld(&vip.address)).filter_map(spec).collect();
+    let mut specs: Vec<VipSpec> =
+        group.vips.iter().filter(|vip| !withheld.contains(&vip.address)).filter_map(spec).collect();
     let announcers = announcer::configured(&name, (config, group), &specs, notifier)?;
-    let local_routes = specs.extract_if(.., |_| config.has_local_routes(group)).map(|spec| spec.ip).collect();
+    let mut local_routes = Vec::new();
+    if config.has_local_routes(group) {
+        local_routes.extend(specs.drain(..).map(|spec| spec.ip));
+    }
     let mut vip = Vip::with_announcers(&name, specs, announcers)?.with_routing(routing(group, node))?;
     let (notifier, kind) = (notifier.clone(), HealthEvent::AnnouncementChanged);
     let event = ResourceEvent { group: group.id.clone(), resource: name, kind };
@@ -97,7 +112,8 @@ fn routing(group: &Group, node: VoterId) -> RoutingSpec {
             onlink: route.onlink,
             ..Route::to(route.to, route.prefix)
         };
-        (resolved, route.interface.get(&node).filter(|_| !route.any_interface).map(|name| Arc::from(name.as_str())))
+        let interface = if route.any_interface { None } else { route.interface.get(&node) };
+        (resolved, interface.map(|name| Arc::from(name.as_str())))
     };
     let rule = |rule: &config::Rule| Rule {
         ipv6: rule.from.or(rule.to).is_some_and(|(ip, _)| ip.is_ipv6()),
