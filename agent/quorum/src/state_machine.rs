@@ -12,7 +12,7 @@ use std::{
 };
 
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageIOError, storage::RaftStateMachine};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use super::{
     disk::DiskHealth,
@@ -58,14 +58,28 @@ pub enum AppliedEvent {
     },
 }
 
-/// The ordered queue of events for the event loop. It is unbounded because Raft cannot wait for its
-/// consumer. [`Self::depth`] reports its length.
+/// The ordered queue of events for the event loop. [`Self::limit_to`] bounds it.
 pub struct AppliedEvents {
     receiver: mpsc::UnboundedReceiver<AppliedEvent>,
-    depth: Arc<AtomicUsize>,
+    backlog: Arc<Backlog>,
+}
+
+/// What the two ends of the queue of events share.
+struct Backlog {
+    depth: AtomicUsize,
+    limit: AtomicUsize,
+    shrunk: Notify,
 }
 
 impl AppliedEvents {
+    /// Makes the state machine wait before its next batch or snapshot while `limit` events are queued.
+    ///
+    /// The limit cannot apply earlier, because Raft replays the stored log before it returns this
+    /// queue. Until then, the length of that log is the bound.
+    pub fn limit_to(&self, limit: usize) {
+        self.backlog.limit.store(limit, Relaxed);
+    }
+
     /// Returns the next event, or `None` once Raft has stopped.
     pub async fn recv(&mut self) -> Option<AppliedEvent> {
         let event = self.receiver.recv().await;
@@ -80,12 +94,13 @@ impl AppliedEvents {
 
     /// Returns the number of queued events.
     pub fn depth(&self) -> usize {
-        self.depth.load(Relaxed)
+        self.backlog.depth.load(Relaxed)
     }
 
     fn count_received(&self, event: Option<AppliedEvent>) -> Option<AppliedEvent> {
         if event.is_some() {
-            self.depth.fetch_sub(1, Relaxed);
+            self.backlog.depth.fetch_sub(1, Relaxed);
+            self.backlog.shrunk.notify_one();
         }
         event
     }
@@ -105,7 +120,7 @@ pub struct StateMachine {
     view: SharedAppliedState,
     snapshot_store: SnapshotStore,
     events: mpsc::UnboundedSender<AppliedEvent>,
-    depth: Arc<AtomicUsize>,
+    backlog: Arc<Backlog>,
 }
 
 impl StateMachine {
@@ -114,19 +129,23 @@ impl StateMachine {
     pub fn open(dir: &Path, disk: Arc<DiskHealth>) -> Result<(Self, AppliedEvents), SnapshotError> {
         let snapshots = SnapshotFile::open(dir)?;
         let (events, receiver) = mpsc::unbounded_channel();
-        let depth = Arc::new(AtomicUsize::new(0));
+        let backlog = Arc::new(Backlog {
+            depth: AtomicUsize::new(0),
+            limit: AtomicUsize::new(usize::MAX),
+            shrunk: Notify::new(),
+        });
         let machine = Self {
             view: SharedAppliedState::default(),
             snapshot_store: SnapshotStore { snapshots, disk },
             events,
-            depth: Arc::clone(&depth),
+            backlog: Arc::clone(&backlog),
         };
         if let Some(snapshot) = machine.snapshot_store.snapshots.current() {
             machine
                 .restore(&snapshot.meta, snapshot.snapshot.get_ref())
                 .map_err(|source| SnapshotError::Unreadable { path: dir.to_owned(), source })?;
         }
-        Ok((machine, AppliedEvents { receiver, depth }))
+        Ok((machine, AppliedEvents { receiver, backlog }))
     }
 
     /// Returns the store for snapshots that other voters send.
@@ -157,11 +176,21 @@ impl StateMachine {
         Ok(())
     }
 
+    /// Waits until the queue of events is below its limit, or its receiver is gone.
+    async fn wait_for_room(&self) {
+        while self.backlog.depth.load(Relaxed) >= self.backlog.limit.load(Relaxed) {
+            tokio::select! {
+                () = self.backlog.shrunk.notified() => {}
+                () = self.events.closed() => return,
+            }
+        }
+    }
+
     fn emit(&self, event: AppliedEvent) {
-        self.depth.fetch_add(1, Relaxed);
+        self.backlog.depth.fetch_add(1, Relaxed);
         if self.events.send(event).is_err() {
             // The receiver was dropped, so the agent is stopping.
-            self.depth.fetch_sub(1, Relaxed);
+            self.backlog.depth.fetch_sub(1, Relaxed);
         }
     }
 }
@@ -179,6 +208,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        self.wait_for_room().await;
         let mut view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
         let mut all = Vec::new();
         for LogEntry { log_id, payload } in entries {
@@ -226,6 +256,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let state: State =
             serde_json::from_slice(&data).map_err(|error| StorageIOError::read_snapshot(None, &error))?;
         self.snapshot_store.store_with_retry(meta, version(&state), &data).await?;
+        self.wait_for_room().await;
         self.restore(meta, &data).map_err(|error| StorageIOError::read_snapshot(None, &error).into())
     }
 
@@ -306,5 +337,30 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let meta = SnapshotMeta { last_log_id, last_membership: self.view.membership.clone(), snapshot_id };
         self.snapshot_store.store_with_retry(&meta, version(&self.view.state), &data).await?;
         Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(data)) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether the state machine applies an entry without waiting.
+    async fn applies(machine: &mut StateMachine) -> bool {
+        let entry = LogEntry { log_id: LogId::default(), payload: EntryPayload::Blank };
+        tokio::time::timeout(Duration::from_millis(10), machine.apply([entry])).await.is_ok()
+    }
+
+    #[tokio::test]
+    async fn entries_wait_while_the_queue_of_events_is_full() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut machine, mut events) = StateMachine::open(dir.path(), Arc::new(DiskHealth::new(dir.path()))).unwrap();
+        events.limit_to(1);
+        assert!(applies(&mut machine).await);
+        assert!(!applies(&mut machine).await);
+        let (has_applied, received) = tokio::join!(applies(&mut machine), events.recv());
+        assert!(has_applied && received.is_some());
+        assert_eq!(events.depth(), 1);
+        drop(events);
+        assert!(applies(&mut machine).await, "a stopping agent must not wait");
     }
 }

@@ -15,7 +15,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::mpsc::Sender;
 use tracing::{error, info, warn};
 
 use crate::{
@@ -49,7 +49,7 @@ impl GateWatch {
         backplane: Vec<(IpAddr, Interface)>,
         store: ConfigStore,
         node: NodeHandle,
-        moves: UnboundedSender<(usize, Interface)>,
+        moves: Sender<(usize, Interface)>,
     ) -> io::Result<Self> {
         let (changes, changed) = sync_channel(1);
         let warnings = Arc::<ArcSwap<Vec<String>>>::default();
@@ -79,7 +79,7 @@ struct Worker {
     backplane: Vec<(IpAddr, Interface)>,
     store: ConfigStore,
     node: NodeHandle,
-    moves: UnboundedSender<(usize, Interface)>,
+    moves: Sender<(usize, Interface)>,
     published: Arc<ArcSwap<Vec<String>>>,
     /// The errors of the last attempt to attach to new interfaces.
     uncovered: Vec<String>,
@@ -141,8 +141,12 @@ impl Worker {
                 info!(interface = interface.name, %address, "backplane link attached to a new interface");
             }
             if interface != *known {
-                known.clone_from(&interface);
-                drop(self.moves.send((link, interface)));
+                match self.moves.try_send((link, interface.clone())) {
+                    Ok(()) => *known = interface,
+                    Err(_) => {
+                        errors.push(format!("backplane link {address} has moved too often, and Baton will retry"))
+                    }
+                }
             }
         }
         Ok(errors)

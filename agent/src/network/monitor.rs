@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use tracing::{error, info};
 
 use super::{gate_watch::GateWatch, state::NetworkState, steering::Steering};
-use crate::{components::Event, executor::Job, lifecycle::active_config::ConfigStore, node::NodeHandle};
+use crate::{lifecycle::active_config::ConfigStore, node::NodeHandle};
 use baton_cluster::{command::GateRole, ids::GroupId};
 use baton_host::{clock, repeats::LogThrottle};
 use baton_kernel::{Interface, Kernel, Tables, interfaces::Interfaces};
@@ -17,6 +17,8 @@ use baton_netlink::{
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The most moves of backplane links that wait. The gate watch reports further ones again later.
+const MOVED_LINKS_MAX: usize = 64;
 
 /// What the monitor shares with the datapath.
 #[derive(Debug)]
@@ -33,7 +35,7 @@ pub struct NetworkMonitor {
     links: Rc<RefCell<Links>>,
     gate_watch: Arc<GateWatch>,
     /// Backplane links, by number, that the gate watch has found on another interface.
-    moved_links: mpsc::UnboundedReceiver<(usize, Interface)>,
+    moved_links: mpsc::Receiver<(usize, Interface)>,
     store: ConfigStore,
     tables: Arc<Tables>,
     node: NodeHandle,
@@ -51,7 +53,7 @@ impl NetworkMonitor {
         let network = Arc::new(NetworkState::new(&config, kernel.gated_interfaces().as_deref(), &watch));
         let addresses = config.me().into_iter().flat_map(|me| &me.links).map(|link| link.address);
         let backplane = addresses.zip(interfaces.links.iter().cloned()).collect();
-        let (moves, moved_links) = mpsc::unbounded_channel();
+        let (moves, moved_links) = mpsc::channel(MOVED_LINKS_MAX);
         let gate_watch = Arc::new(GateWatch::start(Arc::clone(kernel), backplane, store.clone(), node.clone(), moves)?);
         let backplane = interfaces.links.iter().map(|interface| interface.name.clone()).collect();
         let links = Rc::new(RefCell::new(Links { network, steering: Steering::find(&config, interfaces)?, backplane }));
@@ -120,10 +122,10 @@ impl NetworkMonitor {
             _ => false,
         };
         if !is_expected || network.changes_own_addresses(&event) {
-            self.node.emit(Event::NetworkChanged);
+            self.node.network_changed();
         }
         if concerns_resources {
-            self.node.send_job(Job::Network(Arc::new(event)));
+            self.node.send_network_event(event);
         }
     }
 

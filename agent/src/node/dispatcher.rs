@@ -99,6 +99,11 @@ impl Dispatcher {
         }
     }
 
+    /// Returns whether an input was lost, so that the agent must exit.
+    pub fn has_overflowed(&self) -> bool {
+        self.inbox.receiver.has_overflowed()
+    }
+
     pub fn next_snapshot_at(&self) -> Nanos {
         self.publisher.next_at
     }
@@ -186,7 +191,7 @@ impl Dispatcher {
 impl Components for Dispatcher {
     fn next_input(&mut self, core: &Core) -> Option<Input> {
         if self.inputs.is_empty() {
-            let envelope = self.received.take().or_else(|| self.inbox.receiver.try_recv().ok())?;
+            let envelope = self.received.take().or_else(|| self.inbox.receiver.try_recv())?;
             self.open(core, envelope);
         }
         // Every item counts as an input, so that the loop's limits on batches apply to it.

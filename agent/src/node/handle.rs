@@ -3,10 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
-use tracing::{error, warn};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot, watch};
+use tracing::{debug, error, warn};
 
-use super::Snapshot;
+use super::{
+    Snapshot,
+    queue::{self, Lane},
+};
 use crate::{
     admin::attributes,
     components::{Call, Components, Context, Event},
@@ -24,6 +27,7 @@ use baton_cluster::{
     storage_requests::{StorageRequest, StorageRequestRefused},
 };
 use baton_host::{causes::causes, clock, repeats::LogThrottle};
+use baton_netlink::watch::Event as NetworkEvent;
 use baton_node::{Input, Reply};
 use baton_resources::{Notifier, ResourceEvent};
 use baton_restart_helper::HelperProcess;
@@ -35,10 +39,6 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const PROPOSAL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An item in the core thread's queue.
-///
-/// The queue has no fixed size, because most items report a change and must not be lost. It is
-/// bounded by its producers: the channel limits the messages in flight, and [`CALLS_MAX`] the
-/// calls.
 pub(super) enum Envelope {
     Input(Input),
     /// New group settings, and the digest of their configuration.
@@ -62,15 +62,17 @@ pub(super) enum Envelope {
 
 /// The core thread's end of a [`NodeHandle`].
 pub struct Inbox {
-    pub(super) receiver: mpsc::UnboundedReceiver<Envelope>,
+    pub(super) receiver: queue::Receiver<Envelope>,
     pub(super) snapshots: watch::Sender<Option<Arc<Snapshot>>>,
 }
 
 /// Sends to the core thread. Whatever is sent after that thread has exited is dropped, because the
 /// process is about to exit too.
+///
+/// No method blocks its thread. [`Lane`] describes what happens when the queue is full.
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
-    sender: mpsc::UnboundedSender<Envelope>,
+    sender: Arc<queue::Sender<Envelope>>,
     snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
     calls: Arc<Semaphore>,
     stop: Arc<Notify>,
@@ -79,9 +81,10 @@ pub struct NodeHandle {
 
 impl NodeHandle {
     pub fn new() -> (Self, Inbox) {
-        let ((sender, receiver), (publisher, snapshots)) = (mpsc::unbounded_channel(), watch::channel(None));
+        let (sender, receiver) = queue::channel();
+        let (publisher, snapshots) = watch::channel(None);
         let handle = Self {
-            sender,
+            sender: Arc::new(sender),
             snapshots,
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
             stop: Arc::default(),
@@ -91,7 +94,12 @@ impl NodeHandle {
     }
 
     fn enqueue(&self, envelope: Envelope) {
-        drop(self.sender.send(envelope));
+        self.sender.send_essential(envelope);
+    }
+
+    /// Waits for a place in a lane, and sends an item. Only tasks on the core thread may call this.
+    pub(super) async fn relay(&self, lane: Lane, envelope: Envelope) {
+        self.sender.send_when_free(lane, envelope).await;
     }
 
     pub fn send(&self, input: Input) {
@@ -100,7 +108,28 @@ impl NodeHandle {
 
     /// Makes the core step with a new view.
     pub fn wake(&self) {
-        self.send(Input::Wake);
+        self.sender.try_send(Lane::Wake, Envelope::Input(Input::Wake));
+    }
+
+    /// Tells the components that an interface, an address or a route has changed.
+    pub fn network_changed(&self) {
+        self.sender.try_send(Lane::NetworkChanged, Envelope::Event(Event::NetworkChanged));
+    }
+
+    /// Passes a network event to the reconcilers. If too many wait, they recheck everything instead.
+    pub fn send_network_event(&self, event: NetworkEvent) {
+        let lane = match event {
+            NetworkEvent::Link { .. } | NetworkEvent::LinkRemoved(_) => Lane::Interfaces,
+            _ => Lane::Network,
+        };
+        if lane == Lane::Network && self.sender.is_full(Lane::Recheck) {
+            // The queued recheck has not begun, so it will find this change too.
+            return;
+        }
+        let job = |event| Envelope::Job(Job::Network(Arc::new(event)));
+        if !self.sender.try_send(lane, job(event)) {
+            self.sender.try_send(Lane::Recheck, job(NetworkEvent::Resynced));
+        }
     }
 
     /// Passes an event to the components.
@@ -123,7 +152,11 @@ impl NodeHandle {
     /// Sends a message to another member. It may be lost.
     pub fn send_message(&self, to: VoterId, message: &PeerMessage) {
         match serde_json::to_vec(message) {
-            Ok(bytes) => self.enqueue(Envelope::Send(to, bytes)),
+            Ok(bytes) => {
+                if !self.sender.try_send(Lane::Outgoing, Envelope::Send(to, bytes)) {
+                    debug!(member = %to.name(), "dropped a peer message, because too many are queued");
+                }
+            }
             Err(error) => error!(%error, "cannot encode a peer message"),
         }
     }
@@ -261,5 +294,57 @@ impl NodeHandle {
             .with_log_queries(request_storage)
             .with_memory(attributes::store(self))
             .with_replica_log(Arc::new(self.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn drain(inbox: &mut Inbox) -> Vec<Envelope> {
+        std::iter::from_fn(|| inbox.receiver.try_recv()).collect()
+    }
+
+    #[test]
+    fn repeated_notices_are_merged_until_they_are_received() {
+        let (node, mut inbox) = NodeHandle::new();
+        for _round in 0..2 {
+            for _ in 0..10 {
+                node.wake();
+                node.network_changed();
+            }
+            assert!(matches!(
+                drain(&mut inbox)[..],
+                [Envelope::Input(Input::Wake), Envelope::Event(Event::NetworkChanged)]
+            ));
+        }
+    }
+
+    #[test]
+    fn a_storm_of_network_events_ends_in_one_recheck() {
+        let (node, mut inbox) = NodeHandle::new();
+        for _ in 0..2 * Lane::Network.places() {
+            node.send_network_event(NetworkEvent::RouteOrRuleRemoved);
+        }
+        // A place that becomes free must not let an event follow the recheck while others are dropped.
+        inbox.receiver.try_recv().unwrap();
+        node.send_network_event(NetworkEvent::RouteOrRuleRemoved);
+        let queued = drain(&mut inbox);
+        assert_eq!(queued.len(), Lane::Network.places());
+        let Some(Envelope::Job(Job::Network(last))) = queued.last() else { panic!("expected a network event") };
+        assert!(matches!(**last, NetworkEvent::Resynced));
+    }
+
+    #[test]
+    fn a_flood_of_outgoing_messages_does_not_displace_the_report_of_a_failure() {
+        let (node, mut inbox) = NodeHandle::new();
+        let web = GroupId::new("web");
+        for _ in 0..Lane::Outgoing.places() + 10 {
+            node.send_message(VoterId(2), &PeerMessage::RunQuery { number: 1, group: web.clone() });
+        }
+        node.report(Report::Failed(web, 1, String::new()));
+        let queued = drain(&mut inbox);
+        assert_eq!(queued.len(), Lane::Outgoing.places() + 1);
+        assert!(matches!(queued.last(), Some(Envelope::Report(Report::Failed(..)))));
     }
 }

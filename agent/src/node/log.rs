@@ -9,7 +9,7 @@ use tokio::{
 };
 use tracing::{debug, info, warn};
 
-use super::{NodeHandle, Parts, rejected_start};
+use super::{NodeHandle, Parts, handle::Envelope, queue::Lane, rejected_start};
 use baton_backplane::{channel::Channel, heartbeat::HeartbeatState};
 use baton_cluster::{
     core::Core,
@@ -67,13 +67,15 @@ impl RaftLog {
             started.map_err(|error| rejected_start::prepare_next(&config, parts.incarnation, error))?;
         let quorum = Arc::new(quorum);
         quorum.set_proposal_hook(add_successor(parts.node.clone()));
+        applied.limit_to(Lane::Log.places());
         let (node, log) = (parts.node.clone(), Arc::downgrade(&quorum));
         spawn_local(async move {
             while let Some(event) = applied.recv().await {
-                node.send(match event {
+                let input = match event {
                     AppliedEvent::Entry { index, entry, .. } => Input::Applied(index, entry),
                     AppliedEvent::Restored { state, .. } => Input::Restored(state),
-                });
+                };
+                node.relay(Lane::Log, Envelope::Input(input)).await;
             }
             node.send(Input::LogFailed(log.upgrade().and_then(|log| log.failure()).unwrap_or_default()));
         });

@@ -7,6 +7,7 @@ mod datapath;
 mod dispatcher;
 mod handle;
 mod log;
+mod queue;
 mod rejected_start;
 pub mod settings;
 mod snapshot;
@@ -123,7 +124,8 @@ pub fn spawn(parts: Parts, inbox: Inbox, exit: oneshot::Sender<anyhow::Result<Ex
 
 /// Starts the groups' reconcilers, the heartbeats, the channel and Raft, and then runs the loop.
 async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
-    let (restart_helper, started_at) = (parts.restart_helper.take(), clock::now());
+    let restart_helper = parts.restart_helper.take();
+    let started_at = clock::now();
     let Parts { store, incarnation, kernel, node: handle, .. } = &parts;
     let (active, adopting) = (store.active(), restart_helper.is_some());
     let config = &active.config;
@@ -228,6 +230,9 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
 async fn run(node: &mut Node, io: &mut Io<Linux>, heartbeat_event: AsyncFd<OwnedFd>) -> io::Result<Exit> {
     let timer = Timer::new()?;
     loop {
+        if io.components.has_overflowed() {
+            return Ok(Exit::Failed("the event loop fell too far behind its inputs; restart the agent".to_owned()));
+        }
         let Wait { deadline, inputs_from } = match node.turn(io) {
             Turn::Continue => continue,
             Turn::Wait(wait) => wait,

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::mpsc;
 use tracing::{error, warn};
 
-use super::{NodeHandle, Parts};
+use super::{NodeHandle, Parts, handle::Envelope, queue::Lane};
 use crate::{
     components::Event,
     groups::GroupUpdate,
@@ -43,9 +43,11 @@ pub async fn receive(
             continue;
         }
         match serde_json::from_slice(&bytes) {
-            Ok(PeerMessage::Core(message)) => node.send(Input::Message(from, message)),
+            Ok(PeerMessage::Core(message)) => {
+                node.relay(Lane::Incoming, Envelope::Input(Input::Message(from, message))).await
+            }
             Ok(PeerMessage::Flows { group, epoch, flows, last }) => {
-                node.update_group(group, GroupUpdate::Flows { epoch, flows, last });
+                node.relay(Lane::Incoming, Envelope::Group(group, GroupUpdate::Flows { epoch, flows, last })).await;
             }
             Ok(PeerMessage::Handover { group, movement, resources, refused }) => {
                 handovers.put(group, movement, refused.map_or(Ok(resources), Err));
@@ -53,7 +55,7 @@ pub async fn receive(
             // If the exchange's queue is full, the request times out.
             Ok(PeerMessage::Events(message)) => drop(event_exchange.try_send((from, message))),
             Ok(PeerMessage::Rollout(message)) => drop(rollouts.try_send((from, message))),
-            Ok(message) => node.emit(Event::Peer(from, Box::new(message))),
+            Ok(message) => node.relay(Lane::Incoming, Envelope::Event(Event::Peer(from, Box::new(message)))).await,
             Err(error) if throttle.is_due(clock::now(), from.to_string()) => {
                 warn!(member = %from.name(), %error, "cannot decode message; check its version");
             }
