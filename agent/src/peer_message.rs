@@ -15,7 +15,7 @@ use crate::{
     observe::{absences::Return, downtime::ServiceReport, event_exchange::EventMessage},
     rollout::exchange::RolloutMessage,
 };
-use baton_api::resource_request::ResourceRequest;
+use baton_api::resource_request::{CommandIdentity, ResourceRequest};
 use baton_cluster::{
     ids::{Epoch, GroupId, Index},
     message::Message,
@@ -71,6 +71,9 @@ pub enum PeerMessage {
         number: u64,
         #[serde(rename = "mend")]
         request: ResourceRequest,
+        /// Earlier versions neither send nor read this.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        command: Option<CommandIdentity>,
     },
     /// Requests the state of a group's resources. Sent only to nodes that support it.
     #[serde(rename = "ask_run")]
@@ -243,6 +246,13 @@ mod tests {
         handovers.put(web(), 3, state.clone());
         assert_eq!(waiter.await.unwrap(), Some(state));
         assert_eq!(handovers.take(&web(), 3, Duration::ZERO).await, None, "a handover is returned only once");
+    }
+
+    #[test]
+    fn a_resource_request_of_a_released_agent_is_read_and_written_unchanged() {
+        let released = r#"{"mend":{"number":1,"mend":{"restart":{"group":"web","resource":"app"}}}}"#;
+        let message: PeerMessage = serde_json::from_str(released).unwrap();
+        assert_eq!(serde_json::to_string(&message).unwrap(), released);
     }
 
     #[test]

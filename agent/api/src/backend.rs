@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use super::{
     protocol::{ErrorKind, MissingMember},
-    resource_request::ResourceRequest,
+    resource_request::{CommandIdentity, ResourceRequest},
     status::{NodeRun, StatusReport},
 };
 use baton_cluster::{
@@ -83,7 +83,26 @@ pub trait Backend: Send + Sync + 'static {
     fn reconfigure(&self) -> impl Future<Output = Result<String, RequestError>> + Send;
 
     /// Sends a request to the nodes of a group. Returns a message that describes what they do.
-    fn resource_request(&self, request: ResourceRequest) -> impl Future<Output = Result<String, RequestError>> + Send;
+    fn resource_request(&self, request: ResourceRequest) -> impl Future<Output = Result<String, RequestError>> + Send {
+        self.resource_command(None, request)
+    }
+
+    /// Like [`Self::resource_request`]. With an identity, a node executes the request at most once.
+    fn resource_command(
+        &self,
+        command: Option<CommandIdentity>,
+        request: ResourceRequest,
+    ) -> impl Future<Output = Result<String, RequestError>> + Send;
+
+    /// Records that a restart or a reload is about to be sent to the nodes.
+    fn record_begun(&self, id: CommandId) -> impl Future<Output = Result<CommandIdentity, RequestError>> + Send {
+        async { Ok(CommandIdentity { id, earlier_attempt: None }) }
+    }
+
+    /// Records that a restart or a reload has succeeded, for [`Self::is_applied`].
+    fn record_succeeded(&self, _id: CommandId) -> impl Future<Output = ()> + Send {
+        async {}
+    }
 
     /// Submits a query about the storage of a group on this node to the Raft log. Returns a message
     /// that describes the effect of an approval.

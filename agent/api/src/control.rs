@@ -44,8 +44,8 @@ use baton_telemetry::{
 
 mod events;
 mod operator;
-mod reload;
 mod resolve;
+mod resource;
 
 use resolve::{admin_flag, directive, resolve_group, resolve_group_and_voter, resolve_resource, resolve_voter};
 
@@ -416,11 +416,11 @@ async fn execute<B: Backend>(backend: &B, request: Request, id: Option<CommandId
         }
         Request::RestartResource { group, resource } => {
             let (group, resource) = resolve_resource(backend, &group, &resource)?;
-            backend.resource_request(ResourceRequest::Restart { group, resource }).await
+            resource::restart(backend, id, group, resource).await
         }
         Request::ReloadResource { group, resource } => {
             let (group, resource) = resolve_resource(backend, &group, &resource)?;
-            reload::on_all_nodes(backend, &group, &resource).await
+            resource::reload(backend, id, &group, &resource).await
         }
         Request::Cleanup { group, resource: Some(resource) } => {
             let (group, resource) = resolve_resource(backend, &group, &resource)?;

@@ -2,8 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use baton_cluster::ids::{GroupId, VoterId};
+use baton_cluster::ids::{CommandId, GroupId, Index, VoterId};
 use baton_resources::ReloadStep;
+
+/// Lets a node recognize that a request belongs to a command that it has already executed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommandIdentity {
+    pub id: CommandId,
+    /// If the Raft log shows an earlier attempt, the index at which that attempt began.
+    pub earlier_attempt: Option<Index>,
+}
 
 /// A request to the nodes of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

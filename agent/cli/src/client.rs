@@ -200,7 +200,7 @@ impl Client {
         }
     }
 
-    /// Executes a command of the cluster, and returns when it is in the Raft log. If the agent
+    /// Executes a command of the cluster, and returns when it has taken effect. If the agent
     /// restarts meanwhile, the command is sent again, and its ID keeps it from taking effect twice.
     pub fn command(&mut self, request: &Request) -> Result<String, ClientError> {
         let mut line = serde_json::to_value(request).map_err(ClientError::InvalidJson)?;

@@ -83,6 +83,6 @@ fn execute_and_wait(request: &Request, client: &mut Client) -> Result<Exit, CliE
     // Detect a hung agent with the usual timeout before disabling it.
     client.identity()?;
     client.disable_read_timeout()?;
-    writeln!(io::stdout().lock(), "{}", client.execute(request)?)?;
+    writeln!(io::stdout().lock(), "{}", client.command(request)?)?;
     Ok(Exit::Success)
 }

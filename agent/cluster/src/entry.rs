@@ -164,9 +164,19 @@ pub enum Entry {
     Revision(RevisionEntry),
     /// An entry that executes an operator's command. It takes effect at most once per ID.
     Command { id: CommandId, attempt: u32, entry: Box<Entry> },
+    /// Records the progress of `baton resource restart` or `reload`, which the nodes execute outside
+    /// the log. A repetition of this entry changes nothing.
+    ResourceCommand { id: CommandId, progress: CommandProgress },
     /// Sets which node of a two-node cluster has the tie-breaker vote (rule 12).
     #[serde(rename = "Seat")]
     TieBreaker(TieBreakerEntry),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CommandProgress {
+    /// The command is about to be sent to the nodes.
+    Begun,
+    Succeeded,
 }
 
 /// A setting that an operator makes through the log. A flag is off unless the state contains it.

@@ -31,8 +31,10 @@ impl Protocol {
     /// Adds [`crate::entry::Entry::Command`], rollouts with health gates, key rotations in the log, and
     /// replica sets.
     pub const OPERATIONS: Self = Self(7);
+    /// Adds [`crate::entry::Entry::ResourceCommand`].
+    pub const RESOURCE_COMMANDS: Self = Self(8);
     /// The version of this build.
-    pub const CURRENT: Self = Self::OPERATIONS;
+    pub const CURRENT: Self = Self::RESOURCE_COMMANDS;
 }
 
 /// The fields that represent the version in a report.

@@ -3,7 +3,9 @@
 //! Queries read a snapshot. Only the commands themselves go to the core thread.
 
 pub mod attributes;
+mod command_log;
 mod confirmation;
+mod executions;
 mod move_plan;
 pub mod resource_requests;
 pub mod run_queries;
@@ -33,7 +35,7 @@ use crate::{
 use baton_api::{
     Backend, Prediction, RequestError,
     protocol::{ErrorKind, MissingMember, new_command_id},
-    resource_request::ResourceRequest,
+    resource_request::{CommandIdentity, ResourceRequest},
     risks,
     status::{NodeRun, StatusReport},
 };
@@ -368,8 +370,22 @@ impl Backend for AdminService {
             .map_err(|message| RequestError::new(ErrorKind::NoQuorum, message))
     }
 
-    async fn resource_request(&self, request: ResourceRequest) -> Result<String, RequestError> {
-        let begin = self.node.call(move |components, context| components.resource_requests.begin(&request, context));
+    async fn record_begun(&self, id: CommandId) -> Result<CommandIdentity, RequestError> {
+        command_log::record_begun(&self.node, id).await
+    }
+
+    async fn record_succeeded(&self, id: CommandId) {
+        command_log::record_succeeded(&self.node, id).await;
+    }
+
+    async fn resource_command(
+        &self,
+        command: Option<CommandIdentity>,
+        request: ResourceRequest,
+    ) -> Result<String, RequestError> {
+        let begin = self
+            .node
+            .call(move |components, context| components.resource_requests.begin(&request, command.as_ref(), context));
         let answer = in_time(begin).await??;
         Ok(answer.await.map_err(|_| timed_out())??)
     }

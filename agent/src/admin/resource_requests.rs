@@ -5,13 +5,14 @@ use std::{collections::BTreeSet, time::Duration};
 
 use tokio::sync::oneshot;
 
+use super::executions::{Admission, Executions};
 use crate::{
     components::{Action, Component, Context, Event},
     executor::{self, Job, Ticket},
     node::Snapshot,
     peer_message::PeerMessage,
 };
-use baton_api::resource_request::ResourceRequest;
+use baton_api::resource_request::{CommandIdentity, ResourceRequest};
 use baton_cluster::{
     exchange::{Exchange, Request},
     ids::{GroupId, Nanos, VoterId},
@@ -48,11 +49,12 @@ fn timeout(cluster: &ClusterConfig, request: &ResourceRequest) -> Duration {
 pub struct ResourceRequests {
     /// The requests of this machine's operators that wait for answers.
     exchange: Exchange<oneshot::Sender<Answer>, Answer>,
+    executions: Executions,
 }
 
 impl Default for ResourceRequests {
     fn default() -> Self {
-        Self { exchange: Exchange::new(PENDING_MAX) }
+        Self { exchange: Exchange::new(PENDING_MAX), executions: Executions::default() }
     }
 }
 
@@ -61,6 +63,7 @@ impl ResourceRequests {
     pub fn begin(
         &mut self,
         request: &ResourceRequest,
+        command: Option<&CommandIdentity>,
         context: &mut Context<'_>,
     ) -> Result<oneshot::Receiver<Answer>, String> {
         let nodes = recipients(context.snapshot, request)?;
@@ -70,9 +73,12 @@ impl ResourceRequests {
         let number = self.exchange.begin(now, timeout, nodes.clone(), caller).map_err(|full| full.to_string())?;
         for node in nodes {
             if node == context.snapshot.me() {
-                self.execute(request, Ticket { requester: node, number }, context);
+                self.execute(request, command, Ticket { requester: node, number }, context);
             } else {
-                context.send(node, PeerMessage::ResourceRequest { number, request: request.clone() });
+                context.send(
+                    node,
+                    PeerMessage::ResourceRequest { number, request: request.clone(), command: command.cloned() },
+                );
             }
         }
         self.update(context);
@@ -81,7 +87,13 @@ impl ResourceRequests {
 
     /// Executes a request on this node. The reconciler answers a restart or a reload when it is
     /// done.
-    fn execute(&mut self, request: &ResourceRequest, ticket: Ticket, context: &mut Context<'_>) {
+    fn execute(
+        &mut self,
+        request: &ResourceRequest,
+        command: Option<&CommandIdentity>,
+        ticket: Ticket,
+        context: &mut Context<'_>,
+    ) {
         let (group, resource, action) = match request.clone() {
             ResourceRequest::Restart { group, resource } => (group, resource, executor::Action::Restart),
             ResourceRequest::Reload { group, resource, step, .. } => (group, resource, executor::Action::Reload(step)),
@@ -90,10 +102,21 @@ impl ResourceRequests {
                 return self.answer(ticket, Ok(done), context);
             }
         };
-        match check_operation(context.snapshot, &group, &resource, action) {
-            Ok(()) => context.act(Action::Job(Job::Operate { group, resource, action, ticket })),
-            Err(reason) => self.answer(ticket, Err(reason), context),
+        if let Some(command) = command {
+            match self.executions.admission(context.snapshot, command, request) {
+                Admission::Execute => {}
+                Admission::Wait => return self.executions.add_repetition(command, request, ticket),
+                Admission::Answer(answer) => return self.answer(ticket, answer, context),
+            }
         }
+        // A refusal is not remembered, because it has changed nothing.
+        if let Err(reason) = check_operation(context.snapshot, &group, &resource, action) {
+            return self.answer(ticket, Err(reason), context);
+        }
+        if let Some(command) = command {
+            self.executions.begin(command, request, ticket);
+        }
+        context.act(Action::Job(Job::Operate { group, resource, action, ticket }));
     }
 
     fn answer(&mut self, Ticket { requester, number }: Ticket, answer: Answer, context: &mut Context<'_>) {
@@ -114,10 +137,15 @@ impl ResourceRequests {
 impl Component for ResourceRequests {
     fn on_event(&mut self, event: &Event, context: &mut Context<'_>) {
         match event {
-            Event::ResourceRequestDone(ticket, answer) => self.answer(*ticket, answer.clone(), context),
+            Event::ResourceRequestDone(ticket, answer) => {
+                self.answer(*ticket, answer.clone(), context);
+                for repetition in self.executions.finish(*ticket, answer) {
+                    self.answer(repetition, answer.clone(), context);
+                }
+            }
             Event::Peer(from, message) => match &**message {
-                PeerMessage::ResourceRequest { number, request } => {
-                    self.execute(request, Ticket { requester: *from, number: *number }, context);
+                PeerMessage::ResourceRequest { number, request, command } => {
+                    self.execute(request, command.as_ref(), Ticket { requester: *from, number: *number }, context);
                 }
                 PeerMessage::ResourceReply { number, answer } => {
                     self.record_answer(*from, *number, answer.clone(), context.snapshot)

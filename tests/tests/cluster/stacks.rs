@@ -13,7 +13,7 @@ use baton_lab::{
     trial::Fault,
     wait,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
     QUIET_PERIOD, STEADY_WINDOW, TIMEOUT, default_agents, fail_over, take_log, wait_for_events, wait_until_serving,
@@ -21,7 +21,7 @@ use super::{
 
 /// `$D/run-NODE-RESOURCE` exists while the resource runs. The marker `ill-…` makes its monitor
 /// fail, `stuck-…` its stop, and `broken-…` its start. With `slow-…`, the stop takes longer than
-/// the shutdown timeout of an agent that has only VIPs.
+/// the shutdown timeout of an agent that has only VIPs, and first creates `stopping-…`.
 const SCRIPT: &str = r#"#!/bin/sh
 D=$(dirname "$0")
 me=$BATON_NODE-$BATON_RESOURCE
@@ -29,7 +29,7 @@ case $1 in
 monitor) [ ! -e "$D/ill-$me" ] || exit 1; [ -e "$D/run-$me" ] || exit 7;;
 start) echo "start $BATON_RESOURCE $BATON_NODE" >>"$D/log"; [ ! -e "$D/broken-$me" ] || exit 1; : >"$D/run-$me";;
 stop) [ ! -e "$D/stuck-$me" ] || { echo "still in use" >&2; exit 1; }
-    [ ! -e "$D/slow-$me" ] || sleep 6
+    [ ! -e "$D/slow-$me" ] || { : >"$D/stopping-$me"; sleep 6; }
     [ ! -e "$D/run-$me" ] || echo "stop $BATON_RESOURCE $BATON_NODE" >>"$D/log"; rm -f "$D/run-$me" "$D/ill-$me";;
 esac
 "#;
@@ -322,5 +322,54 @@ fn a_reload_that_would_leave_a_resource_running_is_refused() -> Result<()> {
     let log = stack.log()?;
     ensure!(is_complete_sequence(&log[..3], "stop", &node), "{log:?}");
     ensure!(log.len() == 6 && log[3..].iter().any(|line| line.starts_with("start other ")), "{log:?}");
+    Ok(())
+}
+
+#[test]
+fn a_repeated_restart_has_no_second_effect_on_any_member_or_owner() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut stack = Stack::new("restart-once")?;
+    let owner = stack.scene.wait_until_steady(TIMEOUT)?;
+    let lab = &stack.scene.lab;
+    let restart = |node: usize| {
+        let request = json!({"request": "restart_resource", "group": GROUP, "resource": "right", "id": "once"});
+        let response = Baton::request(lab, &lab.nodes[node], &request)?;
+        ensure!(response["response"] == "done", "{response}");
+        Ok(())
+    };
+    stack.log()?;
+    for node in [owner, 1 - owner, owner] {
+        restart(node)?;
+    }
+    let log = stack.log()?;
+    ensure!(log == ["stop", "start"].map(|action| format!("{action} right {}", stack.node(owner))), "{log:?}");
+    let outcome = Baton::request(lab, &lab.nodes[owner], &json!({"request": "outcome", "command": "once"}))?;
+    ensure!(outcome["applied"] == true, "{outcome}");
+
+    Baton::move_group(lab, &lab.nodes[owner], GROUP, &stack.node(1 - owner), &[])?;
+    stack.wait_until_serving(1 - owner)?;
+    stack.log()?;
+    restart(1 - owner)?;
+    ensure!(stack.log()?.is_empty(), "the new owner has restarted the resource");
+    Ok(())
+}
+
+#[test]
+fn a_restart_outlasts_a_reload_of_the_agent_that_received_the_command() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut stack = Stack::new("restart-resent")?;
+    let owner = stack.scene.wait_until_steady(TIMEOUT)?;
+    let lab = &stack.scene.lab;
+    let standby = &lab.nodes[1 - owner];
+    stack.log()?;
+    stack.set("slow", owner, "right")?;
+    let mut command = Baton::build_command(lab, standby, &["resource", "restart", GROUP, "right"])?.spawn()?;
+    wait::until(TIMEOUT, "the stop to begin", || Ok(stack.marker("stopping", owner, "right").exists()))?;
+    fs::remove_file(stack.marker("slow", owner, "right"))?;
+    let response = Baton::request(lab, standby, &json!({"request": "restart", "within_ns": 20_000_000_000_u64}))?;
+    ensure!(response["response"] == "done", "{response}");
+    ensure!(command.wait()?.success(), "the command has failed");
+    let log = stack.log()?;
+    ensure!(log == ["stop", "start"].map(|action| format!("{action} right {}", stack.node(owner))), "{log:?}");
     Ok(())
 }

@@ -60,6 +60,10 @@ pub(super) fn apply(
         Entry::Drained { group, epoch, node, summary } => ownership::drained(state, group, *epoch, *node, *summary),
         Entry::Abandon { group, epoch, movement, why } => ownership::abandon(state, group, *epoch, *movement, *why),
         Entry::Command { id, attempt, entry } => commands::apply(state, index, (id, *attempt), entry, mutations),
+        Entry::ResourceCommand { id, progress } => {
+            state.commands.record_progress(index, id, *progress);
+            Ok(Vec::new())
+        }
         Entry::Standby { node, on } => standby(state, *node, *on),
         Entry::AdminFlag { what, on } => admin_flags::apply(state, what, *on),
         Entry::Directive(what) => directives::apply(state, what),

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Effect, State, apply};
 use crate::{
-    entry::Entry,
+    entry::{CommandProgress, Entry},
     ids::{CommandId, Index},
     mutations::Mutations,
     refusal::Refusal,
@@ -25,6 +25,9 @@ pub struct CommandRecord {
     pub attempt: u32,
     /// The index at which the command took effect.
     pub applied: Option<Index>,
+    /// The index of the command's first [`Entry::ResourceCommand`], if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub begun: Option<Index>,
 }
 
 impl Commands {
@@ -34,6 +37,25 @@ impl Commands {
 
     pub fn get(&self, id: &CommandId) -> Option<&CommandRecord> {
         self.0.iter().find(|record| record.id == *id)
+    }
+
+    pub(super) fn record_progress(&mut self, index: Index, id: &CommandId, progress: CommandProgress) {
+        let mut record = match self.get(id) {
+            Some(known) => known.clone(),
+            None => CommandRecord { id: id.clone(), attempt: 0, applied: None, begun: None },
+        };
+        record.begun.get_or_insert(index);
+        if progress == CommandProgress::Succeeded {
+            record.applied.get_or_insert(index);
+        }
+        self.put(record);
+    }
+
+    /// Makes a record the newest one, and forgets the oldest if there are too many.
+    fn put(&mut self, record: CommandRecord) {
+        self.0.retain(|known| known.id != record.id);
+        self.0.push(record);
+        self.0.drain(..self.0.len().saturating_sub(RECORDS_MAX));
     }
 }
 
@@ -61,9 +83,31 @@ pub(super) fn apply(
         return Err(Refusal::RepeatedCommand);
     }
     let outcome = apply::apply(state, index, entry, mutations);
-    let records = &mut state.commands.0;
-    records.retain(|record| record.id != *id);
-    records.push(CommandRecord { id: id.clone(), attempt, applied: outcome.is_ok().then_some(index) });
-    records.drain(..records.len().saturating_sub(RECORDS_MAX));
+    state.commands.put(CommandRecord {
+        id: id.clone(),
+        attempt,
+        applied: outcome.is_ok().then_some(index),
+        begun: None,
+    });
     outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_resource_command_keeps_the_indexes_at_which_it_first_began_and_succeeded() {
+        let id = CommandId("restart".into());
+        let mut state = State::default();
+        let mut apply = |index, progress| {
+            state.apply(index, &Entry::ResourceCommand { id: id.clone(), progress }).unwrap();
+            let record = state.commands.get(&id).unwrap();
+            (record.begun, record.applied)
+        };
+        assert_eq!(apply(1, CommandProgress::Begun), (Some(1), None));
+        assert_eq!(apply(2, CommandProgress::Begun), (Some(1), None));
+        assert_eq!(apply(3, CommandProgress::Succeeded), (Some(1), Some(3)));
+        assert_eq!(apply(4, CommandProgress::Begun), (Some(1), Some(3)));
+    }
 }

@@ -13,8 +13,13 @@ use std::{
 };
 
 use baton_api::{
-    Backend, Prediction, RequestError, control::ControlSocket, http::HttpServer, protocol::ErrorKind,
-    resource_request::ResourceRequest, risks, status::*,
+    Backend, Prediction, RequestError,
+    control::ControlSocket,
+    http::HttpServer,
+    protocol::ErrorKind,
+    resource_request::{CommandIdentity, ResourceRequest},
+    risks,
+    status::*,
 };
 use baton_cluster::{
     entry::{AdminFlag, Attribute, Cause, Directive, Scope},
@@ -107,7 +112,11 @@ impl Backend for FakeBackend {
         Err("this change needs a restart of the agent".to_owned().into())
     }
 
-    async fn resource_request(&self, resource_order: ResourceRequest) -> Result<String, RequestError> {
+    async fn resource_command(
+        &self,
+        _: Option<CommandIdentity>,
+        resource_order: ResourceRequest,
+    ) -> Result<String, RequestError> {
         match resource_order {
             ResourceRequest::Restart { resource, .. } if resource == "daemon" => {
                 let message = "lb1: daemon is unmanaged; `baton resource manage web daemon` ends that".into();
