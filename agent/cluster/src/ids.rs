@@ -6,9 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::names::MemberName;
 
-/// Wall-clock time in seconds since 1970-01-01 UTC. Unlike [`Nanos`], it survives a reboot.
-pub type UnixSeconds = u64;
-
 /// A voter's ID, from 1 to [`VoterId::MAX`]. It comes from the configuration, and passes to
 /// another machine only through a replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

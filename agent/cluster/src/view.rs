@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 
 use super::{
-    ids::{GroupId, Incarnation, Index, Nanos, UnixSeconds, VoterId},
+    ids::{GroupId, Incarnation, Index, Nanos, VoterId},
     pair::TieBreakerView,
     stalls::Stalls,
+    time::WallTime,
 };
 
 /// The snapshot for one step. All times are on this machine's `CLOCK_BOOTTIME`.
@@ -44,7 +45,7 @@ pub struct View {
     /// heartbeats, but accepts no entries.
     pub disk_hangs: bool,
     /// The wall-clock time, for directives that expire. Nothing else may depend on it.
-    pub wall_clock: UnixSeconds,
+    pub wall_clock: WallTime,
     pub raft: RaftView,
     /// The tie-breaker of a two-node cluster.
     pub tie_breaker: TieBreakerView,

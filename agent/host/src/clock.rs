@@ -4,12 +4,11 @@
 
 use rustix::time::{ClockId, clock_gettime};
 
-use baton_cluster::ids::{Nanos, UnixSeconds};
+use baton_cluster::{ids::Nanos, time::WallTime};
 
-/// Returns the wall-clock time in seconds since 1970. Use it only for display, because it can be
-/// set arbitrarily.
-pub fn unix_time() -> UnixSeconds {
-    u64::try_from(clock_gettime(ClockId::Realtime).tv_sec).unwrap_or(0)
+/// Returns the wall-clock time. Use it only for display, because it can be set arbitrarily.
+pub fn unix_time() -> WallTime {
+    WallTime::from_unix_seconds(u64::try_from(clock_gettime(ClockId::Realtime).tv_sec).unwrap_or(0))
 }
 
 /// Returns the total time that the machine has been suspended since boot.

@@ -12,7 +12,8 @@ use crate::absence::OwnerAbsence;
 use baton_cluster::{
     command::ClusterEvent,
     entry::{AdminFlag, Directive, Scope, VotersEntry},
-    ids::{GroupId, Nanos, UnixSeconds, VoterId},
+    ids::{GroupId, Nanos, VoterId},
+    time::WallTime,
 };
 use baton_config::duration::{self, brief};
 
@@ -125,7 +126,7 @@ impl Notice {
 
     /// Returns the notice for a directive that was added or removed.
     pub(super) fn from_directive(what: &Directive, name: impl Fn(VoterId) -> String) -> Self {
-        let until = |date: &UnixSeconds| format!(" until {}", format_minute(*date));
+        let until = |date: &WallTime| format!(" until {}", format_minute(*date));
         match what {
             Directive::Ban { group, node, until: end } => {
                 let end = end.as_ref().map_or_else(String::new, until);

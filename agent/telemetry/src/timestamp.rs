@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use baton_cluster::time::WallTime;
 use chrono::{DateTime, Utc};
 
 /// Formats nanoseconds since the Unix epoch as `2026-01-31 12:34:56.789Z`.
@@ -9,9 +10,9 @@ pub fn format_millis(nanos: u64) -> String {
     utc(nanos).format("%Y-%m-%d %H:%M:%S%.3fZ").to_string()
 }
 
-/// Formats seconds since the Unix epoch as `2026-01-31 12:34Z`.
-pub fn format_minute(seconds: u64) -> String {
-    utc(seconds.saturating_mul(1_000_000_000)).format("%Y-%m-%d %H:%MZ").to_string()
+/// Formats a time as `2026-01-31 12:34Z`.
+pub fn format_minute(time: WallTime) -> String {
+    utc(time.as_unix_seconds().saturating_mul(1_000_000_000)).format("%Y-%m-%d %H:%MZ").to_string()
 }
 
 fn utc(nanos: u64) -> DateTime<Utc> {
@@ -26,11 +27,11 @@ mod tests {
     #[test]
     fn timestamps_are_formatted_in_utc() {
         assert_eq!(format_millis(0), "1970-01-01 00:00:00.000Z");
-        assert_eq!(format_minute(951_782_459), "2000-02-29 00:00Z");
+        assert_eq!(format_minute(WallTime::from_unix_seconds(951_782_459)), "2000-02-29 00:00Z");
         assert_eq!(format_millis(951_782_400_000_000_000), "2000-02-29 00:00:00.000Z");
         assert_eq!(format_millis(1_735_689_599_999_000_000), "2024-12-31 23:59:59.999Z");
         assert_eq!(format_millis(4_107_542_400_000_000_000), "2100-03-01 00:00:00.000Z");
         assert_eq!(format_millis(u64::MAX), "2554-07-21 23:34:33.709Z");
-        assert_eq!(format_minute(u64::MAX), "2554-07-21 23:34Z");
+        assert_eq!(format_minute(WallTime::from_unix_seconds(u64::MAX)), "2554-07-21 23:34Z");
     }
 }

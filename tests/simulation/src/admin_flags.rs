@@ -8,6 +8,7 @@ use baton_cluster::{
     entry::{AdminFlag, Directive, Scope},
     ids::{Role, VoterId},
     message::AdminRequest,
+    time::WallTime,
 };
 
 use super::{
@@ -53,7 +54,7 @@ impl World {
                 let group = self.group_ids[random.index(self.group_ids.len())].clone();
                 let node = nodes[random.index(nodes.len())];
                 // Expiry times are in seconds, and a run lasts only a few.
-                let until = self.now / 1_000_000_000 + random.below(3);
+                let until = WallTime::from_unix_seconds(self.now / 1_000_000_000 + random.below(3));
                 AdminRequest::Directive(match random.below(8) {
                     0..3 => Directive::Ban { group, node, until: Some(until) },
                     3 => Directive::Ban { group, node, until: None },

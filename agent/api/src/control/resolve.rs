@@ -1,5 +1,7 @@
 //! Resolves the names in a request. The error for an unknown name lists the valid ones.
 
+use std::time::Duration;
+
 use crate::{Backend, RequestError, protocol::Request};
 use baton_cluster::{
     entry::{AdminFlag, Directive, Scope},
@@ -11,7 +13,7 @@ use baton_host::clock;
 /// Converts a request into the directive that it creates.
 pub(super) fn directive<B: Backend>(backend: &B, request: Request) -> Result<Directive, RequestError> {
     // Round up to whole seconds, so that the directive never expires early.
-    let expiry = |for_ns: Nanos| clock::unix_time().saturating_add(for_ns.div_ceil(1_000_000_000));
+    let expiry = |for_ns: Nanos| clock::unix_time() + Duration::from_secs(for_ns.div_ceil(1_000_000_000));
     match request {
         Request::Ban { group, node, for_ns, .. } => {
             let (group, node) = resolve_group_and_voter(backend, &group, &node)?;

@@ -103,7 +103,8 @@ impl<B: Backend> PageCache<B> {
         let data = PageData { report, metrics, events: self.backend.history().since(0) };
         let parts = page::parts(&data);
         let before = newest.as_ref().map(|(_, rendered)| rendered);
-        let number = before.map_or_else(|| clock::unix_time().saturating_mul(1_000), |before| before.revision + 1);
+        let number = before
+            .map_or_else(|| clock::unix_time().as_unix_seconds().saturating_mul(1_000), |before| before.revision + 1);
         let changed = std::array::from_fn(|part| match before {
             Some(before) if before.parts[part] == parts[part] => before.changed[part],
             _ => number,

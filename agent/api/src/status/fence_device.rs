@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::health::{Problem, ProblemKind, Subject};
-use baton_cluster::ids::UnixSeconds;
+use baton_cluster::time::WallTime;
 use baton_config::{ClusterConfig, FenceDevice};
 
 /// A fence device and the result of its last test on this member.
@@ -18,7 +18,7 @@ pub struct FenceDeviceStatus {
     pub level: u32,
     /// The time of the last test, in seconds since the Unix epoch; `None` if this member has not
     /// tested the device.
-    pub tried_at: Option<UnixSeconds>,
+    pub tried_at: Option<WallTime>,
     /// The reason why the device is unusable.
     pub error: Option<String>,
 }

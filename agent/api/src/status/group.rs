@@ -7,9 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::{ProbeStatus, VipStatus};
 use baton_cluster::{
     entry::{Cause, DrainSummary, MoveReason},
-    ids::{Epoch, Nanos, UnixSeconds},
+    ids::{Epoch, Nanos},
     placement::Ineligibility,
     reachability::{Finding, Verdict},
+    time::WallTime,
 };
 use baton_telemetry::run::{AnnouncementProblem, GroupRun};
 
@@ -50,11 +51,11 @@ pub struct GroupStatus {
     pub maintenance: bool,
     /// The nodes from which the group is banned, each with the expiry time of the ban, if any.
     #[serde(default)]
-    pub bans: BTreeMap<String, Option<UnixSeconds>>,
+    pub bans: BTreeMap<String, Option<WallTime>>,
     /// The node to which the group returns after a temporary move, and when.
     #[serde(default)]
     #[serde(rename = "lent")]
-    pub returns_to: Option<(String, UnixSeconds)>,
+    pub returns_to: Option<(String, WallTime)>,
     /// The resources that an operator has set to unmanaged.
     #[serde(default)]
     pub unmanaged: Vec<String>,

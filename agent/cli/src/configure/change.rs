@@ -161,7 +161,7 @@ pub(crate) fn apply(session: &mut Session, change: Change, options: &Options) ->
         previous: Some(preview.previous.clone()),
         members: preview.order(session),
         validated_by: preview.running.clone(),
-        trial_ends: options.trial.map(|trial| time + trial.div_ceil(1_000_000_000)),
+        trial_ends: options.trial.map(|trial| time + Duration::from_secs(trial.div_ceil(1_000_000_000))),
         time,
         author: session.author(),
         description: change.description,

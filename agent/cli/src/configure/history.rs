@@ -31,7 +31,7 @@ pub(super) fn list(session: &Session, as_json: bool) -> Result<Exit, CliError> {
         writeln!(out, "no configuration was applied with `baton config apply` yet")?;
     }
     for it in history {
-        let time = format_millis(it.time.saturating_mul(1_000_000_000));
+        let time = format_millis(it.time.as_unix_seconds().saturating_mul(1_000_000_000));
         let trial =
             it.trial_ends.map_or("", |_| if history.last() == Some(it) { " (on trial)" } else { " (trial ended)" });
         writeln!(out, "{:>4}  {time}  {}: {}{trial}", it.number, it.author, it.description)?;

@@ -91,7 +91,7 @@ fn write(target: &Path, parts: &[parts::Part]) -> io::Result<()> {
         let mut header = tar::Header::new_gnu();
         header.set_size(text.len() as u64);
         header.set_mode(0o600);
-        header.set_mtime(clock::unix_time());
+        header.set_mtime(clock::unix_time().as_unix_seconds());
         archive.append_data(&mut header, Path::new("baton-report").join(path), text.as_bytes())?;
     }
     archive.into_inner()?.finish()?.sync_all()

@@ -3,7 +3,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{GroupId, UnixSeconds, VoterId};
+use crate::{
+    ids::{GroupId, VoterId},
+    time::WallTime,
+};
 
 /// A directive from an operator, or the leader's entry that ends an expired one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -14,7 +17,7 @@ pub enum Directive {
         group: GroupId,
         node: VoterId,
         /// When the ban expires, or `None` if it lasts until an operator ends it.
-        until: Option<UnixSeconds>,
+        until: Option<WallTime>,
     },
     /// Ends a ban.
     #[serde(rename = "allow")]
@@ -24,7 +27,7 @@ pub enum Directive {
     BeginTemporaryMove {
         group: GroupId,
         /// When the group returns.
-        until: UnixSeconds,
+        until: WallTime,
     },
     /// The group has returned, or no longer needs to.
     #[serde(rename = "keep")]

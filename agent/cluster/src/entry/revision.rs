@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Nanos, UnixSeconds, VoterId};
+use crate::{
+    ids::{Nanos, VoterId},
+    time::{WallTime, nanos},
+};
 
 /// A version of the configuration. The files themselves are not in the log, because they may
 /// contain secrets.
@@ -20,8 +23,8 @@ pub struct Revision {
     pub validated_by: Vec<VoterId>,
     /// Set for a revision that must be confirmed. Only the difference from `time` has an effect,
     /// because both are on the author's clock.
-    pub trial_ends: Option<UnixSeconds>,
-    pub time: UnixSeconds,
+    pub trial_ends: Option<WallTime>,
+    pub time: WallTime,
     pub author: String,
     pub description: String,
     /// A revision of protocol 5 or 6 has no plan, and names only the files that it changes.
@@ -78,11 +81,11 @@ impl Revision {
 
     /// Returns the length of the trial, unless the revision has none or is confirmed.
     pub fn trial_ns(&self) -> Option<Nanos> {
-        Some(self.trial_ends?.saturating_sub(self.time).saturating_mul(1_000_000_000))
+        Some(nanos(self.trial_ends?.since(self.time)))
     }
 
     /// Returns the revision that undoes this one, or `None` if this one is itself a revert.
-    pub fn revert(&self, time: UnixSeconds, author: String, reason: &str) -> Option<Self> {
+    pub fn revert(&self, time: WallTime, author: String, reason: &str) -> Option<Self> {
         let plan = self.plan.clone().map(|plan| RolloutPlan {
             purpose: Purpose::Revert,
             signature: plan.revert_signature,

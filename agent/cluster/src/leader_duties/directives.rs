@@ -2,9 +2,10 @@
 
 use crate::{
     entry::{Directive, Entry},
-    ids::{GroupId, Nanos, UnixSeconds, VoterId},
+    ids::{GroupId, Nanos, VoterId},
     protocol::Protocol,
     step::{context::Context, output::StepOutput},
+    time::{WallTime, nanos},
 };
 
 /// The longest sleep before the wall clock is checked again, because that clock may be set at any
@@ -38,8 +39,8 @@ pub(crate) fn step(ctx: &Context<'_>, out: &mut StepOutput<'_>) -> Vec<(GroupId,
         return Vec::new();
     }
     let wall_clock = ctx.view.wall_clock;
-    let mut due = |until: UnixSeconds| {
-        let left = until.saturating_sub(wall_clock).saturating_mul(1_000_000_000);
+    let mut due = |until: WallTime| {
+        let left = nanos(until.since(wall_clock));
         if left > 0 {
             out.wake_at(ctx.now.saturating_add(left.min(CLOCK_POLL_INTERVAL)));
         }

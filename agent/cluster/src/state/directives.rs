@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::{Effect, State};
 use crate::{
     entry,
-    ids::{GroupId, UnixSeconds, VoterId},
+    ids::{GroupId, VoterId},
     refusal::Refusal,
+    time::WallTime,
 };
 
 /// The directives that are in force.
@@ -17,7 +18,7 @@ use crate::{
 pub struct Directives {
     /// The nodes from which each group is banned, with the expiry. `None` means that the ban lasts
     /// until an operator ends it.
-    pub bans: BTreeMap<GroupId, BTreeMap<VoterId, Option<UnixSeconds>>>,
+    pub bans: BTreeMap<GroupId, BTreeMap<VoterId, Option<WallTime>>>,
     #[serde(rename = "lent")]
     pub temporary_moves: BTreeMap<GroupId, TemporaryMove>,
     /// Whether the cluster is stopped, so that no group may have an owner.
@@ -31,7 +32,7 @@ pub struct TemporaryMove {
     #[serde(rename = "home")]
     pub origin: VoterId,
     /// When the group returns.
-    pub until: UnixSeconds,
+    pub until: WallTime,
 }
 
 impl Directives {

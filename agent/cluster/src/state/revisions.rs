@@ -109,12 +109,13 @@ impl Revisions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::time::WallTime;
     use RevisionEntry::{Commit, Confirm, Installed, Revert};
 
     const A: VoterId = VoterId(1);
     const DOWN: VoterId = VoterId(2);
 
-    fn revision(number: u64, trial_ends: Option<u64>) -> Box<Revision> {
+    fn revision(number: u64, trial_ends: Option<WallTime>) -> Box<Revision> {
         let (members, validated_by, previous) = (vec![A, DOWN], vec![A], Some(String::new()));
         Box::new(Revision { number, members, validated_by, previous, trial_ends, ..Revision::default() })
     }
@@ -132,7 +133,8 @@ mod tests {
 
     #[test]
     fn a_trial_is_either_confirmed_or_reverted() {
-        let (trial, done) = (|| Commit(revision(1, Some(9))), || Installed { number: 1, member: A });
+        let (trial, done) =
+            (|| Commit(revision(1, Some(WallTime::from_unix_seconds(9)))), || Installed { number: 1, member: A });
         let revert = || Revert(revision(2, None));
         assert_eq!(accepted([trial(), done(), Confirm(1), revert()]), [true, true, true, false]);
         assert_eq!(accepted([trial(), done(), revert(), Confirm(1)]), [true, true, true, false]);

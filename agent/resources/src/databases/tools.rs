@@ -103,7 +103,7 @@ impl Fields {
 
 /// Returns the path next to `original` at which its contents are set aside.
 pub fn aside(original: &Path) -> PathBuf {
-    original.with_added_extension(format!("diverged-{}", clock::unix_time()))
+    original.with_added_extension(format!("diverged-{}", clock::unix_time().as_unix_seconds()))
 }
 
 /// Fails unless the filesystem of `dir` can take this many more bytes.

@@ -9,6 +9,7 @@ use baton_cluster::{
     ids::{Epoch, GroupId, Incarnation, Index, Nanos, VoterId},
     message::Message,
     pair::{PairSettings, ThirdVote, TieBreakerView},
+    time::WallTime,
     view::{RaftView, View},
 };
 use baton_node::{
@@ -94,7 +95,7 @@ impl Datapath for Simulated<'_, '_> {
             stalls: kernel.control.stalls,
             interfaces_up: machine.client_link_up,
             steers: machine.steers,
-            wall_clock: now / 1_000_000_000,
+            wall_clock: WallTime::from_unix_seconds(now / 1_000_000_000),
             ..View::default()
         }
     }

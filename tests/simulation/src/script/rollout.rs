@@ -11,6 +11,7 @@ use baton_cluster::{
     entry::{Entry, Revision, RevisionEntry, RolloutPlan, Rotation},
     ids::{MILLISECOND, VoterId},
     rollout::{Action, Engine, Fitness, Installation, KeyPhase},
+    time::WallTime,
 };
 use baton_node::Input;
 
@@ -89,7 +90,7 @@ impl Run {
             previous: Some(String::new()),
             members: self.order.into(),
             validated_by: self.order.into(),
-            trial_ends: (self.change == Change::Unconfirmed).then_some(1),
+            trial_ends: (self.change == Change::Unconfirmed).then_some(WallTime::from_unix_seconds(1)),
             plan: Some(RolloutPlan {
                 settle_ns: SECOND / 5,
                 health_timeout_ns: SECOND,
@@ -206,8 +207,11 @@ impl Run {
             }
             Some(Action::Keep) => member.local.unconfirmed = None,
             Some(Action::Revert(_)) => {
-                if let Some(revert) =
-                    core.state().revisions.newest().and_then(|newest| newest.revert(0, String::new(), ""))
+                if let Some(revert) = core
+                    .state()
+                    .revisions
+                    .newest()
+                    .and_then(|newest| newest.revert(WallTime::default(), String::new(), ""))
                 {
                     self.propose(position, RevisionEntry::Revert(Box::new(revert)));
                 }

@@ -76,7 +76,7 @@ pub(super) fn document(revision: u64, report: &StatusReport, parts: &Parts) -> S
 
 fn header_status(report: &StatusReport) -> Html {
     let mut out = Html::default();
-    let time = timestamp::format_millis(clock::unix_time().saturating_mul(1_000_000_000));
+    let time = timestamp::format_millis(clock::unix_time().as_unix_seconds().saturating_mul(1_000_000_000));
     let (date, time) = time.split_once(' ').unwrap_or_default();
     out.raw("<time title=\"").text(date).raw("\">").text(time.get(..8).unwrap_or_default()).raw(" UTC</time>");
     out.raw(" <span>Leader: ").text(report.live_leader().unwrap_or("none")).raw("</span>");

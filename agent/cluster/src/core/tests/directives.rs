@@ -7,6 +7,7 @@ use crate::{
     placement::Constraints,
     protocol::Protocol,
     settings::RequestRefused,
+    time::WallTime,
 };
 
 fn request_directive(lab: &mut Lab, what: Directive) -> Result<(), RequestRefused> {
@@ -23,7 +24,8 @@ fn date(lab: &Lab, seconds: u64) -> u64 {
 fn a_banned_group_leaves_and_comes_back_only_when_the_ban_is_over() {
     let mut lab = serving();
     let until = date(&lab, 8);
-    request_directive(&mut lab, Ban { group: g(), node: v(1), until: Some(until) }).unwrap();
+    request_directive(&mut lab, Ban { group: g(), node: v(1), until: Some(WallTime::from_unix_seconds(until)) })
+        .unwrap();
     lab.until(500, "node 2 serves", |l| l.server() == Some(v(2)));
     lab.run_ms(500);
     let now = lab.now;
@@ -63,7 +65,7 @@ fn a_banned_group_stays_while_no_other_node_is_eligible() {
 fn a_temporary_move_is_reverted_once_it_expires_and_the_origin_is_eligible() {
     let mut lab = serving();
     let until = date(&lab, 4);
-    request_directive(&mut lab, BeginTemporaryMove { group: g(), until }).unwrap();
+    request_directive(&mut lab, BeginTemporaryMove { group: g(), until: WallTime::from_unix_seconds(until) }).unwrap();
     lab.run_ms(50);
     let now = lab.now;
     lab.host(v(3)).core.submit_if_valid(now, AdminRequest::Move { group: g(), to: v(2), force: false }).unwrap();

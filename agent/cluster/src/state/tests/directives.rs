@@ -1,14 +1,17 @@
 //! Tests bans, temporary moves and a stopped cluster.
 
 use super::*;
-use crate::entry::Directive::{self, Ban, BeginTemporaryMove, Clear, EndTemporaryMove, StopCluster, Unban};
+use crate::{
+    entry::Directive::{self, Ban, BeginTemporaryMove, Clear, EndTemporaryMove, StopCluster, Unban},
+    time::WallTime,
+};
 
 fn directive(what: Directive) -> Entry {
     Entry::Directive(what)
 }
 
 fn ban(node: VoterId, until: Option<u64>) -> Entry {
-    directive(Ban { group: web(), node, until })
+    directive(Ban { group: web(), node, until: until.map(WallTime::from_unix_seconds) })
 }
 
 #[test]
@@ -31,11 +34,17 @@ fn a_ban_holds_until_it_is_ended_or_cleared_and_moves_nothing_itself() {
 
 #[test]
 fn a_second_temporary_move_keeps_the_first_origin() {
-    let lend = |until| directive(BeginTemporaryMove { group: web(), until });
+    let lend = |until| directive(BeginTemporaryMove { group: web(), until: WallTime::from_unix_seconds(until) });
     let temporary = applied(&owned(), &[lend(7)]);
-    assert_eq!(temporary.directives.temporary_moves[&web()], TemporaryMove { origin: A, until: 7 });
+    assert_eq!(
+        temporary.directives.temporary_moves[&web()],
+        TemporaryMove { origin: A, until: WallTime::from_unix_seconds(7) }
+    );
     let moved = applied(&temporary, &[release(1, A, 1), assign(1, B), lend(9)]);
-    assert_eq!(moved.directives.temporary_moves[&web()], TemporaryMove { origin: A, until: 9 });
+    assert_eq!(
+        moved.directives.temporary_moves[&web()],
+        TemporaryMove { origin: A, until: WallTime::from_unix_seconds(9) }
+    );
     assert!(applied(&moved, &[directive(EndTemporaryMove { group: web() })]).directives.is_empty());
     let nowhere = applied(&owned(), &[release(1, A, 1)]);
     assert_eq!(refused(&nowhere, &lend(7)), Refusal::OtherOwner(web()));
@@ -63,7 +72,11 @@ fn a_state_without_directives_serializes_as_in_earlier_versions() {
     assert!(json.get("standing").is_none());
     let state = applied(
         &owned(),
-        &[ban(A, Some(7)), directive(BeginTemporaryMove { group: web(), until: 7 }), directive(StopCluster(true))],
+        &[
+            ban(A, Some(7)),
+            directive(BeginTemporaryMove { group: web(), until: WallTime::from_unix_seconds(7) }),
+            directive(StopCluster(true)),
+        ],
     );
     let json = serde_json::to_string(&state).unwrap();
     assert_eq!(serde_json::from_str::<State>(&json).unwrap(), state);

@@ -2,7 +2,10 @@
 //! previous one.
 
 use super::*;
-use crate::entry::{Attribute, TieBreakerEntry};
+use crate::{
+    entry::{Attribute, TieBreakerEntry},
+    time::WallTime,
+};
 
 const FOURTH: VoterId = VoterId(4);
 
@@ -180,7 +183,7 @@ fn a_readmitted_voter_keeps_its_incarnation_and_gets_a_new_floor() {
 #[test]
 fn removing_a_voter_removes_its_directives_and_attributes() {
     let db = || GroupId::new("db");
-    let back = |node| TemporaryMove { origin: node, until: 9 };
+    let back = |node| TemporaryMove { origin: node, until: WallTime::from_unix_seconds(9) };
     let mut state = four();
     state.directives.temporary_moves = [(web(), back(FOURTH)), (db(), back(B))].into();
     state.directives.bans = [(web(), [(FOURTH, None)].into()), (db(), [(FOURTH, None), (B, None)].into())].into();

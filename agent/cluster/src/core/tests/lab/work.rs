@@ -9,6 +9,7 @@ use crate::{
     entry::{DrainSummary, Entry},
     ids::{MILLISECOND, Nanos, VoterId},
     message::Message,
+    time::WallTime,
     view::{RaftView, View},
 };
 
@@ -71,7 +72,7 @@ fn view(lab: &Lab, id: VoterId) -> View {
         interfaces_up: host.interfaces_up,
         unaffected_groups: Vec::new(),
         steers: u16::MAX,
-        wall_clock: lab.now / 1_000_000_000,
+        wall_clock: WallTime::from_unix_seconds(lab.now / 1_000_000_000),
         configuration_differs: false,
         withholds_disputed_vips: false,
         cannot_fence: 0,
