@@ -39,7 +39,9 @@ pub fn users(path: PathBuf, dev: Dev) -> io::Result<Vec<String>> {
     }
     for namespace in mountinfo::other_namespaces()? {
         for mount in namespace.mounts.iter().filter(|m| target.matches_mount(m)) {
-            let (at, name, pid) = (mount.point.display(), &namespace.name, namespace.pid);
+            let at = mount.point.display();
+            let name = &namespace.name;
+            let pid = namespace.pid;
             found.push(format!("a mount on {at} in the mount namespace of {name} (process {pid})"));
         }
     }

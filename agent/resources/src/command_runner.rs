@@ -111,7 +111,8 @@ impl CommandRunner {
         let mut known = secrets::find_in_command(&argv);
         known.extend(secrets::find_in_environment(&environment));
         let mut guard = KillOnDrop::default();
-        let (shared, dropped) = (Arc::clone(&self.shared), Arc::clone(&guard.dropped));
+        let shared = Arc::clone(&self.shared);
+        let dropped = Arc::clone(&guard.dropped);
         let user = self.user.clone();
         let begin = move || shared.spawn(&argv, environment, user.as_deref(), &dropped);
         let (process, from) = tokio::task::spawn_blocking(begin).await.map_err(io::Error::other)??;
@@ -138,7 +139,8 @@ impl CommandRunner {
     /// Fails like [`Self::call`].
     pub async fn kill_leftover(&self) -> io::Result<()> {
         let guard = KillOnDrop::default();
-        let (shared, dropped) = (Arc::clone(&self.shared), Arc::clone(&guard.dropped));
+        let shared = Arc::clone(&self.shared);
+        let dropped = Arc::clone(&guard.dropped);
         let clear = move || shared.kill_leftover(&mut *shared.lock_unless_canceled(&dropped)?);
         tokio::task::spawn_blocking(clear).await.map_err(io::Error::other)?
     }

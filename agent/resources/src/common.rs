@@ -46,8 +46,10 @@ impl PeerNodes {
     /// Like [`Self::by_address`], for a node with several addresses.
     pub fn by_any_address(&self, mut addresses: impl Iterator<Item = IpAddr>) -> Option<VoterId> {
         let of = |a: IpAddr| self.0.iter().find(|(_, other)| other.addresses.contains(&a)).map(|(id, _)| id);
-        let only = || self.0.keys().next().filter(|_| self.0.len() == 1);
-        addresses.find_map(of).or_else(only).copied()
+        if self.0.len() == 1 {
+            return self.0.keys().next().copied();
+        }
+        addresses.find_map(of).copied()
     }
 }
 

@@ -55,7 +55,8 @@ pub(crate) struct NamedInSettings(pub Resource);
 
 impl FileHooks for NamedInSettings {
     fn files(&self) -> Vec<PathBuf> {
-        let (mut values, mut paths) = (Vec::from_iter(serde_json::to_value(&self.0.kind)), Vec::new());
+        let mut values = Vec::from_iter(serde_json::to_value(&self.0.kind));
+        let mut paths = Vec::new();
         while let Some(value) = values.pop() {
             match value {
                 Value::Array(items) => values.extend(items),

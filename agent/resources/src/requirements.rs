@@ -176,9 +176,10 @@ fn cannot_run(program: &Path) -> Option<String> {
         if let Some(why) = not_executable(Path::new(interpreter)) {
             return Some(format!("needs the interpreter {interpreter:?}, which {why}"));
         }
-        let named = argv
-            .find(|word| !word.starts_with('-') && !word.contains('='))
-            .filter(|_| interpreter.ends_with("/env"))?;
+        if !interpreter.ends_with("/env") {
+            return None;
+        }
+        let named = argv.find(|word| !word.starts_with('-') && !word.contains('='))?;
         let is_found =
             process::PATH.split(':').any(|directory| not_executable(&Path::new(directory).join(named)).is_none());
         (!is_found).then(|| format!("needs the interpreter {named:?}, which cannot be found"))

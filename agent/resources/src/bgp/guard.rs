@@ -108,7 +108,8 @@ pub fn run(run_dir: &Path, detach: bool) -> io::Result<usize> {
         return command(run_dir).spawn().map(|_| 0);
     }
     let guard = RouteGuard::new(run_dir);
-    let (file, mut socket) = (guard.open()?, RequestSocket::open().map_err(io::Error::other)?);
+    let file = guard.open()?;
+    let mut socket = RequestSocket::open().map_err(io::Error::other)?;
     file.lock()?;
     while clock::now() < deadline(&file) {
         std::thread::sleep(CHECK_INTERVAL);

@@ -125,8 +125,12 @@ fn is_bird_response_complete(bytes: &[u8]) -> bool {
 }
 
 fn parse_bird(response: &str) -> Vec<BgpSession> {
-    let (mut sessions, mut code, mut is_bgp, mut channel) = (Vec::<BgpSession>::new(), "", false, "");
-    let (mut is_kernel, mut learns) = (false, [false; 2]);
+    let mut sessions = Vec::<BgpSession>::new();
+    let mut code = "";
+    let mut is_bgp = false;
+    let mut channel = "";
+    let mut is_kernel = false;
+    let mut learns = [false; 2];
     for line in response.lines() {
         // A line that begins with a space has the code of the line before it.
         let text = line.strip_prefix(' ').unwrap_or_else(|| {
@@ -135,11 +139,15 @@ fn parse_bird(response: &str) -> Vec<BgpSession> {
         });
         let words: Vec<&str> = text.split_whitespace().collect();
         let family = ["ipv4", "ipv6"].into_iter().position(|name| name == channel);
-        match (code, words.as_slice(), sessions.last_mut().filter(|_| is_bgp)) {
+        let session = if is_bgp { sessions.last_mut() } else { None };
+        match (code, words.as_slice(), session) {
             ("1002", [name, protocol, ..], _) => {
-                (is_bgp, channel) = (*protocol == "BGP", "");
+                is_bgp = *protocol == "BGP";
+                channel = "";
                 is_kernel = *protocol == "Kernel" && words.get(3) != Some(&"down");
-                sessions.extend(is_bgp.then(|| BgpSession { name: strip_controls(name), ..BgpSession::default() }));
+                if is_bgp {
+                    sessions.push(BgpSession { name: strip_controls(name), ..BgpSession::default() });
+                }
             }
             (_, ["BGP", "state:", state, ..], Some(session)) => session.state = strip_controls(state),
             (_, ["Neighbor", "address:", address], Some(session)) => session.neighbor = strip_controls(address),
@@ -189,7 +197,8 @@ fn parse_frr(response: &str) -> io::Result<Vec<BgpSession>> {
     let mut sessions = BTreeMap::new();
     for (is_ipv4, family) in [(true, summary.ipv4_unicast), (false, summary.ipv6_unicast)] {
         for (name, peer) in family.peers {
-            let (name, state) = (strip_controls(&name), strip_controls(&peer.state));
+            let name = strip_controls(&name);
+            let state = strip_controls(&peer.state);
             let new = BgpSession { name: name.clone(), neighbor: name.clone(), state, ..BgpSession::default() };
             let session = sessions.entry(name).or_insert(new);
             *if is_ipv4 { &mut session.ipv4 } else { &mut session.ipv6 } =

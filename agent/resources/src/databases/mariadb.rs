@@ -233,8 +233,10 @@ impl Database for MariaDb {
     }
 
     async fn rebuild(&self, node: &str) -> Outcome<PathBuf> {
-        let (incoming, mut aside) = (self.incoming(), tools::aside(self.data_dir()).with_added_extension("sql"));
-        let (download, dir) = (incoming.with_added_extension("part"), parent_dir(self.data_dir()));
+        let incoming = self.incoming();
+        let mut aside = tools::aside(self.data_dir()).with_added_extension("sql");
+        let download = incoming.with_added_extension("part");
+        let dir = parent_dir(self.data_dir());
         tools::require_space(dir, 2 * tools::disk_usage(&self.data_dir().to_string_lossy()).await?).await?;
         let mut source =
             vec![format!("--host={node}"), format!("--port={}", self.spec.parameter("replication_port", "3306"))];

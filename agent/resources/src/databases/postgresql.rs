@@ -87,7 +87,8 @@ impl PostgreSql {
     }
 
     async fn describe(&self, system: &str, segment_bytes: u64, applied: u64) -> Outcome<Instance> {
-        let (dir, system) = (Path::new(&self.data_dir).join("pg_wal"), system.to_owned());
+        let dir = Path::new(&self.data_dir).join("pg_wal");
+        let system = system.to_owned();
         let read = move || {
             timelines::read(&dir, &system, segment_bytes, applied)
                 .map_err(|error| format!("cannot read {}: {error}", dir.display()))
@@ -110,13 +111,14 @@ impl Database for PostgreSql {
     async fn query(&self) -> Outcome<Instance> {
         let status = self.sql(STATUS).await?;
         let applied = lsn(status.text("applied")).ok_or("the server did not report its WAL position")?;
-        let (is_primary, waits) = (status.text("is_standby") == "f", status.text("waits") == "t");
+        let is_primary = status.text("is_standby") == "f";
+        let waits = status.text("waits") == "t";
         let is_synchronous =
             (waits || self.has_managed_commits()) && !matches!(status.text("commits"), "off" | "local");
         Ok(Instance {
             is_primary,
             is_following: status.text("status") == "streaming",
-            received: lsn(status.text("received")).filter(|_| !is_primary).unwrap_or(0).max(applied),
+            received: if is_primary { applied } else { lsn(status.text("received")).unwrap_or(0).max(applied) },
             mode: if is_synchronous { Mode::Synchronous } else { Mode::Asynchronous },
             waits_for_replica: waits,
             durability: match (status.text("fsync"), status.text("commits")) {
@@ -156,7 +158,8 @@ impl Database for PostgreSql {
         // PAF starts only a server that has shut down cleanly.
         let [signal, log] = ["standby.signal", "baton-recovery.log"].map(|name| format!("{}/{name}", self.data_dir));
         tools::run(&self.user, &["/bin/touch", "--", &signal], &[]).await?;
-        let (dir, options) = (self.spec.parameter("pgdata", &self.data_dir), self.spec.parameter("start_opts", ""));
+        let dir = self.spec.parameter("pgdata", &self.data_dir);
+        let options = self.spec.parameter("start_opts", "");
         self.run("pg_ctl", &["start", "-D", dir, "-o", options, "-l", &log, "-w", "-t", "86400"]).await?;
         self.shut_down().await
     }

@@ -45,7 +45,8 @@ pub async fn run(user: &str, argv: &[&str], private: &[(&str, &str)]) -> Outcome
     let variables = private.iter().chain(&[("LC_ALL", "C")]).filter(|(_, value)| !value.is_empty());
     let mut environment: Vec<_> = variables.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let start = move || -> io::Result<_> {
-        let (account, output) = (Account::find(&user, None)?, File::from(memfd_create("output", MemfdFlags::CLOEXEC)?));
+        let account = Account::find(&user, None)?;
+        let output = File::from(memfd_create("output", MemfdFlags::CLOEXEC)?);
         environment.extend(account_environment(&account));
         let process = launch(Launch {
             argv: &owned,
@@ -59,7 +60,8 @@ pub async fn run(user: &str, argv: &[&str], private: &[(&str, &str)]) -> Outcome
         Ok((Running(Some(process)), output))
     };
     let finished = async {
-        let ((mut running, mut output), mut bytes) = (spawn_blocking(start).await??, Vec::new());
+        let (mut running, mut output) = spawn_blocking(start).await??;
+        let mut bytes = Vec::new();
         if let Some(process) = &running.0 {
             process.exited().await?;
         }
@@ -108,7 +110,8 @@ pub fn aside(original: &Path) -> PathBuf {
 
 /// Fails unless the filesystem of `dir` can take this many more bytes.
 pub async fn require_space(dir: &Path, bytes: u64) -> Outcome {
-    let (path, needed) = (dir.to_owned(), bytes.saturating_add(RESERVE_BYTES));
+    let path = dir.to_owned();
+    let needed = bytes.saturating_add(RESERVE_BYTES);
     let space = spawn_blocking(move || rustix::fs::statvfs(path)).await.map_err(|error| error.to_string())?;
     let space = space.map_err(|error| format!("cannot read {}: {error}", dir.display()))?;
     if space.f_bavail.saturating_mul(space.f_frsize) < needed {

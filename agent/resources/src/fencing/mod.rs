@@ -116,7 +116,8 @@ pub fn build(
 /// Returns the error of the first fence in the list that failed, or an error if the list is empty.
 pub async fn fence_all(fences: &mut [Box<dyn Fence>], target: &Target) -> Result<String, FenceError> {
     let each = fences.iter_mut().map(|fence| async move {
-        let (name, limit) = (fence.name(), fence.limit());
+        let name = fence.name();
+        let limit = fence.limit();
         let done = tokio::time::timeout(limit, fence.fence(target)).await;
         done.unwrap_or(Err(FenceError::TimedOut { fence: name, limit })).map(|()| name)
     });

@@ -350,7 +350,8 @@ pub(crate) fn section_problems(config: &Config, group: &Group) -> Vec<String> {
 
 #[cfg(any(test, fuzzing))]
 baton_parsers::parser!("configuration", |bytes| {
-    let (text, key) = (baton_parsers::text(bytes), config::ClusterKey::from_bytes([7; 32]));
+    let text = baton_parsers::text(bytes);
+    let key = config::ClusterKey::from_bytes([7; 32]);
     if let Err(error) = config::check_text("baton.toml".as_ref(), &text, Some("lb1"), &key, parsers()) {
         error.to_string();
     }

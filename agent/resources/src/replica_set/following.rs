@@ -66,11 +66,12 @@ impl Follower {
     pub async fn check_stopped(&mut self, replicas: &Replicas, server: &Server) -> Outcome<Option<String>> {
         self.goal = None;
         let Some(own) = server.inspect_stopped().await? else { return Ok(None) };
-        let diverged_from = replicas.primary().await?.filter(|(_, primary)| !primary.contains(&own));
-        Ok(match diverged_from {
-            Some((node, _)) => Some(self.rebuild(replicas, server, node).await?),
-            None => None,
-        })
+        let Some((node, primary)) = replicas.primary().await? else { return Ok(None) };
+        if primary.contains(&own) {
+            return Ok(None);
+        }
+        // The local data has writes that the primary does not have.
+        self.rebuild(replicas, server, node).await.map(Some)
     }
 
     /// Connects a running server to the primary. Returns the reason why it is not replicating.
@@ -89,8 +90,8 @@ impl Follower {
         }
         server.follow(&replicas.host_of(node)).await?;
         // The server may have just connected, and has caught up if it reaches the primary's position.
-        let (process, until) =
-            (server.process().await.ok_or("the server is not running")?, Instant::now() + CONNECT_TIMEOUT);
+        let process = server.process().await.ok_or("the server is not running")?;
+        let until = Instant::now() + CONNECT_TIMEOUT;
         let mut own = own.clone();
         let is_behind = |own: &Instance| own.has_restarted && own.received < primary.received;
         while (!own.is_following || is_behind(&own)) && Instant::now() < until {
@@ -116,7 +117,8 @@ impl Follower {
     }
 
     async fn rebuild(&mut self, replicas: &Replicas, server: &Server, source: VoterId) -> Outcome<String> {
-        let (name, view) = (replicas.name_of(source), replicas.view().await?);
+        let name = replicas.name_of(source);
+        let view = replicas.view().await?;
         Ok(match &self.rebuild {
             Rebuild::Failed(retry_at, error) if Instant::now() < *retry_at => error.clone(),
             Rebuild::Done(node) if *node == source => format!("the rebuilt server is not replicating from {name} yet"),
@@ -128,7 +130,8 @@ impl Follower {
                     primary = name,
                     "the replica cannot follow the primary; rebuilding it"
                 );
-                let (server, primary) = (server.clone(), replicas.host_of(source));
+                let server = server.clone();
+                let primary = replicas.host_of(source);
                 self.rebuild =
                     Rebuild::Running(source, Task(tokio::spawn(async move { server.rebuild(&primary).await })));
                 format!("the replica is being rebuilt from {name}")
@@ -160,11 +163,10 @@ impl Replicas {
         if attributes.running(&self.info.file_stem()).get(self.name_of(node)) != Some(&true) {
             return Ok(None);
         }
-        Ok(self
-            .observe(node, false)
-            .await
-            .filter(|found| found.is_primary && found.is_intact(true))
-            .map(|found| (node, found)))
+        match self.observe(node, false).await {
+            Some(found) if found.is_primary && found.is_intact(true) => Ok(Some((node, found))),
+            _ => Ok(None),
+        }
     }
 
     /// Keeps the other nodes from copying the local server, which is about to start with old data.

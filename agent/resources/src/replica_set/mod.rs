@@ -100,17 +100,20 @@ impl Replicas {
     /// Whether a failed primary should leave the group to a replica. The exception is a server that
     /// keeps writes which its replicas may lack.
     pub fn prefers_failover(&self, durability: Durability) -> bool {
-        self.log.view(&self.info).is_some_and(|ReplicaView { me, set, peers, .. }| {
-            let has_more = set.mode == Mode::Asynchronous && durability != Durability::None;
-            set.primary == Some(me) && !has_more && peers.values().any(|peer| peer.is_eligible && peer.is_ready)
-        })
+        let Some(ReplicaView { me, set, peers, .. }) = self.log.view(&self.info) else { return false };
+        let may_have_unreplicated_writes = set.mode == Mode::Asynchronous && durability != Durability::None;
+        let has_ready_replica = peers.values().any(|peer| peer.is_eligible && peer.is_ready);
+        set.primary == Some(me) && has_ready_replica && !may_have_unreplicated_writes
     }
 
     /// Whether a running primary on this node is the one that the log knows, if it knows any.
     pub fn is_serving(&self, own: &Instance) -> bool {
-        self.log.view(&self.info).is_some_and(|ReplicaView { me, set, .. }| {
-            set.version == 0 || (set.primary == Some(me) && set.approved.is_none() && !own.has_restarted)
-        })
+        let Some(ReplicaView { me, set, .. }) = self.log.view(&self.info) else { return false };
+        if set.version == 0 {
+            // The log has never recorded a primary.
+            return true;
+        }
+        set.primary == Some(me) && set.approved.is_none() && !own.has_restarted
     }
 
     /// Whether the log shows that this node has followed another one since it was last promoted.

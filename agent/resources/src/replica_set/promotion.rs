@@ -5,7 +5,7 @@ use std::time::Duration;
 use baton_cluster::{
     ids::{Epoch, VoterId},
     replication::{
-        Mode, ReplicaSet,
+        Instance, Mode, ReplicaSet,
         promotion::{Decision, decide, prefers_primary},
     },
 };
@@ -14,7 +14,7 @@ use tracing::warn;
 
 use super::{CATCH_UP_INTERVAL, ReplicaView, Replicas};
 use crate::{
-    HealthEvent,
+    HealthEvent, ResourceInfo,
     databases::{Outcome, Server},
 };
 
@@ -25,8 +25,18 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 enum Step {
     Promote(Mode),
+    /// Release the group, in favor of this node if one is known to be better.
     Yield(Option<VoterId>, String),
+    /// Compare again, because a promotion could lose writes for this reason.
     Wait(String),
+}
+
+/// One comparison of the local server with the others.
+#[derive(Clone, Copy)]
+struct Attempt {
+    is_first: bool,
+    /// Whether the promotion has waited for less than [`PATIENCE`].
+    is_patient: bool,
 }
 
 /// Withdraws the resource's warning, even if the promotion is canceled.
@@ -42,48 +52,41 @@ impl Replicas {
     /// Waits until the local instance is known to have every confirmed write, and records it as the
     /// primary. Returns the previous set, for [`Self::undo_promotion`].
     pub async fn permit_promotion(&self, epoch: Epoch, until: Instant) -> Outcome<ReplicaSet> {
-        let (patient_until, mut is_first, mut warned) = (Instant::now() + PATIENCE, true, None);
+        let patient_until = Instant::now() + PATIENCE;
+        let mut is_first = true;
+        let mut warning = None;
         loop {
-            let (mut view, is_patient) = (self.view().await?, Instant::now() < patient_until);
+            let mut view = self.view().await?;
             if !view.set.current.contains(&view.me) {
                 return Err("the replica on this node is outdated".to_owned());
             }
+            let attempt = Attempt { is_first, is_patient: Instant::now() < patient_until };
+            is_first = false;
             let step = match &self.server {
-                Some(server) => self.compare(server, &mut view, std::mem::take(&mut is_first), is_patient).await?,
+                Some(server) => self.compare(server, &mut view, attempt).await?,
                 None => Step::Promote(Mode::Unknown),
             };
-            let ReplicaView { me, set, peers, .. } = view;
             match step {
                 Step::Promote(mode) => {
-                    let mut next = set.promoting(me, mode);
-                    // Without positions, a running replica is as current as its resource agent says.
-                    let running =
-                        peers.iter().filter(|(_, peer)| mode == Mode::Unknown && peer.is_ready && peer.is_eligible);
-                    next.current.extend(running.map(|(node, _)| node));
-                    return self.write(epoch, next).await.map(|()| set);
+                    self.write(epoch, set_after_promotion(&view, mode)).await?;
+                    return Ok(view.set);
                 }
                 Step::Yield(to, reason) => {
                     warn!(resource = self.info.name(), reason, "not promoting this node; releasing the group");
-                    self.write(epoch, set.yielding(me, to)).await?;
+                    self.write(epoch, view.set.yielding(view.me, to)).await?;
                     // The stop cancels this call, so that the node does not count as failed.
                     sleep(PATIENCE).await;
                     return Err(reason);
                 }
-                Step::Wait(_) if is_patient => sleep(CATCH_UP_INTERVAL).await,
+                Step::Wait(_) if attempt.is_patient => sleep(CATCH_UP_INTERVAL).await,
                 Step::Wait(reason) => {
-                    let (group, node) = (&self.info.group, &self.info.node);
-                    let reason =
-                        format!("{reason}; to give up those writes, run `baton group accept-loss {group} {node}`");
-                    if set.unproven != Some(me) {
-                        self.write(epoch, ReplicaSet { unproven: Some(me), ..set }).await?;
+                    let reason = self.with_remedy(&reason);
+                    if view.set.unproven != Some(view.me) {
+                        self.write(epoch, ReplicaSet { unproven: Some(view.me), ..view.set }).await?;
                     }
-                    warned.get_or_insert_with(|| {
-                        self.report(HealthEvent::Warning(Some(format!(
-                            "{} is not promoted on {node}: {reason}",
-                            self.info.name()
-                        ))));
-                        Warned(self)
-                    });
+                    if warning.is_none() {
+                        warning = Some(self.warn_operator(&reason));
+                    }
                     // The promotion itself needs time too.
                     if Instant::now() + PATIENCE >= until {
                         return Err(reason);
@@ -94,39 +97,45 @@ impl Replicas {
         }
     }
 
-    async fn compare(
-        &self,
-        server: &Server,
-        view: &mut ReplicaView,
-        is_first: bool,
-        is_patient: bool,
-    ) -> Outcome<Step> {
-        let ReplicaView { me, set, peers, .. } = view;
-        let (is_approved, was_primary) = (set.approved == Some(*me), set.primary == Some(*me));
+    fn with_remedy(&self, reason: &str) -> String {
+        let ResourceInfo { group, node, .. } = &self.info;
+        format!("{reason}; to give up those writes, run `baton group accept-loss {group} {node}`")
+    }
+
+    fn warn_operator(&self, reason: &str) -> Warned<'_> {
+        let text = format!("{} is not promoted on {}: {reason}", self.info.name(), self.info.node);
+        self.report(HealthEvent::Warning(Some(text)));
+        Warned(self)
+    }
+
+    /// Queries the servers, and returns what follows from their positions.
+    async fn compare(&self, server: &Server, view: &mut ReplicaView, attempt: Attempt) -> Outcome<Step> {
+        // The previous primary or an operator has approved this node, so the others do not matter.
+        let is_approved = view.set.approved == Some(view.me);
         if !is_approved {
-            if let Some(reason) = self.objection().await.filter(|_| set.primary.is_some() && !was_primary) {
+            let replaces_another_primary = view.set.primary.is_some_and(|primary| primary != view.me);
+            if let Some(reason) = self.objection().await
+                && replaces_another_primary
+            {
                 return Ok(Step::Yield(None, reason.to_owned()));
             }
-            // The failed primary may hang, and is usually not needed.
-            let failed =
-                set.primary.filter(|node| is_first && peers.get(node).is_some_and(|peer| !prefers_primary(set, peer)));
-            self.observe_all(peers, failed).await;
+            // The failed primary may hang, so the first attempt tries to decide without it.
+            let skipped = if attempt.is_first { dispensable_primary(view) } else { None };
+            self.observe_all(&mut view.peers, skipped).await;
         }
         let own = server.observe().await?;
-        let starting =
-            peers.iter().find(|(node, peer)| set.current.contains(node) && peer.is_online && peer.instance.is_none());
-        let decision = match starting.filter(|_| was_primary && own.has_restarted && is_patient && !is_approved) {
-            Some((node, _)) => Decision::WaitFor(*node),
-            None => decide(*me, &own, set, peers),
+        let decision = match replica_to_await(view, &own) {
+            Some(node) if attempt.is_patient && !is_approved => Decision::WaitFor(node),
+            _ => decide(view.me, &own, &view.set, &view.peers),
         };
+        let would_drop_writes = server.promotion_drops_backlog() && own.applied < own.received;
+        let may_drop_writes = is_approved && !attempt.is_patient;
         Ok(match decision {
             Decision::YieldTo(node) => Step::Yield(Some(node), format!("{} has newer data", self.name_of(node))),
             Decision::WaitFor(node) => {
                 Step::Wait(format!("{} may have newer writes, and its server does not respond", self.name_of(node)))
             }
-            Decision::Promote
-                if server.promotion_drops_backlog() && own.applied < own.received && (is_patient || !is_approved) =>
-            {
+            Decision::Promote if would_drop_writes && !may_drop_writes => {
                 Step::Wait("the server has not applied all the writes that it has received".to_owned())
             }
             Decision::Promote => Step::Promote(own.mode),
@@ -141,5 +150,70 @@ impl Replicas {
             return Ok(());
         }
         self.write(epoch, ReplicaSet { version: view.set.version, unproven: None, ..previous }).await
+    }
+}
+
+/// Returns the previous primary, unless the decision would prefer it to a replica.
+fn dispensable_primary(view: &ReplicaView) -> Option<VoterId> {
+    let primary = view.set.primary?;
+    let peer = view.peers.get(&primary)?;
+    if prefers_primary(&view.set, peer) { None } else { Some(primary) }
+}
+
+/// A primary whose server has restarted may have had its data replaced. For such a primary, this
+/// returns a current replica that could show this, and whose server has not responded yet.
+fn replica_to_await(view: &ReplicaView, own: &Instance) -> Option<VoterId> {
+    if view.set.primary != Some(view.me) || !own.has_restarted {
+        return None;
+    }
+    for (node, peer) in &view.peers {
+        if view.set.current.contains(node) && peer.is_online && peer.instance.is_none() {
+            return Some(*node);
+        }
+    }
+    None
+}
+
+fn set_after_promotion(view: &ReplicaView, mode: Mode) -> ReplicaSet {
+    let mut next = view.set.promoting(view.me, mode);
+    if mode == Mode::Unknown {
+        // Without positions, a running replica is as current as its resource agent says.
+        for (node, peer) in &view.peers {
+            if peer.is_ready && peer.is_eligible {
+                next.current.insert(*node);
+            }
+        }
+    }
+    next
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use baton_cluster::replication::Peer;
+
+    const ME: VoterId = VoterId(1);
+    const OTHER: VoterId = VoterId(2);
+
+    fn view(primary: VoterId, is_online: bool) -> ReplicaView {
+        let peer = Peer { is_online, is_ready: is_online, is_eligible: is_online, instance: None };
+        let set = ReplicaSet { primary: Some(primary), ..ReplicaSet::initial([ME, OTHER]) };
+        ReplicaView { me: ME, is_supported: true, set, peers: [(OTHER, peer)].into() }
+    }
+
+    #[test]
+    fn only_a_restarted_primary_awaits_a_replica_and_only_one_that_is_online() {
+        let restarted = Instance { has_restarted: true, ..Instance::default() };
+        assert_eq!(replica_to_await(&view(ME, true), &restarted), Some(OTHER));
+        assert_eq!(replica_to_await(&view(ME, false), &restarted), None);
+        assert_eq!(replica_to_await(&view(OTHER, true), &restarted), None);
+        assert_eq!(replica_to_await(&view(ME, true), &Instance::default()), None);
+    }
+
+    #[test]
+    fn a_running_replica_stays_current_only_if_positions_are_unknown() {
+        assert_eq!(set_after_promotion(&view(OTHER, true), Mode::Unknown).current, [ME, OTHER].into());
+        assert_eq!(set_after_promotion(&view(OTHER, false), Mode::Unknown).current, [ME].into());
+        assert_eq!(set_after_promotion(&view(OTHER, true), Mode::Synchronous).current, [ME].into());
     }
 }

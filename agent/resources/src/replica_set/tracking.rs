@@ -1,10 +1,15 @@
 //! The primary's task that keeps the replica set in line with the replicas.
 
-use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::Ordering,
+    time::Duration,
+};
 
 use baton_cluster::{
-    ids::{Epoch, Nanos, VoterId},
+    ids::{Epoch, VoterId},
     replication::{Mode, ReplicaSet, watch::ReplicaWatch},
+    time::Instant,
 };
 use baton_host::{clock, repeats::Repeats};
 use tokio::time::sleep;
@@ -30,9 +35,12 @@ impl Replicas {
 
     /// Tracks the replicas, and reports the exit of the primary's process immediately.
     pub async fn track(&self, epoch: Epoch) -> Outcome<Task<()>> {
-        let (this, mut process) = (self.clone(), None);
+        let this = self.clone();
+        let mut process = None;
         if let Some(server) = &self.server {
-            server.mark_synchronized(process.insert(server.process().await.ok_or("the server is not running")?))?;
+            let running = server.process().await.ok_or("the server is not running")?;
+            server.mark_synchronized(&running)?;
+            process = Some(running);
         }
         Ok(Task(tokio::spawn(async move {
             let report_exit = async {
@@ -50,8 +58,9 @@ impl Replicas {
     }
 
     async fn run_rounds(&self, epoch: Epoch) {
-        let (mut watch, mut ready_at, mut failures) =
-            (ReplicaWatch::new(self.max_lag), BTreeMap::new(), Repeats::default());
+        let mut watch = ReplicaWatch::new(self.max_lag);
+        let mut ready_at = BTreeMap::new();
+        let mut failures = Repeats::default();
         loop {
             let round = async {
                 match (self.view().await?, &self.server) {
@@ -87,32 +96,44 @@ impl Replicas {
 
         self.answered_at.store(clock::now(), Ordering::Relaxed);
         // Before the first promotion, the set lists nodes that nothing has verified.
-        let listed = set.current.iter().copied().filter(|_| set.primary.is_some()).collect();
-        let (found, mut next) = (watch.assess(clock::now(), &own, &listed, &peers), set.promoting(me, own.mode));
+        let listed = if set.primary.is_some() { set.current.clone() } else { BTreeSet::new() };
+        let found = watch.assess(clock::now(), &own, &listed, &peers);
+        let mut next = set.promoting(me, own.mode);
         if self.objection().await.is_none() {
             next.current.extend(found.current);
         }
-        let switches = own.mode == Mode::Synchronous && found.should_wait != own.waits_for_replica;
-        // An unchanged set is written too, which rejects an older entry that would add a replica.
-        if next != set || (switches && !found.should_wait && server.can_stop_waiting()) {
+        let changes_waiting = own.mode == Mode::Synchronous && found.should_wait != own.waits_for_replica;
+        let stops_waiting = changes_waiting && !found.should_wait && server.can_stop_waiting();
+        // The log must know before the primary confirms writes that no replica has. Even an unchanged
+        // set is written then, which rejects an older entry that would add a replica.
+        if next != set || stops_waiting {
             self.write(epoch, next).await?;
         }
-        if switches { server.set_waiting(found.should_wait).await } else { Ok(()) }
+        if changes_waiting {
+            server.set_waiting(found.should_wait).await?;
+        }
+        Ok(())
     }
 
+    /// Without positions, a replica is current while it is ready, and for `max_lag` afterward.
     async fn track_readiness(
         &self,
         epoch: Epoch,
         view: ReplicaView,
-        ready_at: &mut BTreeMap<VoterId, Nanos>,
+        ready_at: &mut BTreeMap<VoterId, Instant>,
     ) -> Outcome {
-        let (ReplicaView { me, set, peers, .. }, now) = (view, clock::now());
+        let ReplicaView { me, set, peers, .. } = view;
+        let now = Instant::from_nanos(clock::now());
         let mut next: ReplicaSet = set.promoting(me, Mode::Unknown);
         for (node, peer) in peers {
-            let last = ready_at.entry(node).or_insert(now);
-            *last = if peer.is_ready { now } else { *last };
-            next.current
-                .extend((peer.is_ready || (set.current.contains(&node) && now - *last < self.max_lag)).then_some(node));
+            let last_ready = ready_at.entry(node).or_insert(now);
+            if peer.is_ready {
+                *last_ready = now;
+            }
+            let is_within_lag = now.since(*last_ready) < Duration::from_nanos(self.max_lag);
+            if peer.is_ready || (set.current.contains(&node) && is_within_lag) {
+                next.current.insert(node);
+            }
         }
         if next == set { Ok(()) } else { self.write(epoch, next).await }
     }

@@ -22,7 +22,8 @@ const KEEP_SETTINGS: &str = r#"for file in "$1"/*.conf "$1"/*.crt "$1"/*.key; do
 pub async fn run(server: &PostgreSql) -> Outcome<PathBuf> {
     let configured = server.data_dir.clone();
     let dir = blocking(server, move || replaceable_dir(Path::new(&configured))).await?;
-    let (incoming, aside) = (dir.with_added_extension("incoming"), tools::aside(&dir));
+    let incoming = dir.with_added_extension("incoming");
+    let aside = tools::aside(&dir);
     let [old, new] = [&dir, &incoming].map(|path| path.to_string_lossy().into_owned());
     tools::run(&server.user, &["/bin/rm", "-rf", "--", &new], &[]).await?;
     tools::require_space(parent_dir(&dir), tools::disk_usage(&old).await?).await?;
@@ -55,7 +56,8 @@ async fn blocking(
 
 fn replaceable_dir(configured: &Path) -> io::Result<PathBuf> {
     let dir = configured.canonicalize()?;
-    let (device, wal) = (fs::metadata(parent_dir(&dir))?.dev(), fs::symlink_metadata(dir.join("pg_wal"))?);
+    let device = fs::metadata(parent_dir(&dir))?.dev();
+    let wal = fs::symlink_metadata(dir.join("pg_wal"))?;
     if wal.dev() != device || wal.is_symlink() || fs::read_dir(dir.join("pg_tblspc"))?.next().is_some() {
         return Err(io::Error::other(
             "it is a mount point, or has WAL or tablespaces elsewhere; run pg_basebackup manually",
@@ -72,18 +74,22 @@ async fn connection(server: &PostgreSql) -> Outcome<String> {
         arguments.extend(parameter("start_opts", "").split_whitespace());
         return server.run("postgres", &arguments).await;
     }
-    let (host, port, user) =
-        (parameter("master_ip", ""), parameter("pgport", "5432"), parameter("repuser", "postgres"));
+    let host = parameter("master_ip", "");
+    let port = parameter("pgport", "5432");
+    let user = parameter("repuser", "postgres");
     // The resource agent puts the options between single quotes.
     Ok(format!("host={host} port={port} user={user} {}", parameter("primary_conninfo_opt", "").replace("''", "'")))
 }
 
 /// Splits the password off a connection string, which becomes part of a command line.
 fn without_password(connection: &str) -> (String, String) {
-    let (mut rest, mut others, mut password) = (connection, Vec::new(), String::new());
+    let mut rest = connection;
+    let mut others = Vec::new();
+    let mut password = String::new();
     while let Some((name, tail)) = rest.split_once('=') {
         let tail = tail.trim_start();
-        let (is_quoted, mut value) = (tail.starts_with('\''), String::new());
+        let is_quoted = tail.starts_with('\'');
+        let mut value = String::new();
         let mut letters = tail[usize::from(is_quoted)..].chars();
         while let Some(letter) =
             letters.next().filter(|letter| if is_quoted { *letter != '\'' } else { !letter.is_whitespace() })

@@ -15,19 +15,21 @@ pub fn lsn(text: &str) -> Option<u64> {
 /// Its timeline is the newest one with a segment. The control file lags behind, and a replica also
 /// fetches the history files of timelines that it cannot follow.
 pub fn read(dir: &Path, system: &str, segment_bytes: u64, applied: u64) -> io::Result<Instance> {
-    let (mut timeline, mut oldest) = (1, applied);
+    let mut timeline = 1;
+    let mut oldest = applied;
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name().into_string().unwrap_or_default();
         let part = |at: usize| u64::from_str_radix(name.get(at..at + 8)?, 16).ok();
         if let (24, Some(of), Some(high), Some(low)) = (name.len(), part(0), part(8), part(16)) {
-            (timeline, oldest) =
-                (timeline.max(of), oldest.min((high << 32).saturating_add(low.saturating_mul(segment_bytes))));
+            timeline = timeline.max(of);
+            oldest = oldest.min((high << 32).saturating_add(low.saturating_mul(segment_bytes)));
         }
     }
     let forks =
         if timeline == 1 { String::new() } else { fs::read_to_string(dir.join(format!("{timeline:08X}.history")))? };
     // Two servers can choose the same number for different timelines, so the name includes the start.
-    let (mut history, mut start) = (BTreeMap::new(), 0);
+    let mut history = BTreeMap::new();
+    let mut start = 0;
     for mut words in forks.lines().map(str::split_whitespace) {
         if let (Some(parent), Some(end)) = (words.next(), words.next().and_then(lsn)) {
             history.insert(format!("{system}/{parent}@{start}"), end);

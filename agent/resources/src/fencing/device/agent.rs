@@ -95,8 +95,10 @@ async fn call(device: &FenceDevice, outlet: Outlet<'_>, action: &str) -> Result<
     // Closing the write end cancels the call, so it lives as long as this future.
     let (cancelled, _keep_open): (_, PipeWriter) = pipe().map_err(spawn_error)?;
     let program = find(&device.agent)?;
-    let (device, action) = (device.clone(), action.to_owned());
-    let (node, plug) = (outlet.node.to_owned(), outlet.plug.map(str::to_owned));
+    let device = device.clone();
+    let action = action.to_owned();
+    let node = outlet.node.to_owned();
+    let plug = outlet.plug.map(str::to_owned);
     let blocking = move || {
         let secrets = read_secrets(&device)?;
         let input = input(&device, &secrets, &action, &node, plug.as_deref());

@@ -99,7 +99,8 @@ impl Fence for DeviceFence {
 
     fn fence<'f>(&'f mut self, target: &'f Target) -> BoxFuture<'f, Result<(), FenceError>> {
         Box::pin(async move {
-            let (node, until) = (target.writer.node, Instant::now() + self.grace_period);
+            let node = target.writer.node;
+            let until = Instant::now() + self.grace_period;
             // If the node records its own stop in the Raft log, this future is dropped.
             while self.power.may_stop_itself(node) && Instant::now() < until {
                 sleep(POLL_INTERVAL).await;

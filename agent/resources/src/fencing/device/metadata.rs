@@ -75,7 +75,8 @@ impl Agent {
 
     /// Returns the errors that make the device unusable, and warnings.
     fn validate(&self, device: &FenceDevice) -> (Vec<String>, Vec<String>) {
-        let (mut errors, mut warnings) = (Vec::new(), Vec::new());
+        let mut errors = Vec::new();
+        let mut warnings = Vec::new();
         let name = device.agent.display();
         let has = |action: &str| self.meta.actions.iter().any(|a| a.name == action);
         if !(has("off") && has("status")) {
@@ -139,11 +140,16 @@ impl Agent {
     }
 }
 
+/// Returns the fence devices that this machine may use. An arbiter uses none.
+fn local_devices(config: &Config) -> &[FenceDevice] {
+    let is_node = config.me().is_some_and(|me| !me.interfaces.is_empty());
+    if is_node { &config.shared.fence_devices } else { &[] }
+}
+
 /// Describes the fence agents and secret files that are missing on this node.
 pub fn missing_requirements(config: &Config) -> Vec<String> {
-    let is_node = config.me().is_some_and(|me| !me.interfaces.is_empty());
     let mut found = Vec::new();
-    for device in config.shared.fence_devices.iter().filter(|_| is_node) {
+    for device in local_devices(config) {
         let causes = [find(&device.agent).err(), read_secrets(device).err()].into_iter().flatten();
         found.extend(causes.map(|cause| {
             format!("fence device {} will fail on this machine: {}; {}", device.name, cause.cause, cause.remedy)
@@ -155,11 +161,11 @@ pub fn missing_requirements(config: &Config) -> Vec<String> {
 /// Validates the fence devices that this machine may use against their agents' metadata, and
 /// returns errors and warnings.
 pub fn validate_local(config: &Config) -> (Vec<String>, Vec<String>) {
-    let (mut errors, mut warnings) = (Vec::new(), Vec::new());
-    let is_node = config.me().is_some_and(|me| !me.interfaces.is_empty());
+    let mut errors = Vec::new();
+    let mut warnings = Vec::new();
     // Devices usually share one agent, and a reload limits the time of the whole validation.
     let mut agents = BTreeMap::new();
-    for device in config.shared.fence_devices.iter().filter(|_| is_node) {
+    for device in local_devices(config) {
         let mut add_warning = |text: String| warnings.push(format!("warning: fence device {}: {text}", device.name));
         let queried = find(&device.agent).map(|program| {
             let agent = agents.entry(program.clone()).or_insert_with(|| query_timed(&program, &mut add_warning));

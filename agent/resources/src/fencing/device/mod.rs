@@ -110,7 +110,8 @@ impl Devices {
         let devices = config.shared.fence_devices.iter().cloned().map(Device::new);
         let node = |name: &Arc<str>| NodePower { name: Arc::clone(name), off: Mutex::default() };
         let nodes = config.shared.voters.values().map(|voter| (voter.id, node(&voter.name)));
-        let (heartbeats, needs_power) = (Arc::new(|_| None), config.shared.two_nodes);
+        let heartbeats = Arc::new(|_| None);
+        let needs_power = config.shared.two_nodes;
         Self { devices: devices.collect(), nodes: Arc::new(nodes.collect()), heartbeats, needs_power }
     }
 
@@ -185,7 +186,8 @@ impl Devices {
     /// # Errors
     /// Fails if every level has failed. The node may then be on, off, or off at only some outlets.
     pub async fn off(&self, node: VoterId) -> Result<Fenced, DeviceError> {
-        let (began, known) = (Instant::now(), self.node(node)?);
+        let began = Instant::now();
+        let known = self.node(node)?;
         let name = &known.name;
         let mut off = known.off.lock().await;
         if let Some((confirmed_at, fenced)) = off.as_ref().filter(|(confirmed_at, _)| *confirmed_at > began) {
@@ -194,7 +196,8 @@ impl Devices {
         let mut failures = Vec::new();
         for level in self.levels(node) {
             // A device with the wrong plug would power off another machine.
-            let (mut failed, mut verified_at) = (self.untrusted(&level).await, None);
+            let mut failed = self.untrusted(&level).await;
+            let mut verified_at = None;
             if failed.is_empty() {
                 let done = join_all(level.iter().map(|device| device.set_power(node, name, Power::Off))).await;
                 verified_at = done.iter().flatten().min().copied();
@@ -237,12 +240,16 @@ impl Devices {
     /// # Errors
     /// As [`Self::on`].
     pub async fn restore_power(&self, node: VoterId) -> Result<bool, DeviceError> {
-        let (mut levels, mut has_fabric) = (Vec::new(), false);
+        let mut levels = Vec::new();
+        let mut has_fabric = false;
         for level in self.levels(node) {
             let fabric = join_all(level.iter().map(|device| device.is_fabric())).await;
             has_fabric |= fabric.contains(&true);
             let power = level.into_iter().zip(fabric).filter(|(_, fabric)| !fabric).map(|(device, _)| device);
-            levels.extend(Some(power.collect::<Vec<_>>()).filter(|power| !power.is_empty()));
+            let power: Vec<_> = power.collect();
+            if !power.is_empty() {
+                levels.push(power);
+            }
         }
         if !levels.is_empty() {
             self.switch_on(node, levels).await?;
@@ -254,7 +261,8 @@ impl Devices {
         let known = self.node(node)?;
         let name = &known.name;
         let _switching = known.off.lock().await;
-        let (mut failures, mut is_on) = (Vec::new(), false);
+        let mut failures = Vec::new();
+        let mut is_on = false;
         for level in levels.into_iter().rev() {
             let done = join_all(level.iter().map(|device| device.set_power(node, name, Power::On))).await;
             let failed = failures_of(&level, done);
@@ -328,11 +336,11 @@ impl Devices {
 
     /// Returns the state of a node, or an error if it has no device.
     fn node(&self, node: VoterId) -> Result<&NodePower, DeviceError> {
-        let known = self.nodes.get(&node).filter(|_| self.has_device_for(node));
-        known.ok_or_else(|| {
-            let name = self.nodes.get(&node).map_or_else(|| node.to_string(), |known| known.name.to_string());
-            DeviceError::Missing { node: name }
-        })
+        match self.nodes.get(&node) {
+            Some(known) if self.has_device_for(node) => Ok(known),
+            Some(known) => Err(DeviceError::Missing { node: known.name.to_string() }),
+            None => Err(DeviceError::Missing { node: node.to_string() }),
+        }
     }
 }
 

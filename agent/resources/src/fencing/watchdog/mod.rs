@@ -160,7 +160,9 @@ impl Watchdog {
             while let Some((pause, fed)) = watchdog.feed() {
                 // The previous agent may still have the device open.
                 let error = fed.err().filter(|error| error.raw_os_error() != Some(libc::EBUSY));
-                if let Some(error) = error.as_ref().filter(|_| !failing) {
+                if let Some(error) = &error
+                    && !failing
+                {
                     warn!(
                         %error,
                         device = %watchdog.0.path.display(),

@@ -51,7 +51,8 @@ pub(super) async fn writable(
 ) -> Result<(), String> {
     /// The test runs as root, which can still write when the disk is full for everyone else.
     const FREE_BYTES_MIN: u64 = 16 << 20;
-    let (dir, name) = (dir.to_owned(), format!(".baton-{}", check.file_stem()));
+    let dir = dir.to_owned();
+    let name = format!(".baton-{}", check.file_stem());
     let test = move || {
         let space = rustix::fs::statvfs(&dir).map_err(|error| error.to_string())?;
         if space.f_bavail.saturating_mul(space.f_frsize) < FREE_BYTES_MIN {

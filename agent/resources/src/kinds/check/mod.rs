@@ -90,8 +90,10 @@ impl CheckMonitor {
     /// Returns the delay before the next probe.
     fn probe_interval(&self, healthy: bool) -> Duration {
         let Prober { common, spec, .. } = &self.prober;
-        let relaxed = common.monitor_interval.filter(|_| healthy && spec.has_monitor_interval);
-        relaxed.unwrap_or(Duration::from_nanos(spec.interval_ns))
+        match common.monitor_interval {
+            Some(relaxed) if healthy && spec.has_monitor_interval => relaxed,
+            _ => Duration::from_nanos(spec.interval_ns),
+        }
     }
 
     async fn pause(&self, healthy: bool) {
@@ -102,7 +104,8 @@ impl CheckMonitor {
     }
 
     async fn probe_while_needed(self: Arc<Self>) {
-        let (spec, state) = (&self.prober.spec, self.status().state.clone());
+        let spec = &self.prober.spec;
+        let state = self.status().state.clone();
         if state != CheckState::Pending {
             self.pause(state == CheckState::Passing).await;
         }
@@ -123,10 +126,12 @@ impl CheckMonitor {
     /// be starting.
     async fn wait_for_success(&self) -> Result<(), String> {
         let deadline = Instant::now() + percent_of(self.prober.common.timeouts.start, INNER_TIMEOUT_PERCENT);
-        let (mut failures, mut last) = (0, "no response within `start_timeout`".to_owned());
+        let mut failures = 0;
+        let mut last = "no response within `start_timeout`".to_owned();
         let probes = async {
             while let Err(reason) = self.prober.probe().await {
-                (failures, last) = (failures + 1, reason);
+                failures += 1;
+                last = reason;
                 sleep(self.probe_interval(false)).await;
             }
         };

@@ -15,7 +15,8 @@ const BYTES_MAX: u64 = 128;
 /// The file could not be read within the check's timeout.
 pub async fn adjustment(track: &Track) -> Option<Result<i64, String>> {
     let (Probe::File(path), Some(factor)) = (&track.check.probe, track.score_factor) else { return None };
-    let (limit, file) = (Duration::from_nanos(track.check.timeout_ns), path.clone());
+    let limit = Duration::from_nanos(track.check.timeout_ns);
+    let file = path.clone();
     Some(match timeout(limit, spawn_blocking(move || read_number(&file))).await {
         Ok(Ok(number)) => Ok(number.saturating_mul(factor).clamp(-track.weight, track.weight)),
         _ => Err(format!("cannot read {} within {limit:?}", path.display())),

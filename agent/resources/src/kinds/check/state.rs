@@ -44,7 +44,8 @@ impl RiseFall {
         self.streak += 1;
         let changed = self.streak >= needed;
         if changed {
-            (self.state, self.streak) = (next, 0);
+            self.state = next;
+            self.streak = 0;
         }
         changed
     }

@@ -100,7 +100,10 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        match self.chain.as_ref().filter(|_| !self.pinned.iter().any(|pinned| pinned == certificate)) {
+        if self.pinned.iter().any(|pinned| pinned == certificate) {
+            return Ok(ServerCertVerified::assertion());
+        }
+        match &self.chain {
             Some(chain) => chain.verify_server_cert(certificate, intermediates, name, ocsp, now),
             None => Ok(ServerCertVerified::assertion()),
         }

@@ -17,7 +17,8 @@ const HANDLER: &str = "drbd-fence-peer";
 /// Validates the DRBD resources that this machine may run, and returns errors and warnings. A
 /// configuration that cannot be read causes a warning. Blocks while `drbdadm` runs.
 pub fn validate_local(config: &Config) -> (Vec<String>, Vec<String>) {
-    let (mut errors, mut warnings) = (Vec::new(), Vec::new());
+    let mut errors = Vec::new();
+    let mut warnings = Vec::new();
     let mut dump: Option<Result<String, String>> = None;
     let is_local = |g: &&baton_config::Group| g.nodes.contains(&config.this.id) && g.fence.contains(&Fence::Drbd);
     for group in config.shared.groups.values().filter(is_local) {

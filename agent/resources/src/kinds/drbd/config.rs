@@ -29,7 +29,8 @@ impl KindConfig for Drbd {
 
     fn properties(&self) -> Properties {
         let description = format!("DRBD resource \"{}\"", self.resource);
-        let (storage, exclusive) = (Storage::Replicated(description.clone()), Exclusive::Always(description));
+        let storage = Storage::Replicated(description.clone());
+        let exclusive = Exclusive::Always(description);
         Properties {
             own_fence: Some(Fence::Drbd),
             replicates: true,

@@ -14,15 +14,19 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
     let local_groups = config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id));
     let replicates =
         local_groups.flat_map(|group| &group.resources).any(|resource| resource.kind.get::<Drbd>().is_some());
+    if !replicates {
+        return Vec::new();
+    }
     // The parameter does not exist until the module is loaded.
-    let helper = fs::read_to_string(HELPER_PARAMETER).ok().filter(|_| replicates);
+    let helper = fs::read_to_string(HELPER_PARAMETER).ok();
     // The kernel appends one newline. A second one is part of the value.
     let name = |text: &str| text.strip_suffix('\n').unwrap_or(text).to_owned();
     helper.map(|helper| check_helper(&name(&helper), |path| path.exists())).into_iter().collect()
 }
 
 fn check_helper(helper: &str, exists: impl Fn(&Path) -> bool) -> Finding {
-    let (subject, path) = ("DRBD helper", Path::new(helper));
+    let subject = "DRBD helper";
+    let path = Path::new(helper);
     let remedy = "set DRBD's `usermode_helper` to baton-drbd-helper; see docs/reference/resources/drbd.md";
     if path.file_name().is_none_or(|name| name != BATON_HELPER) {
         let cause =

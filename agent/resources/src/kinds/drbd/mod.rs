@@ -91,7 +91,8 @@ impl Drbd {
         let [fenced, unmanaged] = [FENCED_MARKER, UNMANAGED_MARKER].map(|suffix| shared.common.file(suffix).exists());
         {
             let mut cached = lock(&shared.cached);
-            (cached.fenced, cached.unmanaged) = (fenced, unmanaged);
+            cached.fenced = fenced;
+            cached.unmanaged = unmanaged;
         }
         let mut queried = supervisor::refresh(shared).await;
         if matches!(queried, Ok(None)) && !unmanaged {
@@ -177,7 +178,8 @@ impl Drbd {
     async fn abort_suspended_io(&mut self) -> Result<(), ResourceError> {
         {
             let mut cached = lock(&self.shared.cached);
-            (cached.expect_primary, cached.stopping) = (false, true);
+            cached.expect_primary = false;
+            cached.stopping = true;
         }
         self.shared.set_fenced(false);
         // A failure is logged there, and the stop reports whatever is still blocked.

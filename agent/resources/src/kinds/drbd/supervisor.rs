@@ -163,7 +163,8 @@ pub(super) async fn abort_io_if_suspended(handle: &DrbdHandle) {
         }
         sleep(FROZEN_POLL_INTERVAL).await;
     }
-    let (side, until) = (Arc::clone(&handle.side), std::time::Instant::now() + CALL_TIMEOUT);
+    let side = Arc::clone(&handle.side);
+    let until = std::time::Instant::now() + CALL_TIMEOUT;
     let abort = move |drbd: &mut baton_netlink::drbd::Drbd| role::abort_suspended_io(drbd, &side, until);
     if let Err(error) = handle.call("the disk detach", Instant::now() + CALL_TIMEOUT, abort).await {
         error!(

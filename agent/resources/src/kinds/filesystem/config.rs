@@ -100,7 +100,8 @@ impl KindConfig for Filesystem {
         let mount = t.required(m, "mount", "set the mount point, such as `mount = \"/srv/data\"`");
         let kind = t.required(m, "type", "set the filesystem type, such as `type = \"ext4\"`");
         let options = t.string(m, "options");
-        let (fsck, busy) = (t.string(m, "fsck"), t.string(m, "busy"));
+        let fsck = t.string(m, "fsck");
+        let busy = t.string(m, "busy");
         let create = t.boolean(m, "create").is_some_and(|b| b.value);
         let monitor_write = t.boolean(m, "monitor_write");
         let options = options.map(|o| check_options(&o, m)).unwrap_or_default();

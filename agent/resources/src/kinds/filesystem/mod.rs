@@ -87,14 +87,16 @@ impl Filesystem {
         if !self.source_unknown {
             return Ok(());
         }
-        let (common, spec) = (self.common.clone(), self.spec.clone());
+        let common = self.common.clone();
+        let spec = self.spec.clone();
         let inspect = move || source_name::record_source(&common, &spec);
         let named = self.call(operation, "the mount check", until, inspect).await?.map_err(|e| {
             let remedy = "check that /proc is mounted and the run directory is writable";
             self.failed(operation, Failure::kernel(&self.spec.device, "cannot record the mount source", &e, remedy))
         })?;
         if let Some(target) = named {
-            (self.known_target, self.source_unknown) = (Some(target), false);
+            self.known_target = Some(target);
+            self.source_unknown = false;
         }
         Ok(())
     }
@@ -128,7 +130,8 @@ impl Filesystem {
         let until = deadline(self.common.timeouts.start);
         let mut missing = None;
         let target = loop {
-            let (spec, named) = (self.spec.clone(), source_name::load_source(&self.common, &self.spec));
+            let spec = self.spec.clone();
+            let named = source_name::load_source(&self.common, &self.spec);
             let inspect = move || preflight(&spec, named.as_ref());
             let found = self.call(operation, "the device check", until, inspect).await;
             // The last check had little time left, so the previous error is more informative than
@@ -153,7 +156,8 @@ impl Filesystem {
             }
         };
         // From here on something may be mounted, even if this future is dropped.
-        (self.known_target, self.was_mounted) = (Some(target.clone()), true);
+        self.known_target = Some(target.clone());
+        self.was_mounted = true;
         let spec = self.spec.clone();
         let created = self.call(operation, "mkdir(2)", until, move || ensure_mount_point(&spec)).await?;
         created.map_err(|f| self.failed(operation, f))?;
@@ -202,7 +206,8 @@ impl Filesystem {
 
     /// Derives the health from the mount table.
     async fn check_mount(&mut self, operation: Operation, until: Instant) -> Result<Health, ResourceError> {
-        let (spec, known) = (self.spec.clone(), self.known_target());
+        let spec = self.spec.clone();
+        let known = self.known_target();
         let snapshot =
             self.call(operation, "the mount check", until, move || MountSnapshot::read(&spec, known.as_ref())).await?;
         let snapshot = snapshot.map_err(|e| {
@@ -221,7 +226,8 @@ impl Filesystem {
         let until = deadline(self.common.timeouts.probe);
         let health = self.check_mount(Operation::Probe, until).await?;
         if health == Health::Stopped && (self.was_mounted || self.known_target.is_some()) {
-            let (spec, known) = (self.spec.clone(), self.known_target());
+            let spec = self.spec.clone();
+            let known = self.known_target();
             let inspect = move || unmount::is_released(&spec, known.as_ref());
             match self.call(Operation::Probe, "the search for copies of the mount", until, inspect).await? {
                 Ok(true) => self.forget(),
@@ -237,7 +243,9 @@ impl Filesystem {
 
     /// Forgets the source after the last unmount, because its device number may be reused.
     fn forget(&mut self) {
-        (self.known_target, self.was_mounted, self.source_unknown) = (None, false, false);
+        self.known_target = None;
+        self.was_mounted = false;
+        self.source_unknown = false;
     }
 
     async fn monitor_mount(&mut self) -> Result<Health, ResourceError> {
@@ -246,7 +254,8 @@ impl Filesystem {
         if health != Health::Running || self.spec.is_network() && !self.spec.monitor_write {
             return Ok(health);
         }
-        let (dir, write) = (self.spec.mount.clone(), self.spec.monitor_write);
+        let dir = self.spec.mount.clone();
+        let write = self.spec.monitor_write;
         let name = format!(".baton-{}-{}", self.common.group, self.common.name);
         let description = if write { "the write test" } else { "the mount point check" };
         let tried =

@@ -114,14 +114,17 @@ fn parse_line(line: &[u8]) -> Option<Mount> {
     let mut next = || fields.next();
     let number = |f: &[u8]| std::str::from_utf8(f).ok()?.parse::<u64>().ok();
     let text = |f: &[u8]| String::from_utf8_lossy(&unescape(f)).into_owned();
-    let (id, parent) = (number(next()?)?, number(next()?)?);
+    let id = number(next()?)?;
+    let parent = number(next()?)?;
     let (major, minor) = std::str::from_utf8(next()?).ok()?.split_once(':')?;
     let dev = (major.parse().ok()?, minor.parse().ok()?);
-    let (root, point) = (unescape(next()?), unescape(next()?));
+    let root = unescape(next()?);
+    let point = unescape(next()?);
     let options = text(next()?);
     // Skip the optional fields, which end with a single dash.
     while next()? != b"-" {}
-    let (fs_type, source) = (text(next()?), text(next()?));
+    let fs_type = text(next()?);
+    let source = text(next()?);
     let super_options = next().map(text).unwrap_or_default();
     let path = |bytes| PathBuf::from(OsString::from_vec(bytes));
     Some(Mount { id, parent, dev, root: path(root), point: path(point), options, fs_type, source, super_options })

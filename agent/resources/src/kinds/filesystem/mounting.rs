@@ -88,7 +88,8 @@ pub fn preflight(spec: &Filesystem, named: Option<&Target>) -> Result<Preflight,
         return Err(Failure::new(device, cause, format!("run `umount {at}`")));
     }
     if let Some((namespace, mount)) = snapshot.in_other_namespaces(spec, &namespaces).next() {
-        let (at, pid) = (mount.point.display(), namespace.pid);
+        let at = mount.point.display();
+        let pid = namespace.pid;
         let cause = format!("already mounted on {at} in the mount namespace of {} (process {pid})", namespace.name);
         return Err(Failure::new(device, cause, format!("run `nsenter -m -t {pid} umount {at}`")));
     }
@@ -166,7 +167,8 @@ pub fn mount_block(spec: &Filesystem, device: &Path) -> Result<(), Failure> {
 }
 
 fn remedy(errno: Errno, spec: &Filesystem, device: &Path, flags: MountFlags) -> String {
-    let (kind, device) = (&spec.fs_type, device.display());
+    let kind = &spec.fs_type;
+    let device = device.display();
     match errno {
         Errno::INVAL => {
             format!("the device has no {kind} filesystem, or an option is unknown; check `blkid -p {device}` and dmesg")

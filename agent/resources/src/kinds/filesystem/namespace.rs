@@ -26,7 +26,8 @@ pub(super) fn require_host_namespace(dir: &Path) -> Result<(), Failure> {
 /// reveals any problem.
 fn share_a_mount(first: &[u8], own: &[u8]) -> bool {
     let ids = |table| mountinfo::parse(table).iter().map(|mount| mount.id).collect::<BTreeSet<u64>>();
-    let (first, own) = (ids(first), ids(own));
+    let first = ids(first);
+    let own = ids(own);
     first.is_empty() || own.is_empty() || !first.is_disjoint(&own)
 }
 

@@ -33,7 +33,8 @@ const FORCE_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn run(filesystem: &mut Filesystem) -> Result<(), ResourceError> {
     let stop = Operation::Stop;
     let timeout = filesystem.common.timeouts.stop;
-    let (begin, until) = (Instant::now(), deadline(timeout));
+    let begin = Instant::now();
+    let until = deadline(timeout);
     let busy_grace = BUSY_GRACE.min(timeout / 4);
     let mut signaled = BTreeSet::new();
     let mut busy_error = None;
@@ -49,7 +50,9 @@ pub(super) async fn run(filesystem: &mut Filesystem) -> Result<(), ResourceError
     filesystem.record_source(stop, until).await?;
     loop {
         let waited = begin.elapsed();
-        let (spec, known, was_mounted) = (filesystem.spec.clone(), filesystem.known_target(), filesystem.was_mounted);
+        let spec = filesystem.spec.clone();
+        let known = filesystem.known_target();
+        let was_mounted = filesystem.was_mounted;
         // A dead server blocks umount(2) and earlier accesses to the mount point. Force the
         // unmount after half of the timeout, which gives processes time to exit.
         let half = begin + timeout / 2;

@@ -16,7 +16,9 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Switchover for Filesystem {
     fn check_move(&mut self, _to: VoterId) -> Work<'_, Departure> {
-        let (spec, known, may_kill) = (self.spec.clone(), self.known_target(), self.spec.busy == Busy::Kill);
+        let spec = self.spec.clone();
+        let known = self.known_target();
+        let may_kill = self.spec.busy == Busy::Kill;
         let search = move || -> io::Result<_> {
             let snapshot = MountSnapshot::read(&spec, known.as_ref())?;
             let scope = SearchScope::of_mounts(snapshot.top.iter().chain(snapshot.copies(&spec)), spec.is_network());

@@ -76,7 +76,8 @@ pub fn try_unmount(
             path.display()
         )));
     }
-    if let Some(top) = snapshot.top.as_ref().filter(|_| !mounted)
+    if let Some(top) = &snapshot.top
+        && !mounted
         && snapshot.target.is_ok()
         && snapshot.mounts.iter().any(|m| m.point == snapshot.point && snapshot.is_ours(m, spec))
     {
@@ -94,8 +95,11 @@ pub fn try_unmount(
             }));
         }
     }
-    let is_storage = |top: &&Mount| top.is_on_device() || Filesystem::is_network_type(&top.fs_type);
-    if let Some(other) = snapshot.top.as_ref().filter(|_| !mounted && !was_mounted).filter(is_storage) {
+    if !mounted
+        && !was_mounted
+        && let Some(other) = &snapshot.top
+        && (other.is_on_device() || Filesystem::is_network_type(&other.fs_type))
+    {
         return Ok(UnmountOutcome::OtherDevice(format!(
             "{} is mounted on {}",
             describe(other),
@@ -109,8 +113,11 @@ pub fn try_unmount(
     let mut report = BusyReport::default();
     let unmount_extra = spec.busy == Busy::Kill;
     for (namespace, mount) in snapshot.in_other_namespaces(spec, &namespaces) {
-        let beneath = snapshot::submounts(&namespace.mounts, &mount.point).into_iter().filter(|_| unmount_extra);
-        let mut points: Vec<PathBuf> = beneath.map(|m| m.point.clone()).collect();
+        let mut points = Vec::new();
+        if unmount_extra {
+            let beneath = snapshot::submounts(&namespace.mounts, &mount.point);
+            points.extend(beneath.into_iter().map(|m| m.point.clone()));
+        }
         points.push(mount.point.clone());
         if let Err(error) = unmount_in_namespace(namespace.pid, points) {
             let at = mount.point.display();
@@ -120,17 +127,20 @@ pub fn try_unmount(
             ));
         }
     }
-    let more: Vec<&Mount> = snapshot::submounts(&snapshot.mounts, &snapshot.point)
-        .into_iter()
-        .filter(|_| mounted)
-        .chain(snapshot.copies(spec))
-        .collect();
-    for mount in more {
+    let mut extra: Vec<&Mount> = Vec::new();
+    if mounted {
+        extra.extend(snapshot::submounts(&snapshot.mounts, &snapshot.point));
+    }
+    extra.extend(snapshot.copies(spec));
+    for mount in extra {
         let at = mount.point.display();
-        match unmount_extra.then(|| unmount(&mount.point, UnmountFlags::NOFOLLOW)) {
-            Some(Ok(()) | Err(Errno::INVAL | Errno::NOENT)) => {}
-            Some(Err(error)) => report.others.push(format!("the mount of {} on {at} ({error})", describe(mount))),
-            None => report.others.push(format!("the mount of {} on {at} (run `umount {at}`)", describe(mount))),
+        if !unmount_extra {
+            report.others.push(format!("the mount of {} on {at} (run `umount {at}`)", describe(mount)));
+            continue;
+        }
+        match unmount(&mount.point, UnmountFlags::NOFOLLOW) {
+            Ok(()) | Err(Errno::INVAL | Errno::NOENT) => {}
+            Err(error) => report.others.push(format!("the mount of {} on {at} ({error})", describe(mount))),
         }
     }
     if report.others.is_empty()

@@ -15,7 +15,8 @@ const LINES_MAX: usize = 8;
 /// # Errors
 /// Returns HAProxy's own message, or the reason why it could not be run.
 pub fn check(setup: &Setup) -> Result<(), String> {
-    let (binary, config) = (&setup.spec.binary, &setup.config);
+    let binary = &setup.spec.binary;
+    let config = &setup.config;
     let (invocation, master) = launch::invocation(setup);
     let environment = master.as_ref().map(invocation::environment).unwrap_or_default();
     let arguments = [vec!["-c".as_ref()], invocation.arguments()].concat();

@@ -14,7 +14,8 @@ impl FileHooks for Setup {
     /// that names an existing path. The worst result is a reload that was not needed.
     fn files(&self) -> Vec<PathBuf> {
         let invocation = launch::invocation(self).0;
-        let (mut unread, mut read) = (invocation.files(), BTreeSet::new());
+        let mut unread = invocation.files();
+        let mut read = BTreeSet::new();
         let mut bases: BTreeSet<PathBuf> =
             unread.iter().map(|file| parent_dir(file).to_owned()).chain(invocation.directory).collect();
         let mut words = BTreeSet::new();

@@ -50,7 +50,7 @@ fn server(row: &Row<'_>) -> Option<Server> {
         (bits & CHECK_CONFIGURED != 0).then_some(bits & CHECK_ENABLED != 0)
     };
     let named = !matches!(row.get("srv_fqdn"), "" | NO_NAME);
-    let address = row.get("srv_addr").parse::<IpAddr>().ok().filter(|_| !named);
+    let address = if named { None } else { row.get("srv_addr").parse::<IpAddr>().ok() };
     Some(Server {
         backend: row.get("be_name").to_owned(),
         name: row.get("srv_name").to_owned(),

@@ -36,12 +36,14 @@ impl Invocation {
         let line = fs::read_to_string(format!("/proc/{}/cmdline", master.pid())).ok()?;
         // The working directory already reflects `-C`.
         let directory = fs::read_link(format!("/proc/{}/cwd", master.pid())).ok().filter(|dir| dir.is_dir());
-        let (found, file) = (Self::parse(&line, directory), file.canonicalize().ok()?);
+        let found = Self::parse(&line, directory);
+        let file = file.canonicalize().ok()?;
         found.files().iter().any(|loaded| loaded.canonicalize().is_ok_and(|loaded| loaded == file)).then_some(found)
     }
 
     fn parse(line: &str, directory: Option<PathBuf>) -> Self {
-        let (mut words, base) = (line.split_terminator('\0'), directory.clone().unwrap_or_default());
+        let mut words = line.split_terminator('\0');
+        let base = directory.clone().unwrap_or_default();
         let mut found = Self { directory, ..Self::default() };
         while let Some(word) = words.next() {
             match word {

@@ -51,7 +51,9 @@ impl Running {
 
     /// Returns a copy with the worker that serves after a reload.
     pub fn with_worker(&self, setup: &Setup, worker: Process, release: (u32, u32)) -> Self {
-        let (client, master, unit) = (self.client.clone(), Arc::clone(&self.master), self.unit.clone());
+        let client = self.client.clone();
+        let master = Arc::clone(&self.master);
+        let unit = self.unit.clone();
         let invocation =
             Invocation::of_process(&master, &setup.config).unwrap_or_else(|| Invocation::of_file(&setup.config));
         let cfg = Cfg::read(&invocation.files()).unwrap_or_else(|_| self.cfg.clone());

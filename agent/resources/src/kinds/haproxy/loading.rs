@@ -35,7 +35,8 @@ impl ResponseTimer {
 
     /// Returns whether `limit` has passed since the last load. Call this after each failed query.
     pub fn has_expired(&mut self, master: &Process, limit: Duration) -> bool {
-        let (now, is_loading) = (Instant::now(), is_loading(master));
+        let now = Instant::now();
+        let is_loading = is_loading(master);
         // A load that has ended since the last call may have delayed the whole query.
         if std::mem::replace(&mut self.was_loading, is_loading) || is_loading {
             self.loaded_at = now;

@@ -168,7 +168,8 @@ impl Haproxy {
         work: impl FnOnce(&Setup, &Running) -> Result<T, String> + Send + 'static,
     ) -> impl Future<Output = Result<T, ResourceError>> + Send + 'static {
         let failure = self.failure(operation);
-        let (running, setup) = (self.running(), Arc::clone(&self.setup));
+        let running = self.running();
+        let setup = Arc::clone(&self.setup);
         async move {
             let running = running.map_err(&failure)?;
             let done = tokio::task::spawn_blocking(move || work(&setup, &running)).await;
@@ -225,7 +226,8 @@ impl Resource for Haproxy {
     }
 
     fn readiness(&mut self) -> Work<'_, Readiness> {
-        let (running, min) = (self.running(), self.setup.spec.backends_min);
+        let running = self.running();
+        let min = self.setup.spec.backends_min;
         let failure = self.failure(Operation::Readiness);
         let running = match running {
             Ok(running) => running,
@@ -267,7 +269,8 @@ impl Resource for Haproxy {
 
     fn monitor(&mut self) -> Work<'_, Health> {
         let (Some(supervisor), Ok(_)) = (&self.supervisor, self.running()) else { return Work::ok(Health::Stopped) };
-        let (shared, failure) = (Arc::clone(&supervisor.shared), self.failure(Operation::Monitor));
+        let shared = Arc::clone(&supervisor.shared);
+        let failure = self.failure(Operation::Monitor);
         Work::pending(async move {
             let queried = tokio::task::spawn_blocking(move || monitor::health(&shared)).await;
             queried.map_err(|e| failure(format!("the health query did not finish ({e})")))
@@ -334,7 +337,9 @@ impl Standby for Haproxy {
 
     /// Stops HAProxy softly, unless it belongs to a systemd unit.
     fn stop_standby(&mut self) -> Work<'_, ()> {
-        let (running, supervisor, setup) = (self.running(), self.supervisor.take(), Arc::clone(&self.setup));
+        let running = self.running();
+        let supervisor = self.supervisor.take();
+        let setup = Arc::clone(&self.setup);
         let failure = self.failure(Operation::Stop);
         let stop = move || {
             // This joins the supervisor thread, which would otherwise restart HAProxy.

@@ -63,19 +63,25 @@ impl Peers {
                 continue;
             }
             let Some(section) = peers.sections.last_mut() else { continue };
-            let peer =
-                value(line, "id").and_then(|id| id.split_once('(')).filter(|_| value(line, "last_status").is_some());
-            if let Some((name, role)) = peer {
+            let peer = value(line, "id").and_then(|id| id.split_once('('));
+            if let Some((name, role)) = peer
+                && let Some(status) = value(line, "last_status")
+            {
                 local = !role.starts_with("remote");
                 if !local {
-                    let status = value(line, "last_status").unwrap_or("").to_owned();
+                    let status = status.to_owned();
                     section.remotes.push(Remote { name: name.to_owned(), status, tables: Vec::new() });
                 }
             }
-            let Some(remote) = section.remotes.last_mut().filter(|_| !local) else { continue };
+            if local {
+                continue;
+            }
+            let Some(remote) = section.remotes.last_mut() else { continue };
             if value(line, "last_acked").is_some() {
                 confirmed = number(line, "update");
-            } else if let Some(name) = value(line, "id").filter(|_| value(line, "localupdate").is_some()) {
+            } else if let Some(name) = value(line, "id")
+                && value(line, "localupdate").is_some()
+            {
                 remote.tables.push(Table { name: name.to_owned(), confirmed, local: number(line, "localupdate") });
             }
         }

@@ -112,7 +112,8 @@ fn replace_worker(setup: &Setup, running: &Running) -> Result<Running, String> {
 fn settled_worker(running: &Running) -> u32 {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
-        let (loading, overdue) = (is_loading(&running.master), Instant::now() > deadline);
+        let loading = is_loading(&running.master);
+        let overdue = Instant::now() > deadline;
         match query_worker(&running.client, &running.master) {
             Ok((worker, _)) if !loading || overdue => return worker.pid(),
             _ if overdue || running.master.has_exited() => return running.worker.pid(),

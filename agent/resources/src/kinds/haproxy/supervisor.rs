@@ -65,8 +65,7 @@ impl Supervisor {
             exits,
             shared: Arc::clone(&shared),
             restarts: VecDeque::new(),
-            died: false,
-            released: false,
+            outage: Outage::None,
             unhealthy: false,
             unit: None,
             warning: None,
@@ -94,6 +93,22 @@ impl Drop for Supervisor {
     }
 }
 
+/// Whether HAProxy has died and not been up since, and what was reported about that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outage {
+    None,
+    /// The group stays on this node, unless the next attempt to bring HAProxy up fails.
+    RestartingInPlace,
+    /// The owner was told to release the group. The attempts to bring HAProxy up continue.
+    GroupReleased,
+}
+
+/// A failed attempt to bring HAProxy up.
+struct StartFailure {
+    reason: String,
+    retry_after: Duration,
+}
+
 struct SupervisorLoop {
     setup: Arc<Setup>,
     notifier: Notifier,
@@ -101,10 +116,7 @@ struct SupervisorLoop {
     shared: Arc<SupervisorState>,
     /// The times of the restarts within the restart window.
     restarts: VecDeque<Nanos>,
-    /// Whether HAProxy has died and not been up since.
-    died: bool,
-    /// Whether the last death was reported with `release` set.
-    released: bool,
+    outage: Outage,
     unhealthy: bool,
     /// The systemd unit that ran the last HAProxy, and that should restart it.
     unit: Option<String>,
@@ -117,34 +129,40 @@ impl SupervisorLoop {
         if let ManagedBy::Systemd(name) = &self.setup.spec.managed {
             unit::start_if_failed(name);
         }
-        let mut restarted = false;
+        let mut is_requested_restart = false;
         while !self.is_shutting_down() {
-            let pause = match self.bring_up(restarted) {
+            match self.bring_up(is_requested_restart) {
                 Ok(running) => {
-                    self.unit.clone_from(&running.unit);
-                    self.shared.set(Phase::Up(Arc::clone(&running)));
-                    if std::mem::take(&mut self.died) {
-                        self.report(HealthEvent::Restarted);
-                    }
-                    self.load_updated_libraries(&running);
+                    self.handle_start(&running);
                     self.watch();
-                    restarted = self.shared.take_restart().map(|running| self.stop_for_restart(&running)).is_some();
-                    continue;
-                }
-                Err((reason, pause)) => {
-                    self.set_down(reason.clone());
-                    if std::mem::take(&mut restarted) {
-                        (self.died, self.released) = (true, false);
+                    let to_restart = self.shared.take_restart();
+                    is_requested_restart = to_restart.is_some();
+                    if let Some(running) = to_restart {
+                        self.stop_for_restart(&running);
                     }
-                    if self.died && !std::mem::replace(&mut self.released, true) {
+                }
+                Err(StartFailure { reason, retry_after }) => {
+                    self.set_down(reason.clone());
+                    if is_requested_restart || self.outage == Outage::RestartingInPlace {
                         // The restart in place has failed, so the group must be released after all.
+                        self.outage = Outage::GroupReleased;
                         self.report(HealthEvent::Died { status: reason, release: true });
                     }
-                    pause
+                    is_requested_restart = false;
+                    self.pause(retry_after);
                 }
-            };
-            self.pause(pause);
+            }
         }
+    }
+
+    fn handle_start(&mut self, running: &Arc<Running>) {
+        self.unit.clone_from(&running.unit);
+        self.shared.set(Phase::Up(Arc::clone(running)));
+        if self.outage != Outage::None {
+            self.outage = Outage::None;
+            self.report(HealthEvent::Restarted);
+        }
+        self.load_updated_libraries(running);
     }
 
     /// Stops HAProxy for a restart that an operator requested. If it has a systemd unit, that unit
@@ -174,11 +192,11 @@ impl SupervisorLoop {
         }
     }
 
-    /// Brings up HAProxy if the restart budget allows it. The error has the reason and the delay
-    /// until the next attempt.
-    fn bring_up(&mut self, restarted: bool) -> Result<Arc<Running>, (String, Duration)> {
+    /// Brings up HAProxy if the restart budget allows it.
+    fn bring_up(&mut self, is_requested_restart: bool) -> Result<Arc<Running>, StartFailure> {
+        let has_died = self.outage != Outage::None;
         let by_systemd = matches!(self.setup.spec.managed, ManagedBy::Systemd(_));
-        if self.died && !by_systemd && self.unit.is_none() {
+        if has_died && !by_systemd && self.unit.is_none() {
             if let Some(left) = self.budget_spent() {
                 let reason = format!(
                     "HAProxy exited and has already been restarted {} times within {}; see {}",
@@ -186,12 +204,16 @@ impl SupervisorLoop {
                     baton_config::duration::show(self.setup.spec.restart_window),
                     log_file(&self.setup).display()
                 );
-                return Err((reason, left));
+                return Err(StartFailure { reason, retry_after: left });
             }
             self.restarts.push_back(clock::now());
         }
         // systemd needs a moment to restart a unit.
-        let awaits_unit = (self.died || restarted) && (self.unit.take().is_some() || by_systemd);
+        let mut awaits_unit = false;
+        if has_died || is_requested_restart {
+            awaits_unit = self.unit.is_some() || by_systemd;
+            self.unit = None;
+        }
         let timeout = if awaits_unit { launch::START_TIMEOUT } else { Duration::ZERO };
         let deadline = Instant::now() + timeout;
         loop {
@@ -199,19 +221,26 @@ impl SupervisorLoop {
             match bring_up(&self.setup, overdue, &|| self.is_shutting_down()) {
                 Ok(running) => return Ok(Arc::new(running)),
                 Err(_) if !overdue && !self.is_shutting_down() => self.pause(DISCOVERY_INTERVAL),
-                Err(reason) => return Err((reason, if by_systemd { DISCOVERY_INTERVAL } else { RETRY_DELAY })),
+                Err(reason) => {
+                    let retry_after = if by_systemd { DISCOVERY_INTERVAL } else { RETRY_DELAY };
+                    return Err(StartFailure { reason, retry_after });
+                }
             }
         }
     }
 
     /// Returns the time until the next restart is allowed, or `None` if one is allowed now.
     fn budget_spent(&mut self) -> Option<Duration> {
-        let (now, window) = (clock::now(), self.setup.spec.restart_window);
+        let now = clock::now();
+        let window = self.setup.spec.restart_window;
         self.restarts.retain(|at| now.saturating_sub(*at) < window);
         let full = self.restarts.len() >= usize::try_from(self.setup.spec.restarts).unwrap_or(usize::MAX);
+        if !full {
+            return None;
+        }
         // With a budget of zero, no restart will ever expire, and an operator has to intervene.
         let oldest = self.restarts.front().copied().unwrap_or(now);
-        full.then(|| Duration::from_nanos((oldest + window).saturating_sub(now)))
+        Some(Duration::from_nanos((oldest + window).saturating_sub(now)))
     }
 
     /// Supervises HAProxy until it dies, a restart is requested, or the thread must exit.
@@ -237,21 +266,23 @@ impl SupervisorLoop {
                     vec![false; fds.len()]
                 }
             };
-            if ready[0] {
+            let is_woken = ready[0];
+            let has_master_exited = ready[1];
+            let has_worker_exited = ready[2];
+            let has_exit_begun = ready[3..].contains(&true);
+            if is_woken {
                 self.clear_wakeups();
             }
-            if ready[3..].contains(&true)
-                && let Some(death) = exit_watches.death(&running)
-            {
+            if has_exit_begun && let Some(death) = exit_watches.death(&running) {
                 if self.has_handed_over(&running) {
                     continue;
                 }
                 return self.handle_death(&running, death);
             }
-            if ready[1] && self.has_handed_over(&running) {
+            if has_master_exited && self.has_handed_over(&running) {
                 continue;
             }
-            if ready[1] || (ready[2] && !self.track_worker(&running)) {
+            if has_master_exited || (has_worker_exited && !self.track_worker(&running)) {
                 let death = death(&running.master, &running.worker, |_| false);
                 return self.handle_death(&running, death.unwrap_or_else(|| "HAProxy is no longer serving".to_owned()));
             }
@@ -270,7 +301,9 @@ impl SupervisorLoop {
     }
 
     fn adopt_successor(&self, before: &Running) -> bool {
-        launch::successor(&self.setup, before).map(|next| self.shared.replace(before, next)).is_some()
+        let Some(next) = launch::successor(&self.setup, before) else { return false };
+        self.shared.replace(before, next);
+        true
     }
 
     /// Switches to the current worker, which a reload may have replaced. Returns whether a worker
@@ -304,7 +337,8 @@ impl SupervisorLoop {
         self.set_down(status.clone());
         self.report(HealthEvent::Died { status: status.clone(), release });
         error!(resource = self.setup.name, status, release, "HAProxy exited unexpectedly");
-        (self.died, self.released, self.unhealthy) = (true, release, false);
+        self.outage = if release { Outage::GroupReleased } else { Outage::RestartingInPlace };
+        self.unhealthy = false;
         self.unit.clone_from(&running.unit);
         if is_own {
             for process in [&running.master, &running.worker] {
@@ -329,8 +363,9 @@ impl SupervisorLoop {
             self.warning.clone_from(&warning);
             self.report(HealthEvent::Warning(warning));
         }
-        if problems.is_empty() == self.unhealthy {
-            self.unhealthy = !self.unhealthy;
+        let is_unhealthy = !problems.is_empty();
+        if self.unhealthy != is_unhealthy {
+            self.unhealthy = is_unhealthy;
             self.report(if self.unhealthy {
                 HealthEvent::Degraded(problems.join("; "))
             } else {
@@ -340,7 +375,8 @@ impl SupervisorLoop {
     }
 
     fn current_warning(&self, running: &Running) -> Option<String> {
-        let (node, group) = (&self.setup.node, &self.setup.group);
+        let node = &self.setup.node;
+        let group = &self.setup.group;
         let reload = format!("run `baton resource reload {group} haproxy`");
         if running.client.is_displaced() {
             return Some(format!(

@@ -42,7 +42,8 @@ const RESUME_BACKOFF: Backoff<Duration> = Backoff { first: POLL_INTERVAL, longes
 
 /// Migrates the guest to another node, where it stays paused.
 pub(super) async fn migrate_to(libvirt: &mut Libvirt, to: VoterId) -> Result<(), ResourceError> {
-    let (domain, operation) = (Arc::clone(&libvirt.domain), Operation::Migrate);
+    let domain = Arc::clone(&libvirt.domain);
+    let operation = Operation::Migrate;
     let (Some(uri), Some(other)) = (&domain.spec.migrate, domain.common.peers.0.get(&to)) else {
         let cause = format!("the target (member ID {to}) is not another node of this group");
         return Err(domain.failed(operation, cause, "use the same configuration on all members"));
@@ -157,7 +158,8 @@ pub(super) async fn abort_migration_job(libvirt: &Libvirt, operation: Operation)
 /// Returns whether the guest is running, as far as is known. While QEMU is alive, a libvirt
 /// that does not respond or has lost track of the guest is not evidence of a failure.
 async fn resume(libvirt: &mut Libvirt, running: &RunningGuest) -> bool {
-    let (deadline, mut pause) = (resume_deadline(libvirt), RESUME_BACKOFF.first);
+    let deadline = resume_deadline(libvirt);
+    let mut pause = RESUME_BACKOFF.first;
     loop {
         let state = query_state(&running.guest, time_left(deadline)).await;
         if running.qemu.has_exited() {

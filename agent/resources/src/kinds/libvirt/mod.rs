@@ -131,7 +131,9 @@ impl Libvirt {
         // token.
         let token = Arc::new(());
         let begun = {
-            let (domain, log, wanted) = (Arc::clone(&self.domain), log.clone(), Arc::downgrade(&token));
+            let domain = Arc::clone(&self.domain);
+            let log = log.clone();
+            let wanted = Arc::downgrade(&token);
             // The current length of the log marks the start of this call's output.
             let begin = move || log.open().and_then(|(_, from)| Ok((begin(&domain, &wanted)?, from)));
             blocking(begin).await.and_then(|begun| begun)
@@ -202,9 +204,11 @@ impl Libvirt {
     }
 
     async fn start_guest(&mut self, epoch: Epoch, arrived: bool) -> Result<(), ResourceError> {
-        let (domain, operation) = (Arc::clone(&self.domain), Operation::Start);
+        let domain = Arc::clone(&self.domain);
+        let operation = Operation::Start;
         let name = domain.spec.guest.domain.clone();
-        (self.migrated, self.may_be_paused) = (false, false);
+        self.migrated = false;
+        self.may_be_paused = false;
         let migrated_away = domain.migrated_away_in(epoch).map_err(|e| self.state_file_error(operation, &e))?;
         let aborted_migration = migration::abort_migration_job(self, operation).await?;
         match self.find(operation).await? {

@@ -70,7 +70,8 @@ fn guest_survives_an_aborted_migration_while_libvirt_is_unreachable() {
 #[test]
 fn incoming_guest_resumes_only_for_its_own_move() {
     let lab = Lab::new(["comes"], None);
-    let (remote, link) = (Daemon::start(true), SocketLink::new(&lab));
+    let remote = Daemon::start(true);
+    let link = SocketLink::new(&lab);
     let name = lab.guests[0].as_str();
     let socket = format!("unix://{}", lab.file(0, "sock").display());
     let uri = lab.daemon.uri();
@@ -107,7 +108,8 @@ fn incoming_guest_resumes_only_for_its_own_move() {
 #[test]
 fn guest_migrated_manually_while_libvirt_hangs_is_not_restarted() {
     let lab = Lab::new(["silent"], None);
-    let (remote, link) = (Daemon::start(true), SocketLink::new(&lab));
+    let remote = Daemon::start(true);
+    let link = SocketLink::new(&lab);
     let name = lab.guests[0].as_str();
     // libvirt remembers a persistent domain after it has migrated away.
     lab.daemon.virsh(&["define", lab.file(0, "xml").to_str().unwrap()]).unwrap();
@@ -120,7 +122,8 @@ fn guest_migrated_manually_while_libvirt_hangs_is_not_restarted() {
         let listener = UnixListener::bind(&link.path).unwrap();
         // Leave all queries unanswered, until one arrives after QEMU has exited.
         let silence = thread::spawn(move || while listener.accept().is_ok() && !qemu.qemu.has_exited() {});
-        let (socket, uri) = (format!("unix://{}", lab.file(0, "sock").display()), remote.uri());
+        let socket = format!("unix://{}", lab.file(0, "sock").display());
+        let uri = remote.uri();
         let uris = ["--desturi", &uri, "--migrateuri", &socket];
         lab.daemon.virsh(&[&["migrate", "--live", "--unsafe", "--domain", name][..], &uris].concat()).unwrap();
         until(|| silence.is_finished()).await;
@@ -160,7 +163,8 @@ fn abort_is_retried_until_libvirt_knows_the_migration() {
         resource.domain.begin_migration(&argv, &Arc::downgrade(&token)).unwrap();
         let finished = Arc::new(AtomicBool::new(false));
         let attempts = thread::spawn({
-            let (name, finished) = (name.clone(), Arc::clone(&finished));
+            let name = name.clone();
+            let finished = Arc::clone(&finished);
             move || {
                 let mut attempts = BTreeSet::new();
                 while attempts.len() < 2 && !finished.load(SeqCst) {

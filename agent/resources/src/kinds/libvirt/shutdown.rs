@@ -27,7 +27,8 @@ const DESTROY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Requests a shutdown, destroys the guest after the grace period, and waits for libvirt to
 /// clean up.
 pub(super) async fn stop_guest(libvirt: &mut Libvirt, operation: Operation) -> Result<(), ResourceError> {
-    let (domain, limits) = (Arc::clone(&libvirt.domain), libvirt.domain.common.timeouts);
+    let domain = Arc::clone(&libvirt.domain);
+    let limits = libvirt.domain.common.timeouts;
     if std::mem::take(&mut libvirt.migrated) {
         return Ok(());
     }

@@ -44,7 +44,8 @@ impl StandbyCheck {
         let missing = self.missing.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let interval = if missing.is_some() { NOT_READY_CHECK_INTERVAL } else { CHECK_INTERVAL };
         if self.last_check.as_ref().is_none_or(|(at, check)| check.is_finished() && at.elapsed() >= interval) {
-            let (spec, slot) = (self.spec.clone(), Arc::clone(&self.missing));
+            let spec = self.spec.clone();
+            let slot = Arc::clone(&self.missing);
             let check = spawn_blocking(move || {
                 let result = missing_requirement(&spec);
                 *slot.lock().unwrap_or_else(PoisonError::into_inner) = result;
@@ -57,7 +58,8 @@ impl StandbyCheck {
     /// Disables libvirt's autostart for the guest, because another node may own it when this
     /// machine boots.
     pub fn disable_autostart(&self) {
-        let (label, guest) = (self.label.clone(), self.spec.guest.clone());
+        let label = self.label.clone();
+        let guest = self.spec.guest.clone();
         // The task is detached.
         drop(spawn_blocking(move || {
             let listed = virsh::call(&guest.uri, &["list", "--all", "--autostart", "--name"], QUERY_TIMEOUT);

@@ -30,7 +30,8 @@ pub(super) async fn watch(watched: Arc<Domain>, notifier: Notifier) {
         error!(resource = watched.common.name(), status, "guest failed");
     };
     let notify = events::subscribe(&running.guest);
-    let (mut suspended, mut pause) = (false, None);
+    let mut suspended = false;
+    let mut pause = None;
     loop {
         let query = async {
             wait_for_event(&notify, pause).await;

@@ -169,7 +169,8 @@ impl Tools {
             let device = devices.swap_remove(top);
             let below = device.below(active(&self.spec.vg).unwrap_or_default());
             let (major, minor) = device.dev;
-            let (major, minor) = (major.to_string(), minor.to_string());
+            let major = major.to_string();
+            let minor = minor.to_string();
             let args = ["remove", "--noudevsync", "--major", &major, "--minor", &minor];
             let left = until.saturating_duration_since(Instant::now());
             let done = run(Path::new(DMSETUP), &args, left);

@@ -108,7 +108,8 @@ impl Lxc {
     }
 
     async fn start_container(&mut self) -> Result<(), ResourceError> {
-        let (container, operation) = (Arc::clone(&self.container), Operation::Start);
+        let container = Arc::clone(&self.container);
+        let operation = Operation::Start;
         match self.find(operation).await? {
             ContainerPresence::RunningContainer(running) => {
                 info!(resource = self.label, pid = running.init.pid(), "adopted running container");
@@ -165,7 +166,8 @@ impl Lxc {
     /// Requests a shutdown, kills the container after the grace period, and waits for LXC to clean
     /// up.
     async fn stop_container(&mut self, operation: Operation) -> Result<(), ResourceError> {
-        let (container, limits) = (Arc::clone(&self.container), self.container.common.timeouts);
+        let container = Arc::clone(&self.container);
+        let limits = self.container.common.timeouts;
         // The container is expected to exit from here on.
         if let Some(watch) = self.watch.take() {
             watch.abort();
@@ -189,7 +191,8 @@ impl Lxc {
                     shutdown_requested = true;
                     // LXC chooses the signal: `lxc.signal.halt`, or the one that the container's
                     // init handles.
-                    let config = container.spec.config.as_deref().filter(|_| running.place == container.spec.place);
+                    let is_as_configured = running.place == container.spec.place;
+                    let config = if is_as_configured { container.spec.config.as_deref() } else { None };
                     self.run_lxc_stop(tools::shut_down(&running.place, config), began + grace_period).await;
                     if timeout_at(began + grace_period, running.init.exited()).await.is_err() {
                         warn!(

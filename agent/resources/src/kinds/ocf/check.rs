@@ -7,7 +7,8 @@ use baton_config::Config;
 /// warnings. An agent whose metadata cannot be read causes a warning. Blocks while the `meta-data`
 /// actions run.
 pub fn validate_local(config: &Config) -> (Vec<String>, Vec<String>) {
-    let (mut errors, mut warnings) = (Vec::new(), Vec::new());
+    let mut errors = Vec::new();
+    let mut warnings = Vec::new();
     for group in config.shared.groups.values().filter(|g| g.nodes.contains(&config.this.id)) {
         for resource in &group.resources {
             let Some(spec) = resource.kind.get::<super::config::Ocf>() else { continue };

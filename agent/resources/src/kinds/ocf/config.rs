@@ -116,7 +116,8 @@ impl Ocf {
         let object = value(parameter);
         let shared = match self.agent.as_str() {
             "Filesystem" => {
-                let (fs_type, options) = (value("fstype"), value("options"));
+                let fs_type = value("fstype");
+                let options = value("options");
                 // A bind mount only exposes a filesystem that is already mounted.
                 let binds = fs_type == "none" || options.split(',').any(|o| matches!(o, "bind" | "rbind"));
                 binds
@@ -148,7 +149,9 @@ impl KindConfig for Ocf {
         }
         let replicas = replicas.is_some_and(|r| r.value);
         let max_lag = t.string(m, "max_lag");
-        if let Some(setting) = max_lag.as_ref().filter(|_| !replicas) {
+        if let Some(setting) = &max_lag
+            && !replicas
+        {
             m.error(&setting.span, "`max_lag` requires `replicas = true`", "remove `max_lag`");
         }
         let max_lag_ns = max_lag.and_then(|given| values::check_duration(&given, "max_lag", MAX_LAG_RANGE, m));

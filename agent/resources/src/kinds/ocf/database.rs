@@ -71,7 +71,8 @@ impl Managed {
 
     /// Keeps the server running as a replica. Returns the reason why it is not replicating.
     pub async fn replicate(&self, ocf: &mut Ocf, until: Instant) -> Result<Option<String>, ResourceError> {
-        let (operation, Self { replicas, server }) = (Operation::StartStandby, self);
+        let operation = Operation::StartStandby;
+        let Self { replicas, server } = self;
         let mut obstacle = ocf.follower.poll(replicas).await;
         if obstacle.is_none() && server.process().await.is_none() {
             obstacle = ocf
@@ -98,11 +99,14 @@ impl Managed {
     }
 
     pub async fn promote(&self, ocf: &mut Ocf, until: Instant) -> Result<(), ResourceError> {
-        let (promote, Self { replicas, server }) = (Operation::Promote, self);
+        let promote = Operation::Promote;
+        let Self { replicas, server } = self;
         let own = server.observe().await.map_err(|cause| ocf.database_error(promote, cause))?;
         // A primary that the previous agent has left running keeps its replicas.
         let is_adopted = own.is_primary && ocf.handed_to.is_none() && replicas.is_serving(&own);
-        (ocf.durability, ocf.handed_to, ocf.is_replica) = (own.durability, None, false);
+        ocf.durability = own.durability;
+        ocf.handed_to = None;
+        ocf.is_replica = false;
         if !is_adopted {
             roles::permit_promotion(ocf, until).await?;
             if !own.is_primary {
@@ -121,7 +125,8 @@ impl Managed {
     }
 
     pub async fn demote(&self, ocf: &mut Ocf) -> Result<(), ResourceError> {
-        let (handed_to, Self { replicas, server }) = (ocf.handed_to.take(), self);
+        let handed_to = ocf.handed_to.take();
+        let Self { replicas, server } = self;
         let Some(process) = server.process().await else { return Ok(()) };
         let failed = |cause| ocf.database_error(Operation::Demote, cause);
         if let Some(to) = handed_to
@@ -144,8 +149,14 @@ impl Managed {
 
     /// Corrects the result of the resource agent's monitor, which may not notice a restart.
     pub async fn problem(&self, code: Code) -> Option<String> {
-        let own = if code.is_promoted() { self.server.observe().await.ok()? } else { return None };
-        (!own.is_intact(true)).then(|| "the server was restarted outside Baton, and may have lost writes".to_owned())
+        if !code.is_promoted() {
+            return None;
+        }
+        let own = self.server.observe().await.ok()?;
+        if own.is_intact(true) {
+            return None;
+        }
+        Some("the server was restarted outside Baton, and may have lost writes".to_owned())
     }
 }
 
@@ -160,7 +171,8 @@ impl Switchover for Ocf {
 
     fn hand_over(&mut self, to: VoterId) -> Work<'_, ()> {
         let Some(Managed { replicas, server }) = self.database() else { return Work::ok(()) };
-        (self.tracker, self.handed_to) = (None, Some(to));
+        self.tracker = None;
+        self.handed_to = Some(to);
         Work::pending(async move {
             let Err(cause) = replicas.hand_over(&server, self.epoch, to).await else { return Ok(()) };
             // A server that hangs in its shutdown could not serve again when the move is undone.

@@ -65,7 +65,10 @@ pub(super) async fn refresh_peers(ocf: &mut Ocf) {
 /// attributes of earlier boots.
 pub(super) async fn join(ocf: &mut Ocf, operation: Operation) -> Result<(), ResourceError> {
     refresh_peers(ocf).await;
-    let Some(memory) = ocf.attributes.as_ref().filter(|_| notifies(ocf) && !ocf.joined) else { return Ok(()) };
+    if ocf.joined || !notifies(ocf) {
+        return Ok(());
+    }
+    let Some(memory) = &ocf.attributes else { return Ok(()) };
     let boot = process::boot().unwrap_or_default();
     let stored = match ocf.peers.nodes.get(&ocf.peers.here) {
         Some(me) => memory.write(Attribute::Booted { node: me.id, boot }).await,
@@ -85,8 +88,11 @@ pub(super) async fn join(ocf: &mut Ocf, operation: Operation) -> Result<(), Reso
 pub(super) async fn publish_role(ocf: &mut Ocf, role: Option<Epoch>) {
     let name = format!("{ROLE}{}", ocf.common.file_stem());
     let value = role.map(|epoch| epoch.to_string());
-    let me = ocf.peers.nodes.get(&ocf.peers.here).filter(|_| notifies(ocf));
-    let (Some(me), Some(memory)) = (me, &ocf.attributes) else { return };
+    if !notifies(ocf) {
+        return;
+    }
+    let Some(me) = ocf.peers.nodes.get(&ocf.peers.here) else { return };
+    let Some(memory) = &ocf.attributes else { return };
     if me.transient.get(&name) == value.as_ref() {
         return;
     }
@@ -212,7 +218,8 @@ pub(super) fn notify_variables(
             running.iter().filter(move |(_, is_promoted)| **is_promoted == promoted).map(|(node, _)| node.as_str());
         here.collect::<Vec<_>>()
     };
-    let (promoted, passive) = (of(true), of(false));
+    let promoted = of(true);
+    let passive = of(false);
     let (subject, node) = notification.map_or((action, ocf.common.node.as_str()), |n| (n.action, n.node));
     let online = ocf.peers.nodes.iter().filter(|(_, peer)| peer.online).map(|(name, _)| name.as_str());
     let mut lists = vec![

@@ -91,6 +91,9 @@ pub struct Ocf {
 impl Ocf {
     /// Creates the resource without running the agent.
     pub fn new(common: &ResourceInfo, spec: &config::Ocf, notifier: &Notifier) -> Self {
+        let max_lag = spec.max_lag_ns.unwrap_or(config::MAX_LAG);
+        let replicas =
+            if spec.replicas { Replicas::new(common, notifier, Server::of(common, spec), max_lag) } else { None };
         Self {
             common: common.clone(),
             label: common.name(),
@@ -105,13 +108,7 @@ impl Ocf {
             joined: false,
             notified_roles: BTreeMap::new(),
             epoch: 0,
-            replicas: Replicas::new(
-                common,
-                notifier,
-                Server::of(common, spec),
-                spec.max_lag_ns.unwrap_or(config::MAX_LAG),
-            )
-            .filter(|_| spec.replicas),
+            replicas,
             tracker: None,
             follower: Follower::default(),
             before_promotion: None,
@@ -140,7 +137,8 @@ impl Ocf {
     }
 
     fn apply_advised_times(&mut self, meta: &MetaData) {
-        let (given, promoted) = (self.spec.given, self.promoted());
+        let given = self.spec.given;
+        let promoted = self.promoted();
         let advice = |name: &str| meta.action(name, promoted).and_then(|a| a.timeout).filter(|t| !t.is_zero());
         let times = &mut self.common.timeouts;
         for (given, name, time) in [
@@ -154,7 +152,8 @@ impl Ocf {
             }
         }
         if let (false, Some(monitor)) = (given.monitor, advice("monitor")) {
-            (times.monitor, times.probe) = (monitor, monitor);
+            times.monitor = monitor;
+            times.probe = monitor;
         }
         let interval = meta.action("monitor", promoted).and_then(|a| a.interval).filter(|i| !i.is_zero());
         if let (false, Some(interval)) = (given.interval, interval) {
@@ -187,7 +186,8 @@ impl Ocf {
     ) -> Result<(Code, CommandResult), ResourceError> {
         let timeout = self.common.timeouts.of(operation);
         let path = self.spec.path().display().to_string();
-        let (notify, passive) = (instances::notifies(self), operation == Operation::StartStandby);
+        let notify = instances::notifies(self);
+        let passive = operation == Operation::StartStandby;
         let mut environment =
             variables(&self.common, &self.spec, Invocation { action, interval, timeout, notify, passive });
         if notify {
@@ -240,7 +240,7 @@ impl Ocf {
     async fn probe_code(&self, operation: Operation, until: Instant) -> Result<(Code, CommandResult), ResourceError> {
         // A monitor without an interval is a probe. Agents treat that as the cluster's first check,
         // and some reset their scores.
-        let interval = self.common.monitor_interval.filter(|_| self.joined).unwrap_or_default();
+        let interval = if self.joined { self.common.monitor_interval.unwrap_or_default() } else { Duration::ZERO };
         self.run_action(operation, "monitor", interval, until).await
     }
 
@@ -264,7 +264,8 @@ impl Ocf {
         let until = action_deadline(self.common.timeouts.start);
         // Agents expect this directory, and report an error themselves if it is missing.
         drop(tokio::fs::create_dir_all(RSCTMP_DIR).await);
-        (self.started, self.follower) = (true, Follower::default());
+        self.started = true;
+        self.follower = Follower::default();
         if let Some(database) = self.database() {
             return database.start(self, start, until).await.map(drop);
         }
@@ -319,7 +320,8 @@ impl Ocf {
         self.require_success(stop, "stop", until).await?;
         match self.probe_code(stop, until).await? {
             (Code::NotRunning, _) => {
-                (self.started, self.degraded) = (false, false);
+                self.started = false;
+                self.degraded = false;
                 Ok(())
             }
             (code, outcome) => {
@@ -353,7 +355,8 @@ impl Ocf {
         if operation == Operation::Probe && code.is_absent() {
             return Ok(Health::Stopped);
         }
-        if let Some(database) = self.database().filter(|_| operation == Operation::Monitor)
+        if operation == Operation::Monitor
+            && let Some(database) = self.database()
             && let Some(problem) = database.problem(code).await
         {
             return Ok(Health::Failed(problem));
@@ -372,9 +375,30 @@ impl Ocf {
         Ok(if passive { Health::Stopped } else { health })
     }
 
+    async fn check_readiness(&mut self) -> Readiness {
+        let meta = match self.load_metadata().await {
+            Ok(meta) => meta,
+            Err(e) => {
+                return Readiness::NotReady(format!("{} is not usable on this node ({e})", self.spec.full_name()));
+            }
+        };
+        let errors = parameters::validate(&self.spec, &meta);
+        if !errors.is_empty() {
+            return Readiness::NotReady(errors.join("; "));
+        }
+        instances::refresh_peers(self).await;
+        if let Some(error) = &self.replica_error {
+            return Readiness::NotReady(error.clone());
+        }
+        match instances::promotion_blocker(self) {
+            Some(blocker) => Readiness::NotReady(blocker),
+            None => Readiness::Ready,
+        }
+    }
+
     fn health(&mut self, code: Code, outcome: &CommandResult) -> Health {
         let degraded = matches!(code, Code::Degraded | Code::DegradedPromoted);
-        if degraded && !std::mem::replace(&mut self.degraded, degraded) {
+        if degraded && !self.degraded {
             warn!(resource = self.label, status = code.describe().0, output = outcome.output, "resource is degraded");
         }
         self.degraded = degraded;
@@ -413,21 +437,7 @@ impl Resource for Ocf {
     }
 
     fn readiness(&mut self) -> Work<'_, Readiness> {
-        Work::pending(async move {
-            Ok(match self.load_metadata().await {
-                Ok(meta) => match parameters::validate(&self.spec, &meta).as_slice() {
-                    [] => {
-                        instances::refresh_peers(self).await;
-                        self.replica_error
-                            .clone()
-                            .or_else(|| instances::promotion_blocker(self))
-                            .map_or(Readiness::Ready, Readiness::NotReady)
-                    }
-                    found => Readiness::NotReady(found.join("; ")),
-                },
-                Err(e) => Readiness::NotReady(format!("{} is not usable on this node ({e})", self.spec.full_name())),
-            })
-        })
+        Work::pending(async move { Ok(self.check_readiness().await) })
     }
 
     fn probe(&mut self) -> Work<'_, Health> {

@@ -57,7 +57,8 @@ impl Peers {
 
     /// Returns the promotion score of an instance on a node, if the agent has set one.
     pub fn score(&self, instance: &str, node: &str) -> Option<i64> {
-        let (peer, name) = (self.nodes.get(node)?, format!("{SCORE}{instance}"));
+        let peer = self.nodes.get(node)?;
+        let name = format!("{SCORE}{instance}");
         score(peer.transient.get(&name).or_else(|| peer.forever.get(&name))?)
     }
 }

@@ -8,10 +8,14 @@ use tracing::warn;
 
 use super::{Code, Ocf, RSCTMP_DIR, action_deadline};
 use crate::{Health, Operation, ResourceError};
+use baton_cluster::ids::Epoch;
 use baton_host::process::ExitReason;
 
 /// `OCF_ERR_INSTALLED`: the software that the agent manages is missing.
 const NOT_INSTALLED: i32 = 5;
+
+/// The published role of an instance that runs and is not promoted in any epoch.
+const UNPROMOTED: Epoch = 0;
 
 /// The failure reason for an instance that is unpromoted on the owner.
 pub(super) const PASSIVE: &str = "running, but not promoted";
@@ -53,7 +57,8 @@ pub(super) async fn promote_instance(ocf: &mut Ocf) -> Result<(), ResourceError>
         ocf.tracker =
             Some(replicas.track(ocf.epoch).await.map_err(|cause| ocf.database_error(Operation::Promote, cause))?);
     }
-    (ocf.before_promotion, ocf.replica_error) = (None, None);
+    ocf.before_promotion = None;
+    ocf.replica_error = None;
     super::instances::publish_role(ocf, Some(ocf.epoch)).await;
     Ok(())
 }
@@ -121,7 +126,8 @@ async fn demote_by_agent(ocf: &mut Ocf, until: Instant) -> Result<(), ResourceEr
         }
         (code, _) => {
             ensure_unpromoted(ocf, code, until).await?;
-            super::instances::publish_role(ocf, (code != Code::NotRunning).then_some(0)).await;
+            let role = if code == Code::NotRunning { None } else { Some(UNPROMOTED) };
+            super::instances::publish_role(ocf, role).await;
             Ok(())
         }
     }
@@ -152,10 +158,16 @@ pub(super) async fn ensure_replica_running(ocf: &mut Ocf) -> Result<(), Resource
         Some(database) => database.replicate(ocf, until).await,
         None => run_in_any_role(ocf, Operation::StartStandby, until).await.map(|()| None),
     };
-    ocf.replica_error = result.clone().unwrap_or_else(|error| Some(error.to_string()));
-    super::instances::publish_role(ocf, result.is_ok().then_some(0)).await;
-    if result.is_ok() {
-        super::instances::notify_changes(ocf, Operation::StartStandby, until).await;
+    match &result {
+        Ok(obstacle) => {
+            ocf.replica_error.clone_from(obstacle);
+            super::instances::publish_role(ocf, Some(UNPROMOTED)).await;
+            super::instances::notify_changes(ocf, Operation::StartStandby, until).await;
+        }
+        Err(error) => {
+            ocf.replica_error = Some(error.to_string());
+            super::instances::publish_role(ocf, None).await;
+        }
     }
     result.map(drop)
 }

@@ -109,7 +109,9 @@ impl Process {
         if self.watch.as_ref().is_some_and(|w| Arc::ptr_eq(&w.running, running)) {
             return;
         }
-        let (unit, notifier, watched) = (Arc::clone(&self.unit), self.notifier.clone(), Arc::clone(running));
+        let unit = Arc::clone(&self.unit);
+        let notifier = self.notifier.clone();
+        let watched = Arc::clone(running);
         let task = tokio::spawn(async move {
             if let Err(error) = watched.main.exited().await {
                 // The periodic monitor still detects an exit.
@@ -170,7 +172,8 @@ impl Process {
         self.watch(&running);
         if !ready {
             self.wait_ready(&running, notified, deadline).await?;
-            let (unit, known) = (Arc::clone(&self.unit), Arc::clone(&running));
+            let unit = Arc::clone(&self.unit);
+            let known = Arc::clone(&running);
             let remembered = blocking(move || unit.record_ready(&known)).await.and_then(|done| done);
             remembered.map_err(self.inspect_error(Operation::Start))?;
         }
@@ -325,7 +328,8 @@ impl Process {
                 }
             }
         }
-        let (unit, time_left) = (Arc::clone(&self.unit), limit.saturating_sub(began.elapsed()));
+        let unit = Arc::clone(&self.unit);
+        let time_left = limit.saturating_sub(began.elapsed());
         let cleared = blocking(move || unit.kill_and_forget(time_left)).await.and_then(|cleared| cleared);
         cleared.map_err(|e| {
             let remedy =
@@ -386,7 +390,8 @@ impl Reloadable for Process {
             Some(_) => Ok(()),
             None => Err(rustix::io::Errno::SRCH.into()),
         };
-        let (leftovers, remedy) = ("cannot send the reload signal", "see `baton group show`");
+        let leftovers = "cannot send the reload signal";
+        let remedy = "see `baton group show`";
         Work::Done(sent.map_err(|e| self.unit.common.io_error(Operation::Reload, "process", leftovers, &e, remedy)))
     }
 }

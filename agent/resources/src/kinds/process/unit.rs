@@ -204,7 +204,8 @@ impl Unit {
             ProcessPresence::Leftovers(what) => return Err(SpawnError::Leftovers(what)),
             ProcessPresence::Absent => *known = None,
         }
-        let (spec, name) = (&self.spec, self.common.file_stem());
+        let spec = &self.spec;
+        let name = self.common.file_stem();
         let account = spec.user.as_ref().map(|user| Account::find(user, spec.group.as_deref())).transpose();
         let account = account.map_err(failed("user lookup"))?;
         let limits = Limits { memory: spec.memory, pids: spec.pids };

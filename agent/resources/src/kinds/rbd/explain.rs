@@ -19,7 +19,8 @@ pub fn is_transient(error: &io::Error) -> bool {
 
 /// Returns the cause and remedy of a failed mapping. May block for a second.
 pub fn explain(spec: &Rbd, error: &io::Error) -> (String, String) {
-    let (name, user) = (spec.full_name(), format!("client.{}", spec.user));
+    let name = spec.full_name();
+    let user = format!("client.{}", spec.user);
     let (cause, remedy) = match error.raw_os_error() {
         Some(libc::ETIMEDOUT | libc::EIO | libc::ECONNREFUSED) => {
             return match unreachable_reason(&spec.monitors) {

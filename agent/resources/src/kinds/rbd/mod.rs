@@ -219,7 +219,8 @@ impl Rbd {
 
     async fn unmap(&mut self) -> Result<(), ResourceError> {
         let timeout = self.common.timeouts.stop;
-        let (begin, until) = (Instant::now(), deadline(timeout));
+        let begin = Instant::now();
+        let until = deadline(timeout);
         self.wait_for_pending_calls(Operation::Stop, until).await?;
         let mut force = false;
         loop {
@@ -280,7 +281,8 @@ impl Rbd {
     async fn check_health(&mut self) -> Result<Health, ResourceError> {
         let Some(mapping) = self.find(Operation::Monitor)? else { return Ok(Health::Stopped) };
         let until = deadline(self.common.timeouts.monitor.min(READ_TIMEOUT));
-        let (device, shown) = (mapping.device(), mapping.device());
+        let device = mapping.device();
+        let shown = mapping.device();
         let read = self.reads.run("the read test", until, move || block_device::read_block(&device)).await;
         match &read {
             // Unresponsive storage is not a failure. Stopping would not help, and I/O resumes when

@@ -27,8 +27,10 @@ pub struct Holder {
 /// in seconds. The key is passed as a file, never on the command line.
 pub fn connection_args(image: &Rbd, wait: u64) -> Vec<String> {
     let monitors: Vec<String> = image.monitors.iter().map(ToString::to_string).collect();
-    let (monitors, user) = (monitors.join(","), format!("client.{}", image.user));
-    let (keyring, wait) = (image.keyring.display().to_string(), format!("--client_mount_timeout={wait}"));
+    let monitors = monitors.join(",");
+    let user = format!("client.{}", image.user);
+    let keyring = image.keyring.display().to_string();
+    let wait = format!("--client_mount_timeout={wait}");
     let args = ["--conf", "/dev/null", "-m", &monitors, "--name", &user, "--keyring", &keyring, &wait];
     args.map(str::to_owned).to_vec()
 }

@@ -97,7 +97,8 @@ impl Resource for Script {
     }
 
     fn start(&mut self, context: &Context) -> Work<'_, ()> {
-        (self.epoch, self.started) = (context.epoch, true);
+        self.epoch = context.epoch;
+        self.started = true;
         Work::pending(async { self.run_action(Operation::Start, "start").await })
     }
 

@@ -21,9 +21,12 @@ fn find_below(slice: &Path, name: &str, depth: usize) -> Option<PathBuf> {
     if here.is_dir() {
         return Some(here);
     }
-    let slices = fs::read_dir(slice)
+    if depth >= SLICES_MAX {
+        return None;
+    }
+    let mut slices = fs::read_dir(slice)
         .ok()?
         .filter_map(Result::ok)
         .filter(|e| e.file_name().to_string_lossy().ends_with(".slice"));
-    slices.filter(|_| depth < SLICES_MAX).find_map(|entry| find_below(&entry.path(), name, depth + 1))
+    slices.find_map(|entry| find_below(&entry.path(), name, depth + 1))
 }

@@ -24,7 +24,8 @@ pub fn check_local_addresses(config: &Config) -> Vec<String> {
 }
 
 fn find_problems(config: &Config, socket: &mut RequestSocket) -> Result<Vec<String>, NetlinkError> {
-    let (links, present) = (link::list(socket)?, address::list(socket, 0)?);
+    let links = link::list(socket)?;
+    let present = address::list(socket, 0)?;
     let mut warnings = Vec::new();
     let is_me = |ip: IpAddr| present.iter().any(|found| found.ip == ip);
     let Some(me) = config.me().filter(|me| me.links.iter().any(|link| is_me(link.address))) else {
@@ -49,7 +50,8 @@ fn find_problems(config: &Config, socket: &mut RequestSocket) -> Result<Vec<Stri
 /// packets.
 pub fn enslaved_interface_warning<'l>(interface: &Link, mut links: impl Iterator<Item = &'l Link>) -> Option<String> {
     let controller = links.find(|link| interface.port && Some(link.index) == interface.controller)?;
-    let (interface, controller) = (&interface.name, &controller.name);
+    let interface = &interface.name;
+    let controller = &controller.name;
     Some(format!(
         "interface {interface} is a port of {controller}, which receives its packets, so clients may not reach the VIPs; list \
          {controller} in this node's `interfaces`, or run `ip link set {interface} nomaster`"

@@ -14,7 +14,10 @@ pub(super) fn check(
     loopback: &Loopback,
     requests: &mut RequestSocket,
 ) -> Result<Health, NetlinkError> {
-    let (mut assigned, mut mismatched, mut all, mut problem) = (0, 0, 0, None);
+    let mut assigned = 0;
+    let mut mismatched = 0;
+    let mut all = 0;
+    let mut problem = None;
     for interface in interfaces {
         all += interface.specs.len();
         let Some(ready) = &interface.prepared else {

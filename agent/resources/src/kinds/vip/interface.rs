@@ -112,7 +112,8 @@ impl VipInterface {
     pub(super) fn forget(&mut self) {
         self.prepared = None;
         self.backlog = None;
-        (self.inspected, self.announcers_prepared) = (false, false);
+        self.inspected = false;
+        self.announcers_prepared = false;
         self.subnets.detach();
     }
 
@@ -152,7 +153,8 @@ impl VipInterface {
     }
 
     fn add_addresses(&mut self, accepted: bool, requests: &mut RequestSocket, errors: &mut ErrorList) {
-        let (inline, v4) = (self.inline_count(), self.ipv4_count());
+        let inline = self.inline_count();
+        let v4 = self.ipv4_count();
         let Some(ready) = &mut self.prepared else { return };
         let count = ready.set.addresses().len();
         let added = ready.set.add_range(requests, 0..inline);
@@ -393,8 +395,10 @@ impl VipInterface {
     /// Returns the repair for a removed address, if it is a VIP that should be present.
     pub(super) fn address_gone(&self, gone: &AssignedAddress) -> Repair {
         // An address with another prefix length is a mismatched one that the agent removed itself.
-        let ours = self.position(gone.index, gone.ip).filter(|_| gone.prefix == address::host_prefix(gone.ip));
-        ours.map_or(Repair::Nothing, Repair::Missing)
+        if gone.prefix != address::host_prefix(gone.ip) {
+            return Repair::Nothing;
+        }
+        self.position(gone.index, gone.ip).map_or(Repair::Nothing, Repair::Missing)
     }
 
     /// Returns the position of a VIP that belongs on this interface. While the interface is down,

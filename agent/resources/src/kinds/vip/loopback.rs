@@ -72,7 +72,8 @@ impl Loopback {
     }
 
     fn begin(&mut self, all: Backlog, requests: &mut RequestSocket, errors: &mut ErrorList) {
-        (self.backlog, self.failed) = (Some(all), false);
+        self.backlog = Some(all);
+        self.failed = false;
         let v4 = self.set.addresses().iter().filter(|address| address.ip.is_ipv4()).count();
         if v4 <= INLINE_IPV4_MAX && self.set.addresses().len() - v4 <= INLINE_IPV6_MAX {
             self.finish(requests, errors);

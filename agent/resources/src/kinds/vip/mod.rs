@@ -121,7 +121,8 @@ impl Vip {
             interface.prepare_announcers(&mut announcers)?;
         }
         let routing = Routing::new(RoutingSpec::default(), &mut requests)?;
-        let (name, expected) = (name.to_owned(), Expected::Unknown);
+        let name = name.to_owned();
+        let expected = Expected::Unknown;
         Ok(Self {
             name,
             requests,
@@ -187,7 +188,8 @@ impl Vip {
         // its SYN and waits for 1 s.
         self.announcers.announce(self.epoch, Selection::All);
         if !self.local_routes.is_empty() || self.interfaces.iter().any(|interface| interface.prepared.is_some()) {
-            (self.milestones.added, self.milestones.announced) = (added, clock::now());
+            self.milestones.added = added;
+            self.milestones.announced = clock::now();
         }
         for interface in &mut self.interfaces {
             interface.inspect(&mut self.requests, &mut errors);
@@ -204,8 +206,10 @@ impl Vip {
     fn install_routing(&mut self, errors: &mut ErrorList) {
         self.apply_subnets(VipUsage::Owner, errors);
         let sources = self.routing.sources();
-        for interface in self.interfaces.iter_mut().filter(|_| !sources.is_empty()) {
-            interface.add_early(&sources, &mut self.requests);
+        if !sources.is_empty() {
+            for interface in &mut self.interfaces {
+                interface.add_early(&sources, &mut self.requests);
+            }
         }
         self.routing.install_owner(&mut self.requests, errors);
     }

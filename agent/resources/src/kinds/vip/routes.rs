@@ -57,7 +57,10 @@ pub(super) struct Routing {
 impl Routing {
     pub(super) fn new(specs: RoutingSpec, requests: &mut RequestSocket) -> Result<Self, NetlinkError> {
         let batch = Batch::new;
-        let (own, beside, restore, remove) = (batch(), batch(), batch(), batch());
+        let own = batch();
+        let beside = batch();
+        let restore = batch();
+        let remove = batch();
         let devices = BTreeMap::new();
         let mut paths = Self {
             specs,
@@ -103,7 +106,10 @@ impl Routing {
             }
         }
         let batch = Batch::new;
-        (self.install_owner, self.install_moving, self.restore, self.remove) = (batch(), batch(), batch(), batch());
+        self.install_owner = batch();
+        self.install_moving = batch();
+        self.restore = batch();
+        self.remove = batch();
         self.restore_moving = batch();
         // An entry that depends on another is added after it and removed before it.
         let routes = self.specs.routes.len();

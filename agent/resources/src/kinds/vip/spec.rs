@@ -83,7 +83,8 @@ fn prepare(context: &BuildContext<'_>) -> Result<Vip, NetlinkError> {
         local_routes.extend(specs.drain(..).map(|spec| spec.ip));
     }
     let mut vip = Vip::with_announcers(&name, specs, announcers)?.with_routing(routing(group, node))?;
-    let (notifier, kind) = (notifier.clone(), HealthEvent::AnnouncementChanged);
+    let notifier = notifier.clone();
+    let kind = HealthEvent::AnnouncementChanged;
     let event = ResourceEvent { group: group.id.clone(), resource: name, kind };
     vip.announcers.set_listener(move || notifier.report(event.clone()));
     vip.local_routes = local_routes;

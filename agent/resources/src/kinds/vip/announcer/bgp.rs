@@ -131,10 +131,13 @@ impl BgpAnnouncer {
         let recorded = self.recorded_settled_epoch();
         let settled = if self.has_settled() {
             epoch
+        } else if self.uncontested == Some(epoch) {
+            epoch.saturating_sub(1)
         } else {
-            self.uncontested.filter(|known| *known == epoch)?.saturating_sub(1)
+            return None;
         };
-        (!(settled..=epoch).contains(&recorded)).then_some(settled)
+        let is_recorded = (settled..=epoch).contains(&recorded);
+        if is_recorded { None } else { Some(settled) }
     }
 
     fn preference(&self, epoch: Epoch) -> Preference {
@@ -189,9 +192,13 @@ impl Announcer for BgpAnnouncer {
     }
 
     fn retreat(&mut self) -> Work<'static, ()> {
-        let Some(published) = self.published.filter(|_| self.tenure.take().is_some()) else { return Work::ok(()) };
-        let (routes, resource) =
-            (self.routes(self.vips.iter(), Preference { rank: rank::AT_REST, ..published }), self.resource.clone());
+        let Some(published) = self.published else { return Work::ok(()) };
+        if self.tenure.is_none() {
+            return Work::ok(());
+        }
+        self.tenure = None;
+        let routes = self.routes(self.vips.iter(), Preference { rank: rank::AT_REST, ..published });
+        let resource = self.resource.clone();
         Work::pending(async move {
             tokio::time::sleep(RETREAT_DELAY).await;
             let replaced = RequestSocket::open().and_then(|mut requests| exported::replace(&mut requests, &routes));
@@ -210,14 +217,18 @@ impl Announcer for BgpAnnouncer {
     fn link_changed(&mut self) {
         let before = self.indexes.clone();
         self.find_interfaces();
-        if let Some(preference) = self.published.filter(|_| self.tenure.is_some() && self.indexes != before) {
+        if let Some(preference) = self.published
+            && self.tenure.is_some()
+            && self.indexes != before
+        {
             // The next verification repeats a failed attempt.
             drop(self.publish(preference));
         }
     }
 
     fn withdraw(&mut self) -> Work<'static, ()> {
-        (self.tenure, self.published) = (None, None);
+        self.tenure = None;
+        self.published = None;
         let vips = self.addresses();
         let removed = exported::remove(&mut self.requests, self.settings.table, &vips);
         Work::Done(removed.map(drop).map_err(|failure| self.error(Operation::Stop, failure)))
@@ -225,7 +236,8 @@ impl Announcer for BgpAnnouncer {
 
     fn verify(&mut self, epoch: Epoch) -> Work<'static, bool> {
         // In this order, the log never records a later epoch than the routes reflect.
-        let (settled, preference) = (self.newly_settled_epoch(epoch), self.preference(epoch));
+        let settled = self.newly_settled_epoch(epoch);
+        let preference = self.preference(epoch);
         if self.published != Some(preference) && self.publish(preference).is_err() {
             return Work::ok(false);
         }
@@ -236,7 +248,8 @@ impl Announcer for BgpAnnouncer {
             return Work::ok(false);
         }
         let Some((store, settled)) = self.attributes.clone().zip(settled) else { return Work::ok(true) };
-        let (name, value) = (self.settled_attribute.clone(), Some(settled.to_string()));
+        let name = self.settled_attribute.clone();
+        let value = Some(settled.to_string());
         Work::pending(async move {
             // The next verification tries again. Until then, the next owner only uses a lower rank.
             let write = store.write(Attribute::Set { node: None, name, value, reboot: false });

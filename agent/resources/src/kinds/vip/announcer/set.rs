@@ -71,7 +71,8 @@ impl State {
     /// Stores the result of an attempt or a verification, and returns whether anything has changed.
     /// Only the first failure and the recovery are logged.
     fn record(&mut self, epoch: Epoch, result: &Result<bool, ResourceError>) -> bool {
-        let (resource, method) = (&*self.resource, self.announcer.name());
+        let resource = &*self.resource;
+        let method = self.announcer.name();
         let before = (self.confirmed, self.error.take());
         match result {
             Ok(true) => {
@@ -96,6 +97,20 @@ impl State {
 }
 
 impl Entry {
+    fn problem(&self) -> Option<AnnouncementProblem> {
+        let epoch = self.supervised?;
+        let state = self.state.lock();
+        let was_confirmed = state.confirmed == Some(epoch);
+        if was_confirmed && state.error.is_none() {
+            return None;
+        }
+        Some(AnnouncementProblem {
+            method: state.announcer.name().to_owned(),
+            was_confirmed,
+            error: state.error.clone(),
+        })
+    }
+
     /// Aborts the task. Returns whether it was maintaining an announcement.
     fn cancel(&mut self) -> bool {
         self.task.abort_all();
@@ -172,12 +187,14 @@ impl Announcers {
         for entry in &mut self.entries {
             entry.cancel();
             let mut state = entry.state.lock();
-            (state.confirmed, state.error) = (None, None);
+            state.confirmed = None;
+            state.error = None;
             let withdrawal = how(&mut *state.announcer);
             if matches!(withdrawal, Work::Done(Ok(()))) {
                 continue;
             }
-            let (resource, method) = (Arc::clone(&self.resource), state.announcer.name().to_owned());
+            let resource = Arc::clone(&self.resource);
+            let method = state.announcer.name().to_owned();
             entry.task.spawn(async move {
                 if let Err(error) = withdrawal.done().await {
                     warn!(resource = &*resource, %error, "cannot withdraw {method}");
@@ -188,13 +205,7 @@ impl Announcers {
 
     /// Returns the most serious problem among the supervised announcements.
     pub fn problem(&self) -> Option<AnnouncementProblem> {
-        let problems = self.entries.iter().filter_map(|entry| {
-            let (epoch, state) = (entry.supervised?, entry.state.lock());
-            let was_confirmed = state.confirmed == Some(epoch);
-            let (method, error) = (state.announcer.name().to_owned(), state.error.clone());
-            (!was_confirmed || error.is_some()).then_some(AnnouncementProblem { method, was_confirmed, error })
-        });
-        problems.min_by_key(|problem| problem.was_confirmed)
+        self.entries.iter().filter_map(Entry::problem).min_by_key(|problem| problem.was_confirmed)
     }
 }
 
@@ -202,7 +213,9 @@ impl Announcers {
 async fn supervise(state: SharedState, epoch: Epoch, mut attempt: Work<'static, ()>, on_change: Listener) {
     let record = |result: &Result<bool, ResourceError>| {
         let has_changed = state.lock().record(epoch, result);
-        has_changed.then(|| (on_change.0)());
+        if has_changed {
+            (on_change.0)();
+        }
     };
     let mut backoff = RETRY.first;
     loop {
@@ -215,8 +228,13 @@ async fn supervise(state: SharedState, epoch: Epoch, mut attempt: Work<'static, 
             // An error says nothing about the announcement, and repeating it would only add load.
             while result != Ok(false) {
                 let Some(interval) = state.lock().announcer.verify_interval() else { return };
-                backoff = if result.is_ok() { RETRY.first } else { RETRY.after(backoff.max(interval)) };
-                sleep(if result.is_ok() { interval } else { interval.max(backoff) }).await;
+                if result.is_ok() {
+                    backoff = RETRY.first;
+                    sleep(interval).await;
+                } else {
+                    backoff = RETRY.after(backoff.max(interval));
+                    sleep(interval.max(backoff)).await;
+                }
                 let verification = state.lock().announcer.verify(epoch);
                 result = verification.done().await;
                 record(&result);
