@@ -16,6 +16,7 @@ mod admin;
 mod assignment;
 mod benchmark;
 mod desired;
+mod failure_policy;
 mod failures;
 mod group;
 mod inbox;
@@ -162,7 +163,9 @@ impl Executor {
             // A blocking call that hangs must not delay the exit.
             runtime.shutdown_background();
         })?;
-        let (groups, retiring, thread) = (BTreeMap::new(), Vec::new(), Some((sender, thread)));
+        let groups = BTreeMap::new();
+        let retiring = Vec::new();
+        let thread = Some((sender, thread));
         let mut executor = Self { groups, retiring, reports: context.reports, thread };
         for (id, stack) in stacks {
             let adopted = context.adopted.contains(&id);
@@ -247,7 +250,8 @@ impl Executor {
     /// Answers a request for a group that is not in this node's configuration, because the core
     /// waits for a report.
     fn refuse(&self, id: &GroupId, desired: &DesiredState) {
-        let (id, reason) = (id.clone(), "the group is not in this node's configuration".to_owned());
+        let id = id.clone();
+        let reason = "the group is not in this node's configuration".to_owned();
         (self.reports)(match (&desired.stage, desired.stop) {
             (Stage::Running { epoch, .. }, _) => Report::StartFailed(id, *epoch, reason),
             (Stage::Receiving(movement), _) => Report::ReceiveFailed(id, *movement, reason),

@@ -40,7 +40,8 @@ pub fn store(node: &NodeHandle) -> AttributeStore {
 /// Stores an attribute, and returns when this member has applied it.
 pub async fn set(node: &NodeHandle, attribute: Attribute) -> Result<(), String> {
     let snapshot = node.snapshot().await;
-    let (core, state) = (&snapshot.core, snapshot.core.state());
+    let core = &snapshot.core;
+    let state = snapshot.core.state();
     // An older agent cannot read the entry. If attributes exist, members that have not been seen
     // since this start must already support them.
     let supports = |member: &VoterId| {
@@ -57,7 +58,8 @@ pub async fn set(node: &NodeHandle, attribute: Attribute) -> Result<(), String> 
 
 /// Returns the cluster as OCF agents see it.
 pub fn peers(snapshot: &Snapshot) -> Peers {
-    let (state, config) = (snapshot.core.state(), snapshot.config());
+    let state = snapshot.core.state();
+    let config = snapshot.config();
     let nodes = config.shared.voters.values().filter(|voter| voter.role == Role::Node);
     let peer = |id: VoterId| {
         let online = id == snapshot.me() || !snapshot.is_unreachable(id);
@@ -88,7 +90,8 @@ pub struct InstanceWatch {
 
 impl Component for InstanceWatch {
     fn update(&mut self, context: &mut Context<'_>) {
-        let (snapshot, state) = (context.snapshot, context.snapshot.core.state());
+        let snapshot = context.snapshot;
+        let state = context.snapshot.core.state();
         if self.applied == state.applied || state.attributes.is_empty() {
             return;
         }

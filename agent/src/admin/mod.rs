@@ -117,7 +117,10 @@ impl AdminService {
             return Err(format!("cannot move {group} to {name}: arbiters cannot run groups").into());
         }
         let plan = Plan::for_request(&*in_time(self.node.snapshot()).await?, request);
-        Ok(matches!(plan, Err(RequestRefused::AlreadyThere(..))).then(|| format!("{group} is already on {name}")))
+        match plan {
+            Err(RequestRefused::AlreadyThere(..)) => Ok(Some(format!("{group} is already on {name}"))),
+            _ => Ok(None),
+        }
     }
 
     /// Returns the first snapshot on which a prediction is final, or the last one after a few
@@ -327,7 +330,8 @@ impl Backend for AdminService {
 
     async fn confirm_peer_off(&self, node: VoterId, force: bool) -> Result<String, RequestError> {
         self.keep_off(node).await?;
-        let (name, deadline) = (self.name(node), Instant::now() + TRANSIENT_TIMEOUT);
+        let name = self.name(node);
+        let deadline = Instant::now() + TRANSIENT_TIMEOUT;
         if in_time(self.node.snapshot()).await?.core.pair_status().is_none_or(|pair| pair.other != node) {
             return Err(format!("this node is not waiting for {name} to be fenced").into());
         }

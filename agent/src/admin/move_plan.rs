@@ -62,18 +62,23 @@ impl Plan {
         let is_mine = owner == Some(snapshot.me());
         // This node's own report may not reflect the latest sample yet.
         let sampled = snapshot.view.routers.iter().find(|(id, _)| id == group).map(|(_, routing)| *routing);
-        let (peer, routing) = if is_mine { (Some(to), sampled) } else { (owner, snapshot.core.routing(group)) };
+        let routing = if is_mine { sampled } else { snapshot.core.routing(group) };
+        let peer = if is_mine { Some(to) } else { owner };
         let breaks = match routing {
             Some(Routing::Replicated) => None,
             Some(Routing::NotReplicated) => Some(Obstacle { why: NOT_REPLICATED, permanent: true }),
             Some(Routing::AlsoServes) => Some(Obstacle { why: ALSO_SERVES, permanent: true }),
             None if snapshot.core.would_steer(group, to) => None,
-            // An agent that has just started has not exchanged reports with the others yet.
-            None => (peer.and_then(|peer| snapshot.datapath.steering_obstacles.get(&peer).copied()))
-                .or(Some(Obstacle { why: CANNOT_STEER, permanent: false })),
+            None => match peer.and_then(|peer| snapshot.datapath.steering_obstacles.get(&peer)) {
+                Some(obstacle) => Some(*obstacle),
+                // An agent that has just started has not exchanged reports with the others yet.
+                None => Some(Obstacle { why: CANNOT_STEER, permanent: false }),
+            },
         };
-        let configured = snapshot.config().shared.groups.get(group).filter(|_| is_mine);
-        let local_vips = configured.map(|group| group.addresses().collect());
+        let local_vips = match snapshot.config().shared.groups.get(group) {
+            Some(group) if is_mine => Some(group.addresses().collect()),
+            _ => None,
+        };
         Self { breaks, forwards: routing.is_some(), local_vips }
     }
 
@@ -106,7 +111,10 @@ impl Plan {
     }
 
     fn count_connections(&self) -> Option<usize> {
-        let vips = self.local_vips.as_ref().filter(|_| !self.forwards)?;
+        if self.forwards {
+            return None;
+        }
+        let vips = self.local_vips.as_ref()?;
         Census::default().count(vips, 0).ok()
     }
 }

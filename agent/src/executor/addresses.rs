@@ -43,13 +43,16 @@ impl AddressTracker {
     }
 
     pub fn stop_announcing(&mut self) {
-        (self.schedule, self.suspended) = (None, false);
+        self.schedule = None;
+        self.suspended = false;
     }
 
     /// Announces the VIPs if a quick repeat is due, or the periodic one for neighbors that missed
     /// them all.
     pub fn repeat_announcement(&mut self, group: &mut LocalGroup) {
-        let (now, interval, running) = (clock::now(), group.stack.announce_interval, group.state.running.is_some());
+        let now = clock::now();
+        let interval = group.stack.announce_interval;
+        let running = group.state.running.is_some();
         let due = match &mut self.schedule {
             Some(schedule) => schedule.take_due(now),
             None => running && interval > 0 && now >= self.announced_at + interval,
@@ -67,7 +70,8 @@ impl AddressTracker {
             // The gate would drop the frames, and another node may be announcing by now. The core
             // requests a new announcement when the lease returns.
             announced.for_each(|vips| self.suspended |= vips.suspend_announcements());
-        } else if std::mem::take(&mut self.suspended) || due {
+        } else if self.suspended || due {
+            self.suspended = false;
             announced.for_each(|vips| vips.announce());
         }
     }
@@ -97,7 +101,11 @@ impl AddressTracker {
         source: Option<&AddressSource>,
         withheld: &BTreeSet<IpAddr>,
     ) -> Option<Box<dyn Resource>> {
-        let built = source.filter(|_| self.withheld.as_ref() != Some(withheld))?(withheld);
+        if self.withheld.as_ref() == Some(withheld) {
+            return None;
+        }
+        let build = source?;
+        let built = build(withheld);
         log_attempt(
             &mut self.build_failures,
             built.as_ref().err().as_slice(),
@@ -121,7 +129,7 @@ impl AddressTracker {
         if let Err(error) = replace(&mut group.stack.slots[at], resource, context.as_ref()).await {
             group.record_failure(at, &error);
         }
-        self.schedule = context.map(|_| Schedule::starting_at(clock::now()));
+        self.schedule = if context.is_some() { Some(Schedule::starting_at(clock::now())) } else { None };
     }
 }
 
@@ -154,7 +162,8 @@ pub(super) async fn reset_connections(group: &LocalGroup) {
     if group.stack.vips.is_empty() {
         return;
     }
-    let (_permit, vips) = (group.shared.resets.acquire().await, group.stack.vips.clone());
+    let _permit = group.shared.resets.acquire().await;
+    let vips = group.stack.vips.clone();
     match tokio::task::spawn_blocking(move || TcpSockets::open()?.reset(&vips)).await {
         Ok(Ok(0)) | Err(_) => {}
         Ok(Ok(connections)) => info!(group = %group.id, connections, "reset the open connections"),

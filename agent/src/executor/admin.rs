@@ -35,10 +35,12 @@ impl AdminFlags {
     }
 
     pub async fn apply(&mut self, group: &mut LocalGroup, mode: &AdminMode) {
-        if std::mem::replace(&mut self.applied, true) && group.mode == *mode {
+        if self.applied && group.mode == *mode {
             return;
         }
-        let maintenance_ends = std::mem::replace(&mut group.mode, mode.clone()).maintenance && !mode.maintenance;
+        self.applied = true;
+        let maintenance_ends = group.mode.maintenance && !mode.maintenance;
+        group.mode = mode.clone();
         for slot in &mut group.stack.slots {
             if let Some(standby) = slot.resource.standby() {
                 standby.set_unmanaged(mode.maintenance || mode.unmanaged.contains(&slot.name));
@@ -48,9 +50,10 @@ impl AdminFlags {
                 slot.monitor_due = 0;
             }
         }
-        let Some(file) = group.stack.unmanaged.clone().filter(|_| self.saved_unmanaged != mode.unmanaged) else {
+        if self.saved_unmanaged == mode.unmanaged {
             return;
-        };
+        }
+        let Some(file) = group.stack.unmanaged.clone() else { return };
         self.saved_unmanaged.clone_from(&mode.unmanaged);
         let names = mode.unmanaged.clone();
         let saved = tokio::task::spawn_blocking(move || common::save_state(&file, &names)).await;
@@ -114,7 +117,8 @@ async fn reload(group: &mut LocalGroup, inbox: &mut Inbox, at: usize, step: Relo
 
 async fn restart(group: &mut LocalGroup, inbox: &mut Inbox, at: usize) -> Option<Result<(), String>> {
     const WHY: &str = "requested by an operator";
-    let (epoch, name) = (group.state.running?, group.stack.slots[at].name.clone());
+    let epoch = group.state.running?;
+    let name = group.stack.slots[at].name.clone();
     let resource = &mut group.stack.slots[at].resource;
     let limit = resource.timeouts().of(Operation::Restart);
     let in_place = match resource.restartable().and_then(|resource| resource.restart_in_place()) {

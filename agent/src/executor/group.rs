@@ -117,7 +117,7 @@ impl GroupReconciler {
     /// Performs the last requested stop if it is outstanding, and then the newest stage. No later
     /// stage begins until that stop has succeeded.
     async fn reconcile_stage(&mut self, desired: &DesiredState) {
-        let stop = desired.stop.filter(|_| desired.stops_after(self.inbox.generation()));
+        let stop = if desired.stops_after(self.inbox.generation()) { desired.stop } else { None };
         if desired.owned_elsewhere && (stop.is_some() || self.stopper.is_retrying()) {
             self.stopper.release_storage(&mut self.group).await;
         }
@@ -152,7 +152,10 @@ impl GroupReconciler {
             Stage::Resumed(epoch) => planned_move::drain_addresses(group, *epoch).await,
             Stage::Running { epoch, by_move } => {
                 self.stopper.forget_loss();
-                group.state.arrived.take_if(|movement| *by_move != Some(*movement));
+                if group.state.arrived != *by_move {
+                    // A migrated resource resumes only if its own move has brought the group here.
+                    group.state.arrived = None;
+                }
                 if starting::start(group, inbox, *epoch).await {
                     self.addresses.schedule_repeats();
                 }

@@ -58,7 +58,8 @@ pub(super) fn channel() -> (Outbox, Inbox) {
     let (sender, newest) = watch::channel(DesiredState::default());
     let events = Arc::new(EventCounter::default());
     let outbox = Outbox { newest: sender, messages, events: Arc::clone(&events) };
-    let (desired, pending) = (DesiredState::default(), VecDeque::new());
+    let desired = DesiredState::default();
+    let pending = VecDeque::new();
     (
         outbox,
         Inbox {

@@ -10,7 +10,7 @@ use super::{
     DesiredState, Job, Stack,
     addresses::{self, AddressTracker},
     inbox::{Arrival, CancelOn, Inbox},
-    local_group::LocalGroup,
+    local_group::{LocalGroup, Sent},
     slot::Condition,
     starting,
     switchover::{self, EarlySteps},
@@ -29,6 +29,19 @@ use baton_telemetry::mark::Mark;
 /// attempt disturbs the clients.
 const BACKOFF: Backoff<Nanos> = Backoff { first: 10_000 * MILLISECOND, longest: 600_000 * MILLISECOND };
 
+/// The result of the owner's preparation for a planned move.
+#[derive(Debug)]
+pub(super) enum Preparation {
+    /// The move may proceed, and the target starts all resources.
+    Ready,
+    /// The move may proceed, and the target resumes the resource with this name.
+    Migrated(String),
+    /// The move must not proceed, for this reason. The caller must call [`resume`].
+    Refused(String),
+    /// The move has ended, or a stop was requested.
+    Canceled,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Migrator {
     backoff: Option<Pause>,
@@ -46,56 +59,67 @@ impl Migrator {
         self.backoff = None;
     }
 
-    /// Migrates the group's migratable resource if it has a running one, and returns its name. The
-    /// outer `None` means that the move ended or a stop was requested. After an error, the caller
-    /// must call [`resume`]. A group without such a resource performs its [`EarlySteps`] instead.
+    /// Migrates the group's migratable resource if it has a running one. A group without such a
+    /// resource performs its [`EarlySteps`] instead.
     pub async fn migrate(
         &mut self,
         group: &mut LocalGroup,
         inbox: &mut Inbox,
         addresses: &mut AddressTracker,
-        (movement, to): (Index, VoterId),
-    ) -> Option<Result<Option<String>, String>> {
+        movement: Index,
+        to: VoterId,
+    ) -> Preparation {
         if group.stack.switches_over {
-            let work = self.switch_over(group, (movement, to));
-            return Some(inbox.run_cancellable(CancelOn::MoveEnded(movement), work).await?.map(|()| None));
+            let work = self.switch_over(group, movement, to);
+            return match inbox.run_cancellable(CancelOn::MoveEnded(movement), work).await {
+                None => Preparation::Canceled,
+                Some(Ok(())) => Preparation::Ready,
+                Some(Err(reason)) => Preparation::Refused(reason),
+            };
         }
-        // A resource that is not running is simply started on the target.
-        let running = group.stack.migrating().filter(|at| group.stack.slots[*at].condition == Condition::Running);
-        let (Some(epoch), Some(at)) = (group.state.running, running) else { return Some(Ok(None)) };
-        let (id, name) = (&group.id, &group.stack.slots[at].name);
+        let Some(epoch) = group.state.running else { return Preparation::Ready };
+        let Some(at) = group.stack.migrating() else { return Preparation::Ready };
+        if group.stack.slots[at].condition != Condition::Running {
+            // A resource that is not running is simply started on the target.
+            return Preparation::Ready;
+        }
         if !group.managed().contains(&at) {
-            return Some(Err(format!("{name} is unmanaged; run `baton resource manage {id} {name}`")));
+            let name = &group.stack.slots[at].name;
+            let reason = format!("{name} is unmanaged; run `baton resource manage {} {name}`", group.id);
+            return Preparation::Refused(reason);
         }
         if let Err(reason) = self.check_backoff(group) {
-            return Some(Err(reason));
+            return Preparation::Refused(reason);
         }
         let shared = Rc::clone(&group.shared);
         let Ok(_permit) = shared.migrations.try_acquire() else {
-            return Some(Err("waiting for other live migrations to finish".to_owned()));
+            return Preparation::Refused("waiting for other live migrations to finish".to_owned());
         };
         // From here on the target may have the resource, so nothing may restart it on this node.
-        (group.state.sent, group.state.running) = (Some((movement, epoch)), None);
-        match send(group, inbox, addresses, at, (movement, to)).await? {
-            Ok(()) => {
+        group.state.sent = Some(Sent { movement, epoch });
+        group.state.running = None;
+        match send(group, inbox, addresses, at, movement, to).await {
+            None => Preparation::Canceled,
+            Some(Ok(())) => {
                 self.backoff = None;
                 let resource = group.stack.slots[at].resource.name().to_owned();
                 group.mark(Mark::ResourceMigrated { group: group.id.clone(), epoch, resource: resource.clone() });
-                Some(Ok(Some(resource)))
+                Preparation::Migrated(resource)
             }
-            Err(error) => {
+            Some(Err(error)) => {
                 group.record_failure(at, &error);
-                Some(Err(self.back_off(&error)))
+                Preparation::Refused(self.back_off(&error))
             }
         }
     }
 
-    async fn switch_over(&mut self, group: &mut LocalGroup, (movement, to): (Index, VoterId)) -> Result<(), String> {
+    async fn switch_over(&mut self, group: &mut LocalGroup, movement: Index, to: VoterId) -> Result<(), String> {
         let Some(epoch) = group.state.running else { return Ok(()) };
         let steps = EarlySteps::plan(group, to).await.map_err(|error| error.to_string())?;
         if !steps.is_empty() {
             self.check_backoff(group)?;
-            (group.state.sent, group.state.running) = (Some((movement, epoch)), None);
+            group.state.sent = Some(Sent { movement, epoch });
+            group.state.running = None;
             steps.run(group, epoch, to).await.map_err(|error| self.back_off(&error))?;
         }
         self.backoff = None;
@@ -125,9 +149,11 @@ async fn send(
     inbox: &mut Inbox,
     tracker: &mut AddressTracker,
     at: usize,
-    (movement, to): (Index, VoterId),
+    movement: Index,
+    to: VoterId,
 ) -> Option<Result<(), ResourceError>> {
-    let (context, events) = (group.serving_context(), Arc::clone(inbox.events()));
+    let context = group.serving_context();
+    let events = Arc::clone(inbox.events());
     let LocalGroup { id, stack: Stack { slots, address_source, .. }, .. } = group;
     let (before, rest) = slots.split_at_mut(at);
     let (slot, after) = rest.split_first_mut()?;
@@ -157,7 +183,10 @@ async fn send(
 
 /// Resumes or restarts the resource that was sent for a move that will not complete.
 pub(super) async fn resume(group: &mut LocalGroup, inbox: &mut Inbox, movement: Index) {
-    let Some((_, epoch)) = group.state.sent.filter(|(sent_for, _)| *sent_for == movement) else { return };
+    let Some(Sent { movement: sent_for, epoch }) = group.state.sent else { return };
+    if sent_for != movement {
+        return;
+    }
     let Some(at) = group.stack.migrating() else { return switchover::undo(group, epoch) };
     group.state.running = Some(epoch);
     let work = group.stack.slots[at]

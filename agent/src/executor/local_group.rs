@@ -29,16 +29,30 @@ pub(super) struct ActualState {
     pub at_rest: bool,
     /// Why the last stop failed, until one succeeds.
     pub blocked: Option<String>,
-    /// The planned move for which a resource was migrated away, and the epoch in which it ran here.
-    /// The target may have it, so nothing is started here until the core ends the move.
-    pub sent: Option<(Index, Epoch)>,
+    /// Set once a resource has migrated away or stopped early for a planned move. The target may
+    /// have it, so nothing is started here until the core ends the move.
+    pub sent: Option<Sent>,
     /// The planned move through which a resource has migrated here. The resource resumes only if
     /// the group arrives through this same move.
     pub arrived: Option<Index>,
     /// Whether a resource failed while the node had no lease, and has not been repaired.
     pub failed_without_lease: bool,
-    /// The generation and the epoch of a start that a pause has interrupted.
-    pub paused_start: Option<(u64, Epoch)>,
+    pub paused_start: Option<PausedStart>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sent {
+    pub movement: Index,
+    /// The epoch in which the resource ran here.
+    pub epoch: Epoch,
+}
+
+/// A start that a pause has interrupted.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PausedStart {
+    /// The generation of the desired state that requested the start.
+    pub generation: u64,
+    pub epoch: Epoch,
 }
 
 pub(super) struct LocalGroup {
@@ -66,7 +80,10 @@ impl LocalGroup {
     /// Returns the context in which the VIPs are served here. That continues while a migrated
     /// resource is on the target of a planned move.
     pub fn serving_context(&self) -> Option<Context> {
-        self.state.running.or(self.state.sent.map(|(_, epoch)| epoch)).map(|epoch| self.context(epoch))
+        match (self.state.running, self.state.sent) {
+            (Some(epoch), _) | (None, Some(Sent { epoch, .. })) => Some(self.context(epoch)),
+            (None, None) => None,
+        }
     }
 
     pub fn is_unmanaged(&self, slot: &Slot) -> bool {
@@ -76,7 +93,8 @@ impl LocalGroup {
     /// Returns the slots that may be started and stopped. A resource in the middle of a live
     /// migration is included even if it is unmanaged, because the migration must be completed.
     pub fn managed(&self) -> BTreeSet<usize> {
-        let migrating = self.stack.migrating().filter(|_| self.state.sent.is_some() || self.state.arrived.is_some());
+        let is_moving = self.state.sent.is_some() || self.state.arrived.is_some();
+        let migrating = if is_moving { self.stack.migrating() } else { None };
         let managed = |at: &usize| !self.is_unmanaged(&self.stack.slots[*at]) || migrating == Some(*at);
         (0..self.stack.slots.len()).filter(managed).collect()
     }
@@ -100,7 +118,8 @@ impl LocalGroup {
 
     /// Explains why the group cannot stop while these unmanaged slots are running.
     pub fn blocked_by_unmanaged(&self, running: &BTreeSet<usize>) -> Option<String> {
-        let (group, name) = (&self.id, &self.stack.slots[*running.first()?].name);
+        let group = &self.id;
+        let name = &self.stack.slots[*running.first()?].name;
         Some(format!(
             "{name} is unmanaged and may still be running; stop it, or run `baton resource manage {group} {name}`"
         ))
@@ -110,7 +129,11 @@ impl LocalGroup {
     /// unmanaged resource requires is left out.
     pub async fn stoppable_with_dependents(&mut self, slots: &BTreeSet<usize>) -> BTreeSet<usize> {
         let unmanaged = self.running_unmanaged().await;
-        &(&self.stack.dependents(slots) & &self.managed()) - &self.stack.with_requirements(&unmanaged)
+        let still_required = self.stack.with_requirements(&unmanaged);
+        let managed = self.managed();
+        let mut stoppable = self.stack.dependents(slots);
+        stoppable.retain(|at| managed.contains(at) && !still_required.contains(at));
+        stoppable
     }
 
     /// Stops slots in dependency order, and returns those that failed and may still be running.
@@ -126,7 +149,8 @@ impl LocalGroup {
                 Err(error) => tracing::warn!(%error, "cannot unblock resource; the stop may hang"),
             }
         }
-        let (context, recorder) = (self.context(epoch), &self.shared.recorder);
+        let context = self.context(epoch);
+        let recorder = &self.shared.recorder;
         self.stack.run_in_order(slots, Direction::Down, |slot| slot.stop(&context, recorder)).await
     }
 
@@ -201,7 +225,7 @@ impl LocalGroup {
             state.since = previous.filter(|previous| previous.state == state.state).map_or(now, |p| p.since);
             state
         });
-        let epoch = self.state.running.filter(|_| self.state.blocked.is_none());
+        let epoch = if self.state.blocked.is_some() { None } else { self.state.running };
         let run = GroupRun { epoch, blocked: self.state.blocked.clone(), resources: resources.collect(), announcement };
         if self.last_run.as_ref() != Some(&run) {
             self.last_run = Some(run.clone());

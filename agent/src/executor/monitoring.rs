@@ -12,7 +12,7 @@ use super::{
     slot::{Condition, Policy, Slot},
     starting,
 };
-use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_cluster::{ids::Nanos, time::Instant};
 use baton_host::clock;
 use baton_resources::{Health, Operation, Readiness, ResourceError};
 
@@ -20,8 +20,8 @@ use baton_resources::{Health, Operation, Readiness, ResourceError};
 const READINESS_TIMEOUT: Duration = Duration::from_millis(250);
 /// A busy machine can miss that timeout. The check is then repeated sooner, and the previous result
 /// stands until the checks have timed out for a whole interval.
-const READINESS_RETRY_INTERVAL: Nanos = 1_000 * MILLISECOND;
-const READINESS_INTERVAL: Nanos = 2_000 * MILLISECOND;
+const READINESS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const READINESS_INTERVAL: Duration = Duration::from_secs(2);
 /// After this many consecutive interruptions, only a stop cancels the monitor operations.
 const INTERRUPTIONS_MAX: u32 = 3;
 
@@ -29,9 +29,9 @@ const INTERRUPTIONS_MAX: u32 = 3;
 pub(super) struct Monitor {
     /// How often in a row other input has canceled the monitor operations.
     interruptions: u32,
-    readiness_due: Nanos,
+    readiness_due: Instant,
     /// When the first of the consecutive readiness checks that timed out began.
-    timing_out_since: Option<Nanos>,
+    timing_out_since: Option<Instant>,
     /// The last reported reason why this node cannot take over the group.
     unready: Option<String>,
 }
@@ -39,11 +39,11 @@ pub(super) struct Monitor {
 impl Monitor {
     pub fn next_due(&self, group: &LocalGroup) -> Nanos {
         let checked = group.stack.slots.iter().filter(|slot| is_checked(group, slot));
-        checked.map(|slot| slot.monitor_due).fold(self.readiness_due, Ord::min)
+        checked.map(|slot| slot.monitor_due).fold(self.readiness_due.as_nanos(), Ord::min)
     }
 
     pub fn check_readiness_now(&mut self) {
-        self.readiness_due = 0;
+        self.readiness_due = Instant::BOOT;
     }
 
     /// Records that a failed move was reported, so that the next readiness check can revoke it.
@@ -81,41 +81,24 @@ impl Monitor {
             return;
         };
         self.interruptions = 0;
-        let (now, mut first_failure) = (clock::now(), None);
+        let now = clock::now();
+        let mut first_failure = None;
         for (at, result) in results {
-            let slot = &mut group.stack.slots[at];
-            slot.monitor_due = now + slot.interval_ns();
-            let (problem, operation) = match result {
-                Ok(Health::Running) => {
-                    // A resource whose failures are ignored can recover on its own.
-                    slot.condition = Condition::Running;
-                    continue;
-                }
-                Ok(Health::Stopped) => (format!("{} stopped unexpectedly", slot.name), Operation::Monitor),
-                Ok(Health::Failed(problem)) => (format!("{}: {problem}", slot.name), Operation::Monitor),
-                Err(error) => (error.to_string(), error.operation()),
-            };
-            let is_tolerated =
-                slot.policy == Policy::Ignore || group.mode.maintenance || group.state.failed_without_lease;
-            if slot.policy == Policy::SelfManaged {
-                // The resource repairs itself, so each problem is only recorded, once.
-                if slot.last_error.replace(problem.clone()).as_ref() != Some(&problem) {
-                    group.record_problem(at, operation, problem);
-                }
-            } else if !(is_tolerated && matches!(slot.condition, Condition::Failed(_))) {
-                first_failure.get_or_insert((at, operation, problem));
+            let failure = record_health(group, at, result, now);
+            // Further failures are found again by the next check.
+            if first_failure.is_none() {
+                first_failure = failure;
             }
         }
-        // Further failures are found again by the next check.
-        if let Some((at, operation, problem)) = first_failure {
-            group.record_problem(at, operation, problem.clone());
-            starting::handle_failure(group, inbox, at, &problem).await;
+        if let Some(Problem { at, operation, text }) = first_failure {
+            group.record_problem(at, operation, text.clone());
+            starting::handle_failure(group, inbox, at, &text).await;
         }
     }
 
     /// Reports whether this node could take over the group, if that has changed.
     async fn check_readiness(&mut self, group: &mut LocalGroup, inbox: &mut Inbox) {
-        let now = clock::now();
+        let now = Instant::from_nanos(clock::now());
         if now < self.readiness_due {
             return;
         }
@@ -130,10 +113,14 @@ impl Monitor {
         };
         let Some(unready) = inbox.run_cancellable(CancelOn::Stop, first_reason).await else { return };
         let has_timed_out = unready.as_ref().is_some_and(|unready| unready.has_timed_out);
-        self.timing_out_since = has_timed_out.then(|| self.timing_out_since.unwrap_or(now));
-        if self.timing_out_since.is_some_and(|since| now < since + READINESS_INTERVAL) {
-            self.readiness_due = now + READINESS_RETRY_INTERVAL;
-            return;
+        if has_timed_out {
+            let since = *self.timing_out_since.get_or_insert(now);
+            if now.since(since) < READINESS_INTERVAL {
+                self.readiness_due = now + READINESS_RETRY_INTERVAL;
+                return;
+            }
+        } else {
+            self.timing_out_since = None;
         }
         let unready = unready.map(|unready| unready.reason);
         if self.unready != unready {
@@ -141,6 +128,46 @@ impl Monitor {
             group.report(Report::Readiness(group.id.clone(), unready));
         }
     }
+}
+
+/// What a monitor operation has found wrong with the slot at position `at`.
+struct Problem {
+    at: usize,
+    operation: Operation,
+    text: String,
+}
+
+/// Stores the result of a monitor operation. Returns the problem if the failure policy must be applied.
+fn record_health(
+    group: &mut LocalGroup,
+    at: usize,
+    result: Result<Health, ResourceError>,
+    now: Nanos,
+) -> Option<Problem> {
+    let slot = &mut group.stack.slots[at];
+    slot.monitor_due = now + slot.interval_ns();
+    let operation = Operation::Monitor;
+    let problem = match result {
+        Ok(Health::Running) => {
+            // A resource whose failures are ignored can recover on its own.
+            slot.condition = Condition::Running;
+            return None;
+        }
+        Ok(Health::Stopped) => Problem { at, operation, text: format!("{} stopped unexpectedly", slot.name) },
+        Ok(Health::Failed(cause)) => Problem { at, operation, text: format!("{}: {cause}", slot.name) },
+        Err(error) => Problem { at, operation: error.operation(), text: error.to_string() },
+    };
+    if slot.policy == Policy::SelfManaged {
+        // The resource repairs itself, so each problem is only recorded, once.
+        if slot.last_error.as_ref() != Some(&problem.text) {
+            slot.last_error = Some(problem.text.clone());
+            group.record_problem(at, problem.operation, problem.text);
+        }
+        return None;
+    }
+    let is_known = matches!(slot.condition, Condition::Failed(_));
+    let is_tolerated = slot.policy == Policy::Ignore || group.mode.maintenance || group.state.failed_without_lease;
+    if is_known && is_tolerated { None } else { Some(problem) }
 }
 
 /// Returns whether [`Slot::monitor_due`] applies to a slot.

@@ -9,11 +9,11 @@ use super::{
     DesiredState, Report, Slot,
     addresses::AddressTracker,
     inbox::{CancelOn, Inbox},
-    live_migration::{self, Migrator},
-    local_group::LocalGroup,
+    live_migration::{self, Migrator, Preparation},
+    local_group::{LocalGroup, Sent},
     monitoring::unready_reason,
 };
-use crate::peer_message::{FLOWS_MAX, PeerMessage};
+use crate::peer_message::{FLOWS_MAX, Handover, PeerMessage};
 use baton_backplane::channel::MESSAGE_BYTES_MAX;
 use baton_cluster::{
     ids::{Epoch, Index, MILLISECOND, Nanos, VoterId},
@@ -80,31 +80,50 @@ impl OutgoingMove {
     ) {
         self.handover.take_if(|handover| !desired.leaves_by(handover.movement));
         // If another node has owned the group since, the core has requested a stop instead.
-        if let Some((movement, epoch)) = group.state.sent
+        if let Some(Sent { movement, epoch }) = group.state.sent
             && !desired.leaves_by(movement)
             && desired.owned == Some(epoch)
         {
             live_migration::resume(group, inbox, movement).await;
         }
         let Some((movement, to)) = desired.leaving else { return };
-        if self.exported.replace(movement) == Some(movement)
-            || !(group.stack.transfers_state || group.stack.switches_over)
-        {
+        if self.exported == Some(movement) {
             return;
         }
-        let (resources, refused) = match export(group).await {
+        self.exported = Some(movement);
+        if group.stack.transfers_state || group.stack.switches_over {
+            self.hand_over(group, inbox, addresses, movement, to).await;
+        }
+    }
+
+    /// Exports and migrates the resources, and tells the target whether the move may proceed.
+    async fn hand_over(
+        &mut self,
+        group: &mut LocalGroup,
+        inbox: &mut Inbox,
+        addresses: &mut AddressTracker,
+        movement: Index,
+        to: VoterId,
+    ) {
+        let mut resources = BTreeMap::new();
+        let preparation = match export(group).await {
+            Ok(exported) => {
+                resources = exported;
+                self.migrator.migrate(group, inbox, addresses, movement, to).await
+            }
             Err(why) => {
                 warn!(group = %group.id, reason = why, "move refused because resource state would be lost");
-                (BTreeMap::new(), Some(why))
+                Preparation::Refused(why)
             }
-            Ok(mut resources) => match self.migrator.migrate(group, inbox, addresses, (movement, to)).await {
-                None => return,
-                Some(Ok(migrated)) => {
-                    resources.extend(migrated.map(|name| (name, MIGRATED_MARKER.to_owned())));
-                    (resources, None)
-                }
-                Some(Err(why)) => (resources, Some(why)),
-            },
+        };
+        let refused = match preparation {
+            Preparation::Canceled => return,
+            Preparation::Ready => None,
+            Preparation::Migrated(name) => {
+                resources.insert(name, MIGRATED_MARKER.to_owned());
+                None
+            }
+            Preparation::Refused(why) => Some(why),
         };
         let is_refused = refused.is_some();
         let message = PeerMessage::Handover { group: group.id.clone(), movement, resources, refused };
@@ -153,39 +172,77 @@ pub(super) async fn receive(
     movement: Index,
     owner_confirms: bool,
 ) -> Option<Result<(), String>> {
-    let context = group.context(0);
-    let migration_timeout =
-        group.stack.migrating().map(|at| group.stack.slots[at].resource.timeouts().of(Operation::Migrate));
     // Refuse before the owner migrates a resource, because afterward it could only be restarted.
+    if let Err(reason) = check_can_receive(group).await {
+        return Some(Err(reason));
+    }
+    let states = match await_handover(group, inbox, movement, owner_confirms).await? {
+        Ok(states) => states,
+        Err(reason) => return Some(Err(reason)),
+    };
+    if let Err(error) = prepare_all(group, movement, &states).await {
+        return Some(Err(error.to_string()));
+    }
+    if group.stack.assigns_first {
+        return inbox.run_cancellable(CancelOn::NewStage, super::assignment::attract(group)).await;
+    }
+    Some(Ok(()))
+}
+
+/// Checks that every resource is ready, and prepares what a live migration needs on this node.
+async fn check_can_receive(group: &mut LocalGroup) -> Result<(), String> {
+    let context = group.context(0);
+    let migrates = group.stack.migrating().is_some();
     for slot in &mut group.stack.slots {
         let timeout = slot.resource.timeouts().of(Operation::Readiness);
         if let Some(unready) = unready_reason(slot, timeout).await {
-            return Some(Err(unready.reason));
+            return Err(unready.reason);
         }
-        if migration_timeout.is_some()
-            && slot.standby_mode.is_symmetric()
-            && let Err(error) = prepare(slot, None, &context).await
-        {
-            return Some(Err(error.to_string()));
+        if migrates && slot.standby_mode.is_symmetric() {
+            prepare(slot, None, &context).await.map_err(|error| error.to_string())?;
         }
     }
-    let mut states = BTreeMap::new();
-    let awaits_switchover = group.stack.switches_over && owner_confirms;
-    if group.stack.transfers_state || awaits_switchover {
+    Ok(())
+}
+
+/// Waits for the owner's message, if the group needs one. Returns `None` if the move has ended.
+async fn await_handover(
+    group: &LocalGroup,
+    inbox: &mut Inbox,
+    movement: Index,
+    owner_confirms: bool,
+) -> Option<Handover> {
+    let migrating = group.stack.migrating();
+    let timeout = if group.stack.switches_over && owner_confirms {
         // A switchover must not proceed unconfirmed. The leader ends a move that takes too long.
-        let timeout =
-            if awaits_switchover { Duration::MAX } else { HANDOVER_TIMEOUT + migration_timeout.unwrap_or_default() };
-        let handover = group.shared.handovers.take(&group.id, movement, timeout);
-        match inbox.run_cancellable(CancelOn::NewStage, handover).await? {
-            Some(Ok(resources)) => states = resources,
-            Some(Err(why)) => return Some(Err(format!("{OWNER_REFUSAL}: {why}"))),
-            // The resource may or may not have left the owner.
-            None if migration_timeout.is_some() => {
-                return Some(Err("the owner did not confirm the result of the live migration".to_owned()));
-            }
-            None => warn!(group = %group.id, "no resource state received from the owner; continuing with local state"),
+        Duration::MAX
+    } else if !group.stack.transfers_state {
+        return Some(Ok(BTreeMap::new()));
+    } else if let Some(at) = migrating {
+        HANDOVER_TIMEOUT + group.stack.slots[at].resource.timeouts().of(Operation::Migrate)
+    } else {
+        HANDOVER_TIMEOUT
+    };
+    let arrival = group.shared.handovers.take(&group.id, movement, timeout);
+    let handover = match inbox.run_cancellable(CancelOn::NewStage, arrival).await? {
+        Some(Ok(states)) => Ok(states),
+        Some(Err(why)) => Err(format!("{OWNER_REFUSAL}: {why}")),
+        // The resource may or may not have left the owner.
+        None if migrating.is_some() => Err("the owner did not confirm the result of the live migration".to_owned()),
+        None => {
+            warn!(group = %group.id, "no resource state received from the owner; continuing with local state");
+            Ok(BTreeMap::new())
         }
-    }
+    };
+    Some(handover)
+}
+
+async fn prepare_all(
+    group: &mut LocalGroup,
+    movement: Index,
+    states: &BTreeMap<String, String>,
+) -> Result<(), ResourceError> {
+    let context = group.context(0);
     for slot in &mut group.stack.slots {
         let state = states.get(slot.resource.name());
         if slot.migrates && state.is_some() {
@@ -193,17 +250,11 @@ pub(super) async fn receive(
         }
         // In a group that must not run twice, only symmetric resources may be touched before the
         // owner has stopped.
-        if (!group.stack.stops_first || slot.standby_mode.is_symmetric())
-            && let Err(error) = prepare(slot, state, &context).await
-        {
-            return Some(Err(error.to_string()));
+        if !group.stack.stops_first || slot.standby_mode.is_symmetric() {
+            prepare(slot, state, &context).await?;
         }
     }
-    if group.stack.assigns_first {
-        inbox.run_cancellable(CancelOn::NewStage, super::assignment::attract(group)).await
-    } else {
-        Some(Ok(()))
-    }
+    Ok(())
 }
 
 /// Imports the owner's state, if there is any, and lets the resource prepare for traffic.
@@ -238,7 +289,9 @@ pub(super) async fn drain(group: &mut LocalGroup, inbox: &mut Inbox, epoch: Epoc
 /// Accepts packets for the VIPs without announcing them.
 pub(super) async fn drain_addresses(group: &mut LocalGroup, epoch: Epoch) {
     // The services that run everywhere serve the open connections, and are polled as on a standby.
-    (group.state.running, group.state.adopted, group.state.at_rest) = (None, false, true);
+    group.state.running = None;
+    group.state.adopted = false;
+    group.state.at_rest = true;
     drain_slots(group, epoch, |slot| slot.carries_addresses).await;
 }
 
@@ -255,7 +308,8 @@ async fn drain_slots(group: &mut LocalGroup, epoch: Epoch, select: impl Fn(&Slot
 /// because the node accepts no new flows. Reading a full table would delay the other groups, so it
 /// runs on another thread.
 pub(super) fn send_flows(group: &LocalGroup, slot: u32, epoch: Epoch, to: VoterId) {
-    let (source, reports) = (Arc::clone(&group.shared.flows), Arc::clone(&group.shared.reports));
+    let source = Arc::clone(&group.shared.flows);
+    let reports = Arc::clone(&group.shared.reports);
     let group = group.id.clone();
     tokio::task::spawn_blocking(move || {
         let flows = source(slot).unwrap_or_else(|error| {

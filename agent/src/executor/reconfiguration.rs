@@ -26,7 +26,8 @@ pub(super) async fn stop_removed_services(group: &mut LocalGroup, stack: &Stack)
 /// stopped, and the reconciler's loop starts them if the group is running.
 pub(super) async fn apply(group: &mut LocalGroup, inbox: &mut Inbox, addresses: &mut AddressTracker, mut stack: Stack) {
     let mut old = std::mem::take(&mut group.stack.slots);
-    let (mut added, mut new_addresses) = (Vec::new(), None);
+    let mut added = Vec::new();
+    let mut new_addresses = None;
     for (at, slot) in stack.slots.iter_mut().enumerate() {
         let Some(found) = old.iter().position(|old| is_same(old, slot)) else {
             added.push(at);

@@ -105,7 +105,8 @@ impl Slot {
 
     pub(super) fn set_failed(&mut self, reason: &str) {
         self.failed_at = clock::now();
-        (self.condition, self.last_error) = (Condition::Failed(reason.to_owned()), Some(reason.to_owned()));
+        self.condition = Condition::Failed(reason.to_owned());
+        self.last_error = Some(reason.to_owned());
     }
 
     /// Runs an operation within the resource's timeout.
@@ -114,7 +115,8 @@ impl Slot {
         operation: Operation,
         work: impl FnOnce(&'r mut dyn Resource) -> Work<'r, T>,
     ) -> Result<T, ResourceError> {
-        let (name, limit) = (self.resource.name().to_owned(), self.resource.timeouts().of(operation));
+        let name = self.resource.name().to_owned();
+        let limit = self.resource.timeouts().of(operation);
         work(self.resource.as_mut()).within(limit, &name, operation).await
     }
 
@@ -148,11 +150,12 @@ impl Slot {
         if let Err(error) = result {
             self.set_failed(&error.to_string());
             recorder.notice(Notice::failed(&context.group, &self.name, error.operation(), error.to_string()));
-            let ignored = self.policy == Policy::Ignore || adopted && self.policy != Policy::SelfManaged;
+            let ignored = self.policy == Policy::Ignore || (adopted && self.policy != Policy::SelfManaged);
             return if ignored { Ok(()) } else { Err(error) };
         }
         self.condition = Condition::Running;
-        let (group, epoch) = (|| context.group.clone(), context.epoch);
+        let group = || context.group.clone();
+        let epoch = context.epoch;
         if let Some(times) = self.resource.announced().map(|vips| vips.milestones()).filter(|times| times.added != 0) {
             recorder.mark(times.added, Mark::AddressesAdded { group: group(), epoch, count: times.addresses });
             recorder.mark(times.announced, Mark::Announced { group: group(), epoch });
@@ -173,7 +176,8 @@ impl Slot {
         if self.resource.promotable().is_some() {
             result = self.run_if(Operation::Demote, |r| Some(r.promotable()?.demote(context))).await;
             if result.is_ok() {
-                let (group, resource) = (context.group.clone(), self.resource.name().to_owned());
+                let group = context.group.clone();
+                let resource = self.resource.name().to_owned();
                 recorder.mark(clock::now(), Mark::ResourceDemoted { group, epoch: context.epoch, resource });
             }
         }
@@ -183,7 +187,8 @@ impl Slot {
         match &result {
             Ok(()) => self.set_stopped(),
             Err(error) => {
-                (self.condition, self.last_error) = (Condition::Stuck(error.to_string()), Some(error.to_string()));
+                self.condition = Condition::Stuck(error.to_string());
+                self.last_error = Some(error.to_string());
             }
         }
         result
@@ -203,7 +208,11 @@ impl Slot {
         if self.standby_mode.is_polled() {
             self.condition = Condition::Failed(text.clone());
         }
-        (self.last_error.replace(text.clone()) != Some(text)).then_some(error)
+        if self.last_error.as_ref() == Some(&text) {
+            return None;
+        }
+        self.last_error = Some(text);
+        Some(error)
     }
 
     pub(super) async fn stop_standby(&mut self) -> Result<(), ResourceError> {

@@ -63,7 +63,8 @@ impl Stack {
 
     /// Returns these slots and everything that they require, directly or indirectly.
     pub(super) fn with_requirements(&self, of: &BTreeSet<usize>) -> BTreeSet<usize> {
-        let (mut found, mut next) = (BTreeSet::new(), of.clone());
+        let mut found = BTreeSet::new();
+        let mut next = of.clone();
         while let Some(at) = next.pop_first() {
             if found.insert(at) {
                 next.extend(&self.slots[at].requires);
@@ -106,7 +107,9 @@ impl Stack {
         let waits_for: Vec<BTreeSet<usize>> = (0..self.slots.len()).map(waits_for).collect();
         let mut waiting: Vec<Option<&'s mut Slot>> =
             self.slots.iter_mut().enumerate().map(|(at, slot)| slots.contains(&at).then_some(slot)).collect();
-        let (mut succeeded, mut failed, mut running) = (BTreeSet::new(), Vec::new(), FuturesUnordered::new());
+        let mut succeeded = BTreeSet::new();
+        let mut failed = Vec::new();
+        let mut running = FuturesUnordered::new();
         loop {
             for (at, slot) in waiting.iter_mut().enumerate() {
                 if let Some(slot) = slot.take_if(|_| waits_for[at].is_subset(&succeeded)) {

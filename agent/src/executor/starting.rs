@@ -9,9 +9,10 @@ use tokio::time::sleep;
 
 use super::{
     Report,
+    failure_policy::{Failure, Reaction, Repair},
     failures::restart_backoff,
     inbox::{CancelOn, Inbox},
-    local_group::LocalGroup,
+    local_group::{LocalGroup, PausedStart},
     slot::{Condition, Policy, Slot},
     stack::Direction,
 };
@@ -41,16 +42,10 @@ pub(super) async fn start(group: &mut LocalGroup, inbox: &mut Inbox, epoch: Epoc
     }
     // Anything that still runs from a drain or a previous agent is adopted by starting it again.
     group.stack.slots.iter_mut().for_each(|slot| slot.condition = Condition::Stopped);
-    let mode = if std::mem::take(&mut group.state.adopted) && group.mode.maintenance {
-        StartMode::AdoptOnly
-    } else if group.stack.stops_first && group.state.arrived.is_none() {
-        StartMode::Throttled
-    } else {
-        // A migrated guest is paused until its start, so it must not wait for other groups.
-        StartMode::Immediate
-    };
-    let (id, outcome) = (group.id.clone(), bring_up(group, inbox, epoch, mode).await);
-    match outcome {
+    let mode = start_mode(group);
+    group.state.adopted = false;
+    let id = group.id.clone();
+    match bring_up(group, inbox, epoch, mode).await {
         None => false,
         Some(Err(reason)) => {
             group.mark(Mark::StartFailed { group: id.clone(), epoch, reason: reason.clone() });
@@ -67,10 +62,21 @@ pub(super) async fn start(group: &mut LocalGroup, inbox: &mut Inbox, epoch: Epoc
     }
 }
 
+fn start_mode(group: &LocalGroup) -> StartMode {
+    if group.state.adopted && group.mode.maintenance {
+        return StartMode::AdoptOnly;
+    }
+    // A migrated guest is paused until its start, so it must not wait for other groups.
+    let has_migrated_here = group.state.arrived.is_some();
+    if group.stack.stops_first && !has_migrated_here { StartMode::Throttled } else { StartMode::Immediate }
+}
+
 /// Continues a start that a pause has interrupted. Returns whether the group has begun to run.
 pub(super) async fn resume(group: &mut LocalGroup, inbox: &mut Inbox) -> bool {
-    let may_resume = !inbox.is_paused() && !inbox.has_changed();
-    let Some((generation, epoch)) = group.state.paused_start.take_if(|_| may_resume) else { return false };
+    if inbox.is_paused() || inbox.has_changed() {
+        return false;
+    }
+    let Some(PausedStart { generation, epoch }) = group.state.paused_start.take() else { return false };
     if generation != inbox.generation() {
         return false;
     }
@@ -87,7 +93,10 @@ pub(super) async fn resume(group: &mut LocalGroup, inbox: &mut Inbox) -> bool {
 /// Starts the resources of a running group that were unmanaged or not configured at its start.
 pub(super) async fn start_missing(group: &mut LocalGroup, inbox: &mut Inbox) {
     let is_missing = |slot: &Slot| slot.condition == Condition::Stopped && !group.is_unmanaged(slot);
-    let Some(epoch) = group.state.running.filter(|_| group.stack.slots.iter().any(is_missing)) else { return };
+    let Some(epoch) = group.state.running else { return };
+    if !group.stack.slots.iter().any(is_missing) {
+        return;
+    }
     let mode = if group.mode.maintenance { StartMode::AdoptOnly } else { StartMode::Immediate };
     if let Some(Err(reason)) = bring_up(group, inbox, epoch, mode).await {
         give_up(group, epoch, reason);
@@ -108,26 +117,21 @@ pub(super) async fn handle_death(group: &mut LocalGroup, inbox: &mut Inbox, reso
 pub(super) async fn handle_failure(group: &mut LocalGroup, inbox: &mut Inbox, at: usize, reason: &str) {
     let Some(epoch) = group.state.running else { return };
     group.stack.slots[at].set_failed(reason);
-    if group.is_unmanaged(&group.stack.slots[at]) {
-        return;
+    match observe_failure(group, at).reaction() {
+        Reaction::Show => {}
+        Reaction::ShowAndCount => {
+            count_failure(group, at);
+        }
+        Reaction::AwaitLease => group.state.failed_without_lease = true,
+        Reaction::Repair(repair) => {
+            if let Err(reason) = permit_restart(group, at, repair, reason) {
+                return give_up(group, epoch, reason);
+            }
+            let why = format!("failure {} of {} before failover", recent_failures(group, at), group.stack.threshold);
+            // A failed restart has already released the group.
+            drop(restart_with_dependents(group, inbox, at, epoch, &why).await);
+        }
     }
-    if group.stack.slots[at].policy == Policy::Ignore || group.mode.maintenance {
-        group.stack.slots[at].failures.record(clock::now(), group.stack.failure_timeout);
-        return;
-    }
-    if !group.holds_lease() {
-        // The missing lease may be the cause: storage that depends on the Raft log freezes, and its
-        // writers hang. No client is served here in the meantime, and if the other members have a
-        // majority, one of them takes over.
-        group.state.failed_without_lease = true;
-        return;
-    }
-    if let Err(reason) = count_failure(group, at, reason) {
-        return give_up(group, epoch, reason);
-    }
-    let why = format!("failure {} of {} before failover", recent_failures(group, at), group.stack.threshold);
-    // A failed restart has already released the group.
-    drop(restart_with_dependents(group, inbox, at, epoch, &why).await);
 }
 
 /// Stops a slot and its dependents, and starts them again. If that fails, the group is released.
@@ -191,11 +195,12 @@ async fn bring_up(
             group.stack.run_in_order(&slots, Direction::Up, |slot| slot.start(&context, &shared.recorder, adopt_only));
         let Some(failed) = inbox.run_cancellable(CancelOn::StopOrPause, work).await else {
             // After a stop, the generation is newer and the start is not resumed.
-            group.state.paused_start = Some((inbox.generation(), epoch));
+            group.state.paused_start = Some(PausedStart { generation: inbox.generation(), epoch });
             return None;
         };
         let Some((at, error)) = failed.first() else { return Some(Ok(())) };
-        if let Err(reason) = count_failure(group, *at, &error.to_string()) {
+        let repair = observe_failure(group, *at).repair();
+        if let Err(reason) = permit_restart(group, *at, repair, &error.to_string()) {
             return Some(Err(reason));
         }
         // The dependents may still be running from a previous agent.
@@ -236,23 +241,39 @@ async fn mark_stopped_as_failed(group: &mut LocalGroup) {
     }
 }
 
-/// Counts a failure. Returns the reason to release the group, unless the resource may be restarted.
-fn count_failure(group: &mut LocalGroup, at: usize, reason: &str) -> Result<(), String> {
-    // Without a lease, the Raft log cannot permit storage to write, so the failure does not count.
-    if group.stack.slots[at].policy != Policy::SelfManaged && !group.holds_lease() {
-        return Ok(());
+fn observe_failure(group: &mut LocalGroup, at: usize) -> Failure {
+    let promotable = group.stack.slots[at].resource.promotable();
+    let prefers_failover = promotable.is_some_and(|resource| resource.prefers_failover());
+    let slot = &group.stack.slots[at];
+    Failure {
+        policy: slot.policy,
+        is_unmanaged: group.is_unmanaged(slot),
+        in_maintenance: group.mode.maintenance,
+        holds_lease: group.holds_lease(),
+        prefers_failover,
     }
-    let slot = &mut group.stack.slots[at];
-    let prefers_failover = slot.resource.promotable().is_some_and(|resource| resource.prefers_failover());
-    if prefers_failover || matches!(slot.policy, Policy::SelfManaged | Policy::Move) {
-        return Err(reason.to_owned());
+}
+
+/// Counts the failure if `repair` calls for that. An error is the reason to release the group.
+fn permit_restart(group: &mut LocalGroup, at: usize, repair: Repair, reason: &str) -> Result<(), String> {
+    match repair {
+        Repair::Retry => Ok(()),
+        Repair::ReleaseGroup => Err(reason.to_owned()),
+        Repair::RestartWithinThreshold => {
+            let failures = count_failure(group, at);
+            if failures < group.stack.threshold {
+                return Ok(());
+            }
+            let name = &group.stack.slots[at].name;
+            let within = baton_config::duration::show(group.stack.failure_timeout);
+            Err(format!("{name} failed {failures} times within {within} (last error: {reason})"))
+        }
     }
-    let failures = slot.failures.record(clock::now(), group.stack.failure_timeout);
-    if failures < group.stack.threshold {
-        return Ok(());
-    }
-    let within = baton_config::duration::show(group.stack.failure_timeout);
-    Err(format!("{} failed {failures} times within {within} (last error: {reason})", slot.name))
+}
+
+/// Records a failure, and returns the number of recent ones.
+fn count_failure(group: &mut LocalGroup, at: usize) -> u32 {
+    group.stack.slots[at].failures.record(clock::now(), group.stack.failure_timeout)
 }
 
 fn recent_failures(group: &LocalGroup, at: usize) -> u32 {
@@ -269,7 +290,10 @@ async fn stop_for_restart(
     let slots = inbox.run_cancellable(CancelOn::Stop, group.stoppable_with_dependents(slots)).await?;
     let failed = inbox.run_cancellable(CancelOn::Stop, group.stop_slots(&slots, epoch)).await?;
     failed.iter().for_each(|(at, error)| group.record_failure(*at, error));
-    Some(failed.first().map_or(Ok(()), |(_, error)| Err(format!("cannot stop the resource for a restart: {error}"))))
+    match failed.first() {
+        None => Some(Ok(())),
+        Some((_, error)) => Some(Err(format!("cannot stop the resource for a restart: {error}"))),
+    }
 }
 
 async fn wait_before_restart(group: &LocalGroup, inbox: &mut Inbox, at: usize) -> Option<()> {

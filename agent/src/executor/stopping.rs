@@ -12,7 +12,10 @@ use super::{
     local_group::LocalGroup,
     slot::Condition,
 };
-use baton_cluster::ids::{Epoch, MILLISECOND, Nanos};
+use baton_cluster::{
+    ids::{Epoch, Nanos},
+    time::Instant,
+};
 use baton_host::clock;
 use baton_resources::{Health, Operation};
 use baton_telemetry::{
@@ -20,12 +23,18 @@ use baton_telemetry::{
     notice::{Notice, NoticeKind},
 };
 
-const RETRY_DELAY: Nanos = 1_000 * MILLISECOND;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The next attempt of a stop that has failed so far.
+#[derive(Clone, Copy, Debug)]
+struct Retry {
+    epoch: Epoch,
+    due: Instant,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Stopper {
-    /// The epoch of a stop that has failed so far, and the time of the next attempt.
-    retry: Option<(Epoch, Nanos)>,
+    retry: Option<Retry>,
     /// Whether another node owns the group, so that not even an unmanaged resource may keep its
     /// storage.
     lost: bool,
@@ -39,23 +48,27 @@ impl Stopper {
     }
 
     pub fn next_due(&self) -> Option<Nanos> {
-        self.retry.map(|(_, due)| due)
+        self.retry.map(|retry| retry.due.as_nanos())
     }
 
     /// Returns the epoch of a failed stop whose next attempt is due.
     pub fn due_retry(&self) -> Option<Epoch> {
-        self.retry.filter(|(_, due)| clock::now() >= *due).map(|(epoch, _)| epoch)
+        let retry = self.retry?;
+        if Instant::from_nanos(clock::now()) >= retry.due { Some(retry.epoch) } else { None }
     }
 
     pub fn retry_now(&mut self) {
-        self.retry = self.retry.map(|(epoch, _)| (epoch, 0));
+        if let Some(retry) = &mut self.retry {
+            retry.due = Instant::BOOT;
+        }
     }
 
     /// Makes the resources give up their storage, once, because another node owns the group.
     pub async fn release_storage(&mut self, group: &mut LocalGroup) {
-        if std::mem::replace(&mut self.lost, true) {
+        if self.lost {
             return;
         }
+        self.lost = true;
         for slot in &mut group.stack.slots {
             if let Err(error) = slot.run_if(Operation::Stop, |r| Some(r.replicated()?.release_storage())).await {
                 warn!(group = %group.id, %error, "cannot release storage after losing the group; the stop may hang");
@@ -70,14 +83,17 @@ impl Stopper {
 
     /// Makes one attempt to stop the group. Only the shutdown cancels it.
     pub async fn stop(&mut self, group: &mut LocalGroup, inbox: &mut Inbox, epoch: Epoch) {
-        (group.state.running, group.state.adopted) = (None, false);
+        group.state.running = None;
+        group.state.adopted = false;
         match inbox.run_cancellable(CancelOn::Shutdown, self.attempt(group, epoch)).await {
             None => {}
             Some(problems) if problems.is_empty() => self.finish(group, epoch),
             Some(problems) => {
-                self.retry = Some((epoch, clock::now() + RETRY_DELAY));
+                self.retry = Some(Retry { epoch, due: Instant::from_nanos(clock::now()) + RETRY_DELAY });
                 let why = problems.join("; ");
-                if group.state.blocked.replace(why.clone()).is_none() {
+                let is_first_failure = group.state.blocked.is_none();
+                group.state.blocked = Some(why.clone());
+                if is_first_failure {
                     let text = format!(
                         "{why}. No other node can start the group until it has stopped on this node. Baton retries \
                          every second; run `baton group cleanup {}` to retry now, or power the node off if it cannot \
@@ -94,7 +110,10 @@ impl Stopper {
     /// Unmanaged resources and what they require are left to the operator. Returns `None` if the
     /// agent exits first.
     pub async fn retire(&mut self, group: &mut LocalGroup, inbox: &mut Inbox) -> Option<()> {
-        let epoch = self.retry.map(|(epoch, _)| epoch).or(group.state.running).unwrap_or(0);
+        let epoch = match self.retry {
+            Some(retry) => retry.epoch,
+            None => group.state.running.unwrap_or(0),
+        };
         let all = (0..group.stack.slots.len()).collect();
         loop {
             self.stop(group, inbox, epoch).await;
@@ -111,22 +130,26 @@ impl Stopper {
                 return Some(());
             }
             group.report_run();
-            inbox.run_cancellable(CancelOn::Shutdown, tokio::time::sleep(Duration::from_nanos(RETRY_DELAY))).await?;
+            inbox.run_cancellable(CancelOn::Shutdown, tokio::time::sleep(RETRY_DELAY)).await?;
         }
     }
 
     /// Stops every resource that may be stopped, and returns why the group is not fully stopped.
     async fn attempt(&self, group: &mut LocalGroup, epoch: Epoch) -> Vec<String> {
         let mut unmanaged = group.running_unmanaged().await;
+        // What a running unmanaged resource requires keeps running, unless another node has the group.
         let spared = if self.lost { BTreeSet::new() } else { group.stack.with_requirements(&unmanaged) };
         let slots = &group.managed() - &spared;
-        (group.state.sent, group.state.arrived) = (None, None);
+        group.state.sent = None;
+        group.state.arrived = None;
         group.set_condition(&slots, &Condition::Stopping);
         if let Some(why) = group.blocked_by_unmanaged(&unmanaged) {
             group.set_condition(&spared, &Condition::Stuck(why));
         }
         group.report_progress();
-        let resets = epoch != 0 && !self.is_retrying() && !self.keeps_connections;
+        // Epoch 0 means that the stop ends no ownership, for example after an aborted move.
+        let was_owner = epoch != 0;
+        let resets = was_owner && !self.is_retrying() && !self.keeps_connections;
         if resets && slots.iter().any(|at| group.stack.slots[*at].carries_addresses) {
             reset_connections(group).await;
         }
@@ -144,7 +167,8 @@ impl Stopper {
     }
 
     fn finish(&mut self, group: &mut LocalGroup, epoch: Epoch) {
-        (*self, group.state.at_rest) = (Self::default(), true);
+        *self = Self::default();
+        group.state.at_rest = true;
         // The operator has stopped the unmanaged resources.
         let managed = group.managed();
         let unmanaged = group.stack.slots.iter_mut().enumerate().filter(|(at, _)| !managed.contains(at));

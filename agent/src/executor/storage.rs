@@ -74,7 +74,9 @@ impl ReplicaTracker {
                 (Replica::Behind, None) if was_behind => group.report(Report::Behind(group.id.clone(), node)),
                 _ => {}
             }
-            self.behind.extend((found == Replica::Behind).then_some(node));
+            if found == Replica::Behind {
+                self.behind.insert(node);
+            }
         }
         log_attempt(
             &mut self.failures,

@@ -61,7 +61,8 @@ async fn stop(group: &mut LocalGroup, slots: &BTreeSet<usize>, epoch: Epoch) -> 
 
 /// Makes the reconciler start whatever the early steps have stopped.
 pub(super) fn undo(group: &mut LocalGroup, epoch: Epoch) {
-    (group.state.sent, group.state.running) = (None, Some(epoch));
+    group.state.sent = None;
+    group.state.running = Some(epoch);
     for slot in &mut group.stack.slots {
         if matches!(slot.condition, Condition::Stopping | Condition::Stuck(_) | Condition::Replica) {
             slot.condition = Condition::Stopped;

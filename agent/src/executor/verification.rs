@@ -39,7 +39,8 @@ async fn verify_slot(slot: &mut Slot, is_checked: bool, evidence: Evidence) -> F
         return Fitness::Failed(slot.last_error.clone().unwrap_or_else(|| "it has failed".to_owned()));
     }
     let needs_monitor = is_checked && !slot.is_check && slot.policy != Policy::SelfManaged;
-    if needs_monitor && slot.monitor_due.saturating_sub(slot.interval_ns()) < evidence.successes_since {
+    let last_monitored = slot.monitor_due.saturating_sub(slot.interval_ns());
+    if needs_monitor && last_monitored < evidence.successes_since {
         slot.monitor_due = 0;
         return Fitness::Pending("its monitor operation has no new result".to_owned());
     }

@@ -22,9 +22,14 @@ pub fn in_maintenance(core: &Core, group: &GroupId) -> bool {
 
 /// Updates a desired state from the cluster state, and returns whether it has changed.
 pub(super) fn update_from_log(core: &Core, id: &GroupId, desired: &mut DesiredState) -> bool {
-    let (state, owned) = (core.state(), owned_epoch(core, id));
+    let state = core.state();
+    let owned = owned_epoch(core, id);
     let group = state.groups.get(id);
-    let movement = group.filter(|_| owned.is_some()).and_then(|group| group.movement).map(|movement| movement.id);
+    let movement = match group {
+        Some(group) if owned.is_some() => group.movement.map(|movement| movement.id),
+        _ => None,
+    };
+    // The core begins an outgoing move with a command, but only the log shows its end.
     let leaving = desired.leaving.filter(|(of, _)| movement == Some(*of));
     let mut changed = set(&mut desired.owned, owned);
     changed |= set(&mut desired.owned_elsewhere, owned.is_none() && group.is_some_and(|group| group.owner.is_some()));

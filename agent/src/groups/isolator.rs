@@ -131,7 +131,10 @@ impl Isolator {
 }
 
 fn isolated_resources(stack: &Stack) -> Vec<Arc<dyn Isolate>> {
-    stack.slots.iter().filter(|_| stack.isolates).filter_map(|slot| slot.resource.isolation()).collect()
+    if !stack.isolates {
+        return Vec::new();
+    }
+    stack.slots.iter().filter_map(|slot| slot.resource.isolation()).collect()
 }
 
 impl Drop for Isolator {

@@ -57,6 +57,12 @@ pub enum GroupUpdate {
     Flows { epoch: Epoch, flows: Vec<Flow>, last: bool },
 }
 
+struct Diversion {
+    /// The index of the entry that changed the owner.
+    index: Index,
+    movement: Index,
+}
+
 pub struct Groups {
     executor: Executor,
     translator: ReportTranslator,
@@ -68,8 +74,8 @@ pub struct Groups {
     recorder: Recorder,
     /// The applied index, and whether the core had started, when the desired states were updated.
     published: Option<(Index, bool)>,
-    /// The index of the entry that last diverted each group, and the index of its planned move.
-    diverted: BTreeMap<GroupId, (Index, Index)>,
+    /// The last change of owner of each group that was a planned move.
+    diverted: BTreeMap<GroupId, Diversion>,
     /// The last epoch for which the old owner's list of flows is complete.
     flows_received: BTreeMap<GroupId, Epoch>,
 }
@@ -84,7 +90,9 @@ impl Groups {
         drains: Drains,
         recovery: Recovery,
     ) -> anyhow::Result<Self> {
-        let (active, kernel, node) = (parts.store.active(), Arc::clone(&parts.kernel), parts.node.clone());
+        let active = parts.store.active();
+        let kernel = Arc::clone(&parts.kernel);
+        let node = parts.node.clone();
         let stacks = parts.stacks.build_all(&active.config, &active.withheld)?;
         let isolator = Isolator::start(&stacks, &adopted)?;
         let tables = kernel.tables();
@@ -210,7 +218,7 @@ impl Groups {
         if let Some(Entry::Diverted { group, movement, .. }) = entry
             && core.state().groups.get(group).is_some_and(|state| state.since == index)
         {
-            self.diverted.insert(group.clone(), (index, *movement));
+            self.diverted.insert(group.clone(), Diversion { index, movement: *movement });
         }
     }
 
@@ -249,15 +257,20 @@ impl Groups {
     fn start_group(&self, core: &Core, group: &GroupId, epoch: Epoch, cause: Cause) {
         let state = core.state().groups.get(group);
         // The old owner's list of flows may arrive before or after the entry that moves the group.
-        if state.is_some_and(|state| state.drain.is_some())
-            && self.flows_received.get(group).is_none_or(|previous| previous + 1 != epoch)
+        let is_old_owner_draining = state.is_some_and(|state| state.drain.is_some());
+        let has_flows = self.flows_received.get(group).is_some_and(|previous| previous + 1 == epoch);
+        if is_old_owner_draining
+            && !has_flows
             && let Some(slot) = self.store.active().slots.of(group)
         {
             self.kernel.tables().tenures().await_flows(slot, epoch, FLOWS_TIMEOUT);
         }
         // A Raft snapshot does not name the move, and nothing relies on it then.
-        let diverted = self.diverted.get(group).filter(|(index, _)| state.is_some_and(|state| state.since == *index));
-        self.set_stage(core, group, Stage::Running { epoch, by_move: diverted.map(|(_, movement)| *movement) });
+        let by_move = match (self.diverted.get(group), state) {
+            (Some(diversion), Some(state)) if diversion.index == state.since => Some(diversion.movement),
+            _ => None,
+        };
+        self.set_stage(core, group, Stage::Running { epoch, by_move });
         // Clients wait for the start, so the rest comes after it.
         self.drains.end(group.clone());
         let reason = state.map(|state| state.reason).unwrap_or_default();
@@ -270,7 +283,8 @@ impl Groups {
             return;
         };
         info!(%group, epoch, "draining connections");
-        let (vips, after_failover) = (configured.addresses().collect(), has_grace(core, group));
+        let vips = configured.addresses().collect();
+        let after_failover = has_grace(core, group);
         let (timeout, stage) = match kind {
             DrainKind::Bounded => (configured.drain_timeout_ns, Stage::Draining(epoch)),
             DrainKind::Unbounded => (Nanos::MAX, Stage::Resumed(epoch)),
@@ -288,7 +302,8 @@ impl Groups {
     }
 
     fn gate_changed(&self, core: &Core, group: GroupId, epoch: Epoch, role: GateRole) {
-        let (now, active) = (clock::now(), self.store.active());
+        let now = clock::now();
+        let active = self.store.active();
         let Some(slot) = active.slots.of(&group) else { return };
         let configured = active.config.shared.groups.get(&group);
         self.drains.role_changed(group.clone(), configured.into_iter().flat_map(Group::addresses).collect(), role);
@@ -318,7 +333,8 @@ impl Groups {
 }
 
 fn closed_gate(parts: &Parts) -> ClosedGate {
-    let (tables, node) = (parts.kernel.tables(), parts.node.clone());
+    let tables = parts.kernel.tables();
+    let node = parts.node.clone();
     Box::new(move |group| {
         let snapshot = node.latest()?;
         let slot = snapshot.active.slots.of(group).filter(|slot| tables.gates().state(*slot).1 == GateRole::Closed)?;

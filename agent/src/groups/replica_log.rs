@@ -31,7 +31,8 @@ impl ReplicaLog for NodeHandle {
     fn view(&self, resource: &ResourceInfo) -> Option<ReplicaView> {
         use Ineligibility::{Hung, NoReport, NotReady, Restarting, Unreachable, Unready};
         let snapshot = self.latest().filter(|snapshot| snapshot.core.is_started())?;
-        let (core, me) = (&snapshot.core, snapshot.me());
+        let core = &snapshot.core;
+        let me = snapshot.me();
         let nodes = &snapshot.config().shared.groups.get(&resource.group)?.nodes;
         let candidates = core.explain(&resource.group)?.candidates.into_iter();
         let peers = candidates.filter(|other| other.node != me && nodes.contains(&other.node)).map(|other| {

@@ -236,7 +236,9 @@ impl Datapath for KernelDatapath {
     fn abandon_adoption(&mut self, helper_exited: bool) {
         self.kernel.discard_adopted_state(self.incarnation);
         self.heartbeats.paused.store(false, Release);
-        if let Some(helper) = self.restart_helper.take().filter(|_| !helper_exited) {
+        if let Some(helper) = self.restart_helper.take()
+            && !helper_exited
+        {
             helper.stop();
         }
     }

@@ -256,7 +256,8 @@ impl NodeHandle {
 
     /// Returns the first snapshot after this call for which a condition holds. Callers need a timeout.
     pub async fn wait_for(&self, condition: impl Fn(&Snapshot) -> bool) -> Arc<Snapshot> {
-        let (mut snapshots, mut snapshot) = (self.subscribe(), self.snapshot().await);
+        let mut snapshots = self.subscribe();
+        let mut snapshot = self.snapshot().await;
         while !condition(&snapshot) {
             if snapshots.changed().await.is_err() {
                 return std::future::pending().await;

@@ -68,7 +68,8 @@ impl RaftLog {
         let quorum = Arc::new(quorum);
         quorum.set_proposal_hook(add_successor(parts.node.clone()));
         applied.limit_to(Lane::Log.places());
-        let (node, log) = (parts.node.clone(), Arc::downgrade(&quorum));
+        let node = parts.node.clone();
+        let log = Arc::downgrade(&quorum);
         spawn_local(async move {
             while let Some(event) = applied.recv().await {
                 let input = match event {
@@ -79,13 +80,15 @@ impl RaftLog {
             }
             node.send(Input::LogFailed(log.upgrade().and_then(|log| log.failure()).unwrap_or_default()));
         });
-        let (node, mut changes) = (parts.node.clone(), quorum.changes());
+        let node = parts.node.clone();
+        let mut changes = quorum.changes();
         spawn_local(async move {
             while changes.changed().await.is_ok() {
                 node.wake();
             }
         });
-        let (node, heartbeats) = (parts.node.clone(), Arc::clone(&parts.heartbeats));
+        let node = parts.node.clone();
+        let heartbeats = Arc::clone(&parts.heartbeats);
         Ok(Self {
             quorum,
             node,
@@ -115,7 +118,9 @@ impl Log for RaftLog {
         let is_pair = pair.is_some() || core.state().pair().is_some();
         let third = if is_pair { self.quorum.third_vote() } else { ThirdVote::Machine };
         let mut tie_breaker = TieBreakerView { third, ..TieBreakerView::default() };
-        if let Some(pair) = pair.filter(|_| third != ThirdVote::Machine) {
+        if let Some(pair) = pair
+            && third != ThirdVote::Machine
+        {
             let state = self.quorum.pair_state();
             tie_breaker.mine = self.quorum.holds_tie_breaker();
             tie_breaker.alone = state.alone();
@@ -129,7 +134,8 @@ impl Log for RaftLog {
     }
 
     fn propose(&mut self, entry: Entry) {
-        let (quorum, node) = (self.quorum(), self.node.clone());
+        let quorum = self.quorum();
+        let node = self.node.clone();
         spawn_local(async move {
             if let Err(error) = quorum.propose(entry.clone()).await {
                 debug!(%error, ?entry, "proposal failed");
@@ -153,7 +159,8 @@ impl Log for RaftLog {
     }
 
     fn take_tie_breaker(&mut self, number: u64, other: VoterId, incarnation: Incarnation, force: bool) {
-        let (quorum, node) = (self.quorum(), self.node.clone());
+        let quorum = self.quorum();
+        let node = self.node.clone();
         spawn_local(async move {
             match quorum.take_tie_breaker(other, incarnation, force).await {
                 // The next view shows the tie-breaker.
@@ -180,7 +187,9 @@ impl Log for RaftLog {
             info!("updating Raft membership");
         }
         self.changing_members.set(true);
-        let (quorum, node, changing) = (self.quorum(), self.node.clone(), Rc::clone(&self.changing_members));
+        let quorum = self.quorum();
+        let node = self.node.clone();
+        let changing = Rc::clone(&self.changing_members);
         spawn_local(async move {
             if let Err(error) = quorum.change_membership(change).await {
                 if is_logged {

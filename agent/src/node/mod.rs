@@ -127,7 +127,8 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
     let restart_helper = parts.restart_helper.take();
     let started_at = clock::now();
     let Parts { store, incarnation, kernel, node: handle, .. } = &parts;
-    let (active, adopting) = (store.active(), restart_helper.is_some());
+    let active = store.active();
+    let adopting = restart_helper.is_some();
     let config = &active.config;
     let monitor = NetworkMonitor::open(store, &parts.interfaces, kernel, handle)?;
     let gates = active.slots.iter().map(|(group, slot)| (group.clone(), kernel.tables().gates().state(slot)));
@@ -276,7 +277,9 @@ async fn sleep_until(instant: u64) {
 /// Starts the heartbeat thread and, without BPF, the thread that acknowledges heartbeats.
 fn start_heartbeats(parts: &Parts, config: &Config) -> anyhow::Result<(HeartbeatSender, Option<Responder>)> {
     let me = config.me().context("this machine has no [[voter]] section in the configuration")?;
-    let (timing, realtime, tables) = (config.shared.timing, config.this.realtime, parts.kernel.tables());
+    let timing = config.shared.timing;
+    let realtime = config.this.realtime;
+    let tables = parts.kernel.tables();
     let peers: Vec<_> = config.peers().map(|peer| (peer.id, config.shared.endpoints(peer))).collect();
     let sockets = heartbeat::open_sockets(&config.shared.endpoints(me), &peers)?;
     let start_responder =

@@ -52,15 +52,10 @@ pub fn groups(config: &Config, has_gate: bool) -> Vec<GroupSettings> {
         stickiness: g.stickiness,
         failback: g.failback,
         failback_after: g.failback_delay_ns,
-        // Without a gate, a node serves its VIPs until they are removed, so it must not release a
-        // group before that.
-        exclusive_stop_timeout: g.stop_limit().or((!has_gate).then_some(0)),
+        exclusive_stop_timeout: exclusive_stop_timeout(g, has_gate),
         migrates_live: g.resources.iter().any(|r| r.kind.properties().migrates),
         storage: g.fence.iter().any(|fence| fence.is_awaited()),
-        disown_after: g
-            .stop_limit()
-            .filter(|_| g.fence.iter().any(|fence| fence.is_automatic()))
-            .map(|limit| limit.saturating_add(STOP_GRACE)),
+        disown_after: disown_after(g),
         replicated: g.resources.iter().filter(|r| r.kind.properties().replicates).map(|r| r.name.clone()).collect(),
         claim_overlap: g
             .resources
@@ -79,6 +74,24 @@ pub fn groups(config: &Config, has_gate: bool) -> Vec<GroupSettings> {
         refused_for: if g.resources.is_empty() { FAILURE_EXPIRES } else { g.failure_timeout_ns },
     });
     groups.collect()
+}
+
+/// Returns the time for the stop, if the group must stop before it is released.
+fn exclusive_stop_timeout(group: &Group, has_gate: bool) -> Option<Nanos> {
+    match group.stop_limit() {
+        Some(limit) => Some(limit),
+        None if has_gate => None,
+        // Without a gate, a node serves its VIPs until they are removed.
+        None => Some(0),
+    }
+}
+
+/// Returns after how long a stop that hangs is left to a fence, if one works without an operator.
+fn disown_after(group: &Group) -> Option<Nanos> {
+    if !group.fence.iter().any(|fence| fence.is_automatic()) {
+        return None;
+    }
+    Some(group.stop_limit()?.saturating_add(STOP_GRACE))
 }
 
 /// How long the agent may take to stop its groups, which stop concurrently. An agent that exits

@@ -75,7 +75,9 @@ pub struct ChannelTransport {
 
 impl ChannelTransport {
     pub fn start(parts: &Parts, config: &Config) -> anyhow::Result<(Self, Incoming)> {
-        let (me, incarnation, cluster) = (config.this.id, parts.incarnation, &config.shared.name);
+        let me = config.this.id;
+        let incarnation = parts.incarnation;
+        let cluster = &config.shared.name;
         let addresses = |voter: &Voter| -> Vec<_> { voter.links.iter().map(|link| link.address).collect() };
         let (channel, messages) = Channel::start(ChannelConfig {
             me,
