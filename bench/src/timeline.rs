@@ -130,6 +130,7 @@ mod tests {
             wall_ns: 0,
             total_ns: 0,
             downtime_ns: None,
+            downtime_bounds: None,
             ongoing: false,
             error: None,
             operator: None,

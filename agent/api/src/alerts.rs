@@ -16,7 +16,7 @@ use baton_cluster::entry::Cause;
 use baton_config::AlertKind;
 use baton_telemetry::{
     event::Event,
-    record::{FailoverRecord, cause_label, describe_cause},
+    record::{FailoverRecord, cause_label},
     timeline::batch_records,
     timestamp,
 };
@@ -140,16 +140,22 @@ pub fn evaluate(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Ve
         make(&FLAPPING_RULE, &[("group", group)], summary, text)
     }));
     found.extend(batch_records(failovers(FAILOVER_ALERT_DURATION)).into_iter().map(|t| {
-        let FailoverRecord { group, cause, reason, wall_ns, .. } = t.record;
+        let FailoverRecord { group, wall_ns, .. } = t.record;
         let (from, to) = t.record.owners();
         let more = if t.count > 1 { format!(" and {} more", t.count - 1) } else { String::new() };
         let summary = format!("{}{more} failed over from {from} to {to}", group.as_deref().unwrap_or_default());
         let text = format!(
-            "Time: {}. Cause: {}. Run `baton events` for the timeline.",
+            "Time: {}. Cause: {}. Result: {}. Run `baton events --phases` for the timeline.",
             timestamp::format_millis(*wall_ns),
-            describe_cause(*cause, *reason)
+            baton_host::secrets::strip_quoted_output(&t.record.explanation()),
+            t.record.outcome()
         );
-        make(&FAILED_OVER, &[("from", from), ("to", to), ("cause", cause_label(*cause))], summary, text)
+        make(
+            &FAILED_OVER,
+            &[("from", from), ("to", to), ("cause", cause_label(t.record.underlying_cause()))],
+            summary,
+            text,
+        )
     }));
     found.truncate(ALERTS_MAX);
     found
@@ -158,7 +164,7 @@ pub fn evaluate(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Ve
 /// Returns whether a group changed its owner because of a failure, as opposed to a planned move.
 fn is_failure(record: &FailoverRecord) -> bool {
     let failed = matches!(
-        record.cause,
+        record.underlying_cause(),
         Cause::Unreachable | Cause::NoLease | Cause::Hung | Cause::InterfaceDown | Cause::Resource | Cause::Restart
     );
     failed && record.group.is_some() && record.from.is_some()

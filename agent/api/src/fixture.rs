@@ -140,6 +140,8 @@ pub fn healthy() -> StatusReport {
         voters: vec![voter(1, Role::Node), voter(2, Role::Node), voter(3, Role::Arbiter)],
         changing: false,
         groups: vec![GroupStatus {
+            state: None,
+            since_ns: None,
             fence: None,
             outdated: Vec::new(),
             name: "web".into(),

@@ -17,7 +17,6 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    groups::GroupState,
     problem::{Problem, ProblemKind, Severity, Subject},
     resources::{ResourceHealth, ResourceTable, resource_state},
 };
@@ -25,6 +24,7 @@ use crate::{
     risks::Outcome,
     status::{GroupStatus, StatusReport},
 };
+pub use baton_cluster::service::Service as GroupState;
 
 /// The number of groups that the summary lists by name.
 const LISTED_MAX: usize = 3;
@@ -90,7 +90,7 @@ impl Health {
         let at_risk = status.risks.iter().flat_map(|risk| &risk.groups).map(String::as_str);
         let affected: BTreeSet<&str> = serious.filter_map(|problem| problem.subject.group()).chain(at_risk).collect();
         let evaluate_group = |group: &GroupStatus| {
-            let state = GroupState::evaluate(status, group);
+            let state = status.state_of(group);
             let verdict = match state {
                 GroupState::Serving if !affected.contains(&*group.name) => Level::Ok,
                 GroupState::Unknown if status.lacks_majority() => Level::Down,

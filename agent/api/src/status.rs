@@ -5,6 +5,7 @@ mod fence_device;
 mod group;
 mod member;
 mod pair;
+mod service;
 mod vip;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -114,16 +115,6 @@ impl StatusReport {
     /// The group with this name.
     pub fn group(&self, name: &str) -> Option<&GroupStatus> {
         self.groups.iter().find(|g| g.name == name)
-    }
-
-    /// Whether this node holds the lease and has started the group, and no required resource is down.
-    pub fn serves_here(&self, group: &GroupStatus) -> bool {
-        let has_started = group.runs.iter().any(|run| run.node == self.node && run.run.epoch == Some(group.epoch));
-        // A reachability probe may fail because the load balancer has yet to choose this node.
-        let state = health::GroupState::evaluate(self, group);
-        group.serving_here
-            && has_started
-            && matches!(state, health::GroupState::Serving | health::GroupState::Unreachable)
     }
 
     /// The number of voting members that are online, including this one.

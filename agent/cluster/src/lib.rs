@@ -37,6 +37,9 @@ mod transition;
 // The state machine above the core, which changes files, members and keys.
 pub mod rollout;
 
+// Whether each group is served, and its downtime. No decision of the core depends on this.
+pub mod service;
+
 // Types and helpers that the components share.
 pub mod backoff;
 pub mod exchange;

@@ -99,6 +99,11 @@ impl AdminService {
 
     /// Adds the parts of the status that the main thread knows.
     async fn complete(&self, status: &mut StatusReport) {
+        // Only the history knows about a change of owner from before this agent's start.
+        for group in status.groups.iter_mut().filter(|group| group.since_ns.is_none()) {
+            let Some(owner) = &group.owner else { continue };
+            group.since_ns = self.history.age_of_epoch(&group.name, group.epoch, owner).map(baton_cluster::time::nanos);
+        }
         if let Some(settings) = self.config().this.bgp.as_ref() {
             // The `bgp` check reports a daemon that does not respond.
             let sessions = tokio::time::timeout(SESSIONS_TIMEOUT, baton_resources::bgp::sessions(settings)).await;

@@ -231,7 +231,7 @@ impl Host {
                 Action::Emit(event) => self.node.emit(event),
                 Action::Mark(at, mark) => self.recorder.mark(at, mark),
                 Action::Notice(notice) => self.recorder.notice(notice),
-                Action::RecordService(at, group, epoch, state) => self.recorder.service(at, group, epoch, state),
+                Action::RecordService(group, change) => self.recorder.service(group, change),
                 Action::RecordMoveRequest(request) => self.recorder.request(request),
                 Action::Probe(owner, request) => {
                     self.listener.iter().for_each(|listener| listener.probe(owner, request.clone()))

@@ -70,8 +70,8 @@ pub enum Action {
     Emit(Event),
     Mark(Nanos, Mark),
     Notice(Notice),
-    /// Records in the history that a group's service changed at this time.
-    RecordService(Nanos, GroupId, Epoch, ServiceState),
+    /// Records in the history a result of the downtime accounting.
+    RecordService(GroupId, baton_cluster::service::Change),
     /// Records in the history who is about to move groups.
     RecordMoveRequest(MoveRequest),
     /// Probes VIPs on the client network for their owner.

@@ -36,6 +36,9 @@ pub struct Return {
     epochs: BTreeMap<String, Epoch>,
     /// Whether a longer lease would have avoided the failover.
     is_false_alarm: bool,
+    /// See [`Absence::is_lower_bound`].
+    #[serde(default)]
+    is_lower_bound: bool,
 }
 
 #[derive(Debug)]
@@ -100,7 +103,8 @@ impl Absences {
             }
             self.false_alarms.push_back((context.now, node, returned.away_ns));
         }
-        record(context, node, Absence { returned: true, away_ns: returned.away_ns }, returned.epochs);
+        let absence = Absence { returned: true, away_ns: returned.away_ns, is_lower_bound: returned.is_lower_bound };
+        record(context, node, absence, returned.epochs);
     }
 }
 
@@ -133,6 +137,7 @@ impl Component for Absences {
                 && (has_links || away.cause != Cause::InterfaceDown);
             away.ended_at = has_ended.then(|| away.ended_at.unwrap_or(now));
             let has_rejoined = peer.holds_lease && Some(peer.gate_index) >= snapshot.core.state().concluded(node);
+            let is_lower_bound = away.since <= snapshot.datapath.started;
             match away.ended_at {
                 Some(ended_at) if has_rejoined => {
                     let away_ns = ended_at.saturating_sub(away.since);
@@ -141,7 +146,8 @@ impl Component for Absences {
                     let returned = Return {
                         away_ns,
                         epochs: away.epochs,
-                        is_false_alarm: was_paused && away_ns <= FALSE_ALARM_MAX,
+                        is_false_alarm: was_paused && !is_lower_bound && away_ns <= FALSE_ALARM_MAX,
+                        is_lower_bound,
                     };
                     if snapshot.supports(node, Protocol::GRACE) {
                         context.send(node, PeerMessage::Returned(returned.clone()));
@@ -152,7 +158,8 @@ impl Component for Absences {
                 Some(_) => {}
                 None => {
                     if let Some(away_ns) = away.timeout.take_if(|timeout| now >= away.since + *timeout) {
-                        record(context, node, Absence { returned: false, away_ns }, away.epochs.clone());
+                        let absence = Absence { returned: false, away_ns, is_lower_bound };
+                        record(context, node, absence, away.epochs.clone());
                     }
                 }
             }

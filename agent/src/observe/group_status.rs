@@ -53,6 +53,8 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
         name: id.to_string(),
         owner: owner.map(name),
         epoch: state.map_or(0, |state| state.epoch),
+        state: Some(components.service.verdict(id)),
+        since_ns: components.service.owned_for(snapshot.now(), id).map(baton_cluster::time::nanos),
         cause: state.filter(|state| state.since != 0).map(|state| state.cause),
         reason: state.map(|state| state.reason).unwrap_or_default(),
         moving_to: state.and_then(|state| state.movement).map(|movement| name(movement.to)),

@@ -25,7 +25,7 @@ pub struct LeaseLog {
 
 /// Why a lease ended.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Loss {
+enum Loss {
     /// This machine has just resumed after a stall.
     Stall,
     /// No majority is reachable. These members are the unreachable ones.
@@ -101,7 +101,7 @@ impl Component for LeaseLog {
 }
 
 /// Returns why the lease has ended, in the first snapshot without it.
-pub(super) fn cause(snapshot: &Snapshot) -> Loss {
+fn cause(snapshot: &Snapshot) -> Loss {
     let last_seen: Vec<_> = snapshot.peers().map(|peer| (snapshot.name(peer), snapshot.peer(peer).last_seen)).collect();
     classify(snapshot.now(), snapshot.config().shared.timing.lease_ns, snapshot.datapath.stall_ended, &last_seen)
 }

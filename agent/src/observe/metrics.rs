@@ -100,6 +100,7 @@ fn group(components: &Components, context: &Context<'_>, group: &GroupStatus, cl
         owner: group.owner.clone(),
         epoch: group.epoch,
         serving: group.serving_here,
+        state: components.service.verdict(&id),
         vips: group.vips.len(),
         draining_on: group.draining_on.clone(),
         unfenced: group.fence.as_ref().map(|fence| fence.node.clone()),

@@ -15,7 +15,7 @@ use tracing::{info, warn};
 
 use crate::{lifecycle::active_config::ConfigStore, node::NodeHandle};
 use baton_api::status::{GroupStatus, StatusReport};
-use baton_cluster::{ids::Epoch, placement::Ineligibility};
+use baton_cluster::{ids::Epoch, placement::Ineligibility, service::Service};
 use baton_config::{Arguments, Config, Group, GroupState, Notify};
 use baton_host::process::ExitReason;
 use baton_resources::{ResourceInfo, command_runner::CommandRunner};
@@ -59,8 +59,9 @@ impl Notifications {
 async fn run(store: ConfigStore, history: History, node: NodeHandle, mut ended: oneshot::Receiver<()>) {
     let (mut configs, mut events) = (store.subscribe(), history.subscribe());
     let (mut tasks, mut groups) = (JoinSet::new(), BTreeMap::<String, watch::Sender<Option<Change>>>::new());
-    // When each group's fault began, and whether there has been a quorum since the start.
-    let (mut faults, mut settled) = (BTreeMap::<String, Instant>::new(), false);
+    // When each group's fault began.
+    let mut faults = BTreeMap::<String, Instant>::new();
+    let mut has_had_quorum = false;
     let mut config = None;
     loop {
         let current = store.config();
@@ -76,9 +77,10 @@ async fn run(store: ConfigStore, history: History, node: NodeHandle, mut ended: 
         }
         if !groups.is_empty()
             && let Ok(status) = timeout(MAX_POLL_INTERVAL, node.status()).await
+            && (has_had_quorum || status.quorum)
         {
-            settled |= status.quorum;
-            for group in status.groups.iter().filter(|_| settled) {
+            has_had_quorum = true;
+            for group in &status.groups {
                 let Some((sender, state)) = groups.get(&group.name).zip(state(&status, group)) else { continue };
                 if state != GroupState::Fault {
                     faults.remove(&group.name);
@@ -131,8 +133,17 @@ fn local_groups(config: &Config) -> impl Iterator<Item = &Group> {
 /// Returns a group's state on this node, or `None` during a transition.
 fn state(status: &StatusReport, group: &GroupStatus) -> Option<GroupState> {
     if group.owner.as_ref() == Some(&status.node) {
-        let lost = (!status.lease.held).then_some(GroupState::Fault);
-        return if group.serving_here { Some(GroupState::Owner) } else { lost };
+        if !status.lease.held {
+            return Some(GroupState::Fault);
+        }
+        return match status.state_of(group) {
+            // The script may be what starts the service, or what makes the node reachable.
+            Service::Serving | Service::Starting | Service::Unreachable if group.serving_here => {
+                Some(GroupState::Owner)
+            }
+            // The group will either recover here or leave this node.
+            _ => None,
+        };
     }
     // A node also refuses a group while stopping it, which is not a fault.
     let broken =

@@ -14,10 +14,16 @@ pub struct Absence {
     pub returned: bool,
     /// The whole absence if the node has returned, and otherwise the time that it was waited for.
     pub away_ns: Nanos,
+    /// Whether the absence began before the observing agent started.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_lower_bound: bool,
 }
 
 impl Absence {
     pub fn describe(self, node: &str) -> String {
+        if self.returned && self.is_lower_bound {
+            return format!("{node} returned after at least {}", brief(self.away_ns));
+        }
         let verb = if self.returned { "returned after" } else { "did not return within" };
         format!("{node} {verb} {}", brief(self.away_ns))
     }

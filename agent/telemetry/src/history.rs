@@ -12,6 +12,7 @@ use std::{
         mpsc::{Receiver, SyncSender, sync_channel},
     },
     thread,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use tokio::sync::broadcast;
@@ -20,14 +21,16 @@ use super::{
     event::Event,
     histogram::Log2Histogram,
     notice::{Notice, NoticeKind},
-    outage::{DowntimeChange, DowntimeCounter},
+    outage::DowntimeCounter,
     record::{FailoverRecord, PhaseName},
     recorder::STACK_BYTES,
 };
 use crate::absence;
 use baton_cluster::{
     entry::Cause,
-    ids::{GroupId, Nanos},
+    ids::{Epoch, GroupId, Nanos},
+    service::Change,
+    time::{Instant, nanos},
 };
 use baton_host::clock;
 
@@ -73,6 +76,8 @@ pub struct Stats {
     pub notices: BTreeMap<(NoticeKind, String, String), u64>,
     /// The total downtime of each group, including a current outage.
     pub downtime: BTreeMap<String, Nanos>,
+    /// The number of outages of each group that may have been longer than what `downtime` includes.
+    pub unmeasured_outages: BTreeMap<String, u64>,
     /// The number of rounds that moved no group.
     pub fruitless_rounds: u64,
     /// The duration of each phase, measured from the previous phase.
@@ -162,21 +167,38 @@ impl History {
 
     pub fn stats(&self) -> Stats {
         let mut state = self.state();
-        let (mut stats, now) = (state.stats.clone(), clock::now());
-        stats.downtime = state.downtime.iter_mut().map(|(id, counter)| (id.to_string(), counter.read(now))).collect();
+        let mut stats = state.stats.clone();
+        let now = Instant::from_nanos(clock::now());
+        for (id, counter) in &mut state.downtime {
+            stats.downtime.insert(id.to_string(), nanos(counter.read(now)));
+            stats.unmeasured_outages.insert(id.to_string(), counter.unmeasured);
+        }
         stats.dropped = self.0.dropped.load(Ordering::Relaxed);
         stats.unwritten = self.0.unwritten.load(Ordering::Relaxed);
         stats
     }
 
-    /// Starts the downtime counters of these groups at zero.
+    /// Starts the downtime counters of those groups that have none at zero.
     pub fn track_groups<'a>(&self, groups: impl IntoIterator<Item = &'a GroupId>) {
-        self.state().downtime.extend(groups.into_iter().map(|group| (group.clone(), DowntimeCounter::default())));
+        let mut state = self.state();
+        for group in groups {
+            state.downtime.entry(group.clone()).or_default();
+        }
     }
 
     /// Updates the downtime counter of a group.
-    pub(super) fn count_downtime(&self, group: GroupId, change: DowntimeChange) {
-        self.state().downtime.entry(group).or_default().apply(change);
+    pub(super) fn count_downtime(&self, now: Instant, group: GroupId, change: &Change) {
+        self.state().downtime.entry(group).or_default().apply(now, change);
+    }
+
+    /// Returns how long ago this member recorded that `owner` got a group in `epoch`.
+    pub fn age_of_epoch(&self, group: &str, epoch: Epoch, owner: &str) -> Option<Duration> {
+        let state = self.state();
+        let mut records = state.kept.iter().filter_map(|event| event.failover());
+        let record = records
+            .rfind(|it| it.epoch == epoch && it.group.as_deref() == Some(group) && it.to.as_deref() == Some(owner))?;
+        let until_commit = record.at(PhaseName::Committed)?.saturating_sub(record.phases.first()?.at_ns);
+        (UNIX_EPOCH + Duration::from_nanos(record.wall_ns.saturating_add(until_commit))).elapsed().ok()
     }
 
     /// Returns the counter of the recorder's dropped inputs.
@@ -227,7 +249,7 @@ impl Stats {
             self.fruitless_rounds += 1;
             return;
         }
-        *self.failovers.entry(record.cause).or_default() += 1;
+        *self.failovers.entry(record.underlying_cause()).or_default() += 1;
         self.total.add(record.total_ns);
         for phase in record.phases.iter().skip(1) {
             self.phases.entry(phase.phase).or_default().add(phase.took_ns);
@@ -304,6 +326,7 @@ mod tests {
             total_ns: 0,
             phases: Vec::new(),
             downtime_ns: None,
+            downtime_bounds: None,
             ongoing: false,
             error: None,
             operator: None,
@@ -355,6 +378,7 @@ mod tests {
             total_ns: 0,
             phases: Vec::new(),
             downtime_ns: None,
+            downtime_bounds: None,
             ongoing: false,
             error: None,
             operator: None,

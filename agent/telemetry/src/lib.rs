@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod absence;
+pub mod downtime;
 pub mod event;
 pub mod histogram;
 pub mod history;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{event::Event, notice::NoticeKind};
+use super::{downtime, event::Event, notice::NoticeKind};
 
 /// Copies of one notice are at most this far apart, in nanoseconds. This allows for some clock
 /// skew.
@@ -29,11 +29,7 @@ pub fn merge(mut events: Vec<Event>) -> Vec<Event> {
             Some(index) => {
                 let (kept, members) = &mut merged[index];
                 members.push(member);
-                if let (Event::Failover(kept), Event::Failover(copy)) = (kept, event) {
-                    kept.old_owner = kept.old_owner.max(copy.old_owner);
-                    kept.error = kept.error.take().or(copy.error);
-                    kept.operator = kept.operator.take().or(copy.operator);
-                }
+                complete(kept, event);
             }
             None => {
                 if let Some(candidates) = candidates {
@@ -46,6 +42,23 @@ pub fn merge(mut events: Vec<Event>) -> Vec<Event> {
     let mut events: Vec<Event> = merged.into_iter().map(|(event, _)| event).collect();
     events.sort_by_key(|event| (event.wall_ns(), event.seq()));
     events
+}
+
+/// Adds what only another member's copy of an event knows.
+fn complete(kept: &mut Event, copy: Event) {
+    let (Event::Failover(kept), Event::Failover(copy)) = (kept, copy) else { return };
+    // An earlier version records a figure even if it has not seen the whole outage, so only bounds are
+    // taken over.
+    if let (Some(known), Some(other)) = (kept.downtime(), copy.downtime())
+        && copy.downtime_bounds.is_some()
+        && !kept.ongoing
+        && !copy.ongoing
+    {
+        (kept.downtime_ns, kept.downtime_bounds) = downtime::to_fields(known.completed_by(other));
+    }
+    kept.old_owner = kept.old_owner.max(copy.old_owner);
+    kept.error = kept.error.take().or(copy.error);
+    kept.operator = kept.operator.take().or(copy.operator);
 }
 
 /// Whether the member that recorded the event is the one that knows most about it.

@@ -209,6 +209,8 @@ impl Scrape {
             None,
             by(|g| flag(g.serving)),
         )?;
+        let states = groups().map(|g| ([("group", &*g.name), ("state", g.state.as_str())], 1.0));
+        out.gauges("group_state", "Whether the group is served anywhere, and if not, why (always 1)", None, states)?;
         out.gauges(
             "group_at_risk",
             "Whether one more failure would stop the group or leave it on a node that is not ready",
@@ -331,11 +333,17 @@ impl Scrape {
         )?;
         out.family(
             "group_downtime",
-            "Time during which the group was not served, as seen by this member",
+            "Time during which this member knows that the group was not served",
             Some(Unit::Seconds),
             MetricType::Counter,
             self.snapshot.groups.iter().map(|g| ([("group", &*g.name)], stats.downtime.get(&g.name).copied())),
             |downtime, e| ConstCounter::new(seconds(downtime.unwrap_or(0))).encode(e),
+        )?;
+        let unmeasured = |name: &str| stats.unmeasured_outages.get(name).copied().unwrap_or(0);
+        out.counters(
+            "group_unmeasured_outages",
+            "Outages that may have been longer than the time that the downtime counter includes",
+            self.snapshot.groups.iter().map(|g| ([("group", &*g.name)], unmeasured(&g.name))),
         )?;
         let labels = |(what, group, resource): &(NoticeKind, String, String)| {
             [("event", what.as_str().to_owned()), ("group", group.clone()), ("resource", resource.clone())]

@@ -8,14 +8,18 @@ use tracing::field::display;
 
 pub use self::kind::NoticeKind;
 use super::timestamp::{format_millis, format_minute};
-use crate::absence::OwnerAbsence;
+use crate::{
+    absence::OwnerAbsence,
+    downtime::{self, DowntimeBounds},
+};
 use baton_cluster::{
     command::ClusterEvent,
     entry::{AdminFlag, Directive, Scope, VotersEntry},
     ids::{GroupId, Nanos, VoterId},
+    service::Downtime,
     time::WallTime,
 };
-use baton_config::duration::{self, brief};
+use baton_config::duration;
 
 /// The `action` of notices about a health check.
 pub const CHECK: &str = "check";
@@ -48,6 +52,9 @@ pub struct Notice {
     /// The time during which clients were not served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub downtime_ns: Option<Nanos>,
+    /// What is known about the downtime, if it was not measured exactly.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub downtime_bounds: Option<DowntimeBounds>,
     /// The user who gave the command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operator: Option<String>,
@@ -81,6 +88,7 @@ impl Notice {
             action,
             text,
             downtime_ns: None,
+            downtime_bounds: None,
             operator: None,
             old_owner: None,
         }
@@ -191,6 +199,11 @@ impl Notice {
         Some(Self { node, ..Self::new(NoticeKind::MembersChanged, text) })
     }
 
+    /// For how long clients were not served, if the event is about that.
+    pub fn downtime(&self) -> Option<Downtime> {
+        downtime::from_fields(self.downtime_ns, self.downtime_bounds)
+    }
+
     /// Formats the notice as one line, with its member, sequence number and time.
     pub fn render(&self) -> String {
         format!("{}#{} {} {}", self.recorded_by, self.seq, format_millis(self.wall_ns), self.line())
@@ -205,12 +218,12 @@ impl Notice {
     /// Writes the notice to the agent log.
     pub(crate) fn log(&self) {
         let (title, path) = (self.title(), self.path());
-        let group = self.group.as_deref().filter(|_| path.is_none()).map(display);
+        let group = if path.is_some() { None } else { self.group.as_deref().map(display) };
         let resource = path.as_deref().map(display);
         let local = (!self.kind.is_cluster_wide()).then_some(&*self.recorded_by);
         let node = self.node.as_deref().or(local).map(display);
         let action = self.action.as_deref().filter(|action| *action != CHECK).map(display);
-        let (downtime, user) = (self.downtime_ns.map(brief), self.operator.as_deref());
+        let (downtime, user) = (self.downtime().map(downtime::describe), self.operator.as_deref());
         let text = (!self.text.is_empty()).then_some(&*self.text);
         if matches!(self.kind, NoticeKind::QuorumLost | NoticeKind::ReloadFailed) {
             tracing::warn!(target: "baton::event", node, error = text, "{title}");
@@ -322,7 +335,10 @@ impl Notice {
             }
             NoticeKind::OutageEnded => {
                 let subject = self.group.as_ref().map_or_else(String::new, |group| format!(" for {group}"));
-                format!("{title}{subject}, downtime {}", brief(self.downtime_ns.unwrap_or(0)))
+                format!(
+                    "{title}{subject}, downtime {}",
+                    downtime::describe(self.downtime().unwrap_or(Downtime::UNKNOWN))
+                )
             }
         }
     }

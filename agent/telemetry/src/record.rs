@@ -9,12 +9,15 @@ use serde::{Deserialize, Serialize};
 pub use self::phase::{Phase, PhaseName};
 use crate::{
     absence::Absence,
+    downtime::{self, DowntimeBounds},
     timeline::{Bar, Stage},
     timestamp::format_millis,
 };
 use baton_cluster::{
     entry::{Cause, MoveReason},
     ids::{Epoch, Nanos},
+    service::Downtime,
+    time::nanos,
 };
 use baton_config::duration::{self, brief};
 
@@ -47,11 +50,14 @@ pub struct FailoverRecord {
     /// time, if an operator started or stopped it, or if the downtime is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub downtime_ns: Option<Nanos>,
+    /// What is known about the downtime, if it was not measured exactly.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub downtime_bounds: Option<DowntimeBounds>,
     /// Whether the outage was still in progress when the record was written. A later event has its
     /// total.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ongoing: bool,
-    /// The resource failure that made the old owner release the group.
+    /// The failure of a resource or a check that took the group from the old owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// The user who requested the move, and on which member.
@@ -80,9 +86,23 @@ impl FailoverRecord {
         self.at(PhaseName::StartFailed).is_some() || self.ongoing && self.to.is_none()
     }
 
+    /// For how long clients were not served, if the event is about that.
+    pub fn downtime(&self) -> Option<Downtime> {
+        downtime::from_fields(self.downtime_ns, self.downtime_bounds)
+    }
+
+    /// The cause for metrics and alerts. The Raft log records an escape from a fault as a planned move.
+    pub const fn underlying_cause(&self) -> Cause {
+        match (self.cause, self.reason) {
+            (Cause::Request, MoveReason::Checks) => Cause::Resource,
+            (Cause::Request, MoveReason::Unreachable) => Cause::InterfaceDown,
+            (cause, _) => cause,
+        }
+    }
+
     /// What kind of change this was.
     pub const fn kind(&self) -> &'static str {
-        match (self.cause, &self.from, &self.to) {
+        match (self.underlying_cause(), &self.from, &self.to) {
             (_, None, _) => "start",
             (Cause::Request | Cause::Standby | Cause::Shutdown, _, None) => "stop",
             (Cause::Request | Cause::Standby | Cause::Shutdown, ..) => "switchover",
@@ -92,16 +112,23 @@ impl FailoverRecord {
 
     /// The headline: what the change meant for clients.
     pub fn outcome(&self) -> String {
-        match self.downtime_ns {
-            _ if self.group.is_none() => "no failover".to_owned(),
-            _ if self.at(PhaseName::StartFailed).is_some() => "start failed".to_owned(),
-            Some(_) if self.is_failure() => "not served".to_owned(),
-            Some(downtime) if self.ongoing => format!("downtime over {}", brief(downtime)),
-            Some(0) => "no downtime".to_owned(),
-            Some(downtime) => format!("downtime {}", brief(downtime)),
+        if self.group.is_none() {
+            return "no failover".to_owned();
+        }
+        if self.at(PhaseName::StartFailed).is_some() {
+            return "start failed".to_owned();
+        }
+        if self.is_failure() {
+            return "not served".to_owned();
+        }
+        match self.downtime() {
+            Some(so_far) if self.ongoing => format!("downtime over {}", brief(nanos(so_far.at_least()))),
+            Some(Downtime::NONE) => "no downtime".to_owned(),
+            Some(downtime) => format!("downtime {}", downtime::describe(downtime)),
             None if self.to.is_none() => "stopped".to_owned(),
             None if self.from.is_none() => "started".to_owned(),
-            None => format!("took {}", brief(self.total_ns)),
+            // An earlier version wrote the record.
+            None => "downtime unknown".to_owned(),
         }
     }
 
@@ -148,7 +175,7 @@ impl FailoverRecord {
             if !p.detail.is_empty() {
                 _ = write!(out, " ({})", p.detail);
             }
-            if let Some(term) = p.phase.protocol_term().filter(|_| verbose) {
+            if verbose && let Some(term) = p.phase.protocol_term() {
                 _ = write!(out, " [{term}]");
             }
         }
@@ -233,7 +260,7 @@ pub fn describe_cause(cause: Cause, reason: MoveReason) -> &'static str {
         Cause::Request => match reason {
             MoveReason::Requested => "an operator requested it",
             MoveReason::Failback => "it failed back to its preferred node",
-            MoveReason::Checks => "weighted checks failed on the owner",
+            MoveReason::Checks => "a check failed on the owner",
             MoveReason::Constraints => "placement constraints required it",
             MoveReason::Unreachable => "clients could not reach the owner",
             MoveReason::Expired => "a temporary move expired",

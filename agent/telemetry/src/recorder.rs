@@ -19,16 +19,19 @@ use serde::{Deserialize, Serialize};
 
 use self::assembler::{Draft, RecordAssembler, SETTLE_NS, Step};
 use super::{
+    downtime,
     history::History,
     mark::Mark,
     notice::{Notice, NoticeKind},
-    outage::{Ended, OutageTracker, ServiceState},
+    outage::{Ended, OutageTracker},
     record::{FailoverRecord, Phase, PhaseName},
 };
 use baton_cluster::{
     command::ClusterEvent,
     entry::{Cause, MoveReason},
-    ids::{Epoch, GroupId, MILLISECOND, Nanos, VoterId},
+    ids::{GroupId, MILLISECOND, Nanos, VoterId},
+    service::{Change, Downtime, Standing},
+    time::Instant,
 };
 use baton_host::clock;
 
@@ -69,7 +72,7 @@ enum Input {
     Fact(ClusterEvent),
     Mark(Mark),
     Notice(Notice),
-    Service(GroupId, Epoch, ServiceState),
+    Service(GroupId, Change),
     Request(MoveRequest),
 }
 
@@ -112,9 +115,9 @@ impl Recorder {
         self.send(clock::now(), Input::Notice(notice));
     }
 
-    /// Reports that a group has been in a state since an instant of CLOCK_BOOTTIME. Never waits.
-    pub fn service(&self, since: Nanos, group: GroupId, epoch: Epoch, service: ServiceState) {
-        self.send(since, Input::Service(group, epoch, service));
+    /// Reports a result of the downtime accounting. Never waits.
+    pub fn service(&self, group: GroupId, change: Change) {
+        self.send(clock::now(), Input::Service(group, change));
     }
 
     /// Reports a command, so that the resulting records can name the operator. Never waits.
@@ -186,9 +189,9 @@ impl RecorderThread {
                     self.record_notice(at, notice);
                 }
             }
-            Input::Service(group, epoch, service) => {
-                let change = self.outages.observe(clock::now(), at, group, *epoch, service.clone());
-                self.history.count_downtime(group.clone(), change);
+            Input::Service(group, change) => {
+                self.history.count_downtime(Instant::from_nanos(at), group.clone(), change);
+                self.outages.observe(Instant::from_nanos(at), group, change.clone());
             }
             Input::Request(request) => {
                 self.requests.truncate(REQUESTS_MAX - 1);
@@ -228,26 +231,18 @@ impl RecorderThread {
         let has_record = |group: &GroupId, epoch| {
             assembler.is_open(group, epoch) || undecided.iter().any(|draft| draft.is_about(group, epoch))
         };
-        let ended = self.outages.take_unclaimed(now, has_record);
+        let ended = self.outages.take_unclaimed(Instant::from_nanos(now), has_record);
         self.report_outages(&ended);
     }
 
     fn report_outages(&self, ended: &[Ended]) {
-        let notice = |ended: &Ended| Notice {
-            downtime_ns: Some(ended.downtime),
-            ..Notice::for_group(
-                NoticeKind::OutageEnded,
-                &ended.group,
-                ended.cause.as_deref().unwrap_or("the group was starting"),
-            )
-        };
-        match ended.iter().max_by_key(|ended| ended.downtime) {
+        match ended.iter().max_by_key(|ended| ended.outage.downtime.at_least()) {
             Some(longest) if ended.len() > OUTAGES_LISTED_MAX => {
-                let one = notice(longest);
+                let one = outage_notice(longest);
                 let text = format!("{} ({} and {} other groups)", one.text, longest.group, ended.len() - 1);
-                self.record_notice(longest.at, Notice { group: None, text, ..one });
+                self.record_notice(longest.at.as_nanos(), Notice { group: None, text, ..one });
             }
-            _ => ended.iter().for_each(|ended| self.record_notice(ended.at, notice(ended))),
+            _ => ended.iter().for_each(|ended| self.record_notice(ended.at.as_nanos(), outage_notice(ended))),
         }
     }
 
@@ -266,19 +261,39 @@ impl RecorderThread {
         request.map(|(_, request)| request.operator.clone())
     }
 
+    fn take_impact(&mut self, draft: &Draft) -> Impact {
+        let Some(group) = &draft.group else { return Impact::NoOutage };
+        if draft.to.is_some()
+            && let Some(downtime) = self.outages.claim(group, draft.epoch)
+        {
+            return Impact::Ended(downtime);
+        }
+        let standing = self.outages.standing(group);
+        let has_failed = draft.to.is_none() || self.outages.start_error(group, draft.epoch).is_some();
+        let so_far = standing.downtime_so_far(Instant::from_nanos(clock::now()));
+        match standing {
+            Standing::Down { .. } => Impact::Ongoing(so_far),
+            Standing::Uncertain { .. } if has_failed => Impact::Ongoing(so_far),
+            _ if draft.from.is_some() && draft.to.is_some() => Impact::Ended(Downtime::UNKNOWN),
+            _ => Impact::NoOutage,
+        }
+    }
+
     fn finish_record(&mut self, mut draft: Draft) -> FailoverRecord {
-        let (mut downtime_ns, mut ongoing, mut error) = (None, false, None);
+        let impact = self.take_impact(&draft);
+        let (downtime_ns, downtime_bounds) = match impact {
+            Impact::NoOutage => (None, None),
+            Impact::Ongoing(so_far) => downtime::to_fields(Downtime::SinceDetection(so_far)),
+            Impact::Ended(downtime) => downtime::to_fields(downtime),
+        };
+        let mut error = None;
         if let Some(group) = &draft.group {
-            downtime_ns = draft.to.and_then(|_| self.outages.claim(group, draft.epoch));
-            if downtime_ns.is_none() {
-                downtime_ns = self.outages.ongoing(clock::now(), group);
-                ongoing = downtime_ns.is_some();
-            }
-            if draft.cause == Cause::Resource {
+            if draft.cause == Cause::Resource || draft.reason == MoveReason::Checks {
                 error = self.outages.error(group, draft.previous_epoch).map(str::to_owned);
             }
             // Only the new owner has the mark. The other members know the failure from its report.
-            if let Some(error) = draft.to.and_then(|_| self.outages.start_error(group, draft.epoch))
+            if draft.to.is_some()
+                && let Some(error) = self.outages.start_error(group, draft.epoch)
                 && draft.steps.iter().all(|step| step.phase != PhaseName::StartFailed)
             {
                 let at = draft.steps.last().map_or(0, |step| step.at);
@@ -308,12 +323,28 @@ impl RecorderThread {
             total_ns: last - first,
             phases,
             downtime_ns,
-            ongoing,
+            downtime_bounds,
+            ongoing: matches!(impact, Impact::Ongoing(_)),
             error,
             operator,
             old_owner: None,
         }
     }
+}
+
+/// What a change of owner has meant for clients by the time that its record is written.
+#[derive(Clone, Copy, Debug)]
+enum Impact {
+    /// This is a first start, or a start or stop by an operator.
+    NoOutage,
+    Ongoing(Duration),
+    Ended(Downtime),
+}
+
+fn outage_notice(ended: &Ended) -> Notice {
+    let (downtime_ns, downtime_bounds) = downtime::to_fields(ended.outage.downtime);
+    let cause = ended.outage.cause.as_deref().unwrap_or("the group was starting");
+    Notice { downtime_ns, downtime_bounds, ..Notice::for_group(NoticeKind::OutageEnded, &ended.group, cause) }
 }
 
 fn member_name(names: &BTreeMap<VoterId, Arc<str>>, v: VoterId) -> String {

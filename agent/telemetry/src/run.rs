@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use baton_cluster::ids::{Epoch, Nanos};
+use baton_cluster::{
+    ids::{Epoch, Nanos},
+    service::Resources,
+};
 
 /// The resources of a group on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +61,18 @@ pub struct BgpSession {
 }
 
 impl GroupRun {
+    /// Returns the worst state among the required resources.
+    pub fn required_resources(&self) -> Resources {
+        let mut worst = Resources::Running;
+        for resource in self.resources.iter().filter(|resource| resource.is_missing()) {
+            if matches!(resource.state, RunState::Failed | RunState::Blocked) {
+                return Resources::Failed;
+            }
+            worst = Resources::Starting;
+        }
+        worst
+    }
+
     /// Returns the announcement without which clients do not reach the group.
     pub fn unconfirmed(&self) -> Option<&AnnouncementProblem> {
         self.announcement.as_ref().filter(|problem| !problem.was_confirmed)
@@ -101,6 +116,11 @@ pub struct ResourceState {
 }
 
 impl ResourceState {
+    /// Whether the group requires the resource, and it is not running.
+    pub const fn is_missing(&self) -> bool {
+        !self.optional && !matches!(self.state, RunState::Running | RunState::Replica | RunState::Unmanaged)
+    }
+
     pub fn class(&self) -> ResourceClass {
         // These are the kinds of the versions that report no class, so the list never grows.
         self.reported_class.unwrap_or(match self.kind.as_str() {

@@ -92,7 +92,7 @@ pub fn batch_records<'a>(records: impl DoubleEndedIterator<Item = &'a FailoverRe
     let mut found: Vec<RecordBatch<'a>> = Vec::new();
     for record in records.rev() {
         let alike = |other: &FailoverRecord| {
-            (other.cause, &other.from, &other.to) == (record.cause, &record.from, &record.to)
+            (other.underlying_cause(), &other.from, &other.to) == (record.underlying_cause(), &record.from, &record.to)
                 && other.group.is_some() == record.group.is_some()
                 && other.is_failure() == record.is_failure()
                 && other.wall_ns.abs_diff(record.wall_ns) < BATCH_WINDOW_NS
@@ -100,7 +100,9 @@ pub fn batch_records<'a>(records: impl DoubleEndedIterator<Item = &'a FailoverRe
         match found.iter_mut().rev().take(4).find(|t| alike(t.record)) {
             Some(known) => {
                 known.count += 1;
-                if (record.downtime_ns, record.total_ns) > (known.record.downtime_ns, known.record.total_ns) {
+                // A downtime that was not measured may be the longest.
+                let rank = |it: &FailoverRecord| (it.downtime_bounds.is_some(), it.downtime_ns, it.total_ns);
+                if rank(record) > rank(known.record) {
                     known.record = record;
                 }
             }
@@ -146,6 +148,7 @@ mod tests {
             total_ns: phases.last().map_or(0, |last| last.1 - phases[0].1),
             phases: phases.iter().map(phase).collect(),
             downtime_ns: None,
+            downtime_bounds: None,
             ongoing: false,
             error: None,
             operator: None,

@@ -34,7 +34,7 @@ pub(super) fn problems(status: &StatusReport) -> Vec<Problem> {
 fn quorum(status: &StatusReport) -> Vec<Problem> {
     let mut found = Vec::new();
     if let Some(pair) = &status.pair {
-        let outage = || status.groups.iter().any(|group| GroupState::evaluate(status, group).is_outage());
+        let outage = || status.groups.iter().any(|group| status.state_of(group).is_outage());
         let critical = status.is_stalled() && outage();
         found.extend(pair.problems(&status.node).into_iter().map(|problem| problem.critical_if(critical)));
         found.extend(pair.tie_breaker_problems(&status.node));
@@ -94,8 +94,7 @@ fn lease(status: &StatusReport) -> Vec<Problem> {
     }
     if status.role == Role::Node && !status.lease.held {
         // The problem of a group that is down on this node already names the lease.
-        let down =
-            |g: &GroupStatus| g.owner.as_ref() == Some(node) && GroupState::evaluate(status, g) == GroupState::Down;
+        let down = |g: &GroupStatus| g.owner.as_ref() == Some(node) && status.state_of(g) == GroupState::Down;
         let owns = status.groups.iter().any(down);
         let cause = format!("{node} holds no lease, so it drops all VIP traffic");
         let next = "If this persists, check its backplane";

@@ -1,150 +1,19 @@
-//! The state and the problems of each group.
+//! The problems of each group.
 
-use serde::{Deserialize, Serialize};
-
-use super::{Problem, ProblemKind, Severity, Subject, problem::detail};
+use super::{GroupState, Problem, ProblemKind, Severity, Subject, problem::detail};
 use crate::{
     risks::Outcome,
-    status::{CheckStatus, GroupStatus, Liveness, NodeRun, PairBlocker, StatusReport, VipStatus, VoterStatus},
+    status::{CheckStatus, GroupStatus, NodeRun, StatusReport, VoterStatus},
 };
 use baton_cluster::{placement::Ineligibility, reachability::Finding};
 use baton_telemetry::{run::RunState, timestamp};
-
-/// Whether a group is served anywhere in the cluster, and if not, why.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum GroupState {
-    /// The owner serves clients.
-    Serving,
-    /// An operator stopped the group, and it has not stopped on every node yet.
-    Stopping,
-    /// An operator stopped the group.
-    Stopped,
-    /// A required resource is not running yet, or is being restarted.
-    Starting,
-    /// A required resource has failed on the owner.
-    Failed,
-    /// A resource cannot be stopped.
-    Blocked,
-    /// The previous owner must be fenced first.
-    Fencing,
-    /// The owner serves the group, but clients cannot reach a VIP.
-    Unreachable,
-    /// The group has no owner, or its owner is offline, holds no lease or has closed the gate.
-    Down,
-    /// This member cannot determine what the owner does. States of newer agents are also read as
-    /// this one.
-    #[serde(other)]
-    Unknown,
-}
-
-impl GroupState {
-    /// Evaluates one group of a report.
-    pub(crate) fn evaluate(status: &StatusReport, group: &GroupStatus) -> Self {
-        if group.stopped || status.stopped {
-            let still_running = group.owner.is_some() || group.blocked().next().is_some();
-            return if still_running { Self::Stopping } else { Self::Stopped };
-        }
-        if group.blocked().any(|(node, _)| group.owner.as_deref().is_none_or(|owner| owner == node)) {
-            return Self::Blocked;
-        }
-        if group.fence.is_some() {
-            return Self::Fencing;
-        }
-        let Some(owner) = &group.owner else { return Self::Down };
-        // An owner keeps its group in maintenance, or if the check fails on the other nodes too.
-        if group.has_obstacle(owner, Ineligibility::CheckFailed)
-            && !group.has_obstacle(owner, Ineligibility::Unreachable)
-        {
-            return Self::Failed;
-        }
-        if *owner == status.node {
-            return Self::on_this_node(status, group);
-        }
-        let Some(owner) = status.voters.iter().find(|v| v.name == *owner) else { return Self::Unknown };
-        if owner.is_unreachable() {
-            return if may_be_running(status, owner) { Self::Unknown } else { Self::Down };
-        }
-        if owner.holds_lease == Some(false) {
-            return Self::Down;
-        }
-        // Only the owner knows whether the interface that is down has a VIP of this group.
-        let uncertain =
-            owner.liveness == Liveness::Hung || group.has_obstacle(&owner.name, Ineligibility::InterfaceDown);
-        Self::from_resources(group).unwrap_or(if group.cut_off(&owner.name).is_some() {
-            Self::Unreachable
-        } else if uncertain {
-            Self::Unknown
-        } else {
-            Self::Serving
-        })
-    }
-
-    fn on_this_node(status: &StatusReport, group: &GroupStatus) -> Self {
-        if !group.serving_here {
-            return Self::Down;
-        }
-        let unreachable = group.vips.iter().any(|vip| vip.is_missing() || link_is_down(status, group, vip))
-            || group.cut_off(&status.node).is_some()
-            || group.probe.iter().any(|probe| !probe.problems.is_empty());
-        Self::from_resources(group).unwrap_or(if unreachable { Self::Unreachable } else { Self::Serving })
-    }
-
-    /// The state if a required resource is not running on the owner.
-    fn from_resources(group: &GroupStatus) -> Option<Self> {
-        let run = &group.runs.iter().find(|run| Some(&run.node) == group.owner.as_ref())?.run;
-        let any = |states: &[RunState]| run.resources.iter().any(|r| !r.optional && states.contains(&r.state));
-        if any(&[RunState::Failed, RunState::Blocked]) {
-            Some(Self::Failed)
-        } else if any(&[RunState::Starting, RunState::Stopped, RunState::Stopping]) {
-            Some(Self::Starting)
-        } else {
-            run.unconfirmed().map(|_| Self::Unreachable)
-        }
-    }
-
-    /// Whether the group should run and is known not to be served.
-    pub const fn is_outage(self) -> bool {
-        !matches!(self, Self::Serving | Self::Stopping | Self::Stopped | Self::Unknown)
-    }
-
-    /// The name of the state, as in JSON.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Serving => "serving",
-            Self::Stopping => "stopping",
-            Self::Stopped => "stopped",
-            Self::Starting => "starting",
-            Self::Failed => "failed",
-            Self::Blocked => "blocked",
-            Self::Fencing => "fencing",
-            Self::Unreachable => "unreachable",
-            Self::Down => "down",
-            Self::Unknown => "unknown",
-        }
-    }
-}
-
-/// Whether an owner that is unreachable from this member may still hold its lease.
-fn may_be_running(status: &StatusReport, owner: &VoterStatus) -> bool {
-    if let Some(pair) = &status.pair {
-        return matches!(pair.blocked_by, Some(PairBlocker::VipAnswered | PairBlocker::CutOff));
-    }
-    let mut others = status.voters.iter().filter(|v| !v.me && v.votes && v.liveness == Liveness::Alive);
-    status.lacks_majority() || others.any(|v| !v.cannot_reach.contains(&owner.name))
-}
-
-/// A routed VIP does not depend on its own interface, because the node may have another uplink.
-fn link_is_down(status: &StatusReport, group: &GroupStatus, vip: &VipStatus) -> bool {
-    group.spare_ranks.is_none() && status.interfaces.iter().any(|front| !front.up && front.device == vip.device)
-}
 
 fn group_problem(group: &GroupStatus, kind: ProblemKind, cause: String) -> Problem {
     Problem::new(kind, Subject::Group(group.name.clone()), cause)
 }
 
 pub(super) fn problems(status: &StatusReport, group: &GroupStatus) -> Vec<Problem> {
-    let state = GroupState::evaluate(status, group);
+    let state = status.state_of(group);
     let stalled = status.is_stalled();
     let mut found = failures(group, state.is_outage() && !stalled);
     if group.serving_here {
@@ -206,7 +75,12 @@ fn service(status: &StatusReport, group: &GroupStatus, state: GroupState) -> Opt
         GroupState::Down if owner.is_some_and(VoterStatus::is_unreachable) => {
             format!("{name} is not served: its owner {node} is unreachable, and the failover has not completed")
         }
+        GroupState::Down if owner.is_some_and(|owner| owner.holds_lease == Some(true)) => {
+            format!("{name} is not served: its owner {node} is releasing or stopping it")
+        }
         GroupState::Down => format!("{name} is not served: its owner {node} holds no lease"),
+        GroupState::Unreachable => format!("{name} is not served: clients cannot reach it on {node}"),
+        GroupState::Blocked => format!("{name} is not served: a resource cannot be stopped"),
         GroupState::Starting => format!("{name} is not served: its resources are not yet running on {node}"),
         GroupState::Failed => format!("{name} is not served: a required resource is not running on {node}"),
         _ => return None,
@@ -317,7 +191,7 @@ fn vips(status: &StatusReport, group: &GroupStatus, unreachable: bool) -> Vec<Pr
     let name = &group.name;
     let problem = |cause: String| group_problem(group, ProblemKind::Vip, cause);
     let mut found = Vec::new();
-    if let Some(vip) = group.vips.iter().find(|vip| link_is_down(status, group, vip)) {
+    if let Some(vip) = group.vips.iter().find(|vip| status.link_is_down(group, vip)) {
         let cause = format!("clients cannot reach {name} because {} is down", vip.device);
         found.push(problem(cause).next(format!("Run `baton explain {name}`")).critical_if(unreachable));
     }

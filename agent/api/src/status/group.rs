@@ -10,6 +10,7 @@ use baton_cluster::{
     ids::{Epoch, Nanos},
     placement::Ineligibility,
     reachability::{Finding, Verdict},
+    service::Service,
     time::WallTime,
 };
 use baton_telemetry::run::{AnnouncementProblem, GroupRun};
@@ -20,6 +21,12 @@ pub struct GroupStatus {
     /// The owner according to the Raft log.
     pub owner: Option<String>,
     pub epoch: Epoch,
+    /// The agent's verdict, which [`super::StatusReport::state_of`] reads. Earlier versions send none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<Service>,
+    /// For how long the present owner has had the group, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since_ns: Option<Nanos>,
     /// The cause of the last change of owner; `None` if the group has never had one.
     pub cause: Option<Cause>,
     /// The reason for the last planned move, if the Raft log records one.

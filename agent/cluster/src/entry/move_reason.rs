@@ -29,6 +29,11 @@ pub enum MoveReason {
 }
 
 impl MoveReason {
+    /// Whether the move escapes from a fault of the owner, which makes it a failover for operators.
+    pub const fn is_fault(self) -> bool {
+        matches!(self, Self::Checks | Self::Unreachable)
+    }
+
     #[must_use]
     pub fn is_unspecified(&self) -> bool {
         *self == Self::Unspecified

@@ -124,6 +124,8 @@ pub struct GroupMetrics {
     pub epoch: Epoch,
     /// Whether the gate on this node passes the group's packets.
     pub serving: bool,
+    /// Whether the group is served anywhere in the cluster.
+    pub state: baton_cluster::service::Service,
     /// The number of VIPs.
     pub vips: usize,
     /// The number of packets that the gate dropped, by place, such as "ingress" or "egress".

@@ -48,6 +48,7 @@ fn full_snapshot() -> (MetricsSnapshot, Stats) {
         owner: Some("lb1".into()),
         epoch: 3,
         serving: true,
+        state: baton_cluster::service::Service::Failed,
         vips: 2,
         gate_drops: vec![("ingress", 4), ("egress", 0)],
         steering: vec![("to_peer", 7)],
@@ -135,6 +136,8 @@ fn output_contains_the_expected_samples() {
         "baton_health{level=\"degraded\"} 1.0",
         "baton_health{level=\"down\"} 0.0",
         "baton_group_downtime_seconds_total{group=\"web\"} 1.5",
+        "baton_group_unmeasured_outages_total{group=\"web\"} 0",
+        "baton_group_state{group=\"web\",state=\"failed\"} 1.0",
         &format!(
             "baton_build_info{{version=\"{}\",commit=\"unknown\",cluster=\"lb\",node=\"lb1\"}} 1.0",
             version::VERSION

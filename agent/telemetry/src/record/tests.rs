@@ -19,7 +19,7 @@ fn the_headline_is_the_downtime() {
     assert_eq!(with(0, false).outcome(), "no downtime");
     assert_eq!(with(2_000_000_000, true).outcome(), "downtime over 2 s");
     assert_eq!(FailoverRecord { to: None, ..with(1, true) }.outcome(), "not served");
-    assert_eq!(record().outcome(), "took 4.7 ms", "older agents recorded no downtime");
+    assert_eq!(record().outcome(), "downtime unknown", "older agents recorded no downtime");
 }
 
 #[test]

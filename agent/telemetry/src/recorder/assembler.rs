@@ -277,7 +277,8 @@ impl RecordAssembler {
             }
             (None, None, _) => return,
             _ => {
-                let planned = self.planned.remove(group).filter(|_| matches!(cause, Cause::Request | Cause::Standby));
+                let prepared = self.planned.remove(group);
+                let planned = if matches!(cause, Cause::Request | Cause::Standby) { prepared } else { None };
                 let mut steps = from.map_or_else(Vec::new, |node| self.round_steps(node, at, cause));
                 // A stop or start without a move was requested by an operator.
                 let default_reason =

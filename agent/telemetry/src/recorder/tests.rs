@@ -3,7 +3,12 @@
 use std::{fs, io::Write as _, time::Instant};
 
 use super::*;
-use baton_cluster::entry::AdminFlag;
+use baton_cluster::{
+    entry::AdminFlag,
+    ids::Epoch,
+    service::{Outage, ServiceState},
+    time,
+};
 
 const A: VoterId = VoterId(1);
 const B: VoterId = VoterId(2);
@@ -119,8 +124,13 @@ fn observer() -> (History, Recorder, Nanos) {
     let history = History::in_memory();
     let recorder = Recorder::start(VoterId(3), names(), history.clone()).unwrap();
     let start = clock::now() - 1_000;
-    recorder.service(start, GroupId::new("web"), 1, ServiceState::Up);
+    recorder.service(GroupId::new("web"), Change::Standing(Standing::Served(1)));
     (history, recorder, start)
+}
+
+fn recovered(epoch: Epoch, downtime: Downtime) -> Change {
+    let outage = Outage { previous_epoch: Some(1), epoch, downtime, cause: Some("no quorum".into()) };
+    Change::Recovered(time::Instant::from_nanos(clock::now()), outage)
 }
 
 fn first_record(history: &History) -> FailoverRecord {
@@ -133,13 +143,15 @@ fn moved(cause: Cause) -> ClusterEvent {
 
 #[test]
 fn a_failover_reports_the_downtime_since_the_resource_failed() {
-    let ((history, recorder, start), web) = (observer(), GroupId::new("web"));
-    recorder.service(start + 100, web.clone(), 1, ServiceState::Failed("web/app: exit code 1".into()));
+    let ((history, recorder, _), web) = (observer(), GroupId::new("web"));
+    recorder.service(web.clone(), Change::Failed(1, ServiceState::Failed("web/app: exit code 1".into())));
     recorder.fact(clock::now(), moved(Cause::Resource));
-    recorder.service(start + 800, web, 2, ServiceState::Up);
+    recorder.service(web, recovered(2, Downtime::SinceDetection(Duration::from_nanos(700))));
     let record = first_record(&history);
     assert_eq!((record.downtime_ns, record.error.as_deref()), (Some(700), Some("web/app: exit code 1")));
     assert_eq!(history.stats().downtime["web"], 700);
+    history.track_groups([&GroupId::new("web")]);
+    assert_eq!(history.stats().downtime["web"], 700, "a reload keeps the counter");
 }
 
 #[test]
@@ -150,7 +162,7 @@ fn a_lossless_move_has_no_downtime_and_names_the_operator() {
     let moving = ClusterEvent::Moving { group: group.clone(), epoch: 1, to: B, ready: false, steers: true, reason };
     recorder.fact(clock::now(), moving);
     recorder.fact(clock::now(), moved(Cause::Request));
-    recorder.service(clock::now(), group, 2, ServiceState::Up);
+    recorder.service(group, recovered(2, Downtime::NONE));
     let head = first_record(&history).headline();
     assert!(head.ends_with("switchover web@2: lb1 -> lb2, no downtime, because root on lb1 requested it"), "{head}");
 }
@@ -163,7 +175,7 @@ fn a_request_that_arrives_after_its_move_still_names_the_operator() {
     recorder.fact(clock::now(), moving);
     recorder.fact(clock::now(), moved(Cause::Request));
     recorder.request(MoveRequest { operator: "root on lb1".into(), group: Some(group.clone()), standby: None });
-    recorder.service(clock::now(), group, 2, ServiceState::Up);
+    recorder.service(group, recovered(2, Downtime::NONE));
     assert_eq!(first_record(&history).operator.as_deref(), Some("root on lb1"));
 }
 
@@ -171,7 +183,9 @@ fn a_request_that_arrives_after_its_move_still_names_the_operator() {
 fn a_failed_start_is_a_failure_on_every_member() {
     let (history, recorder, start) = observer();
     recorder.fact(clock::now(), moved(Cause::Unreachable));
-    recorder.service(start + 100, GroupId::new("web"), 2, ServiceState::StartFailed("no disk".into()));
+    recorder.service(GroupId::new("web"), Change::Failed(2, ServiceState::StartFailed("no disk".into())));
+    let since = time::Instant::from_nanos(start + 100);
+    recorder.service(GroupId::new("web"), Change::Standing(Standing::Down { since }));
     let record = first_record(&history);
     assert!(record.is_failure() && record.ongoing && record.outcome() == "start failed", "{record:?}");
     assert!(history.stats().downtime["web"] >= 900, "the current outage is counted");
@@ -179,9 +193,23 @@ fn a_failed_start_is_a_failure_on_every_member() {
 
 #[test]
 fn an_outage_without_a_failover_is_an_event() {
-    let ((history, recorder, start), web) = (observer(), GroupId::new("web"));
-    recorder.service(start + 100, web.clone(), 1, ServiceState::Down("no quorum".into()));
-    recorder.service(start + 100 + 5_000 * MILLISECOND, web, 1, ServiceState::Up);
+    let ((history, recorder, _), web) = (observer(), GroupId::new("web"));
+    recorder.service(web, recovered(1, Downtime::Measured(Duration::from_secs(5))));
     let line = wait_for(|| history.since(0).first().map(|event| event.render()));
     assert!(line.ends_with("service restored for web, downtime 5 s: no quorum"), "{line}");
+}
+
+#[test]
+fn an_escape_from_a_failing_check_is_a_failover_with_unknown_downtime() {
+    let ((history, recorder, _), group) = (observer(), GroupId::new("web"));
+    let reason = MoveReason::Checks;
+    let moving = ClusterEvent::Moving { group: group.clone(), epoch: 1, to: B, ready: false, steers: true, reason };
+    recorder.fact(clock::now(), moving);
+    recorder.service(group.clone(), Change::Failed(1, ServiceState::Failed("nginx".into())));
+    recorder.fact(clock::now(), moved(Cause::Request));
+    recorder.service(group, recovered(2, Downtime::SinceDetection(Duration::ZERO)));
+    let head = first_record(&history).headline();
+    let expected = "failover web@2: lb1 -> lb2, downtime unknown, because a check failed on the owner (nginx)";
+    assert!(head.ends_with(expected), "{head}");
+    assert_eq!(history.stats().failovers[&Cause::Resource], 1);
 }

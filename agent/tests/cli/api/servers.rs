@@ -471,6 +471,8 @@ pub fn report() -> StatusReport {
         voters: vec![voter(1, "lb1", Role::Node), voter(2, "lb2", Role::Node), voter(3, "arbiter", Role::Arbiter)],
         changing: false,
         groups: vec![GroupStatus {
+            state: None,
+            since_ns: None,
             fence: None,
             outdated: Vec::new(),
             name: "web".into(),
@@ -534,6 +536,7 @@ pub fn record(epoch: u64) -> FailoverRecord {
         wall_ns: 1_735_689_599_999_000_000,
         total_ns: 71_000_000,
         downtime_ns: Some(71_000_000),
+        downtime_bounds: None,
         ongoing: false,
         error: None,
         operator: None,

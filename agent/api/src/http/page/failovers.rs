@@ -40,10 +40,9 @@ pub(super) fn render(events: &[Arc<Event>]) -> Html {
     out
 }
 
-/// The length of a record's summary bar: the downtime, or the duration if an older agent wrote the
-/// record.
+/// The length of a record's summary bar. An unknown downtime has no bar.
 fn length(record: &FailoverRecord) -> Nanos {
-    record.downtime_ns.unwrap_or(if record.from.is_some() && record.to.is_some() { record.total_ns } else { 0 })
+    record.downtime_ns.unwrap_or(0)
 }
 
 /// Draws the downtime on the scale that all summaries share.
@@ -129,7 +128,7 @@ fn phases(out: &mut Html, record: &FailoverRecord) {
     if bars.len() > PHASES_MAX {
         out.raw("<p class=\"key\">and ")
             .number(bars.len() - PHASES_MAX)
-            .raw(" shorter phases; see <code>baton events</code></p>");
+            .raw(" shorter phases; see <code>baton events --phases</code></p>");
     }
 }
 

@@ -1,0 +1,243 @@
+//! The reports about one group that this member sends and receives.
+
+use std::time::Duration;
+
+use super::{Change, GroupWatch, Stage, accounting::Evidence};
+use crate::{
+    ids::{Epoch, Incarnation, VoterId},
+    service::{
+        Downtime, Observation, Outage, Service, ServiceReport, ServiceState,
+        ledger::Ledger,
+        report::{Details, Version},
+        watch::Arrival,
+    },
+    time::{Instant, nanos},
+};
+
+/// A report of this node. Its ages are computed when it is sent.
+#[derive(Clone, Debug)]
+pub(super) struct Statement {
+    sequence: u64,
+    epoch: Epoch,
+    verdict: Service,
+    service: ServiceState,
+    /// When the group last went from served to not served, or back.
+    since: Instant,
+    ended: Option<Outage>,
+}
+
+/// A report of another member.
+#[derive(Debug)]
+pub(super) struct Received {
+    pub report: ServiceReport,
+    pub owned_since: Option<Instant>,
+    /// The sender was absent after this report. A newer one, if any, arrives by this instant.
+    doubted_until: Instant,
+}
+
+impl Received {
+    /// Whether the report still describes its sender, which has neither restarted nor just returned.
+    pub(super) fn is_current(&self, seen: &Observation<'_>, sender: VoterId) -> bool {
+        let has_restarted = self.report.version().is_some_and(|it| it.incarnation < seen.peer(sender).incarnation);
+        !has_restarted && seen.now >= self.doubted_until
+    }
+
+    fn is_repeated_by(&self, report: &ServiceReport) -> bool {
+        let known = &self.report;
+        known.version() == report.version() && known.epoch == report.epoch && known.service == report.service
+    }
+}
+
+impl GroupWatch {
+    /// The report of the present owner about its present epoch, if that owner is another member.
+    pub(super) fn owners_report(&self) -> Option<&Received> {
+        self.received.get(&self.tenure.owner?).filter(|received| received.report.epoch == self.tenure.epoch)
+    }
+
+    pub(super) fn doubt_report_of_absent_owner(&mut self, seen: &Observation<'_>) {
+        if let Some(owner) = self.tenure.owner
+            && let Some(received) = self.received.get_mut(&owner)
+            && seen.absence_of(owner).is_some()
+        {
+            received.doubted_until = seen.now + seen.precision();
+        }
+    }
+
+    pub(in crate::service) fn on_failure(&mut self, at: Instant, epoch: Epoch, failure: ServiceState) {
+        if self.ledger.served_epoch() <= Some(epoch) {
+            self.enter_failure(at, epoch, &failure);
+            self.ledger.mark_detected_late(epoch);
+        }
+        self.state(at, epoch, Service::Failed, failure, None);
+    }
+
+    fn enter_failure(&mut self, at: Instant, epoch: Epoch, service: &ServiceState) {
+        self.ledger.fail(epoch, at);
+        if let Some(cause) = service.cause() {
+            self.ledger.explain(cause);
+        }
+        // A move that follows a failure is not lossless.
+        self.verdict = Service::Down;
+        if self.stage == Stage::TakingOver {
+            self.stage = Stage::Starting;
+        }
+    }
+
+    /// Queues a report for the other members, unless it has nothing new.
+    pub(super) fn state(
+        &mut self,
+        at: Instant,
+        epoch: Epoch,
+        verdict: Service,
+        service: ServiceState,
+        ended: Option<Outage>,
+    ) {
+        let mut next = Statement { sequence: 0, epoch, verdict, service, since: at, ended };
+        if let Some(last) = &self.stated {
+            let is_same_epoch = last.epoch == epoch;
+            if is_same_epoch && last.verdict == verdict && last.service == next.service && next.ended.is_none() {
+                return;
+            }
+            next.sequence = last.sequence + 1;
+            if is_same_epoch && last.service.is_outage() && next.service.is_outage() {
+                next.since = last.since;
+            }
+        }
+        if next.service.is_failure() {
+            self.changes.push(Change::Failed(epoch, next.service.clone()));
+        }
+        self.unsent.push(next.clone());
+        self.stated = Some(next);
+    }
+
+    pub(in crate::service) fn take_new_reports(
+        &mut self,
+        now: Instant,
+        incarnation: Incarnation,
+    ) -> Vec<ServiceReport> {
+        let unsent = std::mem::take(&mut self.unsent);
+        unsent.iter().map(|statement| self.report(statement, now, incarnation)).collect()
+    }
+
+    /// Returns the last report again, while this node still owns the group.
+    pub(in crate::service) fn repeated_report(&self, now: Instant, incarnation: Incarnation) -> Option<ServiceReport> {
+        let stated = self.stated.as_ref()?;
+        if stated.epoch != self.tenure.epoch || self.tenure.owner.is_none() || self.evidence == Evidence::Off {
+            return None;
+        }
+        Some(self.report(stated, now, incarnation))
+    }
+
+    fn report(&self, statement: &Statement, now: Instant, incarnation: Incarnation) -> ServiceReport {
+        ServiceReport {
+            group: self.id.clone(),
+            epoch: statement.epoch,
+            service: statement.service.clone(),
+            for_ns: nanos(now.since(statement.since)),
+            details: Some(Details {
+                version: Version { incarnation, sequence: statement.sequence },
+                verdict: statement.verdict,
+                owned_for: self.acquired_at.map(|at| now.since(at)),
+                ended: statement.ended.clone(),
+            }),
+        }
+    }
+
+    pub(in crate::service) fn on_report(
+        &mut self,
+        seen: &Observation<'_>,
+        arrival: Arrival,
+        from: VoterId,
+        report: &ServiceReport,
+    ) {
+        let known = self.received.get(&from);
+        if report.version().is_some() && known.is_some_and(|known| known.report.version() > report.version()) {
+            return;
+        }
+        let is_new = known.is_none_or(|known| !known.is_repeated_by(report));
+        let (Arrival::Prompt(at) | Arrival::Delayed(at)) = arrival;
+        let owned_since = match (report.details.as_ref().and_then(|details| details.owned_for), known) {
+            // An instant cannot be earlier than this machine's boot.
+            (Some(age), _) if age <= at.since(Instant::BOOT) => Some(at.saturating_sub(age)),
+            // The owner forgets the time when its agent reloads.
+            (None, Some(known)) if known.report.epoch == report.epoch => known.owned_since,
+            _ => None,
+        };
+        self.received.insert(from, Received { report: report.clone(), owned_since, doubted_until: Instant::BOOT });
+
+        if is_new && report.service.is_failure() {
+            self.changes.push(Change::Failed(report.epoch, report.service.clone()));
+        }
+        if seen.core.state().must_stop(&self.id) {
+            return;
+        }
+        let since = at.saturating_sub(Duration::from_nanos(report.for_ns));
+        let is_superseded = self.ledger.served_epoch() > Some(report.epoch);
+        let is_usable = matches!(arrival, Arrival::Prompt(_)) && !is_superseded;
+        if report.service.is_outage() && is_usable {
+            self.on_reported_outage(seen, since, from, report);
+        } else if report.service == ServiceState::Up && is_new {
+            let mut own = None;
+            if is_usable {
+                own = self.measure_reported_recovery(seen, since, report);
+            } else if !is_superseded {
+                // The outage is over, but this member does not know since when.
+                self.ledger = Ledger::default();
+            }
+            self.record_reported_recovery(since, report, own);
+        }
+    }
+
+    fn on_reported_outage(&mut self, seen: &Observation<'_>, since: Instant, from: VoterId, report: &ServiceReport) {
+        let was_served = matches!(self.ledger, Ledger::Served(_));
+        if matches!(self.ledger, Ledger::Off) && !report.service.is_failure() {
+            return;
+        }
+        self.enter_failure(since, report.epoch, &report.service);
+        if was_served && self.is_detected_late(seen, from, report.verdict(), &report.service) {
+            self.ledger.mark_detected_late(report.epoch);
+        }
+    }
+
+    /// Ends the interruption in this member's ledger, and returns its own account of it.
+    fn measure_reported_recovery(
+        &mut self,
+        seen: &Observation<'_>,
+        since: Instant,
+        report: &ServiceReport,
+    ) -> Option<Outage> {
+        let is_lossless = self.verdict == Service::Serving && self.is_draining(seen);
+        self.evidence = Evidence::Nothing;
+        let mut outage = self.ledger.resume(report.epoch, since, seen.precision())?;
+        if is_lossless && !outage.is_within_epoch() {
+            outage.downtime = self.downtime_of_lossless_move(seen);
+        }
+        Some(outage)
+    }
+
+    /// Records the outage that another member has ended. `own` is this member's account of it.
+    fn record_reported_recovery(&mut self, since: Instant, report: &ServiceReport, own: Option<Outage>) {
+        // An earlier agent on this machine may have recorded it already.
+        if since < self.watched_since {
+            return;
+        }
+        let outage = match &report.details {
+            Some(details) => details.ended.clone().map(|owners| complete(owners, own)),
+            // An earlier version sends no figure, and this member may merely have lost sight of it.
+            None => own.filter(|own| own.downtime != Downtime::UNKNOWN),
+        };
+        if let Some(outage) = outage {
+            self.changes.push(Change::Recovered(since, outage));
+        }
+    }
+}
+
+/// Returns the owner's account of an outage, with what only this member has seen of it.
+fn complete(owners: Outage, own: Option<Outage>) -> Outage {
+    let Some(own) = own else { return owners };
+    let has_missed_service = owners.is_within_epoch() || owners.previous_epoch > own.previous_epoch;
+    if has_missed_service {
+        return owners;
+    }
+    Outage { downtime: owners.downtime.completed_by(own.downtime), ..owners }
+}
