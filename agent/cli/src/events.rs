@@ -1,7 +1,13 @@
 //! `baton events`: failovers, switchovers, outages and other events of the cluster.
 
-use std::io::{self, Write as _};
+mod since;
 
+use std::{
+    io::{self, Write as _},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use self::since::Since;
 use super::{
     bars,
     client::{Client, ClientError},
@@ -26,9 +32,9 @@ pub(super) struct Args {
     /// Keep printing this member's new events until interrupted
     #[arg(long)]
     follow: bool,
-    /// Show this member's events that have a higher sequence number
-    #[arg(long, value_name = "NUMBER", value_parser = sequence_number)]
-    since: Option<u64>,
+    /// Show only the events since an age (1h, 2d), a time in UTC or an event number
+    #[arg(long, value_name = "WHEN", value_parser = since::parse)]
+    since: Option<Since>,
     /// Show only failovers and switchovers; text output also includes other outages
     #[arg(long)]
     failovers: bool,
@@ -42,30 +48,45 @@ pub(super) struct Args {
     #[arg(long)]
     local: bool,
     /// Collect the events of all members (the default for text output)
-    #[arg(long, conflicts_with_all = ["local", "follow", "since"])]
+    #[arg(long, conflicts_with_all = ["local", "follow"])]
     cluster: bool,
-    /// Show every phase of the failover protocol
+    /// Show the phases of each failover, with bars on a terminal
+    #[arg(long)]
+    phases: bool,
+    /// Show the phases of each failover, including the steps of the protocol
     #[arg(long, short)]
     verbose: bool,
-}
-
-fn sequence_number(text: &str) -> Result<u64, &'static str> {
-    text.parse().map_err(|_invalid| "expected an event number, such as 12 for the event lb1#12")
 }
 
 impl Args {
     /// The arguments for `baton fence history`.
     pub(super) fn fence_history(json: bool) -> Self {
-        Self { json, fences: true, ..Self::default() }
+        Self { json, fences: true, phases: true, ..Self::default() }
     }
 
     /// Whether to collect from all members. Each member has its own sequence numbers, and scripts
     /// rely on them.
     fn is_cluster_wide(&self) -> bool {
-        self.cluster || !(self.local || self.json || self.follow || self.since.is_some())
+        self.cluster || !(self.local || self.json || self.follow || self.after_number().is_some())
+    }
+
+    fn after_number(&self) -> Option<u64> {
+        match self.since {
+            Some(Since::Number(number)) => Some(number),
+            Some(Since::Time(_)) | None => None,
+        }
+    }
+
+    fn shows_phases(&self) -> bool {
+        self.phases || self.verbose
     }
 
     fn matches(&self, event: &Event) -> bool {
+        if let Some(Since::Time(since)) = self.since
+            && UNIX_EPOCH + Duration::from_nanos(event.wall_ns()) < since
+        {
+            return false;
+        }
         let waited = |record: &FailoverRecord| record.phases.iter().any(|phase| phase.phase == PhaseName::FenceAwaited);
         let fences = [NoticeKind::NodeFenced, NoticeKind::FenceFailed];
         let fenced = matches!(event, Event::Notice(notice) if fences.contains(&notice.kind));
@@ -77,10 +98,13 @@ impl Args {
     }
 }
 
-/// Formats an event with bars on a terminal, and as plain lines elsewhere.
-fn format_event(event: &Event, terminal: Option<Terminal>, verbose: bool) -> String {
+/// Formats an event as one line, unless its phases are requested. Those have bars on a terminal.
+fn format_event(event: &Event, terminal: Option<Terminal>, args: &Args) -> String {
+    if !args.shows_phases() {
+        return event.headline();
+    }
     match (terminal, event) {
-        (_, Event::Failover(record)) if verbose => record.render_verbose(),
+        (_, Event::Failover(record)) if args.verbose => record.render_verbose(),
         (None, _) => event.render(),
         (Some(terminal), Event::Failover(record)) => bars::render(record, terminal),
         (Some(terminal), Event::Notice(_)) => terminal.wrap(&event.render(), 2),
@@ -125,6 +149,11 @@ pub(super) fn collect(client: &mut Client, local: bool) -> Result<Vec<Event>, Cl
 
 /// Prints the events, oldest first.
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
+    if args.cluster && args.after_number().is_some() {
+        let message = "--cluster cannot be used with an event number, because each member counts its own events; \
+            give --since an age or a time";
+        return Err(CliError::Usage(message.to_owned()));
+    }
     let terminal = Terminal::of_stdout();
     let mut out = io::stdout().lock();
     // Whether the previous event had several lines; `None` before the first.
@@ -133,7 +162,7 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
         if !args.matches(&event) {
             return Ok(());
         }
-        let is_multiline = event.failover().is_some();
+        let is_multiline = args.shows_phases() && event.failover().is_some();
         if args.json {
             writeln!(out, "{}", serde_json::to_string(&event).map_err(ClientError::InvalidJson)?)?;
         } else {
@@ -143,7 +172,7 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
                 } else {
                     ""
                 };
-            writeln!(out, "{gap}{}", format_event(&event, terminal, args.verbose))?;
+            writeln!(out, "{gap}{}", format_event(&event, terminal, args))?;
         }
         previous_is_multiline = Some(is_multiline);
         Ok(out.flush()?)
@@ -151,7 +180,7 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     if args.is_cluster_wide() {
         merge(collect(&mut client, false)?).into_iter().try_for_each(&mut print)?;
     } else {
-        client.send(&Request::Events { follow: args.follow, since: args.since.unwrap_or(0) })?;
+        client.send(&Request::Events { follow: args.follow, since: args.after_number().unwrap_or(0) })?;
         if args.follow {
             client.disable_read_timeout()?;
         }

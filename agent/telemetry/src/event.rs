@@ -65,6 +65,15 @@ impl Event {
         }
     }
 
+    /// Formats the event as exactly one line, even if it quotes an error that has several.
+    pub fn headline(&self) -> String {
+        let text = match self {
+            Self::Notice(notice) => notice.render(),
+            Self::Failover(record) => record.headline(),
+        };
+        text.lines().map(str::trim).collect::<Vec<_>>().join(" ")
+    }
+
     /// Formats the event as one line, followed by one line per phase for a change of owner.
     pub fn render(&self) -> String {
         match self {

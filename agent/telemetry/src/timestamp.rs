@@ -1,9 +1,9 @@
-//! Formats wall-clock times in UTC.
+//! Formats and parses wall-clock times in UTC.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use baton_cluster::time::WallTime;
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, NaiveDateTime, Utc};
 
 /// Formats nanoseconds since the Unix epoch as `2026-01-31 12:34:56.789Z`.
 pub fn format_millis(nanos: u64) -> String {
@@ -13,6 +13,22 @@ pub fn format_millis(nanos: u64) -> String {
 /// Formats a time as `2026-01-31 12:34Z`.
 pub fn format_minute(time: WallTime) -> String {
     utc(time.as_unix_seconds().saturating_mul(1_000_000_000)).format("%Y-%m-%d %H:%MZ").to_string()
+}
+
+/// Parses a date since 1970 with an optional time, such as `2026-01-31 12:34`. The time is in UTC
+/// unless it has an offset.
+pub fn parse(text: &str) -> Option<SystemTime> {
+    let (date, time) = text.split_once([' ', 'T']).unwrap_or((text, "00:00"));
+    let text = format!("{date} {time}");
+    let parsed = ["%Y-%m-%d %H:%M:%S%.f", "%Y-%m-%d %H:%M"].into_iter().find_map(|format| parse_as(&text, format))?;
+    if parsed < DateTime::UNIX_EPOCH { None } else { Some(parsed.into()) }
+}
+
+fn parse_as(text: &str, format: &str) -> Option<DateTime<Utc>> {
+    if let Ok(time) = NaiveDateTime::parse_from_str(text, format) {
+        return Some(time.and_utc());
+    }
+    Some(DateTime::parse_from_str(text, &format!("{format} %#z")).ok()?.to_utc())
 }
 
 fn utc(nanos: u64) -> DateTime<Utc> {

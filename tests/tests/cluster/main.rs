@@ -147,7 +147,7 @@ fn take_log(log: &Path) -> Result<Vec<String>> {
 /// phase is known.
 fn wait_for_events(scene: &Scene, node: usize, expected: &[&str]) -> Result<()> {
     wait::until(TIMEOUT, &format!("{expected:?} in `baton events`"), || {
-        let events = Baton::command(&scene.lab, &scene.lab.nodes[node], &["events", "--local"])?;
+        let events = Baton::command(&scene.lab, &scene.lab.nodes[node], &["events", "--local", "--phases"])?;
         Ok(expected.iter().all(|expected| events.contains(expected)))
     })
 }

@@ -163,6 +163,8 @@ fn events_are_listed_and_streamed() {
     let expected = "#1 2024-12-31 23:59:59.999Z failover web@1: lb2 -> lb1, downtime 71 ms, \
         because the owner was unreachable";
     assert!(output.contains(expected), "{output}");
+    assert_eq!(output.lines().count(), 2, "{output}");
+    let output = text(&servers.baton(&["events", "--verbose"]).stdout);
     assert!(
         output.lines().any(|l| l.contains("71ms") && l.contains("+71ms") && l.contains("gratuitous ARP sent")),
         "{output}"
@@ -191,6 +193,24 @@ fn events_are_listed_and_streamed() {
     assert_eq!(receiver.recv_timeout(limit), Ok(3));
     follower.kill().unwrap();
     follower.wait().unwrap();
+}
+
+#[test]
+fn events_are_selected_by_age_and_by_time() {
+    let servers = Servers::start();
+    servers.backend.history.add(record(1));
+    let wall_ns = baton_host::clock::unix_time().as_unix_seconds() * 1_000_000_000;
+    servers.backend.history.add(Notice { wall_ns, ..Notice::new(NoticeKind::ReloadFailed, "two\nlines".into()) });
+    for options in [&[][..], &["--json"], &["--cluster"], &["--local"]] {
+        let lines =
+            |since| text(&servers.baton(&[&["events", "--since", since], options].concat()).stdout).lines().count();
+        assert_eq!([lines("1h"), lines("2025-01-01"), lines("2024-12-31 23:59")], [1, 1, 2], "{options:?}");
+    }
+    for (since, expected) in [("soon", "expected an age"), ("1", "cannot be used with an event number")] {
+        let refused = servers.baton(&["events", "--cluster", "--since", since]);
+        assert_eq!(refused.status.code(), servers.baton(&["events", "--cluster", "--local"]).status.code());
+        assert!(text(&refused.stderr).contains(expected), "{refused:?}");
+    }
 }
 
 #[test]
