@@ -187,6 +187,17 @@ groups:
             is fenced. Run `baton group show {{ $labels.group }}` on that node.
           runbook_url: docs/troubleshooting/alerts.md#batongroupblocked
 
+      - alert: BatonNodeProblem
+        expr: |
+          (baton_problem == 1)
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has the problem {{ $labels.code }}"
+          description: Run `baton status` on any member for the cause and the next step.
+          runbook_url: docs/troubleshooting/alerts.md#batonnodeproblem
+
       - alert: BatonFenceDeviceUnusable
         expr: |
           (baton_fence_device_usable == 0)

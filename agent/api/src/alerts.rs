@@ -62,6 +62,7 @@ const ONE_FAILURE: Rule = Rule(AlertKind::NoStandby, "BatonOneFailureFromOutage"
 const FENCE_DEVICE: Rule = Rule(AlertKind::FenceDevice, "BatonFenceDeviceUnusable", "warning", 60);
 const ANNOUNCEMENT: Rule = Rule(AlertKind::NoStandby, "BatonAnnouncementUnverified", "warning", 60);
 const UNREACHABLE: Rule = Rule(AlertKind::NoStandby, "BatonNodeCutOff", "warning", 60);
+const NODE_PROBLEM: Rule = Rule(AlertKind::Problem, "BatonNodeProblem", "warning", 60);
 const CONFIGURATION: Rule = Rule(AlertKind::Configuration, "BatonConfigurationDiffers", "warning", 60);
 const FLAPPING_RULE: Rule = Rule(AlertKind::Flapping, "BatonFlapping", "warning", 0);
 const FALSE_ALARMS: Rule = Rule(AlertKind::Flapping, "BatonFalseAlarms", "warning", 0);
@@ -79,7 +80,7 @@ pub fn evaluate(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Ve
     };
     let health = Health::evaluate(report);
     let of_kind =
-        |kinds: &'static [ProblemKind]| health.problems.iter().filter(move |problem| kinds.contains(&problem.kind));
+        |kinds: &'static [ProblemKind]| health.all_problems().filter(move |problem| kinds.contains(&problem.kind));
     let mut found = Vec::new();
     if !report.quorum {
         let text = describe(of_kind(&[ProblemKind::NoQuorum, ProblemKind::NoLeader, ProblemKind::PeerMissing]));
@@ -101,8 +102,9 @@ pub fn evaluate(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Ve
     for problem in of_kind(&[ProblemKind::FenceDevice, ProblemKind::ConfigurationMismatch]) {
         match &problem.subject {
             Subject::FenceDevice(device) => {
-                let summary = format!("{} cannot use fence device {device}", report.node);
-                let labels = [("node", &*report.node), ("device", device)];
+                let node = problem.reported_by.as_deref().unwrap_or(&report.node);
+                let summary = format!("{node} cannot use fence device {device}");
+                let labels = [("node", node), ("device", device)];
                 found.push(make(&FENCE_DEVICE, &labels, summary, problem.to_string()));
             }
             Subject::Member(peer) => {
@@ -157,7 +159,30 @@ pub fn evaluate(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Ve
             text,
         )
     }));
+    for (node, problem) in node_problems(&health) {
+        let mut labels = vec![("node", node), ("code", &*problem.code)];
+        labels.extend(problem.subject.group().map(|group| ("group", group)));
+        found.push(make(&NODE_PROBLEM, &labels, problem.cause.clone(), describe(problem.with_consequences())));
+    }
     found.truncate(ALERTS_MAX);
+    found
+}
+
+/// Returns the problems that members have found on themselves, each with its member. Those that
+/// have a known cause or an alert of their own are omitted.
+pub fn node_problems(health: &Health) -> Vec<(&str, &Problem)> {
+    const WITH_OWN_ALERT: [ProblemKind; 3] =
+        [ProblemKind::FenceDevice, ProblemKind::Announcement, ProblemKind::SplitBrain];
+    let mut found = Vec::new();
+    for problem in &health.problems {
+        if let Some(node) = &problem.reported_by
+            && problem.is_on(node)
+            && problem.severity > Severity::Info
+            && !WITH_OWN_ALERT.contains(&problem.kind)
+        {
+            found.push((node.as_str(), problem));
+        }
+    }
     found
 }
 

@@ -157,7 +157,7 @@ fn notes(status: &StatusReport, health: &Health, group: &GroupStatus) -> Vec<Str
     // The first sentence and the table of members already explain a missing owner.
     let is_new = |problem: &&Problem| problem.kind != ProblemKind::NotServed || group.owner.is_some();
     let own = health.problems_of(&group.name).filter(|problem| !of_cluster(problem)).filter(is_new);
-    let problems = health.problems.iter().filter(of_cluster).chain(own);
+    let problems = health.all_problems().filter(of_cluster).chain(own);
     let mut notes: Vec<String> = problems.map(|problem| problem.cause.clone()).collect();
     let risks = status.risks.iter().filter(|risk| risk.groups.contains(&group.name));
     notes.extend(risks.map(|risk| risk.problem().cause));

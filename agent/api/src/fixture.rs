@@ -52,6 +52,7 @@ pub fn cluster_config(groups: Vec<Group>) -> ClusterConfig {
     });
     ClusterConfig {
         admin_key_file: None,
+        accepted_risks: Default::default(),
         two_nodes: false,
         pair_fencing: Default::default(),
         fence_devices: Vec::new(),
@@ -164,6 +165,7 @@ pub fn healthy() -> StatusReport {
             node_checks: Vec::new(),
             weighted_checks: Vec::new(),
             checks: Vec::new(),
+            failing_checks: Default::default(),
             flapping: BTreeMap::new(),
             probe: None,
             spare_ranks: None,
@@ -187,7 +189,8 @@ pub fn healthy() -> StatusReport {
         fence_devices: Vec::new(),
         risks: Vec::new(),
         pair: None,
-        warnings: Vec::new(),
-        advisories: Vec::new(),
+        conditions: Vec::new(),
+        findings: Vec::new(),
+        accepted_risks: Default::default(),
     }
 }

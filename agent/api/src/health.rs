@@ -4,9 +4,11 @@
 //! `baton status`, `baton explain`, `baton top`, the status page, the agent's alerts and the
 //! metrics all render a [`Health`], so they cannot disagree.
 
+mod causes;
 mod cluster;
 mod false_alarms;
 mod groups;
+pub mod local;
 mod members;
 mod problem;
 mod resources;
@@ -17,14 +19,17 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    problem::{Problem, ProblemKind, Severity, Subject},
+    problem::Problem,
     resources::{ResourceHealth, ResourceTable, resource_state},
 };
 use crate::{
     risks::Outcome,
     status::{GroupStatus, StatusReport},
 };
-pub use baton_cluster::service::Service as GroupState;
+pub use baton_cluster::{
+    health::{ProblemKind, Severity, Subject},
+    service::Service as GroupState,
+};
 
 /// The number of groups that the summary lists by name.
 const LISTED_MAX: usize = 3;
@@ -39,6 +44,17 @@ pub enum Level {
     Degraded,
     /// A group that should run is not served, or this member has no quorum.
     Down,
+}
+
+/// The verdict that a problem implies.
+impl From<Severity> for Level {
+    fn from(severity: Severity) -> Self {
+        match severity {
+            Severity::Info => Self::Ok,
+            Severity::Warning => Self::Degraded,
+            Severity::Critical => Self::Down,
+        }
+    }
 }
 
 impl Level {
@@ -60,8 +76,12 @@ pub struct Health {
     pub summary: String,
     /// All groups, in the order of the status report.
     pub groups: Vec<GroupHealth>,
-    /// The problems, most severe first. A problem that only restates another one is omitted.
+    /// The problems, most severe first. A problem that another one causes is listed under that one.
+    #[serde(serialize_with = "crate::status::released::serialize_problems")]
     pub problems: Vec<Problem>,
+    /// The problems that `accepted_risks` names. They do not affect the verdict.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub accepted: Vec<Problem>,
 }
 
 /// The health of one group.
@@ -76,17 +96,12 @@ pub struct GroupHealth {
 impl Health {
     /// Evaluates a status report.
     pub fn evaluate(status: &StatusReport) -> Self {
-        let mut problems = detect(status);
-        // The agent adds warnings that cannot be derived from the rest of the report.
-        let mut known: BTreeSet<String> = problems.iter().map(Problem::to_string).collect();
-        for warning in status.warnings.iter().filter(|warning| known.insert((*warning).clone())) {
-            let severity = if status.advisories.contains(warning) { Severity::Info } else { Severity::Warning };
-            problems.push(Problem::new(ProblemKind::Other, Subject::Cluster, warning.clone()).severity(severity));
-        }
-        problems.retain(|problem| !problem.redundant);
-        problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
+        let (accepted, problems): (Vec<_>, Vec<_>) =
+            collect(status).into_iter().partition(|problem| status.accepted_risks.contains(&*problem.code));
+        let problems = causes::group_by_cause(problems);
 
-        let serious = problems.iter().filter(|problem| problem.severity > Severity::Info);
+        let serious =
+            problems.iter().flat_map(Problem::with_consequences).filter(|problem| problem.severity > Severity::Info);
         let at_risk = status.risks.iter().flat_map(|risk| &risk.groups).map(String::as_str);
         let affected: BTreeSet<&str> = serious.filter_map(|problem| problem.subject.group()).chain(at_risk).collect();
         let evaluate_group = |group: &GroupStatus| {
@@ -100,13 +115,18 @@ impl Health {
             GroupHealth { name: group.name.clone(), state, verdict }
         };
         let groups: Vec<GroupHealth> = status.groups.iter().map(evaluate_group).collect();
-        let levels = problems.iter().map(|problem| problem.severity.level());
+        let levels = problems.iter().map(|problem| Level::from(problem.severity));
         let verdict = levels.chain(groups.iter().map(|group| group.verdict)).max().unwrap_or(Level::Ok);
-        Self { verdict, summary: summary(status, &groups, verdict), groups, problems }
+        Self { verdict, summary: summary(status, &groups, verdict), groups, problems, accepted }
     }
 
     pub const fn level(&self) -> Level {
         self.verdict
+    }
+
+    /// Every problem, whether it is a cause or a consequence.
+    pub fn all_problems(&self) -> impl Iterator<Item = &Problem> {
+        self.problems.iter().flat_map(Problem::with_consequences)
     }
 
     /// The health of the group with this name.
@@ -122,7 +142,7 @@ impl Health {
     /// The problems of one group, and the critical problems of the cluster if the group is down.
     pub fn problems_of<'a>(&'a self, group: &'a str) -> impl Iterator<Item = &'a Problem> {
         let down = self.group(group).is_some_and(|group| group.verdict == Level::Down);
-        self.problems.iter().filter(move |problem| match problem.subject.group() {
+        self.all_problems().filter(move |problem| match problem.subject.group() {
             Some(name) => name == group,
             None => down && problem.severity == Severity::Critical,
         })
@@ -137,19 +157,48 @@ impl Health {
     }
 }
 
-/// Returns all problems that follow from the fields of a report, including redundant ones.
-///
-/// The text of a problem must not depend on `risks`, `fence_devices` or the resource states of
-/// other nodes. Those are added after [`StatusReport::add_warnings`], and [`Health::evaluate`]
-/// recognizes a warning by its text.
-pub(crate) fn detect(status: &StatusReport) -> Vec<Problem> {
-    let mut problems = cluster::problems(status);
-    problems.extend(members::problems(status));
-    problems.extend(status.groups.iter().flat_map(|group| groups::problems(status, group)));
-    problems.extend(status.fence_devices.iter().filter_map(crate::status::FenceDeviceStatus::problem));
-    problems.extend(status.risks.iter().map(crate::risks::Risk::problem));
-    problems.extend(traffic::problems(status));
+/// Returns each problem of the cluster once.
+fn collect(status: &StatusReport) -> Vec<Problem> {
+    let mut reported: Vec<Problem> =
+        local::findings(status).into_iter().map(|finding| Problem::reported(finding, &status.node)).collect();
+    for published in &status.conditions {
+        if !reported.iter().any(|known| known.is_same_as(published)) {
+            reported.push(published.clone());
+        }
+    }
+    // All members then list the problems in the same order.
+    reported.sort_by(|one, other| one.reported_by.cmp(&other.reported_by));
+
+    let mut derived = cluster::problems(status);
+    derived.extend(members::problems(status));
+    derived.extend(status.groups.iter().flat_map(|group| groups::problems(status, group)));
+    derived.extend(status.risks.iter().map(crate::risks::Risk::problem));
+    derived.retain(|condition| !reported.iter().any(|known| known.is_same_as(condition)));
+
+    let mut problems: Vec<Problem> = derived.into_iter().map(Problem::from).chain(reported).collect();
+    for problem in &mut problems {
+        if problem.severity == Severity::Critical && spares_its_group(status, problem) {
+            problem.condition.severity = Severity::Warning;
+        }
+    }
     problems
+}
+
+/// Whether a problem concerns a group, and is not a reason for an outage of that group.
+fn spares_its_group(status: &StatusReport, problem: &Problem) -> bool {
+    let Some(name) = problem.subject.group() else { return false };
+    let Some(group) = status.group(name) else { return true };
+    if let Some(owner) = &group.owner
+        && !problem.nodes.is_empty()
+        && !problem.is_on(owner)
+    {
+        return true;
+    }
+    let state = status.state_of(group);
+    match problem.kind {
+        ProblemKind::Vip | ProblemKind::Unreachable | ProblemKind::Announcement => state != GroupState::Unreachable,
+        _ => !state.is_outage(),
+    }
 }
 
 fn summary(status: &StatusReport, groups: &[GroupHealth], verdict: Level) -> String {

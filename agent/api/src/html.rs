@@ -20,11 +20,7 @@ impl Html {
     /// Appends untrusted text, for an element or a quoted attribute. The output of external
     /// commands is redacted, because the page is not authenticated.
     pub fn text(&mut self, text: &str) -> &mut Self {
-        if text.contains('“') {
-            self.escape(&secrets::strip_quoted_output(text))
-        } else {
-            self.escape(text)
-        }
+        self.escape(&secrets::strip_quoted_output(text));
         self
     }
 

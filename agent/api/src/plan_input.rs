@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::status::{GroupStatus, Liveness, StatusReport, VoterStatus};
 use baton_cluster::{
+    health::eligibility::MemberFacts,
     ids::{Role, VoterId},
     placement::{
         Ineligibility, PlanInput,
@@ -59,7 +60,7 @@ fn plan_group(
         weights.filter_map(|(node, weight)| Some((shared.voter_named(node)?.id, *weight))).collect();
     Group {
         owner,
-        target: known.and_then(|g| named(&g.moving_to)).filter(|_| owner.is_some()),
+        target: if owner.is_some() { known.and_then(|g| named(&g.moving_to)) } else { None },
         running: owner.is_some(),
         ineligible: against,
         scores: group.prefer.iter().map(|(n, score)| (*n, i64::from(*score))).collect(),
@@ -94,23 +95,16 @@ fn against(
     seen: Option<&VoterStatus>,
     origin: ConfigSource,
 ) -> Vec<Ineligibility> {
-    let mut found = Vec::new();
-    let mut add_if = |condition: bool, why: Ineligibility| {
-        if condition && !found.contains(&why) {
-            found.push(why);
-        }
+    let facts = MemberFacts {
+        is_arbiter: voter.role == Role::Arbiter,
+        is_excluded: voter.role == Role::Node && !group.nodes.contains(&voter.id),
+        is_in_standby_mode: seen.is_some_and(|seen| seen.standby),
+        is_in_maintenance: seen.is_some_and(|seen| seen.maintenance),
+        is_unreachable: seen.is_some_and(VoterStatus::is_unreachable),
+        is_hung: seen.is_some_and(|seen| seen.liveness == Liveness::Hung),
+        ..MemberFacts::default()
     };
-    add_if(voter.role == Role::Arbiter, Ineligibility::Arbiter);
-    add_if(voter.role == Role::Node && !group.nodes.contains(&voter.id), Ineligibility::NotAllowed);
-    if let Some(seen) = seen {
-        add_if(seen.standby, Ineligibility::Standby);
-        add_if(seen.maintenance, Ineligibility::Maintenance);
-        add_if(matches!(seen.liveness, Liveness::Unreachable | Liveness::NeverSeen), Ineligibility::Unreachable);
-        add_if(seen.liveness == Liveness::Hung, Ineligibility::Hung);
-        // A routed group may have another uplink.
-        let needs_all = group.required_interfaces.is_all() && group.announce != config::Announce::Bgp;
-        add_if(seen.interfaces_up == Some(false) && needs_all, Ineligibility::InterfaceDown);
-    }
+    let mut found = facts.obstacles();
     // The planner recomputes the obstacles that follow from constraints.
     let applies = |why: &&Ineligibility| match why {
         Ineligibility::NoRoom | Ineligibility::Apart | Ineligibility::Without => false,
@@ -123,6 +117,10 @@ fn against(
         _ => origin == ConfigSource::Running,
     };
     let reported = known.and_then(|g| g.obstacles.get(&*voter.name)).into_iter().flatten();
-    reported.filter(applies).for_each(|w| add_if(true, *w));
+    for obstacle in reported.filter(applies) {
+        if !found.contains(obstacle) {
+            found.push(*obstacle);
+        }
+    }
     found
 }

@@ -13,15 +13,15 @@ use std::{collections::BTreeSet, fmt};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    health::{self, Problem, ProblemKind, Subject},
+    health,
     plan_input::{ConfigSource, world},
     remedy,
     status::{LinkStatus, Liveness, StatusReport, VoterStatus},
 };
 use baton_cluster::{
+    health::{Condition, Subject, catalog},
     ids::{GroupId, Role, VoterId},
     placement::{Ineligibility, PlacementReason, input::PinReason, plan},
-    timing::majority,
 };
 use baton_config::{ClusterConfig, Fence};
 
@@ -41,6 +41,23 @@ pub struct Risk {
     pub why: String,
     /// The next step; empty if only a configuration change helps.
     pub next: String,
+    #[serde(default)]
+    pub lacks: Shortage,
+    /// The members whose present state causes the risk.
+    #[serde(default)]
+    pub nodes: Vec<String>,
+}
+
+/// The kind of redundancy that is missing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Shortage {
+    Vote,
+    Fence,
+    Link,
+    #[default]
+    #[serde(other)]
+    Standby,
 }
 
 /// The effect of a failure on a group.
@@ -56,16 +73,23 @@ pub enum Outcome {
 
 impl Risk {
     /// The risk as a problem of the health model.
-    pub(crate) fn problem(&self) -> Problem {
+    pub(crate) fn problem(&self) -> Condition {
         /// The number of groups that are listed by name.
         const LISTED_MAX: usize = 4;
-        let Self { failure, groups, outcome: then, why, next } = self;
+        let Self { failure, groups, outcome: then, why, next, lacks, nodes } = self;
         let verb = match then {
             Outcome::Stops => "stop",
             Outcome::Degrades => "degrade",
         };
         let cause = format!("a failure of {failure} would {verb} {}: {why}", health::join_names(groups, LISTED_MAX));
-        Problem::new(ProblemKind::AtRisk, Subject::Cluster, cause).next(next)
+        let declaration = match lacks {
+            Shortage::Vote => &catalog::NO_SPARE_VOTE,
+            Shortage::Fence => &catalog::CANNOT_FENCE,
+            Shortage::Link => &catalog::LAST_LINK,
+            Shortage::Standby => &catalog::NO_STANDBY,
+        };
+        let condition = declaration.about(Subject::Cluster, cause).next(next);
+        Condition { nodes: nodes.clone(), item: groups.first().cloned(), ..condition }
     }
 }
 
@@ -75,19 +99,12 @@ impl fmt::Display for Risk {
     }
 }
 
-/// Adds the risks to a status, and a warning for each.
-pub fn add(shared: &ClusterConfig, status: &mut StatusReport) {
-    status.risks = risks(shared, status);
-    // Risks come first, because they can still be prevented.
-    status.warnings.splice(0..0, status.risks.iter().map(ToString::to_string));
-}
-
 /// Returns the risks of the cluster. Existing outages, such as a lost quorum or a group without an
 /// owner, are not risks.
 pub fn risks(shared: &ClusterConfig, status: &StatusReport) -> Vec<Risk> {
     let owned: Vec<String> = status.groups.iter().filter(|g| g.owner.is_some()).map(|g| g.name.clone()).collect();
     // In a two-node cluster, one node is enough once it has fenced the other.
-    let required = if status.pair.is_some() { 1 } else { majority(status.voter_count()) };
+    let required = if status.pair.is_some() { 1 } else { status.votes().required() };
     let (all, alive) = (status.voter_count(), status.online_count());
     // A standby that is cut off from the others may know no leader, although the owner still
     // serves.
@@ -102,6 +119,8 @@ pub fn risks(shared: &ClusterConfig, status: &StatusReport) -> Vec<Risk> {
             outcome: Outcome::Stops,
             why: format!("{alive} of {all} members online, {required} required"),
             next: recovery_steps(status),
+            lacks: Shortage::Vote,
+            nodes: impaired_voters(status),
         }];
     }
     let owners: BTreeSet<&str> = status.groups.iter().filter_map(|g| g.owner.as_deref()).collect();
@@ -118,6 +137,8 @@ pub fn risks(shared: &ClusterConfig, status: &StatusReport) -> Vec<Risk> {
         outcome: Outcome::Stops,
         why,
         next,
+        lacks: Shortage::Link,
+        nodes: Vec::new(),
     }));
     found
 }
@@ -135,7 +156,7 @@ fn can_vote(v: &VoterStatus) -> bool {
 fn no_majority_without(status: &StatusReport, owner: &str, required: usize) -> Option<Risk> {
     let survivors = || status.voters.iter().filter(|v| can_vote(v) && v.name != owner);
     // One survivor must lead, and reach enough of the others.
-    let reached = |leader| survivors().filter(|v| connected(leader, v)).count();
+    let reached = |leader| survivors().filter(|v| v.is_connected_to(leader)).count();
     let voters = survivors().map(reached).max().unwrap_or(0);
     let groups = status.groups.iter().filter(|g| g.owner.as_deref() == Some(owner)).map(|g| g.name.clone());
     (voters < required).then(|| Risk {
@@ -147,12 +168,16 @@ fn no_majority_without(status: &StatusReport, owner: &str, required: usize) -> O
             status.voter_count()
         ),
         next: recovery_steps(status),
+        lacks: Shortage::Vote,
+        nodes: impaired_voters(status),
     })
 }
 
-/// Whether two voters can exchange messages, according to both.
-fn connected(one: &VoterStatus, other: &VoterStatus) -> bool {
-    !one.cannot_reach.contains(&other.name) && !other.cannot_reach.contains(&one.name)
+/// Returns the voters that cannot vote, or have no contact with another one that can.
+fn impaired_voters(status: &StatusReport) -> Vec<String> {
+    let is_cut_off = |voter: &VoterStatus| status.voters.iter().any(|it| can_vote(it) && !voter.is_connected_to(it));
+    let impaired = status.voters.iter().filter(|voter| voter.votes && (!can_vote(voter) || is_cut_off(voter)));
+    impaired.map(|voter| voter.name.clone()).collect()
 }
 
 /// Returns a risk for the groups whose failover requires fencing `owner`, if no other node can
@@ -172,6 +197,8 @@ fn unfenceable_owner(shared: &ClusterConfig, status: &StatusReport, owner: &str)
         failure: owner.to_owned(),
         groups,
         outcome: Outcome::Stops,
+        lacks: Shortage::Fence,
+        nodes: others().map(|v| v.name.clone()).collect(),
         why: if uses_network {
             format!("no probe target answers {names}")
         } else {
@@ -196,7 +223,7 @@ fn recovery_steps(status: &StatusReport) -> String {
         .collect();
     let alive = || status.voters.iter().filter(|v| can_vote(v));
     let pairs = alive().flat_map(|one| alive().filter(move |other| one.id < other.id).map(move |other| (one, other)));
-    let blocked = pairs.filter(|(one, other)| !connected(one, other));
+    let blocked = pairs.filter(|(one, other)| !one.is_connected_to(other));
     let blocked =
         blocked.map(|(one, other)| format!("Check the firewall and backplane between {} and {}", one.name, other.name));
     missing.into_iter().chain(blocked).collect::<Vec<_>>().join(". ")
@@ -244,13 +271,32 @@ fn owner_failure_risks(shared: &ClusterConfig, status: &StatusReport, owner: &st
                 let why = format!("the standby {name} is not ready ({detail})");
                 (Outcome::Degrades, why, remedies(shared, id, [(node, Ineligibility::Unready)]))
             }
+            Some(node) if world.groups[id].checks.get(&node).is_some_and(|score| *score < 0) => {
+                let why = format!("a weighted check fails on the standby {}", names(node));
+                (Outcome::Degrades, why, format!("Run `baton group show {id}`"))
+            }
             Some(_) => continue,
         };
         // Groups with the same outcome and reason share one risk.
         match found.iter_mut().find(|r| r.outcome == then && r.why == why) {
             Some(risk) => risk.groups.push(id.to_string()),
             None => {
-                found.push(Risk { failure: owner.to_owned(), groups: vec![id.to_string()], outcome: then, why, next });
+                let nodes = match (place.node, &place.why) {
+                    (Some(successor), _) => vec![names(successor)],
+                    (None, PlacementReason::Pinned(_)) => vec![owner.to_owned()],
+                    (None, _) => {
+                        shared.groups[id].nodes.iter().copied().filter(|node| *node != lost).map(names).collect()
+                    }
+                };
+                found.push(Risk {
+                    failure: owner.to_owned(),
+                    groups: vec![id.to_string()],
+                    outcome: then,
+                    why,
+                    next,
+                    lacks: Shortage::Standby,
+                    nodes,
+                });
             }
         }
     }

@@ -5,12 +5,13 @@ mod fence_device;
 mod group;
 mod member;
 mod pair;
+pub(crate) mod released;
 mod service;
 mod vip;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 pub use self::{
     fence_device::FenceDeviceStatus,
@@ -19,13 +20,10 @@ pub use self::{
     pair::{PairBlocker, PairStatus},
     vip::{AddressConflict, ProbeStatus, VipStatus},
 };
-use crate::{
-    health::{self, Health, Problem},
-    risks::Risk,
-};
+use crate::{health::Problem, risks::Risk};
 use baton_cluster::{
+    health::{Condition, quorum::Quorum},
     ids::{Incarnation, Index, Nanos, Role, VoterId},
-    timing::majority,
 };
 
 /// In clusters with more groups, an overview shows only the resources of the local node.
@@ -33,8 +31,7 @@ const QUERIED_GROUPS_MAX: usize = 16;
 
 /// The cluster as one agent sees it now.
 ///
-/// Its JSON form has an additional key, `health`. That value is computed during serialization, so
-/// it always matches the other fields.
+/// Its JSON form has further keys, which are computed from these fields.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct StatusReport {
@@ -95,15 +92,18 @@ pub struct StatusReport {
     /// The BGP sessions of the routing daemon on this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub bgp_sessions: Vec<baton_telemetry::run::BgpSession>,
-    /// The groups that one more failure would affect. [`super::risks::add`] fills this in.
+    /// The groups that one more failure would affect.
     #[serde(default)]
     pub risks: Vec<Risk>,
-    /// The warnings for the operator. [`StatusReport::add_warnings`] adds those that follow from
-    /// the other fields.
-    pub warnings: Vec<String>,
-    /// The warnings that only give advice about the setup and do not affect the verdict.
+    /// The conditions that this member and the members that are online have published.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub advisories: Vec<String>,
+    pub conditions: Vec<Problem>,
+    /// What this member found while it built the report, and no other field shows.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<Condition>,
+    /// The codes of the problems that an operator has accepted in the configuration.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub accepted_risks: BTreeSet<String>,
 }
 
 impl StatusReport {
@@ -127,6 +127,16 @@ impl StatusReport {
         self.voters.iter().filter(|v| v.votes).count()
     }
 
+    /// The votes that the report shows.
+    pub fn votes(&self) -> Quorum {
+        Quorum {
+            voters: self.voter_count(),
+            online: self.online_count(),
+            has_leader: self.leader.is_some(),
+            holds_tie_breaker: self.pair.as_ref().is_some_and(|pair| pair.alone.as_ref() == Some(&self.node)),
+        }
+    }
+
     /// The leader, unless it is unreachable. Raft remembers the last leader until another one is
     /// elected.
     pub fn live_leader(&self) -> Option<&str> {
@@ -137,19 +147,13 @@ impl StatusReport {
     /// Whether this member reaches fewer members than a majority. A two-node cluster does not need
     /// one.
     pub fn lacks_majority(&self) -> bool {
-        self.pair.is_none() && self.online_count() < majority(self.voter_count())
+        self.pair.is_none() && !self.votes().has_majority()
     }
 
     /// Whether a majority is online but has no leader, as during an election.
     #[must_use]
     pub fn is_electing(&self) -> bool {
-        !self.quorum && self.online_count() >= majority(self.voter_count())
-    }
-
-    /// Whether a problem of the whole cluster already names the missing members and explains every
-    /// outage.
-    pub(crate) fn is_stalled(&self) -> bool {
-        self.lacks_majority() || self.pair.as_ref().is_some_and(|pair| pair.is_waiting(&self.node))
+        !self.quorum && self.votes().has_majority()
     }
 
     /// Whether to query the other nodes for the resource states of every group. That takes one
@@ -174,46 +178,6 @@ impl StatusReport {
         };
         let claims_lease = if v.me { self.lease.held } else { v.role == Role::Arbiter || v.holds_lease == Some(true) };
         LeaseMargin { held: v.liveness == Liveness::Alive && claims_lease, remaining_ns, heartbeat_age_ns }
-    }
-
-    /// Adds the text of every problem that follows from the report to `warnings`.
-    pub fn add_warnings(&mut self) {
-        let mut known: BTreeSet<String> = self.warnings.iter().cloned().collect();
-        let problems = health::detect(self);
-        self.warnings.extend(problems.iter().map(Problem::to_string).filter(|text| known.insert(text.clone())));
-    }
-
-    /// Adds warnings that give advice about the setup and do not affect the verdict.
-    pub fn add_advisories(&mut self, advisories: impl IntoIterator<Item = String>) {
-        for advisory in advisories {
-            self.warnings.push(advisory.clone());
-            self.advisories.push(advisory);
-        }
-    }
-
-    /// Adds the devices, and a warning for each that cannot be used.
-    pub fn add_fence_devices(&mut self, devices: Vec<FenceDeviceStatus>) {
-        self.warnings.extend(devices.iter().filter_map(FenceDeviceStatus::problem).map(|problem| problem.to_string()));
-        self.fence_devices = devices;
-    }
-}
-
-impl Serialize for StatusReport {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        #[derive(Serialize)]
-        struct WithHealth<'a> {
-            #[serde(flatten, serialize_with = "StatusReport::serialize")]
-            report: &'a StatusReport,
-            health: Health,
-        }
-        WithHealth { report: self, health: Health::evaluate(self) }.serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for StatusReport {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // This calls the inherent function that `remote = "Self"` generates.
-        Self::deserialize(deserializer)
     }
 }
 

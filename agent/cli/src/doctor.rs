@@ -12,12 +12,9 @@ use super::{
     client::Client,
     exit::{CliError, Exit, stderr_has_color},
 };
+use baton_cluster::health::catalog;
 use baton_config::{self as config, Config, duration};
 use baton_doctor::{self as doctor, Finding, Measurement, Proposal, Source, Verdict};
-
-/// How the status warning about blocked heartbeats begins. The last form comes from agents older
-/// than 0.2.0.
-const UNSENT_HEARTBEATS: [&str; 2] = ["this member cannot send heartbeats", "heartbeats of this machine are not sent"];
 
 /// Arguments of `baton doctor`.
 #[derive(Debug, clap::Args)]
@@ -56,12 +53,15 @@ pub(super) fn run(args: &Args, file: Option<&Path>) -> Result<Exit, CliError> {
     if !args.json {
         print(&findings)?;
     }
-    let measured = config.as_ref().filter(|_| args.seconds > 0).and_then(|config| {
+    let mut measured = None;
+    if args.seconds > 0
+        && let Some(config) = &config
+    {
         if !args.json {
             eprintln!("measuring latency for {} s", args.seconds);
         }
-        doctor::measure(config, Duration::from_secs(args.seconds.into()), args.false_failovers_per_year)
-    });
+        measured = doctor::measure(config, Duration::from_secs(args.seconds.into()), args.false_failovers_per_year);
+    }
     let mut out = io::stdout().lock();
     let bad = config.is_none() || findings.iter().any(|f| f.verdict == Verdict::Bad);
     if args.json {
@@ -92,12 +92,10 @@ fn connectivity_findings(config: &Config) -> Vec<Finding> {
             let remedy = "fix the cause on this machine or on that member, then check `baton status`";
             let mut found: Vec<Finding> =
                 unreachable.map(|(name, cause)| bad(format!("connection to {name}"), cause, remedy)).collect();
-            let refused = status.warnings.iter().filter(|w| UNSENT_HEARTBEATS.iter().any(|start| w.starts_with(start)));
-            found.extend(
-                refused.map(|cause| {
-                    bad("heartbeats".to_owned(), cause.clone(), "allow outgoing heartbeats in the firewall")
-                }),
-            );
+            let refused = status.findings.iter().filter(|finding| finding.is(&catalog::HEARTBEATS_NOT_SENT));
+            found.extend(refused.map(|finding| {
+                bad("heartbeats".to_owned(), finding.cause.clone(), "allow outgoing heartbeats in the firewall")
+            }));
             found
         }
         Err(error) => vec![bad(

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub(super) use self::text::render;
+pub(super) use self::text::{CONSEQUENCES_MAX, render};
 use super::{
     client::{Client, ClientError},
     exit::{CliError, Exit},
@@ -27,7 +27,7 @@ pub(super) struct Args {
     /// Print the status as JSON
     #[arg(long)]
     json: bool,
-    /// Also show the Raft term and indexes, epochs, all VIPs and link statistics
+    /// Also show resources, members, links, accepted risks, the lease and the Raft leader
     #[arg(short, long)]
     verbose: bool,
 }

@@ -21,11 +21,11 @@ use crate::{
     command::{ClusterEvent, Command},
     entry::{DrainSummary, Entry, VotersEntry, Writer},
     failover::{detector::Detector, liveness::LivenessTracker, promises::Promises, rounds::Rounds},
-    health::quorum::Quorum,
+    health::table::Table,
     ids::{Epoch, GroupId, Index, Nanos, VoterId},
     leader_duties::{LeaderDuties, membership},
     leadership::{election::Election, handover::Handover},
-    message::{Message, Report, Routing, Veto},
+    message::{Message, Report, Routing},
     mutations::Mutation,
     pair::{self, ClientProbe, ConfirmationRefused, LocalStatus, LoneStart, PairSettings, TwoNode},
     placement::{self, Explanation},
@@ -45,6 +45,7 @@ use crate::{
 use super::reachability::Reachability;
 use shutdown::Shutdown;
 
+pub use self::conditions::FailingCheck;
 pub use super::{
     admin::queue::COMMAND_TIMEOUT,
     mutations::Mutations,
@@ -53,6 +54,7 @@ pub use super::{
 };
 
 mod admin_requests;
+mod conditions;
 mod events;
 mod shutdown;
 #[cfg(test)]
@@ -82,8 +84,8 @@ pub struct Core {
     /// Commands that resulted from events since the last step.
     outbox: Vec<Command>,
     reporter: Reporter,
-    /// The warnings of this node's resources, by subject.
-    warnings: BTreeMap<String, String>,
+    /// Shared with the snapshots, because it changes rarely.
+    conditions: Arc<Table>,
     liveness: LivenessTracker,
     two_node: TwoNode,
     raft: RaftView,
@@ -118,7 +120,7 @@ impl Core {
             proposals,
             outbox: Vec::new(),
             reporter: Reporter::default(),
-            warnings: BTreeMap::new(),
+            conditions: Arc::default(),
             liveness: LivenessTracker::default(),
             two_node: TwoNode::default(),
             raft: RaftView::default(),
@@ -162,7 +164,8 @@ impl Core {
         let Self { settings, state, view, reports, detector, proposals, .. } = self;
         let mut out = StepOutput::new(now, commands, proposals, view.raft.leader.is_some());
         let ctx = Context { now, settings, state, view, reports, detector };
-        self.transitions.step(&ctx, releases_groups, &mut out);
+        let assessments = self.transitions.assess(&ctx, &self.conditions);
+        self.transitions.step(&ctx, &assessments, releases_groups, &mut out);
         let left = releases_groups && self.transitions.idle() && !state.owns_any(settings.me);
         let local_status =
             LocalStatus { left, is_frozen: ctx.pair().is_some_and(|pair| self.storage_requests.waits_for(pair.other)) };
@@ -174,14 +177,20 @@ impl Core {
         }
         self.storage_requests.step(&ctx, |id, epoch| self.transitions.may_use(id, epoch), &mut out);
         self.liveness.step(&ctx, &self.transitions, &mut out);
-        let report = reporting::own_report(&ctx, &self.promises, &self.transitions, self.shutdown.refuses_groups());
+        let report = reporting::own_report(
+            &ctx,
+            &self.promises,
+            &self.transitions,
+            &self.conditions,
+            &assessments,
+            self.shutdown.refuses_groups(),
+        );
         let never_fences_early = ctx.pair().is_some() && !self.two_node.may_fence_early();
         let stopped = report.stopped | if releases_groups { settings.me.bit() } else { 0 };
         let report = Report {
             never_fences_early,
             stopped,
             cannot_fence: report.cannot_fence | self.two_node.without_target_mask(),
-            warnings: self.warnings.values().cloned().collect(),
             ..report
         };
         let report = self.reporter.step(&ctx, report, &mut out);
@@ -283,6 +292,11 @@ impl Core {
                 self.transitions.keep_released(id, group.epoch);
             }
         }
+        for old in &self.settings.groups {
+            if !groups.iter().any(|new| new.id == old.id) {
+                Arc::make_mut(&mut self.conditions).forget_group(&old.id);
+            }
+        }
         Arc::make_mut(&mut self.settings).groups = groups;
     }
 
@@ -295,11 +309,6 @@ impl Core {
     /// groups (rule 5).
     pub fn is_started(&self) -> bool {
         self.context(self.now).started()
-    }
-
-    /// Returns the votes that this member could count on at the last step.
-    pub fn quorum(&self) -> Quorum {
-        self.context(self.now).quorum()
     }
 
     /// Returns the voters in the log that this machine's configuration omits or gives another role.
@@ -435,38 +444,10 @@ impl Core {
         self.transitions.drained(group, epoch, summary);
     }
 
-    /// Records whether the group's resources are ready for a takeover here. `Some` gives the reason
-    /// why they are not.
-    pub fn on_readiness(&mut self, now: Nanos, group: &GroupId, unready: Option<String>) {
-        self.wake = Some(now);
-        self.transitions.set_readiness(group, unready);
-    }
-
     /// Records whether clients can reach this node.
     pub fn on_reachability(&mut self, now: Nanos, reachability: Reachability) {
         self.wake = Some(now);
         self.transitions.reachability = reachability;
-    }
-
-    /// Sets or clears the veto with which a health check keeps the group off this node. An owner
-    /// releases a vetoed group.
-    pub fn on_veto(&mut self, now: Nanos, group: &GroupId, check: &str, veto: Option<(Veto, String)>) {
-        self.wake = Some(now);
-        self.transitions.set_veto(group, check, veto);
-    }
-
-    /// Sets or removes the warning about a subject, which this node's reports carry to the other
-    /// members.
-    pub fn on_warning(&mut self, now: Nanos, subject: &str, text: Option<String>) {
-        self.wake = Some(now);
-        self.warnings.remove(subject);
-        self.warnings.extend(text.map(|text| (subject.to_owned(), text)));
-    }
-
-    /// Records what weighted checks add to this node's score for the group.
-    pub fn on_check_weight(&mut self, now: Nanos, group: &GroupId, weight: i64) {
-        self.wake = Some(now);
-        self.transitions.set_check_weight(group, weight);
     }
 
     /// Returns the voters that report a group that they could not stop in time, as
@@ -479,12 +460,6 @@ impl Core {
     /// last report of a dead voter counts only for that voter itself, because it is never updated.
     pub fn kept_off_elsewhere(&self) -> u16 {
         reporting::kept_off_elsewhere(&self.context(self.now))
-    }
-
-    /// Records a description of the group's weighted checks that are flapping on this node.
-    pub fn on_flapping(&mut self, now: Nanos, group: &GroupId, which: Option<String>) {
-        self.wake = Some(now);
-        self.transitions.set_flapping(group, which);
     }
 
     /// Records that all resources of the group have stopped. The executor retries until it can

@@ -56,8 +56,9 @@ impl LeaderDuties {
             // The group stays where it is until it can move back.
             let request = AdminRequest::Move { group: id.clone(), to: origin, force: false };
             let paused = rounds_open || self.moves.paused_until(ctx, &id).is_some();
-            if let Some(group) =
-                ctx.state.groups.get(&id).filter(|_| !paused && validate_request(ctx, &request).is_ok())
+            if let Some(group) = ctx.state.groups.get(&id)
+                && !paused
+                && validate_request(ctx, &request).is_ok()
             {
                 propose_prepare(ctx, &id, group, origin, MoveReason::Expired, out);
             }

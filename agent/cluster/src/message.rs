@@ -1,11 +1,14 @@
 //! The messages that cores exchange over the authenticated channel, outside the log. A lost message
 //! only causes a delay.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::{
     entry::{AdminFlag, Directive},
-    ids::{GroupId, Incarnation, Index, VoterId},
+    health::Held,
+    ids::{GroupId, Incarnation, Index, Nanos, VoterId},
     protocol::Protocol,
     reachability::{Finding, Reachability},
 };
@@ -64,7 +67,7 @@ pub struct Report {
     /// arbiter.
     #[serde(rename = "front_up")]
     pub interfaces_up: bool,
-    /// If some interfaces are down, the groups that need none of them.
+    /// If some interfaces are down, the groups that the sender may run nevertheless.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "spared")]
     pub unaffected_groups: Vec<GroupId>,
@@ -82,7 +85,16 @@ pub struct Report {
     /// Whether clients can reach the sender. Where they cannot, `unready` lists the group too.
     #[serde(default, skip_serializing_if = "Reachability::is_unknown")]
     pub reachability: Reachability,
-    /// Warnings from the sender's resources. Every member shows them.
+    /// The groups for which the sender is the last choice. `checks` and `unready` list them too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub last_choice: Vec<GroupId>,
+    /// The sender's problems, which every member shows. Their effects are in the other fields.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub conditions: Arc<Vec<Held>>,
+    /// The time on the sender's clock, from which the age of its conditions follows.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub sent_at: Nanos,
+    /// The texts that agents of version 0.3 and earlier exchange in place of `conditions`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The peers to which the sender can steer packets.
@@ -97,7 +109,7 @@ pub struct Report {
     /// The protocol version that the sender supports.
     #[serde(flatten)]
     pub protocol: Protocol,
-    /// What weighted checks add to the sender's score for each group. Groups with a weight of 0 are
+    /// What conditions add to the sender's score for each group. Groups with a weight of 0 are
     /// omitted.
     #[serde(default)]
     pub checks: Vec<(GroupId, i64)>,
@@ -169,8 +181,26 @@ fn is_nobody(mask: &u16) -> bool {
     *mask == 0
 }
 
+fn is_zero(time: &Nanos) -> bool {
+    *time == 0
+}
+
 impl Report {
-    /// Whether an interface that the group needs is down on the sender.
+    pub fn veto(&self, group: &GroupId) -> Option<Veto> {
+        self.vetoes.iter().find(|(id, _)| id == group).map(|(_, veto)| *veto)
+    }
+
+    /// Returns why the sender is not ready to take over a group.
+    pub fn unready_reason(&self, group: &GroupId) -> Option<&str> {
+        self.unready.iter().find(|(id, _)| id == group).map(|(_, reason)| reason.as_str())
+    }
+
+    /// Returns what the sender's conditions add to its score for a group.
+    pub fn score(&self, group: &GroupId) -> i64 {
+        self.checks.iter().find(|(id, _)| id == group).map_or(0, |(_, score)| *score)
+    }
+
+    /// Whether the sender cannot run the group because an interface is down.
     pub fn has_interface_down(&self, group: &GroupId) -> bool {
         !self.interfaces_up && !self.unaffected_groups.contains(group)
     }
@@ -180,7 +210,7 @@ impl Report {
     pub(crate) fn is_impaired(&self, group: &GroupId) -> bool {
         self.has_interface_down(group)
             || self.reachability.of(group).finding == Finding::Silent
-            || self.vetoes.iter().any(|(id, veto)| id == group && *veto == Veto::Failed)
+            || self.veto(group) == Some(Veto::Failed)
     }
 
     /// Whether the sender refuses a group. The core keeps `refused_groups` sorted.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{
     command::Command,
     failover::promises::Promises,
+    health::{assessment::Assessments, table::Table},
     ids::{GroupId, Incarnation, Index, MILLISECOND, Nanos, Role, VoterId},
     message::{Message, Report, Routing},
     protocol::Protocol,
@@ -39,7 +40,8 @@ impl Reporter {
         let known = ctx.reports.get(&ctx.me());
         let report = Report { sequence: self.sequence, ..report };
         // A new applied index does not count as a change, because heartbeats carry the indexes.
-        let changed = known.is_none_or(|k| Report { applied: report.applied, ..k.clone() } != report);
+        let changed =
+            known.is_none_or(|k| Report { applied: report.applied, sent_at: report.sent_at, ..k.clone() } != report);
         // A peer that has restarted has lost all reports.
         let starts = ctx.view.peers.values().fold(0, |sum: Incarnation, peer| sum.wrapping_add(peer.incarnation));
         if std::mem::replace(&mut self.latest, (report.applied, starts)) != self.latest || changed {
@@ -64,12 +66,19 @@ impl Reporter {
 }
 
 /// Builds this voter's report.
-pub(super) fn own_report(ctx: &Context<'_>, promises: &Promises, transitions: &Transitions, leaving: bool) -> Report {
+pub(super) fn own_report(
+    ctx: &Context<'_>,
+    promises: &Promises,
+    transitions: &Transitions,
+    conditions: &Table,
+    assessments: &Assessments,
+    leaving: bool,
+) -> Report {
     let is_node = ctx.settings.role == Role::Node;
     // In a two-node cluster, the node that is alone assigns nothing to the other until they are a
     // pair again.
     let follows = ctx.state.peer_running_alone(ctx.me()).is_some();
-    Report {
+    let mut report = Report {
         sequence: 0,
         incarnation: ctx.incarnation(),
         unreachable: ctx.unreachable_mask(),
@@ -80,15 +89,16 @@ pub(super) fn own_report(ctx: &Context<'_>, promises: &Promises, transitions: &T
         unaffected_groups: ctx.view.unaffected_groups.clone(),
         same_configuration: !ctx.view.configuration_differs,
         refused_groups: if is_node { transitions.refused_groups(ctx) } else { Vec::new() },
-        unready: if is_node { transitions.unready(ctx) } else { Vec::new() },
-        vetoes: transitions.vetoes(ctx),
+        unready: transitions.receive_failures(ctx.now),
+        conditions: conditions.reported(),
+        sent_at: ctx.now,
+        warnings: conditions.released_warnings(),
+        flapping: conditions.released_flapping(),
         reachability: transitions.reachability.clone(),
         steers: ctx.view.steers,
         routers: ctx.view.routers.clone(),
         running: running_dependencies(ctx, transitions),
         protocol: Protocol::CURRENT,
-        checks: if is_node { transitions.checks() } else { Vec::new() },
-        flapping: if is_node { transitions.flapping() } else { Vec::new() },
         cannot_stop: if is_node { transitions.cannot_stop() } else { Vec::new() },
         disk_hangs: ctx.view.disk_hangs,
         keys: ctx.settings.keys.clone(),
@@ -98,9 +108,32 @@ pub(super) fn own_report(ctx: &Context<'_>, promises: &Promises, transitions: &T
         kept_off: ctx.view.kept_off,
         stopped: stopped_mask(ctx),
         withholds_disputed_vips: ctx.view.configuration_differs && ctx.view.withholds_disputed_vips,
-        // The core fills these in.
-        warnings: Vec::new(),
-        never_fences_early: false,
+        ..Report::default()
+    };
+    add_assessments(&mut report, ctx, assessments);
+    report
+}
+
+/// Writes this node's assessments into the fields that the leader of every version reads.
+fn add_assessments(report: &mut Report, ctx: &Context<'_>, assessments: &Assessments) {
+    for (id, assessment) in assessments {
+        if assessment.score != 0 {
+            report.checks.push((id.clone(), assessment.score));
+        }
+        if let Some(veto) = assessment.veto {
+            report.vetoes.push((id.clone(), veto));
+        }
+        if let Some(reason) = &assessment.unready
+            && report.unready_reason(id).is_none()
+        {
+            report.unready.push((id.clone(), reason.clone()));
+        }
+        if assessment.is_last_choice {
+            report.last_choice.push(id.clone());
+        }
+        if !assessment.lacks_interface && ctx.view.partly_affected.contains_key(id) {
+            report.unaffected_groups.push(id.clone());
+        }
     }
 }
 

@@ -21,8 +21,11 @@ use crate::{
     backoff::Occurrences,
     command::{Command, Electorate, GateRole},
     entry::{Cause, DrainSummary, Writer},
-    ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
-    message::Veto,
+    health::{
+        assessment::{Assessment, Assessments, Situation, assess},
+        table::Table,
+    },
+    ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, Role, VoterId},
     mutations::Mutation,
     placement,
     step::{context::Context, output::StepOutput},
@@ -70,7 +73,13 @@ impl Transitions {
 
     /// Reconciles the gates and resources with the state. Gate changes come first, then the gate
     /// index, then everything else.
-    pub(super) fn step(&mut self, ctx: &Context<'_>, shutting_down: bool, out: &mut StepOutput<'_>) {
+    pub(super) fn step(
+        &mut self,
+        ctx: &Context<'_>,
+        assessments: &Assessments,
+        shutting_down: bool,
+        out: &mut StepOutput<'_>,
+    ) {
         // A machine that no longer votes owns nothing, so whatever is left here is closed and
         // stopped. However, a replayed log may not have reached this machine's admission yet.
         // Adopted gates therefore stay unchanged until the barrier is applied or the restart helper
@@ -85,22 +94,20 @@ impl Transitions {
                 self.groups.insert(id.clone(), LocalGroup::default());
             }
         }
-        // Check results are reported only once, possibly before the group is in the log.
-        self.groups.retain(|id, local| {
-            local.stage != Stage::Stopped
-                || local.checks != 0
-                || local.flapping.is_some()
-                || !local.vetoes.is_empty()
-                || ctx.state.groups.contains_key(id)
-        });
+        self.groups.retain(|id, local| local.stage != Stage::Stopped || ctx.state.groups.contains_key(id));
         let mut actions = Actions::default();
         for (id, (epoch, role)) in std::mem::take(&mut self.adopted) {
             self.groups.entry(id.clone()).or_default().adopt(ctx, &id, epoch, role, &mut actions);
         }
+        let healthy = Assessment::default();
         let unplaceable = placement::unplaceable_groups(ctx);
         for (id, local) in &mut self.groups {
-            local.unplaceable_since = unplaceable.contains(id).then(|| local.unplaceable_since.unwrap_or(ctx.now));
-            local.step(ctx, id, shutting_down, &mut actions, out);
+            if unplaceable.contains(id) {
+                local.unplaceable_since.get_or_insert(ctx.now);
+            } else {
+                local.unplaceable_since = None;
+            }
+            local.step(ctx, id, assessments.get(id).unwrap_or(&healthy), shutting_down, &mut actions, out);
         }
         self.release_unconfigured_groups(ctx, &mut actions);
         let Actions { closes, opens, proposals, starts, stops } = actions;
@@ -176,55 +183,34 @@ impl Transitions {
         }
     }
 
-    /// Records why the resources are not ready for a takeover here, or that they are.
-    pub(super) fn set_readiness(&mut self, id: &GroupId, unready: Option<String>) {
-        self.groups.entry(id.clone()).or_default().unready = unready;
+    /// Returns the groups that could not be received here a moment ago, each with the reason.
+    pub(super) fn receive_failures(&self, now: Nanos) -> Vec<(GroupId, String)> {
+        let mut failures = Vec::new();
+        for (id, local) in &self.groups {
+            if let Some((until, reason)) = &local.receive_failure
+                && now < *until
+            {
+                failures.push((id.clone(), reason.clone()));
+            }
+        }
+        failures
     }
 
-    /// Returns the groups that are not ready for a takeover here, each with the reason.
-    pub(super) fn unready(&self, ctx: &Context<'_>) -> Vec<(GroupId, String)> {
-        let why = |id: &GroupId, local: &LocalGroup| {
-            let failed = local.veto(ctx, id).filter(|(veto, _)| *veto == Veto::Failed).map(|(_, why)| why);
-            let receive_failure =
-                local.receive_failure.as_ref().filter(|(until, _)| ctx.now < *until).map(|(_, why)| why);
-            let cut_off = Some(self.reachability.of(id)).filter(|evidence| evidence.is_unreachable());
-            failed.or(receive_failure).or(local.unready.as_ref()).or(cut_off.map(|evidence| &evidence.reason)).cloned()
-        };
-        self.groups.iter().filter_map(|(id, local)| Some((id.clone(), why(id, local)?))).collect()
-    }
-
-    /// Records or removes the veto of a health check, with its reason.
-    pub(super) fn set_veto(&mut self, id: &GroupId, check: &str, veto: Option<(Veto, String)>) {
-        let vetoes = &mut self.groups.entry(id.clone()).or_default().vetoes;
-        match veto {
-            Some(veto) => vetoes.insert(check.to_owned(), veto),
-            None => vetoes.remove(check),
-        };
-    }
-
-    /// Returns the groups that health checks keep off this node.
-    pub(super) fn vetoes(&self, ctx: &Context<'_>) -> Vec<(GroupId, Veto)> {
-        self.groups.iter().filter_map(|(id, local)| Some((id.clone(), local.veto(ctx, id)?.0))).collect()
-    }
-
-    /// Records what weighted checks add to this node's score.
-    pub(super) fn set_check_weight(&mut self, id: &GroupId, checks: i64) {
-        self.groups.entry(id.clone()).or_default().checks = checks;
-    }
-
-    /// Records which weighted checks are flapping here.
-    pub(super) fn set_flapping(&mut self, id: &GroupId, which: Option<String>) {
-        self.groups.entry(id.clone()).or_default().flapping = which;
-    }
-
-    /// Returns the groups with flapping checks.
-    pub(super) fn flapping(&self) -> Vec<(GroupId, String)> {
-        self.groups.iter().filter_map(|(id, local)| Some((id.clone(), local.flapping.clone()?))).collect()
-    }
-
-    /// Returns the groups whose weighted checks have a nonzero weight.
-    pub(super) fn checks(&self) -> Vec<(GroupId, i64)> {
-        self.groups.iter().filter(|(_, l)| l.checks != 0).map(|(id, l)| (id.clone(), l.checks)).collect()
+    /// Assesses each group that this node may run.
+    pub(super) fn assess(&self, ctx: &Context<'_>, conditions: &Table) -> Assessments {
+        let mut assessments = Assessments::new();
+        if ctx.settings.role == Role::Arbiter {
+            return assessments;
+        }
+        for group in ctx.settings.groups.iter().filter(|group| group.allows(ctx.me())) {
+            let is_running = self.groups.get(&group.id).is_some_and(|local| matches!(local.stage, Stage::Running(_)));
+            let reachability = self.reachability.of(&group.id);
+            let assessment = assess(&Situation { ctx, group, conditions, reachability, is_running });
+            if assessment != Assessment::default() {
+                assessments.insert(group.id.clone(), assessment);
+            }
+        }
+        assessments
     }
 
     fn advance(&mut self, id: &GroupId, from: Stage, to: Stage) -> bool {

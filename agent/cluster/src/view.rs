@@ -28,6 +28,8 @@ pub struct View {
     pub interfaces_up: bool,
     /// If some interfaces are down, the groups that need none of them.
     pub unaffected_groups: Vec<GroupId>,
+    /// If some interfaces are down, the groups that need one of them and can still serve clients.
+    pub partly_affected: BTreeMap<GroupId, InterfaceLoss>,
     /// The peers to which packets can be steered over the backplane now, as [`VoterId::bit`]s.
     pub steers: u16,
     /// The groups for which this node forwards stateful flows. They move without a drain.
@@ -51,10 +53,30 @@ pub struct View {
     pub tie_breaker: TieBreakerView,
 }
 
+/// What the interfaces that are down on a node mean for a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InterfaceLoss {
+    /// None of them has a VIP or a route of the group, but its service may need one, for example
+    /// to reach its backends.
+    Indirect,
+    /// Some interfaces with the group's VIPs and routes are down, and others are up.
+    Partial,
+    /// The group cannot serve any client.
+    Total,
+}
+
 impl View {
-    /// Whether an interface that the group needs is down on this machine.
+    /// Returns `None` if every interface that the group needs is up.
+    pub fn interface_loss(&self, group: &GroupId) -> Option<InterfaceLoss> {
+        if self.interfaces_up || self.unaffected_groups.contains(group) {
+            return None;
+        }
+        Some(self.partly_affected.get(group).copied().unwrap_or(InterfaceLoss::Total))
+    }
+
+    /// Whether an interface with a VIP or a route of the group is down on this machine.
     pub fn has_interface_down(&self, group: &GroupId) -> bool {
-        !self.interfaces_up && !self.unaffected_groups.contains(group)
+        matches!(self.interface_loss(group), Some(InterfaceLoss::Partial | InterfaceLoss::Total))
     }
 }
 

@@ -63,7 +63,7 @@ pub use self::{
     },
 };
 use self::{
-    cluster::{fence_device, pair_fencing, two_nodes, voters},
+    cluster::{accepted_risks, fence_device, pair_fencing, two_nodes, voters},
     parse::{
         diagnostic::{Diagnostics, Topic},
         encoding, foreign_formats, placeholders,
@@ -243,8 +243,9 @@ fn validate(
     pair_fencing.uses_network &= groups.values().all(|group| two_nodes::state_of(group).is_none());
     fence_device::check_groups(&raw.groups, &groups, &fence_devices, &voters, &mut m);
     placeholders::check(document.get_ref(), &mut m);
+    let accepted_risks = accepted_risks::read(raw.cluster.accepted_risks.as_ref(), &mut m);
     let refused = m.any_error();
-    let diagnostics = m.into_list();
+    let mut diagnostics = m.into_list();
     let (false, Some(id), Some(key)) = (refused, me, cluster.key) else {
         return Err(ConfigError::new(file, text, diagnostics));
     };
@@ -257,6 +258,7 @@ fn validate(
         two_nodes: cluster.two_nodes,
         pair_fencing,
         fence_devices,
+        accepted_risks,
         admin_key_file: raw.cluster.admin_key_file.as_ref().map(|path| path.value.clone()),
     };
     let digest = match digest::digest(&shared) {
@@ -289,15 +291,11 @@ fn validate(
         accept_changes: raw.this.accept_changes.as_ref().is_some_and(|it| it.value),
         managed_by: raw.this.managed_by.as_ref().map(|it| it.value.clone()),
     };
-    // A running agent counts votes instead, because a removed member may still have its section.
-    let texts = diagnostics
-        .iter()
-        .filter(|w| w.topic != Topic::MemberCount)
-        .map(|w| format!("{}: {}", w.message, w.help))
-        .collect();
+    let notes = diagnostics.iter().filter_map(accepted_risks::note).collect();
+    diagnostics.retain(|warning| !accepted_risks::is_accepted(warning, &shared.accepted_risks));
     let warnings = (!diagnostics.is_empty()).then(|| ConfigError::new(file, text, diagnostics));
     Ok(LoadedConfig {
-        config: Config { shared, this, key, text: SecretText(text.to_owned()), digest, warnings: texts },
+        config: Config { shared, this, key, text: SecretText(text.to_owned()), digest, warnings: notes },
         warnings,
     })
 }

@@ -5,8 +5,9 @@ use std::fmt;
 use baton_cluster::{
     core::{Core, GroupSettings, RequestRefused},
     entry::{DrainSummary, Entry, Writer},
+    health::Condition,
     ids::{CommandId, Epoch, GroupId, Index, Nanos, VoterId},
-    message::{AdminRequest, Message, Veto},
+    message::{AdminRequest, Message},
     pair::{ClientProbe, ConfirmationRefused},
     reachability::Reachability,
     state::State,
@@ -52,8 +53,8 @@ pub enum Input {
     Pair(PairEvent),
     /// Whether clients can reach this node.
     Reachability(Reachability),
-    /// Sets or clears the warning about a subject, which the other members also show.
-    Warning(String, Option<String>),
+    /// Replaces the conditions of the named source.
+    Conditions(String, Vec<Condition>),
     /// An operator's command. The reply follows when it is in the log, or is refused.
     Request(CommandId, AdminRequest, Reply<Result<(), RequestRefused>>),
     /// A storage resource needs a decision from the log (rule 11).
@@ -89,14 +90,6 @@ pub enum GroupEvent {
     Fenced(Writer, Result<String, String>),
     /// The replica on a node, outdated since this index, is in sync again.
     CaughtUp(VoterId, Index),
-    /// Why the group could not start here, or `None` if it could.
-    Readiness(Option<String>),
-    /// The named health check makes this node ineligible, or no longer does.
-    Veto(String, Option<(Veto, String)>),
-    /// What failing weighted checks add to this node's score.
-    CheckWeight(i64),
-    /// A description of the flapping checks, if there are any.
-    Flapping(Option<String>),
     /// Earlier failures no longer make this node ineligible.
     Cleanup,
 }
@@ -113,10 +106,6 @@ impl GroupEvent {
             Self::Drained(epoch, summary) => core.on_drained(now, group, epoch, summary),
             Self::Fenced(writer, outcome) => core.on_fenced(now, group, writer, outcome),
             Self::CaughtUp(node, since) => core.on_caught_up(now, group, node, since),
-            Self::Readiness(unready) => core.on_readiness(now, group, unready),
-            Self::Veto(check, veto) => core.on_veto(now, group, &check, veto),
-            Self::CheckWeight(weight) => core.on_check_weight(now, group, weight),
-            Self::Flapping(checks) => core.on_flapping(now, group, checks),
             Self::Cleanup => drop(core.cleanup(now, group)),
         }
     }

@@ -216,7 +216,7 @@ impl Node {
             Input::Group(group, event) => event.apply(core, now, &group),
             Input::Reachability(reachability) => core.on_reachability(now, reachability),
             Input::Pair(event) => event.apply(core, now),
-            Input::Warning(subject, text) => core.on_warning(now, &subject, text),
+            Input::Conditions(source, conditions) => core.on_conditions(now, &source, conditions),
             Input::Request(id, request, reply) => {
                 self.command_replies.push((id.clone(), reply));
                 core.on_command(now, id, request);

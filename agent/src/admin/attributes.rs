@@ -75,7 +75,7 @@ pub fn peers(snapshot: &Snapshot) -> Peers {
     };
     Peers {
         here: config.this.name.to_string(),
-        quorum: snapshot.view.raft.leader.is_some(),
+        quorum: snapshot.core.quorum().is_held(),
         nodes: nodes.map(|voter| (voter.name.to_string(), peer(voter.id))).collect(),
         cluster: state.attributes.cluster.clone(),
     }

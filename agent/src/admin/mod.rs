@@ -109,9 +109,8 @@ impl AdminService {
             let sessions = tokio::time::timeout(SESSIONS_TIMEOUT, baton_resources::bgp::sessions(settings)).await;
             status.bgp_sessions = sessions.ok().and_then(Result::ok).unwrap_or_default();
         }
-        risks::add(&self.config().shared, status);
-        status.add_fence_devices(self.device_tests.report());
-        status.warnings.extend(self.health.warnings());
+        status.risks = risks::risks(&self.config().shared, status);
+        status.fence_devices = self.device_tests.report();
     }
 
     /// Refuses a move to an arbiter. Returns a message if the group is already on the target.

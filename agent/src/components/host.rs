@@ -15,6 +15,7 @@ use crate::{
     observe::{
         absences::Absences,
         cluster_log::ClusterLog,
+        conditions::ConditionLog,
         config_drift::ConfigDrift,
         downtime::ServiceWatch,
         first_packet,
@@ -70,6 +71,7 @@ pub struct Components {
     pub reachability: Assessor,
     pub conflicts: Conflicts,
     pub cluster_log: ClusterLog,
+    pub condition_log: ConditionLog,
     pub scores: Scores,
     pub stale_connections: StaleConnections,
     pub recovery: ConnectionRecovery,
@@ -100,6 +102,7 @@ impl Components {
             reachability: Assessor::new(traffic),
             conflicts: Conflicts::default(),
             cluster_log: ClusterLog::default(),
+            condition_log: ConditionLog::default(),
             scores: Scores::default(),
             stale_connections: StaleConnections::default(),
             recovery: ConnectionRecovery::new(sources.recovery.clone()),
@@ -110,7 +113,7 @@ impl Components {
         }
     }
 
-    fn all(&mut self) -> [&mut dyn Component; 15] {
+    fn all(&mut self) -> [&mut dyn Component; 16] {
         [
             &mut self.lease_log,
             &mut self.absences,
@@ -121,6 +124,7 @@ impl Components {
             &mut self.reachability,
             &mut self.conflicts,
             &mut self.cluster_log,
+            &mut self.condition_log,
             &mut self.scores,
             &mut self.stale_connections,
             &mut self.recovery,
@@ -227,6 +231,7 @@ impl Host {
             match action {
                 Action::Send(to, message) => self.node.send_message(to, &message),
                 Action::Group(group, event) => self.node.send(Input::Group(group, event)),
+                Action::Publish(source, conditions) => self.node.send(Input::Conditions(source, conditions)),
                 Action::Job(job) => self.node.send_job(job),
                 Action::Emit(event) => self.node.emit(event),
                 Action::Mark(at, mark) => self.recorder.mark(at, mark),

@@ -24,6 +24,7 @@ use crate::{
 use baton_api::status::NodeRun;
 use baton_cluster::{
     command::ClusterEvent,
+    health::Condition,
     ids::{Epoch, GroupId, Nanos, VoterId},
     reachability::Reachability,
 };
@@ -64,6 +65,8 @@ pub enum Action {
     Send(VoterId, Box<PeerMessage>),
     /// Passes an event to the core.
     Group(GroupId, GroupEvent),
+    /// Replaces the conditions of the named source.
+    Publish(String, Vec<Condition>),
     /// Passes a job to a reconciler.
     Job(Job),
     /// Passes an event to the other components.

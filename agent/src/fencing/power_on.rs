@@ -13,7 +13,7 @@ use tokio::{
 use tracing::{info, warn};
 
 use crate::{health::local::LocalHealth, node::NodeHandle};
-use baton_cluster::{backoff::Backoff, ids::VoterId};
+use baton_cluster::{backoff::Backoff, health::catalog, ids::VoterId};
 use baton_config::Config;
 use baton_resources::fencing::device::{Heartbeats, PowerControl};
 
@@ -59,8 +59,7 @@ impl PowerOn {
             for node in due {
                 self.power_on(node).await;
             }
-            let errors: Vec<&str> = self.retries.values().map(|(.., error)| error.as_str()).collect();
-            self.health.set("power-on", Some(errors.join("; ")).filter(|text| !text.is_empty()));
+            self.health.set_all(&catalog::POWER_ON_FAILED, self.retries.values().map(|(.., error)| error.clone()));
             tokio::select! {
                 () = sleep(INTERVAL) => {}
                 () = self.power.pending_power_on.added() => {}
@@ -95,7 +94,7 @@ impl PowerOn {
         });
         let updated = update.await.map_err(std::io::Error::other).flatten();
         let error = updated.as_ref().err().map(|error| format!("cannot record which nodes must stay off: {error}"));
-        self.health.set("kept-off markers", error);
+        self.health.set(&catalog::KEPT_OFF_NOT_RECORDED, error);
         if let Ok(off) = updated {
             self.off_since.retain(|node, _| off.contains(node));
             for node in off {

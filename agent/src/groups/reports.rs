@@ -14,13 +14,17 @@ use crate::{
 };
 use baton_cluster::{
     core::Core,
+    health::{Condition, Subject, catalog},
     ids::{Epoch, GroupId, VoterId},
-    message::Veto,
     storage_requests::StorageRequest,
 };
+use baton_config::{Group, Probe, Resource};
 use baton_host::{clock, repeats::LogThrottle};
 use baton_node::{GroupEvent, Input};
-use baton_resources::{HealthEvent, ResourceEvent, check::CheckState};
+use baton_resources::{
+    HealthEvent, ResourceEvent,
+    check::{CheckState, node_check},
+};
 use baton_telemetry::{
     mark::Mark,
     notice::{CHECK, Notice, NoticeKind},
@@ -38,6 +42,14 @@ pub struct Translation {
 impl Translation {
     fn input(&mut self, group: &GroupId, event: GroupEvent) {
         self.inputs.push(Input::Group(group.clone(), event));
+    }
+
+    fn publish(&mut self, source: String, condition: Option<Condition>) {
+        self.inputs.push(Input::Conditions(source, Vec::from_iter(condition)));
+    }
+
+    fn publish_check(&mut self, group: &GroupId, check: &str, condition: Option<Condition>) {
+        self.publish(format!("check {group}/{check}"), condition.map(|condition| condition.item(check)));
     }
 
     fn failure(&mut self, group: &GroupId, epoch: Epoch, state: ServiceState) {
@@ -93,7 +105,9 @@ impl ReportTranslator {
                 if let Some(reason) = &unready {
                     warn!(%group, reason, "this node is not ready to take over the group");
                 }
-                out.input(&group, GroupEvent::Readiness(unready));
+                let condition =
+                    unready.map(|reason| catalog::not_ready(&group.0, &self.store.config().this.name, &reason));
+                out.publish(format!("readiness of {group}"), condition);
             }
             Report::Failed(group, epoch, reason) => {
                 error!(%group, epoch, error = reason, "group failed; releasing it");
@@ -119,7 +133,10 @@ impl ReportTranslator {
             HealthEvent::Died { status, release } => {
                 notice(NoticeKind::ResourceFailed, &status);
                 // In maintenance, a failure is only reported.
-                if let Some(epoch) = owned_epoch(core, &group).filter(|_| release && !in_maintenance(core, &group)) {
+                if let Some(epoch) = owned_epoch(core, &group)
+                    && release
+                    && !in_maintenance(core, &group)
+                {
                     let reason = format!("{resource}: {status}");
                     out.failure(&group, epoch, ServiceState::Failed(reason.clone()));
                     self.recorder.mark(clock::now(), Mark::ResourceFailed { group: group.clone(), epoch, reason });
@@ -131,8 +148,12 @@ impl ReportTranslator {
             HealthEvent::Degraded(reason) => notice(NoticeKind::ResourceUnhealthy, &reason),
             HealthEvent::Recovered => notice(NoticeKind::ResourceRecovered, ""),
             HealthEvent::Warning(text) => {
-                text.iter().for_each(|text| warn!("{text}"));
-                out.inputs.push(Input::Warning(resource, text));
+                let config = self.store.config();
+                let warning = text.map(|text| catalog::RESOURCE_WARNING.about(Subject::Cluster, text));
+                out.publish(
+                    format!("resource {resource}"),
+                    warning.map(|it| it.on(&*config.this.name).item(&resource)),
+                );
             }
             // The job below makes the reconciler report its state.
             HealthEvent::AnnouncementChanged => {}
@@ -143,7 +164,7 @@ impl ReportTranslator {
         jobs
     }
 
-    /// Removes the vetoes of the checks that no longer decide on this node's eligibility.
+    /// Clears the conditions of the checks that no longer decide on this node's eligibility.
     pub fn clear_removed_checks(&mut self, out: &mut Translation) {
         let config = self.store.config();
         let decides = |(group, name): &(GroupId, String)| {
@@ -154,7 +175,7 @@ impl ReportTranslator {
             if self.failing_checks.remove(&check) {
                 out.input(&check.0, GroupEvent::Cleanup);
             }
-            out.input(&check.0, GroupEvent::Veto(check.1.clone(), None));
+            out.publish_check(&check.0, &check.1, None);
         }
         // A removed check can never pass again, which is what would make the node eligible.
         for (group, _) in self.failing_checks.extract_if(.., |check| decides(check).is_none()) {
@@ -181,8 +202,10 @@ impl ReportTranslator {
             self.recorder.notice(Notice { action: Some(CHECK.to_owned()), ..notice });
         };
         let (key, owned, mut job) = ((group.clone(), name.to_owned()), owned_epoch(core, group), None);
-        let veto = match state {
-            CheckState::Pending => Some((Veto::Pending, String::new())),
+        let condition = match state {
+            CheckState::Pending => {
+                Some(catalog::CHECK_PENDING.about(group, format!("{group}/{name} has no result yet")))
+            }
             CheckState::Passing => {
                 let was_failing = self.failing_checks.remove(&key);
                 if follows_primary {
@@ -199,7 +222,7 @@ impl ReportTranslator {
             CheckState::Failing(reason) if follows_primary => {
                 info!(resource = %format_args!("{group}/{name}"), reason, "this node is not the primary");
                 self.failing_checks.insert(key.clone());
-                Some((Veto::NotPrimary, reason))
+                Some(catalog::NOT_PRIMARY.about(group, reason))
             }
             CheckState::Failing(error) if resource.checks_sessions() => {
                 notice(NoticeKind::ResourceUnhealthy, &error);
@@ -214,17 +237,19 @@ impl ReportTranslator {
                 let reason = format!("{name}: {error}");
                 if !decides {
                     job = Some(Job::Died(group.clone(), name.to_owned(), error));
-                } else if let Some(epoch) = owned.filter(|_| !in_maintenance(core, group)) {
+                } else if let Some(epoch) = owned
+                    && !in_maintenance(core, group)
+                {
                     out.failure(group, epoch, ServiceState::Failed(format!("health check {group}/{reason}")));
                     let mark = Mark::ResourceFailed { group: group.clone(), epoch, reason: reason.clone() };
                     self.recorder.mark(clock::now(), mark);
                 }
                 self.failing_checks.insert(key.clone());
-                Some((Veto::Failed, reason))
+                Some(failed_check(configured, resource, &config.this.name, &reason))
             }
         };
         if decides {
-            out.input(group, GroupEvent::Veto(name.to_owned(), veto));
+            out.publish_check(group, name, condition);
             self.deciding_checks.insert(key);
         }
         job
@@ -241,5 +266,19 @@ impl ReportTranslator {
             let node = self.node.clone();
             tokio::spawn(async move { node.request_storage(group, StorageRequest::Outdate { replica }).await });
         }
+    }
+}
+
+/// Returns the condition for a failing check that decides on this node's eligibility.
+fn failed_check(group: &Group, check: &Resource, node: &str, reason: &str) -> Condition {
+    let condition = catalog::check_failed(&group.id.0, node, reason);
+    let tests_a_link = node_check(check).is_some_and(|check| matches!(check.probe, Probe::Link(_)));
+    let is_exclusive = group.stop_limit().is_some();
+    if tests_a_link || is_exclusive {
+        // The service may still work, or would have to be stopped. It stays until a node is better off.
+        condition
+    } else {
+        // The operator has chosen a check that withdraws the VIPs from a service that fails it.
+        Condition { fallback: None, ..condition }
     }
 }

@@ -1,6 +1,5 @@
-//! Problems of this machine that do not stop the agent: an optional listener that cannot be
-//! opened, a data directory that is nearly full, or network settings that do not fit the VIPs.
-//! They are logged once and shown in the status.
+//! Publishes the problems of this machine that do not stop the agent, such as a data directory that
+//! is nearly full, or network settings that do not fit the VIPs.
 
 use std::{
     collections::BTreeMap,
@@ -9,10 +8,10 @@ use std::{
     time::Duration,
 };
 
-use tracing::{info, warn};
-
-use crate::lifecycle::active_config::ConfigStore;
+use crate::{lifecycle::active_config::ConfigStore, node::NodeHandle};
+use baton_cluster::health::{Condition, Declaration, catalog};
 use baton_config::Config;
+use baton_node::Input;
 
 /// The interval between checks.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -22,35 +21,45 @@ const NAMED_MAX: usize = 3;
 const BYTES_NEEDED: u64 = 10 << 20;
 const INODES_NEEDED: u64 = 16;
 
-/// The current problems, by subject.
-#[derive(Debug, Default)]
-pub struct LocalHealth(Mutex<BTreeMap<&'static str, String>>);
+/// The way into the core's table of conditions for the tasks of the main thread.
+pub struct LocalHealth {
+    name: Arc<str>,
+    node: NodeHandle,
+    /// What each source has published last, so that only a change wakes the core.
+    published: Mutex<BTreeMap<&'static str, Vec<Condition>>>,
+}
 
 impl LocalHealth {
-    /// Records the current problem with a subject, or that it has none.
-    pub fn set(&self, subject: &'static str, problem: Option<String>) {
-        let mut problems = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match (problems.remove(subject), &problem) {
-            (None, Some(problem)) => warn!(subject, %problem, "local problem detected"),
-            (Some(_), None) => info!(subject, "local problem resolved"),
-            _ => {}
+    pub fn new(name: Arc<str>, node: NodeHandle) -> Self {
+        Self { name, node, published: Mutex::default() }
+    }
+
+    /// Replaces the conditions of a source.
+    pub fn publish(&self, source: &'static str, conditions: impl IntoIterator<Item = Condition>) {
+        let conditions = Vec::from_iter(conditions);
+        let mut published = self.published.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = published.entry(source).or_default();
+        if *before != conditions {
+            before.clone_from(&conditions);
+            self.node.send(Input::Conditions(source.to_owned(), conditions));
         }
-        problems.extend(problem.map(|problem| (subject, problem)));
+    }
+
+    /// Publishes a problem of this machine, or clears it. The machine's name is added to the text.
+    pub fn set(&self, what: &Declaration, problem: Option<String>) {
+        self.publish(what.code, problem.map(|text| what.on_machine(&self.name, text)));
+    }
+
+    /// Publishes several errors as one problem, or clears it if there are none.
+    pub fn set_all(&self, what: &Declaration, errors: impl IntoIterator<Item = String>) {
+        self.set(what, errors.into_iter().reduce(|all, next| format!("{all}; {next}")));
     }
 
     /// Restores the sysctls that the VIPs need, and checks that each VIP fits its interface.
     pub fn check_network(&self, config: &Config) {
-        let joined = |problems: Vec<String>| (!problems.is_empty()).then(|| problems.join("; "));
-        self.set("sysctls", joined(baton_kernel::interfaces::enforce_sysctls(config)));
-        self.set(
-            "VIP interfaces",
-            joined(baton_resources::vip::check_local_addresses(config).into_iter().take(NAMED_MAX).collect()),
-        );
-    }
-
-    /// All current problems.
-    pub fn warnings(&self) -> Vec<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.set_all(&catalog::SYSCTLS, baton_kernel::interfaces::enforce_sysctls(config));
+        let misplaced = baton_resources::vip::check_local_addresses(config);
+        self.set_all(&catalog::VIP_INTERFACE, misplaced.into_iter().take(NAMED_MAX));
     }
 }
 
@@ -60,7 +69,7 @@ pub async fn monitor(health: Arc<LocalHealth>, store: ConfigStore) {
     loop {
         let (health, config) = (Arc::clone(&health), store.config());
         let check = move || {
-            health.set("data directory", space_problem(&config.this.data_dir));
+            health.set(&catalog::DATA_DIRECTORY, space_problem(&config.this.data_dir));
             health.check_network(&config);
         };
         drop(tokio::task::spawn_blocking(check).await);

@@ -1,5 +1,6 @@
 //! Checks of this node that lower its score or raise a warning, without failing a group.
 
+pub mod findings;
 pub mod local;
 pub mod own_addresses;
 pub mod scores;

@@ -1,8 +1,6 @@
-//! Turns the results of the weighted checks into one score adjustment per group, for the core.
+//! Turns the results of the weighted checks into conditions.
 
 use std::collections::BTreeMap;
-
-use tracing::{info, warn};
 
 use super::{
     own_addresses::OwnAddresses,
@@ -10,9 +8,11 @@ use super::{
 };
 use crate::components::{Action, Component, Context, Event};
 use baton_api::status::CheckStatus;
-use baton_cluster::ids::{GroupId, Nanos};
+use baton_cluster::{
+    health::{Condition, catalog},
+    ids::{GroupId, Nanos},
+};
 use baton_config::{Group, Track, duration};
-use baton_node::GroupEvent;
 
 /// A group and the name of one of its weighted checks.
 type CheckId = (GroupId, String);
@@ -40,37 +40,54 @@ impl Scores {
         group.tracks.iter().filter_map(failed).chain(self.own_addresses.failed_check(&group.id)).collect()
     }
 
-    fn record(&mut self, CheckResult { group, name, outcome, flaps, adjustment }: CheckResult, node: &str) {
-        let check = (group.clone(), name.clone());
+    fn record(&mut self, CheckResult { group, name, outcome, flaps, adjustment }: CheckResult) {
+        let check = (group, name);
         self.adjustments.remove(&check);
-        self.adjustments.extend((adjustment != 0).then(|| (check.clone(), adjustment)));
-        if flaps > self.flapping.remove(&check).unwrap_or(0) {
-            let window = duration::show(FLAP_WINDOW);
-            warn!(%group, check = %name, %node, failures = flaps, %window, "weighted check is flapping");
+        self.flapping.remove(&check);
+        self.failing.remove(&check);
+        if adjustment != 0 {
+            self.adjustments.insert(check.clone(), adjustment);
         }
-        self.flapping.extend((flaps > 0).then(|| (check.clone(), flaps)));
-        match (&outcome, self.failing.remove(&check)) {
-            (Ok(()), Some(_)) => info!(%group, check = %name, "weighted check recovered"),
-            (Err(error), None) => {
-                warn!(%group, check = %name, error, "weighted check failed; lowering this node's score")
-            }
-            _ => {}
+        if flaps > 0 {
+            self.flapping.insert(check.clone(), flaps);
         }
-        self.failing.extend(outcome.err().map(|error| (check, error)));
+        if let Err(error) = outcome {
+            self.failing.insert(check, error);
+        }
     }
 
-    /// Sends the core a group's weight and its flapping checks.
     fn publish(&self, id: &GroupId, context: &mut Context<'_>) {
-        // The core keeps the weight of a removed group until it is reset, and the group may return.
-        let group = context.snapshot.config().shared.groups.get(id);
-        let weight: i64 = group.iter().flat_map(|group| self.failed_checks(group)).map(|check| check.weight).sum();
-        let bonus: i64 = self.adjustments.iter().filter(|((group, _), _)| group == id).map(|(_, n)| *n.max(&0)).sum();
-        let flapping = self.flapping.iter().filter(|((group, _), _)| group == id).map(|((_, name), failures)| {
-            format!("{name} failed {failures} times in the last {}", duration::show(FLAP_WINDOW))
-        });
-        let flapping = flapping.reduce(|all, next| format!("{all}, {next}"));
-        context.act(Action::Group(id.clone(), GroupEvent::Flapping(flapping)));
-        context.act(Action::Group(id.clone(), GroupEvent::CheckWeight(bonus - weight)));
+        let config = context.snapshot.config();
+        let conditions = match config.shared.groups.get(id) {
+            Some(group) => self.conditions(group, &config.this.name),
+            None => Vec::new(),
+        };
+        context.act(Action::Publish(format!("weighted checks of {id}"), conditions));
+    }
+
+    fn conditions(&self, group: &Group, node: &str) -> Vec<Condition> {
+        let id = &group.id;
+        let mut conditions = Vec::new();
+        for check in self.failed_checks(group) {
+            conditions.push(catalog::weighted_check_failed(&id.0, node, &check.name, check.weight, &check.why));
+        }
+        let mut flapping = Vec::new();
+        for Track { name, .. } in &group.tracks {
+            let check = (id.clone(), name.clone());
+            if let Some(&bonus) = self.adjustments.get(&check)
+                && bonus > 0
+            {
+                let cause = format!("{id}/{name} raises the score of {node}");
+                conditions.push(catalog::SCORE_RAISED.about(id, cause).item(name).score(bonus));
+            }
+            if let Some(failures) = self.flapping.get(&check) {
+                flapping.push(format!("{name} failed {failures} times in the last {}", duration::show(FLAP_WINDOW)));
+            }
+        }
+        if !flapping.is_empty() {
+            conditions.push(catalog::checks_flapping(&id.0, node, &flapping.join(", ")));
+        }
+        conditions
     }
 }
 
@@ -84,7 +101,7 @@ impl Component for Scores {
         };
         match event {
             Event::WeightedCheck(result) if is_configured(&(result.group.clone(), result.name.clone())) => {
-                self.record(result.clone(), &config.this.name);
+                self.record(result.clone());
                 self.publish(&result.group, context);
             }
             Event::NetworkChanged => self.own_addresses.mark_changed(),

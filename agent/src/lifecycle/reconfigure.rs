@@ -37,8 +37,18 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Returns whether the agent can go from `old` to `new` without executing itself again.
 /// `is_privileged` is false if the agent has dropped the capabilities that resources may need.
 pub fn is_possible(old: &Config, new: &Config, is_privileged: bool) -> bool {
-    let ClusterConfig { name, timing, port, voters, groups, two_nodes, pair_fencing, fence_devices, admin_key_file: _ } =
-        &old.shared;
+    let ClusterConfig {
+        name,
+        timing,
+        port,
+        voters,
+        groups,
+        two_nodes,
+        pair_fencing,
+        fence_devices,
+        admin_key_file: _,
+        accepted_risks: _,
+    } = &old.shared;
     let shared = &new.shared;
     let same_cluster = (name, timing, port, voters) == (&shared.name, &shared.timing, &shared.port, &shared.voters)
         && (two_nodes, pair_fencing, fence_devices) == (&shared.two_nodes, &shared.pair_fencing, &shared.fence_devices)

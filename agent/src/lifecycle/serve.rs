@@ -22,7 +22,7 @@ use crate::{
     },
 };
 use baton_api::{control::ControlSocket, http::HttpServer};
-use baton_cluster::ids::Nanos;
+use baton_cluster::{health::catalog, ids::Nanos};
 use baton_host::{causes::causes, early_reload};
 use baton_node::{Exit, RELEASE_TIMEOUT};
 
@@ -58,7 +58,7 @@ pub async fn serve(
     let notifications = Notifications::start(service.store.clone(), service.history.clone(), node.clone());
     let mut control = ControlSocket::bind(&config.socket())?;
     if let Some(Err(error)) = config.this.status_group.as_ref().map(|group| control.allow_read_access(group)) {
-        service.health.set("status_group", Some(format!("only root can read the status: {}", causes(&error))));
+        service.health.set(&catalog::STATUS_GROUP, Some(format!("only root can read the status: {}", causes(&error))));
     }
     tokio::spawn(control.serve(Arc::clone(&service)));
     tokio::spawn(alerts::run(Arc::clone(&service)));
@@ -137,11 +137,10 @@ pub async fn serve(
 /// Serves the metrics and the status page. The listener is optional, so a failure is reported and
 /// retried.
 async fn serve_http(address: SocketAddr, service: Arc<AdminService>) {
-    const SUBJECT: &str = "metrics listener";
     loop {
         let served = async {
             let http = HttpServer::bind(address).await?;
-            service.health.set(SUBJECT, None);
+            service.health.set(&catalog::METRICS_LISTENER, None);
             http.serve(Arc::clone(&service)).await
         };
         let problem = served.await.err().map(|error| {
@@ -149,7 +148,7 @@ async fn serve_http(address: SocketAddr, service: Arc<AdminService>) {
                 "cannot serve metrics on {address}: {error}; free the port or change `metrics` (Baton keeps retrying)"
             )
         });
-        service.health.set(SUBJECT, problem);
+        service.health.set(&catalog::METRICS_LISTENER, problem);
         sleep(LISTEN_RETRY).await;
     }
 }

@@ -5,7 +5,10 @@ use std::{io, sync::Arc, time::Duration};
 use tokio::{task::spawn_blocking, time::sleep};
 
 use crate::{health::local::LocalHealth, lifecycle::active_config::ConfigStore, node::NodeHandle};
-use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_cluster::{
+    health::catalog,
+    ids::{MILLISECOND, Nanos},
+};
 use baton_config::{Announce, Config, RoutingDaemon};
 use baton_host::clock;
 use baton_resources::bgp::guard::{GuardedRoutes, RouteGuard};
@@ -48,7 +51,7 @@ pub async fn run(store: ConfigStore, node: NodeHandle, health: Arc<LocalHealth>)
             format!("cannot run the route guard: {error}; if the agent hangs, this node keeps announcing its VIPs")
         });
         recorded = problem.is_none().then_some(routes);
-        health.set("route guard", problem);
+        health.set(&catalog::ROUTE_GUARD, problem);
         if is_used || recorded.is_none() {
             sleep(RENEWAL_INTERVAL).await;
         } else if configs.changed().await.is_err() {

@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use baton_cluster::ids::GroupId;
+use baton_cluster::{ids::GroupId, view::InterfaceLoss};
 use baton_config::{Announce, Config, Group};
 use baton_kernel::Interface;
 use baton_netlink::{
@@ -141,6 +141,23 @@ impl NetworkState {
         let unaffected_groups =
             groups.filter(|group| has_uplink(group) || !down().any(|name| group.needs_interface(config.this.id, name)));
         unaffected_groups.map(|group| group.id.clone()).collect()
+    }
+
+    /// If only some client interfaces are down, returns the groups that can still serve clients.
+    pub fn partly_affected_groups(&self, config: &Config) -> BTreeMap<GroupId, InterfaceLoss> {
+        let mut groups = BTreeMap::new();
+        if self.all_interfaces_up() || !self.client_interfaces().any(|(_, is_up)| is_up) {
+            return groups;
+        }
+        for group in config.shared.groups.values() {
+            let used = || self.client_interfaces().filter(|(name, _)| group.uses_interface(config.this.id, name));
+            if used().all(|(_, is_up)| is_up) {
+                groups.insert(group.id.clone(), InterfaceLoss::Indirect);
+            } else if used().any(|(_, is_up)| is_up) {
+                groups.insert(group.id.clone(), InterfaceLoss::Partial);
+            }
+        }
+        groups
     }
 
     /// Returns whether all client interfaces are up. This is true for an arbiter, which has none.

@@ -162,6 +162,7 @@ impl Datapath for KernelDatapath {
             stalls: self.heartbeats.stalls(now, self.heartbeats.interval(self.timing.interval_ns)),
             interfaces_up: links.network.all_interfaces_up(),
             unaffected_groups: links.network.unaffected_groups(&active.config),
+            partly_affected: links.network.partly_affected_groups(&active.config),
             steers: self.steers,
             configuration_differs: self.configuration_differs(now),
             withholds_disputed_vips: active.vips_confirmed,

@@ -78,6 +78,7 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
         node_checks: node_checks.map(|check| check.name.clone()).collect(),
         weighted_checks: weighted_checks.map(|check| check.name.clone()).collect(),
         checks: components.scores.failed_checks(group),
+        failing_checks: failing_checks(snapshot, group),
         flapping: reported(snapshot, id, |report| &report.flapping),
         probe: components.reachability.probes.status(snapshot, id),
         reachability: group
@@ -100,7 +101,10 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
 }
 
 fn reachability(snapshot: &Snapshot, group: &Group, node: VoterId) -> Option<ReachabilityStatus> {
-    let report = snapshot.core.report_of(node).filter(|_| !snapshot.is_unreachable(node))?;
+    if snapshot.is_unreachable(node) {
+        return None;
+    }
+    let report = snapshot.core.report_of(node)?;
     let evidence = report.reachability.of(&group.id);
     let owned = snapshot.core.state().groups.get(&group.id).filter(|state| state.owner == Some(node));
     let is_from_standby = owned.is_some_and(|state| group.has_confirmed_path() && evidence.epoch != Some(state.epoch));
@@ -113,6 +117,16 @@ fn reachability(snapshot: &Snapshot, group: &Group, node: VoterId) -> Option<Rea
         finding => (finding, evidence.reason.as_str()),
     };
     Some(ReachabilityStatus { state: finding.verdict(), finding, reason: reason.to_owned() })
+}
+
+fn failing_checks(snapshot: &Snapshot, group: &Group) -> BTreeMap<String, Vec<String>> {
+    let mut by_node = BTreeMap::<String, Vec<String>>::new();
+    for node in group.nodes.iter().filter(|node| !snapshot.is_unreachable(**node)) {
+        for check in snapshot.core.failing_checks(*node, &group.id) {
+            by_node.entry(snapshot.name(*node)).or_default().push(check.name);
+        }
+    }
+    by_node
 }
 
 /// Returns what each member's report lists for a group, by member name.

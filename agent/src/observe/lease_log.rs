@@ -9,8 +9,8 @@ use crate::{
     node::Snapshot,
 };
 use baton_cluster::{
+    health::quorum::Quorum,
     ids::{Nanos, Role},
-    timing::majority,
 };
 use baton_config::duration;
 
@@ -63,8 +63,10 @@ fn classify(now: Nanos, lease: Nanos, stalled_until: Option<Nanos>, last_seen: &
     }
     let unreachable = last_seen.iter().filter(|(_, last)| now.saturating_sub(*last) > lease / 2);
     let unreachable: Vec<String> = unreachable.map(|(name, _)| name.clone()).collect();
-    let all = last_seen.len() + 1;
-    if all - unreachable.len() < majority(all) { Loss::CutOff(unreachable) } else { Loss::Unacknowledged }
+    // The lease ends before the core counts these members as unreachable.
+    let voters = last_seen.len() + 1;
+    let quorum = Quorum { voters, online: voters - unreachable.len(), has_leader: false, holds_tie_breaker: false };
+    if quorum.has_majority() { Loss::Unacknowledged } else { Loss::CutOff(unreachable) }
 }
 
 impl LeaseLog {
@@ -107,7 +109,7 @@ fn cause(snapshot: &Snapshot) -> Loss {
 }
 
 /// Returns why the kernel does not send this member's heartbeats, if it does not.
-pub(super) fn send_failure(snapshot: &Snapshot) -> Option<String> {
+pub fn send_failure(snapshot: &Snapshot) -> Option<String> {
     let errno = i32::try_from(snapshot.datapath.send_errno).ok().filter(|errno| *errno != 0)?;
     let (error, port) = (io::Error::from_raw_os_error(errno), snapshot.config().shared.port);
     let next = if error.kind() == io::ErrorKind::PermissionDenied {

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::rejected_traffic;
 use crate::components::{Components, Context};
 use baton_api::{
+    alerts,
     health::{Health, Level},
     status::{GroupStatus, Liveness, StatusReport, VoterStatus},
 };
@@ -47,6 +48,7 @@ pub fn collect(components: &Components, context: &Context<'_>, status: &StatusRe
         groups: status.groups.iter().map(|it| group(components, context, it, status.stopped)).collect(),
         connections: components.recovery.metrics(),
         fence_devices: Vec::new(),
+        problems: Default::default(),
         discarded: rejected_traffic::datagrams(&tables).to_vec(),
         rejected: sources.channel.counters().all(),
         heartbeat_late_max_ns: sources.heartbeats.late_max.load(Relaxed),
@@ -58,7 +60,13 @@ pub fn collect(components: &Components, context: &Context<'_>, status: &StatusRe
 
 /// Sets the metrics that need the complete status.
 pub fn add_health(metrics: &mut MetricsSnapshot, status: &StatusReport) {
-    metrics.health = match Health::evaluate(status).level() {
+    let health = Health::evaluate(status);
+    for (node, problem) in alerts::node_problems(&health) {
+        if node == status.node {
+            metrics.problems.insert((problem.code.to_string(), problem.subject.group().unwrap_or_default().to_owned()));
+        }
+    }
+    metrics.health = match health.level() {
         Level::Ok => HealthLevel::Ok,
         Level::Degraded => HealthLevel::Degraded,
         Level::Down => HealthLevel::Down,

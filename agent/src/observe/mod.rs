@@ -3,6 +3,7 @@
 pub mod absences;
 pub mod alerts;
 pub mod cluster_log;
+pub mod conditions;
 pub mod config_drift;
 pub mod downtime;
 pub mod event_exchange;
@@ -13,6 +14,6 @@ pub mod metrics;
 pub mod move_history;
 pub mod notify;
 pub mod rejected_traffic;
-mod replication;
+pub mod replication;
 pub mod start_events;
 pub mod status;

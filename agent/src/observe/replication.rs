@@ -1,7 +1,7 @@
 //! What the status says about replicated services.
 
-use baton_api::status::StatusReport;
 use baton_cluster::{
+    health::{Condition, Subject, catalog},
     ids::{GroupId, VoterId},
     names,
     replication::Mode,
@@ -16,23 +16,24 @@ pub(super) fn outdated<'a>(snapshot: &'a Snapshot, id: &'a GroupId) -> impl Iter
     nodes.copied().filter(move |node| state.outdated(id, *node) || state.is_unproven(id, *node))
 }
 
-pub(super) fn add_findings(report: &mut StatusReport, snapshot: &Snapshot) {
+pub fn findings(snapshot: &Snapshot) -> Vec<Condition> {
+    let mut found = Vec::new();
     for (id, group) in &snapshot.config().shared.groups {
         let claimants = snapshot.core.primary_claimants(id);
         if claimants.len() > 1 {
-            report.warnings.push(format!(
-                "{} each claim to be the primary of {id}; stop the one that does not own the group, and make it a replica",
-                names::list(claimants)
-            ));
+            let cause = format!("{} each claim to be the primary of {id}", names::list(claimants));
+            let next = "Stop the one that does not own the group, and make it a replica";
+            found.push(catalog::TWO_PRIMARIES.about(Subject::Cluster, cause).next(next));
         }
-        let is_asynchronous = |name: &&String| {
-            snapshot.core.state().replica_set(id, name).is_some_and(|set| set.mode == Mode::Asynchronous)
-        };
-        let asynchronous = group.resources.iter().map(|resource| &resource.name).filter(is_asynchronous);
-        report.add_advisories(asynchronous.map(|name| {
-            format!(
-                "{id}/{name} replicates asynchronously, so a failover can lose the writes that no replica has received"
-            )
-        }));
+        for name in group.resources.iter().map(|resource| &resource.name) {
+            if snapshot.core.state().replica_set(id, name).is_some_and(|set| set.mode == Mode::Asynchronous) {
+                let cause = format!(
+                    "{id}/{name} replicates asynchronously, so a failover can lose the writes that no replica has \
+                     received"
+                );
+                found.push(catalog::ASYNCHRONOUS_REPLICATION.about(Subject::Cluster, cause));
+            }
+        }
     }
+    found
 }

@@ -2,20 +2,20 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{group_status, lease_log};
+use super::{conditions, group_status};
 use crate::{
     components::{Components, Context, Sources},
     fencing::pair_status,
+    health::findings,
     node::Snapshot,
 };
 use baton_api::status::{InterfaceStatus, LeaseStatus, LinkStatus, Liveness, StatusReport, VoterStatus};
 use baton_cluster::{
     entry::{AdminFlag, Scope},
     ids::{MILLISECOND, Nanos, Role, VoterId},
-    timing::majority,
 };
 use baton_config::Voter;
-use baton_host::{clock, version};
+use baton_host::version;
 use baton_kernel::{Hook, Mechanism};
 use baton_telemetry::histogram::Log2Histogram;
 
@@ -27,10 +27,6 @@ pub fn report(components: &Components, context: &Context<'_>) -> StatusReport {
     let (config, state, datapath, raft) =
         (snapshot.config(), snapshot.core.state(), &snapshot.datapath, snapshot.view.raft);
     let voters: Vec<_> = config.shared.voters.values().map(|voter| member(components, snapshot, voter)).collect();
-    let voting = voters.iter().filter(|voter| voter.votes).count();
-    let alive = voters.iter().filter(|voter| voter.votes && voter.liveness == Liveness::Alive).count();
-    let unconfigured = snapshot.core.unconfigured_voters();
-    let unknown = unconfigured.iter().filter(|voter| !config.shared.voters.contains_key(voter)).count();
     let mut report = StatusReport {
         cluster: config.shared.name.clone(),
         node: config.this.name.to_string(),
@@ -42,7 +38,7 @@ pub fn report(components: &Components, context: &Context<'_>) -> StatusReport {
         uptime_ns: snapshot.now().saturating_sub(datapath.started),
         interval_ns: config.shared.timing.interval_ns,
         lease_ns: if state.lease_ns > 0 { state.lease_ns } else { config.shared.timing.lease_ns },
-        quorum: raft.leader.is_some() && (alive >= majority(voting + unknown) || sources.quorum.holds_tie_breaker()),
+        quorum: snapshot.core.quorum().is_held(),
         leader: raft.leader.map(|leader| snapshot.name(leader)),
         term: raft.term,
         applied: state.applied,
@@ -67,48 +63,14 @@ pub fn report(components: &Components, context: &Context<'_>) -> StatusReport {
         bgp_sessions: Vec::new(),
         fence_devices: Vec::new(),
         risks: Vec::new(),
-        warnings: Vec::new(),
-        advisories: Vec::new(),
+        conditions: conditions::published(snapshot),
+        findings: findings::collect(components, snapshot),
+        accepted_risks: config.shared.accepted_risks.clone(),
     };
     if !report.quorum {
         report.leader = report.live_leader().map(str::to_owned);
     }
-    report.add_advisories(config.warnings.iter().cloned());
-    report.add_advisories(sources.kernel.hooks().iter().filter_map(|hook| {
-        Some(format!("{} uses tc instead of XDP: {}", hook.interface.name, hook.fallback.as_ref()?))
-    }));
-    report.add_advisories(components.recovery.advisories());
-    super::replication::add_findings(&mut report, snapshot);
-    report.warnings.extend(lease_log::send_failure(snapshot));
-    report.warnings.extend(gate_warnings(sources, snapshot));
-    let alive = report.voters.iter().filter(|voter| voter.liveness == Liveness::Alive);
     report
-        .warnings
-        .extend(alive.filter_map(|voter| snapshot.core.report_of(voter.id)).flat_map(|it| it.warnings.clone()));
-    report.warnings.extend(sources.quorum.disk_warning(clock::now()));
-    report.warnings.extend(unconfigured.iter().map(|voter| {
-        format!(
-            "member ID {voter} is missing from the configuration or has a different role there, so members and \
-             groups cannot change. Restore its [[voter]] section (with any unused name and address), run \
-             `systemctl reload baton`, then `baton member remove NAME`"
-        )
-    }));
-    report.add_warnings();
-    report
-}
-
-/// Returns the warnings about anything that lets packets bypass the gate.
-fn gate_warnings(sources: &Sources, snapshot: &Snapshot) -> Vec<String> {
-    let describe = |(interface, program): &(baton_kernel::Interface, _)| {
-        format!("foreign XDP program {program} on {} can bypass the gate. Check `bpftool net`", interface.name)
-    };
-    let mut warnings = match sources.kernel.xdp_bypasses() {
-        Ok(bypasses) => bypasses.iter().map(describe).collect(),
-        Err(error) => vec![format!("cannot check for XDP programs that bypass the gate: {error}")],
-    };
-    warnings.extend(snapshot.datapath.network.enslaved_warnings());
-    warnings.extend(sources.gate_watch.warnings());
-    warnings
 }
 
 fn member(components: &Components, snapshot: &Snapshot, voter: &Voter) -> VoterStatus {
@@ -119,7 +81,7 @@ fn member(components: &Components, snapshot: &Snapshot, voter: &Voter) -> VoterS
     let interfaces_up =
         if me { Some(snapshot.datapath.network.all_interfaces_up()) } else { report.map(|it| it.interfaces_up) };
     // The last report of a disconnected member is outdated.
-    let current = report.filter(|_| core.disconnected_mask() & id.bit() == 0);
+    let current = if core.disconnected_mask() & id.bit() == 0 { report } else { None };
     let names = |mask: u16| {
         let others = snapshot.config().shared.voters.keys().filter(|other| **other != id && mask & other.bit() != 0);
         others.map(|other| snapshot.name(*other)).collect()
@@ -148,7 +110,7 @@ fn member(components: &Components, snapshot: &Snapshot, voter: &Voter) -> VoterS
         maintenance: state.in_maintenance(id),
         same_configuration: seen.then_some(row.digest == snapshot.digest()),
         differs_in: components.config_drift.differences(id, row.digest),
-        interfaces_up: interfaces_up.filter(|_| voter.role == Role::Node),
+        interfaces_up: if voter.role == Role::Node { interfaces_up } else { None },
         disk_hangs: if me { snapshot.view.disk_hangs } else { report.is_some_and(|report| report.disk_hangs) },
         suspected: core.is_under_round(id),
         connect_error: connect_error(sources, snapshot, id),

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt as _, path::PathB
 
 use super::Rollouts;
 use baton_api::health::join_names;
+use baton_cluster::health::{Subject, catalog};
 use baton_host::sanitize;
 use baton_node::Input;
 use baton_rollout::{bundle::Bundle, install};
@@ -61,7 +62,9 @@ impl Rollouts {
                         join_names(&paths, NAMED_MAX)
                     )
                 });
-                self.node.send(Input::Warning("managed files".to_owned(), warning));
+                let condition = warning
+                    .map(|text| catalog::MANAGED_FILE_CHANGED.about(Subject::Cluster, text).on(&*config.this.name));
+                self.node.send(Input::Conditions("managed files".to_owned(), Vec::from_iter(condition)));
                 reported = paths;
             }
             tokio::time::sleep(INTERVAL).await;

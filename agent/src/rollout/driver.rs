@@ -11,11 +11,11 @@ use crate::{admin::AdminService, executor::Evidence, node::Snapshot};
 use baton_api::Backend as _;
 use baton_cluster::{
     entry::RevisionEntry,
+    health::{Condition, Subject, catalog},
     ids::Nanos,
     rollout::{Action, Engine, RevertCause},
 };
 use baton_host::{clock, sanitize, secrets};
-use baton_node::Input;
 use baton_telemetry::notice::{Notice, NoticeKind};
 
 /// The cause of a revert is stored in the Raft log.
@@ -37,7 +37,7 @@ impl Rollouts {
         let mut snapshots = self.node.subscribe();
         let mut driver =
             Driver { rollouts: Arc::clone(&self), service, engine: Engine::default(), changed_at: clock::now() };
-        let (mut warning, mut last_error) = (None, None);
+        let mut last_error = None;
         loop {
             let (snapshot, progress) = (snapshots.borrow_and_update().clone(), self.journal.get());
             if let Some(snapshot) = snapshot.filter(|snapshot| !snapshot.lifecycle.is_exiting()) {
@@ -47,10 +47,7 @@ impl Rollouts {
                 }
                 let began = clock::now();
                 let action = driver.engine.next(began, &snapshot.core, is_ready(&snapshot), &progress.installation);
-                let current = driver.warning(&snapshot);
-                if std::mem::replace(&mut warning, current.clone()) != current {
-                    self.node.send(Input::Warning("revision".to_owned(), current));
-                }
+                driver.service.health.publish("rollout", driver.conditions(&snapshot));
                 if let Some(action) = action {
                     let error = driver.perform(&snapshot, &action).await.err().map(|error| format!("{error:#}"));
                     driver.engine.on_result(clock::now(), began, action, error.is_none());
@@ -119,19 +116,26 @@ impl Driver {
         Ok(())
     }
 
-    /// Updates the local warnings, and returns the one that all members show. The status page is
-    /// public, so an error that may quote a file is only logged.
-    fn warning(&self, snapshot: &Snapshot) -> Option<String> {
+    fn conditions(&self, snapshot: &Snapshot) -> Vec<Condition> {
         let revisions = &snapshot.core.state().revisions;
-        let trial = revisions.newest().filter(|newest| newest.trial_ends.is_some()).map(|newest| {
-            format!("revision {} of the configuration is on trial; keep it with `baton config confirm`", newest.number)
-        });
-        self.service.health.set("trial", trial);
-        let is_paused =
-            revisions.rotation.is_some() && snapshot.peers().any(|peer| !snapshot.receives_heartbeats(peer));
-        let rotation = is_paused
-            .then(|| "the key rotation continues when all members are running; see `baton key list`".to_owned());
-        self.service.health.set("key rotation", rotation);
+        let mut conditions = Vec::from_iter(self.stuck_task(snapshot));
+        if let Some(newest) = revisions.newest()
+            && newest.trial_ends.is_some()
+        {
+            let cause = format!("revision {} of the configuration is on trial", newest.number);
+            let next = "Keep it with `baton config confirm`";
+            conditions.push(catalog::REVISION_ON_TRIAL.about(Subject::Cluster, cause).next(next));
+        }
+        if revisions.rotation.is_some() && snapshot.peers().any(|peer| !snapshot.receives_heartbeats(peer)) {
+            let cause = "the key rotation continues when all members are running";
+            conditions.push(catalog::KEY_ROTATION_PAUSED.about(Subject::Cluster, cause).next("See `baton key list`"));
+        }
+        conditions
+    }
+
+    /// The status page is public, so an error that may quote a file is only logged.
+    fn stuck_task(&self, snapshot: &Snapshot) -> Option<Condition> {
+        let revisions = &snapshot.core.state().revisions;
         let task = match self.engine.stuck(clock::now())? {
             Action::Install { revision, .. } => {
                 format!("install revision {} of the configuration and its files", revision.number)
@@ -140,6 +144,9 @@ impl Driver {
             Action::Key(..) if revisions.rotation.is_some() => "rotate its key".to_owned(),
             _ => return None,
         };
-        Some(format!("{} cannot {task}; see its agent log", snapshot.name(snapshot.me())))
+        let node = snapshot.name(snapshot.me());
+        Some(
+            catalog::ROLLOUT_STUCK.about(Subject::Cluster, format!("{node} cannot {task}; see its agent log")).on(node),
+        )
     }
 }

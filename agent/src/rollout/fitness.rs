@@ -19,7 +19,7 @@ use crate::{
     node::Snapshot,
 };
 use baton_api::{Backend as _, health::Health};
-use baton_cluster::{ids::GroupId, message::Veto, rollout::Fitness};
+use baton_cluster::{health::gate, ids::GroupId, rollout::Fitness};
 use baton_host::clock;
 
 /// A reconciler does not respond while it starts, stops or monitors resources.
@@ -44,6 +44,8 @@ enum Part {
     Whole,
     /// Whether this node may run the group.
     Eligibility,
+    /// A condition with this code.
+    Condition(String),
     Resource(String),
 }
 
@@ -65,7 +67,7 @@ impl Baseline {
                 let groups = || snapshot.config().shared.groups.keys().cloned();
                 baseline.broken = findings.into_iter().map(|(group, part, _)| (group, part)).collect();
                 baseline.owned = groups().filter(|group| snapshot.core.is_running(group)).collect();
-                baseline.weights = groups().map(|group| (group.clone(), weight(&snapshot, &group))).collect();
+                baseline.weights = groups().map(|group| (group.clone(), snapshot.core.own_score(&group))).collect();
                 baseline.digest = snapshot.config().digest;
                 return Ok(baseline);
             }
@@ -120,7 +122,11 @@ impl Baseline {
         };
         let (replies, mut findings) = (local.map(verify).collect::<Vec<_>>(), Findings::new());
         for (group, resources) in join_all(replies).await {
-            findings.push((group.clone(), Part::Eligibility, self.eligibility(snapshot, &group)));
+            let eligibility = gate::eligibility(&snapshot.core, &group, self.before(snapshot, &group));
+            findings.push((group.clone(), Part::Eligibility, eligibility));
+            for (code, fitness) in gate::conditions(&snapshot.core, &group) {
+                findings.push((group.clone(), Part::Condition(code), fitness));
+            }
             if resources.is_none() || (snapshot.owned_epoch(&group).is_some() && !snapshot.core.is_running(&group)) {
                 findings.push((
                     group.clone(),
@@ -151,27 +157,9 @@ impl Baseline {
         Ok(findings)
     }
 
-    fn eligibility(&self, snapshot: &Snapshot, group: &GroupId) -> Fitness {
-        let Some(report) = snapshot.core.report_of(snapshot.me()) else {
-            return Fitness::Pending("is not known yet".to_owned());
-        };
-        let has_lost_weight = self.digest == snapshot.config().digest
-            && self.weights.get(group).is_some_and(|before| weight(snapshot, group) < *before);
-        if self.owned.contains(group) && report.vetoes.contains(&(group.clone(), Veto::NotPrimary)) {
-            Fitness::Failed("no longer finds its primary on this node".to_owned())
-        } else if has_lost_weight {
-            Fitness::Failed("has a weighted check that fails".to_owned())
-        } else if report.has_interface_down(group) {
-            Fitness::Failed("needs an interface that is down".to_owned())
-        } else if report.refused_groups.contains(group) {
-            Fitness::Pending("has failed on this node, or is stopping".to_owned())
-        } else {
-            Fitness::Healthy
-        }
+    fn before(&self, snapshot: &Snapshot, group: &GroupId) -> gate::Before {
+        let has_same_weights = self.digest == snapshot.config().digest;
+        let score = if has_same_weights { self.weights.get(group).copied() } else { None };
+        gate::Before { was_running: self.owned.contains(group), score }
     }
-}
-
-fn weight(snapshot: &Snapshot, group: &GroupId) -> i64 {
-    let weights = snapshot.core.report_of(snapshot.me()).into_iter().flat_map(|report| &report.checks);
-    weights.filter(|(id, _)| id == group).map(|(_, weight)| weight).sum()
 }

@@ -19,7 +19,7 @@ use tracing::{error, info, warn};
 use crate::{
     admin::AdminService,
     fencing::{device_tests, power_on::PowerOn},
-    health::{local, weighted_checks},
+    health::{findings, local, weighted_checks},
     lifecycle::{
         active_config::{ActiveConfig, ConfigStore},
         executable::Executable,
@@ -96,7 +96,8 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     // reach the newest incarnation by failing repeatedly.
     let incarnation = incarnation::advance(&config.this.data_dir)?;
     info!(node = %config.this.name, id = %config.this.id, incarnation, "starting agent");
-    let health = Arc::new(local::LocalHealth::default());
+    let (node, inbox) = NodeHandle::new();
+    let health = Arc::new(local::LocalHealth::new(Arc::clone(&config.this.name), node.clone()));
     health.check_network(&config);
     let mut vip_history = VipHistory::read(&config.this.data_dir);
     let withheld = vip_history.remove_stale(&config);
@@ -118,7 +119,6 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     history.track_groups(config.shared.groups.keys());
     let recorder =
         Recorder::start(config.this.id, names().collect(), history.clone()).context("cannot start the recorder")?;
-    let (node, inbox) = NodeHandle::new();
     let heartbeat_state = Arc::new(HeartbeatState::default());
     let heartbeats = heartbeats(&config, incarnation, &kernel);
     let power = power_control(&config, &heartbeat_state, &heartbeats);
@@ -217,6 +217,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     runtime.spawn(device_tests::run(Arc::clone(&config), power, device_tests, node.clone()));
     runtime.spawn(route_guard::run(store.clone(), node.clone(), Arc::clone(&health)));
     runtime.spawn(local::monitor(health, store.clone()));
+    runtime.spawn(findings::publish(Arc::clone(&service)));
     runtime.spawn(weighted_checks::run(store, node));
     runtime.spawn(routers.run());
     runtime.spawn(exchange::serve(Arc::clone(&rollouts), rollout_messages));

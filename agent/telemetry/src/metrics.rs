@@ -115,6 +115,12 @@ impl Scrape {
             None,
             s.fence_devices.iter().map(|(device, usable)| ([("device", &**device)], flag(*usable))),
         )?;
+        out.gauges(
+            "problem",
+            "A problem that this member has found on itself",
+            None,
+            s.problems.iter().map(|(code, group)| ([("code", &**code), ("group", &**group)], flag(true))),
+        )?;
         out.counter("pulses_late", "Heartbeats sent more than half an interval late", s.heartbeats_late)?;
         out.gauges(
             "pulse_lateness_max",

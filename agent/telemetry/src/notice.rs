@@ -46,6 +46,9 @@ pub struct Notice {
     /// The operation that failed, such as "start", "monitor" or "promote".
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub action: Option<String>,
+    /// The code of the problem that began or ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<String>,
     /// The full message, with the cause and the remedy.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub text: String,
@@ -86,6 +89,7 @@ impl Notice {
             resource,
             node,
             action,
+            code: None,
             text,
             downtime_ns: None,
             downtime_bounds: None,
@@ -225,7 +229,7 @@ impl Notice {
         let action = self.action.as_deref().filter(|action| *action != CHECK).map(display);
         let (downtime, user) = (self.downtime().map(downtime::describe), self.operator.as_deref());
         let text = (!self.text.is_empty()).then_some(&*self.text);
-        if matches!(self.kind, NoticeKind::QuorumLost | NoticeKind::ReloadFailed) {
+        if matches!(self.kind, NoticeKind::QuorumLost | NoticeKind::ReloadFailed | NoticeKind::ProblemBegan) {
             tracing::warn!(target: "baton::event", node, error = text, "{title}");
         } else if self.kind.is_error() {
             tracing::error!(target: "baton::event", group, resource, node, action, error = text, "{title}");
@@ -251,6 +255,8 @@ impl Notice {
             NoticeKind::ResourceRestarted => "resource restarted",
             NoticeKind::ResourceUnhealthy => "resource unhealthy",
             NoticeKind::ResourceRecovered => "resource recovered",
+            NoticeKind::ProblemBegan => "problem detected",
+            NoticeKind::ProblemEnded => "problem resolved",
             NoticeKind::GroupBlocked => "group blocked",
             NoticeKind::GroupUnblocked => "group no longer blocked",
             NoticeKind::CleanedUp => "failures cleared",
@@ -305,6 +311,7 @@ impl Notice {
             NoticeKind::ResourceRestarted => format!("{resource} was restarted on {recorder}"),
             NoticeKind::ResourceUnhealthy => format!("{resource} is unhealthy on {recorder}"),
             NoticeKind::ResourceRecovered => format!("{resource} recovered on {recorder}"),
+            NoticeKind::ProblemBegan | NoticeKind::ProblemEnded => title.to_owned(),
             NoticeKind::GroupBlocked => format!("{group} is BLOCKED on {recorder}"),
             NoticeKind::GroupUnblocked => format!("{group} is no longer blocked on {recorder}"),
             NoticeKind::CleanedUp => format!("an operator cleaned up {resource} on {recorder}"),

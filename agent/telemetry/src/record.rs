@@ -95,7 +95,7 @@ impl FailoverRecord {
     pub const fn underlying_cause(&self) -> Cause {
         match (self.cause, self.reason) {
             (Cause::Request, MoveReason::Checks) => Cause::Resource,
-            (Cause::Request, MoveReason::Unreachable) => Cause::InterfaceDown,
+            (Cause::Request, MoveReason::Impaired | MoveReason::Unreachable) => Cause::InterfaceDown,
             (cause, _) => cause,
         }
     }
@@ -261,6 +261,7 @@ pub fn describe_cause(cause: Cause, reason: MoveReason) -> &'static str {
             MoveReason::Requested => "an operator requested it",
             MoveReason::Failback => "it failed back to its preferred node",
             MoveReason::Checks => "a check failed on the owner",
+            MoveReason::Impaired => "the owner lost one of its networks",
             MoveReason::Constraints => "placement constraints required it",
             MoveReason::Unreachable => "clients could not reach the owner",
             MoveReason::Expired => "a temporary move expired",

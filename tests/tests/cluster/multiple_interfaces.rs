@@ -23,19 +23,24 @@ fn owner_of_inner(scene: &Scene) -> Result<Option<usize>> {
     Ok(group.and_then(|group| scene.lab.nodes.iter().position(|node| group["owner"] == node.name.as_str())))
 }
 
-#[test]
-fn failure_of_an_unused_interface_does_not_affect_a_group() -> Result<()> {
+fn with_second_interface(settings: &str) -> Result<Scene> {
+    let mut scene = scene("fronts", default_agents().with_group_settings(settings))?;
+    scene.wait_until_steady(TIMEOUT)?;
+    scene.system.stop()?;
+    let nodes = scene.lab.nodes.clone();
+    for node in &nodes {
+        node.ns.ip("link add front1 type veth peer name cable\nlink set front1 up\nlink set cable up\n")?;
+    }
+    Baton::edit(&scene.lab, |_, text| text.replace("[\"front0\"]", "[\"front0\", \"front1\"]") + INNER)?;
+    scene.system.start(&scene.lab)?;
+    Ok(scene)
+}
+
+fn survives_the_loss_of_the_second_network(settings: &str) -> Result<()> {
     repeat_if_stalled(|| {
         let _lock = Exclusive::take()?;
-        let mut scene = scene("fronts", default_agents().with_group_settings("fronts = \"own\""))?;
-        scene.wait_until_steady(TIMEOUT)?;
-        scene.system.stop()?;
+        let mut scene = with_second_interface(settings)?;
         let nodes = scene.lab.nodes.clone();
-        for node in &nodes {
-            node.ns.ip("link add front1 type veth peer name cable\nlink set front1 up\nlink set cable up\n")?;
-        }
-        Baton::edit(&scene.lab, |_, text| text.replace("[\"front0\"]", "[\"front0\", \"front1\"]") + INNER)?;
-        scene.system.start(&scene.lab)?;
         let owner = scene.wait_until_steady(TIMEOUT)?;
         wait::until_some(TIMEOUT, "an owner of the inner group", || owner_of_inner(&scene))?;
         let epoch = scene.system.failover_count(&scene.lab)?;
@@ -52,4 +57,25 @@ fn failure_of_an_unused_interface_does_not_affect_a_group() -> Result<()> {
         nodes.iter().try_for_each(|node| node.ns.ip("link set cable up\n"))?;
         fail_over(&mut scene, Fault::ClientLinkDown).map(drop)
     })
+}
+
+#[test]
+fn failure_of_an_unused_interface_does_not_affect_a_group() -> Result<()> {
+    survives_the_loss_of_the_second_network("fronts = \"own\"")
+}
+
+#[test]
+fn a_network_that_fails_on_all_nodes_does_not_stop_a_group_on_another_one() -> Result<()> {
+    survives_the_loss_of_the_second_network("")
+}
+
+#[test]
+fn a_node_without_its_second_network_gives_way_and_still_takes_over() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = with_second_interface("")?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    scene.lab.nodes[owner].ns.ip("link set cable down\n")?;
+    wait_until_serving(&scene, 1 - owner)?;
+    scene.system.kill(1 - owner)?;
+    wait_until_serving(&scene, owner)
 }

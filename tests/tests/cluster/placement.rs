@@ -103,3 +103,29 @@ fn failed_weighted_check_moves_the_group_without_failback() -> Result<()> {
     ensure!(scene.system.failover_count(&scene.lab)? == epoch, "{GROUP} failed back automatically");
     Ok(())
 }
+
+#[test]
+fn every_member_reports_a_failing_check_of_the_standby_as_one_problem() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let agents = default_agents().with_resources(CHECK).with_script("uplink", SCRIPT);
+    let mut scene = Scene::new(Spec::standard("one-verdict"), Box::new(agents))?;
+    let standby = 1 - scene.wait_until_steady(TIMEOUT)?;
+    let failure_marker = scene.lab.dir().path().join(format!("ill-{}", scene.lab.nodes[standby].name));
+    let wait_for_kinds = |expected: &[&str]| {
+        scene.lab.voters().try_for_each(|member| {
+            wait::until(TIMEOUT, &format!("the problems {expected:?} on {}", member.name), || {
+                let status = Baton::status(&scene.lab, member)?.context("the agent does not respond")?;
+                let problems = status["health"]["problems"].as_array().into_iter().flatten();
+                let serious = problems.filter(|problem| problem["severity"] != "info");
+                Ok(serious.map(|problem| &problem["kind"]).eq(expected))
+            })
+        })
+    };
+    fs::write(&failure_marker, "")?;
+    wait_for_kinds(&["check_failed"])?;
+    fs::remove_file(&failure_marker)?;
+    wait_for_kinds(&[])?;
+    let events = Baton::command(&scene.lab, &scene.lab.nodes[1 - standby], &["events"])?;
+    ensure!(events.contains("problem detected: weighted check web/uplink"), "{events}");
+    Ok(())
+}

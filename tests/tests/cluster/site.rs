@@ -141,11 +141,11 @@ impl Site {
     pub fn wait_for_health(&self, verdict: &str) -> Result<()> {
         let mut last = String::new();
         let reached = wait::until(TIMEOUT, verdict, || {
-            last = self.members["lb1"].run(&["baton", "status"]).unwrap_or_else(|error| error.to_string());
+            last = self.members["lb1"].run(&["baton", "status", "--verbose"]).unwrap_or_else(|error| error.to_string());
             // An owner hands over the leadership, and `baton status` reports a slow election.
-            let owner_leads = NODES
-                .iter()
-                .any(|node| last.contains(&format!("Leader: {node}")) && last.contains(&format!("serving  {node}")));
+            let owner_leads = NODES.iter().any(|node| {
+                last.contains(&format!("Raft: leader {node}")) && last.contains(&format!("serving  {node}"))
+            });
             Ok(last.starts_with(&format!("Health: {verdict}")) && (verdict != "OK" || !owner_leads))
         });
         reached.with_context(|| format!("{last}\n{}", self.members["lb1"].journal("baton")))

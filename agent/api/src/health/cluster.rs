@@ -1,65 +1,58 @@
-//! Problems of the cluster as a whole and of this member: quorum, lease and interfaces.
+//! The problems of the cluster as a whole.
 
-use super::{GroupState, Problem, ProblemKind, Subject};
-use crate::status::{GroupStatus, Liveness, StatusReport};
-use baton_cluster::{ids::Role, timing::majority};
+use crate::status::{Liveness, StatusReport};
+use baton_cluster::health::{Condition, Subject, catalog};
 
-pub(super) fn problems(status: &StatusReport) -> Vec<Problem> {
+pub(super) fn problems(status: &StatusReport) -> Vec<Condition> {
     let mut found = quorum(status);
-    found.extend(lease(status));
-    let cluster = |kind, cause: &str| Problem::new(kind, Subject::Cluster, cause);
+    found.extend(super::false_alarms::problem(&status.lease.false_alarms));
     if status.voters.iter().any(|v| v.me && v.keys.len() > 1) {
-        let problem =
-            cluster(ProblemKind::KeyRotation, "a key rotation is in progress, and two cluster keys are accepted");
-        found.push(problem.next("Run `baton key list` for the next step").info());
+        let cause = "a key rotation is in progress, and two cluster keys are accepted";
+        found.push(catalog::KEY_ROTATION.about(Subject::Cluster, cause).next("Run `baton key list` for the next step"));
     }
     if status.stopped {
-        let problem = cluster(ProblemKind::Operator, "an operator stopped all groups");
+        let problem = catalog::CLUSTER_STOPPED.about(Subject::Cluster, "an operator stopped all groups");
         found.push(problem.next("Run `baton cluster start` to start them"));
     }
     if status.maintenance {
-        let problem =
-            cluster(ProblemKind::Operator, "the cluster is in maintenance, so nothing is restarted or failed over");
-        found.push(problem.next("Run `baton maintenance off` when the work is done"));
-    }
-    for interface in status.interfaces.iter().filter(|interface| !interface.up) {
-        let (device, node) = (&interface.device, &status.node);
-        let cause = format!("interface {device} is down on {node}");
-        let problem = Problem::new(ProblemKind::InterfaceDown, Subject::Member(node.clone()), cause);
-        found.push(problem.next(format!("Check the cable, the switch port and `ip link show {device}`")));
+        let cause = "the cluster is in maintenance, so nothing is restarted or failed over";
+        let next = "Run `baton maintenance off` when the work is done";
+        found.push(catalog::MAINTENANCE.about(Subject::Cluster, cause).next(next));
     }
     found
 }
 
-fn quorum(status: &StatusReport) -> Vec<Problem> {
+fn quorum(status: &StatusReport) -> Vec<Condition> {
     let mut found = Vec::new();
     if let Some(pair) = &status.pair {
-        let outage = || status.groups.iter().any(|group| status.state_of(group).is_outage());
-        let critical = status.is_stalled() && outage();
-        found.extend(pair.problems(&status.node).into_iter().map(|problem| problem.critical_if(critical)));
-        found.extend(pair.tie_breaker_problems(&status.node));
+        found.extend(pair.problems(&status.node));
     } else if status.lacks_majority() {
         found.push(no_quorum(status));
     }
     if found.is_empty() && !status.quorum {
         let cause = "no leader is elected, so groups cannot move or fail over";
         let next = "If this persists, check that the members can connect to each other over TCP";
-        found.push(Problem::new(ProblemKind::NoLeader, Subject::Cluster, cause).next(next));
+        found.push(catalog::NO_LEADER.about(Subject::Cluster, cause).next(next));
     }
     let all = status.voter_count();
     if status.pair.is_none() && all.is_multiple_of(2) {
         let cause =
             format!("an even number of members ({all}) tolerates no more failures than {}", all.saturating_sub(1));
-        found.push(
-            Problem::new(ProblemKind::Membership, Subject::Cluster, cause).next("Add or remove an arbiter").info(),
-        );
+        found.push(catalog::EVEN_MEMBERS.about(Subject::Cluster, cause).next("Add or remove an arbiter"));
+    }
+    if status.pair.as_ref().is_some_and(|pair| pair.network_tie_breaker) {
+        let cause = "the network is the tie-breaker, so both nodes serve if they reach a probe target but not each \
+                     other (split brain)";
+        found.push(catalog::NETWORK_TIE_BREAKER.about(Subject::Cluster, cause).next("An arbiter removes this risk"));
     }
     found
 }
 
-fn no_quorum(status: &StatusReport) -> Problem {
-    let (all, alive, required, node) =
-        (status.voter_count(), status.online_count(), majority(status.voter_count()), &status.node);
+fn no_quorum(status: &StatusReport) -> Condition {
+    let node = &status.node;
+    let all = status.voter_count();
+    let alive = status.online_count();
+    let required = status.votes().required();
     let missing = status.voters.iter().filter(|v| v.votes && v.liveness != Liveness::Alive);
     let missing = missing.map(|v| &*v.name).collect::<Vec<_>>().join(", ");
     // The kernel of a member keeps acknowledging heartbeats after its agent has exited.
@@ -81,37 +74,5 @@ fn no_quorum(status: &StatusReport) -> Problem {
     } else {
         format!("Check the missing members and {start}")
     };
-    Problem::new(ProblemKind::NoQuorum, Subject::Cluster, cause).next(next).critical_if(true)
-}
-
-fn lease(status: &StatusReport) -> Vec<Problem> {
-    let node = &status.node;
-    let problem = |cause: String| Problem::new(ProblemKind::Lease, Subject::Member(node.clone()), cause);
-    let mut found = Vec::new();
-    if status.role == Role::Node && !status.lease.enforced {
-        let cause = format!("the lease is not enforced in the kernel, so {node} keeps serving if its agent hangs");
-        found.push(problem(cause).next("Check `journalctl -u baton` for the reason why eBPF is unavailable"));
-    }
-    if status.role == Role::Node && !status.lease.held {
-        // The problem of a group that is down on this node already names the lease.
-        let down = |g: &GroupStatus| g.owner.as_ref() == Some(node) && status.state_of(g) == GroupState::Down;
-        let owns = status.groups.iter().any(down);
-        let cause = format!("{node} holds no lease, so it drops all VIP traffic");
-        let next = "If this persists, check its backplane";
-        found.push(problem(cause).next(next).redundant_if(owns || status.is_stalled()));
-    }
-    found.extend(super::false_alarms::problem(&status.lease.false_alarms));
-    if status.lease.disturbed > 0 {
-        let times = match status.lease.disturbed {
-            1 => "once".to_owned(),
-            count => format!("{count} times"),
-        };
-        let cause = format!(
-            "the lease expired {times} since the agent started, because {node} stalled or heartbeats were lost"
-        );
-        found.push(
-            problem(cause).next("See the agent log for the cause; `baton doctor` suggests a longer lease").info(),
-        );
-    }
-    found
+    catalog::NO_QUORUM.about(Subject::Cluster, cause).next(next)
 }

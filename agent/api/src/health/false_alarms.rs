@@ -1,8 +1,10 @@
 //! Names repeated false alarms, and the timing that would have avoided them.
 
-use super::problem::{Problem, ProblemKind, Subject};
 use crate::status::FalseAlarm;
-use baton_cluster::timing::Timing;
+use baton_cluster::{
+    health::{Condition, Subject, catalog},
+    timing::Timing,
+};
 use baton_config::{
     DEFAULT_CONNECTION_GRACE, LEASE_RANGE,
     duration::{brief, show},
@@ -13,7 +15,7 @@ const THRESHOLD: usize = 3;
 const LISTED_MAX: usize = 5;
 
 /// The problem is only a note, because the cluster is healthy between the pauses.
-pub(super) fn problem(alarms: &[FalseAlarm]) -> Option<Problem> {
+pub(super) fn problem(alarms: &[FalseAlarm]) -> Option<Condition> {
     if alarms.len() < THRESHOLD {
         return None;
     }
@@ -34,5 +36,5 @@ pub(super) fn problem(alarms: &[FalseAlarm]) -> Option<Problem> {
     if timing.lease_ns > DEFAULT_CONNECTION_GRACE {
         next += &format!("; `connection_grace = \"{}\"` would keep the connections", show(timing.lease_ns));
     }
-    Some(Problem::new(ProblemKind::FalseAlarms, Subject::Cluster, cause).next(next).info())
+    Some(catalog::FALSE_ALARMS.about(Subject::Cluster, cause).next(next))
 }

@@ -1,15 +1,18 @@
-//! The state and the problems of each member.
+//! The problems of members that follow from their heartbeats, their reports and the cluster state.
 
-use super::{Problem, ProblemKind, Subject, problem::detail};
+use super::problem::detail;
 use crate::status::{Liveness, StatusReport, VoterStatus};
+use baton_cluster::{
+    health::{Condition, Declaration, Subject, catalog},
+    ids::Role,
+};
 
-fn member_problem(member: &VoterStatus, kind: ProblemKind, cause: String) -> Problem {
-    Problem::new(kind, Subject::Member(member.name.clone()), cause)
+pub(super) fn member_problem(name: &str, what: &Declaration, cause: String) -> Condition {
+    what.about(Subject::Member(name.to_owned()), cause).on(name)
 }
 
-pub(super) fn problems(status: &StatusReport) -> Vec<Problem> {
+pub(super) fn problems(status: &StatusReport) -> Vec<Condition> {
     let mut found = Vec::new();
-    let stalled = status.is_stalled();
     for member in &status.voters {
         let name = &member.name;
         if !member.votes {
@@ -18,79 +21,83 @@ pub(super) fn problems(status: &StatusReport) -> Vec<Problem> {
                 "If it was removed, delete its [[voter]] section and run `baton reload`. To add it, run \
                  `baton member add {name}`"
             );
-            found.push(member_problem(member, ProblemKind::Membership, cause).next(next).info());
+            found.push(member_problem(name, &catalog::NOT_A_MEMBER, cause).next(next));
             // A removed machine is expected to be off.
             if member.is_unreachable() {
                 continue;
             }
         }
-        if !member.me {
-            found.extend(liveness(member, stalled, status.lacks_majority()));
-            found.extend(mismatch(member));
-            found.extend(network(member));
+        if member.liveness == Liveness::Alive {
+            found.extend(faults(status, member));
+            found.extend(partitions(status, member));
+        } else {
+            found.push(absence(member));
         }
-        if member.maintenance {
-            let cause = format!("{name} is in maintenance, so no group moves from or to it");
-            let next = format!("Run `baton maintenance off --node {name}` when the work is done");
-            found.push(member_problem(member, ProblemKind::Operator, cause).next(next));
-        }
-        if member.standby {
-            let cause = format!("{name} is in standby mode and cannot run groups");
-            let next = format!("Run `baton online {name}` when the work is done");
-            found.push(member_problem(member, ProblemKind::Operator, cause).next(next));
-        }
+        found.extend(mismatch(member));
+        found.extend(operator_requests(member));
     }
     found
 }
 
-fn liveness(member: &VoterStatus, stalled: bool, no_quorum: bool) -> Vec<Problem> {
-    let (name, why) = (&member.name, detail(member.connect_error.as_ref()));
+fn absence(member: &VoterStatus) -> Condition {
+    let name = &member.name;
+    if member.liveness == Liveness::Hung {
+        let next = format!("Save its agent log, then run `systemctl restart baton` on {name}");
+        return member_problem(name, &catalog::AGENT_HUNG, format!("the agent on {name} is hung")).next(next);
+    }
+    if member.stopped {
+        let next = format!("Run `systemctl start baton` on {name}");
+        return member_problem(name, &catalog::AGENT_STOPPED, format!("the agent on {name} is stopped")).next(next);
+    }
+    let since = if member.liveness == Liveness::NeverSeen { " (not seen since this agent started)" } else { "" };
+    let cause = format!("{name} is unreachable{since}{}", detail(member.connect_error.as_ref()));
+    let next = format!("Check the machine, its backplane, and `systemctl status baton` on {name}");
+    member_problem(name, &catalog::MEMBER_UNREACHABLE, cause).next(next)
+}
+
+/// The faults of a member that is online.
+fn faults(status: &StatusReport, member: &VoterStatus) -> Vec<Condition> {
+    let name = &member.name;
     let mut found = Vec::new();
-    match member.liveness {
-        Liveness::Unreachable | Liveness::NeverSeen if member.stopped => {
-            let problem =
-                member_problem(member, ProblemKind::MemberUnreachable, format!("the agent on {name} is stopped"));
-            found.push(problem.next(format!("Run `systemctl start baton` on {name}")).critical_if(no_quorum));
-        }
-        Liveness::Unreachable | Liveness::NeverSeen => {
-            let since =
-                if member.liveness == Liveness::Unreachable { "" } else { " (not seen since this agent started)" };
-            let problem =
-                member_problem(member, ProblemKind::MemberUnreachable, format!("{name} is unreachable{since}{why}"));
-            let next = format!("Check the machine, its backplane, and `systemctl status baton` on {name}");
-            found.push(problem.next(next).critical_if(no_quorum).redundant_if(stalled && why.is_empty()));
-        }
-        Liveness::Hung => {
-            let next = format!("Save its agent log, then run `systemctl restart baton` on {name}");
-            found.push(
-                member_problem(member, ProblemKind::MemberHung, format!("the agent on {name} is hung")).next(next),
-            );
-        }
-        Liveness::Alive => {
-            if member.connect_error.is_some() {
-                let cause = format!("{name} sends heartbeats but is not connected{why}");
-                found.push(member_problem(member, ProblemKind::MemberUnreachable, cause));
-            }
-            if member.disk_hangs {
-                let cause =
-                    format!("the disk of {name} does not respond, so {name} cannot vote for a failover or move");
-                found.push(
-                    member_problem(member, ProblemKind::MemberHung, cause).next(format!("Check `dmesg` on {name}")),
-                );
-            }
-        }
+    if let Some(error) = &member.connect_error {
+        let cause = format!("{name} sends heartbeats but is not connected: {error}");
+        found.push(member_problem(name, &catalog::MEMBER_DISCONNECTED, cause));
     }
-    if member.liveness != Liveness::Alive && member.kept_off {
-        let problem = member_problem(member, ProblemKind::Operator, format!("{name} was powered off by an operator"));
-        found.push(problem.next(format!("Run `baton fence on {name}` to power it on")));
+    if member.disk_hangs {
+        let cause = format!("the disk of {name} does not respond, so {name} cannot vote for a failover or move");
+        found.push(member_problem(name, &catalog::DISK_HUNG, cause).next(format!("Check `dmesg` on {name}")));
+    }
+    let lacks_lease =
+        if *name == status.node { !status.lease.held } else { member.votes && member.holds_lease == Some(false) };
+    if member.role == Role::Node && lacks_lease {
+        let cause = format!("{name} holds no lease, so it drops all VIP traffic");
+        found.push(member_problem(name, &catalog::NO_LEASE, cause).next("If this persists, check its backplane"));
+    }
+    let has_named_interface = status.conditions.iter().any(|it| it.is(&catalog::INTERFACE_DOWN) && it.is_on(name));
+    if member.interfaces_up == Some(false) && !member.me && !has_named_interface {
+        let problem = member_problem(name, &catalog::INTERFACE_DOWN, format!("an interface is down on {name}"));
+        found.push(problem.next(format!("Check `ip -brief link` on {name}")));
     }
     found
 }
 
-fn mismatch(member: &VoterStatus) -> Option<Problem> {
+/// The members with a higher ID that are online too, and have no contact with `member`.
+fn partitions(status: &StatusReport, member: &VoterStatus) -> Vec<Condition> {
+    let mut found = Vec::new();
+    for other in status.voters.iter().filter(|other| other.id > member.id && other.liveness == Liveness::Alive) {
+        if member.votes && other.votes && !member.is_connected_to(other) {
+            let cause = format!("{} and {} cannot reach each other", member.name, other.name);
+            let problem = member_problem(&member.name, &catalog::MEMBERS_PARTITIONED, cause).on(&other.name);
+            found.push(problem.next("Check the firewall and the backplane between them"));
+        }
+    }
+    found
+}
+
+fn mismatch(member: &VoterStatus) -> Option<Condition> {
     // The last digest of an unreachable member differs after every change of the file, and proves
     // nothing.
-    if member.same_configuration != Some(false) || member.is_unreachable() {
+    if member.me || member.same_configuration != Some(false) || member.is_unreachable() {
         return None;
     }
     let keys =
@@ -98,32 +105,25 @@ fn mismatch(member: &VoterStatus) -> Option<Problem> {
     let next = "Sync baton.toml except for [this], then run `systemctl reload baton`. A node that differs from the \
                 majority is the last choice for a failover";
     let cause = format!("configuration mismatch with {}{keys}", member.name);
-    Some(member_problem(member, ProblemKind::ConfigurationMismatch, cause).next(next))
+    Some(member_problem(&member.name, &catalog::CONFIGURATION_MISMATCH, cause).next(next))
 }
 
-fn network(member: &VoterStatus) -> Vec<Problem> {
+fn operator_requests(member: &VoterStatus) -> Vec<Condition> {
     let name = &member.name;
     let mut found = Vec::new();
-    if member.liveness == Liveness::Alive && member.interfaces_up == Some(false) {
-        let cause = format!("an interface is down on {name}, so it cannot run the groups that need it");
-        found.push(
-            member_problem(member, ProblemKind::InterfaceDown, cause).next(format!("Check `ip -brief link` on {name}")),
-        );
+    if member.liveness != Liveness::Alive && member.kept_off {
+        let problem = member_problem(name, &catalog::KEPT_OFF, format!("{name} was powered off by an operator"));
+        found.push(problem.next(format!("Run `baton fence on {name}` to power it on")));
     }
-    let down: Vec<&str> = member.links.iter().filter(|link| !link.up).map(|link| &*link.device).collect();
-    if member.liveness == Liveness::Alive && !down.is_empty() {
-        let cause =
-            format!("backplane links to {name} down: {} of {} ({})", down.len(), member.links.len(), down.join(", "));
-        found.push(
-            member_problem(member, ProblemKind::Backplane, cause).next("Check the cables, switches and firewalls"),
-        );
+    if member.maintenance {
+        let cause = format!("{name} is in maintenance, so no group moves from or to it");
+        let next = format!("Run `baton maintenance off --node {name}` when the work is done");
+        found.push(member_problem(name, &catalog::MAINTENANCE, cause).next(next));
     }
-    found.extend(member.links.iter().filter(|link| link.up).filter_map(|link| {
-        let cause = format!("backplane link {} to {name} {}", link.device, link.fault.as_ref()?);
-        Some(
-            member_problem(member, ProblemKind::Backplane, cause)
-                .next("Check its cables, its switch ports and its other traffic"),
-        )
-    }));
+    if member.standby {
+        let cause = format!("{name} is in standby mode and cannot run groups");
+        let next = format!("Run `baton online {name}` when the work is done");
+        found.push(member_problem(name, &catalog::STANDBY_MODE, cause).next(next));
+    }
     found
 }

@@ -93,6 +93,11 @@ fn rows(status: &StatusReport, group: &GroupStatus) -> Vec<ResourceHealth> {
     for check in &group.checks {
         set(&check.name, "weighted check", &status.node, (Level::Degraded, "failing"));
     }
+    for (node, checks) in &group.failing_checks {
+        for name in checks.iter().filter(|name| !group.node_checks.contains(name)) {
+            set(name, "weighted check", node, (Level::Degraded, "failing"));
+        }
+    }
     rows
 }
 
@@ -115,10 +120,8 @@ fn node_check_state(group: &GroupStatus, node: &str) -> &'static str {
 pub fn resource_state(group: &GroupStatus, node: &str, resource: &ResourceState) -> (Level, &'static str) {
     let owns = group.owner.as_deref() == Some(node);
     let failure = if !resource.optional && (owns || group.owner.is_none()) { Level::Down } else { Level::Degraded };
-    // A check that decides eligibility keeps running while it fails. The node names it in its
-    // report.
-    let mut tokens = group.unready.get(node).into_iter().flat_map(|why| why.split([' ', ':', ';', '/']));
-    let named = tokens.any(|word| word == resource.name);
+    // A check that decides eligibility keeps running while it fails.
+    let named = group.failing_checks.get(node).is_some_and(|checks| checks.contains(&resource.name));
     match (resource.class(), resource.state) {
         (_, RunState::Unmanaged) => (Level::Degraded, "unmanaged"),
         (Check, RunState::Failed) => (failure, "failing"),

@@ -6,17 +6,16 @@ use crate::{
     risks,
     status::{AddressConflict, LeaseStatus, Liveness, PairStatus, ProbeStatus, VoterStatus},
 };
-use baton_cluster::{ids::Role, placement::Ineligibility};
+use baton_cluster::{health::catalog, ids::Role, placement::Ineligibility};
 use baton_telemetry::run::RunState;
 
 type Change = fn(&mut StatusReport);
 
-/// Returns a report with the warnings and risks that the agent adds.
+/// Returns a report with the risks that the agent adds.
 fn report(change: impl FnOnce(&mut StatusReport)) -> StatusReport {
     let mut report = healthy();
     change(&mut report);
-    report.add_warnings();
-    risks::add(&cluster_config(vec![group("web")]), &mut report);
+    report.risks = risks::risks(&cluster_config(vec![group("web")]), &report);
     report
 }
 
@@ -44,7 +43,7 @@ fn a_healthy_cluster_is_ok_on_the_owner_the_standby_and_the_arbiter() {
         r.groups[0].serving_here = false;
     };
     for change in [(|_| ()) as Change, set_remote_owner, arbiter] {
-        assert_eq!(report(change).warnings, [""; 0]);
+        assert_eq!(report(change).warnings(), [""; 0]);
         let health = health(change);
         assert_eq!((health.level(), health.groups[0].state), (Level::Ok, GroupState::Serving));
         assert_eq!(health.summary, "1/1 groups serving, 3/3 members online. Tolerates 1 failure.");
@@ -82,12 +81,20 @@ fn each_problem_has_its_text_and_its_verdict() {
         (|r| r.groups[0].serving_here = false, "web is not served: ", Down),
         (|r| r.groups[0].vips[0].present = false, "VIP 192.0.2.10/24 is missing from eth0", Down),
         (|r| r.interfaces[0].up = false, "interface eth0 is down on v1", Down),
-        (|r| r.warnings.push("the disk is full".into()), "the disk is full", Degraded),
-        (|r| r.add_advisories(["consider a longer lease".into()]), "consider a longer lease", Ok),
+        (
+            |r| r.findings.push(catalog::DATA_DIRECTORY.about(Subject::Cluster, "the disk is full")),
+            "the disk is full",
+            Degraded,
+        ),
+        (
+            |r| r.findings.push(catalog::CONFIGURATION_ADVICE.about(Subject::Cluster, "consider a longer lease")),
+            "consider a longer lease",
+            Ok,
+        ),
     ];
     for (change, text, level) in cases {
         let report = report(change);
-        assert!(report.warnings.iter().any(|w| w.contains(text)), "no {text:?} in {:?}", report.warnings);
+        assert!(report.warnings().iter().any(|w| w.contains(text)), "no {text:?} in {:?}", report.warnings());
         let health = Health::evaluate(&report);
         assert_eq!(health.level(), level, "{text}: {health:?}");
         let critical = health.problems.iter().any(|problem| problem.severity == Severity::Critical);
@@ -97,11 +104,56 @@ fn each_problem_has_its_text_and_its_verdict() {
     }
 }
 
+/// Returns the code of each problem that affects the verdict, followed by those of its consequences.
+fn codes(health: &Health) -> Vec<Vec<&str>> {
+    let serious = health.problems.iter().filter(|problem| problem.severity > Severity::Info);
+    serious.map(|problem| problem.with_consequences().map(|it| &*it.code).collect()).collect()
+}
+
 #[test]
-fn adding_warnings_is_idempotent() {
-    let mut report = report(|r| r.lease.disturbed = 1);
-    report.add_warnings();
-    assert_eq!(report.warnings.len(), 1);
+fn a_dead_node_of_a_pair_is_one_problem() {
+    let health = health(|r| {
+        r.voters.truncate(2);
+        r.voters[1].liveness = Liveness::Unreachable;
+        r.groups[0].outdated = vec!["v2".into()];
+        r.pair = Some(PairStatus { other: "v2".into(), alone: Some("v1".into()), ..PairStatus::default() });
+    });
+    assert_eq!(codes(&health), [["member_unreachable", "running_alone", "replica_outdated", "no_spare_vote"]]);
+    let listed = &serde_json::to_value(&health).unwrap()["problems"][3];
+    assert_eq!([&listed["kind"], &listed["severity"], &listed["caused_by"]], ["at_risk", "info", "member_unreachable"]);
+}
+
+#[test]
+fn a_failing_check_on_the_standby_causes_the_risk_and_another_fault_stays_apart() {
+    let health = health(|r| {
+        r.groups[0].check_weights.insert("v2".into(), -2);
+        let disk = catalog::DATA_DIRECTORY.on_machine("v2", "the disk is full");
+        let check = catalog::weighted_check_failed("web", "v2", "nginx", 2, "exited with 1");
+        r.conditions = vec![Problem::reported(disk, "v2"), Problem::reported(check, "v2")];
+    });
+    assert_eq!(codes(&health), [&["data_directory"][..], &["weighted_check_failed", "no_standby"]]);
+    assert_eq!(health.level(), Level::Degraded);
+}
+
+#[test]
+fn a_member_that_receives_the_findings_of_another_lists_the_same_problems() {
+    let on_v1 = report(|r| {
+        r.lease.enforced = false;
+        r.voters[1].links[0].up = false;
+        r.groups[0].vips[0].claimed_by = Some(AddressConflict { mac: "02:00:00:00:00:2a".into(), ago_ns: 1 });
+    });
+    let on_v2 = health(|r| {
+        (r.node, r.voters[0].me, r.voters[1].me, r.groups[0].serving_here) = ("v2".into(), false, true, false);
+        r.conditions = local::findings(&on_v1).into_iter().map(|finding| Problem::reported(finding, "v1")).collect();
+    });
+    assert_eq!(on_v2.problems.len(), 3);
+    assert_eq!(on_v2, Health::evaluate(&on_v1));
+}
+
+#[test]
+fn an_accepted_risk_does_not_affect_the_verdict() {
+    let health = health(|r| (r.lease.enforced, r.accepted_risks) = (false, ["lease_not_enforced".to_owned()].into()));
+    assert_eq!((health.level(), health.problems.len(), health.accepted.len()), (Level::Ok, 0, 1));
 }
 
 #[test]
@@ -119,7 +171,7 @@ fn the_loss_of_quorum_is_one_problem_that_states_whether_clients_are_served() {
         isolate(r);
         r.voters[1].connect_error = Some("a firewall drops it".into());
     });
-    assert_eq!(causes(&firewall)[1..], ["v2 is unreachable: a firewall drops it"]);
+    assert_eq!(firewall.problems[0].consequences[0].cause, "v2 is unreachable: a firewall drops it");
 }
 
 #[test]
@@ -235,9 +287,11 @@ fn the_json_has_the_health_and_can_be_read_back() {
 #[test]
 fn frequently_dropped_traffic_is_reported_with_its_likely_cause() {
     let dropped = [("forged", 900), ("other_cluster", 9), ("outdated", 100)].map(|(what, n)| (what.to_owned(), n));
-    let found = report(|r| r.refused = dropped.into()).warnings;
+    let found = report(|r| r.refused = dropped.into()).warnings();
     assert_eq!(found.len(), 1);
-    assert!(found[0].starts_with("dropped 900 heartbeats with an invalid signature") && found[0].contains("key_file"));
+    assert!(
+        found[0].starts_with("v1: dropped 900 heartbeats with an invalid signature") && found[0].contains("key_file")
+    );
 }
 
 #[test]
@@ -258,8 +312,8 @@ fn a_replaced_member_that_is_still_in_the_file_causes_one_note() {
         r.voters.push(VoterStatus { kept_off: true, ..removed });
         r.refused.insert("stray".into(), 500);
     });
-    assert_eq!(report.warnings.len(), 1, "{:?}", report.warnings);
-    assert!(report.warnings[0].starts_with("v4 is in the configuration but is not a member"));
+    assert_eq!(report.warnings().len(), 1, "{:?}", report.warnings());
+    assert!(report.warnings()[0].starts_with("v4 is in the configuration but is not a member"));
     assert_eq!(Health::evaluate(&report).level(), Level::Ok);
 }
 
@@ -286,7 +340,7 @@ fn a_check_that_runs_on_every_node_shows_its_result_on_a_standby() {
         let mut group = healthy().groups.remove(0);
         group.node_checks = node_checks.iter().map(ToString::to_string).collect();
         group.obstacles.insert("v2".into(), obstacles);
-        group.unready.insert("v2".into(), "alive: connection refused".into());
+        group.failing_checks.insert("v2".into(), vec!["alive".into()]);
         resource_state(&group, "v2", &node_run("v2", &[("alive", "check", RunState::Stopped)]).run.resources[0]).1
     };
     assert_eq!(state(&[], vec![]), "stopped");
@@ -299,8 +353,8 @@ fn a_check_that_runs_on_every_node_shows_its_result_on_a_standby() {
 #[test]
 fn a_withheld_vip_asks_for_a_reload_and_is_not_reported_as_missing() {
     let found = report(|r| (r.groups[0].vips[0].present, r.groups[0].vips[0].waits_for) = (false, Some(Vec::new())));
-    assert_eq!(found.warnings.len(), 1, "{:?}", found.warnings);
-    assert!(found.warnings[0].ends_with("Run `systemctl reload baton` on v1"));
+    assert_eq!(found.warnings().len(), 1, "{:?}", found.warnings());
+    assert!(found.warnings()[0].ends_with("Run `systemctl reload baton` on v1"));
 }
 
 #[test]

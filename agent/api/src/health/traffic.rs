@@ -1,12 +1,12 @@
 //! Problems that follow from traffic that was dropped on the backplane.
 
-use super::{Problem, ProblemKind, Severity, Subject};
 use crate::status::{StatusReport, VoterStatus};
+use baton_cluster::health::{Condition, Severity, catalog};
 
 /// Smaller counts within two minutes appear only in the metrics.
 const COUNT_MIN: u64 = 10;
 
-pub(super) fn problems(status: &StatusReport) -> Vec<Problem> {
+pub(super) fn problems(status: &StatusReport) -> Vec<Condition> {
     // A switch forgets the port of a machine that is off, and floods the heartbeats for it to all
     // other members.
     let flooded = status.voters.iter().any(VoterStatus::is_unreachable);
@@ -15,7 +15,7 @@ pub(super) fn problems(status: &StatusReport) -> Vec<Problem> {
     let problem = |(reason, count): (&String, &u64)| {
         let (severity, what, next) = describe(reason)?;
         let cause = format!("dropped {count} {what} in the last 2 minutes");
-        Some(Problem::new(ProblemKind::DroppedTraffic, Subject::Cluster, cause).next(next).severity(severity))
+        Some(Condition { severity, ..catalog::DROPPED_TRAFFIC.on_machine(&status.node, cause).item(reason).next(next) })
     };
     unexpected.filter_map(problem).collect()
 }

@@ -105,7 +105,11 @@ fn groups_with_the_same_cause_share_one_risk() {
         status.groups.push(more);
     }
     let shared = cluster_config(["a", "b", "c", "d", "web"].map(group).into());
-    add(&shared, &mut status);
+    status.risks = risks(&shared, &status);
     assert_eq!(status.risks.len(), 1);
-    assert!(status.warnings[0].contains("would stop a, b, c, d and 1 more: no other node"), "{:?}", status.warnings);
+    assert!(
+        status.risks[0].to_string().contains("would stop a, b, c, d and 1 more: no other node"),
+        "{:?}",
+        status.risks
+    );
 }

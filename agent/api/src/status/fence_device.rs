@@ -2,8 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::health::{Problem, ProblemKind, Subject};
-use baton_cluster::time::WallTime;
+use baton_cluster::{
+    health::{Condition, Subject, catalog},
+    time::WallTime,
+};
 use baton_config::{ClusterConfig, FenceDevice};
 
 /// A fence device and the result of its last test on this member.
@@ -37,10 +39,11 @@ impl FenceDeviceStatus {
     }
 
     /// The problem, if the device is unusable.
-    pub(crate) fn problem(&self) -> Option<Problem> {
+    pub(crate) fn problem(&self, tested_by: &str) -> Option<Condition> {
         let (name, why) = (&self.name, self.error.as_ref()?);
         let cause = format!("fence device {name} cannot power off {}: {why}", self.nodes.join(" and "));
-        let problem = Problem::new(ProblemKind::FenceDevice, Subject::FenceDevice(name.clone()), cause);
-        Some(problem.next(format!("Fix the device, then run `baton fence test {name}`")))
+        let problem =
+            catalog::FENCE_DEVICE_UNUSABLE.about(Subject::FenceDevice(name.clone()), cause).on(tested_by).item(name);
+        Some(problem.next(format!("Fix the device, then run `baton fence test {name}` on {tested_by}")))
     }
 }

@@ -82,6 +82,9 @@ pub struct GroupStatus {
     /// The weighted checks that are failing on this node.
     #[serde(default)]
     pub checks: Vec<CheckStatus>,
+    /// The names of the weighted checks and node checks that fail, by node.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failing_checks: BTreeMap<String, Vec<String>>,
     /// The weighted checks that are flapping, by node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub flapping: BTreeMap<String, String>,

@@ -104,6 +104,11 @@ impl VoterStatus {
         }
     }
 
+    /// Whether two members can exchange messages, according to both.
+    pub(crate) fn is_connected_to(&self, other: &Self) -> bool {
+        !self.cannot_reach.contains(&other.name) && !other.cannot_reach.contains(&self.name)
+    }
+
     /// Whether no heartbeats arrive from the member. Its earlier reports are then outdated.
     pub const fn is_unreachable(&self) -> bool {
         matches!(self.liveness, Liveness::Unreachable | Liveness::NeverSeen)

@@ -2,8 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::health::{Problem, ProblemKind, Subject};
-use baton_cluster::ids::Nanos;
+use baton_cluster::{
+    health::{Condition, Subject, catalog},
+    ids::Nanos,
+};
 use baton_config::duration;
 
 const SECOND: Nanos = 1_000_000_000;
@@ -70,9 +72,9 @@ impl PairStatus {
     }
 
     /// The problems of the pair, each with the command that ends the wait.
-    pub(crate) fn problems(&self, me: &str) -> Vec<Problem> {
+    pub(crate) fn problems(&self, me: &str) -> Vec<Condition> {
         let Self { other, .. } = self;
-        let problem = |cause: String| Problem::new(ProblemKind::PeerMissing, Subject::Member(other.clone()), cause);
+        let problem = |cause: String| catalog::RUNNING_ALONE.about(Subject::Member(other.clone()), cause).on(other);
         let mut found = Vec::new();
         match self.alone.as_deref() {
             Some(alone) if alone == me && self.blocked_by.is_none() => {
@@ -87,24 +89,28 @@ impl PairStatus {
                 return vec![problem(format!("{me} is alone: {other} {how}")).next(next)];
             }
             Some(alone) if alone != me => {
-                found.push(problem(format!(
-                    "{alone} is alone, and {me} rejoins automatically once it has the complete Raft log"
-                )));
+                found.push(
+                    problem(format!(
+                        "{alone} is alone, and {me} rejoins automatically once it has the complete Raft log"
+                    ))
+                    .on(me),
+                );
             }
             _ => {}
         }
         let Some(unreachable_for) = self.unreachable_ns else { return found };
         let (cause, next) = self.describe_wait(me, unreachable_for);
-        found.push(problem(cause).next(next));
+        found.push(catalog::WAITING_FOR_PEER.about(Subject::Member(other.clone()), cause).on(other).next(next));
         found
     }
 
     /// The problems of the network as the tie-breaker.
-    pub(crate) fn tie_breaker_problems(&self, me: &str) -> impl Iterator<Item = Problem> {
+    pub(crate) fn tie_breaker_problems(&self, me: &str) -> impl Iterator<Item = Condition> {
         let other = &self.other;
         let no_target = self.lacks_target.then(|| {
             let cause = format!("no probe target answers {me}, so it cannot serve without {other}");
-            Problem::new(ProblemKind::TieBreaker, Subject::Cluster, cause)
+            catalog::NO_PROBE_TARGET
+                .about(Subject::Cluster, cause)
                 .next("Check the default gateway, or set `probe_targets` in [cluster]")
         });
         let split = self.split_ago_ns.filter(|ago| *ago < SPLIT_REPORT_TIME).map(|ago| {
@@ -112,7 +118,7 @@ impl PairStatus {
                 "a split brain ended {} ago: both nodes ran alone, and {other} has set its Raft log aside",
                 duration::show_truncated(ago, SECOND)
             );
-            Problem::new(ProblemKind::SplitBrain, Subject::Cluster, cause).next(format!(
+            catalog::SPLIT_BRAIN.about(Subject::Cluster, cause).next(format!(
                 "Find out why the nodes lost contact, and repeat the commands that were given on {other} meanwhile"
             ))
         });

@@ -11,6 +11,7 @@ use std::{
 
 use super::super::{client::Client, table};
 use baton_api::{
+    health::Health,
     protocol::{Request, Response},
     status::StatusReport,
 };
@@ -92,11 +93,12 @@ fn metrics(client: &mut Client) -> String {
     }
 }
 
-/// Explains the placement of each group that a warning mentions.
+/// Explains the placement of each group that has a problem.
 fn explanations(client: &mut Client, status: &StatusReport) -> String {
-    let is_separator = |c: char| c.is_whitespace() || "/:;,()`".contains(c);
-    let words = || status.warnings.iter().flat_map(|warning| warning.split(is_separator));
-    let has_warning = |name: &String| words().any(|word| word == name || word.strip_suffix('.') == Some(name));
+    let health = Health::evaluate(status);
+    let has_warning = |name: &String| {
+        health.problems_of(name).next().is_some() || status.risks.iter().any(|risk| risk.groups.contains(name))
+    };
     let mut text = String::new();
     for group in status.groups.iter().map(|g| &g.name).filter(|name| has_warning(name)) {
         match client.send(&Request::Explain { group: group.clone() }).and_then(|()| client.receive()) {

@@ -22,7 +22,7 @@ fn group(number: usize) -> Value {
     };
     json!({"name": format!("g{number}"), "owner": "lb1", "epoch": 1, "cause": "silent", "moving_to": null,
         "serving_here": true, "why": "no node is eligible", "vips": [vip], "candidates": ["lb2"],
-        "runs": [run("lb1", "running"), run("lb2", "stopped")]})
+        "since_ns": 7_500_000_000_000_u64, "runs": [run("lb1", "running"), run("lb2", "stopped")]})
 }
 
 /// Two healthy nodes and an arbiter with this number of groups.
@@ -40,25 +40,16 @@ pub(crate) fn status(groups: usize) -> StatusReport {
 #[test]
 fn a_healthy_cluster_starts_with_ok_and_hides_internals() {
     let expected = "\
-Health: OK   Quorum: 3/3   Leader: arb   Lease: 50 ms (eBPF)
+Health: OK   Quorum: 3/3   Cluster: lab   Seen from: lb1
 1/1 groups serving, 3/3 members online. Tolerates 1 failure.
 
-GROUP  STATE    OWNER  STANDBY  VIPS          REASON
-g0     serving  lb1    lb2      192.0.2.0/24  the owner was unreachable
-
-RESOURCE    KIND      lb1      lb2
-g0/haproxy  haproxy   running  running (standby)
-g0/haproxy  backends  ready    ready
-
-MEMBER       ROLE     STATE   LEASE  INTERFACES  BACKPLANE
-lb1 (local)  node     online  held   up          -
-lb2          node     online  held   up          1/1 links up
-arb          arbiter  online  -      -           1/1 links up
-
-Cluster lab, seen from lb1. Baton 0.2.0 (1a2b3c4d5e), up 0s.";
+GROUP  STATE    OWNER  SINCE      STANDBY  VIPS
+g0     serving  lb1    2h 5m ago  lb2      192.0.2.0/24";
     assert_eq!(render(&status(1), false, Terminal::PLAIN), expected);
     let verbose = render(&status(1), true, Terminal::PLAIN);
-    for text in ["EPOCH", "term 1, applied index 1", "64us/90us", "0 of 1000"] {
+    for text in
+        ["EPOCH", "running (standby)", "1/1 links up", "leader arb, term 1, applied index 1", "64us/90us", "0 of 1000"]
+    {
         assert!(verbose.contains(text), "no {text} in\n{verbose}");
     }
 }
@@ -69,10 +60,11 @@ fn without_a_quorum_the_cause_comes_first_and_outdated_state_is_hidden() {
     status.voters.iter_mut().skip(1).for_each(|member| member.liveness = Liveness::Unreachable);
     (status.quorum, status.lease.held, status.groups[0].serving_here) = (false, false, false);
     let text = render(&status, false, Terminal::PLAIN);
-    let start = "Health: DOWN   Quorum: lost, 1/3   Leader: none   Lease: none (eBPF)\n\
+    let start = "Health: DOWN   Quorum: lost, 1/3   Cluster: lab   Seen from: lb1\n\
                  g0 is not served. 0/1 groups serving, 1/3 members online.\n\ncritical: no quorum: ";
     assert!(text.starts_with(start), "{text}");
-    assert!(text.contains("unreachable  unknown") && !text.contains("warning"), "{text}");
+    assert!(text.contains("\n  - lb2 is unreachable\n") && !text.contains("warning"), "{text}");
+    assert!(render(&status, true, Terminal::PLAIN).contains("unreachable  unknown"));
 }
 
 #[test]
@@ -89,7 +81,9 @@ fn long_names_many_ipv6_vips_and_warnings_fit_80_columns() {
         (group.name, group.owner, group.candidates) = (name("g"), Some(name("x")), vec![name("y")]);
         let address = |number| format!("2001:db8:1111:2222:3333:4444:5555:{number:04x}/128");
         group.vips = (0..20).map(|number| VipStatus { address: address(number), ..group.vips[0].clone() }).collect();
-        status.warnings.push("a long warning ".repeat(20));
+        status
+            .findings
+            .push(baton_cluster::health::catalog::RESOURCE_WARNING.on_machine("lb1", "a long warning ".repeat(20)));
         for verbose in [false, true] {
             let text = render(&status, verbose, Terminal::PLAIN);
             assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");

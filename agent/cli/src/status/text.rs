@@ -3,53 +3,37 @@
 use super::grid::{self, Cell, paint};
 use crate::{table::role, terminal::Terminal};
 use baton_api::{
-    health::{self, GroupHealth, GroupState, Health, Level, Problem, ResourceTable, Severity},
+    health::{self, GroupState, Health, Level, Problem, ResourceTable, Severity},
     status::{GroupStatus, LinkStatus, StatusReport, VoterStatus},
 };
 use baton_cluster::{
     ids::{Nanos, Role},
+    placement::Ineligibility,
     reachability::Verdict,
 };
-use baton_config::duration::{self, age, brief};
+use baton_config::duration::{self, age};
 use baton_host::wrap;
 use baton_telemetry::record::describe_cause;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of VIPs per group that are shown without `--verbose`.
 const VIPS_MAX: usize = 6;
-/// With more resources than this, only those with a problem are shown without `--verbose`.
-const RESOURCES_MAX: usize = 40;
+/// The number of consequences per problem that are shown without `--verbose`.
+pub(crate) const CONSEQUENCES_MAX: usize = 4;
 
 /// Renders the status so that it fits the terminal's width.
 pub(crate) fn render(status: &StatusReport, verbose: bool, terminal: Terminal) -> String {
     let health = Health::evaluate(status);
     let view = View { status, verbose, terminal };
     let (causes, others): (Vec<_>, Vec<_>) = health.problems.iter().partition(|p| p.severity == Severity::Critical);
-    let sections = [
-        view.header(&health),
-        view.problems(&causes),
-        view.groups(&health),
-        view.resources(),
-        view.members(),
-        view.reachability(),
-        view.bgp_sessions(),
-        if verbose { view.links() } else { String::new() },
-        if verbose { view.internals() } else { String::new() },
-        view.problems(&others),
-        if status.pair.as_ref().is_some_and(|pair| pair.network_tie_breaker) {
-            view.wrap(baton_config::SPLIT_BRAIN_RISK)
-        } else {
-            String::new()
-        },
-        view.wrap(&format!(
-            "Cluster {}, seen from {}. Baton {}, up {}.",
-            status.cluster,
-            status.node,
-            status.full_version(),
-            age(status.uptime_ns)
-        )),
-    ];
-    sections.into_iter().filter(|section| !section.is_empty()).collect::<Vec<_>>().join("\n\n")
+    let mut sections = vec![view.header(&health), view.problems(&causes), view.groups(&health), view.bgp_sessions()];
+    if verbose {
+        sections.extend([view.resources(), view.members(), view.reachability(), view.links(), view.internals()]);
+        sections.push(view.accepted(&health));
+    }
+    sections.push(view.problems(&others));
+    sections.retain(|section| !section.is_empty());
+    sections.join("\n\n")
 }
 
 struct View<'a> {
@@ -73,14 +57,9 @@ impl View<'_> {
         let mut fields = vec![
             format!("Health: {}", health.level().as_str()),
             format!("Quorum: {lost}{}/{}", status.online_count(), status.voter_count()),
-            format!("Leader: {}", status.live_leader().unwrap_or("none")),
+            format!("Cluster: {}", status.cluster),
+            format!("Seen from: {}", status.node),
         ];
-        // An arbiter serves no groups, so its lease does not matter.
-        if status.role == Role::Node {
-            let enforced = if status.lease.enforced { "eBPF" } else { "not enforced" };
-            let length = if status.lease.held { brief(status.lease_ns) } else { "none".to_owned() };
-            fields.push(format!("Lease: {length} ({enforced})"));
-        }
         fields.iter_mut().for_each(|field| field.push_str("   "));
         let fields = wrap::fill(fields.iter().map(String::as_str), self.terminal.width, 0);
         let text = format!("{fields}\n{}", self.terminal.wrap(&health.summary, 0));
@@ -94,16 +73,42 @@ impl View<'_> {
     }
 
     fn problems(&self, problems: &[&Problem]) -> String {
-        let render = |problem: &&Problem| {
-            let label = problem.severity.label();
-            let text = self.wrap(&format!("{label}: {problem}"));
-            if problem.severity == Severity::Info {
-                text
-            } else {
-                self.highlight(&text, label, problem.severity.level())
+        let mut lines: Vec<String> = problems.iter().map(|problem| self.problem(problem)).collect();
+        let acceptable = problems.iter().filter(|problem| problem.declaration().can_be_accepted);
+        let mut codes: BTreeSet<&str> = acceptable.map(|problem| &*problem.code).collect();
+        if !codes.is_empty() {
+            codes.extend(self.status.accepted_risks.iter().map(String::as_str));
+            let codes = Vec::from_iter(codes);
+            lines.push(self.wrap(&format!("To acknowledge, set in [cluster]: `accepted_risks = {codes:?}`")));
+        }
+        lines.join("\n")
+    }
+
+    fn problem(&self, problem: &Problem) -> String {
+        let label = problem.severity.label();
+        let mut text = format!("{label}: {}", problem.cause);
+        if let Some(lasted) = problem.age_ns {
+            text += &format!(" (for {})", age(lasted));
+        }
+        if let Some(next) = &problem.next {
+            text += &format!(". {next}");
+        }
+        text = self.wrap(&text);
+        if problem.severity > Severity::Info {
+            text = self.highlight(&text, label, problem.severity.into());
+        }
+        let indented = Terminal { width: self.terminal.width.saturating_sub(2), ..self.terminal };
+        for consequence in problem.consequence_lines(if self.verbose { usize::MAX } else { CONSEQUENCES_MAX }) {
+            for line in indented.wrap(&format!("- {}", consequence.replace(['\n', '\t'], " ")), 2).lines() {
+                text += &format!("\n  {line}");
             }
-        };
-        problems.iter().map(render).collect::<Vec<_>>().join("\n")
+        }
+        text
+    }
+
+    fn accepted(&self, health: &Health) -> String {
+        let lines = health.accepted.iter().map(|problem| self.wrap(&format!("accepted risk: {}", problem.cause)));
+        lines.collect::<Vec<_>>().join("\n")
     }
 
     fn reachability(&self) -> String {
@@ -143,41 +148,47 @@ impl View<'_> {
     }
 
     fn groups(&self, health: &Health) -> String {
-        let mut titles = vec!["GROUP", "STATE", "OWNER", "STANDBY", "VIPS", "REASON"];
+        let has_remarks = self.status.groups.iter().any(|group| !group.remarks().is_empty());
+        let mut titles = vec!["GROUP", "STATE", "OWNER", "SINCE", "STANDBY", "VIPS"];
         if self.verbose {
-            titles.insert(3, "EPOCH");
+            titles.extend(["EPOCH", "LAST MOVED BECAUSE"]);
         }
-        let row = |(health, group): &(GroupHealth, &GroupStatus)| {
+        if has_remarks {
+            titles.push("REMARKS");
+        }
+        let mut rows = Vec::new();
+        for (health, group) in health.worst_first(self.status) {
             let level = if health.state == GroupState::Serving { Level::Ok } else { health.verdict };
-            let vips = group.vips.iter().map(|vip| match &*vip.device {
-                device if self.verbose && !device.is_empty() => format!("{} ({device})", vip.address),
-                _ => vip.address.clone(),
-            });
-            let mut reason = group.remarks();
-            let cause = group.cause.filter(|_| health.state == GroupState::Serving && reason.is_empty());
-            reason.extend(cause.map(|cause| describe_cause(cause, group.reason).to_owned()));
             let mut row = vec![
                 Cell::plain(&group.name),
                 Cell::with_level((level, health.state.as_str())),
                 Cell::plain(group.owner.as_deref().unwrap_or("none")),
-                Cell::plain(if group.candidates.is_empty() { "none".to_owned() } else { group.candidates.join(", ") }),
-                Cell::plain(health::join_names(
-                    &vips.collect::<Vec<_>>(),
-                    if self.verbose { usize::MAX } else { VIPS_MAX },
-                )),
-                Cell::plain(reason.join(", ")),
+                Cell::plain(since(group)),
+                Cell::plain(standbys(group)),
+                Cell::plain(self.vips(group)),
             ];
             if self.verbose {
-                row.insert(3, Cell::plain(group.epoch.to_string()));
+                row.push(Cell::plain(group.epoch.to_string()));
+                row.push(Cell::plain(group.cause.map_or("-", |cause| describe_cause(cause, group.reason))));
             }
-            row
-        };
-        self.table(&titles, &health.worst_first(self.status).iter().map(row).collect::<Vec<_>>())
+            if has_remarks {
+                row.push(Cell::plain(group.remarks().join(", ")));
+            }
+            rows.push(row);
+        }
+        self.table(&titles, &rows)
+    }
+
+    fn vips(&self, group: &GroupStatus) -> String {
+        let vips = group.vips.iter().map(|vip| match &*vip.device {
+            device if self.verbose && !device.is_empty() => format!("{} ({device})", vip.address),
+            _ => vip.address.clone(),
+        });
+        health::join_names(&vips.collect::<Vec<_>>(), if self.verbose { usize::MAX } else { VIPS_MAX })
     }
 
     fn resources(&self) -> String {
-        let limit = if self.verbose { usize::MAX } else { RESOURCES_MAX };
-        let ResourceTable { nodes, rows, omitted } = ResourceTable::for_cluster(self.status, limit);
+        let ResourceTable { nodes, rows, .. } = ResourceTable::for_cluster(self.status, usize::MAX);
         let titles: Vec<&str> = ["RESOURCE", "KIND"].into_iter().chain(nodes.iter().map(String::as_str)).collect();
         let rows = rows.iter().map(|row| {
             let states = nodes.iter().map(|node| match row.state_on(node) {
@@ -186,11 +197,7 @@ impl View<'_> {
             });
             [Cell::plain(&row.path), Cell::plain(&row.kind)].into_iter().chain(states).collect()
         });
-        let mut text = self.table(&titles, &rows.collect::<Vec<_>>());
-        if omitted > 0 {
-            text = format!("{text}\n{}", self.wrap(&format!("{omitted} resources not shown (use --verbose)")));
-        }
-        text.trim_start().to_owned()
+        self.table(&titles, &rows.collect::<Vec<_>>())
     }
 
     fn members(&self) -> String {
@@ -202,7 +209,8 @@ impl View<'_> {
                 Some(false) if !member.is_unreachable() => "none",
                 _ => "unknown",
             };
-            let interfaces = match member.interfaces_up.filter(|_| !member.is_unreachable()) {
+            let interfaces = match member.interfaces_up {
+                _ if member.is_unreachable() => Cell::plain("-"),
                 Some(true) => Cell::plain("up"),
                 Some(false) => Cell::with_level((Level::Down, "down")),
                 None => Cell::plain("-"),
@@ -249,11 +257,14 @@ impl View<'_> {
 
     fn internals(&self) -> String {
         let StatusReport { id, incarnation, term, applied, gate_index, lease, .. } = self.status;
+        let leader = self.status.live_leader().unwrap_or("none");
+        let enforced = if lease.enforced { "eBPF" } else { "not enforced" };
         let mut lines = vec![
+            format!("Agent: Baton {}, up {}", self.status.full_version(), age(self.status.uptime_ns)),
             format!("Member: ID {id}, incarnation {incarnation}"),
-            format!("Raft: term {term}, applied index {applied}, gate index {gate_index}"),
+            format!("Raft: leader {leader}, term {term}, applied index {applied}, gate index {gate_index}"),
             format!(
-                "Lease: {} of {} remaining, heartbeat every {}",
+                "Lease: {} of {} remaining ({enforced}), heartbeat every {}",
                 format_rounded(lease.remaining_ns),
                 duration::show(self.status.lease_ns),
                 duration::show(self.status.interval_ns)
@@ -269,6 +280,30 @@ impl View<'_> {
         }));
         lines.iter().map(|line| self.wrap(line)).collect::<Vec<_>>().join("\n")
     }
+}
+
+/// How long the owner has had the group.
+fn since(group: &GroupStatus) -> String {
+    match group.since_ns {
+        _ if group.owner.is_none() => "-".to_owned(),
+        Some(lasted) => format!("{} ago", age(lasted)),
+        None => "unknown".to_owned(),
+    }
+}
+
+/// The nodes that could take over, including those that would do so only as a last resort.
+fn standbys(group: &GroupStatus) -> String {
+    let mut names = Vec::new();
+    for node in &group.candidates {
+        let is_degraded = group.check_weights.get(node).is_some_and(|score| *score < 0);
+        names.push(if is_degraded { format!("{node} (check fails)") } else { node.clone() });
+    }
+    for (node, obstacles) in &group.obstacles {
+        if *obstacles == [Ineligibility::Unready] && group.owner.as_ref() != Some(node) {
+            names.push(format!("{node} (not ready)"));
+        }
+    }
+    if names.is_empty() { "none".to_owned() } else { names.join(", ") }
 }
 
 /// A duration rounded down to microseconds, or to milliseconds above 10 ms.

@@ -12,7 +12,7 @@ use super::{
 use crate::{bars, terminal::Terminal};
 use baton_api::{
     explain::Explanation,
-    health::{Health, Level, Problem, ResourceTable},
+    health::{Health, Level, ResourceTable},
 };
 use baton_telemetry::{
     event::Event,
@@ -83,11 +83,16 @@ impl Wrapper {
 }
 
 fn overview(state: &State, health: &Health, wrapper: &Wrapper) -> Vec<Line<'static>> {
-    let show = |problem: &Problem| match problem.severity.level() {
-        Level::Ok => wrapper.lines(&format!("- {problem}"), Style::new()),
-        level => wrapper.lines(&format!("! {problem}"), style(level)),
-    };
-    let mut lines: Vec<Line<'static>> = health.problems.iter().flat_map(show).collect();
+    let mut lines = Vec::new();
+    for problem in &health.problems {
+        lines.extend(match Level::from(problem.severity) {
+            Level::Ok => wrapper.lines(&format!("- {problem}"), Style::new()),
+            level => wrapper.lines(&format!("! {problem}"), style(level)),
+        });
+        for consequence in problem.consequence_lines(crate::status::CONSEQUENCES_MAX) {
+            lines.extend(wrapper.lines(&format!("-> {consequence}"), Style::new()));
+        }
+    }
     let found = batch_records(state.events.iter().filter_map(Event::failover));
     let newest = &found[..found.len().min(OVERVIEW_FAILOVERS_MAX)];
     if !newest.is_empty() {
@@ -179,7 +184,7 @@ fn resources(state: &State, health: &Health, wrapper: &Wrapper) -> Vec<Line<'sta
         lines.push(spans.into());
     }
     for problem in health.problems_of(&group.name) {
-        lines.extend(wrapper.lines(&format!("! {problem}"), style(problem.severity.level())));
+        lines.extend(wrapper.lines(&format!("! {problem}"), style(problem.severity.into())));
     }
     if !state.status.can_query_runs() {
         let hint = format!("Run `baton group show {}` for the other nodes.", group.name);

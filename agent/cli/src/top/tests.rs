@@ -97,7 +97,10 @@ fn the_resource_view_follows_the_selected_group() {
 #[test]
 fn control_characters_are_not_rendered() {
     let mut state = state(1);
-    state.status.warnings.push("check: \u{1b}[2J\u{1b}]0;owned\u{7} <b>é\n第".into());
+    state.status.findings.push(
+        baton_cluster::health::catalog::RESOURCE_WARNING
+            .on_machine("lb1", "check: \u{1b}[2J\u{1b}]0;owned\u{7} <b>é\n第"),
+    );
     let mut terminal = Terminal::new(TestBackend::new(80, 24)).expect("the test backend cannot fail");
     terminal.draw(|frame| draw::draw(frame, &mut state)).expect("a screen");
     let cells = &terminal.backend().buffer().content;
@@ -161,7 +164,9 @@ fn explanation_tracks_the_selection_until_the_pane_changes() {
 #[test]
 fn lower_pane_does_not_scroll_past_its_end() {
     let mut state = state(1);
-    state.status.warnings = (0..60).map(|number| format!("warning {number}.")).collect();
+    state.status.findings = (0..60)
+        .map(|number| baton_cluster::health::catalog::RESOURCE_WARNING.on_machine("lb1", format!("warning {number}.")))
+        .collect();
     state.press(KeyCode::Tab);
     state.press(KeyCode::End);
     assert!(screen(&mut state, 80, 24).contains("warning 59."));

@@ -2,6 +2,7 @@
 
 use crate::{
     entry::{AdminFlag, Directive, Scope},
+    health::eligibility,
     ids::{GroupId, Role, VoterId},
     leader_duties::{directives, membership},
     message::AdminRequest,
@@ -69,8 +70,10 @@ pub(crate) fn validate_request(ctx: &Context<'_>, request: &AdminRequest) -> Res
             if let Some(node) = state.draining().filter(|node| node != to && !force) {
                 return Err(RequestRefused::Draining(group.clone(), node));
             }
-            let mut reasons = placement::ineligibility(ctx, settings, *to);
-            if may_try_unreachable(ctx, group, state.owner, *to) {
+            let mut reasons = eligibility::obstacles(ctx, settings, *to);
+            let shares_fault =
+                ctx.is_last_choice(group, *to) && state.owner.is_some_and(|owner| ctx.is_last_choice(group, owner));
+            if shares_fault || may_try_unreachable(ctx, group, state.owner, *to) {
                 reasons.retain(|why| *why != Ineligibility::Unready);
             }
             // A node with a different configuration is a last resort, which a group that has an

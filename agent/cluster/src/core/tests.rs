@@ -13,6 +13,7 @@ use crate::{
 
 mod admin_flags;
 mod chaos;
+mod conditions;
 mod constraints;
 mod directives;
 mod flapping;

@@ -12,8 +12,10 @@ pub enum MoveReason {
     Requested,
     /// The group prefers the target.
     Failback,
-    /// Weighted checks favored the target over the owner.
+    /// A weighted check failed on the owner, and the target was better off.
     Checks,
+    /// The owner had lost an interface or had a similar fault, and the target was better off.
+    Impaired,
     /// A constraint between groups or a node's capacity required the move.
     Constraints,
     /// A temporary move expired.
@@ -31,7 +33,7 @@ pub enum MoveReason {
 impl MoveReason {
     /// Whether the move escapes from a fault of the owner, which makes it a failover for operators.
     pub const fn is_fault(self) -> bool {
-        matches!(self, Self::Checks | Self::Unreachable)
+        matches!(self, Self::Checks | Self::Impaired | Self::Unreachable)
     }
 
     #[must_use]

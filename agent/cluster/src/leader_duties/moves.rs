@@ -102,7 +102,7 @@ impl MoveSupervisor {
         out.wake_at(deadline);
         let target = ctx.report(m.to);
         out.wake_at(progress.since + TARGET_STOP_TIMEOUT);
-        let has_reason = target.is_some_and(|r| r.unready.iter().any(|(group, _)| group == id));
+        let has_reason = target.is_some_and(|r| r.unready_reason(id).is_some());
         let may_be_stopping = !m.ready && !has_reason && ctx.now < progress.since + TARGET_STOP_TIMEOUT;
         let why = if ctx.state.incarnation(m.to) != Some(m.to_incarnation)
             || ctx.state.incarnation(m.from) != Some(m.from_incarnation)
@@ -165,7 +165,10 @@ pub(super) fn propose_prepare(
     reason: MoveReason,
     out: &mut StepOutput<'_>,
 ) {
-    if let Some(entry) = prepare_entry(ctx, id, group, to, reason).filter(|_| !ctx.is_cut_off(id, to)) {
+    if ctx.is_cut_off(id, to) {
+        return;
+    }
+    if let Some(entry) = prepare_entry(ctx, id, group, to, reason) {
         out.propose(entry);
     }
 }

@@ -4,31 +4,25 @@ use std::collections::BTreeMap;
 
 use super::{
     automatic_moves::AutomaticMoves,
-    moves::{MoveSupervisor, is_moving, propose_prepare},
+    moves::{MoveSupervisor, propose_drained, propose_prepare},
 };
 use crate::{
     entry::{Entry, MoveReason},
     failover::rounds::STARTUP_GRACE,
-    ids::{Epoch, GroupId, MILLISECOND, Nanos, VoterId},
+    ids::{Epoch, GroupId, Nanos, VoterId},
     placement::{
-        self, Constraints, PlacementReason,
+        self, Constraints, PlacementReason, Plan,
         input::{Failback, PinReason},
     },
     protocol::Protocol,
     settings::{GroupSettings, MIGRATIONS_PER_NODE_MAX},
     state::GroupState,
     step::{context::Context, output::StepOutput},
+    time::Instant,
 };
-
-/// on the owner may be about to fail everywhere.
-const CHECK_MOVE_DELAY: Nanos = 1_000 * MILLISECOND;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Placer {
-    /// For each group that may fail back, the better node and since when it has been better.
-    better: BTreeMap<GroupId, (VoterId, Nanos)>,
-    /// The recent automatic moves. Every member records them, so that the next leader knows them
-    /// too.
     automatic_moves: AutomaticMoves,
     /// The successors named in releases that are not applied yet, each with the released epoch.
     /// They count as owners when other groups are placed.
@@ -37,12 +31,12 @@ pub(super) struct Placer {
 
 impl Placer {
     pub(super) fn record_owner_change(&mut self, now: Nanos, group: &GroupId, reason: MoveReason) {
-        self.automatic_moves.record(now, group, reason);
+        self.automatic_moves.record_owner_change(Instant::from_nanos(now), group, reason);
     }
 
     /// Discards what only a leader needs.
     pub(super) fn reset(&mut self) {
-        self.better.clear();
+        self.automatic_moves.reset();
         self.pending_successors.clear();
     }
 
@@ -57,30 +51,25 @@ impl Placer {
             self.place(ctx, moves, rounds_open, out);
         } else {
             // No node is better now, so the time for which one was better must not count later.
-            self.better.retain(|id, _| is_moving(ctx, id));
+            self.automatic_moves.observe(ctx, &BTreeMap::new());
         }
-        self.better.retain(|id, _| ctx.state.groups.contains_key(id));
     }
 
     /// Proposes the steps of the plan that wait for nothing. Groups without an owner are assigned.
     /// Groups that must leave their node, or may fail back, begin to move.
     fn place(&mut self, ctx: &Context<'_>, moves: &MoveSupervisor, rounds_open: bool, out: &mut StepOutput<'_>) {
-        let after = |automatic_moves: &AutomaticMoves, id: &GroupId| {
-            let failback = ctx.settings.group(id).filter(|group| group.failback);
-            automatic_moves.delay(ctx.now, id, failback.map_or(CHECK_MOVE_DELAY, |group| group.failback_after))
-        };
-        let is_due = |id: &GroupId, since: Nanos| ctx.now >= since.saturating_add(after(&self.automatic_moves, id));
-        let due = |id: &GroupId| self.better.get(id).filter(|(_, since)| is_due(id, *since));
-        let failback = |group: &GroupSettings| Failback::Due(due(&group.id).map(|(node, _)| *node));
+        let failback =
+            |group: &GroupSettings| Failback::Due(self.automatic_moves.due(ctx, &group.id).map(|to| to.node));
         let input =
             placement::plan_input(ctx, None, |id, group| pin_reason(ctx, moves, rounds_open, id, group, out), failback);
         let plan = placement::plan(&input);
         let mut load = self.load(ctx);
         let mut leaving = migrations_by_source(ctx);
         for step in &plan.steps {
-            let Some(group) = ctx.state.groups.get(&step.group).filter(|_| step.waits.is_empty()) else {
+            let Some(group) = ctx.state.groups.get(&step.group) else { continue };
+            if !step.waits.is_empty() {
                 continue;
-            };
+            }
             match (step.from, step.to) {
                 (None, Some(to)) => propose_assign(ctx, &step.group, group, to, &mut load, out),
                 (Some(from), Some(to)) => {
@@ -88,8 +77,7 @@ impl Placer {
                     let before = leaving.entry(from).or_default();
                     if !migrates || *before < MIGRATIONS_PER_NODE_MAX {
                         *before += usize::from(migrates);
-                        let reason =
-                            plan.places.get(&step.group).map_or(MoveReason::Unspecified, |place| reason(&place.why));
+                        let reason = move_reason(ctx, &plan, &step.group, from);
                         propose_prepare(ctx, &step.group, group, to, reason, out);
                     }
                 }
@@ -97,14 +85,24 @@ impl Placer {
                 (_, None) => {}
             }
         }
-        self.better.retain(|id, _| plan.better.contains_key(id) || is_moving(ctx, id));
-        for (id, node) in plan.better {
-            let after = after(&self.automatic_moves, &id);
-            let (known, since) = self.better.entry(id).or_insert((node, ctx.now));
-            if *known != node {
-                (*known, *since) = (node, ctx.now);
+        self.automatic_moves.observe(ctx, &plan.better);
+        for id in plan.better.keys() {
+            if let Some(due_at) = self.automatic_moves.due_at(ctx, id) {
+                out.wake_at(due_at.as_nanos());
             }
-            out.wake_at(since.saturating_add(after));
+            self.end_drain_that_blocks_escape(ctx, id, out);
+        }
+    }
+
+    /// A group cannot move to a third node while it drains. New clients matter more than the
+    /// remaining connections, so an escape ends the drain.
+    fn end_drain_that_blocks_escape(&self, ctx: &Context<'_>, id: &GroupId, out: &mut StepOutput<'_>) {
+        let Some(better) = self.automatic_moves.due(ctx, id) else { return };
+        let Some(group) = ctx.state.groups.get(id) else { return };
+        let Some(draining) = group.drain else { return };
+        let may_move = ctx.state.stay_reason(id).is_none() && !ctx.is_cut_off(id, better.node);
+        if better.is_escape && may_move && draining != better.node {
+            propose_drained(id, group, draining, out);
         }
     }
 
@@ -171,7 +169,10 @@ fn pin_reason(
     group: &GroupState,
     out: &mut StepOutput<'_>,
 ) -> Option<PinReason> {
-    let owner = group.owner.filter(|_| group.movement.is_none())?;
+    let owner = group.owner?;
+    if group.movement.is_some() {
+        return None;
+    }
     if rounds_open {
         return Some(PinReason::Round);
     }
@@ -221,10 +222,13 @@ fn propose_assign(
 }
 
 /// Returns the reason to record for a move that the plan contains.
-fn reason(why: &PlacementReason) -> MoveReason {
-    match why {
-        PlacementReason::Failback { .. } => MoveReason::Failback,
-        PlacementReason::Checks { .. } => MoveReason::Checks,
+fn move_reason(ctx: &Context<'_>, plan: &Plan, id: &GroupId, from: VoterId) -> MoveReason {
+    let Some(place) = plan.places.get(id) else { return MoveReason::Unspecified };
+    let is_escape = plan.better.get(id).is_some_and(|better| better.is_escape);
+    match place.why {
+        PlacementReason::Checks { .. } if is_escape && ctx.is_last_choice(id, from) => MoveReason::Impaired,
+        PlacementReason::Checks { .. } if is_escape => MoveReason::Checks,
+        PlacementReason::Checks { .. } | PlacementReason::Failback { .. } => MoveReason::Failback,
         PlacementReason::Requested => MoveReason::Requested,
         _ => MoveReason::Constraints,
     }

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Ineligibility, ineligibility,
+    Ineligibility,
     input::{Amount, Constraints, Failback, Group, Node, PinReason, PlanInput},
 };
 use crate::{
+    health::eligibility,
     ids::{GroupId, VoterId},
     settings::GroupSettings,
     state::{GroupState, StayReason},
@@ -89,7 +90,7 @@ pub(crate) fn plan_input(
         let leaves = owner.is_none_or(|o| standby(o) || ctx.state.banned(&settings.id, o));
         let open = leaves || settings.failback || has_weighted_checks || binds;
         let against = |node: &VoterId| {
-            let mut against = ineligibility(ctx, settings, *node);
+            let mut against = eligibility::obstacles(ctx, settings, *node);
             if Some(*node) == lost && !against.contains(&Ineligibility::Unreachable) {
                 against.push(Ineligibility::Unreachable);
             }
@@ -109,8 +110,7 @@ pub(crate) fn plan_input(
             by_checks: !settings.failback || ctx.state.directives.temporary_moves.contains_key(&settings.id),
             constraints: settings.constraints.clone(),
             pin: ctx.state.stay_reason(&settings.id).map(pin_reason).or_else(|| pin(&settings.id, state)),
-            requested_node: natural_successor(state, lost)
-                .filter(|node| owner.is_none() && !ctx.is_cut_off(&settings.id, *node)),
+            requested_node: if owner.is_none() { natural_successor(ctx, &settings.id, state, lost) } else { None },
         };
         Some((settings.id.clone(), group))
     });
@@ -120,8 +120,10 @@ pub(crate) fn plan_input(
 
 /// Returns the node that should take over if it can: the prepared target of a move, or else a node
 /// whose connections would otherwise be at risk.
-fn natural_successor(state: &GroupState, lost: Option<VoterId>) -> Option<VoterId> {
-    [state.movement.map(|m| m.to), state.grace, state.last_owner].into_iter().flatten().find(|node| Some(*node) != lost)
+fn natural_successor(ctx: &Context<'_>, id: &GroupId, state: &GroupState, lost: Option<VoterId>) -> Option<VoterId> {
+    let candidates = [state.movement.map(|m| m.to), state.grace, state.last_owner];
+    let node = candidates.into_iter().flatten().find(|node| Some(*node) != lost)?;
+    if ctx.is_cut_off(id, node) || ctx.is_last_choice(id, node) { None } else { Some(node) }
 }
 
 /// Converts the effect of an admin flag to the planner's terms.

@@ -23,10 +23,17 @@ pub struct Plan {
     pub places: BTreeMap<GroupId, Placement>,
     /// Each step may be taken as soon as it waits for nothing.
     pub steps: Vec<Step>,
-    /// The groups that will fail back, each with its target, once that node has been better for
-    /// long enough.
+    /// The groups that will move to a better node once that node has been better for long enough.
     #[serde(skip)]
-    pub better: BTreeMap<GroupId, VoterId>,
+    pub better: BTreeMap<GroupId, BetterNode>,
+}
+
+/// A node on which a running group would score higher than on its owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BetterNode {
+    pub node: VoterId,
+    /// Whether the owner has a fault that this node does not share. Otherwise the move is a failback.
+    pub is_escape: bool,
 }
 
 /// The target placement of one group.

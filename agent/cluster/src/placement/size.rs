@@ -15,7 +15,7 @@ pub fn parse(text: &str) -> Option<u64> {
     let scale = 10u128.pow(u32::try_from(fraction.len()).ok()?);
     let parts = whole.parse::<u128>().ok()? * scale + fraction.parse::<u128>().ok()?;
     let bytes = parts << shift;
-    u64::try_from(bytes / scale).ok().filter(|_| bytes.is_multiple_of(scale))
+    if bytes.is_multiple_of(scale) { u64::try_from(bytes / scale).ok() } else { None }
 }
 
 /// Parses a number such as "2" or "1.25" into thousandths. Returns `None` for invalid text or more

@@ -8,7 +8,7 @@ use std::{
 use super::{
     Ineligibility,
     input::{Amount, Failback, PinReason, PlanInput},
-    plan::{Obstacle, PlacementReason},
+    plan::{BetterNode, Obstacle, PlacementReason},
     relations::{Bundle, Relations},
 };
 use crate::ids::{GroupId, VoterId};
@@ -36,7 +36,7 @@ pub(super) struct WorkingPlan<'w> {
     /// The groups that will stop, regardless of what later passes find.
     gone: Vec<bool>,
     /// The nodes to which groups will fail back once those nodes have been better for long enough.
-    pub better: BTreeMap<GroupId, VoterId>,
+    pub better: BTreeMap<GroupId, BetterNode>,
     /// The moves that are forbidden because they would form a cycle of waiting groups.
     blocked: &'w BTreeSet<(usize, VoterId)>,
 }
@@ -97,8 +97,10 @@ impl<'w> WorkingPlan<'w> {
             for number in 0..bundles {
                 changed |= self.place(number);
             }
-            for number in (0..bundles).filter(|_| failback) {
-                changed |= self.fail_back(number);
+            if failback {
+                for number in 0..bundles {
+                    changed |= self.fail_back(number);
+                }
             }
             if !changed || !(self.freed || bound) {
                 return;
@@ -119,8 +121,11 @@ impl<'w> WorkingPlan<'w> {
         if self.gone[lead] {
             return self.commit(bundle, None);
         }
-        let requested = group.requested_node.filter(|_| !self.relocated.contains(&number));
-        if let Some(to) = requested.filter(|to| self.at[lead] != Some(*to) && group.target.is_none()) {
+        if let Some(to) = group.requested_node
+            && self.at[lead] != Some(to)
+            && group.target.is_none()
+            && !self.relocated.contains(&number)
+        {
             let trial = Trial::new(self, bundle, to);
             if trial.possible() && !self.must_stay(lead, to) {
                 self.relocated.insert(number);
@@ -195,8 +200,10 @@ impl<'w> WorkingPlan<'w> {
                 self.commit(bundle, None)
             }
             (best, Some((node, _))) => {
-                let pinned = self.relations.groups[lead].pin.filter(|_| best.is_some());
-                self.why[lead] = pinned.map_or(PlacementReason::NowhereElse(against), PlacementReason::Pinned);
+                self.why[lead] = match self.relations.groups[lead].pin {
+                    Some(pin) if best.is_some() => PlacementReason::Pinned(pin),
+                    _ => PlacementReason::NowhereElse(against),
+                };
                 let trial = Trial::new(self, bundle, node);
                 self.commit(bundle, Some(Trial { placed: keep_lead(trial.placed), ..trial }))
             }
@@ -214,9 +221,10 @@ impl<'w> WorkingPlan<'w> {
         let bundle = &relations.bundles[number];
         let lead = bundle.lead();
         let group = relations.groups[lead];
-        let Some(node) = self.at[lead].filter(|_| group.failback != Failback::Off && group.target.is_none()) else {
+        let Some(node) = self.at[lead] else { return false };
+        if group.failback == Failback::Off || group.target.is_some() {
             return false;
-        };
+        }
         let placed_now = group.owner.is_none() || self.relocated.contains(&number);
         let pinned = group.pin.is_some_and(|h| !matches!(h, PinReason::Draining(_)));
         if placed_now || self.unwanted(lead, node) {
@@ -237,14 +245,16 @@ impl<'w> WorkingPlan<'w> {
             Failback::Due(node) => node == Some(best.node),
             Failback::Off => false,
         };
-        self.better.insert(relations.ids[lead].clone(), best.node);
+        let is_escape = here.checks < 0 && best.checks > here.checks;
+        self.better.insert(relations.ids[lead].clone(), BetterNode { node: best.node, is_escape });
         if !due || pinned || self.must_stay(lead, best.node) || self.would_wait(bundle) {
             return false;
         }
         self.relocated.insert(number);
-        self.why[lead] = match group.by_checks {
-            true => PlacementReason::Checks { lead: gain(&best) - gain(&here) },
-            false => PlacementReason::Failback { score: best.score },
+        self.why[lead] = if group.by_checks || is_escape {
+            PlacementReason::Checks { lead: gain(&best) - gain(&here) }
+        } else {
+            PlacementReason::Failback { score: best.score }
         };
         self.commit(bundle, Some(best))
     }

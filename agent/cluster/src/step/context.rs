@@ -71,7 +71,7 @@ impl<'a> Context<'a> {
     /// Returns the settings of the pair while the tie-breaker may have Raft's third vote. Only a
     /// fence can then establish that the other node is dead.
     pub(crate) fn pair(&self) -> Option<PairSettings> {
-        self.settings.pair.filter(|_| self.view.tie_breaker.third != ThirdVote::Machine)
+        if self.view.tie_breaker.third == ThirdVote::Machine { None } else { self.settings.pair }
     }
 
     /// Whether `id` is joining a pair or leaving one behind, while the tie-breaker still has a
@@ -107,7 +107,10 @@ impl<'a> Context<'a> {
             self.state.keeps_own_lease() || (self.mutated(Mutation::KeepOwnLease) && self.settings.pair.is_some());
         let voters = if own { voters & self.me().bit() } else { voters };
         let mut electorate = Electorate::new(voters, self.state.lease_ns);
-        for (voter, skipped) in self.state.replaced.iter().filter(|_| !self.mutated(Mutation::CountReplaced)) {
+        if self.mutated(Mutation::CountReplaced) {
+            return electorate;
+        }
+        for (voter, skipped) in &self.state.replaced {
             if let Some(first) = electorate.first_incarnations.get_mut(usize::from(voter.0)) {
                 *first = *skipped;
             }
@@ -211,8 +214,22 @@ impl<'a> Context<'a> {
 
     /// Returns what weighted checks add to the score of `id` for a group, according to its report.
     pub(crate) fn check_weight(&self, group: &GroupId, id: VoterId) -> i64 {
-        let report = self.report(id);
-        report.and_then(|r| r.checks.iter().find(|(of, _)| of == group)).map_or(0, |(_, weight)| *weight)
+        self.report(id).map_or(0, |report| report.score(group))
+    }
+
+    /// Whether `id` reports that it should run the group only if no other node is better off.
+    pub(crate) fn is_last_choice(&self, group: &GroupId, id: VoterId) -> bool {
+        self.report(id).is_some_and(|report| report.last_choice.contains(group))
+    }
+
+    /// Whether `id` is running although its reports do not arrive here. Either its heartbeats
+    /// arrive, or a third member still reaches it.
+    pub(crate) fn is_hidden(&self, id: VoterId) -> bool {
+        if self.is_reachable(id) {
+            return self.disconnected(id);
+        }
+        let witnesses = self.others().filter(|other| self.is_reachable(*other));
+        witnesses.filter_map(|other| self.report(other)).any(|report| report.unreachable & id.bit() == 0)
     }
 
     /// Returns what `id` has reported about whether the group's clients can reach it.

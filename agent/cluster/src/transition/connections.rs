@@ -32,13 +32,6 @@ pub(super) fn on_impairment(ctx: &Context<'_>, id: &GroupId) -> OnRelease {
     }
 }
 
-/// Whether an impaired owner keeps a group that it would have to stop first, because the other
-/// nodes are impaired too.
-pub(super) fn is_release_futile(ctx: &Context<'_>, id: &GroupId) -> bool {
-    let is_impaired = |node| ctx.is_reachable(node) && ctx.report(node).is_some_and(|report| report.is_impaired(id));
-    ctx.settings.exclusive_stop_timeout(id).is_some() && ctx.others().any(is_impaired) && !has_eligible_peer(ctx, id)
-}
-
 /// Whether the connections can continue after the log has taken the group from this node.
 pub(super) fn survive_loss(me: VoterId, group: &GroupState) -> bool {
     group.grace == Some(me) || group.owner.is_none_or(|owner| owner == me)

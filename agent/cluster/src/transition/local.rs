@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use super::{
     connections::{self, OnRelease},
     release::{disown, release_entry, unplaceable_timeout},
-    retry, storage,
+    storage,
 };
 use crate::{
     backoff::Occurrences,
     command::{Command, DrainKind, GateRole},
     entry::{Cause, DrainSummary, Entry},
     failover::grace::GraceTimer,
+    health::assessment::Assessment,
     ids::{Epoch, GroupId, Index, Nanos, VoterId},
-    message::Veto,
     mutations::Mutation,
     reachability::departure::{Departure, DepartureTimer},
     replication::claims::ClaimWatch,
@@ -30,7 +30,7 @@ pub(super) struct LocalGroup {
     /// (rule 6).
     pub(super) released: Option<(Epoch, Cause)>,
     /// What the release of the current epoch does to the connections.
-    on_release: OnRelease,
+    pub(super) on_release: OnRelease,
     drain_kind: DrainKind,
     /// Whether the gate drains only TCP connections.
     only_tcp: bool,
@@ -41,14 +41,6 @@ pub(super) struct LocalGroup {
     diverting: Option<(Index, bool)>,
     /// The move for which the resources' state has been exported.
     exported: Option<Index>,
-    /// Why the resources are not ready for a takeover here.
-    pub(super) unready: Option<String>,
-    /// The health checks that keep the group off this node, each with its reason.
-    pub(super) vetoes: BTreeMap<String, (Veto, String)>,
-    /// What weighted checks add to this node's score.
-    pub(super) checks: i64,
-    /// A description of the weighted checks that are flapping.
-    pub(super) flapping: Option<String>,
     /// Until when the last failure to receive the group is reported, and its reason.
     pub(super) receive_failure: Option<(Nanos, String)>,
     /// Until when this node refuses the group.
@@ -129,9 +121,10 @@ impl LocalGroup {
             self.only_tcp = group.is_some_and(|group| connections::drains_only_tcp(ctx.me(), group, role));
             actions.closes.push(Command::SetOnlyTcp { group: id.clone(), only_tcp: self.only_tcp });
         }
-        let Some(group) = ctx.state.groups.get(id).filter(|_| !matches!(role, GateRole::Receive { .. })) else {
+        if matches!(role, GateRole::Receive { .. }) {
             return;
-        };
+        }
+        let Some(group) = ctx.state.groups.get(id) else { return };
         if group.owner == Some(ctx.me()) && group.epoch == epoch {
             // The group is already running. Starting it again adopts its resources and announces
             // them.
@@ -146,62 +139,36 @@ impl LocalGroup {
         now < self.refused_until || matches!(self.stage, Stage::Unknown | Stage::Stopping(_))
     }
 
-    /// Returns the strongest veto of the health checks that are not unmanaged.
-    pub(super) fn veto(&self, ctx: &Context<'_>, id: &GroupId) -> Option<&(Veto, String)> {
-        let managed = self.vetoes.iter().filter(|(check, _)| !ctx.state.unmanaged(id).contains(*check));
-        managed.map(|(_, veto)| veto).max_by_key(|(veto, _)| *veto)
-    }
-
     pub(super) fn step(
         &mut self,
         ctx: &Context<'_>,
         id: &GroupId,
+        assessment: &Assessment,
         shutting_down: bool,
         actions: &mut Actions,
         out: &mut StepOutput<'_>,
     ) {
         let group = ctx.state.groups.get(id);
-        let failures = self.failed.filter(|_| ctx.now < self.refused_until);
-        if let Some(at) = failures.and_then(|failures| retry::retry_at(ctx, id, failures)) {
-            out.wake_at(at);
-            if ctx.now >= at {
-                self.refused_until = ctx.now;
-            }
-        }
-        out.wake_at(self.refused_until);
+        self.end_refusal_if_retry_is_due(ctx, id, out);
         let owned = group.filter(|g| g.owner == Some(ctx.me()));
         if let Some(since) = self.unplaceable_since {
             out.wake_at(since + unplaceable_timeout(ctx, id));
         }
         self.is_stuck = self.cannot_stop(ctx, id, out);
-        let mut reason = self.reason_to_release(ctx, id, shutting_down).or(self.is_stuck.then_some(Cause::Resource));
-        match self.departure.step(
-            ctx,
-            id,
-            owned.filter(|g| self.stage == Stage::Running(g.epoch) && reason.is_none()),
-            out,
-        ) {
+        let mut reason = self.reason_to_release(ctx, id, assessment, shutting_down);
+        let staying = owned.filter(|g| self.stage == Stage::Running(g.epoch) && reason.is_none());
+        match self.departure.step(ctx, id, staying, out) {
             Some(Departure::Move(entry)) => actions.proposals.push(*entry),
             Some(Departure::Release) => reason = Some(Cause::InterfaceDown),
             None => {}
         }
-        if let (Some(g), Some(reason)) = (owned, reason)
-            && self.released.is_none_or(|(e, _)| e != g.epoch)
-        {
-            self.released = Some((g.epoch, reason));
-            let may_recover = (matches!(reason, Cause::InterfaceDown | Cause::Resource) && self.is_impaired(ctx, id))
-                || (reason == Cause::InterfaceDown && ctx.is_cut_off(id, ctx.me()));
-            self.on_release = if may_recover { connections::on_impairment(ctx, id) } else { OnRelease::Reset };
-            if self.veto(ctx, id).is_some_and(|(veto, _)| *veto == Veto::Failed) {
-                // A leader of an earlier version knows no vetoes, and would assign the group to
-                // this node again.
-                let refused_for = ctx.settings.group(id).map_or(0, |group| group.refused_for);
-                self.refused_until = ctx.now.saturating_add(refused_for);
-            }
+        if let (Some(g), Some(reason)) = (owned, reason) {
+            self.begin_release(ctx, id, g.epoch, reason, assessment);
         }
         let released = owned.and_then(|g| self.released.filter(|(e, _)| *e == g.epoch));
         let kept = if ctx.mutated(Mutation::ReopenReleased) { reason.is_none() } else { released.is_none() };
-        let want = owned.filter(|_| kept);
+        // The group, if this node owns it and has not decided to release it.
+        let want = if kept { owned } else { None };
         let movement = group.and_then(|g| g.movement);
         let exclusive = ctx.settings.exclusive_stop_timeout(id).is_some();
         let is_router = ctx.view.routers.iter().any(|(group, _)| group == id);
@@ -299,7 +266,8 @@ impl LocalGroup {
         match self.stage {
             Stage::Starting(e) | Stage::Running(e) => {
                 let g = want.filter(|g| g.epoch == e)?;
-                let role = match (self.diverting.filter(|_| !ctx.mutated(Mutation::SkipDivert)), g.movement) {
+                let diverting = if ctx.mutated(Mutation::SkipDivert) { None } else { self.diverting };
+                let role = match (diverting, g.movement) {
                     (None, _) => GateRole::Owner { steer: g.draining() },
                     (Some((_, true)), Some(m)) => GateRole::Drain { to: m.to },
                     (Some(_), _) => return None,
@@ -327,13 +295,18 @@ impl LocalGroup {
     /// Stops accepting new flows once the target of a move is ready, and continues so until the log
     /// ends the move.
     fn divert(&mut self, ctx: &Context<'_>, want: Option<&GroupState>, movement: Option<Movement>, may_steer: bool) {
-        let mine = |m: &Movement| m.ready && m.from == ctx.me() && m.from_incarnation == ctx.incarnation();
-        let due = movement.filter(|m| want.is_some() && mine(m));
-        self.diverting = due.and_then(|m| match self.diverting {
-            Some((id, steers)) if id == m.id => Some((id, steers)),
-            _ => (ctx.is_reachable(m.to) && !ctx.state.directives.cluster_stopped)
-                .then(|| (m.id, may_steer && m.steers && steers_to(ctx, m.to))),
-        });
+        let before = self.diverting.take();
+        let Some(movement) = movement else { return };
+        let is_from_here = movement.from == ctx.me() && movement.from_incarnation == ctx.incarnation();
+        if want.is_none() || !is_from_here || !movement.ready {
+            return;
+        }
+        if before.is_some_and(|(id, _)| id == movement.id) {
+            self.diverting = before;
+        } else if ctx.is_reachable(movement.to) && !ctx.state.directives.cluster_stopped {
+            let steers = may_steer && movement.steers && steers_to(ctx, movement.to);
+            self.diverting = Some((movement.id, steers));
+        }
     }
 
     fn advance_stage(
@@ -349,7 +322,7 @@ impl LocalGroup {
         let drains = group.is_some_and(|g| g.draining() == Some(me));
         let has_grace = group.is_some_and(|g| g.grace == Some(me));
         let target = |m: &Movement| m.to == me && m.to_incarnation == ctx.incarnation();
-        let movement = group.and_then(|g| g.movement).filter(target).filter(|_| !self.refuses(ctx.now));
+        let movement = if self.refuses(ctx.now) { None } else { group.and_then(|g| g.movement).filter(target) };
         match self.stage {
             // Whatever an earlier incarnation left is stopped before anything starts (rule 8).
             // Epoch 0 denotes this case.
@@ -380,7 +353,10 @@ impl LocalGroup {
             Stage::Fencing(e) if wanted != Some(e) => self.stop(id, e, actions),
             Stage::Stopped | Stage::Fencing(_) | Stage::Receiving { .. } | Stage::Draining { .. } if want.is_some() => {
                 // A group that is being diverted is not started.
-                let Some(g) = want.filter(|_| self.diverting.is_none()) else { return };
+                if self.diverting.is_some() {
+                    return;
+                }
+                let Some(g) = want else { return };
                 if storage::may_start(ctx, id) {
                     self.stage = Stage::Starting(g.epoch);
                     self.on_release = OnRelease::Reset;

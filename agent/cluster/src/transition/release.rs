@@ -1,14 +1,16 @@
 //! Why an owner releases a group, and with which entry (docs/internals/safety.md, rule 6).
 
 use super::{
-    connections,
-    local::{LocalGroup, Stage},
+    connections::{self, OnRelease},
+    local::LocalGroup,
 };
 use crate::{
     entry::{Cause, Entry, StorageEntry, Tenure},
+    health::assessment::Assessment,
     ids::{Epoch, GroupId, MILLISECOND, Nanos},
     message::Veto,
     placement,
+    protocol::Protocol,
     settings::GroupSettings,
     step::context::Context,
 };
@@ -26,36 +28,63 @@ pub(super) fn unplaceable_timeout(ctx: &Context<'_>, id: &GroupId) -> Nanos {
 }
 
 impl LocalGroup {
-    pub(super) fn reason_to_release(&self, ctx: &Context<'_>, id: &GroupId, shutting_down: bool) -> Option<Cause> {
-        // In maintenance, an operator may be working on the link or the service.
-        let stays = || {
-            let is_running = matches!(self.stage, Stage::Running(_));
-            ctx.state.maintenance(id).is_some()
-                || (is_running && self.is_impaired(ctx, id) && connections::is_release_futile(ctx, id))
-        };
+    /// Returns why this node must release the group if it owns it.
+    pub(super) fn reason_to_release(
+        &self,
+        ctx: &Context<'_>,
+        id: &GroupId,
+        assessment: &Assessment,
+        shutting_down: bool,
+    ) -> Option<Cause> {
         if shutting_down {
-            Some(Cause::Shutdown)
-        } else if ctx.state.stopped(id) || (ctx.state.directives.cluster_stopped && !has_owned_dependents(ctx, id)) {
-            Some(Cause::Request)
-        } else if ctx.view.has_interface_down(id) && !stays() {
-            Some(Cause::InterfaceDown)
-        } else if !ctx.settings.may_run(id)
-            || ctx.state.replica_sets(id).any(|set| !set.current.contains(&ctx.me()))
-            || self.unplaceable_since.is_some_and(|s| ctx.now >= s + unplaceable_timeout(ctx, id))
-            || (self.veto(ctx, id).is_some_and(|(veto, _)| *veto != Veto::Pending) && !stays())
-        {
-            Some(Cause::Resource)
-        } else {
-            None
+            return Some(Cause::Shutdown);
         }
+        if ctx.state.stopped(id) || (ctx.state.directives.cluster_stopped && !has_owned_dependents(ctx, id)) {
+            return Some(Cause::Request);
+        }
+        // In maintenance, an operator may be working on the link or the service.
+        if assessment.release.is_some() && ctx.state.maintenance(id).is_none() {
+            return assessment.release;
+        }
+        let lacks_writes = ctx.state.replica_sets(id).any(|set| !set.current.contains(&ctx.me()));
+        let has_no_place = self.unplaceable_since.is_some_and(|since| ctx.now >= since + unplaceable_timeout(ctx, id));
+        if !ctx.settings.may_run(id) || lacks_writes || has_no_place || self.is_stuck {
+            return Some(Cause::Resource);
+        }
+        None
     }
 
-    /// Whether a link or a health check has failed, and nothing shows that this node is a replica.
-    pub(super) fn is_impaired(&self, ctx: &Context<'_>, id: &GroupId) -> bool {
-        let has_failed_check = self.veto(ctx, id).is_some_and(|(veto, _)| *veto == Veto::Failed);
-        (has_failed_check || ctx.view.has_interface_down(id))
-            && self.vetoes.values().all(|(veto, _)| *veto != Veto::NotPrimary)
+    /// Marks an epoch as released, and decides what happens to its connections. Only the first call
+    /// for an epoch has an effect.
+    pub(super) fn begin_release(
+        &mut self,
+        ctx: &Context<'_>,
+        id: &GroupId,
+        epoch: Epoch,
+        reason: Cause,
+        assessment: &Assessment,
+    ) {
+        if self.released.is_some_and(|(released, _)| released == epoch) {
+            return;
+        }
+        self.released = Some((epoch, reason));
+        let may_recover = match reason {
+            Cause::InterfaceDown => assessment.is_impaired() || ctx.is_cut_off(id, ctx.me()),
+            Cause::Resource => assessment.is_impaired(),
+            _ => false,
+        };
+        self.on_release = if may_recover { connections::on_impairment(ctx, id) } else { OnRelease::Reset };
+        if assessment.veto == Some(Veto::Failed) && has_member_without_vetoes(ctx) {
+            // As the leader, that member would assign the group to this node again.
+            let refused_for = ctx.settings.group(id).map_or(0, |group| group.refused_for);
+            self.refused_until = ctx.now.saturating_add(refused_for);
+        }
     }
+}
+
+/// Whether a member runs a version that may ignore the vetoes in reports.
+fn has_member_without_vetoes(ctx: &Context<'_>) -> bool {
+    ctx.reports.values().any(|report| report.protocol < Protocol::OPERATIONS)
 }
 
 /// Returns the entry with which this node releases a group, or `None` while it must wait for the

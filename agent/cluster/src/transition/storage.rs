@@ -154,7 +154,7 @@ pub(super) fn report(
     if let Some(writer) = storage.unfenced.filter(|w| w.node == ctx.me() && knows) {
         propose(StorageEntry::Fenced { writer, by: FenceProof::Itself(ctx.incarnation()) });
     }
-    let Some(by) = tenure(ctx, id).filter(|_| storage.unfenced.is_none()) else {
+    let (Some(by), None) = (tenure(ctx, id), storage.unfenced) else {
         caught_up.clear();
         return;
     };

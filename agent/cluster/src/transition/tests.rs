@@ -322,7 +322,7 @@ fn a_target_that_cannot_receive_refuses_and_stops_what_it_prepared() {
     let refused = bench.core.check_request(bench.now, &request).unwrap_err().to_string();
     assert!(refused.contains("the node is not ready: no back end is up"), "{refused}");
     // An ordinary readiness check finds nothing wrong, because a move has stricter requirements.
-    bench.core.on_readiness(bench.now, &web(), None);
+    bench.core.on_conditions(bench.now, "readiness", Vec::new());
     bench.settle();
     let refused = bench.core.check_request(bench.now, &request).unwrap_err().to_string();
     assert!(refused.contains("the node is not ready: no back end is up"), "{refused}");

@@ -58,16 +58,19 @@ pub enum AlertKind {
     Configuration,
     /// A group moves between nodes repeatedly.
     Flapping,
+    /// A member has another problem, such as a failing check or a full disk.
+    Problem,
 }
 
 impl AlertKind {
-    const NAMES: [(&'static str, Self); 6] = [
+    const NAMES: [(&'static str, Self); 7] = [
         ("outage", Self::Outage),
         ("failover", Self::Failover),
         ("no_standby", Self::NoStandby),
         ("fence_device", Self::FenceDevice),
         ("configuration", Self::Configuration),
         ("flapping", Self::Flapping),
+        ("problem", Self::Problem),
     ];
 }
 

@@ -1,5 +1,6 @@
 //! Validates `[cluster]` and `[this]`: the timing, the paths and the cluster key.
 
+pub(crate) mod accepted_risks;
 pub(crate) mod alert;
 pub(crate) mod bgp;
 pub(crate) mod fence_device;
@@ -26,6 +27,7 @@ use crate::{
     },
 };
 use baton_cluster::{
+    health::catalog,
     ids::{MILLISECOND, Nanos},
     timing::Timing,
 };
@@ -208,7 +210,8 @@ pub(crate) fn check_this(raw: &RawThis, m: &mut Diagnostics<'_>) -> ThisSection 
     });
     if let Some(unenforced) = raw.unenforced_lease.as_ref().filter(|u| u.value) {
         let message = "the lease is not enforced in the kernel on this machine";
-        m.warning(
+        m.risk(
+            &catalog::LEASE_NOT_ENFORCED,
             &unenforced.span,
             message,
             "the node keeps serving its VIPs if the agent hangs; use `unenforced_lease` only for testing",

@@ -9,7 +9,10 @@ use crate::{
     parse::values::choice_or,
     parse::{diagnostic::Diagnostics, raw::RawCluster, values::check_duration},
 };
-use baton_cluster::ids::{GroupId, MILLISECOND, Nanos};
+use baton_cluster::{
+    health::catalog,
+    ids::{GroupId, MILLISECOND, Nanos},
+};
 
 const SECOND: Nanos = 1_000 * MILLISECOND;
 const TARGETS_MAX: usize = 16;
@@ -55,7 +58,12 @@ pub(crate) fn check(raw: &RawCluster, groups: &BTreeMap<GroupId, Group>, m: &mut
         fencing.stall_tolerance_ns = tolerance;
         if tolerance < SECOND {
             let help = "use at least \"1s\" unless neither machine ever stalls that long";
-            m.warning(&given.span, format!("a stall longer than {} powers off a healthy node", given.value), help);
+            m.risk(
+                &catalog::SHORT_STALL_TOLERANCE,
+                &given.span,
+                format!("a stall longer than {} powers off a healthy node", given.value),
+                help,
+            );
         }
     }
     let Some(targets) = &raw.probe_targets else { return fencing };

@@ -10,14 +10,16 @@ use std::{
 use crate::{
     cluster::{check_name, two_nodes},
     model::{Hook, Link, Voter},
-    parse::diagnostic::Topic,
     parse::{
         diagnostic::{Diagnostics, did_you_mean},
         raw::{RawThis, RawVoter},
         reader::Located,
     },
 };
-use baton_cluster::ids::{Role, VoterId};
+use baton_cluster::{
+    health::catalog,
+    ids::{Role, VoterId},
+};
 
 /// The lease needs a majority that survives one failure.
 const VOTERS_MIN: usize = 3;
@@ -95,7 +97,7 @@ fn check_count(raw: &[RawVoter], m: &mut Diagnostics<'_>) {
     } else if count.is_multiple_of(2) {
         let message =
             format!("an even number of members ({count}) tolerates no more failures than {} members", count - 1);
-        m.about(Topic::MemberCount, |m| m.warning(&last.span, message, "add or remove an arbiter"));
+        m.risk(&catalog::EVEN_MEMBERS, &last.span, message, "add or remove an arbiter");
     }
     let nodes = raw.iter().filter(|v| v.role.as_ref().is_some_and(|r| r.value == "node")).count();
     match nodes {
@@ -104,7 +106,8 @@ fn check_count(raw: &[RawVoter], m: &mut Diagnostics<'_>) {
             "no member is a node, so no group can run",
             "set `role = \"node\"` on at least two members",
         ),
-        1 => m.warning(
+        1 => m.risk(
+            &catalog::SINGLE_NODE,
             &last.span,
             "only one member is a node, so groups cannot fail over",
             "set `role = \"node\"` on a second member",

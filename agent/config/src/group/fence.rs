@@ -10,6 +10,7 @@ use crate::{
         reader::Located,
     },
 };
+use baton_cluster::health::catalog;
 
 const METHODS: [(&str, Fence); 7] = [
     ("local", Fence::Local),
@@ -40,7 +41,7 @@ pub(crate) fn check(
         } else if let Some((resource, action)) = likely_exclusive(resources) {
             // This is only a warning, so that existing configurations without `fence` keep working.
             let (message, help) = missing_fence_message(resource, action, group);
-            m.warning(&resource.span, message, help);
+            m.risk(&catalog::UNFENCED_STORAGE, &resource.span, message, help);
         } else if let Some((resource, device)) = shared(resources) {
             let message = format!(
                 "group \"{group}\" writes to {device} without fencing, so a failed owner could keep writing after a \
@@ -48,7 +49,7 @@ pub(crate) fn check(
             );
             let help = "two writers can corrupt a database; set `fence = [\"manual\"]` in the group. If concurrent \
                 writers are safe, set `fence = [\"local\"]`. If nothing writes, mount with `options = \"ro\"`";
-            m.warning(&resource.span, message, help);
+            m.risk(&catalog::UNFENCED_STORAGE, &resource.span, message, help);
         }
         return Vec::new();
     };
@@ -103,7 +104,7 @@ pub(crate) fn check(
         let message = format!("group \"{group}\" has no fencing for its storage (`fence = [\"unsafe\"]`)");
         let help = "a hung node that lost its lease can write while another node has the filesystem mounted, which \
             corrupts it; use \"unsafe\" only for testing, or if something else prevents this";
-        m.warning(&given.span, message, help);
+        m.risk(&catalog::UNFENCED_STORAGE, &given.span, message, help);
     }
     fences
 }
@@ -165,7 +166,12 @@ fn check_unprotected_disks(fences: &[Fence], resources: &[RawResource], m: &mut 
             && !may_be_on(dir, device, resources)
         {
             let message = format!("{device} is not on {on}, so \"{method}\" fencing does not protect it");
-            m.warning(&resource.span, message, "this is safe only if each node has its own copy of this disk");
+            m.risk(
+                &catalog::UNFENCED_STORAGE,
+                &resource.span,
+                message,
+                "this is safe only if each node has its own copy of this disk",
+            );
         }
     }
 }

@@ -26,11 +26,15 @@ impl RequiredInterfaces {
 }
 
 impl Group {
-    /// Returns whether the group must leave `node` when this interface is down.
+    /// Returns whether the group is affected when this interface of `node` is down.
     pub fn needs_interface(&self, node: VoterId, interface: &str) -> bool {
+        self.required_interfaces.is_all() || self.uses_interface(node, interface)
+    }
+
+    /// Returns whether a VIP or a route of the group is on this interface of `node`.
+    pub fn uses_interface(&self, node: VoterId, interface: &str) -> bool {
         let devices =
             self.vips.iter().map(|vip| &vip.interface).chain(self.routes.iter().map(|route| &route.interface));
-        self.required_interfaces.is_all()
-            || devices.filter_map(|by_node| by_node.get(&node)).any(|device| device == interface)
+        devices.filter_map(|by_node| by_node.get(&node)).any(|device| device == interface)
     }
 }

@@ -29,6 +29,7 @@ use crate::{
     key::ClusterKey,
 };
 use baton_cluster::{
+    health::Condition,
     ids::{GroupId, MILLISECOND, Nanos, Role, VoterId},
     placement::Constraints,
     settings::FAILBACK_AFTER,
@@ -49,7 +50,7 @@ pub struct Config {
     /// order and layout.
     pub digest: u64,
     /// Warnings that do not stop the agent. They appear in the log and the status.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Condition>,
 }
 
 /// Text that must not be logged.
@@ -86,6 +87,9 @@ pub struct ClusterConfig {
     /// The key without which the nodes accept no change. See [`Config::admin_key_path`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admin_key_file: Option<String>,
+    /// The codes of the standing risks that an operator has accepted.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub accepted_risks: BTreeSet<String>,
 }
 
 /// A member of the cluster: a node or an arbiter.

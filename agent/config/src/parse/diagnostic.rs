@@ -8,6 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use baton_cluster::health::Declaration;
 use baton_host::{sanitize, secrets};
 use miette::{Diagnostic, GraphicalReportHandler, LabeledSpan, NamedSource, Severity, SourceCode};
 
@@ -37,7 +38,8 @@ pub struct ConfigDiagnostic {
 pub(crate) enum Topic {
     Other,
     MissingKey,
-    MemberCount,
+    /// A warning that `accepted_risks` hides if it has this code.
+    Risk(&'static str),
 }
 
 impl fmt::Display for ConfigDiagnostic {
@@ -179,6 +181,17 @@ impl<'t> Diagnostics<'t> {
 
     pub fn warning(&mut self, span: &Range<usize>, message: impl Into<String>, help: impl Into<String>) {
         self.push(Some(span.clone()), message.into(), help.into(), true);
+    }
+
+    /// Adds a warning that an operator can accept.
+    pub(crate) fn risk(
+        &mut self,
+        what: &Declaration,
+        span: &Range<usize>,
+        message: impl Into<String>,
+        help: impl Into<String>,
+    ) {
+        self.about(Topic::Risk(what.code), |m| m.warning(span, message, help));
     }
 
     pub(crate) fn warning_without_span(&mut self, message: impl Into<String>, help: impl Into<String>) {

@@ -52,6 +52,7 @@ pub(crate) struct RawCluster {
     pub tie_breaker: Option<Located<String>>,
     pub fence_delay: Option<Located<String>>,
     pub stall_tolerance: Option<Located<String>>,
+    pub accepted_risks: Option<Located<Vec<Located<String>>>>,
     pub probe_targets: Option<Located<Vec<Located<String>>>>,
 }
 
@@ -203,6 +204,7 @@ impl RawCluster {
             tie_breaker: t.string(m, "tie_breaker"),
             fence_delay: t.string(m, "fence_delay"),
             stall_tolerance: t.string(m, "stall_tolerance"),
+            accepted_risks: t.strings(m, "accepted_risks", "[\"single_link\"]"),
             probe_targets: t.strings(m, "probe_targets", "[\"192.0.2.1\"]"),
         };
         t.finish(m);

@@ -30,8 +30,7 @@ impl Scored {
         let Fixture { core, now, .. } = &mut self.node;
         for action in actions {
             match action {
-                Action::Group(group, GroupEvent::CheckWeight(weight)) => core.on_check_weight(*now, &group, weight),
-                Action::Group(group, GroupEvent::Flapping(checks)) => core.on_flapping(*now, &group, checks),
+                Action::Publish(source, conditions) => core.on_conditions(*now, &source, conditions),
                 other => panic!("unexpected action: {other:?}"),
             }
         }

@@ -38,6 +38,8 @@ pub struct MetricsSnapshot {
     pub entries_refused: u64,
     /// The tested fence devices, each with whether it is usable.
     pub fence_devices: Vec<(String, bool)>,
+    /// The code and the group of each problem that this member has found on itself.
+    pub problems: std::collections::BTreeSet<(String, String)>,
     /// The scopes in maintenance: "cluster", "node" or "group", each with the name of the node or
     /// group.
     pub maintenance: Vec<(&'static str, String)>,

@@ -16,6 +16,9 @@ pub enum NoticeKind {
     /// An unhealthy resource has recovered.
     #[serde(rename = "resource_well")]
     ResourceRecovered,
+    /// A member has found a problem for which there is no more specific kind.
+    ProblemBegan,
+    ProblemEnded,
     /// The group can be neither stopped nor released.
     GroupBlocked,
     /// A blocked group has been stopped.
@@ -83,11 +86,13 @@ pub enum NoticeKind {
 
 impl NoticeKind {
     /// All kinds of notices.
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 38] = [
         Self::ResourceFailed,
         Self::ResourceRestarted,
         Self::ResourceUnhealthy,
         Self::ResourceRecovered,
+        Self::ProblemBegan,
+        Self::ProblemEnded,
         Self::GroupBlocked,
         Self::GroupUnblocked,
         Self::CleanedUp,
@@ -129,6 +134,8 @@ impl NoticeKind {
             Self::ResourceRestarted => "resource_restarted",
             Self::ResourceUnhealthy => "resource_ill",
             Self::ResourceRecovered => "resource_well",
+            Self::ProblemBegan => "problem_began",
+            Self::ProblemEnded => "problem_ended",
             Self::GroupBlocked => "group_blocked",
             Self::GroupUnblocked => "group_unblocked",
             Self::CleanedUp => "cleaned_up",
@@ -170,6 +177,7 @@ impl NoticeKind {
             self,
             Self::ResourceFailed
                 | Self::ResourceUnhealthy
+                | Self::ProblemBegan
                 | Self::GroupBlocked
                 | Self::FenceFailed
                 | Self::QuorumLost

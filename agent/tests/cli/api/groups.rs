@@ -13,9 +13,7 @@ fn baton(servers: &Servers, line: &str) -> (Option<i32>, String, String) {
 }
 
 fn status(servers: &Servers) -> StatusReport {
-    let mut status = servers.backend.status.lock().unwrap().clone();
-    status.add_warnings();
-    status
+    servers.backend.status.lock().unwrap().clone()
 }
 
 #[test]
@@ -120,7 +118,7 @@ fn maintenance_applies_to_the_cluster_a_node_or_a_group() {
         let (code, output, error) = baton(&servers, &format!("maintenance on{option}"));
         assert_eq!(code, Some(0), "{error}");
         assert!(output.starts_with(notice) && output.contains(&format!("`baton maintenance off{option}`")), "{output}");
-        assert!(status(&servers).warnings.iter().any(|w| w.contains(notice)), "{option}");
+        assert!(status(&servers).warnings().iter().any(|w| w.contains(notice)), "{option}");
         assert!(baton(&servers, "status").1.contains(notice), "{option}");
         assert_eq!(baton(&servers, &format!("maintenance off{option}")).0, Some(0));
         assert!(!baton(&servers, "status").1.contains(notice), "{option}");

@@ -46,11 +46,9 @@ fn status_prints_a_table_or_json() {
     let table = text(&out.stdout);
     assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
     for expected in [
-        "Cluster lb, seen from lb1",
+        "Cluster: lb   Seen from: lb1",
         "3/3 members online",
-        "Lease: 50 ms (not enforced)",
         "192.0.2.10/24",
-        "the owner was unreachable",
         "warning: the lease is not enforced",
         "warning: configuration mismatch with lb2",
     ] {
@@ -58,7 +56,7 @@ fn status_prints_a_table_or_json() {
     }
     assert!(!table.contains('\u{1b}'), "output to a pipe must not be colored");
     let verbose = text(&servers.baton(&["status", "--verbose"]).stdout);
-    for expected in ["45ms of 50ms remaining", "192.0.2.10/24 (eth0)", "120us/400us", "10 of 1000"] {
+    for expected in ["45ms of 50ms remaining", "(not enforced)", "192.0.2.10/24 (eth0)", "120us/400us", "10 of 1000"] {
         assert!(verbose.contains(expected), "no \"{expected}\" in\n{verbose}");
     }
     let json = servers.baton(&["status", "--json"]);
@@ -76,7 +74,13 @@ fn command_output_is_shown_in_the_cli_but_not_over_http() {
     let servers = Servers::start();
     let message = format!("the check failed: {}", baton_host::secrets::quote_output("s3cret\u{1b}[2J is wrong"));
     servers.backend.status.lock().unwrap().groups[0].why = message.clone();
-    servers.backend.status.lock().unwrap().warnings.push(message);
+    servers
+        .backend
+        .status
+        .lock()
+        .unwrap()
+        .findings
+        .push(baton_cluster::health::catalog::RESOURCE_WARNING.on_machine("lb1", message));
     for path in ["/", "/status"] {
         let page = servers.get(path, "*/*");
         assert!(

@@ -80,8 +80,7 @@ impl Backend for FakeBackend {
 
     fn status(&self) -> impl Future<Output = StatusReport> + Send {
         let mut status = self.status.lock().unwrap().clone();
-        status.add_warnings();
-        risks::add(&self.config.shared, &mut status);
+        status.risks = risks::risks(&self.config.shared, &status);
         async move { status }
     }
 
@@ -393,6 +392,7 @@ fn shared() -> ClusterConfig {
     };
     ClusterConfig {
         admin_key_file: None,
+        accepted_risks: Default::default(),
         two_nodes: false,
         pair_fencing: Default::default(),
 
@@ -495,6 +495,7 @@ pub fn report() -> StatusReport {
             checks: Vec::new(),
             node_checks: Vec::new(),
             weighted_checks: Vec::new(),
+            failing_checks: Default::default(),
             flapping: std::collections::BTreeMap::new(),
             probe: None,
             spare_ranks: None,
@@ -517,8 +518,9 @@ pub fn report() -> StatusReport {
         pair: None,
         fence_devices: Vec::new(),
         risks: Vec::new(),
-        warnings: Vec::new(),
-        advisories: Vec::new(),
+        conditions: Vec::new(),
+        findings: Vec::new(),
+        accepted_risks: Default::default(),
     }
 }
 

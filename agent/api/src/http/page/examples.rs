@@ -75,12 +75,11 @@ fn failover() -> Event {
 
 #[test]
 fn each_example_has_its_verdict_and_names_its_cause_once() {
-    for (name, mut report, verdict, cause) in [
+    for (name, report, verdict, cause) in [
         ("healthy", healthy(), "OK", "Tolerates 1 failure"),
         ("degraded", degraded(), "DEGRADED", "arb is unreachable"),
         ("down", down(), "DOWN", "connection to 127.0.0.1:80 refused"),
     ] {
-        report.add_warnings();
         let html = page(report, vec![failover()]);
         if let Some(directory) = env::var_os("BATON_PAGE_DIR") {
             fs::create_dir_all(&directory).unwrap();

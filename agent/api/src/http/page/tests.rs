@@ -60,9 +60,13 @@ fn untrusted_text_is_escaped_everywhere() {
     }
     report.leader = Some(EVIL.into());
     report.version = EVIL.into();
-    report.warnings = vec![EVIL.into(), format!("`{EVIL}`")];
+    report.findings = [EVIL.into(), format!("`{EVIL}`")]
+        .map(|text| baton_cluster::health::catalog::RESOURCE_WARNING.on_machine("v1", text))
+        .into();
     let evil = || EVIL.to_owned();
     report.risks = vec![Risk {
+        lacks: Default::default(),
+        nodes: Vec::new(),
         failure: evil(),
         groups: vec![evil()],
         outcome: Outcome::Stops,
@@ -85,7 +89,6 @@ fn problems_come_first_with_their_next_step() {
     (unowned.name, unowned.owner, unowned.serving_here, unowned.candidates) = ("zoo".into(), None, false, Vec::new());
     report.groups.push(unowned);
     report.voters[1].liveness = Liveness::Unreachable;
-    report.add_warnings();
     let page = page(report, Vec::new());
     let position = |text: &str| page.find(text).unwrap_or_else(|| panic!("no {text} in\n{page}"));
     assert!(position("<b>DOWN</b> zoo is not served. 1/2 groups serving") < position("zoo has no owner"));
@@ -112,7 +115,15 @@ fn large_cluster_has_rows_only_for_groups_with_remarks() {
     report.groups[49].maintenance = true;
     let groups = report.groups.iter().map(|g| g.name.clone()).collect();
     let (failure, why, next) = ("v1".to_owned(), "nobody else can".to_owned(), String::new());
-    report.risks = vec![Risk { failure, groups, outcome: Outcome::Stops, why, next }];
+    report.risks = vec![Risk {
+        lacks: Default::default(),
+        nodes: Vec::new(),
+        failure,
+        groups,
+        outcome: Outcome::Stops,
+        why,
+        next,
+    }];
     let page = page(report, Vec::new());
     assert!(page.contains("One more failure would stop site-0, site-1, site-10 and 47 more."), "{page}");
     assert!(page.contains("<tr class=\"risk\"><th>site-49"), "{page}");
@@ -137,7 +148,6 @@ fn the_largest_cluster_fits_into_100_kb() {
         })
         .collect();
     report.voters[1].liveness = Liveness::Unreachable;
-    report.add_warnings();
     let failovers = (0..256).map(|n| {
         let mut record = record(&format!("customer-{n:03}"), "address");
         record.phases = vec![record.phases[1].clone(); 60];

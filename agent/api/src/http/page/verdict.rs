@@ -12,6 +12,8 @@ const IN_BANNER: usize = 4;
 const VISIBLE: usize = 6;
 /// The length of the collapsed list.
 const COLLAPSED: usize = 60;
+/// The number of consequences that are listed under a problem.
+const CONSEQUENCES: usize = 4;
 
 pub(super) fn render(health: &Health) -> Html {
     let mut out = Html::default();
@@ -49,7 +51,10 @@ fn list(out: &mut Html, name: &'static str, problems: &[Problem]) {
     }
     out.raw("<ul class=\"").raw(name).raw("\">");
     for problem in problems {
-        out.raw("<li class=\"").raw(class(problem.severity.level())).raw("\"><p>").prose(&problem.cause).raw("</p>");
+        out.raw("<li class=\"").raw(class(problem.severity.into())).raw("\"><p>").prose(&problem.cause).raw("</p>");
+        for line in problem.consequence_lines(CONSEQUENCES) {
+            out.raw("<p class=\"next\">&rarr; ").prose(&line).raw("</p>");
+        }
         if let Some(next) = &problem.next {
             out.raw("<p class=\"next\">").prose(next).raw(".</p>");
         }

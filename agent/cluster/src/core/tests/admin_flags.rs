@@ -143,17 +143,17 @@ fn a_cleanup_ends_the_refusal_of_a_group_that_failed() {
 
 #[test]
 fn a_veto_moves_the_group_except_in_maintenance_and_clears_automatically() {
-    use crate::message::Veto;
-    let veto = |lab: &mut Lab, node, veto: Option<Veto>| {
+    use crate::health::{Declaration, catalog};
+    let veto = |lab: &mut Lab, node, veto: Option<Declaration>| {
         let now = lab.now;
-        lab.host(node).core.on_veto(now, &g(), "health", veto.map(|veto| (veto, String::new())));
+        lab.host(node).core.on_conditions(now, "health", veto.iter().map(|it| it.about(&g(), "")).collect());
     };
     let mut lab = serving();
-    veto(&mut lab, v(1), Some(Veto::Pending));
+    veto(&mut lab, v(1), Some(catalog::CHECK_PENDING));
     set_flag(&mut lab, maintenance(Scope::Cluster), true);
     lab.run_ms(100);
-    veto(&mut lab, v(1), Some(Veto::NotPrimary));
-    veto(&mut lab, v(2), Some(Veto::Failed));
+    veto(&mut lab, v(1), Some(catalog::NOT_PRIMARY));
+    veto(&mut lab, v(2), Some(catalog::CHECK_FAILED));
     lab.run_ms(500);
     assert_eq!(lab.server(), Some(v(1)));
     set_flag(&mut lab, maintenance(Scope::Cluster), false);
@@ -161,7 +161,7 @@ fn a_veto_moves_the_group_except_in_maintenance_and_clears_automatically() {
     assert_eq!((lab.server(), lab.state().groups[&g()].owner), (None, None));
     veto(&mut lab, v(2), None);
     lab.until(50, "the recovered node serves", |l| l.server() == Some(v(2)));
-    veto(&mut lab, v(2), Some(Veto::NotPrimary));
+    veto(&mut lab, v(2), Some(catalog::NOT_PRIMARY));
     veto(&mut lab, v(1), None);
     lab.until(50, "the new primary serves", |l| l.server() == Some(v(1)));
     lab.assert_safe();

@@ -1,7 +1,7 @@
 //! Scenarios in which a group fails on one node after another, briefly or permanently.
 
 use super::*;
-use crate::entry::MoveReason;
+use crate::{entry::MoveReason, health::catalog};
 
 #[test]
 fn a_group_that_failed_on_every_node_is_retried_with_backoff() {
@@ -36,38 +36,59 @@ fn a_failed_group_is_not_retried_while_another_node_is_eligible() {
     assert_eq!(lab.server(), Some(v(2)));
 }
 
+fn fail_weighted_check(lab: &mut Lab, node: VoterId) {
+    let now = lab.now;
+    lab.host(node).core.on_conditions(now, "check", vec![catalog::WEIGHTED_CHECK_FAILED.about(&g(), "").score(-2_000)]);
+}
+
+fn pass_weighted_check(lab: &mut Lab, node: VoterId) {
+    let now = lab.now;
+    lab.host(node).core.on_conditions(now, "check", Vec::new());
+}
+
 #[test]
-fn moves_caused_by_a_flapping_check_back_off() {
-    let mut lab = serving();
-    let mut moves = Vec::new();
-    for seconds in [3, 3, 3, 12, 3] {
-        let owner = lab.server().expect("it is served");
-        let now = lab.now;
-        lab.host(owner).core.on_check_weight(now, &g(), -200);
-        lab.run_ms(1_000 * seconds);
-        moves.push(lab.server() != Some(owner));
-        let now = lab.now;
-        lab.host(owner).core.on_check_weight(now, &g(), 0);
-        lab.run_ms(2_000);
+fn damping_delays_the_return_to_a_recovered_node_and_never_the_escape() {
+    let group = GroupSettings {
+        prefers: vec![(v(1), 1_000)],
+        failback: true,
+        failback_after: 5_000 * MILLISECOND,
+        ..GroupSettings::anywhere(&g().0)
+    };
+    let mut lab = Lab::with(&[Role::Node, Role::Node, Role::Arbiter], vec![group], 1);
+    lab.run_ms(5_000);
+    for seconds in [5, 10, 20] {
+        fail_weighted_check(&mut lab, v(1));
+        lab.until(1_100, "the group escapes", |l| l.server() == Some(v(2)));
+        assert_eq!(lab.state().groups[&g()].reason, MoveReason::Checks);
+        pass_weighted_check(&mut lab, v(1));
+        lab.run_ms(seconds * 1_000 - 100);
+        assert_eq!(lab.server(), Some(v(2)));
+        lab.until(200, "the group returns", |l| l.server() == Some(v(1)));
+        assert_eq!(lab.state().groups[&g()].reason, MoveReason::Failback);
     }
-    assert_eq!(moves, [true, false, false, true, false]);
-    assert_eq!(lab.state().groups[&g()].reason, MoveReason::Checks);
     lab.assert_safe();
 }
 
 #[test]
-fn the_move_delay_restarts_after_a_check_recovers() {
+fn a_group_escapes_from_each_owner_in_turn() {
     let mut lab = serving();
-    let mut moves = Vec::new();
-    for _ in 0..4 {
-        let owner = lab.server().expect("it is served");
-        let now = lab.now;
-        lab.host(owner).core.on_check_weight(now, &g(), -200);
-        lab.run_ms(3_000);
-        moves.push(lab.server() != Some(owner));
-        let now = lab.now;
-        lab.host(owner).core.on_check_weight(now, &g(), 0);
-        lab.run_ms(15_000);
+    for _ in 0..5 {
+        let owner = lab.server().unwrap();
+        fail_weighted_check(&mut lab, owner);
+        lab.until(1_100, "the group escapes", |l| l.server().is_some_and(|node| node != owner));
+        pass_weighted_check(&mut lab, owner);
     }
-    assert_eq!(moves, [true, false, false, false]);
+    lab.assert_safe();
+}
+
+#[test]
+fn the_delay_of_an_escape_restarts_after_a_check_recovers() {
+    let mut lab = serving();
+    for _ in 0..4 {
+        fail_weighted_check(&mut lab, v(1));
+        lab.run_ms(800);
+        pass_weighted_check(&mut lab, v(1));
+        lab.run_ms(100);
+    }
+    assert_eq!(lab.state().groups[&g()].epoch, 1);
 }

@@ -35,6 +35,7 @@ pub(super) struct Host {
     /// Whether the agent sends heartbeats while its core does nothing.
     pub(super) hung: bool,
     pub(super) interfaces_up: bool,
+    pub(super) partly_affected: BTreeMap<GroupId, crate::view::InterfaceLoss>,
     pub(super) failing: BTreeSet<GroupId>,
     /// All commands of the core, except for sent reports.
     pub(super) commands: Vec<(Nanos, Command)>,
@@ -172,6 +173,7 @@ impl Lab {
             powered: true,
             hung: false,
             interfaces_up: true,
+            partly_affected: BTreeMap::new(),
             failing: BTreeSet::new(),
             commands: Vec::new(),
             peers,

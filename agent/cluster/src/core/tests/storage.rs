@@ -256,7 +256,7 @@ fn a_node_that_may_no_longer_run_its_group_does_not_report_itself_fenced() {
     let mut bench = allowed_only_on_b(A);
     // If the group is not configured for this node, the executor has nothing to stop and reports
     // success immediately.
-    bench.core.on_readiness(bench.now, &web(), None);
+    bench.core.transitions.keep_released(&web(), 0);
     bench.pass_ms(100);
     bench.stopped(0);
     assert_eq!(proposals(&bench.settle()), [], "an earlier release would record no unfenced node");

@@ -2,11 +2,11 @@
 
 use super::WorkingPlan;
 use crate::{
+    health::eligibility::permits_failover,
     ids::VoterId,
     placement::{
         Ineligibility,
         input::{Group, PinReason},
-        permits_failover,
         plan::Obstacle,
         relations::Bundle,
     },
@@ -93,7 +93,9 @@ impl Trial {
                 };
                 let first = relations.after[m].iter().find(|a| !has_place(a));
                 let starts = !here || group.owner.is_none();
-                obstacles.extend(first.filter(|_| starts).map(|a| Obstacle::After(relations.ids[*a].clone())));
+                if starts && let Some(first) = first {
+                    obstacles.push(Obstacle::After(relations.ids[*first].clone()));
+                }
                 match group.pin {
                     Some(pin) if group.owner.is_none() || pin == PinReason::Stopped => {
                         obstacles.push(Obstacle::Pinned(pin));

@@ -9,7 +9,7 @@ const EXAMPLE: &str = include_str!("../../../../../config/lb-pair.toml");
 fn diagnostics(text: &str) -> Vec<String> {
     let text = if text.contains("[cluster]") { text.to_owned() } else { format!("{EXAMPLE}{text}") };
     match check(&text, None) {
-        Ok(loaded) => loaded.config.warnings,
+        Ok(loaded) => loaded.config.warnings.iter().map(ToString::to_string).collect(),
         Err(error) => error.diagnostics().iter().map(|found| format!("{}: {}", found.line, found.message)).collect(),
     }
 }

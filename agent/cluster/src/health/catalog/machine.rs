@@ -1,0 +1,132 @@
+//! Problems of one machine: its lease, its gate, its disk and its settings.
+
+use super::{DISK_HUNG, NO_QUORUM, RUNNING_ALONE, WAITING_FOR_PEER};
+use crate::health::{CausedBy, Declaration, ProblemKind};
+
+declare! {
+    NO_LEASE = Declaration {
+        code: "no_lease",
+        kind: ProblemKind::Lease,
+        is_obstacle: true,
+        caused_by: &[CausedBy::Any(&[&NO_QUORUM, &WAITING_FOR_PEER, &RUNNING_ALONE])],
+        examples: &["lb1 holds no lease"],
+        manual: "No majority acknowledges the node's heartbeats. This is normal for a moment after a start. \
+                 Otherwise check its backplane.",
+        ..Declaration::WARNING
+    };
+    LEASE_EXPIRED = Declaration {
+        code: "lease_expired",
+        kind: ProblemKind::Lease,
+        examples: &["the lease expired 2 times since the agent started"],
+        manual: "The machine stalled, or heartbeats were lost. If it recurs, [use a longer \
+                 lease](../operations/tune-timing.md).",
+        ..Declaration::NOTE
+    };
+    FALSE_ALARMS = Declaration {
+        code: "false_alarms",
+        kind: ProblemKind::FalseAlarms,
+        examples: &["3 failovers in 24 hours were false alarms"],
+        manual: "Owners were paused or briefly disconnected. See [BatonFalseAlarms](alerts.md#batonfalsealarms).",
+        ..Declaration::NOTE
+    };
+    LEASE_NOT_ENFORCED = Declaration {
+        code: "lease_not_enforced",
+        kind: ProblemKind::Lease,
+        can_be_accepted: true,
+        caused_by: &[CausedBy::SameItem],
+        examples: &["the lease is not enforced in the kernel"],
+        manual: "The node runs without BPF, so a hung agent can cause a split brain. See the log of its start, fix \
+                 BPF, and remove `unenforced_lease`.",
+        ..Declaration::WARNING
+    };
+    FOREIGN_XDP = Declaration {
+        code: "foreign_xdp",
+        can_be_accepted: true,
+        examples: &["foreign XDP program … can bypass the gate", "cannot check for XDP programs"],
+        manual: "Another program may handle packets before the gate. Remove it (`bpftool net`), or verify that it \
+                 passes VIP traffic on.",
+        ..Declaration::WARNING
+    };
+    GATE_MISSING = Declaration {
+        code: "gate_missing",
+        examples: &["packets may bypass the gate until it is restored", "the gate does not cover an interface"],
+        manual: "Another program displaced the gate, or Baton could not attach it and will retry. Check `bpftool \
+                 net` and `tc filter show dev eth0 ingress`.",
+        ..Declaration::WARNING
+    };
+    XDP_UNAVAILABLE = Declaration {
+        code: "xdp_unavailable",
+        can_be_accepted: true,
+        examples: &["eth1 uses tc instead of XDP"],
+        manual: "The driver has no native XDP. Set `hook = \"auto\"`.",
+        ..Declaration::NOTE
+    };
+    CONNECTION_TRACKING = Declaration {
+        code: "connection_tracking",
+        can_be_accepted: true,
+        examples: &["connections are tracked by polling", "the limit of … tracked connections was reached"],
+        manual: "Some clients may hang after a failover instead of being \
+                 [reset](../concepts/connection-recovery.md).",
+        ..Declaration::NOTE
+    };
+    DATA_DIRECTORY = Declaration {
+        code: "data_directory",
+        examples: &["data directory … has only … of free disk space"],
+        manual: "The Raft log will soon be unable to grow. Free some space.",
+        ..Declaration::WARNING
+    };
+    RAFT_LOG_DISK = Declaration {
+        code: "raft_log_disk",
+        caused_by: &[CausedBy::OnSameNode(&[&DISK_HUNG, &DATA_DIRECTORY])],
+        examples: &["the disk that holds … has not responded", "… free disk space soon"],
+        manual: "See [disk problems](symptoms.md#the-disk-is-full-hung-or-failed).",
+        ..Declaration::WARNING
+    };
+    SYSCTLS = Declaration {
+        code: "sysctls",
+        manual: "Baton cannot set a kernel parameter that the VIPs need. Set it as the message describes.",
+        ..Declaration::WARNING
+    };
+    VIP_INTERFACE = Declaration {
+        code: "vip_interface",
+        examples: &["VIP … is in the subnet of eth1, but is configured on eth0"],
+        manual: "A VIP does not fit its interface, or the interface is a port of a bridge or bond. Correct \
+                 `interfaces` or the VIP's `device`.",
+        ..Declaration::WARNING
+    };
+    ROUTE_GUARD = Declaration {
+        code: "route_guard",
+        examples: &["cannot run the route guard"],
+        manual: "If the agent hangs, the node keeps announcing its routes. Fix the error in the message.",
+        ..Declaration::WARNING
+    };
+    METRICS_LISTENER = Declaration {
+        code: "metrics_listener",
+        examples: &["cannot serve metrics on …"],
+        manual: "Free the port, or change `metrics`.",
+        ..Declaration::WARNING
+    };
+    STATUS_GROUP = Declaration {
+        code: "status_group",
+        examples: &["only root can read the status"],
+        manual: "Create the group that `status_group` names, and reload Baton.",
+        ..Declaration::WARNING
+    };
+    POWER_ON_FAILED = Declaration {
+        code: "power_on_failed",
+        manual: "A fenced node could not be powered on again, and Baton keeps trying. Run `baton fence test`.",
+        ..Declaration::WARNING
+    };
+    KEPT_OFF_NOT_RECORDED = Declaration {
+        code: "kept_off_not_recorded",
+        examples: &["cannot record which nodes must stay off"],
+        manual: "Check that `data_dir` is writable.",
+        ..Declaration::WARNING
+    };
+    OLDER_AGENT = Declaration {
+        code: "older_agent",
+        manual: "An agent of version 0.3 or earlier has sent a warning without a code. Look up its text on this \
+                 page.",
+        ..Declaration::WARNING
+    };
+}

@@ -1,0 +1,119 @@
+//! States that an operator has requested, and problems of configuration changes.
+
+use std::time::Duration;
+
+use super::{AGENT_STOPPED, MEMBER_UNREACHABLE};
+use crate::health::{CausedBy, Declaration, ProblemKind};
+
+declare! {
+    CLUSTER_STOPPED = Declaration {
+        code: "cluster_stopped",
+        kind: ProblemKind::Operator,
+        examples: &["an operator stopped all groups"],
+        manual: "Run `baton cluster start` to undo it.",
+        ..Declaration::WARNING
+    };
+    GROUP_STOPPED = Declaration {
+        code: "group_stopped",
+        kind: ProblemKind::Operator,
+        examples: &["web was stopped by an operator"],
+        manual: "Run `baton group start web` to undo it.",
+        ..Declaration::WARNING
+    };
+    MAINTENANCE = Declaration {
+        code: "maintenance",
+        kind: ProblemKind::Operator,
+        is_obstacle: true,
+        examples: &["the cluster is in maintenance", "lb1 is in maintenance", "web is in maintenance"],
+        manual: "Run `baton maintenance off`, with `--node lb1` or `--group web` if it applies to only one.",
+        ..Declaration::WARNING
+    };
+    STANDBY_MODE = Declaration {
+        code: "standby_mode",
+        kind: ProblemKind::Operator,
+        is_obstacle: true,
+        examples: &["lb1 is in standby mode"],
+        manual: "Run `baton online lb1` to undo it.",
+        ..Declaration::WARNING
+    };
+    KEPT_OFF = Declaration {
+        code: "kept_off",
+        kind: ProblemKind::Operator,
+        examples: &["lb1 was powered off by an operator"],
+        manual: "Run `baton fence on lb1` to undo it.",
+        ..Declaration::WARNING
+    };
+    UNMANAGED = Declaration {
+        code: "unmanaged",
+        kind: ProblemKind::Operator,
+        examples: &["web/app is unmanaged"],
+        manual: "Run `baton resource manage web app` to undo it.",
+        ..Declaration::WARNING
+    };
+    BANNED = Declaration {
+        code: "banned",
+        kind: ProblemKind::Operator,
+        is_obstacle: true,
+        examples: &["web is banned from lb1"],
+        manual: "Run `baton unban web` to undo it.",
+        ..Declaration::NOTE
+    };
+    TEMPORARY_MOVE = Declaration {
+        code: "temporary_move",
+        kind: ProblemKind::Operator,
+        examples: &["web returns to lb1 at …"],
+        manual: "Run `baton unban web` to cancel the return.",
+        ..Declaration::NOTE
+    };
+    KEY_ROTATION = Declaration {
+        code: "key_rotation",
+        kind: ProblemKind::KeyRotation,
+        examples: &["a key rotation is in progress"],
+        manual: "Two cluster keys are accepted. In a manual rotation, `baton key list` shows the next step.",
+        ..Declaration::NOTE
+    };
+    KEY_ROTATION_PAUSED = Declaration {
+        code: "key_rotation_paused",
+        delay: Duration::from_secs(1),
+        caused_by: &[CausedBy::Any(&[&MEMBER_UNREACHABLE, &AGENT_STOPPED])],
+        examples: &["the key rotation continues when all members are running"],
+        manual: "Start the member that is down.",
+        ..Declaration::WARNING
+    };
+    CONFIGURATION_MISMATCH = Declaration {
+        code: "configuration_mismatch",
+        kind: ProblemKind::ConfigurationMismatch,
+        is_obstacle: true,
+        caused_by: &[CausedBy::SameItem],
+        examples: &["configuration mismatch with lb2"],
+        manual: "The files differ in the listed keys. A node that differs from the majority is the last choice for a \
+                 failover. Run `baton config apply` on a node that has the right file.",
+        ..Declaration::WARNING
+    };
+    CONFIGURATION_ADVICE = Declaration {
+        code: "configuration_advice",
+        manual: "The file has one of the [warnings of `baton check`](#warnings-of-baton-check).",
+        ..Declaration::NOTE
+    };
+    REVISION_ON_TRIAL = Declaration {
+        code: "revision_on_trial",
+        has_own_event: true,
+        examples: &["revision 4 of the configuration is on trial"],
+        manual: "The revision was applied with `--try`. Run `baton config confirm` or `baton config rollback`.",
+        ..Declaration::WARNING
+    };
+    ROLLOUT_STUCK = Declaration {
+        code: "rollout_stuck",
+        examples: &["lb2 cannot install revision 4 of the configuration"],
+        manual: "The member has not opted in, or the file is invalid on that machine. Fix the cause in its agent \
+                 log; it retries automatically.",
+        ..Declaration::WARNING
+    };
+    MANAGED_FILE_CHANGED = Declaration {
+        code: "managed_file_changed",
+        examples: &["lb2 has another version of … than the last revision"],
+        manual: "A [managed file](../operations/change-configuration.md#distribute-files) was edited there. Run \
+                 `baton config apply --file PATH` on the node with the right version.",
+        ..Declaration::WARNING
+    };
+}
