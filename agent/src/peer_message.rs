@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    net::IpAddr,
     pin::pin,
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -16,6 +15,7 @@ use crate::{
     rollout::exchange::RolloutMessage,
 };
 use baton_api::resource_request::{CommandIdentity, ResourceRequest};
+pub use baton_cluster::reachability::{ProbeReply, ProbeRequest};
 use baton_cluster::{
     ids::{Epoch, GroupId, Index},
     message::Message,
@@ -112,57 +112,6 @@ pub enum PeerMessage {
     Rollout(RolloutMessage),
     /// Tells a node that has returned how long it was away, because its own clock may have been paused.
     Returned(Return),
-}
-
-/// An owner's request to probe its VIPs on the receiver's client network.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProbeRequest {
-    pub group: GroupId,
-    pub epoch: Epoch,
-    /// The request ID, which the sender chooses.
-    pub number: u64,
-    /// Whether to send echo requests as well.
-    #[serde(default)]
-    pub ping: bool,
-    pub addresses: Vec<IpAddr>,
-    /// Whether ARP and NDP say nothing about the VIPs, so that they are only pinged.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub routed: bool,
-}
-
-/// The response to a [`ProbeRequest`], whose group, epoch and number it repeats.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProbeReply {
-    pub group: GroupId,
-    pub epoch: Epoch,
-    pub number: u64,
-    /// The MAC addresses that answered for each VIP. VIPs that could not be probed are omitted.
-    pub found: Vec<(IpAddr, Vec<[u8; 6]>)>,
-    /// The VIPs that were pinged, and whether each answered.
-    #[serde(default)]
-    pub pinged: Vec<(IpAddr, bool)>,
-    /// The VIPs to which a router has no route.
-    #[serde(default)]
-    pub no_route: Vec<IpAddr>,
-    /// The VIPs that the sender knows to have answered pings before, under any owner.
-    #[serde(default)]
-    pub known_to_answer: Vec<IpAddr>,
-}
-
-impl ProbeReply {
-    /// Returns the reply before any echo request.
-    pub fn new(request: &ProbeRequest, found: Vec<(IpAddr, Vec<[u8; 6]>)>) -> Self {
-        let (pinged, no_route, known_to_answer) = Default::default();
-        Self {
-            group: request.group.clone(),
-            epoch: request.epoch,
-            number: request.number,
-            found,
-            pinged,
-            no_route,
-            known_to_answer,
-        }
-    }
 }
 
 /// Passes received handovers from the core thread to the reconcilers that wait for them.

@@ -93,6 +93,10 @@ mutations! {
     KeepOwnLease = "keep_own_lease",
     /// Rule 13: a node that returns within its grace period continues as the owner.
     ResumeAsOwner = "resume_as_owner",
+    /// Reachability: an owner that clients cannot reach keeps its group.
+    StayCutOff = "stay_cut_off",
+    /// Reachability: an owner whose interface seems silent leaves although no node is better off.
+    LeaveUncompared = "leave_uncompared",
 }
 
 /// The safety rule that the core skips, if any. The default skips none.

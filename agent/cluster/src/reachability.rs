@@ -3,14 +3,45 @@
 //!
 //! Each node derives its own findings from outside evidence, and reports them. They cause only
 //! ordinary releases and planned moves, so they never open a gate or extend a lease.
+//!
+//! | Question | Module |
+//! | --- | --- |
+//! | Who answers on the client network? | [`prober`] |
+//! | Does an interface pass packets? | `situation`, `links` |
+//! | Which interfaces count for a group? | `interfaces` |
+//! | Do the VIPs answer another member? | `probes` |
+//! | Does their traffic arrive at the owner? | `delivery` |
+//! | What is this node's finding for a group? | `group`, `owner` |
+//! | Does the owner leave? | `departure`, which the core steps |
+//!
+//! The [`Assessor`] connects the modules that lead to a finding, and [`host`] has its inputs and outputs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, GroupId};
 
+mod assessor;
+mod delivery;
 pub(crate) mod departure;
+mod group;
+pub mod host;
+mod interfaces;
+mod links;
+mod owner;
+pub mod prober;
+mod probes;
+mod situation;
+#[cfg(test)]
+mod testing;
+mod timers;
+
+pub use self::{
+    assessor::Assessor,
+    links::{LinkAnswers, LinkTest, Scope},
+    probes::{ProbeReply, ProbeRequest, ProbeResult, can_probe},
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -91,13 +122,16 @@ impl Evidence {
 pub struct Reachability {
     usual: Evidence,
     exceptions: BTreeMap<GroupId, Evidence>,
+    /// The groups that require a failed interface which has none of their VIPs or routes.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    secondary_faults: BTreeSet<GroupId>,
 }
 
 impl Reachability {
     pub fn new(mut groups: BTreeMap<GroupId, Evidence>) -> Self {
         let usual = groups.values().find(|evidence| evidence.epoch.is_none()).cloned().unwrap_or_default();
         groups.retain(|_, evidence| *evidence != usual);
-        Self { usual, exceptions: groups }
+        Self { usual, exceptions: groups, secondary_faults: BTreeSet::new() }
     }
 
     pub fn is_unknown(&self) -> bool {

@@ -23,7 +23,7 @@ use crate::{
         move_history::MoveHistory,
         rejected_traffic::{self, RejectedTraffic},
     },
-    reachability::{Assessor, Conflicts, NeighborListener, Traffic},
+    reachability::{Assessor, Conflicts, NeighborListener, examine, read_traffic},
     recovery::ConnectionRecovery,
 };
 use baton_backplane::{channel::Channel, heartbeat::HeartbeatState};
@@ -85,13 +85,7 @@ impl Components {
     fn new(sources: Sources) -> Self {
         let (tables, channel) = (sources.kernel.tables(), Arc::clone(&sources.channel));
         let gate = sources.kernel.enforced().then(|| Arc::clone(&tables));
-        let traffic = move |slot, epoch| {
-            let gate = gate.as_ref()?;
-            Some(Traffic {
-                direct: gate.tenures().deliveries(slot, epoch),
-                forwarded: gate.gates().counters(slot)?.taken,
-            })
-        };
+        let traffic = move |slot, epoch| read_traffic(gate.as_ref()?, slot, epoch);
         Self {
             lease_log: LeaseLog::default(),
             absences: Absences::default(),
@@ -242,7 +236,8 @@ impl Host {
                     self.listener.iter().for_each(|listener| listener.probe(owner, request.clone()))
                 }
                 Action::Examine(examination) => {
-                    let (node, observation) = (self.node.clone(), examination.run(Arc::clone(&snapshot.active.config)));
+                    let node = self.node.clone();
+                    let observation = examine(examination, Arc::clone(&snapshot.active.config));
                     tokio::spawn(async move { node.emit(Event::Examined(observation.await)) });
                 }
                 Action::Reachability(found) => self.node.send(Input::Reachability(found)),

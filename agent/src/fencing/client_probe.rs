@@ -11,10 +11,11 @@ use futures::future::join_all;
 use tracing::debug;
 
 use super::client_traffic::TrafficCounters;
-use crate::reachability::segment::{Answers, Segment, any_answered};
+use crate::reachability::segment::Segment;
 use baton_cluster::{
     ids::GroupId,
     pair::{ClientProbe, ClientSide},
+    reachability::prober::{Answers, Pace},
 };
 use baton_config::Config;
 use baton_netlink::{NetlinkError, RequestSocket, link};
@@ -101,13 +102,11 @@ impl ProbePlan {
         let links = RequestSocket::open().and_then(|mut socket| link::list(&mut socket)).unwrap_or_default();
         let find = |name: &String| links.iter().find(|link| link.has_name(name));
         let present: Vec<_> = self.interfaces.iter().filter_map(|(name, plan)| Some((find(name)?, plan))).collect();
-        let traffic = TrafficCounters::start(
-            &present
-                .iter()
-                .filter(|_| self.counts_traffic)
-                .map(|(link, _)| (link.name.clone(), link.index))
-                .collect::<Vec<_>>(),
-        );
+        let mut counted = Vec::new();
+        if self.counts_traffic {
+            counted.extend(present.iter().map(|(link, _)| (link.name.clone(), link.index)));
+        }
+        let traffic = TrafficCounters::start(&counted);
         let outcomes = join_all(present.iter().map(|(link, plan)| self.probe(&link.name, plan))).await;
         let failed = |error: &NetlinkError| debug!(%error, "cannot probe a client interface");
         let outcomes: Vec<Outcome> = outcomes.into_iter().filter_map(|done| done.inspect_err(failed).ok()).collect();
@@ -123,18 +122,19 @@ impl ProbePlan {
     }
 
     async fn probe(&self, interface: &str, plan: &Interface) -> Result<Outcome, NetlinkError> {
-        let (mut segment, mut targets) = (Segment::open(interface)?, self.targets.clone());
+        let mut segment = Segment::open(interface)?;
+        let mut targets = self.targets.clone();
         if targets.is_empty() {
             targets.extend(segment.gateways().iter().chain(&plan.gateways));
         }
         let outcome = |answers: &Answers| Outcome {
-            vip_answered: any_answered(answers, &plan.vips),
-            target_answered: any_answered(answers, &targets),
+            vip_answered: answers.any_of(&plan.vips),
+            target_answered: answers.any_of(&targets),
         };
         let is_enough = |answers: &Answers| {
             matches!(outcome(answers), Outcome { vip_answered: None | Some(true), target_answered: Some(true) })
         };
         let addresses = plan.vips.iter().chain(&targets).copied().collect();
-        Ok(outcome(&segment.ask(&addresses, &self.routed, self.round, is_enough).await?))
+        Ok(outcome(&segment.ask(&addresses, &self.routed, Pace::Eager(self.round), is_enough).await?))
     }
 }

@@ -125,7 +125,7 @@ impl PairFencer {
                 };
                 let groups: BTreeSet<GroupId> =
                     active.config.shared.groups.keys().filter(|id| is_probed(*id)).cloned().collect();
-                let round = (settings.early_ns / u64::from(4 * crate::reachability::segment::ROUNDS))
+                let round = (settings.early_ns / u64::from(4 * baton_cluster::reachability::prober::ROUNDS))
                     .clamp(PROBE_ROUND.0, PROBE_ROUND.1);
                 let round = if settings.uses_network { TIE_BREAKER_ROUND } else { round };
                 let config = Arc::clone(&active.config);

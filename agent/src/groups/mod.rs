@@ -314,9 +314,7 @@ impl Groups {
         }
         match role {
             GateRole::Owner { .. } => {
-                if configured
-                    .is_some_and(|group| reachability::choose_prober(core, &active.config, group, None).is_some())
-                {
+                if configured.is_some_and(|group| reachability::has_prober(core, &active.config, group)) {
                     self.recorder.mark(now, Mark::ProbeScheduled { group: group.clone(), epoch });
                 }
                 self.recorder.mark(now, Mark::GateOpen { group, epoch });

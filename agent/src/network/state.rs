@@ -181,9 +181,9 @@ impl NetworkState {
         find(&self.links, name)
     }
 
-    /// Returns whether a MAC address belongs to one of this machine's interfaces.
-    pub fn is_own(&self, mac: Mac) -> bool {
-        self.links.values().any(|link| link.mac == Some(mac))
+    /// Returns the MAC addresses of this machine's interfaces.
+    pub fn macs(&self) -> impl Iterator<Item = Mac> {
+        self.links.values().filter_map(|link| link.mac)
     }
 
     /// Returns whether an address is assigned to an interface.

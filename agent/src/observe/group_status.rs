@@ -80,7 +80,7 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
         checks: components.scores.failed_checks(group),
         failing_checks: failing_checks(snapshot, group),
         flapping: reported(snapshot, id, |report| &report.flapping),
-        probe: components.reachability.probes.status(snapshot, id),
+        probe: components.reachability.probe_status(snapshot, id),
         reachability: group
             .nodes
             .iter()

@@ -1,32 +1,20 @@
-//! The tests with which a node shows that it could serve, without taking any traffic.
+//! Runs the tests with which a node shows that it could serve, without taking any traffic.
 
-use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc};
 
-use baton_cluster::ids::{Epoch, GroupId};
+use baton_cluster::{
+    ids::{Epoch, GroupId},
+    reachability::{LinkAnswers, LinkTest, host::Examination},
+};
 use baton_config::Config;
 use baton_netlink::NetlinkError;
 use baton_resources::{bgp, vip::check_provider};
 use baton_telemetry::run::BgpSession;
 use futures::future::try_join_all;
 
-use super::segment::{Answers, Segment, any_answered};
+use super::segment::Segment;
 
-const ROUND: Duration = Duration::from_millis(40);
-const NEIGHBORS_MAX: usize = 8;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Examination {
-    /// Asks the gateways, the probe targets and `routers` on an interface. If there is a `doubt`, it
-    /// also asks the members in it and some recent neighbors.
-    Link {
-        interface: String,
-        routers: Vec<IpAddr>,
-        doubt: Option<Vec<IpAddr>>,
-    },
-    RoutingDaemon,
-    Providers(GroupId, Epoch),
-}
-
+/// The result of an [`Examination`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Observation {
     /// `None` if the interface cannot be tested.
@@ -35,54 +23,42 @@ pub enum Observation {
     Providers(GroupId, Result<(), String>),
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LinkAnswers {
-    /// Whether a gateway, router or probe target has answered, if there is one.
-    pub target: Option<bool>,
-    pub all: Answers,
-}
-
-impl Examination {
-    pub async fn run(self, config: Arc<Config>) -> Observation {
-        match self {
-            Self::Link { interface, routers, doubt } => {
-                let answers = ask(&config, &interface, routers, doubt).await;
-                Observation::Link(interface, answers.ok())
-            }
-            Self::RoutingDaemon => Observation::RoutingDaemon(match &config.this.bgp {
-                Some(settings) => bgp::sessions(settings).await,
-                None => Ok(Vec::new()),
-            }),
-            Self::Providers(id, epoch) => {
-                let mut checks = Vec::new();
-                if let Some(group) = config.shared.groups.get(&id) {
-                    checks
-                        .extend(group.providers.iter().map(|provider| check_provider(&config, group, provider, epoch)));
-                }
-                Observation::Providers(id, try_join_all(checks).await.map(drop))
-            }
+pub async fn examine(examination: Examination, config: Arc<Config>) -> Observation {
+    match examination {
+        Examination::Link(test) => {
+            let answers = test_link(&config, &test).await;
+            Observation::Link(test.interface, answers.ok())
+        }
+        Examination::RoutingDaemon => Observation::RoutingDaemon(match &config.this.bgp {
+            Some(settings) => bgp::sessions(settings).await,
+            None => Ok(Vec::new()),
+        }),
+        Examination::Providers(id, epoch) => {
+            let result = test_providers(&config, &id, epoch).await;
+            Observation::Providers(id, result)
         }
     }
 }
 
-async fn ask(
-    config: &Config,
-    interface: &str,
-    mut targets: Vec<IpAddr>,
-    doubt: Option<Vec<IpAddr>>,
-) -> Result<LinkAnswers, NetlinkError> {
-    let mut segment = Segment::open(interface)?;
+async fn test_providers(config: &Config, id: &GroupId, epoch: Epoch) -> Result<(), String> {
+    let Some(group) = config.shared.groups.get(id) else { return Ok(()) };
+    let checks: Vec<_> =
+        group.providers.iter().map(|provider| check_provider(config, group, provider, epoch)).collect();
+    try_join_all(checks).await?;
+    Ok(())
+}
+
+async fn test_link(config: &Config, test: &LinkTest) -> Result<LinkAnswers, NetlinkError> {
+    let mut segment = Segment::open(&test.interface)?;
     // The nodes of a router may have its VIP as their gateway.
     let is_vip = |ip: &IpAddr| config.shared.groups.values().any(|group| group.addresses().any(|vip| vip == *ip));
+    let mut targets = test.routers.clone();
     targets.extend(segment.gateways().into_iter().filter(|gateway| !is_vip(gateway)));
     targets.extend(&config.shared.pair_fencing.probe_targets);
-    let mut addresses = BTreeSet::from_iter(targets.iter().copied());
-    if let Some(members) = doubt {
-        addresses.extend(members.into_iter().chain(segment.neighbors().into_iter().take(NEIGHBORS_MAX)));
-    }
+    let addresses = test.addresses(&targets, || segment.neighbors());
     if addresses.is_empty() {
         return Ok(LinkAnswers::default());
     }
-    let all = segment.ask(&addresses, &[], ROUND, |answers| any_answered(answers, &targets) == Some(true)).await?;
-    Ok(LinkAnswers { target: any_answered(&all, &targets), all })
+    let all = segment.ask(&addresses, &[], LinkTest::PACE, |answers| answers.any_of(&targets) == Some(true)).await?;
+    Ok(LinkAnswers { targets, all })
 }

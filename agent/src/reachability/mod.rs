@@ -1,23 +1,24 @@
-//! Finds out whether clients can reach this node (docs/concepts/reachability.md), and whether another
-//! machine claims its VIPs.
+//! Collects the evidence of whether clients can reach this node (docs/concepts/reachability.md), and
+//! finds out whether another machine claims its VIPs.
 //!
-//! The [`NeighborListener`] thread and the [`Examination`]s do the I/O. [`Assessor`] and [`Conflicts`]
-//! are components that draw the conclusions.
+//! The [`NeighborListener`] thread and [`examine`] do the I/O. The [`Assessor`] passes their results to
+//! [`baton_cluster::reachability`], which draws the conclusions. [`Conflicts`] handles address conflicts.
 
 mod assessor;
 mod conflicts;
-mod delivery;
 mod examination;
-mod links;
+mod layout;
 mod neighbor_listener;
-mod probes;
+mod readings;
 pub mod segment;
+
+pub use baton_cluster::reachability::host::Examination;
 
 pub use self::{
     assessor::Assessor,
     conflicts::Conflicts,
-    delivery::Traffic,
-    examination::{Examination, Observation},
+    examination::{Observation, examine},
+    layout::has_prober,
     neighbor_listener::{NeighborListener, VipConflict},
-    probes::choose_prober,
+    readings::read_traffic,
 };

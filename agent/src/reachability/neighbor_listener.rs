@@ -24,6 +24,7 @@ use tokio::runtime;
 use tracing::debug;
 
 use self::interfaces::{ClientInterface, VipLocation, locate_vips, open_interfaces, refers_to_vip};
+use super::segment::{ipv6_source, observe_claim};
 use crate::{
     components::Event,
     lifecycle::active_config::ActiveConfig,
@@ -33,12 +34,14 @@ use crate::{
 use baton_cluster::{
     command::GateRole,
     ids::{Epoch, GroupId, MILLISECOND, Nanos, VoterId},
+    reachability::prober::{Answers, Prober},
+    time::nanos,
 };
 use baton_config::OnConflict;
 use baton_host::clock;
 use baton_kernel::Tables;
 use baton_netlink::{
-    RequestSocket, address,
+    RequestSocket,
     claim::Claim,
     frame::Frame,
     link::{self, Mac},
@@ -56,9 +59,6 @@ const DEFEND_INTERVAL: Nanos = 10_000 * MILLISECOND;
 const DEFEND_MIN_INTERVAL: Nanos = 250 * MILLISECOND;
 /// The shortest interval between reports of a conflict about the same address.
 const REPORT_INTERVAL: Nanos = 1_000 * MILLISECOND;
-const PROBE_ATTEMPTS: u32 = 3;
-/// How long each attempt waits for replies.
-const PROBE_INTERVAL: Nanos = 100 * MILLISECOND;
 /// The most concurrent probes. Further requests are dropped, and their senders retry.
 const PROBES_MAX: usize = 64;
 /// The most frames that are read from a socket at once. The thread pauses after a full batch, so
@@ -149,9 +149,9 @@ struct ActiveProbe {
     from: VoterId,
     request: ProbeRequest,
     /// The request for each address, with the position of its interface in [`Worker::interfaces`].
-    frames: Vec<(usize, Frame)>,
-    answers: BTreeMap<IpAddr, BTreeSet<Mac>>,
-    times: u32,
+    frames: BTreeMap<IpAddr, (usize, Frame)>,
+    prober: Prober,
+    /// When the prober takes its next step.
     due: Nanos,
 }
 
@@ -232,11 +232,8 @@ impl Worker {
         }
         let now = clock::now();
         for (at, claim) in claims {
-            // An unsolicited announcement does not prove that requests reach its sender.
-            for probe in self.probes.iter_mut().filter(|_| claim.solicited) {
-                if let Some(macs) = probe.answers.get_mut(&claim.address) {
-                    macs.insert(claim.mac);
-                }
+            for probe in &mut self.probes {
+                observe_claim(&mut probe.prober, claim);
             }
             if claim.mac != self.interfaces[at].mac {
                 self.handle_claim(now, at, claim);
@@ -334,10 +331,9 @@ impl Worker {
         self.refresh_interfaces(clock::now());
         // An address that cannot be probed is skipped, because the missing reply would look like a
         // missing owner.
-        let known = request.addresses.iter().filter_map(|ip| Some((*ip, self.frame(*ip)?)));
-        let (addresses, frames): (Vec<_>, Vec<_>) = known.unzip();
-        let answers = addresses.into_iter().map(|ip| (ip, BTreeSet::new())).collect();
-        self.probes.push(ActiveProbe { from, request, frames, answers, times: 0, due: 0 });
+        let frames: BTreeMap<_, _> = request.addresses.iter().filter_map(|ip| Some((*ip, self.frame(*ip)?))).collect();
+        let prober = Prober::new(frames.keys().copied(), ProbeRequest::PACE);
+        self.probes.push(ActiveProbe { from, request, frames, prober, due: 0 });
     }
 
     /// Returns the request for an address, and its interface. Returns `None` if this machine is not
@@ -346,42 +342,33 @@ impl Worker {
         let location = self.locations.get(&address)?;
         let at = self.interfaces.iter().position(|interface| interface.device == location.device)?;
         let interface = &self.interfaces[at];
-        let from = if address.is_ipv4() { Ipv6Addr::UNSPECIFIED } else { self.ipv6_source(interface)? };
+        let from = if address.is_ipv4() {
+            Ipv6Addr::UNSPECIFIED
+        } else {
+            let is_not_vip = |ip: &IpAddr| !self.locations.contains_key(ip);
+            ipv6_source(&mut RequestSocket::open().ok()?, interface.index, is_not_vip).ok()??
+        };
         Some((at, Frame::probe(address, interface.mac, from)))
     }
 
     /// Sends the probes that are due, and reports the finished ones. All replies up to `now` must
     /// have been read.
     fn send_due_probes(&mut self, now: Nanos) {
-        let mut probes = std::mem::take(&mut self.probes);
-        probes.retain_mut(|probe| {
-            if probe.due > now {
-                return true;
+        for mut probe in std::mem::take(&mut self.probes) {
+            if now < probe.due {
+                self.probes.push(probe);
+            } else if let Some(step) = probe.prober.next_step(Answers::is_complete) {
+                for (at, frame) in step.ask.iter().filter_map(|address| probe.frames.get(address)) {
+                    self.interfaces[*at].sender.send(&[*frame]);
+                }
+                probe.due = clock::now() + nanos(step.wait);
+                self.probes.push(probe);
+            } else {
+                let reply = ProbeReply::new(&probe.request, probe.prober.answers().responders());
+                let to_ping = if probe.request.ping { probe.frames.into_keys().collect() } else { Vec::new() };
+                self.reply(probe.from, reply, to_ping);
             }
-            let answered = probe.answers.values().all(|macs| !macs.is_empty());
-            if probe.times == PROBE_ATTEMPTS || probe.times > 0 && answered {
-                let macs = |macs: &BTreeSet<Mac>| macs.iter().map(|mac| mac.0).collect();
-                let found = probe.answers.iter().map(|(ip, claimants)| (*ip, macs(claimants))).collect();
-                let to_ping = probe.answers.keys().copied().filter(|_| probe.request.ping).collect();
-                self.reply(probe.from, ProbeReply::new(&probe.request, found), to_ping);
-                return false;
-            }
-            for (at, frame) in &probe.frames {
-                self.interfaces[*at].sender.send(&[*frame]);
-            }
-            (probe.times, probe.due) = (probe.times + 1, clock::now() + PROBE_INTERVAL);
-            true
-        });
-        self.probes = probes;
-    }
-
-    /// Returns an IPv6 address of an interface that is not a VIP, preferably the link-local one.
-    fn ipv6_source(&self, interface: &ClientInterface) -> Option<Ipv6Addr> {
-        let present =
-            RequestSocket::open().and_then(|mut requests| address::list(&mut requests, interface.index)).ok()?;
-        let own = present.into_iter().filter(|found| !found.unusable && !self.locations.contains_key(&found.ip));
-        let own = own.filter_map(|found| if let IpAddr::V6(ip) = found.ip { Some(ip) } else { None });
-        own.max_by_key(Ipv6Addr::is_unicast_link_local)
+        }
     }
 
     fn reply(&self, owner: VoterId, mut reply: ProbeReply, to_ping: Vec<IpAddr>) {

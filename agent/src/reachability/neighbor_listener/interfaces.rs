@@ -56,18 +56,22 @@ pub(super) fn open_interfaces(locations: &HashMap<IpAddr, VipLocation>) -> Vec<C
         let has_family =
             |v4: bool| locations.iter().any(|(ip, location)| location.device == device && ip.is_ipv4() == v4);
         let ipv4 = locations.keys().filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(*ip) } else { None });
-        let range = ipv4.clone().min().zip(ipv4.max()).filter(|_| has_family(true));
-        let listeners = [
-            range.map(|(first, last)| Listener::for_arp_from(found.index, first..=last)),
-            has_family(false).then(|| Listener::open(found.index, Family::Advertisements)),
-        ];
+        let mut listeners = Vec::new();
+        if has_family(true)
+            && let Some((first, last)) = ipv4.clone().min().zip(ipv4.max())
+        {
+            listeners.push(Listener::for_arp_from(found.index, first..=last)?);
+        }
+        if has_family(false) {
+            listeners.push(Listener::open(found.index, Family::Advertisements)?);
+        }
         Ok(ClientInterface {
             device: device.to_owned(),
             name: found.name,
             index: found.index,
             mac,
             sender: PacketSocket::open(found.index)?,
-            listeners: listeners.into_iter().flatten().collect::<Result<_, _>>()?,
+            listeners,
         })
     };
     let opened = devices.into_iter().filter_map(|device| {

@@ -1,0 +1,79 @@
+use super::*;
+use crate::reachability::testing::{arp_group, at, bgp_group};
+
+/// Returns an ownership that began at 0, with the times of the last client's packet and the last ping.
+fn watch(client: Option<u64>, echo: Option<u64>) -> DeliveryWatch {
+    let mut watch = DeliveryWatch::new(at(0));
+    watch.observe(at(0), Traffic { client_at: client.map(at), echo_at: echo.map(at), is_answered: true, forwarded: 0 });
+    watch
+}
+
+fn passed(pings: Pings) -> ProbeSummary {
+    ProbeSummary { pings, ..ProbeSummary::default() }
+}
+
+fn failed(pings: Pings, count: u32) -> ProbeSummary {
+    ProbeSummary { failure: Some(ProbeFailure { reason: "why".into(), count, asked_at: at(29_000) }), ..passed(pings) }
+}
+
+#[test]
+fn a_routed_vip_is_awaited_until_traffic_arrives_or_the_time_is_over() {
+    let group = bgp_group();
+    let quiet = passed(Pings::Unknown);
+    assert_eq!(watch(None, None).verdict(at(1_999), &group, &quiet), Delivery::Awaited);
+    assert_eq!(watch(None, None).verdict(at(2_000), &group, &quiet), Delivery::Unknown);
+    assert_eq!(watch(None, Some(5)).verdict(at(9), &group, &passed(Pings::Answered)), Delivery::PingsArrive);
+    let with_client = watch(Some(5), None);
+    assert_eq!(with_client.verdict(at(9), &group, &quiet), Delivery::ClientsArrive);
+    assert_eq!(with_client.verdict(at(10_005), &group, &quiet), Delivery::Unknown);
+    assert_eq!(with_client.verdict(at(9), &group, &ProbeSummary { awaits_first: true, ..quiet }), Delivery::Awaited);
+}
+
+#[test]
+fn traffic_that_only_the_previous_owner_forwards_is_misdirected() {
+    let mut watch = watch(None, None);
+    watch.observe(at(1_900), Traffic { forwarded: 1, ..Traffic::default() });
+    let probe = passed(Pings::Answered);
+    assert_eq!(watch.verdict(at(1_999), &bgp_group(), &probe), Delivery::Awaited);
+    assert_eq!(watch.verdict(at(2_000), &bgp_group(), &probe), Delivery::Misdirected);
+    assert_eq!(watch.verdict(at(2_000), &arp_group(), &probe), Delivery::NothingToConfirm);
+    let no_arp = ProbeSummary { answers_arp: Some(false), ..probe.clone() };
+    assert_eq!(watch.verdict(at(2_000), &arp_group(), &no_arp), Delivery::Misdirected);
+    watch.restart_wait(at(2_000));
+    assert_eq!(watch.verdict(at(2_000), &bgp_group(), &probe), Delivery::Awaited);
+}
+
+#[test]
+fn a_failed_probe_is_a_loss_only_if_the_gate_agrees() {
+    let lost = Delivery::Lost("why");
+    let unanswered = Delivery::Unanswered("why");
+    for (case, watch, probe, expected) in [
+        ("clients stop with the pings", watch(Some(25_000), Some(25_000)), failed(Pings::Missed, 2), lost),
+        ("nothing has ever arrived", watch(None, None), failed(Pings::Missed, 2), lost),
+        ("only local clients arrive", watch(Some(30_000), None), failed(Pings::NoRoute, 2), lost),
+        ("one failure", watch(None, None), failed(Pings::Missed, 1), unanswered),
+        ("clients arrive", watch(Some(30_000), Some(25_000)), failed(Pings::Missed, 2), unanswered),
+        ("a local firewall", watch(Some(25_000), Some(29_001)), failed(Pings::Missed, 2), unanswered),
+        ("an idle VIP", watch(Some(1_000), Some(25_000)), failed(Pings::Missed, 2), unanswered),
+        ("an unused VIP", watch(None, Some(25_000)), failed(Pings::Missed, 2), unanswered),
+        ("only ARP fails", watch(None, None), failed(Pings::Unknown, 2), unanswered),
+        ("no gate", DeliveryWatch::new(at(0)), failed(Pings::NoRoute, 2), unanswered),
+    ] {
+        assert_eq!(watch.verdict(at(30_000), &arp_group(), &probe), expected, "{case}");
+    }
+}
+
+#[test]
+fn an_external_load_balancer_is_never_overdue() {
+    let group = GroupLayout { announcement: Announcement::External, ..arp_group() };
+    assert_eq!(watch(None, None).verdict(at(900_000), &group, &failed(Pings::Missed, 9)), Delivery::Unanswered("why"));
+}
+
+#[test]
+fn clients_prove_a_route_only_where_pings_do_not_work() {
+    let watch = watch(Some(900), Some(100));
+    assert!(watch.continues(at(1_000), at(500), &passed(Pings::Unknown)));
+    assert!(!watch.continues(at(1_000), at(500), &passed(Pings::Answered)));
+    assert!(!watch.continues(at(1_000), at(500), &failed(Pings::Unknown, 1)));
+    assert!(watch.serves_clients(at(2_399)) && !watch.serves_clients(at(2_400)));
+}

@@ -1,0 +1,269 @@
+//! Decides whether a client interface passes packets.
+//!
+//! Missing heartbeats only raise a doubt, because a firewall may drop them. A [`LinkTest`] settles it
+//! with ARP and NDP. A *target* is a machine that stands for the clients' side of the network: a
+//! gateway, a BGP neighbor or a configured probe target.
+
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+
+use super::{
+    Evidence, Finding,
+    prober::{Answers, Pace},
+    situation::Situation,
+};
+use crate::{ids::Role, time::Instant};
+
+/// The usual time between two tests.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The time between tests that are not needed to notice a fault. Gateways limit their replies.
+const RELAXED_INTERVAL: Duration = Duration::from_secs(10);
+/// The time between tests during the first [`URGENT_PERIOD`] of a silence.
+const URGENT_INTERVAL: Duration = Duration::from_millis(50);
+const URGENT_PERIOD: Duration = Duration::from_secs(3);
+const NEIGHBORS_MAX: usize = 8;
+
+/// A request to find out who answers on an interface. It ends as soon as a target answers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LinkTest {
+    pub interface: String,
+    /// The BGP neighbors. The host adds the other targets.
+    pub routers: Vec<IpAddr>,
+    pub scope: Scope,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Scope {
+    Targets,
+    /// The interface is in doubt, so these members and some recent neighbors are asked too.
+    Everyone {
+        members: Vec<IpAddr>,
+    },
+}
+
+impl LinkTest {
+    pub const PACE: Pace = Pace::Eager(Duration::from_millis(40));
+
+    /// Returns the addresses to ask. `neighbors` reads the neighbor table.
+    pub fn addresses(&self, targets: &[IpAddr], neighbors: impl FnOnce() -> Vec<IpAddr>) -> BTreeSet<IpAddr> {
+        let mut addresses: BTreeSet<IpAddr> = targets.iter().copied().collect();
+        if let Scope::Everyone { members } = &self.scope {
+            addresses.extend(members);
+            addresses.extend(neighbors().into_iter().take(NEIGHBORS_MAX));
+        }
+        addresses
+    }
+}
+
+/// The result of a [`LinkTest`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LinkAnswers {
+    pub targets: Vec<IpAddr>,
+    pub all: Answers,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum LinkState {
+    /// There is no evidence either way.
+    #[default]
+    Unknown,
+    /// The interface is down or has no carrier.
+    Down,
+    Connected,
+    /// No machine answers, although one should.
+    Silent,
+    /// Both the targets and another node are gone. Neighbors that still answer are taken to be on the
+    /// same wrong side of a partition.
+    Partitioned,
+}
+
+impl LinkState {
+    pub fn finding(self) -> Finding {
+        match self {
+            Self::Unknown => Finding::Unverified,
+            Self::Connected => Finding::Connected,
+            Self::Down | Self::Silent | Self::Partitioned => Finding::Silent,
+        }
+    }
+
+    pub fn evidence(self, interface: &str) -> Evidence {
+        let reason = match self {
+            Self::Unknown => String::new(),
+            Self::Down => format!("{interface} is down"),
+            Self::Connected => format!("other machines answer on {interface}"),
+            Self::Silent => format!("{interface} has a carrier, but no machine answers on it"),
+            Self::Partitioned => format!("{interface} is cut off from the gateway and from another node"),
+        };
+        Evidence::new(self.finding(), reason)
+    }
+}
+
+/// What the tests have shown about an interface's targets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Targets {
+    #[default]
+    Absent,
+    /// Their silence proves nothing.
+    NeverAnswered,
+    HaveAnswered,
+    /// One has answered before, and none answered in the last test.
+    Lost,
+}
+
+impl Targets {
+    /// Returns the state after a test. `answered` is `None` if the test asked no target.
+    fn after(self, answered: Option<bool>) -> Self {
+        match (self, answered) {
+            (_, Some(true)) => Self::HaveAnswered,
+            (Self::Absent | Self::NeverAnswered, Some(false)) => Self::NeverAnswered,
+            (Self::HaveAnswered | Self::Lost, Some(false)) => Self::Lost,
+            (Self::Lost, None) => Self::HaveAnswered,
+            (unchanged, None) => unchanged,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+enum Test {
+    #[default]
+    Due,
+    Running {
+        began_in: Situation,
+    },
+    Scheduled {
+        at: Instant,
+    },
+}
+
+/// The state machine of one client interface.
+#[derive(Debug, Default)]
+pub(super) struct LinkWatch {
+    state: LinkState,
+    targets: Targets,
+    test: Test,
+    situation: Situation,
+    /// When the situation or the finding last changed.
+    changed_at: Instant,
+}
+
+impl LinkWatch {
+    pub fn state(&self) -> LinkState {
+        self.state
+    }
+
+    pub fn has_target(&self) -> bool {
+        self.targets != Targets::Absent
+    }
+
+    /// Records the current situation. Any change makes a test due.
+    pub fn observe(&mut self, now: Instant, situation: Situation) {
+        if situation == self.situation {
+            return;
+        }
+        if !situation.is_up {
+            self.state = LinkState::Down;
+        } else if situation.reaches_member && situation.missing.is_empty() {
+            self.state = LinkState::Connected;
+        } else if self.state == LinkState::Down {
+            self.state = LinkState::Unknown;
+        }
+        self.situation = situation;
+        self.changed_at = now;
+        if let Test::Scheduled { .. } = self.test {
+            self.test = Test::Due;
+        }
+    }
+
+    /// Begins a test if one is due, and returns whom it asks.
+    pub fn begin_test(&mut self, now: Instant) -> Option<Scope> {
+        let is_due = match self.test {
+            Test::Due => true,
+            Test::Running { .. } => false,
+            Test::Scheduled { at } => now >= at,
+        };
+        if !is_due || !self.situation.is_up {
+            return None;
+        }
+        self.test = Test::Running { began_in: self.situation.clone() };
+        if self.is_in_doubt() {
+            Some(Scope::Everyone { members: self.situation.missing.iter().map(|member| member.address).collect() })
+        } else {
+            Some(Scope::Targets)
+        }
+    }
+
+    fn is_in_doubt(&self) -> bool {
+        let situation = &self.situation;
+        if !situation.missing.is_empty() {
+            return true;
+        }
+        if situation.reaches_member {
+            return false;
+        }
+        situation.vips_answer == Some(false) || !situation.silent_nodes.is_empty() || self.targets == Targets::Lost
+    }
+
+    /// Records the result of the running test, which is `None` if the interface cannot be tested.
+    pub fn finish_test(&mut self, now: Instant, answers: Option<&LinkAnswers>) {
+        let Test::Running { began_in } = &self.test else { return };
+        if *began_in != self.situation {
+            // The answers may be older than the change.
+            self.test = Test::Due;
+            return;
+        }
+
+        let targets_before = self.targets;
+        self.targets = targets_before.after(answers.and_then(|answers| answers.all.any_of(&answers.targets)));
+        let has_just_lost_targets = self.targets == Targets::Lost && targets_before != Targets::Lost;
+        if has_just_lost_targets && self.situation.missing.is_empty() {
+            // Perhaps only the gateway has failed. The next test decides, with the neighbors if needed.
+            self.test = Test::Due;
+            return;
+        }
+
+        let state = match answers {
+            Some(answers) => self.judge(&answers.all),
+            None => LinkState::Unknown,
+        };
+        if state.finding() != self.state.finding() {
+            self.changed_at = now;
+        }
+        self.state = state;
+        self.test = Test::Scheduled { at: now + self.interval(now) };
+    }
+
+    fn judge(&self, answers: &Answers) -> LinkState {
+        let situation = &self.situation;
+        let has_lost_targets = self.targets == Targets::Lost;
+        // A lost node is alive, but neither heartbeats nor ARP reach it on this interface.
+        let mut missing_nodes = situation.missing.iter().filter(|member| member.role == Role::Node);
+        let has_lost_node = missing_nodes.any(|node| answers.any_of(&[node.address]) == Some(false));
+
+        if has_lost_targets && has_lost_node {
+            return LinkState::Partitioned;
+        }
+        if situation.reaches_member || answers.has_any() {
+            return LinkState::Connected;
+        }
+        if has_lost_node {
+            return LinkState::Silent;
+        }
+        match situation.vips_answer {
+            Some(true) => LinkState::Connected,
+            Some(false) => LinkState::Silent,
+            None if has_lost_targets => LinkState::Silent,
+            None => LinkState::Unknown,
+        }
+    }
+
+    /// Returns the time until the next test.
+    fn interval(&self, now: Instant) -> Duration {
+        if self.state.finding() == Finding::Silent && now < self.changed_at + URGENT_PERIOD {
+            return URGENT_INTERVAL;
+        }
+        let relies_on_targets = self.has_target() && !self.situation.reaches_member;
+        if relies_on_targets || !self.situation.missing.is_empty() { INTERVAL } else { RELAXED_INTERVAL }
+    }
+}
+
+#[cfg(test)]
+mod tests;
