@@ -9,6 +9,7 @@ mod executor;
 mod freshness;
 mod platform;
 mod raft_io;
+pub mod reachability;
 
 use std::{
     cell::RefCell,
@@ -51,6 +52,7 @@ pub struct Agent {
 pub struct Process {
     pub raft: Raft,
     pub inbox: VecDeque<Input>,
+    reachability: reachability::Component,
     /// The state of each group in the executor, by slot.
     pub running: BTreeMap<usize, Running>,
     /// The sequence number of the last heartbeat.
@@ -109,6 +111,7 @@ impl Process {
         Self {
             raft,
             inbox: VecDeque::new(),
+            reachability: reachability::Component::default(),
             running,
             heartbeat: 0,
             heartbeat_due,
@@ -178,6 +181,7 @@ pub fn deliver(world: &mut World, position: usize, event: Event) {
         Event::Executed(_, _, slot, number, outcome) => {
             executor::finish(world, position, process, slot, number, outcome)
         }
+        Event::Reachability(_, _, task) => reachability::run(world, position, &mut agent, *task),
         Event::Storage(_, _, step) => world.continue_storage_step(position, process, step),
         Event::Pair(_, _, result) => process.inbox.push_back(Input::Pair(world.pair_event(position, result))),
         Event::Deliver(_, stimulus) => match *stimulus {
@@ -235,6 +239,8 @@ pub fn run(world: &mut World, position: usize, at: Instant) {
                 if process.spins > SPINS_MAX {
                     world.checker.record_stall(world.now, format!("the deadline of {me} stays in the past"));
                 }
+                // An idle core publishes a snapshot for the components.
+                reachability::run(world, position, &mut agent, reachability::Task::Update);
                 return suspend(world, position, agent, Some(due));
             }
             Turn::Exit(exit) => {

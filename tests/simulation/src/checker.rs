@@ -59,6 +59,8 @@ pub struct Statistics {
     /// Machines that were replaced under their ID.
     pub replacements: u64,
     pub failed_starts: u64,
+    /// Groups that the client reached again on another node after their owner's link fell silent.
+    pub silent_owners_left: u64,
     /// Reloads that changed the groups of a running agent.
     pub reloads: u64,
     /// The time from the end of the faults until every group was stably served and every machine

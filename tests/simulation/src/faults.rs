@@ -334,6 +334,7 @@ impl World {
         self.trace_line(None, || "~ the faults stop".to_owned());
         self.faults_ended = true;
         self.network.heal();
+        self.repair_client_network();
         self.network.conditions = Conditions::HEALTHY;
         self.network.channel_both_ways = false;
         self.racy = 0;
@@ -342,7 +343,6 @@ impl World {
                 machine.stalled = false;
                 machine.paused = false;
                 machine.hung = false;
-                machine.client_link_up = true;
                 machine.starts_fail = false;
                 machine.preempted = 0;
                 // A machine that is being replaced stays off.

@@ -315,6 +315,11 @@ impl Kernel {
         self.peers.get(&peer).map_or(Index::MAX, |row| row.floor)
     }
 
+    /// Returns the departure time of the newest heartbeat that a peer has acknowledged.
+    pub fn newest_acknowledged(&self, peer: VoterId) -> Nanos {
+        self.peers.get(&peer).map_or(0, |row| row.stamp)
+    }
+
     /// Returns the core's view of the peers.
     pub fn view(&self) -> BTreeMap<VoterId, PeerView> {
         self.peers

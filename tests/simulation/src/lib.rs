@@ -20,6 +20,7 @@
 //!
 //! Within [`RECOVERY_MAX_NS`] after the faults end, every group must be served, no floor may be
 //! infinite, and nothing may change any more. The leader must own no group if that is possible.
+//! The run then ends with faults of the client network, in which a modeled client must be served.
 //!
 //! The clock of a stalled machine keeps running, as `CLOCK_BOOTTIME` does during a suspend. A
 //! paused virtual machine whose clock stops may keep its lease after it resumes. That case is
@@ -30,6 +31,7 @@
 mod admin_flags;
 mod agent;
 mod checker;
+mod client_network;
 pub mod clock;
 mod commands;
 mod disk;

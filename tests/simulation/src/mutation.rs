@@ -88,6 +88,11 @@ impl Mutation {
         self == Self::Core("keep_own_lease")
     }
 
+    /// Returns whether the rule keeps a group reachable. Its absence causes an outage, not two owners.
+    pub fn concerns_reachability(self) -> bool {
+        matches!(self, Self::Core("stay_cut_off" | "leave_uncompared"))
+    }
+
     /// Returns the flags that enable this mutation in the core.
     pub fn core_mutations(self) -> Mutations {
         match self {

@@ -52,8 +52,9 @@ pub fn first_failing(
                     let report = run_once(from + number, options, false);
                     let mut summary = summary.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
                     summary.add(&report);
-                    // With a mutation, only a safety violation counts as a failure.
-                    let fails = |violation: &Violation| violation.safety || options.mutation.is_none();
+                    // Without a safety rule, only a safety violation counts as a failure.
+                    let counts_outages = options.mutation.is_none_or(|mutation| mutation.concerns_reachability());
+                    let fails = |violation: &Violation| violation.safety || counts_outages;
                     if report.violation.as_ref().is_some_and(fails) {
                         // Smaller seeds still complete, so that the result does not depend on
                         // thread scheduling.
@@ -96,6 +97,7 @@ impl Summary {
         sum.reloads += one.reloads;
         sum.membership_changes += one.membership_changes;
         sum.shrunk_to_pair += one.shrunk_to_pair;
+        sum.silent_owners_left += one.silent_owners_left;
         sum.failed_starts += one.failed_starts;
         sum.replacements += one.replacements;
         sum.recovery_ns = sum.recovery_ns.max(one.recovery_ns);

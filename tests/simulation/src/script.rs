@@ -17,13 +17,13 @@ use baton_cluster::{
 };
 
 pub use self::{cluster::Cluster, faults::Traffic, member::Member};
-pub use crate::raft::members::THIRD;
 use crate::{
     agent::Stimulus,
     checker::Violation,
     clock::Instant,
     world::{Event, World},
 };
+pub use crate::{client_network::Distraction, raft::members::THIRD};
 
 /// The longest wait for a condition, in true time. It covers the core's slowest timer in these
 /// scenarios, which powers a peer on after 15 s.

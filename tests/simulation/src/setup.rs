@@ -13,6 +13,7 @@ use baton_cluster::{
 use super::{
     Options,
     checker::Checker,
+    client_network::ClientNetwork,
     clock::{Clock, DRIFT_PPM_MAX},
     disk::Disk,
     faults::{FaultPlan, FaultProfile},
@@ -103,6 +104,7 @@ impl World {
             queue: Queue::new(),
             machines,
             network,
+            client_network: ClientNetwork::of(seed, options),
             timing,
             group_ids: groups.iter().map(|group| group.id.clone()).collect(),
             groups,
@@ -161,6 +163,7 @@ impl World {
             world.queue.push(begin, Event::Reload);
         }
         world.queue.push(begin, Event::Fault);
+        world.queue.push(begin, Event::ClientFault);
         world.queue.push(until, Event::EndAllFaults);
         if world.upgrades.is_some() {
             world.queue.push(begin, Event::Upgrade);

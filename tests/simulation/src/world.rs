@@ -12,8 +12,12 @@ use baton_cluster::{
 };
 
 use super::{
-    agent::{self, Agent, Process, Stimulus},
+    agent::{
+        self, Agent, Process, Stimulus,
+        reachability::{ProbeMessage, Task},
+    },
     checker::Checker,
+    client_network::ClientNetwork,
     clock::{Clock, Instant},
     faults::{FaultEnd, FaultPlan},
     growth::ThirdMember,
@@ -40,6 +44,7 @@ const EVENTS_MAX: u64 = 20_000_000;
 #[expect(clippy::large_enum_variant, reason = "a payload is already boxed in its event")]
 pub enum Payload {
     Core(Message),
+    Probe(ProbeMessage),
     Raft(RaftMessage),
 }
 
@@ -106,6 +111,12 @@ pub enum Event {
     ThirdMember,
     /// The next step in replacing a machine.
     Replacement,
+    /// The reachability component continues.
+    Reachability(usize, u64, Box<Task>),
+    /// The faults of the client network change.
+    ClientFault,
+    /// The next check of what the client sees during a trial.
+    CheckClient,
     /// The next fault.
     Fault,
     EndFault(FaultEnd),
@@ -127,6 +138,7 @@ pub struct World {
     /// The machines, voter 1 first.
     pub machines: Vec<Machine>,
     pub network: Network,
+    pub client_network: ClientNetwork,
     pub timing: Timing,
     /// The groups, by slot.
     pub groups: Vec<GroupSettings>,
@@ -352,6 +364,7 @@ impl World {
             | Event::RaftTick(to, generation)
             | Event::Run(to, generation, _)
             | Event::Storage(to, generation, _)
+            | Event::Reachability(to, generation, _)
             | Event::Pair(to, generation, _)
             | Event::Executed(to, generation, ..) => {
                 let Some(machine) = self.machines.get_mut(to) else {
@@ -378,6 +391,8 @@ impl World {
             Event::Replacement => self.advance_replacement(),
             Event::Write => self.write(),
             Event::Watchdogs => self.check_watchdogs(),
+            Event::ClientFault => self.disturb_client_network(),
+            Event::CheckClient => self.check_client(),
             Event::Fault => self.fault(),
             Event::EndFault(ends) => self.end_fault(ends),
             Event::EndAllFaults => self.end_all_faults(),

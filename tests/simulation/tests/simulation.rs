@@ -28,6 +28,7 @@ fn all_pass(voters: u8, seeds: u64) {
     assert!(sum.admin_flags > seeds && sum.released_stopped > seeds / 10, "{sum:?}");
     assert!(sum.membership_changes > seeds / 2, "{sum:?}");
     assert!(sum.fenced > seeds / 10 && sum.outdated > seeds / 20, "{sum:?}");
+    assert!(sum.silent_owners_left > seeds / 10, "{sum:?}");
     assert!(sum.reloads > seeds / 2, "{sum:?}");
     assert!(sum.moves > seeds / 10 && sum.terms > seeds, "{sum:?}");
 }
@@ -115,7 +116,7 @@ fn a_failing_report_carries_its_seed_and_trace() {
     assert!(last.contains("VIOLATION two owners"), "{last}");
 }
 
-/// Asserts that a mutation causes a safety violation within `seeds` seeds. To save time, the search
+/// Asserts that a mutation causes its kind of violation within `seeds` seeds. To save time, the search
 /// for a rare violation begins shortly before the seed that last found it.
 fn assert_detected(name: &str, voters: u8, seeds: u64, from: u64) {
     let mutation = Mutation::named(name).expect("a known mutation");
@@ -123,7 +124,11 @@ fn assert_detected(name: &str, voters: u8, seeds: u64, from: u64) {
     let summary = first_failing(from, seeds, &options, threads(), |_| ());
     let report = summary.failure.unwrap_or_else(|| panic!("{name} is not found within {seeds} seeds from {from}"));
     let violation = report.violation.expect("a violation");
-    assert!(violation.safety, "{violation:?}");
+    if mutation.concerns_reachability() {
+        assert!(violation.description.contains("is not served for"), "{violation:?}");
+    } else {
+        assert!(violation.safety, "{violation:?}");
+    }
     println!("{name}: seed {} of {voters} voters: {}", report.seed, violation.description);
 }
 
@@ -186,5 +191,7 @@ mutations! {
     take_void: 2 voters, 1500 seeds from 1;
     permission_stays: 2 voters, 300 seeds from 1;
     keep_own_lease: 2 voters, 100 seeds from 1;
+    stay_cut_off: 3 voters, 50 seeds from 1;
+    leave_uncompared: 3 voters, 500 seeds from 1;
     resume_as_owner: 3 voters, 300 seeds from 1;
 }

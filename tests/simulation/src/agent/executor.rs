@@ -4,6 +4,7 @@ use baton_cluster::{
     command::Command,
     entry::{Cause, DrainSummary},
     ids::Epoch,
+    time::Instant,
 };
 use baton_node::{GroupEvent, Input};
 
@@ -79,7 +80,11 @@ pub fn finish(world: &mut World, position: usize, process: &mut Process, slot: u
         _ => return,
     };
     match outcome {
-        Outcome::Started => drop(process.running.insert(slot, Running::Started(number))),
+        Outcome::Started => {
+            process.running.insert(slot, Running::Started(number));
+            let now = Instant::from_nanos(world.machines[position].local(world.now));
+            process.reachability.assessor.on_group_started(now, &world.group_ids[slot], number);
+        }
         Outcome::StartFailed | Outcome::Stopped => drop(process.running.remove(&slot)),
         Outcome::Received | Outcome::ReceiveFailed | Outcome::Drained => {}
     }

@@ -6,7 +6,7 @@ use baton_cluster::{
 };
 use baton_node::Input;
 
-use super::{Process, Response};
+use super::{Process, Response, reachability::Task};
 use crate::{
     faults::Trigger,
     raft::{Output, RaftMessage},
@@ -14,9 +14,13 @@ use crate::{
 };
 
 /// Handles a message from another machine's agent.
-pub fn receive(world: &World, position: usize, process: &mut Process, from: VoterId, payload: Payload) {
+pub fn receive(world: &mut World, position: usize, process: &mut Process, from: VoterId, payload: Payload) {
     match payload {
         Payload::Core(message) => process.inbox.push_back(Input::Message(from, message)),
+        Payload::Probe(message) => {
+            let task = Box::new(Task::Receive(from, message));
+            world.queue.push(world.now, Event::Reachability(position, world.machines[position].generation, task));
+        }
         Payload::Raft(RaftMessage::NotLeader(entry)) => {
             let failed = settle_proposal(process, &entry);
             process.inbox.extend(failed.map(Input::ProposalFailed));

@@ -9,6 +9,7 @@ use baton_cluster::{
 
 use crate::{
     checker::Checker,
+    client_network::ClientNetwork,
     faults::{FaultPlan, FaultProfile},
     growth::ThirdMember,
     network::{Conditions, Network},
@@ -66,6 +67,7 @@ impl Cluster {
             queue,
             machines,
             network: Network::new(1, Random::new(seed, 2)),
+            client_network: ClientNetwork::scripted(seed),
             timing,
             group_ids: vec![group.id.clone()],
             groups: vec![group],

@@ -1,15 +1,10 @@
 //! The faults that a scenario can inject. Each lasts until the scenario ends it or returns.
 
-use baton_cluster::{
-    ids::MILLISECOND,
-    ids::VoterId,
-    reachability::{Evidence, Finding, Reachability},
-};
-use baton_node::Input;
+use baton_cluster::ids::VoterId;
 
 use super::Script;
 use crate::{
-    agent::Stimulus,
+    client_network::Distraction,
     pair::PairResult,
     raft::RaftMessage,
     world::{Event, Payload, World},
@@ -68,17 +63,22 @@ impl Script {
         }
     }
 
-    /// Makes a node's client network pass nothing, or repairs it. The agent finds out within 250 ms.
+    /// Makes a node's client network pass nothing, or repairs it.
     pub fn set_silent(&mut self, id: VoterId, is_silent: bool) {
         self.trace_fault(id, || format!("! client network is silent: {is_silent}"));
         self.world.machines[World::position(id)].is_silent = is_silent;
-        let evidence = Evidence::new(if is_silent { Finding::Silent } else { Finding::Connected }, "simulated");
-        let found =
-            Reachability::new(self.world.group_ids.iter().map(|group| (group.clone(), evidence.clone())).collect());
-        let at = self.world.now + self.below(250 * MILLISECOND);
-        self.world
-            .queue
-            .push(at, Event::Deliver(World::position(id), Box::new(Stimulus::Input(Input::Reachability(found)))));
+    }
+
+    /// Replaces the faults of the client network that do not affect the client.
+    pub fn distract(&mut self, distractions: &[Distraction]) {
+        self.world.trace_line(None, || format!("! client network: {distractions:?}"));
+        self.world.client_network.distractions = distractions.to_vec();
+    }
+
+    /// Makes the network drop the packets for a node's VIPs, although the node still answers ARP.
+    pub fn drop_vip_traffic(&mut self, id: VoterId) {
+        self.trace_fault(id, || "! packets for the VIPs are dropped".to_owned());
+        self.world.client_network.black_hole = Some(id);
     }
 
     /// Ends the loss of traffic.
@@ -166,7 +166,7 @@ impl Script {
             Event::Acknowledged(to, acknowledgment) => (acknowledgment.from, *to, None),
             Event::Channel(to, from, payload) => match payload.as_ref() {
                 Payload::Raft(message) => (*from, *to, Some(message)),
-                Payload::Core(_) => (*from, *to, None),
+                Payload::Core(_) | Payload::Probe(_) => (*from, *to, None),
             },
             _ => return false,
         };

@@ -1,7 +1,7 @@
 //! Random sequences of faults on the client network.
 
 use baton_cluster::ids::VoterId;
-use baton_simulation::script::Cluster;
+use baton_simulation::script::{Cluster, Distraction};
 
 use super::assert_passes;
 
@@ -21,6 +21,31 @@ fn a_reachable_node_serves_and_nothing_moves_otherwise() {
             }
         }
         Ok(())
+    });
+}
+
+#[test]
+fn faults_that_do_not_affect_the_client_move_nothing() {
+    assert_passes(Cluster::Plain, |script| {
+        let owner = script.settle()?.owner;
+        script.run_for_holds(80)?;
+        let applied = script.member(owner).applied_index;
+        for distractions in Distraction::ALL.chunks(1).chain([&Distraction::ALL[..]]) {
+            script.distract(distractions);
+            script.run_for_holds(100)?;
+        }
+        script.require("nothing has changed", |s| s.member(owner).serves && s.member(owner).applied_index == applied)
+    });
+}
+
+#[test]
+fn an_owner_that_answers_arp_but_gets_no_traffic_is_replaced() {
+    assert_passes(Cluster::Plain, |script| {
+        let owner = script.settle()?.owner;
+        // Missing pings count only after the first one has been answered.
+        script.run_for_holds(80)?;
+        script.drop_vip_traffic(owner);
+        script.run_until("the other node serves", |s| NODES.iter().any(|node| *node != owner && s.member(*node).serves))
     });
 }
 
@@ -49,7 +74,6 @@ fn a_pair_without_fences_survives_each_single_fault() {
             script.reconnect();
             script.set_silent(victim, false);
             script.run_for_holds(5)?;
-            script.set_silent(victim, false);
         }
         Ok(())
     });
