@@ -119,7 +119,8 @@ impl Assessor {
         if self.layout.groups.is_empty() {
             return self.probes.deadline();
         }
-        let interval = if self.is_outdated { INTERVAL_MIN } else { INTERVAL_MAX };
+        let is_alerted = self.links.values().any(|link| link.is_alerted(self.assessed_at));
+        let interval = if self.is_outdated || is_alerted { INTERVAL_MIN } else { INTERVAL_MAX };
         let assessment = self.assessed_at + interval;
         Some(self.probes.deadline().map_or(assessment, |probe| probe.min(assessment)))
     }

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use super::{
     host::{Announcement, GroupLayout, Traffic},
-    probes::{Pings, ProbeFailure, ProbeSummary},
+    probes::{Clients, Pings, ProbeFailure, ProbeSummary},
 };
 use crate::time::Instant;
 
 /// Traffic counts as present for this long after its last packet.
 const RECENT: Duration = Duration::from_millis(1_500);
+/// A prober tries its pings for 900 ms. If they have just failed, a packet of this age came after the first.
+const CURRENT: Duration = Duration::from_millis(400);
 /// A client's packet counts as evidence for this long.
 const CLIENT_MEMORY: Duration = Duration::from_secs(10);
 /// How long a provider's network or a switch may take to follow a new owner.
@@ -89,9 +91,12 @@ impl DeliveryWatch {
         self.traffic = Some(traffic);
     }
 
-    /// Whether clients' packets arrive, and this node replies.
-    pub fn serves_clients(&self, now: Instant) -> bool {
-        is_recent(now, self.answered_at)
+    pub fn clients(&self, now: Instant) -> Clients {
+        match self.answered_at {
+            Some(at) if now < at + CURRENT => Clients::ServedNow,
+            Some(at) if now < at + RECENT => Clients::ServedRecently,
+            _ => Clients::Absent,
+        }
     }
 
     /// Whether packets arrive through the previous owner.

@@ -169,7 +169,7 @@ impl GroupWatch {
         let was_moved_here = matches!(state.cause, Cause::Request | Cause::Standby);
         let move_awaits_result = was_moved_here && verdict.finding == Finding::Confirming;
         Some(Advice {
-            serves_clients: ownership.delivery.serves_clients(facts.now),
+            clients: ownership.delivery.clients(facts.now),
             is_urgent: move_awaits_result || self.sessions.is_failing(),
         })
     }

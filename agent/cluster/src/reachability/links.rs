@@ -20,6 +20,8 @@ const RELAXED_INTERVAL: Duration = Duration::from_secs(10);
 /// The time between tests during the first [`URGENT_PERIOD`] of a silence.
 const URGENT_INTERVAL: Duration = Duration::from_millis(50);
 const URGENT_PERIOD: Duration = Duration::from_secs(3);
+/// How long the heartbeats are watched closely after another node has reported a silence.
+const ALERT_PERIOD: Duration = Duration::from_millis(200);
 const NEIGHBORS_MAX: usize = 8;
 
 /// A request to find out who answers on an interface. It ends as soon as a target answers.
@@ -128,6 +130,7 @@ enum Test {
     Due,
     Running {
         began_in: Situation,
+        scope: Scope,
     },
     Scheduled {
         at: Instant,
@@ -152,6 +155,11 @@ impl LinkWatch {
 
     pub fn has_target(&self) -> bool {
         self.targets != Targets::Absent
+    }
+
+    /// Whether another node has just reported a fault that this one may share.
+    pub fn is_alerted(&self, now: Instant) -> bool {
+        !self.situation.silent_nodes.is_empty() && now < self.changed_at + ALERT_PERIOD
     }
 
     /// Records the current situation. Any change makes a test due.
@@ -183,11 +191,16 @@ impl LinkWatch {
         if !is_due || !self.situation.is_up {
             return None;
         }
-        self.test = Test::Running { began_in: self.situation.clone() };
+        let scope = self.scope();
+        self.test = Test::Running { began_in: self.situation.clone(), scope: scope.clone() };
+        Some(scope)
+    }
+
+    fn scope(&self) -> Scope {
         if self.is_in_doubt() {
-            Some(Scope::Everyone { members: self.situation.missing.iter().map(|member| member.address).collect() })
+            Scope::Everyone { members: self.situation.missing.iter().map(|member| member.address).collect() }
         } else {
-            Some(Scope::Targets)
+            Scope::Targets
         }
     }
 
@@ -204,20 +217,18 @@ impl LinkWatch {
 
     /// Records the result of the running test, which is `None` if the interface cannot be tested.
     pub fn finish_test(&mut self, now: Instant, answers: Option<&LinkAnswers>) {
-        let Test::Running { began_in } = &self.test else { return };
-        if *began_in != self.situation {
-            // The answers may be older than the change.
-            self.test = Test::Due;
-            return;
+        let Test::Running { began_in, scope } = std::mem::replace(&mut self.test, Test::Due) else { return };
+        let target_answered = answers.and_then(|answers| answers.all.any_of(&answers.targets));
+        if self.invalidates(&began_in, &scope) {
+            return self.defer_verdict(target_answered);
         }
 
         let targets_before = self.targets;
-        self.targets = targets_before.after(answers.and_then(|answers| answers.all.any_of(&answers.targets)));
+        self.targets = targets_before.after(target_answered);
         let has_just_lost_targets = self.targets == Targets::Lost && targets_before != Targets::Lost;
         if has_just_lost_targets && self.situation.missing.is_empty() {
             // Perhaps only the gateway has failed. The next test decides, with the neighbors if needed.
-            self.test = Test::Due;
-            return;
+            return self.defer_verdict(target_answered);
         }
 
         let state = match answers {
@@ -228,7 +239,26 @@ impl LinkWatch {
             self.changed_at = now;
         }
         self.state = state;
-        self.test = Test::Scheduled { at: now + self.interval(now) };
+        if began_in == self.situation {
+            self.test = Test::Scheduled { at: now + self.interval(now) };
+        }
+    }
+
+    /// Whether the interface has changed during a test, or the test should have asked other machines.
+    /// Reports from other nodes are no such change, because a series of them would postpone the verdict.
+    fn invalidates(&self, began_in: &Situation, scope: &Scope) -> bool {
+        began_in.is_up != self.situation.is_up
+            || began_in.reaches_member != self.situation.reaches_member
+            || *scope != self.scope()
+    }
+
+    /// Leaves the verdict to the next test. A silent owner may hand its group over in the meantime, so
+    /// this node must not attract it with a verdict that is now in doubt.
+    fn defer_verdict(&mut self, target_answered: Option<bool>) {
+        let is_unproven = self.is_in_doubt() && target_answered != Some(true);
+        if self.state == LinkState::Connected && is_unproven && !self.situation.silent_nodes.is_empty() {
+            self.state = LinkState::Unknown;
+        }
     }
 
     fn judge(&self, answers: &Answers) -> LinkState {
@@ -248,6 +278,8 @@ impl LinkWatch {
             return LinkState::Silent;
         }
         match situation.vips_answer {
+            // The probe may be older than the fault that the other node has noticed.
+            Some(true) if !situation.silent_nodes.is_empty() => LinkState::Unknown,
             Some(true) => LinkState::Connected,
             Some(false) => LinkState::Silent,
             None if has_lost_targets => LinkState::Silent,

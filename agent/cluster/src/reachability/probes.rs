@@ -21,7 +21,10 @@ use self::{
     pings::PingHistory,
     schedule::{RESULT_LIFETIME, Schedule},
 };
-pub(super) use self::{pings::Pings, schedule::Advice};
+pub(super) use self::{
+    pings::{Clients, Pings},
+    schedule::Advice,
+};
 use super::{
     Finding,
     host::{Action, GroupLayout, Host, Layout, MacAddress, ProbeNote, Run},

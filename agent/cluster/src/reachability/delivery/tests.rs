@@ -75,5 +75,6 @@ fn clients_prove_a_route_only_where_pings_do_not_work() {
     assert!(watch.continues(at(1_000), at(500), &passed(Pings::Unknown)));
     assert!(!watch.continues(at(1_000), at(500), &passed(Pings::Answered)));
     assert!(!watch.continues(at(1_000), at(500), &failed(Pings::Unknown, 1)));
-    assert!(watch.serves_clients(at(2_399)) && !watch.serves_clients(at(2_400)));
+    let clients = [1_299, 1_300, 2_400].map(|now| watch.clients(at(now)));
+    assert_eq!(clients, [Clients::ServedNow, Clients::ServedRecently, Clients::Absent]);
 }

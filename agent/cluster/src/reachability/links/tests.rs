@@ -124,6 +124,29 @@ fn a_test_during_which_the_situation_has_changed_is_repeated() {
 }
 
 #[test]
+fn another_nodes_report_does_not_postpone_the_verdict() {
+    let mut link = tested(with_heartbeats(), &[GATEWAY]);
+    link.observe(at(1), missing(Role::Node));
+    link.begin_test(at(1));
+    link.observe(at(100), Situation { silent_nodes: [B].into(), ..missing(Role::Node) });
+    assert!(link.is_alerted(at(299)) && !link.is_alerted(at(300)));
+    link.finish_test(at(121), Some(&answers_from(&[])));
+    assert_eq!(link.state(), LinkState::Partitioned);
+    assert!(link.begin_test(at(121)).is_some());
+}
+
+#[test]
+fn old_evidence_does_not_attract_the_group_of_a_silent_owner() {
+    let probed = Situation { vips_answer: Some(true), ..without_heartbeats() };
+    let mut link = tested(probed.clone(), &[GATEWAY]);
+    link.observe(at(1), Situation { silent_nodes: [B].into(), ..probed });
+    for now in [1, 2] {
+        test(&mut link, at(now), &[]);
+        assert_eq!(link.state(), LinkState::Unknown);
+    }
+}
+
+#[test]
 fn an_interface_that_cannot_be_tested_is_not_silent() {
     let mut link = tested(missing(Role::Node), &[]);
     link.begin_test(at(50));

@@ -19,11 +19,19 @@ pub enum Pings {
     NoRoute,
 }
 
+/// Whether the gate sees clients' packets to which the owner replies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Clients {
+    ServedNow,
+    /// The last such packet may be older than a fault that a probe has just found.
+    ServedRecently,
+    Absent,
+}
+
 /// What the owner knows about a group when a reply arrives.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PingContext {
-    /// Whether the gate sees clients being served.
-    pub serves_clients: bool,
+    pub clients: Clients,
     /// Whether this owner has found out if pings reach it. Until then, it expects the VIPs to answer
     /// if they did so under an earlier owner.
     pub knows_filters: bool,
@@ -64,9 +72,13 @@ impl PingHistory {
         let is_answered = reply.answered_pings().next().is_some();
         // Routers limit their error messages, so the previous probe counts too.
         let router_has_no_route = !reply.no_route.is_empty() || context.previous == Pings::NoRoute;
-        if !missed.is_empty() && context.serves_clients && !router_has_no_route {
-            // A firewall drops the pings, but not the clients' packets.
+        if !missed.is_empty() && context.clients != Clients::Absent && !router_has_no_route {
             let outcome = if is_answered { Pings::Answered } else { Pings::Unknown };
+            if context.clients == Clients::ServedRecently {
+                // The clients may have stopped together with the pings. The next probe decides.
+                return PingVerdict { outcome, problems: Vec::new(), filtered: Vec::new(), reveals_filters: false };
+            }
+            // A firewall drops the pings, but not the clients' packets.
             return PingVerdict { outcome, problems: Vec::new(), filtered: missed, reveals_filters: true };
         }
         let outcome = if is_answered {

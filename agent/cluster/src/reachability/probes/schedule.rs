@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     ProbeFailure, ProbeSummary,
-    pings::{PingContext, PingVerdict, Pings},
+    pings::{Clients, PingContext, PingVerdict, Pings},
 };
 use crate::{
     ids::{Epoch, VoterId},
@@ -42,8 +42,7 @@ pub struct ProbeResult {
 /// What the assessment of a group tells its probes.
 #[derive(Clone, Copy, Debug)]
 pub struct Advice {
-    /// Whether the gate sees clients being served.
-    pub serves_clients: bool,
+    pub clients: Clients,
     /// Whether a decision waits for the next probe.
     pub is_urgent: bool,
 }
@@ -84,9 +83,9 @@ pub(super) struct Schedule {
     asked_at: Instant,
     last_prober: Option<VoterId>,
     last_result: Option<ProbeResult>,
-    /// See [`PingContext`] for this field and the next.
+    /// See [`PingContext`].
     knows_filters: bool,
-    serves_clients: bool,
+    clients: Clients,
 }
 
 impl Schedule {
@@ -101,7 +100,7 @@ impl Schedule {
             last_prober: None,
             last_result: None,
             knows_filters: false,
-            serves_clients: false,
+            clients: Clients::Absent,
         }
     }
 
@@ -135,7 +134,7 @@ impl Schedule {
 
     pub fn ping_context(&self) -> PingContext {
         let previous = self.last_result().map_or(Pings::Unknown, |last| last.pings);
-        PingContext { serves_clients: self.serves_clients, knows_filters: self.knows_filters, previous }
+        PingContext { clients: self.clients, knows_filters: self.knows_filters, previous }
     }
 
     pub fn summary(&self, host: &dyn Host) -> ProbeSummary {
@@ -153,7 +152,7 @@ impl Schedule {
     }
 
     pub fn advise(&mut self, advice: Advice) {
-        self.serves_clients = advice.serves_clients;
+        self.clients = advice.clients;
         if advice.is_urgent {
             self.bring_forward(self.asked_at + URGENT_INTERVAL);
         }

@@ -175,7 +175,7 @@ fn probes_end_when_the_epoch_is_over() {
 
 #[test]
 fn a_waiting_decision_brings_the_probe_forward_unless_one_is_running() {
-    let urgent = Advice { serves_clients: false, is_urgent: true };
+    let urgent = Advice { clients: Clients::Absent, is_urgent: true };
     let mut owner = Owner::new(bgp_group());
     assert_eq!(owner.next_probe_in(), FIRST_PING_DELAY);
     owner.probes.advise(&web(), urgent);
@@ -198,9 +198,21 @@ fn the_failure_of_a_prober_with_a_silent_link_is_discarded() {
 fn pings_that_worked_under_another_owner_are_expected_until_clients_reveal_a_firewall() {
     let mut owner = Owner::new(bgp_group());
     assert_eq!(owner.miss_ping(|_| {}), Pings::Unknown);
-    for (serves_clients, expected) in [(false, Pings::Missed), (true, Pings::Unknown), (false, Pings::Unknown)] {
-        owner.probes.advise(&web(), Advice { serves_clients, is_urgent: false });
+    for (clients, expected) in
+        [(Clients::Absent, Pings::Missed), (Clients::ServedNow, Pings::Unknown), (Clients::Absent, Pings::Unknown)]
+    {
+        owner.probes.advise(&web(), Advice { clients, is_urgent: false });
         assert_eq!(owner.miss_ping(|reply| reply.known_to_answer.push(VIP)), expected);
+    }
+}
+
+#[test]
+fn a_loss_just_before_a_probe_is_not_mistaken_for_a_firewall() {
+    let mut owner = Owner::new(bgp_group());
+    owner.probe(&[OWN_MAC], Some(true));
+    for (clients, expected) in [(Clients::ServedRecently, Pings::Unknown), (Clients::Absent, Pings::Missed)] {
+        owner.probes.advise(&web(), Advice { clients, is_urgent: false });
+        assert_eq!(owner.miss_ping(|_| {}), expected);
     }
 }
 
@@ -208,7 +220,7 @@ fn pings_that_worked_under_another_owner_are_expected_until_clients_reveal_a_fir
 fn a_router_without_a_route_is_not_mistaken_for_a_firewall() {
     let mut owner = Owner::new(bgp_group());
     owner.probe(&[OWN_MAC], Some(true));
-    owner.probes.advise(&web(), Advice { serves_clients: true, is_urgent: false });
+    owner.probes.advise(&web(), Advice { clients: Clients::ServedNow, is_urgent: false });
     assert_eq!(owner.miss_ping(|reply| reply.no_route.push(VIP)), Pings::NoRoute);
     assert_eq!(owner.miss_ping(|_| {}), Pings::Missed);
 }
