@@ -58,7 +58,7 @@ pub fn for_obstacle(why: Ineligibility, node: &str, group: &str) -> Option<Remed
             Remedy::on(node, "systemctl restart baton", "restarts the hung agent; save its log first")
         }
         Ineligibility::DiskHangs => Remedy::on(node, "dmesg", "shows why the disk does not respond"),
-        Ineligibility::Restarting | Ineligibility::NoReport | Ineligibility::NotReady => {
+        Ineligibility::Restarting | Ineligibility::NoReport | Ineligibility::StartingOrStopping => {
             Remedy::on(node, "journalctl -u baton -n 50", "shows why the agent is still starting or stopping")
         }
         Ineligibility::InterfaceDown => Remedy::on(node, "ip -brief link", "shows which interface is down"),

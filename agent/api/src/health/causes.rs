@@ -89,7 +89,7 @@ impl<'a> Forest<'a> {
 /// Whether `cause` concerns the node and the group of `problem`. A cause that names no node or no
 /// group concerns all of them.
 fn is_in_same_place(problem: &Problem, cause: &Problem) -> bool {
-    // The released subject of a risk is the cluster, so its item names the group.
+    // Scripts expect the cluster as the subject of a risk, so its item names the group.
     let group = if problem.is(&catalog::NO_STANDBY) { problem.item.as_deref() } else { problem.subject.group() };
     let is_same_group = cause.subject.group().is_none() || cause.subject.group() == group;
     let is_same_node = cause.nodes.is_empty() || problem.nodes.iter().any(|node| cause.is_on(node));

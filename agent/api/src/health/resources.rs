@@ -106,7 +106,7 @@ fn rows(status: &StatusReport, group: &GroupStatus) -> Vec<ResourceHealth> {
 fn node_check_state(group: &GroupStatus, node: &str) -> &'static str {
     if group.has_obstacle(node, Ineligibility::NotPrimary) {
         "not primary"
-    } else if [Ineligibility::NotReady, Ineligibility::NoReport, Ineligibility::CheckFailed]
+    } else if [Ineligibility::StartingOrStopping, Ineligibility::NoReport, Ineligibility::CheckFailed]
         .iter()
         .any(|o| group.has_obstacle(node, *o))
     {

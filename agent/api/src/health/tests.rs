@@ -347,7 +347,7 @@ fn a_check_that_runs_on_every_node_shows_its_result_on_a_standby() {
     assert_eq!(state(&["alive"], vec![]), "passing");
     assert_eq!(state(&["alive"], vec![Ineligibility::CheckFailed]), "failing");
     assert_eq!(state(&["alive"], vec![Ineligibility::NotPrimary]), "not primary");
-    assert_eq!(state(&["alive"], vec![Ineligibility::NotReady]), "unknown");
+    assert_eq!(state(&["alive"], vec![Ineligibility::StartingOrStopping]), "unknown");
 }
 
 #[test]

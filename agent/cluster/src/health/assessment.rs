@@ -100,7 +100,8 @@ impl Assessment {
             None => return,
             Some(InterfaceLoss::Indirect) => Effect::LastChoice,
             Some(InterfaceLoss::Partial) => {
-                // Losing a VIP is worse than losing another network, so it costs a second penalty.
+                // Losing a VIP is worse than losing another network, so the penalty is added
+                // here, and again below if the group stays.
                 self.make_last_choice(REASON);
                 situation.release_or(Some(Effect::LastChoice))
             }
@@ -118,7 +119,7 @@ impl Assessment {
         }
     }
 
-    /// The first reason is the one that is reported.
+    /// Keeps an earlier reason. Only [`Self::make_ineligible`] replaces one.
     fn refuse_planned_moves(&mut self, reason: &str) {
         if self.unready.is_none() {
             self.unready = Some(reason.to_owned());
@@ -174,7 +175,8 @@ impl Situation<'_> {
     fn may_be_better_off(&self, node: VoterId, own: Effect) -> bool {
         let ctx = self.ctx;
         if ctx.is_hidden(node) {
-            // Its health is unknown here, but the leader may be able to give it the group.
+            // The node is running, but its reports do not arrive here. The leader may still be able
+            // to give it the group.
             return eligibility::is_permitted(ctx, self.group, node);
         }
         if own == Effect::LastChoice && ctx.is_last_choice(&self.group.id, node) {

@@ -40,7 +40,7 @@ pub struct Declaration {
 pub enum CausedBy {
     /// Any problem of one of these types.
     Any(&'static [&'static Declaration]),
-    /// A problem of one of these types on the same member.
+    /// A problem of one of these types on the same member, unless it is about another group.
     OnSameNode(&'static [&'static Declaration]),
     /// A problem that keeps the same node from taking over the same group.
     Obstacle,

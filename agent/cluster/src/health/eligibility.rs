@@ -37,8 +37,9 @@ pub enum Ineligibility {
     Restarting,
     /// The node's reports do not arrive.
     NoReport,
-    /// The node's agent is starting or stopping.
-    NotReady,
+    /// The node's agent is starting or stopping, or a health check has no result yet.
+    #[serde(rename = "not_ready")]
+    StartingOrStopping,
     /// An interface that the group needs is down.
     #[serde(rename = "front_down")]
     InterfaceDown,
@@ -85,7 +86,7 @@ impl fmt::Display for Ineligibility {
             Self::DiskHangs => "the disk that holds the Raft log is not responding",
             Self::Restarting => "the agent restarted and has not caught up yet",
             Self::NoReport => "the agent is not sending status reports",
-            Self::NotReady => "the agent is starting or stopping",
+            Self::StartingOrStopping => "the agent is starting or stopping",
             Self::InterfaceDown => "a VIP interface is down",
             Self::OtherConfiguration => "the node's configuration differs from the cluster's",
             Self::Refuses => "a resource failed on the node or is still stopping (see `baton group show`)",
@@ -146,7 +147,8 @@ impl MemberFacts {
     }
 }
 
-/// Returns all reasons why `node` is not eligible for the group.
+/// Returns what speaks against `node` as the group's owner. A planned move needs an empty list, and
+/// a failover one that [`permits_failover`].
 pub(crate) fn obstacles(ctx: &Context<'_>, group: &GroupSettings, node: VoterId) -> Vec<Ineligibility> {
     let Some(facts) = MemberFacts::on_record(ctx, group, node) else {
         return vec![Ineligibility::NotAllowed];
@@ -181,7 +183,7 @@ fn reported_obstacles(ctx: &Context<'_>, group: &GroupSettings, node: VoterId, r
     let veto = report.veto(&group.id);
     let refuses = report.refuses(&group.id);
     if !report.ready || ctx.state.is_joining_or_leaving(node) || veto == Some(Veto::Pending) {
-        found.push(Ineligibility::NotReady);
+        found.push(Ineligibility::StartingOrStopping);
     }
     if report.disk_hangs {
         found.push(Ineligibility::DiskHangs);
@@ -190,12 +192,13 @@ fn reported_obstacles(ctx: &Context<'_>, group: &GroupSettings, node: VoterId, r
         found.push(Ineligibility::InterfaceDown);
     }
     // Unless the node withholds the disputed VIPs, it might serve one that another node serves in a
-    // different group.
+    // different group. If it also refuses the group, its configuration may lack the group.
     let is_difference_harmless = report.withholds_disputed_vips && !refuses;
     if !report.same_configuration && !is_difference_harmless {
         found.push(Ineligibility::OtherConfiguration);
     }
     if ctx.disconnected(node) {
+        // The heartbeats still arrive, but this report is outdated.
         found.push(Ineligibility::NoReport);
     }
     if veto == Some(Veto::Failed) {

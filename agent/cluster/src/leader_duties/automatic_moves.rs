@@ -1,6 +1,6 @@
 //! Decides when a running group moves to a node with a higher score.
 //!
-//! An *escape* leaves an owner that has a fault, and always has the same short delay. A *failback*
+//! An *escape* leaves an owner that has a fault, after a short delay that never grows. A *failback*
 //! leaves a healthy owner, so it can wait, and it waits longer each time. A node whose check flaps
 //! therefore gets its group back less and less often, but never keeps it while the check fails.
 
@@ -106,7 +106,7 @@ fn escape_delay(ctx: &Context<'_>, group: &GroupSettings) -> Duration {
     } else if owner_is_last_choice {
         LAST_CHOICE_DELAY
     } else {
-        // An escape is never slower than a failback.
+        // A shorter `failback_delay` shortens this delay too.
         CHECK_DELAY.min(configured_delay(group))
     }
 }

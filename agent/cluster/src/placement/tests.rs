@@ -21,7 +21,7 @@ fn against_a(change: impl FnOnce(&mut Bench)) -> Vec<Ineligibility> {
 
 #[test]
 fn each_reason_is_named() {
-    assert_eq!(against_a(|b| b.report(A, |r| r.ready = false)), [Ineligibility::NotReady]);
+    assert_eq!(against_a(|b| b.report(A, |r| r.ready = false)), [Ineligibility::StartingOrStopping]);
     assert_eq!(against_a(|b| b.report(A, |r| r.interfaces_up = false)), [Ineligibility::InterfaceDown]);
     assert_eq!(against_a(|b| b.report(A, |r| r.same_configuration = false)), [Ineligibility::OtherConfiguration]);
     assert_eq!(against_a(|b| b.report(A, |r| (r.same_configuration, r.withholds_disputed_vips) = (false, true))), []);

@@ -46,9 +46,10 @@ impl LocalGroup {
         if assessment.release.is_some() && ctx.state.maintenance(id).is_none() {
             return assessment.release;
         }
-        let lacks_writes = ctx.state.replica_sets(id).any(|set| !set.current.contains(&ctx.me()));
+        // The remaining reasons protect data or other groups, so they also apply in maintenance.
+        let has_outdated_data = ctx.state.replica_sets(id).any(|set| !set.current.contains(&ctx.me()));
         let has_no_place = self.unplaceable_since.is_some_and(|since| ctx.now >= since + unplaceable_timeout(ctx, id));
-        if !ctx.settings.may_run(id) || lacks_writes || has_no_place || self.is_stuck {
+        if !ctx.settings.may_run(id) || has_outdated_data || has_no_place || self.is_stuck {
             return Some(Cause::Resource);
         }
         None

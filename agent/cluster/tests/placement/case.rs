@@ -233,7 +233,7 @@ fn unfit(name: &str) -> Ineligibility {
         "wedged" => Ineligibility::Hung,
         "restarting" => Ineligibility::Restarting,
         "no report" => Ineligibility::NoReport,
-        "not ready" => Ineligibility::NotReady,
+        "not ready" => Ineligibility::StartingOrStopping,
         "front down" => Ineligibility::InterfaceDown,
         "other configuration" => Ineligibility::OtherConfiguration,
         "refuses" => Ineligibility::Refuses,

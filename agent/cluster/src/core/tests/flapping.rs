@@ -46,6 +46,12 @@ fn pass_weighted_check(lab: &mut Lab, node: VoterId) {
     lab.host(node).core.on_conditions(now, "check", Vec::new());
 }
 
+/// The old owner is not eligible while it stops the group, so a delay begins after that.
+fn finish_drain(lab: &mut Lab) {
+    lab.until(5_000, "the drain ends", |l| l.state().groups[&g()].drain.is_none());
+    lab.run_ms(50);
+}
+
 #[test]
 fn damping_delays_the_return_to_a_recovered_node_and_never_the_escape() {
     let group = GroupSettings {
@@ -60,11 +66,13 @@ fn damping_delays_the_return_to_a_recovered_node_and_never_the_escape() {
         fail_weighted_check(&mut lab, v(1));
         lab.until(1_100, "the group escapes", |l| l.server() == Some(v(2)));
         assert_eq!(lab.state().groups[&g()].reason, MoveReason::Checks);
+        finish_drain(&mut lab);
         pass_weighted_check(&mut lab, v(1));
         lab.run_ms(seconds * 1_000 - 100);
         assert_eq!(lab.server(), Some(v(2)));
         lab.until(200, "the group returns", |l| l.server() == Some(v(1)));
         assert_eq!(lab.state().groups[&g()].reason, MoveReason::Failback);
+        finish_drain(&mut lab);
     }
     lab.assert_safe();
 }
@@ -76,6 +84,7 @@ fn a_group_escapes_from_each_owner_in_turn() {
         let owner = lab.server().unwrap();
         fail_weighted_check(&mut lab, owner);
         lab.until(1_100, "the group escapes", |l| l.server().is_some_and(|node| node != owner));
+        finish_drain(&mut lab);
         pass_weighted_check(&mut lab, owner);
     }
     lab.assert_safe();
