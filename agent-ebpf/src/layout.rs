@@ -228,7 +228,7 @@ pub struct GateGroup {
     pub dropped_neighbour: Word,
     /// Packets to a VIP of the group that were dropped on arrival from the backplane.
     pub dropped_backplane: Word,
-    /// When the role last changed. An older TCP flow record is checked again.
+    /// When this node last began or ceased to drain. An older TCP flow record is checked again.
     pub role_changed_at: Word,
     /// Packets sent to the peer.
     pub steered: Word,

@@ -1,16 +1,16 @@
 //! Reads the records of the nodes' gates from their pinned maps, which outlive the agents.
 
-use std::{collections::BTreeMap, fs};
+use std::{collections::BTreeMap, fmt::Write as _, fs};
 
 use anyhow::{Context, Result};
-use baton_cluster::command::GateRole;
+use baton_cluster::{command::GateRole, ids::VoterId};
 use baton_host::clock;
 use baton_kernel::{GateCounters, inspect::Inspector};
 
 use crate::{
     baton::{Baton, CLUSTER, configuration_file},
     overlap::Tenure,
-    topology::{Lab, VIP4},
+    topology::{Lab, Machine, VIP4},
 };
 
 /// The slot of the lab's main group in the gate map.
@@ -23,7 +23,10 @@ pub fn counters(lab: &Lab, node: usize) -> Result<GateCounters> {
 }
 
 fn inspector(lab: &Lab, node: usize) -> Result<Inspector> {
-    let machine = &lab.nodes[node];
+    open(lab, &lab.nodes[node])
+}
+
+fn open(lab: &Lab, machine: &Machine) -> Result<Inspector> {
     Inspector::for_node(&Baton::bpffs(lab, machine), CLUSTER, &machine.name)
         .with_context(|| format!("the gate of {} cannot be read", machine.name))
 }
@@ -57,8 +60,29 @@ pub fn by_slot(lab: &Lab) -> Result<BTreeMap<u32, Vec<Tenure>>> {
         for (slot, _, t) in inspector(lab, holder)?.tenures() {
             let firsts = [t.first_answer, t.first_flow];
             let Some(first) = firsts.into_iter().filter(|instant| *instant != 0).min() else { continue };
-            found.entry(slot).or_default().push(Tenure { holder, first, last: t.last_answer.max(t.last_flow) });
+            // The gate may have stored the first time and not yet the last.
+            let last = first.max(t.last_answer).max(t.last_flow);
+            found.entry(slot).or_default().push(Tenure { holder, first, last });
         }
     }
     Ok(found)
+}
+
+/// Lists a member's lease, gates and tenures, one per line.
+pub(crate) fn describe(lab: &Lab, machine: &Machine) -> Result<String> {
+    let inspector = open(lab, machine)?;
+    let mut text = format!("read at {}, lease ends at {}\n", clock::now(), inspector.lease_end());
+    writeln!(text, "incarnation {}, gate index {}", inspector.incarnation(), inspector.gate_index())?;
+    for peer in lab.voters().filter(|peer| peer.id != machine.id) {
+        writeln!(text, "peer {}: {:?}", peer.name, inspector.peer(VoterId(peer.id)))?;
+    }
+    for (slot, gate) in inspector.gates() {
+        writeln!(text, "slot {slot}: {gate:?}")?;
+    }
+    let mut tenures = inspector.tenures();
+    tenures.sort_unstable_by_key(|(slot, epoch, _)| (*slot, *epoch));
+    for (slot, epoch, tenure) in tenures {
+        writeln!(text, "slot {slot}, epoch {epoch}: {tenure:?}")?;
+    }
+    Ok(text)
 }

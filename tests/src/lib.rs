@@ -15,6 +15,7 @@ pub mod ceph;
 pub mod chaos;
 pub mod databases;
 pub mod disk;
+pub mod evidence;
 pub mod example;
 pub mod faults;
 pub mod force;

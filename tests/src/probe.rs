@@ -8,6 +8,7 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr, UdpSocket},
+    ops::Range,
     os::fd::{AsRawFd, OwnedFd},
     sync::{
         Arc,
@@ -169,6 +170,25 @@ impl Probe {
         }
         report.gap_ns = report.gap_ns.max(to.saturating_sub(last));
         report
+    }
+
+    /// Returns the client's waits in a time window. Each runs from a probe to the response to that
+    /// probe or, if it was lost, to a later one.
+    pub fn waits(&self, from: Nanos, to: Nanos) -> Vec<Range<Nanos>> {
+        self.await_collection();
+        let mut waits = Vec::new();
+        let mut waiting_since = None;
+        for (sent, response) in self.window(from, to) {
+            let since = *waiting_since.get_or_insert(sent);
+            if let Some(response) = response {
+                waits.push(since..response.at.max(since));
+                waiting_since = None;
+            }
+        }
+        if let Some(since) = waiting_since {
+            waits.push(since..to);
+        }
+        waits
     }
 
     /// Waits until the thread has collected pending responses. A response stays in its socket until

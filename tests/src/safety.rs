@@ -9,8 +9,9 @@ use baton_cluster::ids::Nanos;
 use baton_host::clock;
 
 use crate::{
-    gates,
+    evidence, gates,
     overlap::{self, Tenure},
+    scene::Scene,
     system::System,
     topology::{Lab, VIP4},
     wire::WireObserver,
@@ -115,18 +116,33 @@ fn ensure_gates_block(system: &mut dyn System, lab: &Lab, wire: &WireObserver) -
     Ok(())
 }
 
-/// The teardown of a scene: stops the system, then checks the invariants.
-pub(crate) fn teardown(system: &mut dyn System, lab: &Lab, wire: &WireObserver, claimants: Claimants, from: Nanos) {
+/// The teardown of a scene: stops the system, checks the invariants, and keeps the evidence of a
+/// violation.
+pub(crate) fn teardown(scene: &mut Scene) {
     // nextest shows this only if the test has failed.
     if std::env::var_os("NEXTEST").is_some() {
-        eprintln!("the logs at the end of the test:\n{}", system.logs());
+        eprintln!("the logs at the end of the test:\n{}", scene.system.logs());
     }
-    if let Err(error) = system.stop() {
+    let was_reported = was_violated();
+    // Stopping the system closes the gates and powers guests off, so look for a violation first.
+    // The second check reports any other error.
+    let was_violated_in_service = was_reported || (scene.check_safety().is_err() && was_violated());
+    if was_violated_in_service {
+        evidence::keep(scene);
+    }
+    if let Err(error) = scene.system.stop() {
         eprintln!("baton-lab: {error:#}");
     }
-    let mut checked = ensure_one_owner(system, lab, wire, claimants, from);
-    if claimants != Claimants::Any {
-        checked = checked.and_then(|()| ensure_gates_block(system, lab, wire));
+    let mut checked = scene.check_safety();
+    if checked.is_ok() && scene.claimants != Claimants::Any {
+        checked = ensure_gates_block(scene.system.as_mut(), &scene.lab, &scene.wire);
+    }
+    if was_violated() && !was_violated_in_service {
+        evidence::keep(scene);
+    }
+    if was_reported {
+        // The exit code is already set. A panic would keep a chaos run from printing its failed step.
+        return;
     }
     // A check that could not be completed has not passed.
     if let Err(error) = checked

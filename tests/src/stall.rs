@@ -2,6 +2,7 @@
 
 use std::{
     fmt,
+    ops::Range,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -94,6 +95,26 @@ impl StallMeter {
         late.iter().filter(|(due, woke)| *due < to && *woke > from).map(|(due, woke)| woke - due).max().unwrap_or(0)
     }
 
+    /// Returns the parts of all CPUs' stalls that lie in the window, in the order of their start.
+    pub fn within(&self, from: Nanos, to: Nanos) -> Vec<Range<Nanos>> {
+        let late = self.shared.late.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stalls: Vec<_> = late.iter().map(|&(due, woke)| due.max(from)..woke.min(to)).collect();
+        stalls.retain(|stall| !stall.is_empty());
+        stalls.sort_unstable_by_key(|stall| stall.start);
+        stalls
+    }
+
+    /// Returns for how much of the window at least one CPU was stalled.
+    pub fn total(&self, from: Nanos, to: Nanos) -> Nanos {
+        let mut total = 0;
+        let mut counted_until = from;
+        for stall in self.within(from, to) {
+            total += stall.end.saturating_sub(stall.start.max(counted_until));
+            counted_until = counted_until.max(stall.end);
+        }
+        total
+    }
+
     /// Attributes a failure to the test machine, if that stalled for longer than `limit_ns` within
     /// the window.
     pub fn explain<T>(&self, (from, to): (Nanos, Nanos), limit_ns: Nanos, result: Result<T>) -> Result<T> {
@@ -166,6 +187,13 @@ mod tests {
         assert_eq!(run(1, (1_400, 2_000), LIMIT_NS), (false, 1), "the stall was over");
         assert_eq!(run(1, (1_200, 2_000), 2 * LIMIT_NS), (false, 1), "the stall was too short");
         assert_eq!(run(0, (1_200, 2_000), LIMIT_NS), (true, 1));
+    }
+
+    #[test]
+    fn simultaneous_stalls_of_two_cpus_count_once() {
+        let meter = stalled_meter();
+        meter.shared.late.lock().unwrap().extend([(30, 50), (0, 20), (35, 40), (45, 70)]);
+        assert_eq!(meter.total(10, 60), 40);
     }
 
     #[test]

@@ -4,9 +4,9 @@
 //! The earlier result comes from the cache in `recent`. The group's role and the lease are still
 //! checked for every packet. All other packets go through `gate` and `policy`.
 
-use aya_ebpf::{helpers::generated::bpf_ktime_get_boot_ns, programs::TcContext};
+use aya_ebpf::programs::TcContext;
 use baton_ebpf::{
-    layout::{Control, ROLE_CLOSED, ROLE_DRAIN, ROLE_OWNER, gate_peer, gate_role},
+    layout::{Control, ROLE_DRAIN, ROLE_OWNER, gate_peer},
     packet::{read_ipv6_address, read_u32},
     recent::FlowId,
     steering::{FLOW_LOCAL, FLOW_PEER, FLOW_REFERRED, FLOW_SOCKET, FLOW_UNKNOWN, is_steering_mark},
@@ -17,6 +17,7 @@ use super::{
     frame::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Frame, TCP, UDP, is_untagged_unicast, mark},
     gate::record_tenure,
     maps::{GATE, RECENT},
+    snapshot::GateSnapshot,
     steer::send,
     vip::{Address, mapped, not_vip},
 };
@@ -111,12 +112,11 @@ pub fn decide(frame: &TcContext, control: &Control) -> i32 {
     let Some(group) = GATE.get(cached.slot()) else {
         return UNDECIDED;
     };
-    let word = group.word.load();
-    let (role, peer) = (gate_role(word), gate_peer(word));
-    // SAFETY: the helper takes no arguments.
-    let now = unsafe { bpf_ktime_get_boot_ns() };
-    let closed = role == ROLE_CLOSED || now >= control.lease_end.load();
-    if closed || peer == 0 || !cached.is_fresh(changed, now) {
+    let gate = GateSnapshot::take(group, control);
+    let GateSnapshot { word, now, .. } = gate;
+    let role = gate.role();
+    let peer = gate_peer(word);
+    if !gate.is_open() || peer == 0 || !cached.is_fresh(changed, now) {
         return UNDECIDED;
     }
     if cached.flow_owner() == FLOW_PEER || cached.flow_owner() == FLOW_REFERRED {

@@ -58,14 +58,20 @@ pub fn read_endpoints(frame: &TcContext, parsed: &VipPacket, flow: &mut Endpoint
         return false;
     }
     if parsed.ipv6 != 0 {
-        let Some(packet) = frame.linear::<58>().filter(|_| parsed.transport == 54) else {
+        if parsed.transport != 54 {
+            return false;
+        }
+        let Some(packet) = frame.linear::<58>() else {
             return false;
         };
         (flow.key.source, flow.destination) = (read_ipv6_address::<22, _>(packet), read_ipv6_address::<38, _>(packet));
         (flow.key.source_port, flow.key.destination_port) = (read_u16::<54, _>(packet), read_u16::<56, _>(packet));
         return true;
     }
-    let Some(packet) = frame.linear::<38>().filter(|_| parsed.transport == 34) else {
+    if parsed.transport != 34 {
+        return false;
+    }
+    let Some(packet) = frame.linear::<38>() else {
         return false;
     };
     let prefix = mapped([0; 4]);

@@ -6,7 +6,7 @@
 //! of other addresses pass unchanged. This module handles the cases that need no flow state, and
 //! `policy` handles the rest.
 
-use aya_ebpf::{helpers::generated::bpf_ktime_get_boot_ns, macros::classifier, programs::TcContext};
+use aya_ebpf::{macros::classifier, programs::TcContext};
 use baton_ebpf::{
     layout::{GateGroup, ROLE_CLOSED, ROLE_DRAIN, ROLE_OWNER, gate_epoch, gate_peer, gate_role, tenure_row},
     steering::is_steering_mark,
@@ -19,6 +19,7 @@ use super::{
     maps::{CONTROL, GATE, TENURES},
     origin::only_forwarded,
     policy,
+    snapshot::GateSnapshot,
     tcp_close::is_bare_fin_or_rst,
     vip::{NO_VIP, VipPacket, WHOLE, find},
 };
@@ -63,11 +64,10 @@ fn gate(frame: &TcContext, side: Side) -> i32 {
     let Some(group) = GATE.get(parsed.slot()) else {
         return frame.drop();
     };
-    let word = group.word.load();
-    // SAFETY: the helper takes no arguments.
-    let now = unsafe { bpf_ktime_get_boot_ns() };
-    let (role, lease_end) = (gate_role(word), control.lease_end.load());
-    if role == ROLE_CLOSED || now >= lease_end {
+    let gate = GateSnapshot::take(group, control);
+    let GateSnapshot { word, lease_end, now } = gate;
+    let role = gate.role();
+    if !gate.is_open() {
         if !ingress && ends_connection(frame, &parsed) {
             return frame.pass();
         }
@@ -143,8 +143,9 @@ fn block(frame: &TcContext, group: &GateGroup, side: Side, parsed: &VipPacket) -
     frame.drop()
 }
 
-/// Records a passed packet in the group's tenure. Two CPUs may overwrite each other's timestamps,
-/// which differ by microseconds.
+/// Records a passed packet in the group's tenure. A CPU that has stalled brings an old time, which
+/// must not shorten the tenure. Linux 5.10 has no atomic maximum, so two CPUs that are both between
+/// the comparison and the store may still overwrite each other's time.
 #[inline(always)]
 pub fn record_tenure(slot: u32, word: u64, answer: bool, now: u64) {
     let Some(tenure) = TENURES.get(tenure_row(slot, gate_epoch(word))) else {
@@ -155,7 +156,9 @@ pub fn record_tenure(slot: u32, word: u64, answer: bool, now: u64) {
     if first.load() == 0 {
         first.store(now);
     }
-    last.store(now);
+    if now > last.load() {
+        last.store(now);
+    }
 }
 
 /// Records that the network has delivered a packet for the VIP to this node.

@@ -2,13 +2,14 @@
 //!
 //! During a planned move both nodes have the VIP, so a local client's connection may end on the other node.
 
-use aya_ebpf::{helpers::generated::bpf_ktime_get_boot_ns, macros::classifier, programs::TcContext};
-use baton_ebpf::layout::{ROLE_CLOSED, ROLE_DRAIN, ROLE_OWNER, gate_peer, gate_role};
+use aya_ebpf::{macros::classifier, programs::TcContext};
+use baton_ebpf::layout::{ROLE_CLOSED, ROLE_DRAIN, ROLE_OWNER, gate_peer};
 
 use super::{
     flow::{Endpoints, read_endpoints},
     frame::{Frame, TCP},
     maps::{CONTROL, GATE},
+    snapshot::GateSnapshot,
     socket,
     steer::send,
     vip::{Address, NO_VIP, WHOLE, find, mapped, vip},
@@ -35,12 +36,11 @@ pub fn steer_local(ctx: TcContext) -> i32 {
     let Some(group) = GATE.get(parsed.slot()) else {
         return ctx.pass();
     };
-    let word = group.word.load();
-    let (role, peer, opens) = (gate_role(word), gate_peer(word), parsed.tracked != 0);
-    // SAFETY: the helper takes no arguments.
-    let now = unsafe { bpf_ktime_get_boot_ns() };
-    let leased = now < control.lease_end.load();
-    if opens && role != ROLE_CLOSED && !leased {
+    let gate = GateSnapshot::take(group, control);
+    let role = gate.role();
+    let peer = gate_peer(gate.word);
+    let opens = parsed.tracked != 0;
+    if opens && role != ROLE_CLOSED && !gate.has_lease() {
         // Another node may own the VIP by now.
         return ctx.drop();
     }
@@ -59,9 +59,8 @@ pub fn steer_local(ctx: TcContext) -> i32 {
     if socket::lookup(&ctx, &parsed, &flow, !opens) != socket::NONE {
         return ctx.pass();
     }
-    if role != ROLE_CLOSED
-        && leased
-        && let Some(action) = send(&ctx, control, peer, false, now)
+    if gate.is_open()
+        && let Some(action) = send(&ctx, control, peer, false, gate.now)
     {
         group.steered.add(1);
         return action;

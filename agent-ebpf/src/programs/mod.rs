@@ -12,6 +12,7 @@ mod maps;
 mod neighbour;
 mod origin;
 mod policy;
+mod snapshot;
 mod socket;
 mod steer;
 mod tcp_close;

@@ -11,7 +11,7 @@
 use aya_ebpf::programs::TcContext;
 use baton_ebpf::{
     index::hide_from_verifier,
-    layout::{Control, GateGroup, ROLE_DRAIN, ROLE_OWNER, gate_epoch, gate_peer, gate_role, tenure_row},
+    layout::{Control, GateGroup, ROLE_DRAIN, ROLE_OWNER, ROLE_RECEIVE, gate_epoch, gate_peer, gate_role, tenure_row},
     steering::{
         FLOW_AGED, FLOW_FORMER, FLOW_LOCAL, FLOW_PEER, FLOW_REFERRED, FLOW_SOCKET, FLOW_UNKNOWN, MARK_FINAL,
         MARK_FROM_PEER,
@@ -48,6 +48,10 @@ const ACCEPTED: u32 = 4;
 const UPDATE_RECORD: u32 = 1 << 6;
 /// All bits of a verdict.
 const VERDICT_MASK: u32 = 0x7f;
+
+/// How much later than the draining node the owner may learn that a drain has ended. This affects
+/// only the record of a tenure, and never what happens to a packet.
+const OWNER_LAG_NS: u64 = 1_000_000_000;
 
 /// Returns the verdict bits for a flow owner that is already on record.
 #[inline(always)]
@@ -171,6 +175,15 @@ impl Packet<'_> {
     fn awaits_flows(&self) -> bool {
         let row = tenure_row(self.parsed.slot(), gate_epoch(self.word));
         TENURES.get(row).is_some_and(|tenure| self.now < tenure.flows_awaited.load())
+    }
+
+    /// Whether the group is moving back to this node, and the owner may still steer the datagrams of
+    /// the previous move's drain here.
+    #[inline(always)]
+    fn is_returning_target(&self) -> bool {
+        // For a target, the last recorded change of role is the end of its drain.
+        let drain_ended = self.group.role_changed_at.load();
+        gate_role(self.word) == ROLE_RECEIVE && self.group.since.load() < drain_ended + OWNER_LAG_NS
     }
 
     #[inline(always)]
@@ -304,6 +317,9 @@ impl Packet<'_> {
     #[inline(always)]
     fn steered_to_new_owner(&self) -> u32 {
         match self.kind {
+            // The owner may not have diverted yet. This node then serves the datagram as part of its
+            // drain, which is no claim to the group.
+            kind::DATAGRAM if self.is_returning_target() => PASS | recorded(FLOW_LOCAL),
             kind::SYN | kind::DATAGRAM | kind::QUERY => self.accept(),
             kind::SEGMENT | kind::SEGMENT_ERROR => self.segment_on_new_owner(),
             kind::DATAGRAM_ERROR => PASS,

@@ -4,12 +4,7 @@
 //! Their link-layer headers differ, so these programs read relative to the network header. Such an
 //! interface is never client-facing: it carries no ARP for a VIP, and nothing is steered from it.
 
-use aya_ebpf::{
-    EbpfContext,
-    helpers::generated::{bpf_ktime_get_boot_ns, bpf_skb_load_bytes_relative},
-    macros::classifier,
-    programs::TcContext,
-};
+use aya_ebpf::{EbpfContext, helpers::generated::bpf_skb_load_bytes_relative, macros::classifier, programs::TcContext};
 use baton_ebpf::{
     layout::{Control, ROLE_CLOSED, ROLE_OWNER, gate_role},
     steering::vip_slot,
@@ -19,6 +14,7 @@ use super::{
     frame::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Frame, ICMPV6, TCP, UDP},
     maps::{CONTROL, GATE},
     origin::{mark_source_vip, only_forwarded},
+    snapshot::GateSnapshot,
     tcp_close::{TcpStart, is_bare_fin_or_rst},
     vip::{ACK, Address, NO_VIP, NOT_A_VIP, SYN, VipPacket, mapped, vip},
     zeroed::zeroed,
@@ -135,10 +131,9 @@ pub fn tunnel_egress(ctx: TcContext) -> i32 {
     let Some(group) = GATE.get(vip_slot(vip)) else {
         return ctx.drop();
     };
-    let role = gate_role(group.word.load());
-    // SAFETY: the helper takes no arguments.
-    let allowed = role != ROLE_CLOSED && unsafe { bpf_ktime_get_boot_ns() } < control.lease_end.load();
-    let passes = if allowed { role == ROLE_OWNER || !opens_connection(&ctx) } else { ends_connection(&ctx) };
+    let gate = GateSnapshot::take(group, control);
+    let passes =
+        if gate.is_open() { gate.role() == ROLE_OWNER || !opens_connection(&ctx) } else { ends_connection(&ctx) };
     if passes || only_forwarded(&ctx, &VipPacket { vip, ..NOT_A_VIP }) {
         return ctx.pass();
     }

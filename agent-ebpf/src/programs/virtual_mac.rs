@@ -10,7 +10,7 @@
 
 use aya_ebpf::{
     bindings::__sk_buff,
-    helpers::generated::{bpf_ktime_get_boot_ns, bpf_l4_csum_replace, bpf_skb_change_type},
+    helpers::generated::{bpf_l4_csum_replace, bpf_skb_change_type},
     macros::classifier,
     programs::TcContext,
 };
@@ -22,6 +22,7 @@ use baton_ebpf::{
 use super::{
     frame::{ETHERTYPE_ARP, Frame, ICMPV6, difference},
     maps::{CONTROL, GATE, MACS},
+    snapshot::GateSnapshot,
     vip::{NO_VIP, VipPacket, find},
 };
 
@@ -106,12 +107,11 @@ fn ingress(frame: &TcContext) {
     let (Some(group), Some(control)) = (GATE.get(slot), CONTROL.get(0)) else {
         return;
     };
-    // SAFETY: the helper takes no arguments.
-    let now = unsafe { bpf_ktime_get_boot_ns() };
+    let gate = GateSnapshot::take(group, control);
     // The target of a move is not addressed by the virtual MAC address yet. If the network
     // delivered a frame to both nodes, the target would steer a duplicate.
-    let role = gate_role(group.word.load());
-    if (role == ROLE_OWNER || role == ROLE_DRAIN) && now < control.lease_end.load() {
+    let role = gate.role();
+    if (role == ROLE_OWNER || role == ROLE_DRAIN) && gate.has_lease() {
         // SAFETY: the context is valid, and the other argument is an integer.
         unsafe { bpf_skb_change_type(skb, PACKET_HOST) };
     }

@@ -9,6 +9,7 @@
 
 pub mod cases;
 pub mod commands;
+pub mod gaps;
 pub mod inject;
 pub mod leaks;
 pub mod report;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     cases::{Expected, kinds},
+    gaps::GapCause,
     run::{Failure, Plan, Run},
     schedule::Step,
     step::{FAILOVER_TIMEOUT, Outcome, REPAIR_TIMEOUT, Ranks},
@@ -36,13 +37,17 @@ pub fn legend() -> String {
     )
 }
 
-/// Formats one step in fixed-width columns.
+/// Formats one step in fixed-width columns, with the cause of a gap on a second line.
 pub fn line(outcome: &Outcome) -> String {
     let Outcome { step, owners: (before, after), .. } = outcome;
     let apart = if step.case.faults.len() > 1 { step.spacing.as_millis().to_string() } else { "–".to_owned() };
+    let cause = match outcome.gap_cause {
+        Some(cause) => format!("\n      cause of the gap: {}", cause.description()),
+        None => String::new(),
+    };
     let unserved = if outcome.ranks == Ranks::Misrouted { "no rank" } else { "–" };
     format!(
-        "{:>4}  {:<36} {:>4} {apart:>5} {:>5}  {:<6} {:<9} {:>8} {:>8} {:>5} {:>6}{}",
+        "{:>4}  {:<36} {:>4} {apart:>5} {:>5}  {:<6} {:<9} {:>8} {:>8} {:>5} {:>6}{}{cause}",
         step.number,
         step.case.text(),
         step.delay.as_millis(),
@@ -224,6 +229,7 @@ struct JsonStep {
     what: String,
     must: &'static str,
     fault_ms: Option<f64>,
+    gap_cause: Option<GapCause>,
     repair_ms: f64,
     overlap_ms: f64,
     stall_ms: f64,
@@ -247,6 +253,7 @@ pub fn json(plan: Plan, run: &Run) -> serde_json::Result<String> {
         what: outcome.step.case.text(),
         must: outcome.step.case.expected.name(),
         fault_ms: outcome.fault_ns.map(ms),
+        gap_cause: outcome.gap_cause,
         repair_ms: ms(outcome.repair_ns),
         overlap_ms: ms(outcome.overlap_ns),
         stall_ms: ms(outcome.stall_ns),
@@ -287,6 +294,7 @@ mod tests {
             step,
             owners: (0, 1),
             fault_ns,
+            gap_cause: None,
             repair_ns: 1_000_000,
             overlap_ns: 0,
             stall_ns: 0,

@@ -14,6 +14,7 @@ use super::{
 use crate::{
     baton::{Baton, Profile},
     disk::Disk,
+    evidence,
     lock::Exclusive,
     oracle::{
         Oracles,
@@ -21,6 +22,7 @@ use crate::{
         preconditions::{Operation, Situation},
     },
     routed::{Daemon, Routing},
+    safety,
     scene::Scene,
     topology::Spec,
 };
@@ -81,11 +83,6 @@ pub fn run(plan: Plan, mut done: impl FnMut(&Outcome)) -> Result<Run> {
     let began = Instant::now();
     let (mut scene, _disks) = scene(plan.routed)?;
     let (mut run, mut operator) = (Run::default(), Operator::default());
-    let failed = |scene: &mut Scene, step: Option<Step>, error: &anyhow::Error| Failure {
-        step,
-        error: summarize_error(error),
-        logs: last_lines(scene),
-    };
 
     let first = scene.wait_for_single_owner(FIRST_START_TIMEOUT).and_then(|owner| {
         // At the first start, every configured machine becomes a voter.
@@ -136,6 +133,14 @@ pub fn run(plan: Plan, mut done: impl FnMut(&Outcome)) -> Result<Run> {
         run.failure = Some(Failure { step: None, error: summarize_error(&error), logs: String::new() });
     }
     Ok(run)
+}
+
+fn failed(scene: &mut Scene, step: Option<Step>, error: &anyhow::Error) -> Failure {
+    // After a violation, the scene's teardown keeps the evidence.
+    if !safety::was_violated() {
+        evidence::keep(scene);
+    }
+    Failure { step, error: summarize_error(error), logs: last_lines(scene) }
 }
 
 /// Creates the standard cluster with a spare arbiter, disks that can be filled and frozen, and IPv4

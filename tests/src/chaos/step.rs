@@ -13,6 +13,7 @@ use baton_kernel::GateCounters;
 
 use super::{
     cases::{Expected, FaultKind},
+    gaps::{self, GapCause},
     inject::ActiveFaults,
     schedule::Step,
 };
@@ -42,8 +43,6 @@ const IN_FLIGHT_NS: Nanos = 30_000_000;
 /// A stall of the test machine explains a failover only if it ended within this time before another
 /// node began serving.
 const STALL_WINDOW_NS: Nanos = 1_000_000_000;
-/// Without a failover, a longer gap means that the lease expired or a packet was wrongly dropped.
-const SUSPICIOUS_GAP_NS: Nanos = 50_000_000;
 /// How long the routers may take to pass a new owner's route on.
 const PROPAGATION_TIME: Duration = Duration::from_secs(1);
 /// How long before the fault the measurement window begins.
@@ -57,6 +56,8 @@ pub struct Outcome {
     pub owners: (usize, usize),
     /// The client's longest gap before the repair, or `None` if it was not expected to be served.
     pub fault_ns: Option<Nanos>,
+    /// What caused that gap, if it was noticeable although the owner was expected to keep serving.
+    pub gap_cause: Option<GapCause>,
     /// The client's longest gap after the repair began.
     pub repair_ns: Nanos,
     /// The time since the previous step during which two nodes served the VIP.
@@ -123,15 +124,20 @@ pub fn run(
             None
         }
         None if ranks == Ranks::Misrouted => None,
-        None => {
-            let now = clock::now();
-            let gap_ns = longest_gap(scene, start - LEAD_NS, now).gap_ns;
-            if expected == Expected::Stays && gap_ns > SUSPICIOUS_GAP_NS && scene.stall.worst(start, now) < gap_ns / 2 {
-                eprintln!("      {}", gate.describe_gap(scene, before, start - LEAD_NS, now));
-            }
-            Some(gap_ns)
-        }
+        None => Some(longest_gap(scene, start - LEAD_NS, clock::now()).gap_ns),
     };
+    let mut gap_cause = None;
+    if expected == Expected::Stays && ranks != Ranks::Misrouted {
+        let now = clock::now();
+        for gap in gaps::observe(scene, start - LEAD_NS, now) {
+            gap_cause = gap.cause(step.case);
+            ensure!(
+                gap_cause.is_some(),
+                "unexplained {gap:?}: {}",
+                gate.describe_gap(scene, before, start - LEAD_NS, now)
+            );
+        }
+    }
 
     let repair = clock::now();
     active_faults.heal(scene).context("the repair failed")?;
@@ -172,6 +178,7 @@ pub fn run(
         step: step.clone(),
         owners: (before, after),
         fault_ns,
+        gap_cause,
         repair_ns,
         overlap_ns: overlap.ns(),
         stall_ns,
@@ -237,7 +244,7 @@ impl GateSnapshot {
             .map(|seen| format!("{:.1} ms, {} of {} lost", seen.gap_ns as f64 / 1e6, seen.lost, seen.sent))
             .collect();
         format!(
-            "unexplained gap: IPv4 and IPv6 {seen:?}; expired leases: {:?} before, {:?} now; gate counters: {:?} before, {:?} now",
+            "IPv4 and IPv6 {seen:?}; expired leases: {:?} before, {:?} now; gate counters: {:?} before, {:?} now",
             self.lapses, now.lapses, self.counters, now.counters
         )
     }

@@ -185,6 +185,6 @@ impl Scene {
 
 impl Drop for Scene {
     fn drop(&mut self) {
-        safety::teardown(self.system.as_mut(), &self.lab, &self.wire, self.claimants, self.began);
+        safety::teardown(self);
     }
 }

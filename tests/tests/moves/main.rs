@@ -18,6 +18,7 @@ mod keepalive;
 mod links;
 mod nat;
 mod pair;
+mod rapid;
 mod recovery;
 mod reloads;
 mod router;

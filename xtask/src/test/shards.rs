@@ -89,6 +89,7 @@ const PREFIXES: &[(Shard, &[&str])] = &[
             "moves::haproxy::",
             "moves::keepalive::",
             "moves::nat::",
+            "moves::rapid::",
             "moves::recovery::",
             "moves::router::",
             "moves::stale_neighbor::",

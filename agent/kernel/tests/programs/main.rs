@@ -10,6 +10,8 @@ mod forwarded;
 mod gate;
 mod heartbeats;
 mod mac;
+mod move_back;
+mod races;
 mod speed;
 mod steer;
 mod steer_flows;
