@@ -55,6 +55,10 @@ impl GroupState {
         matches!(self.role, GateRole::Drain { .. })
     }
 
+    fn reaches_clients(&self, offline: &BTreeSet<GroupId>) -> bool {
+        (self.is_serving() || self.is_draining()) && !offline.contains(&self.config.id)
+    }
+
     fn tenure(&self) -> Tenure {
         let draining = if let GateRole::Owner { steer } = self.role { steer } else { None };
         Tenure { epoch: self.epoch, recovered: self.recovered, draining }
@@ -171,8 +175,10 @@ impl<A: Agent> Engine<A> {
         }
         let (is_in_sequence, reply) = self.receivers.entry(peer).or_default().receive(header, bytes.len());
         // A VIP that this node does not have yet is kept too, because it may get it by a reload.
-        for section in sections.iter().filter(|_| is_in_sequence) {
-            self.replica_overflows += self.replicas.apply(peer, section);
+        if is_in_sequence {
+            for section in &sections {
+                self.replica_overflows += self.replicas.apply(peer, section);
+            }
         }
         if let Some(reply) = reply {
             self.agent.send(peer, &reply.encode());
@@ -208,30 +214,45 @@ impl<A: Agent> Engine<A> {
     pub fn step(&mut self, now: Nanos, source: &mut impl Source, network: &mut impl Network) -> Option<Nanos> {
         let has_changes = self.track(now, source);
         let reset_at = self.reset(now, network);
-        // A reloaded agent scans before its first listing, which would otherwise empty the replicas.
-        let is_due = self.tracker.next_scan().is_some_and(|at| at <= now || !self.has_scanned);
-        if is_due && !self.resetter.is_in_first_round() {
-            let slot = |vip| self.group_of.get(&vip).map(|index| self.groups[*index].config.slot);
-            let is_open = |vip| slot(vip).is_some_and(|slot| self.agent.gate(slot).1 != GateRole::Closed);
-            self.tracker.scan(now, source, is_open);
-        }
-        self.has_scanned = true;
-        if self.batch_at.is_none_or(|at| at <= now) || !self.need_listings.is_empty() {
-            let mut has_batch = false;
+        self.scan_if_due(now, source);
+        let is_batch_due = match self.batch_at {
+            Some(at) => at <= now,
+            None => true,
+        };
+        if is_batch_due || !self.need_listings.is_empty() {
+            let mut is_busy = has_changes;
             for index in 0..self.groups.len() {
-                has_batch |= self.groups[index].role != GateRole::Closed && self.queue_batch(index);
+                if self.groups[index].role != GateRole::Closed {
+                    is_busy |= self.queue_batch(index);
+                }
             }
             self.queue_listings();
-            self.batch_at = (has_batch || has_changes).then_some(now + BATCH_INTERVAL);
+            self.batch_at = if is_busy { Some(now + BATCH_INTERVAL) } else { None };
         }
         for (peer, (_, sender)) in &mut self.senders {
             while let Some(message) = sender.next_message(now) {
                 self.agent.send(*peer, &message);
             }
         }
-        let scan_at = self.tracker.next_scan().filter(|_| !self.resetter.is_in_first_round());
         let probes = self.senders.values().map(|(_, sender)| sender.next_deadline());
-        probes.chain([reset_at, scan_at, self.batch_at]).flatten().min()
+        probes.chain([reset_at, self.next_scan(), self.batch_at]).flatten().min()
+    }
+
+    /// Returns when to scan. No scan may delay the first round of resets, for which clients wait.
+    fn next_scan(&self) -> Option<Nanos> {
+        if self.resetter.is_in_first_round() { None } else { self.tracker.next_scan() }
+    }
+
+    fn scan_if_due(&mut self, now: Nanos, source: &mut impl Source) {
+        // A reloaded agent scans before its first listing, which would otherwise empty the replicas.
+        if let Some(at) = self.next_scan()
+            && (at <= now || !self.has_scanned)
+        {
+            let slot = |vip| self.group_of.get(&vip).map(|index| self.groups[*index].config.slot);
+            let is_open = |vip| slot(vip).is_some_and(|slot| self.agent.gate(slot).1 != GateRole::Closed);
+            self.tracker.scan(now, source, is_open);
+        }
+        self.has_scanned = true;
     }
 
     /// Returns the status, without the polling reason.
@@ -257,6 +278,16 @@ impl<A: Agent> Engine<A> {
         if !source.read(&mut changes) {
             self.tracker.request_scan(now);
         }
+        let closed = self.observe_gates(now);
+        self.apply_changes(now, &changes);
+        for index in closed {
+            self.stop_tracking(index);
+        }
+        !changes.is_empty()
+    }
+
+    /// Reads the gates, and returns the indexes of the groups whose gate has just closed.
+    fn observe_gates(&mut self, now: Nanos) -> Vec<usize> {
         let mut closed = Vec::new();
         for (index, group) in self.groups.iter_mut().enumerate() {
             let (epoch, role) = self.agent.gate(group.config.slot);
@@ -276,38 +307,51 @@ impl<A: Agent> Engine<A> {
                 _ => {}
             }
             group.epoch = epoch;
-            for vip in group.config.vips.iter().filter(|_| before != role) {
+            if before == role {
+                continue;
+            }
+            for vip in &group.config.vips {
                 if let Some(local) = self.tracker.get_mut(*vip) {
                     local.is_partial = group.is_draining() && (local.is_partial || before == GateRole::Closed);
                 }
             }
         }
+        closed
+    }
+
+    /// Updates the tables. A connection that ends while its client cannot be told stays in them.
+    fn apply_changes(&mut self, now: Nanos, changes: &[(Connection, Change)]) {
         let holds_lease = self.agent.holds_lease();
-        for &(connection, change) in &changes {
+        for &(connection, change) in changes {
             let Some(group) = self.group_of.get(&connection.vip).map(|index| &mut self.groups[*index]) else {
                 continue;
             };
             let is_cut_off = group.role == GateRole::Closed || !holds_lease || self.offline.contains(&group.config.id);
-            if change != Change::Closed || !is_cut_off {
-                // The client may have reused its port.
-                group.unnotified.get_mut(&connection.vip).map(|table| table.remove(&connection.key));
-                self.tracker.apply(now, connection, change);
-            } else if let Some(endpoint) =
-                self.tracker.get(connection.vip).and_then(|local| local.table().endpoint(&connection.key))
-            {
-                group.unnotified.entry(connection.vip).or_default().insert(connection.key, endpoint, true);
+            if change == Change::Closed && is_cut_off {
+                if let Some(local) = self.tracker.get(connection.vip)
+                    && let Some(endpoint) = local.table().endpoint(&connection.key)
+                {
+                    group.unnotified.entry(connection.vip).or_default().insert(connection.key, endpoint, true);
+                }
+                continue;
             }
-        }
-        for index in closed {
-            self.groups[index].recovered = false;
-            self.groups[index].unnotified.clear();
-            self.queue_batch(index);
-            let group = &self.groups[index];
-            for vip in &group.config.vips {
-                self.replicas.keep_own(self.me, *vip, group.epoch, self.tracker.stop(*vip).unwrap_or_default());
+            // The client may have reused its port.
+            if let Some(table) = group.unnotified.get_mut(&connection.vip) {
+                table.remove(&connection.key);
             }
+            self.tracker.apply(now, connection, change);
         }
-        !changes.is_empty()
+    }
+
+    /// Sends a group's last changes, and keeps its tables in case this node is the next owner.
+    fn stop_tracking(&mut self, index: usize) {
+        self.groups[index].recovered = false;
+        self.groups[index].unnotified.clear();
+        self.queue_batch(index);
+        let group = &self.groups[index];
+        for vip in &group.config.vips {
+            self.replicas.keep_own(self.me, *vip, group.epoch, self.tracker.stop(*vip).unwrap_or_default());
+        }
     }
 
     /// Resets the connections of earlier epochs, and those of this node whose clients do not know that
@@ -316,18 +360,23 @@ impl<A: Agent> Engine<A> {
     /// Connections of a draining node are alive. So are those of a later epoch, which a node sees if
     /// it has lost a group and has yet to learn that.
     fn reset(&mut self, now: Nanos, network: &mut impl Network) -> Option<Nanos> {
-        let holds_lease = self.agent.holds_lease();
-        let mut awaits_lease = false;
+        if !self.agent.holds_lease() {
+            // The gate would block every reset.
+            for group in &mut self.groups {
+                group.recovered = false;
+            }
+            let awaits_lease = self.groups.iter().any(|group| group.reaches_clients(&self.offline));
+            return if awaits_lease { Some(now + LEASE_CHECK_INTERVAL) } else { None };
+        }
         for group in &mut self.groups {
-            let (id, draining) = (&group.config.id, group.tenure().draining);
-            let is_owner = group.is_serving();
-            let has_clients = (is_owner || group.is_draining()) && !self.offline.contains(id);
-            awaits_lease |= has_clients && !holds_lease;
-            if !has_clients || !holds_lease {
+            if !group.reaches_clients(&self.offline) {
                 continue;
             }
+            let id = &group.config.id;
+            let draining = group.tenure().draining;
             for vip in &group.config.vips {
-                let tables = if is_owner {
+                // The owner resets the lost connections of all nodes, and a draining node only its own.
+                let tables = if group.is_serving() {
                     self.replicas.take_earlier(*vip, group.epoch, |node| Some(node) == draining)
                 } else {
                     self.replicas.take_earlier(*vip, Epoch::MAX, |node| node != self.me)
@@ -343,13 +392,13 @@ impl<A: Agent> Engine<A> {
                 self.resetter.add(now, (id, group.epoch), vip, table, true);
             }
         }
-        if holds_lease {
-            self.resetter.run(now, network, &self.tracker).into_iter().for_each(|report| self.agent.report(report));
+        for report in self.resetter.run(now, network, &self.tracker) {
+            self.agent.report(report);
         }
         for group in &mut self.groups {
-            group.recovered = group.is_serving() && holds_lease && !self.resetter.is_sweeping(&group.config.id);
+            group.recovered = group.is_serving() && !self.resetter.is_sweeping(&group.config.id);
         }
-        if holds_lease { self.resetter.next_deadline(now) } else { awaits_lease.then_some(now + LEASE_CHECK_INTERVAL) }
+        self.resetter.next_deadline(now)
     }
 
     /// Queues the changes of a group for its other nodes, and returns whether there were any.

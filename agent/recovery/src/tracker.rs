@@ -99,7 +99,10 @@ impl Tracker {
     }
 
     pub fn next_scan(&self) -> Option<Nanos> {
-        self.scan_at.filter(|_| !self.is_idle()).map(|at| at.max(self.earliest_scan))
+        if self.is_idle() {
+            return None;
+        }
+        self.scan_at.map(|at| at.max(self.earliest_scan))
     }
 
     /// Replaces the tables with the kernel's list. Changes that happen meanwhile are applied

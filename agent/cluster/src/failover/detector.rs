@@ -99,27 +99,45 @@ impl Detector {
                 continue;
             };
             let is_reachable = is_reachable(now, peer, hold_ns);
-            let known = is_reachable && peer.incarnation == on_record.incarnation;
-            let able = known
+            let can_obtain_lease = is_reachable
+                && peer.incarnation == on_record.incarnation
                 && peer.gate_index >= on_record.concluded
                 && !promised_about(id, on_record.concluded, state, reports);
+            let has_unknown_incarnation = is_reachable && peer.incarnation > on_record.incarnation;
+
             let history = self.peers.entry(id).or_default();
             history.seen |= peer.last_seen > self.start;
-            if !is_reachable {
+            if is_reachable {
+                history.record_heartbeat(now, peer);
+            } else {
                 history.reported_at = now;
+                history.was_unreachable = true;
             }
-            // A paused machine can make no progress. Only one pause is excused, so that a hung agent on
-            // a lossy network is still detected.
-            let has_resumed = std::mem::replace(&mut history.was_unreachable, !is_reachable) && is_reachable;
-            if has_resumed && history.resumed_at <= peer.progress_changed_at {
-                history.resumed_at = now;
-            }
-            history.held_lease |= is_reachable && peer.holds_lease;
-            history.lease_possible_since = able.then(|| history.lease_possible_since.unwrap_or(now));
-            history.no_lease_since = (able && !peer.holds_lease).then(|| history.no_lease_since.unwrap_or(now));
-            let unknown = is_reachable && peer.incarnation > on_record.incarnation;
-            history.unknown_incarnation_since = unknown.then(|| history.unknown_incarnation_since.unwrap_or(now));
+            track_since(&mut history.lease_possible_since, can_obtain_lease, now);
+            track_since(&mut history.no_lease_since, can_obtain_lease && !peer.holds_lease, now);
+            track_since(&mut history.unknown_incarnation_since, has_unknown_incarnation, now);
         }
+    }
+}
+
+impl PeerHistory {
+    fn record_heartbeat(&mut self, now: Nanos, peer: &PeerView) {
+        // A paused machine can make no progress. Only one pause is excused, so that a hung agent on
+        // a lossy network is still detected.
+        if self.was_unreachable && self.resumed_at <= peer.progress_changed_at {
+            self.resumed_at = now;
+        }
+        self.was_unreachable = false;
+        self.held_lease |= peer.holds_lease;
+    }
+}
+
+/// Keeps the time since which a condition has been true without interruption.
+pub(crate) fn track_since(since: &mut Option<Nanos>, is_true: bool, now: Nanos) {
+    if !is_true {
+        *since = None;
+    } else if since.is_none() {
+        *since = Some(now);
     }
 }
 

@@ -66,8 +66,14 @@ fn presence(ctx: &Context<'_>, id: &GroupId, group: &GroupState, node: VoterId) 
 /// segments back, because the leader usually changes just after a failover.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GraceTimer {
-    /// The epoch, and since when the draining node has not been serving in it.
-    absent: Option<(Epoch, Nanos)>,
+    absence: Option<Absence>,
+}
+
+/// Since when the draining node has not been serving in an epoch.
+#[derive(Clone, Copy, Debug)]
+struct Absence {
+    epoch: Epoch,
+    since: Nanos,
 }
 
 impl GraceTimer {
@@ -80,7 +86,8 @@ impl GraceTimer {
         owned: Option<&GroupState>,
         out: &mut StepOutput<'_>,
     ) -> Option<Entry> {
-        let absent = self.absent.take();
+        // Every early return restarts the timer.
+        let earlier = self.absence.take();
         let group = owned?;
         let node = group.draining()?;
         if !ctx.holds_lease(ctx.me()) {
@@ -93,18 +100,16 @@ impl GraceTimer {
             Presence::Away => ctx.settings.connection_grace(id),
             Presence::Gone => 0,
         };
-        let since = match absent {
-            Some((epoch, since)) if epoch == group.epoch => since,
+        let since = match earlier {
+            Some(absence) if absence.epoch == group.epoch => absence.since,
+            _ if ctx.is_reachable(node) => ctx.now,
             // The detection is part of the absence, but a long lease must not use the grace period up.
-            _ => ctx.now.saturating_sub(if ctx.is_reachable(node) { 0 } else { ctx.hold_ns().min(timeout / 10) }),
+            _ => ctx.now.saturating_sub(ctx.hold_ns().min(timeout / 10)),
         };
-        self.absent = Some((group.epoch, since));
-        out.wake_at(since + timeout);
-        (ctx.now >= since + timeout).then(|| Entry::Drained {
-            group: id.clone(),
-            epoch: group.epoch,
-            node,
-            summary: None,
-        })
+        self.absence = Some(Absence { epoch: group.epoch, since });
+        if !out.wait_until(since + timeout) {
+            return None;
+        }
+        Some(Entry::Drained { group: id.clone(), epoch: group.epoch, node, summary: None })
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     command::{ClusterEvent, Command},
-    ids::{Role, VoterId},
+    ids::Role,
     step::{context::Context, output::StepOutput},
     transition::Transitions,
 };
@@ -21,28 +21,47 @@ impl LivenessTracker {
     /// the local lease is regained. Neighbors may have stale cache entries from the time in
     /// between.
     pub(crate) fn step(&mut self, ctx: &Context<'_>, running: &Transitions, out: &mut StepOutput<'_>) {
-        let unreachable = ctx.unreachable_mask();
-        let changed = |mask: u16| ctx.others().filter(move |v| mask & v.bit() != 0);
-        changed(unreachable & !self.unreachable).for_each(|v| out.record(ClusterEvent::Unreachable(v)));
-        let returned: Vec<VoterId> = changed(self.unreachable & !unreachable).collect();
-        self.unreachable = unreachable;
-        returned.iter().for_each(|v| out.record(ClusterEvent::Reachable(*v)));
-
-        let lease_expired = ctx.view.lease_end <= ctx.now;
+        let node_has_returned = self.observe_peers(ctx, out);
         let serves = running.running().next().is_some();
-        if serves {
-            out.wake_at_expiry(ctx.view.lease_end);
-            if lease_expired && !self.lease_expired {
-                out.record(ClusterEvent::LeaseExpired);
-            }
-        }
-        let regained = self.lease_expired && !lease_expired;
-        self.lease_expired = lease_expired && (serves || self.lease_expired);
-        let is_node = |v: &VoterId| ctx.settings.voters.contains(&(*v, Role::Node));
-        if regained || returned.iter().any(is_node) {
+        let lease_is_regained = self.observe_lease(ctx, serves, out);
+        if node_has_returned || lease_is_regained {
             for group in running.running() {
                 out.push(Command::Announce { group: group.clone() });
             }
         }
+    }
+
+    /// Returns whether a node, as opposed to an arbiter, has become reachable again.
+    fn observe_peers(&mut self, ctx: &Context<'_>, out: &mut StepOutput<'_>) -> bool {
+        let unreachable = ctx.unreachable_mask();
+        let lost = unreachable & !self.unreachable;
+        let returned = self.unreachable & !unreachable;
+        self.unreachable = unreachable;
+        for peer in ctx.others().filter(|peer| lost & peer.bit() != 0) {
+            out.record(ClusterEvent::Unreachable(peer));
+        }
+        let mut node_has_returned = false;
+        for peer in ctx.others().filter(|peer| returned & peer.bit() != 0) {
+            out.record(ClusterEvent::Reachable(peer));
+            node_has_returned |= ctx.settings.voters.contains(&(peer, Role::Node));
+        }
+        node_has_returned
+    }
+
+    /// Returns whether a lease that expired while this node was serving is valid again.
+    fn observe_lease(&mut self, ctx: &Context<'_>, serves: bool, out: &mut StepOutput<'_>) -> bool {
+        if serves {
+            out.wake_at_expiry(ctx.view.lease_end);
+        }
+        let had_expired = self.lease_expired;
+        if ctx.now < ctx.view.lease_end {
+            self.lease_expired = false;
+            return had_expired;
+        }
+        if serves && !had_expired {
+            self.lease_expired = true;
+            out.record(ClusterEvent::LeaseExpired);
+        }
+        false
     }
 }

@@ -112,20 +112,16 @@ impl Promises {
             self.requested.clear();
             return;
         }
-        let matching = |node: &VoterId, requested: &RequestedPromise| concluded(node) == Some(requested.last);
-        let due: Vec<VoterId> = self.requested.iter().filter(|(n, a)| matching(n, a)).map(|(n, _)| *n).collect();
-        for node in due {
-            let Some(requested) = self.requested.remove(&node) else {
-                continue;
-            };
-            if node == ctx.me() {
-                continue;
+        for (node, requested) in std::mem::take(&mut self.requested) {
+            let Some(last) = concluded(&node) else { continue };
+            if requested.last > last {
+                // The leader knows a conclusion that this member has yet to apply.
+                self.requested.insert(node, requested);
+            } else if requested.last == last && node != ctx.me() {
+                let fresh = ActivePromise { last, by: BTreeSet::new(), hold_end_at_request: hold_end(ctx, node) };
+                self.active.entry(node).or_insert(fresh).by.extend(requested.by);
             }
-            let hold_end_at_request = hold_end(ctx, node);
-            let fresh = ActivePromise { last: requested.last, by: BTreeSet::new(), hold_end_at_request };
-            self.active.entry(node).or_insert(fresh).by.extend(requested.by);
         }
-        self.requested.retain(|node, requested| concluded(node).is_some_and(|c| requested.last > c));
     }
 
     /// Returns the floor that should be in force for `node`.

@@ -41,6 +41,7 @@ pub(crate) struct Rounds {
 
 #[derive(Clone, Debug)]
 struct Round {
+    /// The index of the previous conclusion about the node, which identifies the round.
     last: Index,
     cause: Cause,
     began: Nanos,
@@ -116,9 +117,7 @@ impl Rounds {
                 continue;
             }
             let since = *self.orphaned_promises.entry(node).or_insert(ctx.now);
-            let at = since + ctx.hold_ns();
-            out.wake_at(at);
-            if ctx.now >= at && is_healthy(ctx, node) {
+            if out.wait_until(since + ctx.hold_ns()) && is_healthy(ctx, node) {
                 conclude_alive(ctx, node, out);
             }
         }
@@ -134,9 +133,8 @@ impl Round {
             }
             return;
         }
-        let timeout_ends = self.began + TIMEOUT_HOLDS * ctx.hold_ns();
-        out.wake_at(timeout_ends);
-        if !owns || (ctx.now >= timeout_ends && is_healthy(ctx, node)) {
+        let has_timed_out = out.wait_until(self.began + TIMEOUT_HOLDS * ctx.hold_ns());
+        if !owns || (has_timed_out && is_healthy(ctx, node)) {
             conclude_alive(ctx, node, out);
             return;
         }
@@ -162,8 +160,11 @@ impl Round {
         let mut given: BTreeMap<GroupId, VoterId> = BTreeMap::new();
         for step in plan.steps.into_iter().filter(|s| s.from.is_none()) {
             // A group that has to wait gets no owner here. `LeaderDuties` assigns it later.
-            let here = |w: &Wait| matches!(w, Wait::Partner(p) if given.get(p) == step.to.as_ref());
-            if let Some(to) = step.to.filter(|_| step.waits.iter().all(here)) {
+            let is_satisfied =
+                |wait: &Wait| matches!(wait, Wait::Partner(partner) if given.get(partner) == step.to.as_ref());
+            if let Some(to) = step.to
+                && step.waits.iter().all(is_satisfied)
+            {
                 given.insert(step.group, to);
             }
         }
@@ -196,12 +197,8 @@ fn failure_cause(ctx: &Context<'_>, node: VoterId, out: &mut StepOutput<'_>) -> 
     if !ctx.is_reachable(node) {
         return None;
     }
-    let due = |at: Nanos, out: &mut StepOutput<'_>| {
-        out.wake_at(at);
-        ctx.now >= at
-    };
     if let Some(at) = ctx.hung_at(node)
-        && due(at, out)
+        && out.wait_until(at)
     {
         return Some(Cause::Hung);
     }
@@ -209,12 +206,12 @@ fn failure_cause(ctx: &Context<'_>, node: VoterId, out: &mut StepOutput<'_>) -> 
         return Some(Cause::Hung);
     }
     if let Some(at) = no_lease_at(ctx, node)
-        && due(at, out)
+        && out.wait_until(at)
     {
         return Some(Cause::NoLease);
     }
     if let Some(since) = history.unknown_incarnation_since
-        && due(since + ctx.settings.timing.hang_timeout_ns, out)
+        && out.wait_until(since + ctx.settings.timing.hang_timeout_ns)
     {
         return Some(Cause::Restart);
     }
@@ -242,9 +239,12 @@ fn is_takeover_blocked_by_disk(ctx: &Context<'_>, node: VoterId) -> bool {
 pub(crate) fn no_lease_at(ctx: &Context<'_>, node: VoterId) -> Option<Nanos> {
     let history = ctx.detector.history(node);
     let lease_ns = ctx.settings.timing.lease_ns;
-    let reported = ctx.deadline(history.no_lease_since?, (lease_ns / 2).max(2 * ctx.interval_ns()));
-    let able = history.lease_possible_since? + if history.held_lease { 0 } else { lease_ns };
-    Some(reported.max(able).max(history.concluded_at + lease_ns + 2 * ctx.interval_ns()))
+    let two_heartbeats = 2 * ctx.interval_ns();
+    let reported_long_enough = ctx.deadline(history.no_lease_since?, (lease_ns / 2).max(two_heartbeats));
+    let time_to_obtain = if history.held_lease { 0 } else { lease_ns };
+    let could_have_obtained = history.lease_possible_since? + time_to_obtain;
+    let recovered_from_last_round = history.concluded_at + lease_ns + two_heartbeats;
+    Some(reported_long_enough.max(could_have_obtained).max(recovered_from_last_round))
 }
 
 /// Whether there is no reason for a round about `node`, as far as that is visible while floors are

@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use crate::{
     backoff::Backoff,
     command::{ClusterEvent, Command},
-    failover::rounds,
+    failover::{detector::track_since, rounds},
     ids::{Incarnation, Index, MILLISECOND, Nanos, Role, VoterId},
     pair::ThirdVote,
     step::{context::Context, output::StepOutput},
@@ -34,21 +34,35 @@ pub(crate) struct Election {
     vacant_since: Option<Nanos>,
     /// Since when the leader's own heartbeats have denied its leadership.
     denied_since: Option<Nanos>,
-    /// The leader and the term that Raft reports, and since when.
-    known_leader: (Option<VoterId>, u64, Nanos),
+    known_leader: KnownLeader,
+    /// The number of campaigns since `vacant_since`.
     attempts: u32,
-    next_attempt: Nanos,
-    /// The term and the time of this machine's last campaign.
-    campaign_term: u64,
-    campaigned_at: Nanos,
-    /// Whether other voters already knew a later term at the last campaign. Such a campaign only
-    /// teaches Raft that term.
-    term_was_behind: bool,
-    /// The newest term that any reachable voter knows, and when it was first seen.
-    term: (u64, Nanos),
+    last_campaign: Campaign,
+    /// The newest term that any reachable voter knows.
+    newest_term: u64,
+    newest_term_since: Nanos,
     /// The sum of the incarnations in the voters' reports. It changes when a restarted voter is
     /// connected again.
     incarnation_sum: Incarnation,
+}
+
+/// The leader and the term that Raft reports, and since when.
+#[derive(Clone, Copy, Debug, Default)]
+struct KnownLeader {
+    leader: Option<VoterId>,
+    term: u64,
+    since: Nanos,
+}
+
+/// An attempt of this machine to become the leader.
+#[derive(Clone, Copy, Debug, Default)]
+struct Campaign {
+    term: u64,
+    began: Nanos,
+    /// The end of the backoff that follows it.
+    retry_at: Nanos,
+    /// Whether other voters already knew a later term. Such a campaign only teaches Raft that term.
+    term_was_behind: bool,
 }
 
 /// How suitable a voter is as the leader, with the best first.
@@ -65,67 +79,81 @@ impl Election {
     /// Starts an election if there is no working leader and it is this machine's turn, but not
     /// before `not_before`.
     pub(crate) fn step(&mut self, ctx: &Context<'_>, leaving: bool, not_before: Nanos, out: &mut StepOutput<'_>) {
-        let raft = ctx.view.raft;
-        if (self.known_leader.0, self.known_leader.1) != (raft.leader, raft.term) {
-            self.known_leader = (raft.leader, raft.term, ctx.now);
-        }
-        let term = ctx.newest_term();
-        if term != self.term.0 {
-            self.term = (term, ctx.now);
-        }
-        let starts = ctx.reports.values().fold(0, |sum: Incarnation, r| sum.wrapping_add(r.incarnation));
-        let restarted = std::mem::replace(&mut self.incarnation_sum, starts) != starts;
-        let follows = follows_partner(ctx) || ctx.waits_for_tie_breaker(ctx.me());
-        if follows || !self.is_vacant(ctx, out) || ctx.reachable_voters() < ctx.majority() {
+        self.observe(ctx);
+        let must_follow = follows_partner(ctx) || ctx.waits_for_tie_breaker(ctx.me());
+        if must_follow || !self.is_vacant(ctx, out) || ctx.reachable_voters() < ctx.majority() {
             self.vacant_since = None;
             self.attempts = 0;
-            self.term_was_behind = false;
+            self.last_campaign.term_was_behind = false;
             return;
         }
-        if restarted {
-            // The previous attempts may have failed only for lack of that voter, whose restart
-            // helper sent heartbeats but could not vote.
-            (self.vacant_since, self.attempts) = (None, 0);
+        let vacant_since = *self.vacant_since.get_or_insert(ctx.now);
+        let turn = if self.attempts == 0 {
+            vacant_since + rank(ctx, leaving) * rank_delay(ctx)
+        } else {
+            self.next_attempt(ctx)
+        };
+        if out.wait_until(turn.max(not_before)) {
+            self.campaign(ctx, out);
         }
-        let since = *self.vacant_since.get_or_insert(ctx.now);
-        let step = STEP_MIN.max(ctx.interval_ns());
-        let turn = since + rank(ctx, leaving) * step;
-        let at = if self.attempts == 0 {
-            turn
-        } else if self.term_was_behind && raft.term > self.campaign_term {
+    }
+
+    /// Records changes of the leader and the term, and restarts of other voters.
+    fn observe(&mut self, ctx: &Context<'_>) {
+        let raft = ctx.view.raft;
+        if self.known_leader.leader != raft.leader || self.known_leader.term != raft.term {
+            self.known_leader = KnownLeader { leader: raft.leader, term: raft.term, since: ctx.now };
+        }
+        let newest_term = ctx.newest_term();
+        if newest_term != self.newest_term {
+            self.newest_term = newest_term;
+            self.newest_term_since = ctx.now;
+        }
+        let incarnation_sum = ctx.reports.values().map(|report| report.incarnation).fold(0, Incarnation::wrapping_add);
+        if incarnation_sum != self.incarnation_sum {
+            // A voter has restarted. The previous attempts may have failed only because its restart
+            // helper sent heartbeats but could not vote.
+            self.incarnation_sum = incarnation_sum;
+            self.vacant_since = None;
+            self.attempts = 0;
+        }
+    }
+
+    /// Returns when to follow up on a campaign that has produced no leader.
+    fn next_attempt(&self, ctx: &Context<'_>) -> Nanos {
+        let last = self.last_campaign;
+        let own_term = ctx.view.raft.term;
+        if last.term_was_behind && own_term > last.term {
             // Raft now knows the newest term, so this campaign can succeed.
-            ctx.now
-        } else if self.term.0 > self.campaign_term && raft.term >= self.campaign_term {
+            return ctx.now;
+        }
+        if self.newest_term > last.term && own_term >= last.term {
             // The campaign seems to have been rejected only for its old term. With too short a log,
             // Raft would not have campaigned at all. Retry early, or candidates whose logs are too
             // short to win could keep their term ahead of all others forever.
             //
             // A rival gets time to win first. The shortest wait rotates with the term, because two
             // of four voters with short logs could otherwise take turns in blocking the others.
-            let again = self.term.1.max(self.campaigned_at) + (2 + rotating_rank(ctx, self.term.0)) * step;
-            again.min(self.next_attempt)
-        } else {
-            self.next_attempt
-        };
-        let at = at.max(not_before);
-        if ctx.now < at {
-            out.wake_at(at);
-            return;
+            let wait = (2 + rotating_rank(ctx, self.newest_term)) * rank_delay(ctx);
+            let early_retry = self.newest_term_since.max(last.began) + wait;
+            return early_retry.min(last.retry_at);
         }
+        last.retry_at
+    }
+
+    fn campaign(&mut self, ctx: &Context<'_>, out: &mut StepOutput<'_>) {
         out.record(ClusterEvent::ElectionStarted);
         out.push(Command::Elect);
-        let backoff = Backoff { first: BACKOFF_MIN.max(3 * step), longest: BACKOFF_MAX }.nth(self.attempts.min(5));
+        let term = ctx.view.raft.term + 1;
+        self.last_campaign = Campaign {
+            term,
+            began: ctx.now,
+            retry_at: ctx.now + retry_delay(ctx, self.attempts),
+            // This allows an immediate retry, so it is never set twice in a row.
+            term_was_behind: !self.last_campaign.term_was_behind && self.newest_term > term,
+        };
         self.attempts = self.attempts.saturating_add(1);
-        self.campaign_term = raft.term + 1;
-        self.campaigned_at = ctx.now;
-        self.term_was_behind = !self.term_was_behind && self.term.0 > self.campaign_term;
-        // Jitter keeps candidates from colliding repeatedly, and from always campaigning in the
-        // same order. If the two with the shorter logs always raised the term first, the one that
-        // could win never would.
-        let number = (u64::from(ctx.me().0) << 32) | u64::from(self.attempts);
-        let jitter = (number.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) % backoff;
-        self.next_attempt = ctx.now + backoff / 2 + jitter + u64::from(ctx.me().0) * step;
-        out.wake_at(self.next_attempt);
+        out.wake_at(self.last_campaign.retry_at);
     }
 
     /// Whether there is no leader, or the leader that Raft reports is not working.
@@ -147,9 +175,7 @@ impl Election {
         }
         // A majority has just elected this leader, and what is known about it may be older. It gets
         // a grace period of one hold.
-        let proven = self.known_leader.2 + ctx.hold_ns();
-        if ctx.now < proven {
-            out.wake_at(proven);
+        if !out.wait_until(self.known_leader.since + ctx.hold_ns()) {
             return false;
         }
         // There is a leader in a later term, of which Raft will learn shortly.
@@ -157,19 +183,39 @@ impl Election {
         if ctx.others().filter(later).any(|v| claims_leadership(ctx, v)) {
             return false;
         }
-        let denied = ctx
-            .peer(leader)
-            .is_some_and(|p| ctx.is_reachable(leader) && p.leader != Some(leader) && p.term >= ctx.view.raft.term);
-        self.denied_since = denied.then(|| self.denied_since.unwrap_or(ctx.now));
-        if let Some(since) = self.denied_since {
-            let at = since + DENIAL_INTERVALS * ctx.interval_ns();
-            out.wake_at(at);
-            if ctx.now >= at {
-                return true;
-            }
+        track_since(&mut self.denied_since, denies_leadership(ctx, leader), ctx.now);
+        if let Some(since) = self.denied_since
+            && out.wait_until(since + DENIAL_INTERVALS * ctx.interval_ns())
+        {
+            return true;
         }
         has_leader_failed(ctx, leader, out)
     }
+}
+
+/// Returns the time between the turns of two ranks.
+fn rank_delay(ctx: &Context<'_>) -> Nanos {
+    STEP_MIN.max(ctx.interval_ns())
+}
+
+/// Returns the backoff after a campaign.
+///
+/// Jitter keeps candidates from colliding repeatedly, and from always campaigning in the same
+/// order. If the two with the shorter logs always raised the term first, the one that could win
+/// never would.
+fn retry_delay(ctx: &Context<'_>, earlier_attempts: u32) -> Nanos {
+    let first = BACKOFF_MIN.max(3 * rank_delay(ctx));
+    let backoff = Backoff { first, longest: BACKOFF_MAX }.nth(earlier_attempts.min(5));
+    let id = u64::from(ctx.me().0);
+    let seed = (id << 32) | u64::from(earlier_attempts.saturating_add(1));
+    let jitter = (seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) % backoff;
+    backoff / 2 + jitter + id * rank_delay(ctx)
+}
+
+/// Whether the current heartbeats of `leader` name another leader or none.
+fn denies_leadership(ctx: &Context<'_>, leader: VoterId) -> bool {
+    let Some(peer) = ctx.peer(leader) else { return false };
+    ctx.is_reachable(leader) && peer.leader != Some(leader) && peer.term >= ctx.view.raft.term
 }
 
 /// Whether this node leaves the leadership to the other node of its pair, which runs alone. A
@@ -177,9 +223,10 @@ impl Election {
 /// log.
 fn follows_partner(ctx: &Context<'_>) -> bool {
     let tie_breaker = &ctx.view.tie_breaker;
-    let Some(partner) = tie_breaker.alone.filter(|alone| !tie_breaker.mine && *alone != ctx.me()) else {
+    let Some(partner) = tie_breaker.alone else { return false };
+    if tie_breaker.mine || partner == ctx.me() {
         return false;
-    };
+    }
     // In the joint phase, the partner needs another machine's vote. It may get none if it has lost
     // its last entries in a power failure after it had replicated them.
     let is_behind = ctx.peer(partner).is_some_and(|peer| peer.log_index < ctx.view.raft.log_index);
@@ -189,21 +236,25 @@ fn follows_partner(ctx: &Context<'_>) -> bool {
 /// Whether the leader is unreachable for a majority, is hung, or has no lease. A leader without a
 /// lease receives nothing, so it cannot commit anything.
 fn has_leader_failed(ctx: &Context<'_>, leader: VoterId, out: &mut StepOutput<'_>) -> bool {
-    let due = |at: Nanos, out: &mut StepOutput<'_>| {
-        out.wake_at(at);
-        ctx.now >= at
-    };
     let heartbeat_timeout_at = ctx.heartbeat_timeout_at(leader);
     out.wake_at_expiry(heartbeat_timeout_at);
     if ctx.now >= heartbeat_timeout_at {
         // If only this machine's link to the leader is broken, an election would only disturb the
         // others.
-        return 1 + ctx.others().filter(|v| *v != leader && ctx.votes(*v) && has_lost_leader(ctx, *v, leader)).count()
-            >= ctx.majority();
+        let agreeing = ctx.others().filter(|v| *v != leader && ctx.votes(*v) && has_lost_leader(ctx, *v, leader));
+        return 1 + agreeing.count() >= ctx.majority();
     }
-    let hung = ctx.hung_at(leader).is_some_and(|at| due(at, out));
-    let lease = ctx.detector.history(leader).held_lease;
-    hung || (lease && rounds::no_lease_at(ctx, leader).is_some_and(|at| due(at, out)))
+    if let Some(at) = ctx.hung_at(leader)
+        && out.wait_until(at)
+    {
+        return true;
+    }
+    if ctx.detector.history(leader).held_lease
+        && let Some(at) = rounds::no_lease_at(ctx, leader)
+    {
+        return out.wait_until(at);
+    }
+    false
 }
 
 /// Whether `voter` reports `leader` as unreachable, or does not consider it the leader.
@@ -221,11 +272,8 @@ fn claims_leadership(ctx: &Context<'_>, voter: VoterId) -> bool {
 
 /// Returns this machine's turn after a term that no candidate won, counted from 0.
 fn rotating_rank(ctx: &Context<'_>, term: u64) -> u64 {
-    let (all, before) = ctx
-        .settings
-        .voters
-        .iter()
-        .fold((0, 0), |(all, before), (voter, _)| (all + 1, before + u64::from(*voter < ctx.me())));
+    let all = ctx.settings.voters.len() as u64;
+    let before = ctx.settings.voters.iter().filter(|(voter, _)| *voter < ctx.me()).count() as u64;
     (before + term) % all.max(1)
 }
 

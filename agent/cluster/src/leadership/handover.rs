@@ -33,8 +33,7 @@ const CAMPAIGN_INTERVAL_MIN: Nanos = 20 * MILLISECOND;
 /// The state of a handover, as the old leader or as the successor.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Handover {
-    better: Option<(VoterId, Nanos)>,
-    aside: Option<SteppedAside>,
+    phase: Phase,
     /// When this machine last resumed because no successor was elected.
     resumed_at: Option<Nanos>,
     /// Until this time, a leader that has stepped aside does not campaign. Voters reject the other
@@ -46,12 +45,19 @@ pub(crate) struct Handover {
     campaign_paused_until: Nanos,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct SteppedAside {
-    term: u64,
-    resume_at: Nanos,
+/// How far this machine is in giving up its leadership.
+#[derive(Clone, Copy, Debug, Default)]
+enum Phase {
+    /// This machine is not the leader, or has no reason to hand over.
+    #[default]
+    Idle,
+    /// Another voter is more suitable, and must stay so for a while.
+    Considering { successor: VoterId, since: Nanos },
+    /// The leader has stopped its Raft heartbeats, and waits for its successor's election.
+    SteppedAside { term: u64, resume_at: Nanos },
 }
 
+/// The request of the leader of `term` that this machine succeed it.
 #[derive(Clone, Copy, Debug)]
 struct Succession {
     from: VoterId,
@@ -71,14 +77,9 @@ impl Handover {
     /// Returns the time until which this machine leaves elections to others, even if there is no
     /// leader.
     pub(crate) fn defers_election_until(&self, ctx: &Context<'_>) -> Nanos {
-        let own = ctx.view.raft.log_index;
-        let could_lead = |v: VoterId| {
-            let peer = ctx.peer(v).filter(|_| ctx.votes(v) && ctx.is_reachable(v) && !ctx.is_hung(v));
-            peer.is_some_and(|p| p.log_index >= own)
-        };
         // Raft elects no voter with a shorter log. If no other log is as long as this one, there is
         // no candidate to wait for.
-        let yields = if ctx.others().any(could_lead) { self.yields_until } else { 0 };
+        let yields = if ctx.others().any(|voter| could_lead(ctx, voter)) { self.yields_until } else { 0 };
         yields.max(self.campaign_paused_until)
     }
 
@@ -86,55 +87,62 @@ impl Handover {
     /// suitable and nothing urgent is in progress.
     pub(crate) fn step(&mut self, ctx: &Context<'_>, busy: bool, leaving: bool, out: &mut StepOutput<'_>) {
         self.campaign_if_asked(ctx, out);
-        let raft = ctx.view.raft;
         if !ctx.leads() {
-            self.aside = None;
-            self.better = None;
+            self.phase = Phase::Idle;
             return;
         }
-        if let Some(aside) = self.aside.filter(|a| a.term == raft.term) {
-            out.wake_at(aside.resume_at);
-            if ctx.now >= aside.resume_at {
-                self.aside = None;
+        if let Phase::SteppedAside { term, resume_at } = self.phase
+            && term == ctx.view.raft.term
+        {
+            if out.wait_until(resume_at) {
+                self.phase = Phase::Idle;
                 self.resumed_at = Some(ctx.now);
                 out.push(Command::ResumeLeadership);
             }
             return;
         }
-        self.aside = None;
-        let pause = if ctx.votes(ctx.me()) { RETRY_DELAY } else { NON_VOTER_RETRY_DELAY };
-        let paused_until = self.resumed_at.map_or(0, |at| at + pause);
+        let may_retry = out.wait_until(self.retry_at(ctx));
         // Other voters are in a later term. This leader's next Raft message will depose it, and
         // only then can a voter win whose log is no longer than this leader's. If it stopped
         // sending, it would block them forever.
-        let over = ctx.newest_term() > raft.term;
-        let best = if busy || ctx.now < paused_until || over { None } else { better(ctx, leaving) };
-        out.wake_at(paused_until);
-        let Some(best) = best else {
-            self.better = None;
+        let is_outdated = ctx.newest_term() > ctx.view.raft.term;
+        if busy || !may_retry || is_outdated {
+            self.phase = Phase::Idle;
+            return;
+        }
+        let Some(successor) = best_successor(ctx, leaving) else {
+            self.phase = Phase::Idle;
             return;
         };
-        let since = self.better.filter(|(v, _)| *v == best).map_or(ctx.now, |(_, since)| since);
-        self.better = Some((best, since));
-        let waits = if leaving {
-            0
-        } else if leader_class(ctx, ctx.me()) == LeaderClass::Owner
-            || reachable_voter_count(ctx, best) > reachable_voter_count(ctx, ctx.me())
-        {
-            URGENT_HANDOVER_DELAY
-        } else {
-            HANDOVER_DELAY
+        let since = match self.phase {
+            Phase::Considering { successor: earlier, since } if earlier == successor => since,
+            _ => ctx.now,
         };
-        out.wake_at(since + waits);
-        if ctx.now >= since + waits {
-            self.better = None;
-            self.aside = Some(SteppedAside { term: raft.term, resume_at: ctx.now + RESUME_AFTER });
-            self.yields_until = ctx.now + ctx.hold_ns() + 2 * campaign_interval(ctx);
-            out.wake_at(ctx.now + RESUME_AFTER);
-            out.push(Command::StepAside { to: best });
-            out.push(Command::Send { to: best, message: Message::TakeLeadership { term: raft.term } });
-            out.record(ClusterEvent::SteppedAside(best));
+        if leaving || out.wait_until(since + handover_delay(ctx, successor)) {
+            self.step_aside(ctx, successor, out);
+        } else {
+            self.phase = Phase::Considering { successor, since };
         }
+    }
+
+    /// Returns the end of the pause after a failed handover.
+    fn retry_at(&self, ctx: &Context<'_>) -> Nanos {
+        match self.resumed_at {
+            None => 0,
+            Some(at) if ctx.votes(ctx.me()) => at + RETRY_DELAY,
+            Some(at) => at + NON_VOTER_RETRY_DELAY,
+        }
+    }
+
+    fn step_aside(&mut self, ctx: &Context<'_>, successor: VoterId, out: &mut StepOutput<'_>) {
+        let term = ctx.view.raft.term;
+        let resume_at = ctx.now + RESUME_AFTER;
+        self.phase = Phase::SteppedAside { term, resume_at };
+        self.yields_until = ctx.now + ctx.hold_ns() + 2 * campaign_interval(ctx);
+        out.wake_at(resume_at);
+        out.push(Command::StepAside { to: successor });
+        out.push(Command::Send { to: successor, message: Message::TakeLeadership { term } });
+        out.record(ClusterEvent::SteppedAside(successor));
     }
 
     fn campaign_if_asked(&mut self, ctx: &Context<'_>, out: &mut StepOutput<'_>) {
@@ -185,15 +193,25 @@ fn reachable_voter_count(ctx: &Context<'_>, voter: VoterId) -> usize {
     unreachable.map_or(0, |mask| ctx.state.voters.keys().filter(|v| mask & v.bit() == 0).count())
 }
 
-/// Returns a more suitable leader that is healthy and has the whole log.
-fn better(ctx: &Context<'_>, leaving: bool) -> Option<VoterId> {
-    let key = |v: VoterId| (std::cmp::Reverse(reachable_voter_count(ctx, v)), leader_class(ctx, v));
-    let own = (std::cmp::Reverse(reachable_voter_count(ctx, ctx.me())), leader_class(ctx, ctx.me()));
-    let able = |v: &VoterId| {
-        let current = ctx.report(*v).is_some_and(|r| r.ready && r.same_configuration);
-        let caught_up = ctx.peer(*v).is_some_and(|p| p.log_index >= ctx.view.raft.log_index);
-        current && caught_up && ctx.is_reachable(*v) && !ctx.is_hung(*v)
-    };
-    let candidates = ctx.others().filter(|v| ctx.votes(*v)).filter(able).filter(|v| leaving || key(*v) < own);
-    candidates.min_by_key(|v| (key(*v), *v))
+/// Returns for how long a successor must be the best one before the leader steps aside.
+fn handover_delay(ctx: &Context<'_>, successor: VoterId) -> Nanos {
+    let is_owner = leader_class(ctx, ctx.me()) == LeaderClass::Owner;
+    let reaches_fewer = reachable_voter_count(ctx, ctx.me()) < reachable_voter_count(ctx, successor);
+    if is_owner || reaches_fewer { URGENT_HANDOVER_DELAY } else { HANDOVER_DELAY }
+}
+
+/// Whether another voter is working and has all of this machine's log.
+fn could_lead(ctx: &Context<'_>, voter: VoterId) -> bool {
+    let Some(peer) = ctx.peer(voter) else { return false };
+    ctx.votes(voter) && ctx.is_reachable(voter) && !ctx.is_hung(voter) && peer.log_index >= ctx.view.raft.log_index
+}
+
+/// Returns the most suitable other voter. It must be better than this leader, unless that is leaving.
+fn best_successor(ctx: &Context<'_>, leaving: bool) -> Option<VoterId> {
+    // The lowest rank is the best: the most reachable voters, and then the best class.
+    let rank = |voter| (std::cmp::Reverse(reachable_voter_count(ctx, voter)), leader_class(ctx, voter));
+    let is_ready = |voter| ctx.report(voter).is_some_and(|report| report.ready && report.same_configuration);
+    let candidates = ctx.others().filter(|&voter| could_lead(ctx, voter) && is_ready(voter));
+    let best = candidates.min_by_key(|&voter| (rank(voter), voter))?;
+    if leaving || rank(best) < rank(ctx.me()) { Some(best) } else { None }
 }

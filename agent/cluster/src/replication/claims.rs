@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{EXTERNAL, ReplicaSet, ReplicationEntry};
+use super::{EXTERNAL, ReplicationEntry};
 use crate::{
     entry::{Entry, Tenure},
     ids::{Epoch, GroupId, Nanos, Role, VoterId},
@@ -27,31 +27,40 @@ impl ClaimWatch {
         out: &mut StepOutput<'_>,
     ) -> Option<Entry> {
         let claimed_since = std::mem::take(&mut self.0);
-        let (epoch, me) = (running?, ctx.me());
-        let overlap = ctx.settings.group(id)?.claim_overlap.filter(|_| is_supported(ctx))?;
+        let epoch = running?;
+        let overlap = ctx.settings.group(id)?.claim_overlap?;
+        if !is_supported(ctx) {
+            return None;
+        }
+        let me = ctx.me();
         let known = ctx.state.replica_set(id, EXTERNAL);
         let mut set = known.cloned().unwrap_or_default();
-        if let Some(replaced) = set.primary.replace(me).filter(|node| *node != me) {
+        if let Some(replaced) = set.primary
+            && replaced != me
+        {
             set.former.insert(replaced);
             set.current.remove(&replaced);
         }
+        set.primary = Some(me);
+        set.approved = None;
         for node in nodes(ctx, id) {
             let claim = claim(ctx, id, node);
-            if node == me || claim == Some(false) || !set.former.contains(&node) {
+            if node == me || claim == Claim::Replica || !set.former.contains(&node) {
                 set.current.insert(node);
-            } else if claim == Some(true) {
+            } else if claim == Claim::Primary {
                 // In a switchover, the check here may need this long to notice the demotion.
                 let since = claimed_since.get(&node).copied().unwrap_or(ctx.now);
                 self.0.insert(node, since);
-                out.wake_at(since + overlap);
-                if ctx.now >= since + overlap {
+                if out.wait_until(since + overlap) {
                     set.current.remove(&node);
                 }
             }
         }
-        let set = ReplicaSet { approved: None, ..set };
+        if known == Some(&set) {
+            return None;
+        }
         let by = Tenure { node: me, incarnation: ctx.incarnation(), epoch };
-        (known != Some(&set)).then(|| Entry::Replication {
+        Some(Entry::Replication {
             group: id.clone(),
             what: ReplicationEntry::Write { by, resource: EXTERNAL.to_owned(), set: Box::new(set) },
         })
@@ -68,7 +77,10 @@ pub(crate) fn is_supported(ctx: &Context<'_>) -> bool {
 /// Returns the nodes that claim to be the group's primary.
 pub(crate) fn claimants(ctx: &Context<'_>, id: &GroupId) -> Vec<VoterId> {
     let follows_primary = ctx.settings.group(id).is_some_and(|group| group.claim_overlap.is_some());
-    nodes(ctx, id).filter(|node| follows_primary && claim(ctx, id, *node) == Some(true)).collect()
+    if !follows_primary {
+        return Vec::new();
+    }
+    nodes(ctx, id).filter(|node| claim(ctx, id, *node) == Claim::Primary).collect()
 }
 
 fn nodes<'a>(ctx: &'a Context<'_>, id: &GroupId) -> impl Iterator<Item = VoterId> + use<'a> {
@@ -77,13 +89,23 @@ fn nodes<'a>(ctx: &'a Context<'_>, id: &GroupId) -> impl Iterator<Item = VoterId
     nodes.filter(move |node| group.is_some_and(|group| group.allows(*node)))
 }
 
-/// Returns whether a node's check finds the primary there, or `None` if that is unknown.
-fn claim(ctx: &Context<'_>, id: &GroupId, node: VoterId) -> Option<bool> {
-    let report =
-        ctx.report(node).filter(|report| report.ready && report.same_configuration && ctx.is_reachable(node))?;
+/// What a node's check finds on that node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Claim {
+    Primary,
+    Replica,
+    Unknown,
+}
+
+fn claim(ctx: &Context<'_>, id: &GroupId, node: VoterId) -> Claim {
+    let Some(report) = ctx.report(node) else { return Claim::Unknown };
+    if !report.ready || !report.same_configuration || !ctx.is_reachable(node) {
+        return Claim::Unknown;
+    }
     match report.vetoes.iter().find(|(group, _)| group == id) {
-        Some((_, veto)) => (*veto == Veto::NotPrimary).then_some(false),
+        Some((_, Veto::NotPrimary)) => Claim::Replica,
         // An unmanaged check has no veto, whatever its result.
-        None => ctx.state.unmanaged(id).is_empty().then_some(true),
+        None if ctx.state.unmanaged(id).is_empty() => Claim::Primary,
+        _ => Claim::Unknown,
     }
 }

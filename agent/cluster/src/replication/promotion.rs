@@ -25,31 +25,108 @@ pub fn decide(me: VoterId, own: &Instance, set: &ReplicaSet, peers: &BTreeMap<Vo
     if set.approved == Some(me) {
         return Decision::Promote;
     }
-    let was_primary = |node: VoterId| set.primary == Some(node);
-    let instance = |node: VoterId| if node == me { Some(own) } else { peers.get(&node)?.instance.as_ref() };
-    let is_intact =
-        |node: VoterId| set.primary.is_some() && instance(node).is_some_and(|found| found.is_intact(was_primary(node)));
-    let replicas = || peers.keys().copied().chain([me]).filter(|node| !was_primary(*node));
-
-    // Any replica may have been the only one to confirm a synchronous commit.
-    let is_witness = |node: &VoterId| set.mode == Mode::Synchronous || set.current.contains(node);
-    let replicas_have_all =
-        replicas().any(|node| set.current.contains(&node)) && replicas().filter(is_witness).all(is_intact);
-    let silent = peers.keys().copied().find(|node| instance(*node).is_none());
-    if let Some(node) = silent.filter(|_| !replicas_have_all && !set.primary.is_some_and(is_intact)) {
+    let servers = Servers { me, own, set, peers };
+    let source = servers.confirmed_writes();
+    if source == ConfirmedWrites::Unknown
+        && let Some(node) = servers.first_without_response()
+    {
         return Decision::WaitFor(node);
     }
-
-    let relies_on_replicas = replicas_have_all || !set.primary.is_some_and(is_intact);
-    let ahead = peers.iter().filter_map(|(node, peer)| {
-        let other = peer.instance.as_ref().filter(|other| other.received > own.received)?;
-        let counts = if was_primary(*node) && replicas_have_all {
-            is_intact(*node) && set.current.contains(node) && prefers_primary(set, peer)
-        } else {
+    let mut ahead = Vec::new();
+    for (&node, peer) in peers {
+        let Some(other) = &peer.instance else { continue };
+        if other.received <= own.received {
+            continue;
+        }
+        let is_current = set.current.contains(&node);
+        let is_better = match source {
+            ConfirmedWrites::OnReplicas if servers.was_primary(node) => {
+                is_current && servers.is_intact(node) && prefers_primary(set, peer)
+            }
+            ConfirmedWrites::OnPrimary => is_current,
             // The further writes of an outdated node may be on a branch that was given up.
-            set.current.contains(node) || (relies_on_replicas && other.contains(own))
+            ConfirmedWrites::OnReplicas | ConfirmedWrites::Unknown => is_current || other.contains(own),
         };
-        counts.then_some((set.current.contains(node), other.received, *node))
-    });
-    ahead.max().map_or(Decision::Promote, |(.., node)| Decision::YieldTo(node))
+        if is_better {
+            ahead.push(Candidate { is_current, received: other.received, node });
+        }
+    }
+    match ahead.iter().max() {
+        Some(best) => Decision::YieldTo(best.node),
+        None => Decision::Promote,
+    }
+}
+
+/// Which of the responding servers are certain to have every confirmed write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ConfirmedWrites {
+    /// The replicas have them together, so the previous primary is not needed.
+    OnReplicas,
+    /// Only the previous primary is certain to have them.
+    OnPrimary,
+    /// Any server may have the only copy, so all of them must be compared.
+    Unknown,
+}
+
+/// A node that has more writes than the owner. The fields are in the order of their importance.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    is_current: bool,
+    received: u64,
+    node: VoterId,
+}
+
+/// The servers of a resource on all nodes, including the owner.
+struct Servers<'a> {
+    me: VoterId,
+    own: &'a Instance,
+    set: &'a ReplicaSet,
+    peers: &'a BTreeMap<VoterId, Peer>,
+}
+
+impl Servers<'_> {
+    fn confirmed_writes(&self) -> ConfirmedWrites {
+        let Some(primary) = self.set.primary else { return ConfirmedWrites::Unknown };
+        if self.replicas_have_all_writes() {
+            ConfirmedWrites::OnReplicas
+        } else if self.is_intact(primary) {
+            ConfirmedWrites::OnPrimary
+        } else {
+            ConfirmedWrites::Unknown
+        }
+    }
+
+    fn replicas_have_all_writes(&self) -> bool {
+        let mut has_current_replica = false;
+        for node in self.peers.keys().copied().chain([self.me]) {
+            if self.was_primary(node) {
+                continue;
+            }
+            let is_current = self.set.current.contains(&node);
+            // Any replica may have been the only one to confirm a synchronous commit.
+            let is_needed = is_current || self.set.mode == Mode::Synchronous;
+            if is_needed && !self.is_intact(node) {
+                return false;
+            }
+            has_current_replica |= is_current;
+        }
+        has_current_replica
+    }
+
+    fn was_primary(&self, node: VoterId) -> bool {
+        self.set.primary == Some(node)
+    }
+
+    /// Whether a node's server has responded, and still has everything that it has confirmed.
+    fn is_intact(&self, node: VoterId) -> bool {
+        self.instance(node).is_some_and(|instance| instance.is_intact(self.was_primary(node)))
+    }
+
+    fn first_without_response(&self) -> Option<VoterId> {
+        self.peers.keys().copied().find(|node| self.instance(*node).is_none())
+    }
+
+    fn instance(&self, node: VoterId) -> Option<&Instance> {
+        if node == self.me { Some(self.own) } else { self.peers.get(&node)?.instance.as_ref() }
+    }
 }

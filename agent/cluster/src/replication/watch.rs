@@ -13,11 +13,18 @@ pub struct ReplicaWatch {
     max_lag: Nanos,
     /// When the primary was first seen at each position, oldest first. One sample is older than
     /// every limit.
-    samples: VecDeque<(Nanos, u64)>,
-    /// The last known position of each replica, and since when it has had it.
-    progress: BTreeMap<VoterId, (u64, Nanos)>,
+    samples: VecDeque<Position>,
+    /// The last known position of each replica.
+    progress: BTreeMap<VoterId, Position>,
     /// The primary's position when its commits were first seen to wait for a replica.
     synchronous_from: Option<u64>,
+}
+
+/// A position in the stream of writes, and when a server was first seen there.
+#[derive(Clone, Copy, Debug)]
+struct Position {
+    received: u64,
+    since: Nanos,
 }
 
 /// The result of one round of observations.
@@ -46,43 +53,88 @@ impl ReplicaWatch {
     ) -> Assessment {
         self.sample(now, primary);
         let mut result = Assessment { current: BTreeSet::new(), should_wait: false };
-        for (node, peer) in peers {
-            let replica = peer.instance.as_ref().filter(|replica| !replica.is_primary && primary.contains(replica));
-            let is_listed = listed.contains(node) && (replica.is_some() || peer.instance.is_none());
-            let following = replica.filter(|replica| replica.is_following && replica.is_intact(false));
-            let progress = self.progress.entry(*node).or_insert((0, now));
-            if let Some(replica) = replica.filter(|replica| replica.received != progress.0) {
-                *progress = (replica.received, now);
-            }
-            let (received, since) = *progress;
-            let lag = self.lag(now, received);
-            let is_close =
-                following.is_some_and(|replica| self.lag(now, replica.applied) < self.max_lag.min(STALL_TIMEOUT));
-            let is_current = if primary.mode == Mode::Synchronous {
-                let stays = is_listed && lag.min(now - since) < STALL_TIMEOUT;
-                result.should_wait |= is_close || stays;
-                self.synchronous_from.is_some_and(|from| stays || (is_close && received >= from))
-            } else {
-                let has_caught_up = is_close && self.samples.front().is_some_and(|(_, oldest)| received >= *oldest);
-                has_caught_up || (is_listed && lag < self.max_lag)
+        for (&node, peer) in peers {
+            let position = self.observe_replica(now, node, peer, primary);
+            let is_close = match &peer.instance {
+                Some(server) if is_replica_of(server, primary) => self.follows_closely(now, server),
+                // The server is another primary or has diverged, so it leaves the set immediately.
+                Some(_) => continue,
+                // A server that does not respond is judged by its last known position.
+                None => false,
             };
-            result.current.extend(is_current.then_some(*node));
+            let stays = listed.contains(&node) && self.keeps_up(now, position, primary.mode);
+            let is_current = if primary.mode == Mode::Synchronous {
+                result.should_wait |= is_close || stays;
+                match self.synchronous_from {
+                    Some(from) => stays || (is_close && position.received >= from),
+                    // Commits do not wait yet, so any replica may lack a confirmed write.
+                    None => false,
+                }
+            } else {
+                let has_caught_up = self.samples.front().is_some_and(|oldest| position.received >= oldest.received);
+                stays || (is_close && has_caught_up)
+            };
+            if is_current {
+                result.current.insert(node);
+            }
         }
         result
     }
 
+    /// Records the primary's position.
     fn sample(&mut self, now: Nanos, primary: &Instance) {
-        self.synchronous_from = primary.waits_for_replica.then(|| self.synchronous_from.unwrap_or(primary.received));
-        if self.samples.back().is_none_or(|(_, last)| *last != primary.received) {
-            self.samples.push_back((now, primary.received));
+        if !primary.waits_for_replica {
+            self.synchronous_from = None;
+        } else if self.synchronous_from.is_none() {
+            self.synchronous_from = Some(primary.received);
         }
-        while self.samples.get(1).is_some_and(|(at, _)| now - at > self.max_lag.max(STALL_TIMEOUT)) {
+        if self.samples.back().map(|last| last.received) != Some(primary.received) {
+            self.samples.push_back(Position { received: primary.received, since: now });
+        }
+        while self.samples.get(1).is_some_and(|second| now - second.since > self.max_lag.max(STALL_TIMEOUT)) {
             self.samples.pop_front();
+        }
+    }
+
+    /// Records a replica's progress, and returns its last known position.
+    fn observe_replica(&mut self, now: Nanos, node: VoterId, peer: &Peer, primary: &Instance) -> Position {
+        let position = self.progress.entry(node).or_insert(Position { received: 0, since: now });
+        if let Some(server) = &peer.instance
+            && is_replica_of(server, primary)
+            && server.received != position.received
+        {
+            *position = Position { received: server.received, since: now };
+        }
+        *position
+    }
+
+    /// Whether a replica is close enough to the primary to enter the set.
+    fn follows_closely(&self, now: Nanos, replica: &Instance) -> bool {
+        replica.is_following
+            && replica.is_intact(false)
+            && self.lag(now, replica.applied) < self.max_lag.min(STALL_TIMEOUT)
+    }
+
+    /// Whether a replica that is in the set may stay there. A synchronous one may lag for as long
+    /// as it makes progress, because the commits wait for it.
+    fn keeps_up(&self, now: Nanos, position: Position, mode: Mode) -> bool {
+        let lag = self.lag(now, position.received);
+        if mode == Mode::Synchronous {
+            lag < STALL_TIMEOUT || now - position.since < STALL_TIMEOUT
+        } else {
+            lag < self.max_lag
         }
     }
 
     /// Returns the age of the oldest write after `position`. Without writes, no replica lags.
     fn lag(&self, now: Nanos, position: u64) -> Nanos {
-        self.samples.iter().find(|(_, sampled)| *sampled > position).map_or(0, |(at, _)| now - at)
+        match self.samples.iter().find(|sample| sample.received > position) {
+            Some(first_missing) => now - first_missing.since,
+            None => 0,
+        }
     }
+}
+
+fn is_replica_of(server: &Instance, primary: &Instance) -> bool {
+    !server.is_primary && primary.contains(server)
 }

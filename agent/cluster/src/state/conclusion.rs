@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Effect, State, admin_flags, storage};
 use crate::{
-    entry::{AbortReason, Verdict},
+    entry::{AbortReason, Cause, Verdict},
     ids::{Epoch, GroupId, Incarnation, Index, VoterId},
     mutations::{Mutation, Mutations},
     refusal::Refusal,
@@ -23,51 +23,66 @@ pub(super) fn apply(
     if concluded != last && !mutations.has(Mutation::SkipPromiseIndexCheck) {
         return Err(Refusal::OtherRound(node));
     }
-    let mut effects = Vec::new();
-    if let Verdict::Lost { moves, cause, grace } = verdict {
-        check_promises(state, node, promised, mutations)?;
-        let moves = check_moves(state, node, moves)?;
-        effects.push(Effect::Concluded { node, lost: true });
-        // The proposer may not have known about an admin flag or an outdated replica. Such a
-        // group is left without an owner.
-        let unassignable: BTreeSet<&GroupId> = moves
-            .iter()
-            .filter(|(id, to)| to.is_some_and(|to| state.check_assignable(id, to).is_err()))
-            .map(|(id, _)| *id)
-            .collect();
-        for (id, to) in moves {
-            let to = to.filter(|_| !unassignable.contains(id));
-            if let Some(epoch) = state.groups.get(id).filter(|g| g.owner == Some(node)).map(|g| g.epoch) {
-                storage::record_unfenced(state, id, node, epoch);
-                if to.is_none() {
-                    admin_flags::wait_for_maintenance(state, id, node);
-                }
-            }
-            let Some(g) = state.groups.get_mut(id) else {
-                continue;
-            };
-            g.movement = None;
-            if g.owner == Some(node) {
-                g.last_owner = grace.contains(id).then_some(node);
-                effects.push(g.hand_over(id, index, to, *cause));
-            } else {
-                effects.push(Effect::Abandoned(id.clone(), node, AbortReason::Unreachable));
-            }
+    let effects = match verdict {
+        Verdict::Alive => vec![Effect::Concluded { node, lost: false }],
+        Verdict::Lost { moves, cause, grace } => {
+            check_promises(state, node, promised, mutations)?;
+            let successors = check_moves(state, node, moves)?;
+            revoke_groups(state, index, node, successors, *cause, grace)
         }
-        for (id, g) in &mut state.groups {
-            if grace.contains(id) {
-                g.grace = g.drain.take_if(|draining| *draining == node).or(g.grace);
-            } else if g.forget_flows(node) {
-                effects.push(Effect::Drained(id.clone(), node, None));
-            }
-        }
-    } else {
-        effects.push(Effect::Concluded { node, lost: false });
-    }
-    if let Some(v) = state.voters.get_mut(&node) {
-        v.concluded = index;
+    };
+    if let Some(member) = state.voters.get_mut(&node) {
+        member.concluded = index;
     }
     Ok(effects)
+}
+
+/// Takes all groups, moves and drains from a lost node. It keeps the connections of the groups in
+/// `grace`.
+fn revoke_groups(
+    state: &mut State,
+    index: Index,
+    node: VoterId,
+    mut successors: BTreeMap<&GroupId, Option<VoterId>>,
+    cause: Cause,
+    grace: &[GroupId],
+) -> Vec<Effect> {
+    // The proposer may not have known about an admin flag or an outdated replica. Such a group is
+    // left without an owner.
+    for (id, successor) in &mut successors {
+        if successor.is_some_and(|to| state.check_assignable(id, to).is_err()) {
+            *successor = None;
+        }
+    }
+    let mut effects = vec![Effect::Concluded { node, lost: true }];
+    for (id, successor) in successors {
+        if let Some(group) = state.groups.get(id)
+            && group.owner == Some(node)
+        {
+            let epoch = group.epoch;
+            storage::record_unfenced(state, id, node, epoch);
+            if successor.is_none() {
+                admin_flags::wait_for_maintenance(state, id, node);
+            }
+        }
+        let Some(group) = state.groups.get_mut(id) else { continue };
+        group.movement = None;
+        if group.owner == Some(node) {
+            group.last_owner = if grace.contains(id) { Some(node) } else { None };
+            effects.push(group.hand_over(id, index, successor, cause));
+        } else {
+            // The node was only the target of a move.
+            effects.push(Effect::Abandoned(id.clone(), node, AbortReason::Unreachable));
+        }
+    }
+    for (id, group) in &mut state.groups {
+        if grace.contains(id) {
+            group.convert_drain_to_grace(node);
+        } else if group.forget_flows(node) {
+            effects.push(Effect::Drained(id.clone(), node, None));
+        }
+    }
+    effects
 }
 
 /// Checks that the promises come from a majority of the electorate, are distinct, exclude the

@@ -62,6 +62,14 @@ impl GroupState {
         was_draining
     }
 
+    /// Turns the drain of a node that was lost into a grace period.
+    pub(super) fn convert_drain_to_grace(&mut self, node: VoterId) {
+        if self.drain == Some(node) {
+            self.drain = None;
+            self.grace = Some(node);
+        }
+    }
+
     /// Begins a new epoch with another owner or none.
     ///
     /// This also ends the drain of a planned move. A draining node that regains the group keeps its
@@ -74,9 +82,18 @@ impl GroupState {
         self.cause = cause;
         self.reason = MoveReason::default();
         self.since = index;
-        let drain = self.drain.take().filter(|_| self.last_owner.is_some());
-        let last_owner = self.last_owner.take_if(|_| to.is_some());
-        self.grace = [self.grace, drain, last_owner].into_iter().flatten().find(|node| Some(*node) != to);
+        // The nodes that have kept their connections, with the earliest owner first.
+        let mut survivors = Vec::from_iter(self.grace);
+        if let Some(last_owner) = self.last_owner {
+            survivors.extend(self.drain);
+            // The last owner's grace period begins only once it has a successor.
+            if to.is_some() {
+                survivors.push(last_owner);
+                self.last_owner = None;
+            }
+        }
+        self.drain = None;
+        self.grace = survivors.into_iter().find(|node| Some(*node) != to);
         Effect::Owner { group: id.clone(), epoch: self.epoch, from, to, cause }
     }
 }

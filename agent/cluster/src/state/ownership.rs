@@ -140,7 +140,7 @@ pub(super) fn diverted(
     g.movement = None;
     let effect = g.hand_over(id, index, Some(m.to), cause);
     g.reason = m.reason;
-    g.drain = Some(m.from).filter(|_| steers && m.steers);
+    g.drain = if steers && m.steers { Some(m.from) } else { None };
     storage::forget_claims(state, id);
     Ok(vec![effect])
 }

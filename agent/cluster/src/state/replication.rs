@@ -50,9 +50,13 @@ pub(super) fn apply(
             }
             for (resource, set) in state.replication.get_mut(group).into_iter().flatten() {
                 // The group must go to the node that the operator has chosen, unless another manager decides.
-                set.current.retain(|_| resource == EXTERNAL);
+                if resource != EXTERNAL {
+                    set.current.clear();
+                }
                 set.current.insert(*node);
-                (set.version, set.approved, set.unproven) = (index, Some(*node), None);
+                set.version = index;
+                set.approved = Some(*node);
+                set.unproven = None;
             }
         }
         ReplicationEntry::Forget(resource) => {
@@ -61,8 +65,13 @@ pub(super) fn apply(
             return Ok(Vec::new());
         }
     }
-    let changed = before.into_iter().filter(|(node, was)| !is_first && state.outdated(group, *node) != *was);
-    let mut effects: Vec<Effect> = changed.map(|(node, was)| Effect::Outdated(group.clone(), node, !was)).collect();
+    let mut effects = Vec::new();
+    for (node, was_outdated) in before {
+        let is_outdated = state.outdated(group, node);
+        if !is_first && is_outdated != was_outdated {
+            effects.push(Effect::Outdated(group.clone(), node, is_outdated));
+        }
+    }
     let target = state.groups.get(group).and_then(|state| state.movement).map(|movement| movement.to);
     if let Some(to) = target.filter(|to| state.outdated(group, *to))
         && let Some(moving) = state.groups.get_mut(group)

@@ -121,7 +121,7 @@ fn revoke_all(state: &mut State, index: Index, node: VoterId, other: VoterId, le
     }
     for (id, g) in &mut state.groups {
         if grace {
-            g.grace = g.drain.take_if(|draining| *draining == other).or(g.grace);
+            g.convert_drain_to_grace(other);
         } else if g.forget_flows(other) {
             effects.push(Effect::Drained(id.clone(), other, None));
         }
@@ -129,11 +129,13 @@ fn revoke_all(state: &mut State, index: Index, node: VoterId, other: VoterId, le
     // A machine without power writes nothing. A node that shut down cleanly reports by itself
     // that it has stopped.
     let incarnation = state.incarnation(node).unwrap_or(0);
-    for (id, storage) in state.storage.iter_mut().filter(|_| !left) {
-        if let Some(writer) = storage.unfenced.take_if(|writer| writer.node == other) {
-            storage.claims.clear();
-            let by = Tenure { node, incarnation, epoch: state.groups.get(id).map_or(0, |g| g.epoch) };
-            effects.push(Effect::Fenced(id.clone(), writer, FenceProof::Owner { by, fences: "device".to_owned() }));
+    if !left {
+        for (id, storage) in &mut state.storage {
+            if let Some(writer) = storage.unfenced.take_if(|writer| writer.node == other) {
+                storage.claims.clear();
+                let by = Tenure { node, incarnation, epoch: state.groups.get(id).map_or(0, |g| g.epoch) };
+                effects.push(Effect::Fenced(id.clone(), writer, FenceProof::Owner { by, fences: "device".to_owned() }));
+            }
         }
     }
     if let Some(v) = state.voters.get_mut(&other) {

@@ -168,7 +168,9 @@ fn settle(state: &mut State) -> Result<(), Refusal> {
         forget_voter(state, voter);
     }
     // With a third voter, no node is alone any longer, even if one of the two is down.
-    state.alone = state.alone.filter(|_| !changing.is_some_and(|(_, phase)| phase == MembershipPhase::Joining));
+    if let Some((_, MembershipPhase::Joining)) = changing {
+        state.alone = None;
+    }
     state.change.open = None;
     Ok(())
 }

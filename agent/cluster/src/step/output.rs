@@ -177,6 +177,12 @@ impl<'a> StepOutput<'a> {
         }
     }
 
+    /// Returns whether a deadline has been reached. If not, requests a step at that time.
+    pub(crate) fn wait_until(&mut self, deadline: Nanos) -> bool {
+        self.wake_at(deadline);
+        self.now >= deadline
+    }
+
     /// Like [`Self::wake_at`], for the expiry of a hold or of the local lease, which is reached
     /// only if heartbeats stop.
     pub(crate) fn wake_at_expiry(&mut self, at: Nanos) {

@@ -209,10 +209,15 @@ impl Worker {
                 source.reconcile(now, engine.is_tracking()),
                 (!is_status_due).then_some(status_at),
             ];
-            let changes = source.descriptors().filter(|_| engine.awaits_changes());
-            let descriptors =
-                changes.chain(sockets.descriptors()).chain(self.capture.descriptor()).chain([self.wake.as_fd()]);
-            let mut descriptors: Vec<_> = descriptors.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
+            let mut awaited = Vec::new();
+            if engine.awaits_changes() {
+                awaited.extend(source.descriptors());
+            }
+            awaited.extend(sockets.descriptors());
+            awaited.extend(self.capture.descriptor());
+            awaited.push(self.wake.as_fd());
+            let mut descriptors: Vec<_> =
+                awaited.into_iter().map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
             let timeout = deadlines.into_iter().flatten().min().map(|at| at.saturating_sub(clock::now()));
             let timeout = timeout.and_then(|nanos| Timespec::try_from(Duration::from_nanos(nanos)).ok());
             // An interrupted wait only causes an early step.
