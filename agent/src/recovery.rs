@@ -90,7 +90,10 @@ fn tracked_groups(active: &ActiveConfig) -> Vec<Group> {
     let tracked = |group: &baton_config::Group| {
         let vips: Vec<_> = group.vips.iter().map(|vip| vip.address).filter(|vip| !active.withheld.has(vip)).collect();
         let is_tracked = group.reset_connections && group.nodes.contains(&active.config.this.id) && !vips.is_empty();
-        let slot = active.slots.of(&group.id).filter(|_| is_tracked)?;
+        if !is_tracked {
+            return None;
+        }
+        let slot = active.slots.of(&group.id)?;
         // A SYN is relayed to the MAC address in the next owner's announcement.
         let can_relay = group.is_on_one_segment() && group.virtual_mac.is_none();
         let relayed = group.vips.iter().filter(|vip| can_relay && !active.withheld.has(&vip.address));

@@ -164,7 +164,9 @@ fn set_stopped(change: &ChangeArgs, stop: bool, client: &mut Client) -> Result<E
             }
             last_progress = Some(progress);
         }
-        if let Some(reason) = group_progress::blocked_reason(current).filter(|_| current.stopped == stop) {
+        if let Some(reason) = group_progress::blocked_reason(current)
+            && current.stopped == stop
+        {
             return Err(CliError::Timeout(reason));
         }
         if current.stopped == stop

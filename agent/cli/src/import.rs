@@ -124,9 +124,11 @@ fn parse_replacement(text: &str) -> Result<(String, String), String> {
 
 /// Parses `NAME=FILE` or a plain path.
 fn parse_source(text: &str) -> keepalived::Source {
-    match text.split_once('=').filter(|_| !Path::new(text).exists()) {
-        Some((name, path)) => keepalived::Source { machine: Some(name.to_owned()), path: path.into() },
-        None => keepalived::Source { machine: None, path: text.into() },
+    match text.split_once('=') {
+        Some((name, path)) if !Path::new(text).exists() => {
+            keepalived::Source { machine: Some(name.to_owned()), path: path.into() }
+        }
+        _ => keepalived::Source { machine: None, path: text.into() },
     }
 }
 

@@ -114,7 +114,7 @@ fn remove(mut client: Client, name: &str, keep_config: bool, file: Option<&std::
     let status = client.status()?;
     check_devices(&status, name, file)?;
     // An older agent has no session, and leaves the configuration to the operator.
-    let session = Session::open(client.reconnect()?).ok().filter(|_| !keep_config);
+    let session = if keep_config { None } else { Session::open(client.reconnect()?).ok() };
     let configuration = session.as_ref().map(|session| machines::without(session, name)).transpose()?.flatten();
     let Some((mut session, configuration)) = session.zip(configuration) else {
         set_voting(&mut client, name, false)?;

@@ -67,7 +67,10 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
     let previous_move = present.and_then(|g| g.last_move);
     let previous_move_ns = previous_move.map_or(0, |m| m.began_ns);
     let request = |dry_run| Request::Move { group: group.clone(), node: node.clone(), force: *force, dry_run };
-    if let Some(for_ns) = duration_ns.filter(|_| !dry_run && !is_on_target) {
+    if let Some(for_ns) = *duration_ns
+        && !dry_run
+        && !is_on_target
+    {
         // Do a dry run first, so that a refused move does not leave a move back scheduled.
         client.execute(&request(true))?;
         client.command(&Request::ScheduleReturn { group: group.clone(), for_ns })?;
@@ -137,7 +140,7 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
             last_progress = progress;
         }
         let drains = stage == Some(MoveStage::Draining) || current.draining_on.is_some();
-        let cut_off = current.cut_off(node).filter(|_| owned);
+        let cut_off = if owned { current.cut_off(node) } else { None };
         match cut_off {
             None => reachable_at = Instant::now(),
             Some(found) if reachable_at.elapsed() >= UNDO_TIMEOUT => {

@@ -59,7 +59,9 @@ pub(super) fn group_details(s: &StatusReport, g: &GroupStatus) -> String {
     let state = health.group(&g.name).map_or(GroupState::Unknown, |group| group.state).as_str();
     let mut lines =
         vec![format!("{}: {state}, owner {}, epoch {}", g.name, g.owner.as_deref().unwrap_or("none"), g.epoch)];
-    if let Some(cause) = g.cause.filter(|_| g.owner.is_some()) {
+    if let Some(cause) = g.cause
+        && g.owner.is_some()
+    {
         lines.push(format!("Reason for placement: {}", describe_cause(cause, g.reason)));
     }
     let vips: Vec<&str> = g.vips.iter().map(|v| v.address.as_str()).collect();

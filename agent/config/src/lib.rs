@@ -195,7 +195,9 @@ fn validate(
 ) -> Result<LoadedConfig, Box<ConfigError>> {
     let mut m = Diagnostics::new(text);
     let (document, errors) = DeTable::parse_recoverable(text);
-    if let Some((program, help)) = foreign_formats::detect(text).filter(|_| !errors.is_empty()) {
+    if let Some((program, help)) = foreign_formats::detect(text)
+        && !errors.is_empty()
+    {
         // Otherwise, every line would be reported as an error.
         m.error_without_span(format!("this looks like a configuration file for {program}, not for Baton"), help);
         return Err(ConfigError::new(file, text, m.into_list()));

@@ -167,7 +167,9 @@ pub fn find_in_command(argv: &[String]) -> Vec<String> {
         let (name, value) = word.split_once('=').map_or((&**word, None), |(name, value)| (name, Some(value)));
         secret_follows =
             is_secret_name(name) && value.is_none() && (name.starts_with('-') || name.eq_ignore_ascii_case("bearer"));
-        if let Some(value) = value.filter(|_| is_secret_name(word)) {
+        if let Some(value) = value
+            && is_secret_name(word)
+        {
             found.push(value.to_owned());
         }
         found.extend(url_passwords(word).map(str::to_owned));
@@ -240,7 +242,9 @@ fn redact_flag_values(line: &str) -> String {
             quotes.pop();
         } else if matches!(c, '"' | '\'') {
             quotes.push(c);
-            if let Some(close) = rest.find(c).filter(|_| secret_follows) {
+            if let Some(close) = rest.find(c)
+                && secret_follows
+            {
                 out.push_str(REMOVED);
                 rest = &rest[close..];
                 secret_follows = false;

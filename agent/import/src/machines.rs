@@ -58,7 +58,7 @@ pub(crate) fn voters(
     for node in nodes {
         let requested = options.nodes.iter().find(|machine| machine.name == node.name);
         let given = requested.map(|machine| machine.backplane.clone()).unwrap_or_default();
-        let old = node.heartbeat_address.filter(|_| known || keeps_old_network);
+        let old = if known || keeps_old_network { node.heartbeat_address } else { None };
         let addresses: Vec<IpAddr> = given.into_iter().chain(old).collect();
         let mut voter = voter(voters.len() + 1, &node.name, "node", &addresses, links, "--node", questions);
         if known && voters.is_empty() {

@@ -28,7 +28,9 @@ pub fn with_client_network(members: &[Invitee], vips: &[IpAddr]) -> Vec<Invitee>
     let links = members.iter().map(|member| member.backplane.len()).max().unwrap_or(0);
     let nodes = members.iter().filter(|member| member.role == Role::Node && links < baton_config::LINKS_MAX);
     for neighbor in nodes.flat_map(|node| client_addresses(node, vips)) {
-        let near = |member: &Invitee| address_near(member, neighbor, vips).filter(|_| member.backplane.len() == links);
+        let near = |member: &Invitee| {
+            if member.backplane.len() == links { address_near(member, neighbor, vips) } else { None }
+        };
         let found: Vec<IpAddr> = members.iter().filter_map(near).collect();
         let are_distinct = found.iter().enumerate().all(|(at, address)| !found[..at].contains(address));
         if found.len() >= 2 && are_distinct {

@@ -30,7 +30,10 @@ impl AdminKey {
     /// Reads the key of a node, unless its cluster has none. `file` is the configuration file.
     pub fn read_file(config: &Config, file: &Path) -> Result<Option<ClusterKey>> {
         let is_node = config.me().is_some_and(|me| me.role == Role::Node);
-        let Some(path) = config.admin_key_path(file).filter(|_| is_node) else { return Ok(None) };
+        if !is_node {
+            return Ok(None);
+        }
+        let Some(path) = config.admin_key_path(file) else { return Ok(None) };
         let key = ClusterKey::read(&path).context("the admin key is unusable; copy it from another node")?;
         anyhow::ensure!(
             key.without_other() != config.key.without_other(),

@@ -40,7 +40,10 @@ fn check_at(contents: &[u8], now: UnixTime) -> Result<(), CertificateProblem> {
     let (Ok(chain), true) = (chain, count(b"-----BEGIN ") == count(b"-----END ")) else {
         return Err(CertificateProblem::Malformed);
     };
-    let Some(first) = chain.first().filter(|_| chain.len() <= CHAIN_MAX) else { return Ok(()) };
+    if chain.len() > CHAIN_MAX {
+        return Ok(());
+    }
+    let Some(first) = chain.first() else { return Ok(()) };
     #[expect(deprecated, reason = "ring is the provider that the health checks already link")]
     let provider = ring::default_provider();
     // The dates are checked before the issuer, so no authority is needed.

@@ -93,11 +93,14 @@ pub fn remove_member(text: &str, name: &str) -> Result<String> {
 
 fn remove_references(table: &mut dyn TableLike, name: &str) {
     for (key, item) in table.iter_mut() {
-        if let Some(nodes) = item.as_array_mut().filter(|_| key == "nodes") {
+        if let Some(nodes) = item.as_array_mut()
+            && key == "nodes"
+        {
             nodes.retain(|node| node.as_str() != Some(name));
         } else if let Some(children) = item.as_array_of_tables_mut() {
             children.iter_mut().for_each(|child| remove_references(child, name));
-        } else if let Some(child) = item.as_table_like_mut().filter(|_| key == "nodes" || BY_NODE.contains(&key.get()))
+        } else if let Some(child) = item.as_table_like_mut()
+            && (key == "nodes" || BY_NODE.contains(&key.get()))
         {
             child.remove(name);
         }

@@ -111,13 +111,15 @@ impl MoveSettings {
         let local_clients = self.parts.values().any(|part| part.has_local_clients);
         let loosens = local_clients || (self.is_active() && self.interfaces.len() > 1);
         let mut wanted = BTreeMap::new();
-        for interface in self.interfaces.iter().filter(|_| loosens) {
-            let path = format!("ipv4/conf/{interface}/rp_filter");
-            let effective = sysctl::read(&path).ok().max(sysctl::read("ipv4/conf/all/rp_filter").ok());
-            if effective == Some(STRICT) || self.changes.sysctls.contains_key(&path) {
-                wanted.insert(path, LOOSE);
+        if loosens {
+            for interface in &self.interfaces {
+                let path = format!("ipv4/conf/{interface}/rp_filter");
+                let effective = sysctl::read(&path).ok().max(sysctl::read("ipv4/conf/all/rp_filter").ok());
+                if effective == Some(STRICT) || self.changes.sysctls.contains_key(&path) {
+                    wanted.insert(path, LOOSE);
+                }
+                wanted.extend(local_clients.then(|| (format!("ipv4/conf/{interface}/accept_local"), 1)));
             }
-            wanted.extend(local_clients.then(|| (format!("ipv4/conf/{interface}/accept_local"), 1)));
         }
         wanted
     }

@@ -65,7 +65,10 @@ fn blocked_now() -> BlockedThreads {
         let is_killable = || fs::read_to_string(thread.path().join("wchan")).is_ok_and(|at| at.ends_with(KILLABLE));
         let sleeps = value("voluntary_ctxt_switches:")?.to_owned();
         let is_stuck = value("State:")?.starts_with('D') && !is_killable();
-        Some((thread.file_name().into_string().ok()?, sleeps)).filter(|_| is_stuck)
+        if !is_stuck {
+            return None;
+        }
+        Some((thread.file_name().into_string().ok()?, sleeps))
     };
     threads.filter_map(waits).collect()
 }

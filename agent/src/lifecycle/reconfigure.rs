@@ -191,7 +191,10 @@ impl Reconfigurer {
             let current = snapshot.filter(|snapshot| {
                 Arc::ptr_eq(&snapshot.active, &active) && snapshot.digest() == active.config.digest as u32
             });
-            let release = current.filter(|_| !vips.all_agree).and_then(|snapshot| withheld::evaluate(&snapshot));
+            let release = match current {
+                Some(snapshot) if !vips.all_agree => withheld::evaluate(&snapshot),
+                _ => None,
+            };
             let released = match release {
                 Some(release) => self.release(&mut vips, &active, release).await,
                 None => Ok(()),

@@ -53,10 +53,13 @@ pub fn outage(snapshot: &Snapshot, group: &GroupId) -> Option<AnnouncementProble
 /// the next start.
 pub fn waits_for(snapshot: &Snapshot, vip: &IpAddr) -> Option<Vec<String>> {
     let withheld = &snapshot.active.withheld;
-    withheld.has(vip).then(|| {
-        let nodes = nodes_with_other_config(snapshot).into_iter().filter(|_| !withheld.not_removed.contains(vip));
-        nodes.map(|node| snapshot.name(node)).collect()
-    })
+    if !withheld.has(vip) {
+        return None;
+    }
+    if withheld.not_removed.contains(vip) {
+        return Some(Vec::new());
+    }
+    Some(nodes_with_other_config(snapshot).into_iter().map(|node| snapshot.name(node)).collect())
 }
 
 /// Returns the other nodes whose last heartbeat had another digest, or that were never seen.

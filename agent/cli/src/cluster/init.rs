@@ -282,9 +282,12 @@ fn matches_existing_config(args: &Args, config: &Config, text: &str) -> bool {
     let mut invitees = draft.invitees();
     for invitee in &mut invitees {
         // The first run may have added the client network.
-        let configured = config.shared.voter_named(&invitee.name).filter(|_| !args.backplane_only);
-        let added = configured.and_then(|member| member.links.get(invitee.backplane.len()));
-        invitee.backplane.extend(added.map(|link| link.address));
+        if !args.backplane_only
+            && let Some(member) = config.shared.voter_named(&invitee.name)
+            && let Some(added) = member.links.get(invitee.backplane.len())
+        {
+            invitee.backplane.push(added.address);
+        }
         if invitee.name == me && !args.own.interfaces.is_empty() {
             invitee.interfaces.clone_from(&args.own.interfaces);
         } else if invitee.interfaces.is_empty()

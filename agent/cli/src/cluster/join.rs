@@ -35,7 +35,7 @@ pub(crate) struct Args {
 
 /// Joins the cluster. The command can be repeated after an interruption.
 pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
-    let unit = local_files::unit_of(file).filter(|_| args.start);
+    let unit = if args.start { local_files::unit_of(file) } else { None };
     if args.start && unit.is_none() {
         return Err(CliError::Usage(format!(
             "no systemd unit uses {}; omit `--start`, or use /etc/baton/baton.toml or /etc/baton/NAME/baton.toml",

@@ -53,7 +53,9 @@ pub(super) fn run(
         let connected = connect().ok().and_then(|mut client| Some((client.status().ok()?, client)));
         let status;
         (status, agent) = connected.unzip();
-        if let Some(reason) = refusal_reason(&config, status.as_ref(), &args.node).filter(|_| !args.force) {
+        if let Some(reason) = refusal_reason(&config, status.as_ref(), &args.node)
+            && !args.force
+        {
             return Err(CliError::NotReady(format!("{reason}; use --force to power it off anyway")));
         }
     }
@@ -78,7 +80,9 @@ pub(super) fn run(
     // The marker comes first, because another node may fence this one as soon as its heartbeats
     // stop.
     let _in_progress = (action == PowerAction::Off).then(|| kept_off.add(target.id)).transpose().map_err(unrecorded)?;
-    if let Some(client) = agent.as_mut().filter(|_| action == PowerAction::Off) {
+    if let Some(client) = agent.as_mut()
+        && action == PowerAction::Off
+    {
         if let Err(error) = client.execute(&Request::KeepOff { node: args.node.clone() }) {
             eprintln!("baton: warning: other members may power {} on again: {error}", args.node);
         }

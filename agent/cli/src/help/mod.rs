@@ -114,7 +114,7 @@ fn description(command: &Command) -> Vec<String> {
 
 /// An argument as it is typed, such as `--timeout <TIME>` or `<GROUP>`.
 fn synopsis(arg: &Arg) -> String {
-    let names = arg.get_value_names().filter(|_| arg.get_action().takes_values()).unwrap_or_default();
+    let names = if arg.get_action().takes_values() { arg.get_value_names().unwrap_or_default() } else { &[] };
     let (open, close) = if arg.is_positional() && !arg.is_required_set() { ('[', ']') } else { ('<', '>') };
     let values = names.iter().map(|name| format!("{open}{name}{close}"));
     let words: Vec<String> = arg.get_long().map(|long| format!("--{long}")).into_iter().chain(values).collect();

@@ -117,9 +117,11 @@ impl Verifier<'_> {
         for _ in 0..config.shared.groups.len().min(16) {
             input = input.after(&plan(&input));
         }
-        for group in config.shared.groups.values().filter(|_| config.me().is_some_and(|me| me.role == Role::Node)) {
-            let owner = input.groups.get(&group.id).and_then(|planned| planned.owner);
-            self.verify_owner(group, owner.map(|owner| config.shared.name_of(owner).to_string()));
+        if config.me().is_some_and(|me| me.role == Role::Node) {
+            for group in config.shared.groups.values() {
+                let owner = input.groups.get(&group.id).and_then(|planned| planned.owner);
+                self.verify_owner(group, owner.map(|owner| config.shared.name_of(owner).to_string()));
+            }
         }
     }
 
@@ -164,7 +166,7 @@ impl Verifier<'_> {
     fn verify_route(&mut self, group: &Group, route: &Route) {
         let me = self.config.this.id;
         let Some(gateway) = route.gateway(me) else { return };
-        let interface = route.interface.get(&me).filter(|_| !route.any_interface);
+        let interface = if route.any_interface { None } else { route.interface.get(&me) };
         let is_on_interface = |other: Option<&String>| interface.is_none() || other == interface;
         let contains = |network: IpAddr, prefix| address::share_network(network, gateway, prefix);
         let is_direct = |other: &&Route| other.gateway(me).is_none() && is_on_interface(other.interface.get(&me));

@@ -41,8 +41,10 @@ pub(super) fn add(session: &mut Session, machine: &Machine, role: Role, args: &I
         let id =
             id.ok_or_else(|| CliError::NotReady("the cluster already has eight members; remove one first".to_owned()))?;
         let like = config.voters.values().find(|member| member.role == Role::Node && role == Role::Node);
-        let interfaces =
-            like.filter(|_| machine.interfaces.is_empty()).map_or(&machine.interfaces, |like| &like.interfaces);
+        let interfaces = match like {
+            Some(like) if machine.interfaces.is_empty() => &like.interfaces,
+            _ => &machine.interfaces,
+        };
         let vips = Vec::from_iter(config.vip_addresses());
         // The links for which the operator has given no address, as another member has them.
         let all_links = config.voters.values().map(|member| &member.links).max_by_key(|links| links.len());

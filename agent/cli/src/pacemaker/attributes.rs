@@ -159,7 +159,7 @@ pub(super) fn run(tool: &str, arguments: &[String], cluster: &mut impl ClusterAc
                 node: args.node,
                 cluster: cluster_wide,
                 reboot: args.lifetime.map_or(reboot, |lifetime| lifetime == "reboot"),
-                change: change(args.update, args.delete).filter(|_| !args.query),
+                change: if args.query { None } else { change(args.update, args.delete) },
             };
             apply(&operation, args.default, args.quiet, cluster)
         }

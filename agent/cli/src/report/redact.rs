@@ -41,7 +41,9 @@ impl Secrets {
         }
         for (key, value) in table.iter_mut() {
             let secret = all_secret || may_hold_secrets(key);
-            if let Some(text) = value.as_str().filter(|_| is_secret_name(key)) {
+            if let Some(text) = value.as_str()
+                && is_secret_name(key)
+            {
                 self.0.insert(text);
             }
             self.redact_value(key, value, dir, secret);

@@ -29,7 +29,9 @@ pub(crate) fn check(raw: &[RawGroup], groups: &BTreeMap<GroupId, Group>, m: &mut
                 other.id != group.id && kind.config().is_same_object(has, shares_node(other))
             };
             let other = others.iter().find(|(other, has)| same(other, has));
-            if let Some((other, _)) = other.filter(|_| reported.insert(resource.span.start)) {
+            if let Some((other, _)) = other
+                && reported.insert(resource.span.start)
+            {
                 m.error(
                     &resource.span,
                     format!("group \"{}\" uses {object}, which group \"{}\" also uses", group.id, other.id),

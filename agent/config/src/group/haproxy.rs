@@ -158,7 +158,9 @@ fn check_managed(r: &RawHaproxy, m: &mut Diagnostics<'_>) -> ManagedBy {
     }
     let unit = r.unit.as_ref().map_or(DEFAULT_UNIT, |u| u.value.as_str());
     let plain = |c: char| c.is_ascii_alphanumeric() || ":-_.\\@".contains(c);
-    if let Some(given) = r.unit.as_ref().filter(|_| !unit.ends_with(".service") || !unit.chars().all(plain)) {
+    if let Some(given) = r.unit.as_ref()
+        && (!unit.ends_with(".service") || !unit.chars().all(plain))
+    {
         let message = format!("invalid service name \"{unit}\" for `unit`");
         m.error(&given.span, message, format!("use the full unit name, such as \"{DEFAULT_UNIT}\""));
     }

@@ -318,7 +318,9 @@ fn check_address(
     };
     // A router's link-local address can be a VIP, because hosts have learned it as their next hop.
     let link_local = is_link_local(address);
-    if let Some(why) = unusable(address).filter(|_| !link_local) {
+    if let Some(why) = unusable(address)
+        && !link_local
+    {
         let help = "choose an unused unicast address in the client network";
         m.error(&given.span, format!("{address} cannot be a VIP: {why}"), help);
     }

@@ -14,7 +14,9 @@ pub(crate) fn check(raw: &RawGroup, group: &Group, m: &mut Diagnostics<'_>) {
     let lead = scores().max().unwrap_or(0) - scores().min().unwrap_or(0)
         + group.constraints.prefer_with.values().map(|score| score.abs()).sum::<i64>();
     let weights: i64 = group.tracks.iter().map(|track| track.weight).sum();
-    if let Some(delay) = raw.failback_delay.as_ref().filter(|_| !group.failback) {
+    if let Some(delay) = raw.failback_delay.as_ref()
+        && !group.failback
+    {
         let message = format!("`failback_delay` has no effect in group \"{name}\", because `failback` is not enabled");
         m.warning(&delay.span, message, "add `failback = true`, or remove `failback_delay`");
     }
@@ -32,7 +34,9 @@ pub(crate) fn check(raw: &RawGroup, group: &Group, m: &mut Diagnostics<'_>) {
         );
     }
     let reach = if group.failback { weights + lead } else { weights };
-    if let Some(track) = raw.tracks.first().filter(|_| reach <= stickiness) {
+    if let Some(track) = raw.tracks.first()
+        && reach <= stickiness
+    {
         let message = format!(
             "the weighted checks never move group \"{name}\", because their total weight is {weights} and \
              `stickiness` is {stickiness}"

@@ -33,7 +33,7 @@ impl Resource {
     /// Returns what the resource holds on a machine while its group runs there. A resource that
     /// runs everywhere is never stopped, so it counts as holding nothing.
     pub fn holds(&self) -> Option<String> {
-        self.kind.properties().holds.clone().filter(|_| !self.everywhere)
+        if self.everywhere { None } else { self.kind.properties().holds.clone() }
     }
 
     /// Returns whether the resource only observes, and runs nothing.

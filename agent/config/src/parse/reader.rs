@@ -207,7 +207,10 @@ impl<'t, 'i> Table<'t, 'i> {
 
     /// Reports the keys that were never read as unknown.
     pub fn finish(self, m: &mut Diagnostics<'_>) {
-        for (key, _) in self.entries.iter().filter(|_| !self.lenient) {
+        if self.lenient {
+            return;
+        }
+        for (key, _) in self.entries.iter() {
             let given = key.get_ref().as_ref();
             if !self.known_keys.contains(&given) {
                 let names = || self.known_keys.iter().copied().filter(|key| !aliases::is_old_name(key));

@@ -87,7 +87,8 @@ pub(super) fn parse_addresses(block: &Statement, report: &mut Report) -> Vec<Add
                 ("use_vmac", Some(a)) => a.vmac = true,
                 ("label", Some(a)) => {
                     let v4 = a.ip.known().is_none_or(|ip| ip.is_ipv4());
-                    a.label = label(value(), statement, report).filter(|_| v4);
+                    let label = label(value(), statement, report);
+                    a.label = if v4 { label } else { None };
                 }
                 ("scope", Some(a)) => a.scope = scope(&value(), statement, report),
                 ("brd" | "broadcast" | "peer" | "preferred_lft" | "valid_lft" | "track_group" | "metric", Some(_)) => {

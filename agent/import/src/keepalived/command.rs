@@ -42,7 +42,9 @@ impl Probe {
         let searches = argv.iter().any(|word| ["pgrep", "pkill"].contains(&file_name(word)));
         let matches_command_line =
             argv.iter().any(|word| word == "--full" || word.starts_with('-') && word.contains('f'));
-        if let Some(pattern) = argv.last_mut().filter(|_| searches && matches_command_line)
+        if let Some(pattern) = argv.last_mut()
+            && searches
+            && matches_command_line
             && pattern.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/')
         {
             *pattern = format!("[{}]{}", &pattern[..1], &pattern[1..]);

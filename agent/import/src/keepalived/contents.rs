@@ -101,7 +101,9 @@ impl<'t> Contents<'t> {
             let is_new = !added.contains(&entry.identity);
             if !has_vips {
                 report.note(entry.origin, Outcome::LeftOut, "routes and rules need a group with a VIP");
-            } else if let Some(owner) = self.owners.get(&entry.identity).filter(|_| is_new || is_duplicate) {
+            } else if let Some(owner) = self.owners.get(&entry.identity)
+                && (is_new || is_duplicate)
+            {
                 let text = format!(
                     "group {owner} has the same route or rule; use a different `metric` or `table` for one of them"
                 );

@@ -162,7 +162,10 @@ impl Translation<'_> {
         let mut lead: Option<String> = None;
         for routers in bundle.routers.chunks(if is_split { 1 } else { bundle.routers.len() }) {
             let instances = || routers.iter().flat_map(Router::instances).map(|(_, instance)| instance);
-            let name = instances().next().filter(|_| is_split).map_or(&bundle.name, |instance| &instance.name);
+            let name = match instances().next() {
+                Some(instance) if is_split => &instance.name,
+                _ => &bundle.name,
+            };
             let name = names::unique(name, |name| self.document.groups.iter().any(|group| group.name() == name));
             let mut group = Group::new(&name);
             self.contents.add(routers, &mut group, &mut self.report);

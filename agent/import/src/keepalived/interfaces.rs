@@ -75,7 +75,7 @@ impl Interfaces {
         let interface = named.and_then(|(i, address)| {
             let usual = address.interface.is_none() || address.interface == i.interface;
             // An address on the instance's `interface` uses each node's own `interface`.
-            let here = original.and_then(|original| original.interface.clone()).filter(|_| usual);
+            let here = if usual { original.and_then(|original| original.interface.clone()) } else { None };
             here.or_else(|| address.interface.clone()).or_else(|| i.interface.clone())
         });
         self.local_name(node, interface.unwrap_or_else(|| DEFAULT_INTERFACE.to_owned()))

@@ -80,7 +80,9 @@ impl Macros {
 /// Replaces `text` with `value`, except where `text` is part of a longer name.
 pub(super) fn replace_placeholder(line: &str, text: &str, value: &str) -> String {
     let (mut replace_placeholder, mut rest) = (String::new(), line);
-    while let Some((before, after)) = rest.split_once(text).filter(|_| !text.is_empty()) {
+    while let Some((before, after)) = rest.split_once(text)
+        && !text.is_empty()
+    {
         replace_placeholder.push_str(before);
         let joined =
             |one: Option<char>, other: Option<char>| one.is_some_and(is_name_char) && other.is_some_and(is_name_char);

@@ -50,7 +50,7 @@ impl Mail {
 
     /// Reports the email settings, and returns the `[[this.alert]]` that replaces them.
     pub fn translate(&self, report: &mut Report) -> Option<Section> {
-        let server = self.server.as_ref().filter(|_| self.is_enabled && !self.recipients.is_empty());
+        let server = if self.is_enabled && !self.recipients.is_empty() { self.server.as_ref() } else { None };
         let (outcome, text) = match server {
             Some(_) => (
                 Outcome::Changed,

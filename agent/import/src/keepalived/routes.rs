@@ -141,7 +141,8 @@ fn parse_route(line: &Statement, vips: &[IpAddr], changes: &mut Vec<String>) -> 
         None => {}
     }
     section.keys.extend(options.keys);
-    Ok(RouteOrRule { origin: line.origin, section, interface: interface.filter(|_| kind.is_none()), identity })
+    let interface = if kind.is_none() { interface } else { None };
+    Ok(RouteOrRule { origin: line.origin, section, interface, identity })
 }
 
 /// Normalizes a network by clearing its host bits, as the kernel requires.

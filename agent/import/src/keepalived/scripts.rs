@@ -34,7 +34,10 @@ fn merge<K: PartialEq, V>(nodes: &[NodeConfig], entries: Vec<(usize, K, V)>) -> 
     }
     let available = nodes.iter().filter(|node| node.settings.is_some()).count();
     let names = |indexes: BTreeSet<usize>| {
-        indexes.iter().filter(|_| indexes.len() < available).map(|node| nodes[*node].name.clone()).collect()
+        if indexes.len() >= available {
+            return Vec::new();
+        }
+        indexes.iter().map(|node| nodes[*node].name.clone()).collect()
     };
     merged.into_iter().map(|(key, value, indexes)| (key, value, names(indexes))).collect()
 }
@@ -87,7 +90,10 @@ impl<'s> Tracking<'s> {
                 entry.name = interfaces.local_name(node, entry.name.clone());
             }
             for instance in bundle.routers.iter().filter_map(|router| router.by_node[node]) {
-                let Some(name) = instance.interface.clone().filter(|_| !instance.dont_track_primary) else { continue };
+                if instance.dont_track_primary {
+                    continue;
+                }
+                let Some(name) = instance.interface.clone() else { continue };
                 let (name, origin) = (interfaces.local_name(node, name), instance.interface_origin);
                 if clients.contains(&name) {
                     all.push(Tracked { origin, kind: TrackerKind::Link, name, weight: None, reverse: None });
@@ -155,7 +161,10 @@ impl<'s> Tracking<'s> {
 /// Returns the script of a check if it cannot be read. Reports a script that stops keepalived,
 /// because it must fail instead.
 fn unread_script(tracked: &Tracked, settings: &Settings, report: &mut Report) -> Option<String> {
-    let tracker = settings.tracker(tracked).filter(|_| tracked.kind == TrackerKind::Script)?;
+    if tracked.kind != TrackerKind::Script {
+        return None;
+    }
+    let tracker = settings.tracker(tracked)?;
     let script = command::script(&tracker.target)?;
     let Some(stops) = command::stops_keepalived(&script, Path::new(report.file_name(tracker.origin.file))) else {
         return Some(script);

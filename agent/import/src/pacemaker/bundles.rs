@@ -158,8 +158,10 @@ fn partition(
     let mut follows = BTreeMap::new();
     let mut pending: Vec<usize> = (0..count).filter(|set| dependents[*set] == 0).collect();
     while let Some(set) = pending.pop() {
-        let Some(primary) = primaries[set].first().filter(|_| primaries[set].len() == 1 && !pinned.contains(&set))
-        else {
+        if primaries[set].len() > 1 || pinned.contains(&set) {
+            continue;
+        }
+        let Some(primary) = primaries[set].first() else {
             continue;
         };
         follows.insert(set, *primary);
@@ -248,7 +250,10 @@ impl<'c> Builder<'_, 'c> {
 
     fn order(&mut self, order: &Order<'c>) {
         let Order { element, first, then, is_optional, is_symmetrical } = *order;
-        let Some((own, other)) = self.resolve(element, then, first).filter(|_| first != then) else { return };
+        let Some((own, other)) = self.resolve(element, then, first) else { return };
+        if first == then {
+            return;
+        }
         let (first_is_clone, then_is_clone) = (self.units[first].is_everywhere(), self.units[then].is_everywhere());
         let crosses_nodes = if first_is_clone { own != other } else { then_is_clone };
         if crosses_nodes {

@@ -302,7 +302,7 @@ impl<'c> Parser<'_, 'c> {
                     |name: &str| if name == monitor.attribute { Some(value.clone()) } else { lookup(member, name) };
                 scores.insert(rules::score(rule, &lookup)?.unwrap_or(0));
             }
-            let score = scores.pop_first().filter(|_| scores.is_empty());
+            let score = if scores.len() == 1 { scores.pop_first() } else { None };
             let score = score.ok_or("a connectivity rule that differs between nodes is not supported")?;
             if (1 - INFINITY..0).contains(&score) {
                 rule.note(Outcome::Changed, "the group keeps running even if its score is negative on all nodes");

@@ -176,8 +176,10 @@ fn plugs(p: &Primitive<'_>, agent: &str, members: &[Member<'_>]) -> Vec<(String,
         text.split([' ', ',', ';', '\t']).filter(|word| !word.is_empty()).map(str::to_owned).collect()
     };
     let is_per_node = PER_NODE_AGENTS.contains(&agent);
-    let list = p.parameters.get(&["pcmk_host_list"]);
-    let list = list.or_else(|| p.parameters.peek(&["hostname"]).filter(|_| p.agent == "external/ipmi"));
+    let list = match p.parameters.get(&["pcmk_host_list"]) {
+        None if p.agent == "external/ipmi" => p.parameters.peek(&["hostname"]),
+        list => list,
+    };
     let hosts = words(list.unwrap_or_default());
     // "node1:1;node2:2,3"
     let map = p.parameters.get(&["pcmk_host_map"]);
@@ -227,9 +229,12 @@ impl Fencing {
             let units = bundle.units.iter().map(|unit| &cluster.units[*unit]).filter(|unit| !unit.is_everywhere());
             let exclusive =
                 units.flat_map(|unit| &unit.primitives).find(|p| matches!(p.translated, Translated::Resource(_)));
-            let (has_storage, fenced) =
-                (using(Storage::Shared).next().is_some(), exclusive.filter(|_| self.was_used(cluster)));
-            if let Some(p) = fenced.filter(|_| !has_storage && for_shared == "manual") {
+            let has_storage = using(Storage::Shared).next().is_some();
+            let fenced = if self.was_used(cluster) { exclusive } else { None };
+            if let Some(p) = fenced
+                && !has_storage
+                && for_shared == "manual"
+            {
                 let text = "the failover no longer waits for fencing, because some node has no imported fence device; add one, \
                     and set `fence = [\"device\"]`";
                 p.element.note(Outcome::Changed, text);

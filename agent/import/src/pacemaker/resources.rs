@@ -134,7 +134,10 @@ fn units<'c>(
         elements.into_iter().map(|element| primitive(element, templates, &inherited, clone_mode)).collect();
     let stopped: Vec<bool> = running.iter().map(Primitive::is_stopped).collect();
     let stopped = running.split_off(stopped.iter().position(|stopped| *stopped).unwrap_or(running.len()));
-    let stopped_name = stopped.first().filter(|_| !running.is_empty()).map_or(element.id(), |first| first.element.id());
+    let stopped_name = match stopped.first() {
+        Some(first) if !running.is_empty() => first.element.id(),
+        _ => element.id(),
+    };
     let unit = |(name, is_stopped, primitives)| Unit {
         element,
         name,

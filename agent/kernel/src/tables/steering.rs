@@ -92,7 +92,7 @@ impl<'a> Steering<'a> {
     }
 
     fn peer(&self, voter: VoterId) -> Option<&Peer> {
-        self.peers.get(usize::from(voter.0)).filter(|_| voter.0 != 0)
+        if voter.0 == 0 { None } else { self.peers.get(usize::from(voter.0)) }
     }
 }
 

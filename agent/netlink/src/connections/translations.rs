@@ -186,7 +186,10 @@ pub(super) fn translation(entry: &[ConntrackAttribute]) -> Option<Translation> {
             _ => {}
         }
     }
-    let tuple = tuple.filter(|_| status.contains(Status::DstNat))?;
+    if !status.contains(Status::DstNat) {
+        return None;
+    }
+    let tuple = tuple?;
     let (mut is_tcp, mut client_port, mut server_port) = (false, None, None);
     for field in tuple.iter().flat_map(|part| if let Tuple::Proto(fields) = part { &fields[..] } else { &[] }) {
         match field {
@@ -204,6 +207,9 @@ pub(super) fn translation(entry: &[ConntrackAttribute]) -> Option<Translation> {
         None if status.contains(Status::Offload) => Phase::Open,
         _ => Phase::Unconfirmed,
     };
-    let (client, server) = conntrack::addresses(tuple).filter(|_| is_tcp)?;
+    if !is_tcp {
+        return None;
+    }
+    let (client, server) = conntrack::addresses(tuple)?;
     Some(Translation { client: (client, client_port?).into(), server: (server, server_port?).into(), phase })
 }

@@ -57,9 +57,11 @@ impl Watch {
                 return Ok(event);
             }
             let received = self.subscription.receive(|message| {
-                let notification =
-                    Notification::read(message.payload()).filter(|_| message.message_type() == self.family);
-                self.queue.extend(notification.and_then(|notification| notification.event()));
+                if message.message_type() == self.family
+                    && let Some(notification) = Notification::read(message.payload())
+                {
+                    self.queue.extend(notification.event());
+                }
             });
             if received.await? == Delivery::Lost {
                 self.queue.push_back(Event::Overrun);

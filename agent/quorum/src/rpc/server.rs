@@ -168,7 +168,10 @@ impl RpcService {
     fn vacancy(&self, voter: VoterId) -> Option<CatchUp> {
         let applied = {
             let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
-            view.applied.filter(|_| view.state.is_vacant(voter))?
+            if !view.state.is_vacant(voter) {
+                return None;
+            }
+            view.applied?
         };
         let raft = self.raft.get()?;
         let term = raft.metrics().borrow().current_term;

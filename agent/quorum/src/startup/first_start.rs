@@ -110,9 +110,12 @@ fn evaluate_replacement(
     let have: BTreeSet<VoterId> = agreeing().map(|(peer, _)| *peer).collect();
     let newest = answers.values().filter_map(|a| a.members.as_ref()).max_by_key(|members| members.index);
     let is_agreed = newest.is_some_and(|members| is_without_me(members) && members.is_quorum(&have));
+    if !is_agreed {
+        return Ok(None);
+    }
     let later = |a: CatchUp, b: CatchUp| CatchUp { term: a.term.max(b.term), index: a.index.max(b.index) };
     let catch_up = agreeing().filter_map(|(_, answer)| answer.vacant).reduce(later);
-    Ok(catch_up.filter(|_| is_agreed).map(StartMode::Replacing))
+    Ok(catch_up.map(StartMode::Replacing))
 }
 
 /// The incarnation of this voter that a peer has recorded.

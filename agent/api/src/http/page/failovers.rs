@@ -54,10 +54,12 @@ fn summary_bar(out: &mut Html, record: &FailoverRecord, scale: Nanos) {
     // Clients were not served during the last `length` of the phases, and perhaps before the first
     // one.
     let (mut rest, mut segments) = (length, Vec::new());
-    for (stage, spent) in stages.into_iter().rev().filter(|_| !record.is_failure()) {
-        let part = spent.min(rest);
-        rest -= part;
-        segments.extend((part > 0).then_some((stage, part)));
+    if !record.is_failure() {
+        for (stage, spent) in stages.into_iter().rev() {
+            let part = spent.min(rest);
+            rest -= part;
+            segments.extend((part > 0).then_some((stage, part)));
+        }
     }
     out.raw("<span class=\"stack\">");
     if rest > length / 100 || record.is_failure() {

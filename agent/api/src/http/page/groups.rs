@@ -53,7 +53,9 @@ fn row(out: &mut Html, health: &GroupHealth, g: &GroupStatus) {
     }
     out.raw("<td>");
     // The cause of an outage is in the banner.
-    if let Some(cause) = g.cause.filter(|_| g.owner.is_some()) {
+    if let Some(cause) = g.cause
+        && g.owner.is_some()
+    {
         out.text(describe_cause(cause, g.reason));
     }
     out.raw("</tr>");

@@ -136,7 +136,9 @@ fn link(out: &mut Html, l: &LinkStatus) {
         }
     }
     // The fault covers the last few seconds. The counters include losses that are long over.
-    if let Some(fault) = l.fault.as_ref().filter(|_| l.up) {
+    if let Some(fault) = l.fault.as_ref()
+        && l.up
+    {
         out.raw("<span title=\"").text(fault).raw("\">degraded</span>");
     }
     out.raw("</li>");
