@@ -11,7 +11,7 @@ use crate::{
 };
 
 pub fn execute() -> Result<()> {
-    setup::ensure_for_tests()?;
+    setup::ensure_for_lints()?;
     run_all()
 }
 
@@ -40,7 +40,10 @@ fn format() -> Result<()> {
 /// tests.
 fn clippy() -> Result<()> {
     let mut clippy = cargo_low_priority("clippy");
+    spawn_background(with_clippy_arguments(&mut clippy), target_dir().join("clippy.log"))?.wait()
+}
+
+pub fn with_clippy_arguments(clippy: &mut Command) -> &mut Command {
     clippy.args(["--workspace", "--all-targets", "--target-dir"]).arg(target_dir().join("clippy"));
-    clippy.args(["--", "--deny", "warnings"]);
-    spawn_background(&mut clippy, target_dir().join("clippy.log"))?.wait()
+    clippy.args(["--", "--deny", "warnings"])
 }

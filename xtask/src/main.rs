@@ -10,6 +10,7 @@ mod bench;
 mod bpf;
 mod build_times;
 mod chaos;
+mod check;
 mod demo;
 #[cfg(test)]
 mod features;
@@ -39,6 +40,8 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
+    /// Run rustfmt, clippy, the unit tests and a short simulation, without root or further tools.
+    Check,
     /// Check and install the build and test dependencies.
     Setup(setup::Arguments),
     /// Run a cluster on this machine and demonstrate failovers.
@@ -89,6 +92,7 @@ fn main() -> ExitCode {
 
 fn run(task: Task) -> anyhow::Result<()> {
     match task {
+        Task::Check => check::execute(),
         Task::Setup(arguments) => setup::execute(&arguments),
         Task::Demo(arguments) => demo::execute(&arguments),
         Task::Test(arguments) => test::execute(&arguments),

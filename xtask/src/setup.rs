@@ -39,21 +39,19 @@ const PACEMAKER: &[Dependency] =
 const IPTABLES: &[Dependency] = &[("iptables", "iptables")];
 const WRK: &[Dependency] = &[("wrk", "wrk")];
 const ROUTERS: &[Dependency] = &[("bird", "bird2"), ("/usr/lib/frr/bgpd", "frr")];
-/// The tools that the cloud providers call, the linter for their scripts, and what installs moto.
+/// The tools that the cloud providers call, and what installs moto.
 const CLOUDS: &[Dependency] = &[
     // The agent runs providers with a fixed PATH, so a copy in the user's own PATH does not count.
     ("/usr/bin/aws", "awscli"),
     ("/usr/bin/hcloud", "hcloud-cli"),
     ("/usr/bin/openstack", "python3-openstackclient"),
-    ("shellcheck", "shellcheck"),
     ("/usr/share/doc/python3-venv/copyright", "python3-venv"),
 ];
-/// What runs and lints the Ansible role.
-const ANSIBLE: &[Dependency] = &[
-    ("ansible-playbook", "ansible-core"),
-    ("ansible-lint", "ansible-lint"),
-    ("/usr/lib/python3/dist-packages/apt/__init__.py", "python3-apt"),
-];
+/// The linters of the shipped shell scripts and of the Ansible role.
+const LINTERS: &[Dependency] = &[("shellcheck", "shellcheck"), ("ansible-lint", "ansible-lint")];
+/// What runs the Ansible role.
+const ANSIBLE: &[Dependency] =
+    &[("ansible-playbook", "ansible-core"), ("/usr/lib/python3/dist-packages/apt/__init__.py", "python3-apt")];
 /// The emulator of the AWS API, which Debian does not package, and its web server.
 const MOTO: [&str; 3] = ["moto[ec2]==5.2.7", "flask", "flask-cors"];
 /// A simulated fence device and its fence agent.
@@ -151,7 +149,7 @@ const BUILDING: Requirements = Requirements { bpf: false, programs: &[FOR_BUILDI
 const DEMO: Requirements = Requirements { bpf: false, programs: &[FOR_BUILDING, FOR_DEMO] };
 const TESTS: Requirements = Requirements {
     bpf: true,
-    programs: &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER, IPMI, ROUTERS, CLOUDS, ANSIBLE, FOR_TESTS],
+    programs: &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER, IPMI, ROUTERS, CLOUDS, ANSIBLE, LINTERS, FOR_TESTS],
 };
 const PACKAGES: Requirements = Requirements { bpf: false, programs: &[FOR_BUILDING, FOR_PACKAGES] };
 const PACKAGE_TESTS: Requirements =
@@ -288,6 +286,16 @@ pub fn ensure_for_tests() -> Result<()> {
 fn ensure_test_tools() -> Result<()> {
     ensure_moto()?;
     ensure_cargo_tool("cargo-nextest", "~0.9")?;
+    ensure_hakari()
+}
+
+/// Installs the linters, and the tools that regenerate the committed files.
+pub fn ensure_for_lints() -> Result<()> {
+    set_up(false, Toolchain::Auto, Requirements { bpf: true, programs: &[FOR_BUILDING, LINTERS] })?;
+    ensure_hakari()
+}
+
+fn ensure_hakari() -> Result<()> {
     // Versions differ in the text that they generate.
     ensure_cargo_tool("cargo-hakari", "=0.9.39")
 }
