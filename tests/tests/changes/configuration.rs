@@ -261,12 +261,13 @@ fn an_edit_is_applied_from_the_editor_and_no_edit_is_lost() -> Result<()> {
         anyhow::Ok((output.status.code(), String::from_utf8(output.stderr)?))
     };
     let (code, errors) = edit("stickyness = 7")?;
-    let saved = errors
-        .split_once("`baton config apply ")
-        .and_then(|(_, rest)| rest.split_once('`'))
-        .context("no saved edit")?
-        .0;
-    ensure!(code == Some(2) && fs::read_to_string(saved)?.contains("stickyness"), "{errors}");
+    ensure!(code == Some(2) && saved_edit(&errors)?.contains("stickyness"), "{errors}");
+
+    let mut command = Baton::build_command(&scene.lab, &member(&scene, 0), &["config", "edit", "--yes"])?;
+    let output = command.env("VISUAL", r#"printf '[[this.alert]]\nurl = "http://127.0.0.1:9/"\n' >>"#).output()?;
+    let errors = String::from_utf8(output.stderr)?;
+    ensure!(output.status.code() == Some(2) && errors.contains("`baton reload`"), "{errors}");
+    ensure!(saved_edit(&errors)?.contains("[[this.alert]]"), "{errors}");
 
     let unfinished = file(&scene, 1, "baton.toml");
     fs::write(&unfinished, configuration(&scene, 1)? + "half = [")?;
@@ -276,4 +277,11 @@ fn an_edit_is_applied_from_the_editor_and_no_edit_is_lost() -> Result<()> {
         fs::read_to_string(file(&scene, 1, "data/edits/1").join(unfinished.strip_prefix("/")?))?.ends_with("half = [")
     );
     Ok(())
+}
+
+/// Reads the file that a failed `baton config edit` names.
+fn saved_edit(errors: &str) -> Result<String> {
+    let (_, rest) = errors.split_once("`baton config apply ").context("no saved edit")?;
+    let (path, _) = rest.split_once('`').context("no saved edit")?;
+    Ok(fs::read_to_string(path)?)
 }

@@ -4,12 +4,13 @@ use std::{
     env, fs,
     io::{self, IsTerminal as _},
     os::unix::fs::PermissionsExt as _,
-    path::Path,
+    path::{Path, PathBuf},
     process::Command,
 };
 
 use super::{Change, Options, apply, change::prompt, read_configuration, session::Session};
 use crate::exit::{CliError, Exit};
+use baton_rollout::document;
 
 pub(super) fn run(session: &mut Session, message: &str, options: &Options) -> Result<Exit, CliError> {
     session.check_opt_in(&session.members())?;
@@ -48,7 +49,7 @@ fn edit(session: &Session, draft: &Path) -> Result<String, CliError> {
                 "nothing was changed, because the editor `{editor}` has failed ({status})"
             )));
         }
-        match read_configuration(draft, session) {
+        match read_draft(session, draft) {
             Err(error) if io::stdin().is_terminal() => {
                 error.report();
                 if !prompt("Edit the configuration again?")? {
@@ -58,4 +59,27 @@ fn edit(session: &Session, draft: &Path) -> Result<String, CliError> {
             result => return result,
         }
     }
+}
+
+/// Returns the edited configuration. A revision has no local settings, so applying a draft that
+/// changes them would lose that part of the edit.
+fn read_draft(session: &Session, draft: &Path) -> Result<String, CliError> {
+    // `read_configuration` reports invalid TOML, with its line.
+    if let Ok((_, local)) = document::split(&baton_config::read(draft)?)
+        && !local.is_empty()
+        && local != session.running_parts()?.1
+    {
+        return Err(CliError::Usage(format!(
+            "nothing was changed, because this command cannot install [this] or [[this.alert]], which each member \
+             keeps for itself. Move them from your edit to {} on each member, and run `baton reload` there",
+            local_settings_file(&session.record.file).display()
+        )));
+    }
+    read_configuration(draft, session)
+}
+
+/// Returns the file that has this member's `[this]` section.
+fn local_settings_file(configuration: &Path) -> PathBuf {
+    let separate = baton_config::local_file_of(configuration);
+    if separate.exists() { separate } else { configuration.to_owned() }
 }
