@@ -118,16 +118,16 @@ impl CliError {
 
     /// Prints the error to standard error and returns its exit code.
     pub fn report(&self) -> Exit {
-        match self {
+        let text = match self {
             // The report has its own colors. Escape sequences in quoted lines were removed when the
             // file was read.
-            Self::Config(e) => eprint!("{}", e.render(stderr_has_color())),
+            Self::Config(e) => e.render(stderr_has_color()),
             // A closed pipe, as in `baton events | head`, is not an error.
             Self::Output(e) if e.kind() == io::ErrorKind::BrokenPipe => return Exit::Success,
-            Self::Output(e) => eprintln!("baton: cannot write the output: {e}"),
-            Self::Agent(e) => eprintln!("baton: {}", sanitize::strip_controls(&format!("{e:#}"))),
+            Self::Output(e) => format!("baton: cannot write the output: {e}"),
+            Self::Agent(e) => format!("baton: {}", sanitize::strip_controls(&format!("{e:#}"))),
             // The message may contain untrusted text from another machine.
-            Self::Join(_) => eprintln!("baton: {}", causes(self).replace(char::is_control, " ")),
+            Self::Join(_) => format!("baton: {}", causes(self).replace(char::is_control, " ")),
             Self::Client(_)
             | Self::Key(_)
             | Self::File(_)
@@ -136,9 +136,10 @@ impl CliError {
             | Self::Failed(_)
             | Self::Usage(_)
             | Self::NotReady(_) => {
-                eprintln!("baton: {}", sanitize::strip_controls(&causes(self)))
+                format!("baton: {}", sanitize::strip_controls(&causes(self)))
             }
-        }
+        };
+        baton_telemetry::log::print_error(&text);
         match self {
             Self::Config(_) | Self::Import(_) | Self::Usage(_) => Exit::Usage,
             Self::Timeout(_) => Exit::Timeout,

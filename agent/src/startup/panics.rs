@@ -5,6 +5,8 @@
 
 use std::{backtrace::Backtrace, env, panic, process, thread};
 
+use baton_telemetry::log;
+
 /// The threads whose panics do not abort the process. The main thread either shuts down in order or
 /// loses only one client's task. The others return an error to the waiting caller, or only record
 /// events.
@@ -14,6 +16,10 @@ const NON_FATAL_THREADS: [&str; 4] = ["main", "tokio-rt-worker", "baton-recorder
 pub fn abort_on_panic() {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
+        if log::stderr_is_journal() {
+            // The default message has no priority, so `journalctl -p err` would miss it.
+            log::print_error(&info.to_string());
+        }
         print(info);
         // Always print a backtrace, because a rare panic is hard to reproduce with the variable
         // set.

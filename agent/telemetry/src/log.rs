@@ -1,6 +1,7 @@
 //! Logging to standard error, for the journal or a terminal.
 
 mod fields;
+mod priority;
 mod queue;
 
 use std::{
@@ -16,7 +17,8 @@ use tracing_subscriber::{
     util::SubscriberInitExt as _,
 };
 
-use self::{fields::PlainFields, queue::LogQueue};
+pub use self::priority::stderr_is_journal;
+use self::{fields::PlainFields, priority::JournalFormat, queue::LogQueue};
 use baton_host::realtime::{self, STDERR_PRIORITY};
 
 /// The environment variable with the log filter, in the syntax of `tracing_subscriber::EnvFilter`,
@@ -34,8 +36,6 @@ static QUEUE: OnceLock<LogQueue> = OnceLock::new();
 
 /// Initializes logging for the process. An invalid filter is reported and replaced by
 /// [`DEFAULT_FILTER`].
-///
-/// Under systemd (`JOURNAL_STREAM` is set), lines have no timestamp, because the journal adds one.
 pub fn init() {
     let requested = std::env::var(FILTER_VARIABLE).unwrap_or_default();
     let (filter, filter_error) =
@@ -47,8 +47,8 @@ pub fn init() {
     let writer = || QUEUE.get().map_or_else(|| EitherWriter::A(io::stderr()), EitherWriter::B);
     let layer = fmt::layer().fmt_fields(PlainFields).with_writer(writer).with_ansi(color).with_target(false);
     let registry = tracing_subscriber::registry().with(filter);
-    let done = if std::env::var_os("JOURNAL_STREAM").is_some() {
-        registry.with(layer.without_time()).try_init()
+    let done = if stderr_is_journal() {
+        registry.with(layer.event_format(JournalFormat)).try_init()
     } else {
         registry.with(layer).try_init()
     };
@@ -86,4 +86,15 @@ pub fn flush() {
     if let Some(queue) = QUEUE.get() {
         queue.drain(FLUSH_TIMEOUT);
     }
+}
+
+/// Prints an error directly to standard error, so that the journal knows it as an error. This is
+/// for the last words of a process, which may not have initialized logging.
+pub fn print_error(text: &str) {
+    eprint!("{}", for_stderr(tracing::Level::ERROR, text));
+}
+
+/// Formats lines that do not pass through `tracing`.
+fn for_stderr(level: tracing::Level, text: &str) -> String {
+    if stderr_is_journal() { priority::prefix_lines(level, text) } else { format!("{}\n", text.trim_end_matches('\n')) }
 }

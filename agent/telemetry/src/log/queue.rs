@@ -63,12 +63,10 @@ fn write_lines(waiting: &Receiver<Item>, dropped: &AtomicU64, mut out: impl Writ
     for item in waiting {
         let lost = dropped.swap(0, Relaxed);
         if lost > 0 {
-            writeln!(
-                out,
-                " WARN log lines dropped because output was blocked; check the journal and its disk \
-                         count={lost}"
-            )
-            .ok();
+            let text = format!(
+                " WARN log lines dropped because output was blocked; check the journal and its disk count={lost}"
+            );
+            out.write_all(super::for_stderr(tracing::Level::WARN, &text).as_bytes()).ok();
         }
         match item {
             Item::Line(line) => drop(out.write_all(&line)),
