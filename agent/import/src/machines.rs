@@ -69,7 +69,7 @@ pub(crate) fn voters(
         }
         if !known && addresses.len() == 1 && voters.is_empty() {
             voter = voter.comment(
-                "Append each member's own address on the client network to its `backplane`, so that the heartbeats \
+                "Append each member's own address on a second network to its `backplane`, so that the heartbeats \
                  survive a fault of either network.",
             );
         }

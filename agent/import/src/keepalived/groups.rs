@@ -169,7 +169,7 @@ impl Translation<'_> {
             let name = names::unique(name, |name| self.document.groups.iter().any(|group| group.name() == name));
             let mut group = Group::new(&name);
             self.contents.add(routers, &mut group, &mut self.report);
-            tolerance::set_grace(self.nodes, routers, &mut group, &mut self.report);
+            tolerance::set_grace(self.nodes, routers, self.options, &mut group, &mut self.report);
             let mut spans: Vec<_> = instances().map(|instance| (instance.origin, instance.end)).collect();
             if let Some(lead) = &lead {
                 group.settings.set("with", [lead.as_str()]);

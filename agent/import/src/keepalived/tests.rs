@@ -386,3 +386,18 @@ fn the_longest_tolerance_becomes_the_grace_period() {
         assert_eq!(report.contains("increase `lease`"), expected.is_some(), "{report}");
     }
 }
+
+#[test]
+fn the_promised_failover_time_depends_on_the_tie_breaker() {
+    let pair = ImportOptions { arbiters: Vec::new(), network_tie_breaker: true, ..options() };
+    for interval in [1, 5] {
+        let text = instance("web", 7, &format!("advert_int {interval}\n virtual_ipaddress {{ 192.0.2.10/24 }}"));
+        let dir = files(&[("a.conf", &text)]);
+        let sources = [Source { machine: Some("lb1".into()), path: dir.path().join("a.conf") }];
+        let report =
+            |options: &ImportOptions| super::import(&sources, options).expect("a configuration").report.render();
+        assert!(report(&options()).contains("after 66 ms"));
+        let for_pair = report(&pair);
+        assert!(for_pair.contains("after 500 ms") && !for_pair.contains("66 ms"), "{for_pair}");
+    }
+}

@@ -6,11 +6,14 @@ use baton_config::{CONNECTION_GRACE_MAX, DEFAULT_CONNECTION_GRACE};
 use baton_joining::writer::Group;
 
 use super::{NodeConfig, blocks::Statement, checks, matching::Router, trackers};
-use crate::report::{Outcome, Report, SourceLine};
+use crate::{
+    ImportOptions,
+    report::{Outcome, Report, SourceLine},
+};
 
 const DEFAULT_INTERVAL_MS: u64 = 1_000;
 const DEFAULT_MISSED_ADVERTS: u64 = 3;
-const CONVERTED: &str = "`connection_grace` keeps connections for as long; new clients fail over after 66 ms";
+const CONVERTED: &str = "`connection_grace` keeps connections for as long";
 
 /// The timers of an instance, or the global ones.
 #[derive(Debug, Default)]
@@ -49,8 +52,25 @@ impl Tolerance {
     }
 }
 
-/// Sets `connection_grace` if any instance of the group tolerates more than the default.
-pub(super) fn set_grace(nodes: &[NodeConfig], routers: &[Router<'_>], group: &mut Group, report: &mut Report) {
+/// Describes how long clients wait after the owner has died, at the default timing.
+fn failover_time(options: &ImportOptions) -> &'static str {
+    if options.network_tie_breaker {
+        // Without a third vote, the standby must first probe the client network.
+        "500 ms, or after up to 6 s if the pair has just formed or a probe is lost"
+    } else {
+        "66 ms"
+    }
+}
+
+/// Reports the failover time, and sets `connection_grace` if any instance of the group tolerates
+/// more than the default.
+pub(super) fn set_grace(
+    nodes: &[NodeConfig],
+    routers: &[Router<'_>],
+    options: &ImportOptions,
+    group: &mut Group,
+    report: &mut Report,
+) {
     let (mut longest_ms, mut origins) = (0, Vec::<SourceLine>::new());
     for (node, instance) in routers.iter().flat_map(Router::instances) {
         let Some(settings) = &nodes[node].settings else { continue };
@@ -60,12 +80,15 @@ pub(super) fn set_grace(nodes: &[NodeConfig], routers: &[Router<'_>], group: &mu
         longest_ms = longest_ms.max(silence_ms).max(global.link_delay_ms);
         origins.extend(own.origins.iter().chain(&global.origins));
     }
+    let failover = format!("new clients fail over after {}", failover_time(options));
     if longest_ms <= DEFAULT_CONNECTION_GRACE / MILLISECOND {
+        for origin in origins {
+            report.note(origin, Outcome::Converted, &failover);
+        }
         return;
     }
     // The operator has raised the timers to avoid failovers, and only some of their effects are avoided.
-    let mut text =
-        "Baton fails over after 66 ms and runs the notify scripts; increase `lease` to avoid that".to_owned();
+    let mut text = format!("{failover}, and the notify scripts run; increase `lease` to avoid that");
     if group.sections("vip").next().is_some() {
         let grace = checks::duration(longest_ms.min(CONNECTION_GRACE_MAX / MILLISECOND));
         text = format!("`connection_grace` keeps TCP connections for {grace}, but {text}");
