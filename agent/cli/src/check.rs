@@ -92,9 +92,9 @@ fn link_warnings(config: &Config) -> Vec<String> {
     let single: Vec<&str> = nodes.filter(|node| node.links.len() == 1).map(|node| &*node.name).collect();
     if !single.is_empty() {
         warnings.push(format!(
-            "the heartbeats of {} use a single link, so a fault of that network interrupts the service; append each \
-             member's address on a second network, such as the client network, to its `backplane`",
-            single.join(", ")
+            "the heartbeats of {} use a single link, so a fault of that network interrupts the service; {}",
+            single.join(", "),
+            baton_doctor::second_link_advice(config)
         ));
     }
     warnings

@@ -57,7 +57,7 @@ fn check_sync_latency(subject: &str, dir: &Path, lease: Nanos) -> Finding {
             return Finding::bad(
                 subject,
                 format!("cannot write a test file: {error}"),
-                "run this command as root; repair the disk or free some space",
+                super::privileged_remedy("repair the disk or free some space"),
             );
         }
     };

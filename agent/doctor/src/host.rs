@@ -41,7 +41,9 @@ fn check_kernel() -> Finding {
             return Finding::bad(
                 subject,
                 "this process is not permitted to load BPF programs",
-                "run this command as root",
+                super::privileged_remedy(
+                    "grant CAP_BPF and CAP_NET_ADMIN; a container or a security policy may withhold them",
+                ),
             );
         }
         Some(BpfProblem::Unsupported) => {
@@ -142,8 +144,10 @@ fn check_scheduler() -> Finding {
         Ok(Ok(Err(error))) => Finding::bad(
             subject,
             causes(&error),
-            "run this command as root; with cgroup v1 and CONFIG_RT_GROUP_SCHED, set cpu.rt_runtime_us for the \
+            super::privileged_remedy(
+                "with cgroup v1 and CONFIG_RT_GROUP_SCHED, set cpu.rt_runtime_us for the \
              agent's cgroup",
+            ),
         ),
         Ok(Err(_)) | Err(_) => Finding::bad(subject, "cannot start a test thread", "free some memory"),
     }
@@ -156,7 +160,7 @@ fn check_memory_lock() -> Finding {
         Err(error) => Finding::bad(
             subject,
             causes(&error),
-            "run this command as root; the systemd unit needs LimitMEMLOCK=infinity",
+            super::privileged_remedy("the systemd unit needs LimitMEMLOCK=infinity"),
         ),
     }
 }

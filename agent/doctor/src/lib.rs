@@ -13,6 +13,7 @@ mod kernel_options;
 mod latency;
 mod network;
 mod path_mtu;
+mod redundancy;
 
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ use baton_config::Config;
 pub use self::{
     budget::{Budget, Proposal, Tail},
     latency::{Measurement, Source},
+    redundancy::second_link_advice,
 };
 
 /// The remedy for a setting that the agent applies automatically.
@@ -54,4 +56,9 @@ pub fn measure(config: &Config, time: Duration, false_failovers: f64) -> Option<
     let budget = Budget { false_failovers, duration: u64::try_from(time.as_nanos()).unwrap_or(Nanos::MAX) };
     let required = budget.worst_stall(&measured);
     Some((measured, Proposal::for_stall(required)))
+}
+
+/// Returns the remedy for a failed operation that needs privileges. Root is not told to become root.
+fn privileged_remedy(for_root: &'static str) -> &'static str {
+    if rustix::process::geteuid().is_root() { for_root } else { "run this command as root" }
 }

@@ -42,7 +42,7 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
         found.extend(check_sysctls(&sysctl::CLIENT_INTERFACE, interface, SET_AT_STARTUP));
     }
     found.extend(interfaces.present_links().filter_map(queueing));
-    found.extend(check_redundancy(config));
+    found.extend(super::redundancy::findings(config));
     let remedy = "the agent starts without this link, and uses it when it appears";
     found.extend(
         interfaces.missing_links(config).into_iter().map(|cause| Finding::doubtful("backplane links", cause, remedy)),
@@ -120,36 +120,6 @@ fn check_qdisc_kind(interface: &str, queueing: &str) -> Option<Finding> {
             format!("tc qdisc replace dev {interface} root pfifo_fast"),
         )
     })
-}
-
-/// Reports missing redundancy.
-fn check_redundancy(config: &Config) -> Vec<Finding> {
-    let mut found = Vec::new();
-    let voters = config.shared.voters.values();
-    if voters.clone().count() > 1 && voters.clone().all(|voter| voter.links.len() < 2) {
-        found.push(Finding::doubtful(
-            "backplane links",
-            "only one link; if its switch fails, all nodes lose their leases and stop serving",
-            "for redundancy, add a second `backplane` address on another switch to each member; the \
-             client-facing network will do",
-        ));
-    }
-    let on_client_network =
-        voters.filter(|voter| !voter.interfaces.is_empty() || voter.probe_interface.is_some()).count();
-    if on_client_network == 2 && !config.shared.groups.is_empty() {
-        // Guess the arbiter's interface name from the name that the nodes use.
-        let interface =
-            config.shared.voters.values().find_map(|voter| voter.interfaces.first()).map_or("eth0", String::as_str);
-        found.push(Finding::note(
-            "VIP reachability probe",
-            "the two nodes probe each other; while one is down, VIP reachability is not verified",
-            format!(
-                "to let an arbiter probe, connect it to the client-facing network and set `probe_interface = \
-                 \"{interface}\"` in its [[voter]] section"
-            ),
-        ));
-    }
-    found
 }
 
 fn check_xdp(interface: &Interface) -> Finding {

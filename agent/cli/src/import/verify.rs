@@ -133,9 +133,9 @@ impl Verifier<'_> {
             self.record(&format!("backplane address {}", link.address), result.ok_or(missing));
         }
         if me.links.len() == 1 {
-            let text = "backplane: only one link, which is a single point of failure; import again, and also give \
-                        each member its address on the client network";
-            self.findings.push((Level::Warn, text.to_owned()));
+            let advice = baton_doctor::second_link_advice(self.config);
+            let text = format!("backplane: only one link, which is a single point of failure; {advice}");
+            self.findings.push((Level::Warn, text));
         }
         for name in &me.interfaces {
             let result = match link::by_name(&mut self.socket, name) {
