@@ -90,11 +90,12 @@ fn link_warnings(config: &Config) -> Vec<String> {
     let mut warnings = Interfaces::find(config).map(|interfaces| interfaces.missing_links(config)).unwrap_or_default();
     let nodes = config.shared.voters.values().filter(|member| member.role == Role::Node);
     let single: Vec<&str> = nodes.filter(|node| node.links.len() == 1).map(|node| &*node.name).collect();
-    if !single.is_empty() {
+    if !single.is_empty()
+        && let Some(advice) = baton_doctor::second_link_advice(config)
+    {
         warnings.push(format!(
-            "the heartbeats of {} use a single link, so a fault of that network interrupts the service; {}",
+            "the heartbeats of {} use a single link, so a fault of that network interrupts the service; {advice}",
             single.join(", "),
-            baton_doctor::second_link_advice(config)
         ));
     }
     warnings

@@ -1,6 +1,6 @@
 //! Finds missing redundancy, and recommends only what the cluster does not have yet.
 
-use baton_cluster::ids::Role;
+use baton_cluster::{health::catalog::SINGLE_LINK, ids::Role};
 use baton_config::{Config, Voter};
 use baton_kernel::interfaces::Interfaces;
 use baton_netlink::address::share_network;
@@ -10,23 +10,31 @@ use super::Finding;
 pub(super) fn findings(config: &Config) -> Vec<Finding> {
     let mut found = Vec::new();
     let members = &config.shared.voters;
-    if members.len() > 1 && members.values().all(|member| member.links.len() < 2) {
+    if members.len() > 1
+        && members.values().all(|member| member.links.len() < 2)
+        && let Some(advice) = second_link_advice(config)
+    {
         let cause = "only one link; if its switch fails, all nodes lose their leases and stop serving";
-        found.push(Finding::doubtful("backplane links", cause, second_link_advice(config)));
+        found.push(Finding::doubtful("backplane links", cause, advice));
     }
     found.extend(third_prober(config));
     found
 }
 
-/// Returns how the nodes that have a single link can get a second one.
-pub fn second_link_advice(config: &Config) -> &'static str {
+/// Returns how the nodes that have a single link can get a second one, or `None` if the operator
+/// has accepted that risk.
+pub fn second_link_advice(config: &Config) -> Option<String> {
+    if config.shared.accepted_risks.contains(SINGLE_LINK.code) {
+        return None;
+    }
     let mut nodes = config.shared.voters.values().filter(|member| member.role == Role::Node);
-    if nodes.any(|node| node.links.len() == 1 && has_link_on_client_network(config, node)) {
+    let remedy = if nodes.any(|node| node.links.len() == 1 && has_link_on_client_network(config, node)) {
         "connect the members through another interface, with a direct cable or a separate switch, and append each \
          member's address there to its `backplane`"
     } else {
         "append each member's address on a second network, such as the client network, to its `backplane`"
-    }
+    };
+    Some(format!("{remedy}; or add \"{}\" to `accepted_risks` in [cluster]", SINGLE_LINK.code))
 }
 
 fn has_link_on_client_network(config: &Config, member: &Voter) -> bool {
@@ -72,12 +80,13 @@ mod tests {
     use super::*;
 
     /// Returns the advice for two nodes and an arbiter whose only link is in this network.
-    fn advice(network: &str) -> String {
+    fn advice(network: &str, settings: &str) -> String {
         let member = |id: u8, role: &str| {
             format!("[[voter]]\nid = {id}\nname = 'm{id}'\nrole = '{role}'\nbackplane = ['{network}.{id}']\n")
         };
         let text = format!(
-            "[cluster]\nname = 'c'\nkey_file = '/key'\n{}interfaces = ['front9']\n{}interfaces = ['front9']\n{}\
+            "[cluster]\nname = 'c'\nkey_file = '/key'\n{settings}\n\
+             {}interfaces = ['front9']\n{}interfaces = ['front9']\n{}\
              [[group]]\nname = 'web'\n[[group.vip]]\naddress = '192.0.2.10/24'\n",
             member(1, "node"),
             member(2, "node"),
@@ -89,10 +98,16 @@ mod tests {
     }
 
     #[test]
+    fn an_accepted_single_link_gets_no_advice() {
+        assert!(advice("10.0.0", "").contains("`accepted_risks`"));
+        assert!(!advice("10.0.0", "accepted_risks = ['single_link']").contains("`backplane`"));
+    }
+
+    #[test]
     fn the_client_network_is_recommended_only_to_members_that_do_not_use_it() {
-        let separate = advice("10.0.0");
+        let separate = advice("10.0.0", "");
         assert!(separate.contains("such as the client network") && separate.contains("connect it to"), "{separate}");
-        let shared = advice("192.0.2");
+        let shared = advice("192.0.2", "");
         assert!(!shared.contains("client"), "{shared}");
         assert!(shared.contains("another interface") && shared.contains("probe_interface"), "{shared}");
     }

@@ -132,8 +132,9 @@ impl Verifier<'_> {
             let missing = format!("not assigned to this machine; add it, or check that this is {}", me.name);
             self.record(&format!("backplane address {}", link.address), result.ok_or(missing));
         }
-        if me.links.len() == 1 {
-            let advice = baton_doctor::second_link_advice(self.config);
+        if me.links.len() == 1
+            && let Some(advice) = baton_doctor::second_link_advice(self.config)
+        {
             let text = format!("backplane: only one link, which is a single point of failure; {advice}");
             self.findings.push((Level::Warn, text));
         }
