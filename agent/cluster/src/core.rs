@@ -42,7 +42,7 @@ use crate::{
     view::{RaftView, View},
 };
 
-use super::reachability::Reachability;
+use super::{reachability::Reachability, time::Instant};
 use shutdown::Shutdown;
 
 pub use self::conditions::FailingCheck;
@@ -544,26 +544,26 @@ impl Core {
     /// verified that the other node is off.
     pub fn on_power_off(&mut self, now: Nanos, number: u64, outcome: Result<(), String>) {
         self.wake = Some(now);
-        self.two_node.on_power_off(now, number, outcome);
+        self.two_node.on_power_off(Instant::from_nanos(now), number, outcome);
     }
 
     /// Handles the result of a [`crate::pair::PairCommand::ProbeClientNetwork`].
     pub fn on_client_probe(&mut self, now: Nanos, number: u64, probe: ClientProbe) {
         self.wake = Some(now);
-        self.two_node.on_client_probe(now, number, probe);
+        self.two_node.on_client_probe(Instant::from_nanos(now), number, probe);
     }
 
     /// Handles the result of a [`crate::pair::PairCommand::QueryPower`]. A failed query counts as
     /// "not off".
     pub fn on_power_state(&mut self, now: Nanos, number: u64, off: bool) {
         self.wake = Some(now);
-        self.two_node.on_power_state(now, number, off);
+        self.two_node.on_power_state(Instant::from_nanos(now), number, off);
     }
 
     /// Handles the failure of a [`crate::pair::PairCommand::TakeTieBreaker`].
     pub fn on_tie_breaker_refused(&mut self, now: Nanos, number: u64, why: String) {
         self.wake = Some(now);
-        self.two_node.on_tie_breaker_refused(now, number, why);
+        self.two_node.on_tie_breaker_refused(Instant::from_nanos(now), number, why);
     }
 
     /// Handles an operator's confirmation that the other node is off, and will stay off until this

@@ -1,5 +1,5 @@
 //! Decides when a node of a two-node cluster fences the other and continues alone
-//! (docs/internals/safety.md, rule 12).
+//! (docs/internals/safety.md, rules 12 and 15).
 //!
 //! ```text
 //! pair ─ contact lost ─► wait ─► fence ─ verified ─► take tie-breaker ─ `alone` applied ─► alone
@@ -7,44 +7,66 @@
 //!  │                      └────────┘ failed: retry after a pause                             │
 //!  └──────────────── the other node is back and has the whole log: `pair` ◄──────────────────┘
 //! ```
+//!
+//! Each step first updates the state machines below with what the node observes. Then [`duty`]
+//! decides what the node does, and this file turns that into commands.
+//!
+//! | Module | Question |
+//! | --- | --- |
+//! | [`contact`] | Since when is the other node missing, and when is it powered on? |
+//! | [`permission`] | May this node fence at all? |
+//! | [`lone_start`] | May a node that boots alone start its groups? |
+//! | [`turns`] | How long does this node wait before it fences? |
+//! | [`fence`] | How far has the attempt to continue alone come? |
+//! | [`rejoin`] | When are the two a pair again? |
+//! | [`network`] | Without fence devices, when has the other node's lease ended? |
+//! | [`rivalry`] | If both nodes are alone, which one yields? |
+
+use std::time::Duration;
 
 use crate::{
-    backoff::Backoff,
     command::Command,
-    entry::{AdminFlag, Entry, Scope, TieBreakerEntry},
-    ids::{Index, MILLISECOND, Nanos, VoterId},
-    mutations::Mutation,
+    entry::{Entry, TieBreakerEntry},
+    ids::{Index, VoterId},
     step::{context::Context, output::StepOutput},
+    time::Instant,
 };
 
+mod contact;
+mod duty;
+mod fence;
 mod lone_start;
 mod network;
 mod observations;
+mod permission;
+mod rejoin;
+mod rivalry;
 #[cfg(test)]
 mod tests;
 mod turns;
 mod types;
 mod unfenced;
 
+use self::{
+    contact::Contact,
+    duty::{Duty, Facts, Mode, in_maintenance},
+    fence::Fence,
+    lone_start::StartCheck,
+    network::NetworkTieBreaker,
+    observations::Observations,
+    permission::{Permission, PermissionRequests},
+    rejoin::Rejoin,
+    rivalry::Rivalry,
+    turns::Evidence,
+};
 pub use self::{
+    fence::FenceAttempt,
     lone_start::LoneStart,
     network::LeaseLimit,
     observations::{ClientProbe, ClientSide},
-    types::{ConfirmationRefused, FenceAttempt, PairCommand, PairSettings, PairStatus, ThirdVote, TieBreakerView},
+    types::{ConfirmationRefused, PairCommand, PairSettings, PairStatus, ThirdVote, TieBreakerView},
     unfenced::REJOIN,
 };
-use self::{observations::Observations, turns::Evidence};
-
-/// The first and the longest pause after a failed fence.
-const RETRY: Backoff<Nanos> = Backoff { first: 1_000 * MILLISECOND, longest: 30_000 * MILLISECOND };
-/// How long the other node must have been healthy before the two are a pair again. The delay grows
-/// from the minimum to the maximum if that node is flapping.
-const REJOIN_DELAY: Backoff<Nanos> = Backoff { first: 250 * MILLISECOND, longest: 30_000 * MILLISECOND };
-/// A pair that lasts this long does not count as flapping.
-const STABLE_AFTER: Nanos = 600_000 * MILLISECOND;
-/// After this long without contact, the other node is powered on in case it is off. This repeats at
-/// the same interval.
-const POWER_ON_INTERVAL: Nanos = 15_000 * MILLISECOND;
 
 /// The status of this node's groups.
 #[derive(Clone, Copy, Debug)]
@@ -55,94 +77,204 @@ pub(super) struct LocalStatus {
     pub is_frozen: bool,
 }
 
-/// The fencing state of one node of a pair.
+/// The state of one node of a pair.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TwoNode {
-    contact_lost_at: Option<Nanos>,
     /// The newest log entry that was applied at the last step.
     applied: Index,
-    attempt: FenceAttempt,
-    /// The number of the last attempt, which matches a result to its request.
-    number: u64,
-    /// Why the last fence failed.
-    failed: Option<String>,
-    pause: Nanos,
-    retry_at: Nanos,
-    /// If this node does not have the tie-breaker by this time, it has lost it again.
-    tie_breaker_deadline: Nanos,
-    permit_at: Nanos,
+    contact: Contact,
     observations: Observations,
-    /// When the next fence begins, if one is planned.
-    fence_at: Option<Nanos>,
-    lone_start: LoneStart,
-    /// Whether this run of the agent has established that the other node does not run alone.
-    may_start: bool,
-    /// Whether an operator has confirmed that the other node is off. It must stay off then.
-    confirmed_off: bool,
-    /// When the other node is powered on, unless it returns first.
-    power_on_at: Option<Nanos>,
-    healthy_since: Option<Nanos>,
-    /// How long the other node must be healthy before it rejoins.
-    rejoin_delay: Nanos,
-    paired_at: Nanos,
-    network: network::NetworkTieBreaker,
+    permission: PermissionRequests,
+    start: StartCheck,
+    fence: Fence,
+    /// When the next fence begins, if the last step has planned one.
+    fence_at: Option<Instant>,
+    rejoin: Rejoin,
+    network: NetworkTieBreaker,
     /// Set if the network is the tie-breaker.
     limit: Option<LeaseLimit>,
-    /// Since when both nodes have been alone, and when that last ended.
-    rival_since: Option<Nanos>,
-    split_at: Option<Nanos>,
+    rivalry: Rivalry,
 }
 
 impl TwoNode {
-    pub(super) fn status(&self, ctx: &Context<'_>) -> Option<PairStatus> {
-        let pair = ctx.pair()?;
-        Some(PairStatus {
-            other: pair.other,
-            alone: ctx.state.alone.map(|alone| (alone.node, alone.left)),
-            contact_lost_at: self.contact_lost_at,
-            attempt: self.attempt,
-            failed: self.failed.clone(),
-            may_fence: ctx.view.tie_breaker.may_fence,
-            fence_at: self.fence_at,
-            may_fence_early: self.may_fence_early(),
-            maintenance: in_maintenance(ctx, pair.other),
-            client_probe: self.observations.client_probe.or(self.network.last_result),
-            uses_network: pair.uses_network,
-            split_at: self.split_at,
-            lone_start: self.lone_start,
-        })
+    pub(super) fn step(&mut self, ctx: &Context<'_>, local: LocalStatus, out: &mut StepOutput<'_>) {
+        let Some(pair) = ctx.pair() else { return self.end(ctx, out) };
+        self.fence_at = None;
+        self.observe_contact(ctx, pair.other);
+        self.permission.request(ctx, Permission::wanted(ctx, pair.other, local.left), out);
+
+        if pair.uses_network {
+            self.step_network(ctx, pair.other, out);
+        } else {
+            self.start.observe(lone_start::Facts::of(ctx, pair.other), &self.observations);
+            if self.start.state() != LoneStart::Clear {
+                return self.wait_before_start(pair, out);
+            }
+            let needs_probes = self.contact.is_lost() || ctx.state.owns_any(pair.other);
+            if needs_probes && !ctx.view.tie_breaker.mine {
+                self.observations.probe_client_network(pair, out);
+            }
+        }
+
+        if let Some(command) = self.fence.take_tie_breaker(now(ctx)) {
+            self.start.pass();
+            out.push(Command::Pair(command));
+            // The next view shows whether this node has the vote.
+            return;
+        }
+        if !ctx.view.tie_breaker.mine {
+            self.fence.on_tie_breaker_missing(now(ctx));
+            if let Some(deadline) = self.fence.tie_breaker_deadline() {
+                out.wake_at(deadline.as_nanos());
+            }
+        }
+
+        let facts = Facts::of(ctx, pair, local, self.contact, self.fence.attempt());
+        if facts.mode == Mode::Paired {
+            self.rejoin.on_peer_not_ready();
+        }
+        match facts.duty() {
+            Duty::Wait(_) => {}
+            Duty::Leave => announce_leaving(ctx, pair.other, out),
+            Duty::Fence { lost_at } => self.fence_in_turn(ctx, pair, local, lost_at, out),
+            Duty::DeclareAlone => self.declare_alone(ctx, pair.other, out),
+            Duty::RunAlone => self.run_alone(ctx, pair.other, out),
+            Duty::PowerOnPeer => self.power_on_peer_periodically(ctx, out),
+        }
     }
 
-    pub(super) const fn lone_start(&self) -> LoneStart {
-        self.lone_start
+    fn observe_contact(&mut self, ctx: &Context<'_>, other: VoterId) {
+        let has_contact = ctx.has_contact(other);
+        self.observations.set_contact(has_contact);
+        if has_contact {
+            self.contact = Contact::Present;
+            self.fence.forget_failure();
+        } else if !self.contact.is_lost() || self.applied != ctx.state.applied {
+            // It takes a hold to notice the loss. A new entry needs both nodes, so it shows that the
+            // other one was there just now, and both restart their turns.
+            self.contact.on_lost(now(ctx).saturating_sub(hold(ctx)));
+        }
+        self.applied = ctx.state.applied;
     }
 
-    pub(super) const fn may_fence_early(&self) -> bool {
-        self.observations.expects_proof()
+    /// Collects the evidence for which a node that starts alone waits. See [`LoneStart`].
+    fn wait_before_start(&mut self, pair: PairSettings, out: &mut StepOutput<'_>) {
+        if self.start.is_overruled() {
+            // The next start has no permission, so it asks the other node and then learns its log.
+            out.push(Command::Pair(PairCommand::Permit(false)));
+            out.push(Command::Abort(
+                "the other node continued without this one; the agent must restart to rejoin the cluster".into(),
+            ));
+            return;
+        }
+        self.observations.probe_client_network(pair, out);
+        if self.start.state() != LoneStart::Probing {
+            self.observations.query_power(pair, out);
+        }
     }
 
-    pub(super) fn on_client_probe(&mut self, now: Nanos, number: u64, probe: ClientProbe) {
+    fn fence_in_turn(
+        &mut self,
+        ctx: &Context<'_>,
+        pair: PairSettings,
+        local: LocalStatus,
+        lost_at: Instant,
+        out: &mut StepOutput<'_>,
+    ) {
+        // Most losses of contact are over before it is worth running a fence agent.
+        let query_at = lost_at + pair.early() / 4;
+        out.wake_at(query_at.as_nanos());
+        if now(ctx) >= query_at && !ctx.is_reachable(pair.other) && self.fence.failure().is_none() {
+            self.observations.query_power(pair, out);
+        }
+
+        let evidence = Evidence::of(ctx, pair.other, local, &self.observations);
+        let Some(turn) = turns::begins_at(pair, hold(ctx), lost_at, evidence) else { return };
+        let due = turn.max(self.fence.retry_at());
+        self.fence_at = Some(due);
+        out.wake_at(due.as_nanos());
+        if now(ctx) >= due {
+            self.rejoin.on_fence(now(ctx));
+            out.push(Command::Pair(self.fence.begin(ctx.view.tie_breaker.other_incarnation)));
+        }
+    }
+
+    fn declare_alone(&self, ctx: &Context<'_>, other: VoterId, out: &mut StepOutput<'_>) {
+        out.propose(Entry::TieBreaker(TieBreakerEntry::Alone {
+            node: ctx.me(),
+            other,
+            incarnation: ctx.view.tie_breaker.other_incarnation,
+            left: false,
+            forced: matches!(self.fence.attempt(), FenceAttempt::TakingTieBreaker { forced: true, .. }),
+            grace: self.grants_grace(ctx, other),
+        }));
+    }
+
+    fn run_alone(&mut self, ctx: &Context<'_>, other: VoterId, out: &mut StepOutput<'_>) {
+        let has_just_taken_over = matches!(self.fence.attempt(), FenceAttempt::TakingTieBreaker { .. });
+        let has_fence_devices = self.limit.is_none();
+        if has_just_taken_over && has_fence_devices && !self.contact.is_confirmed_off() {
+            out.push(Command::Pair(PairCommand::PowerOn));
+        }
+        self.fence.on_alone();
+
+        if ctx.leads() && has_caught_up(ctx, other) {
+            self.rejoin.on_peer_ready(now(ctx));
+        } else {
+            self.rejoin.on_peer_not_ready();
+        }
+        let Some(due) = self.rejoin.due() else { return };
+        out.wake_at(due.as_nanos());
+        if now(ctx) >= due && ctx.view.tie_breaker.mine {
+            let was_sent = out.propose(Entry::TieBreaker(TieBreakerEntry::Pair));
+            if was_sent {
+                self.rejoin.on_paired(now(ctx));
+            }
+        }
+    }
+
+    fn power_on_peer_periodically(&mut self, ctx: &Context<'_>, out: &mut StepOutput<'_>) {
+        self.contact.schedule_power_on(now(ctx));
+        let Some(due) = self.contact.power_on_at() else { return };
+        out.wake_at(due.as_nanos());
+        if now(ctx) >= due {
+            self.contact.on_powered_on(now(ctx));
+            out.push(Command::Pair(PairCommand::PowerOn));
+        }
+    }
+
+    /// Ends two-node operation. With a third voter, no node needs a fence to continue without the
+    /// other.
+    fn end(&mut self, ctx: &Context<'_>, out: &mut StepOutput<'_>) {
+        if ctx.settings.pair.is_some() {
+            self.reset();
+            self.permission.request(ctx, Permission::Drop, out);
+        }
+    }
+
+    /// Forgets the other node. A late result from its fence device is ignored.
+    pub(super) fn reset(&mut self) {
+        let Self { mut observations, mut fence, permission, .. } = std::mem::take(self);
+        observations.discard();
+        fence.cancel();
+        *self = Self { observations, fence, permission, ..Self::default() };
+    }
+
+    pub(super) fn on_client_probe(&mut self, now: Instant, number: u64, probe: ClientProbe) {
         self.observations.on_client_probe(now, number, probe);
         self.network.on_probe(number, probe);
     }
 
-    pub(super) fn on_power_state(&mut self, now: Nanos, number: u64, off: bool) {
+    pub(super) fn on_power_state(&mut self, now: Instant, number: u64, off: bool) {
         self.observations.on_power_state(now, number, off);
     }
 
-    /// Handles the result of a [`PairCommand::Fence`].
-    pub(super) fn on_power_off(&mut self, now: Nanos, number: u64, outcome: Result<(), String>) {
-        let FenceAttempt::Fencing(requested, incarnation) = self.attempt else { return };
-        if requested != number {
-            return;
-        }
-        match outcome {
-            Ok(()) => {
-                self.attempt = FenceAttempt::Fenced(number, incarnation, false);
-                (self.failed, self.pause) = (None, 0);
-            }
-            Err(why) => self.fail(now, why),
-        }
+    pub(super) fn on_power_off(&mut self, now: Instant, number: u64, outcome: Result<(), String>) {
+        self.fence.on_power_off(now, number, outcome);
+    }
+
+    pub(super) fn on_tie_breaker_refused(&mut self, now: Instant, number: u64, why: String) {
+        self.fence.on_tie_breaker_refused(now, number, why);
     }
 
     /// Handles an operator's confirmation that the other node is off. With `forced`, anything that
@@ -153,309 +285,86 @@ impl TwoNode {
         forced: bool,
     ) -> Result<(), ConfirmationRefused> {
         let tie_breaker = &ctx.view.tie_breaker;
-        if self.contact_lost_at.is_none() {
+        if !self.contact.is_lost() {
             return Err(ConfirmationRefused::Alive);
         }
-        if tie_breaker.mine && self.lone_start == LoneStart::Clear {
+        if tie_breaker.mine && self.start.state() == LoneStart::Clear {
             return Err(ConfirmationRefused::Alone);
         }
-        if self
-            .observations
-            .client_probe
-            .or(self.network.last_result)
-            .is_some_and(|probe| probe.vip_answered == Some(true))
-        {
+        if self.latest_probe().is_some_and(ClientProbe::found_vip) {
             return Err(ConfirmationRefused::Serving);
         }
-        let behind = !tie_breaker.may_fence || tie_breaker.alone.is_some();
-        if behind && !forced {
+        let may_be_behind = !tie_breaker.may_fence || tie_breaker.alone.is_some();
+        if may_be_behind && !forced {
             return Err(ConfirmationRefused::Behind);
         }
-        (self.confirmed_off, self.may_start) = (true, true);
-        if !tie_breaker.mine && !matches!(self.attempt, FenceAttempt::Fenced(..) | FenceAttempt::TakingTieBreaker(..)) {
-            self.number += 1;
-            self.attempt = FenceAttempt::Fenced(self.number, tie_breaker.other_incarnation, behind);
+        self.contact.on_confirmed_off();
+        self.start.pass();
+        if !tie_breaker.mine {
+            self.fence.skip_device(tie_breaker.other_incarnation, may_be_behind);
         }
         Ok(())
     }
 
-    /// Handles the refusal of the tie-breaker, which means that the other node has restarted since
-    /// it was fenced.
-    pub(super) fn on_tie_breaker_refused(&mut self, now: Nanos, number: u64, why: String) {
-        if matches!(self.attempt, FenceAttempt::TakingTieBreaker(taking, _) if taking == number) {
-            self.fail(now, why);
-        }
+    pub(super) fn status(&self, ctx: &Context<'_>) -> Option<PairStatus> {
+        let pair = ctx.pair()?;
+        Some(PairStatus {
+            other: pair.other,
+            alone: ctx.state.alone.map(|alone| (alone.node, alone.left)),
+            contact_lost_at: self.contact.lost_at(),
+            attempt: self.fence.attempt(),
+            failed: self.fence.failure().map(str::to_owned),
+            may_fence: ctx.view.tie_breaker.may_fence,
+            fence_at: self.fence_at,
+            may_fence_early: self.may_fence_early(),
+            maintenance: in_maintenance(ctx, pair.other),
+            client_probe: self.latest_probe(),
+            uses_network: pair.uses_network,
+            split_at: self.rivalry.split_at,
+            lone_start: self.start.state(),
+        })
     }
 
-    fn fail(&mut self, now: Nanos, why: String) {
-        self.attempt = FenceAttempt::None;
-        self.failed = Some(why);
-        self.pause = RETRY.after(self.pause);
-        self.retry_at = now + self.pause;
+    pub(super) const fn lone_start(&self) -> LoneStart {
+        self.start.state()
     }
 
-    pub(super) fn step(&mut self, ctx: &Context<'_>, local: LocalStatus, out: &mut StepOutput<'_>) {
-        let Some(pair) = ctx.pair() else { return self.end(ctx, out) };
-        let contact = ctx.has_contact(pair.other);
-        self.update_permission(ctx, pair.other, local.left && contact, out);
-        self.observations.set_contact(contact);
-        self.fence_at = None;
-        let progressed = std::mem::replace(&mut self.applied, ctx.state.applied) != ctx.state.applied;
-        if contact {
-            (self.contact_lost_at, self.power_on_at, self.confirmed_off) = (None, None, false);
-            (self.failed, self.pause, self.retry_at) = (None, 0, 0);
-        } else {
-            if progressed {
-                // An entry needs both nodes, so the other one was there just now. Both restart
-                // their turns.
-                self.contact_lost_at = None;
-            }
-            // It takes a hold to notice the loss.
-            self.contact_lost_at.get_or_insert(ctx.now.saturating_sub(ctx.hold_ns()));
-        }
-        if pair.uses_network {
-            self.step_network(ctx, pair.other, out);
-        } else if self.check_lone_start(ctx, pair, out) {
-            return;
-        } else if !ctx.view.tie_breaker.mine && (!contact || ctx.state.owns_any(pair.other)) {
-            self.observations.probe_client_network(pair, out);
-        }
-        if let FenceAttempt::Fenced(number, incarnation, forced) = self.attempt {
-            self.may_start = true;
-            (self.attempt, self.tie_breaker_deadline) =
-                (FenceAttempt::TakingTieBreaker(number, forced), ctx.now + RETRY.first);
-            out.push(Command::Pair(PairCommand::TakeTieBreaker(number, incarnation, forced)));
-            return;
-        }
-        let tie_breaker = &ctx.view.tie_breaker;
-        if matches!(self.attempt, FenceAttempt::TakingTieBreaker(_, false)) && !tie_breaker.mine {
-            out.wake_at(self.tie_breaker_deadline);
-            if ctx.now >= self.tie_breaker_deadline {
-                // The other node returned before this one was elected. The next loss of contact
-                // needs a new fence.
-                self.attempt = FenceAttempt::None;
-            }
-        }
-        match ctx.state.alone {
-            Some(alone) if alone.node == ctx.me() => self.step_alone(ctx, pair.other, out),
-            _ if tie_breaker.mine => {
-                // `alone` must be the first entry that is committed without the other node.
-                if ctx.leads() && tie_breaker.alone != Some(ctx.me()) {
-                    let forced = matches!(self.attempt, FenceAttempt::TakingTieBreaker(_, true));
-                    let (node, other, incarnation, grace) =
-                        (ctx.me(), pair.other, tie_breaker.other_incarnation, self.grants_grace(ctx, pair.other));
-                    out.propose(Entry::TieBreaker(TieBreakerEntry::Alone {
-                        node,
-                        other,
-                        incarnation,
-                        left: false,
-                        forced,
-                        grace,
-                    }));
-                } else if tie_breaker.third == ThirdVote::Joint {
-                    // If the third voter's log is longer, no leader can be elected until the other
-                    // node is back.
-                    self.power_on_peer_periodically(ctx, out);
-                }
-            }
-            // Until the two are a pair again, this node is a follower and decides nothing.
-            Some(_) => self.power_on_peer_periodically(ctx, out),
-            None => self.step_paired(ctx, pair, local, out),
-        }
+    pub(super) const fn may_fence_early(&self) -> bool {
+        self.observations.expects_proof()
     }
 
-    /// Returns whether this node is starting alone and has to wait. See [`LoneStart`].
-    fn check_lone_start(&mut self, ctx: &Context<'_>, pair: PairSettings, out: &mut StepOutput<'_>) -> bool {
-        let settings = ctx.settings;
-        self.may_start |= ctx.started() || !settings.adopted.is_empty();
-        if self.may_start || ctx.view.tie_breaker.alone != Some(ctx.me()) {
-            self.lone_start = LoneStart::Clear;
-            return false;
-        }
-        let other_leads = ctx.peer(pair.other).is_some_and(|peer| peer.leader == Some(pair.other));
-        if self.lone_start == LoneStart::Contested && ctx.is_reachable(pair.other) && other_leads {
-            // The next start has no permission, so it asks the other node and then learns its log.
-            out.push(Command::Pair(PairCommand::Permit(false)));
-            out.push(Command::Abort(
-                "the other node continued without this one; the agent must restart to rejoin the cluster".into(),
-            ));
-            return true;
-        }
-        self.lone_start =
-            if self.contact_lost_at.is_some() { self.lone_start.next(&self.observations) } else { LoneStart::Clear };
-        self.may_start = self.lone_start == LoneStart::Clear;
-        if !self.may_start {
-            self.observations.probe_client_network(pair, out);
-            if self.lone_start != LoneStart::Probing {
-                self.observations.query_power(pair, out);
-            }
-        }
-        !self.may_start
-    }
-
-    /// Forgets the other node. A late result from its fence device is ignored.
-    pub(super) fn reset(&mut self) {
-        self.observations.discard();
-        let observations = std::mem::take(&mut self.observations);
-        *self = Self { number: self.number, permit_at: self.permit_at, observations, ..Self::default() };
-    }
-
-    /// Ends two-node operation. With a third voter, no node needs a fence to continue without the
-    /// other.
-    fn end(&mut self, ctx: &Context<'_>, out: &mut StepOutput<'_>) {
-        if ctx.settings.pair.is_none() {
-            return;
-        }
-        self.reset();
-        if ctx.view.tie_breaker.may_fence {
-            self.set_permission(ctx, false, out);
-        }
-    }
-
-    /// Obtains or drops the permission to fence. The permission means that both nodes have agreed
-    /// on the local log since this machine booted.
-    fn update_permission(&mut self, ctx: &Context<'_>, other: VoterId, left: bool, out: &mut StepOutput<'_>) {
-        let started = ctx.started() || (ctx.mutated(Mutation::PermitUnstarted) && ctx.has_contact(other));
-        // A node that stops keeps the permission unless it can tell the other node that it leaves.
-        let wanted = started && !left && ctx.state.peer_running_alone(ctx.me()).is_none();
-        // A restarted agent keeps the permission of its predecessor.
-        if ctx.view.tie_breaker.may_fence == wanted || (!started && !left) {
-            return;
-        }
-        self.set_permission(ctx, wanted, out);
-    }
-
-    fn set_permission(&mut self, ctx: &Context<'_>, wanted: bool, out: &mut StepOutput<'_>) {
-        if ctx.now >= self.permit_at {
-            self.permit_at = ctx.now + RETRY.first;
-            out.push(Command::Pair(PairCommand::Permit(wanted)));
-        }
-        out.wake_at(self.permit_at);
-    }
-
-    fn step_alone(&mut self, ctx: &Context<'_>, other: VoterId, out: &mut StepOutput<'_>) {
-        let fenced = matches!(self.attempt, FenceAttempt::TakingTieBreaker(..));
-        if std::mem::take(&mut self.attempt) != FenceAttempt::None
-            && fenced
-            && !self.confirmed_off
-            && self.limit.is_none()
-        {
-            out.push(Command::Pair(PairCommand::PowerOn));
-        }
-        if !ctx.leads() || !has_caught_up(ctx, other) {
-            self.healthy_since = None;
-            return;
-        }
-        let since = *self.healthy_since.get_or_insert(ctx.now);
-        let at = since + self.rejoin_delay.max(REJOIN_DELAY.first);
-        out.wake_at(at);
-        if ctx.now >= at && ctx.view.tie_breaker.mine && out.propose(Entry::TieBreaker(TieBreakerEntry::Pair)) {
-            self.paired_at = ctx.now;
-        }
-    }
-
-    fn step_paired(&mut self, ctx: &Context<'_>, pair: PairSettings, local: LocalStatus, out: &mut StepOutput<'_>) {
-        self.healthy_since = None;
-        let tie_breaker = &ctx.view.tie_breaker;
-        let Some(since) = self.contact_lost_at else {
-            // The other node needs no fence if this one shuts down and has dropped its permission.
-            // The entry must be in the other node's log first. If only this node had it, neither
-            // could become the leader.
-            if local.left && !tie_breaker.may_fence && ctx.view.raft.leader == Some(pair.other) {
-                out.propose(leaving(ctx, pair.other));
-            }
-            return;
-        };
-        if self.attempt != FenceAttempt::None || tie_breaker.alone.is_some() || local.left || pair.uses_network {
-            return;
-        }
-        if !tie_breaker.may_fence && !ctx.mutated(Mutation::FenceUnpermitted) {
-            self.power_on_peer_periodically(ctx, out);
-            return;
-        }
-        // While a third voter joins or leaves, a node that has fenced the other still needs the
-        // third vote.
-        let third_is_reachable = || ctx.others().any(|v| v != pair.other && ctx.is_reachable(v));
-        if tie_breaker.third == ThirdVote::Joint && !third_is_reachable() {
-            return;
-        }
-        if in_maintenance(ctx, pair.other) {
-            return;
-        }
-        // Most losses of contact are over before it is worth running a fence agent.
-        let query_at = since.saturating_add(pair.early_ns / 4);
-        out.wake_at(query_at);
-        if ctx.now >= query_at && !ctx.is_reachable(pair.other) && self.failed.is_none() {
-            self.observations.query_power(pair, out);
-        }
-        let evidence = self.evidence(ctx, pair, local);
-        let Some(delay) = turns::delay(pair, ctx.hold_ns(), evidence) else { return };
-        // An owner that has responded since the backplane failed may merely be stalled now.
-        let answered_at = self.observations.answered_at.filter(|_| !evidence.primary && !evidence.other_is_hung);
-        let unanswered_at = answered_at.map_or(0, |at| at.saturating_add(pair.early_ns));
-        let at = self.retry_at.max(since.saturating_add(delay)).max(unanswered_at);
-        self.fence_at = Some(at);
-        out.wake_at(at);
-        if ctx.now >= at {
-            // If the other node is flapping, it must be healthy for longer each time.
-            let steady = ctx.now > self.paired_at.saturating_add(STABLE_AFTER);
-            self.rejoin_delay = if steady { REJOIN_DELAY.first } else { REJOIN_DELAY.after(self.rejoin_delay) };
-            self.number += 1;
-            self.attempt = FenceAttempt::Fencing(self.number, tie_breaker.other_incarnation);
-            out.push(Command::Pair(PairCommand::Fence(self.number)));
-        }
-    }
-
-    fn evidence(&self, ctx: &Context<'_>, pair: PairSettings, local: LocalStatus) -> Evidence {
-        let (mine, theirs) = (ctx.state.owned(ctx.me()), ctx.state.owned(pair.other));
-        let primary = mine > theirs || (mine == theirs && ctx.me() < pair.other);
-        let other_may_be_early = ctx.reports.get(&pair.other).is_none_or(|report| !report.never_fences_early);
-        Evidence {
-            primary,
-            secondary_may_be_early: if primary { other_may_be_early } else { self.may_fence_early() },
-            client_probe: self.observations.client_probe,
-            other_is_off: self.observations.other_is_off,
-            other_is_hung: ctx.is_hung(pair.other),
-            settled: ctx.view.raft.log_index <= ctx.state.applied,
-            frozen: local.is_frozen,
-        }
-    }
-
-    /// Powers the other node on at intervals. This node can do nothing until the other is back, and
-    /// the other may be off.
-    fn power_on_peer_periodically(&mut self, ctx: &Context<'_>, out: &mut StepOutput<'_>) {
-        let paused = ctx.pair().is_some_and(|pair| pair.uses_network || in_maintenance(ctx, pair.other));
-        if self.contact_lost_at.is_none() || self.confirmed_off || paused {
-            return;
-        }
-        let at = *self.power_on_at.get_or_insert(ctx.now + POWER_ON_INTERVAL);
-        out.wake_at(at);
-        if ctx.now >= at {
-            self.power_on_at = Some(ctx.now + POWER_ON_INTERVAL);
-            out.push(Command::Pair(PairCommand::PowerOn));
-        }
+    /// Only one of the two sources probes, depending on the kind of tie-breaker.
+    fn latest_probe(&self) -> Option<ClientProbe> {
+        self.observations.client_probe.or(self.network.last_result())
     }
 }
 
-/// Whether the cluster or one of the two nodes is in maintenance. No power is switched
-/// automatically then.
-fn in_maintenance(ctx: &Context<'_>, other: VoterId) -> bool {
-    let scopes = [Scope::Cluster, Scope::Node(ctx.me()), Scope::Node(other)];
-    scopes.into_iter().any(|scope| ctx.state.admin_flags.contains(&AdminFlag::Maintenance(scope)))
+const fn now(ctx: &Context<'_>) -> Instant {
+    Instant::from_nanos(ctx.now)
 }
 
-fn leaving(ctx: &Context<'_>, node: VoterId) -> Entry {
-    let (other, incarnation) = (ctx.me(), ctx.incarnation());
-    Entry::TieBreaker(TieBreakerEntry::Alone { node, other, incarnation, left: true, forced: false, grace: false })
+/// Returns the time that it takes to notice that heartbeats are missing.
+fn hold(ctx: &Context<'_>) -> Duration {
+    Duration::from_nanos(ctx.hold_ns())
+}
+
+fn announce_leaving(ctx: &Context<'_>, survivor: VoterId, out: &mut StepOutput<'_>) {
+    out.propose(Entry::TieBreaker(TieBreakerEntry::Alone {
+        node: survivor,
+        other: ctx.me(),
+        incarnation: ctx.incarnation(),
+        left: true,
+        forced: false,
+        grace: false,
+    }));
 }
 
 /// Whether the other node is back, with its barrier in the log and the whole log on its disk.
 fn has_caught_up(ctx: &Context<'_>, other: VoterId) -> bool {
-    let begun = ctx.state.incarnation(other);
-    let has_whole_log = |p: &super::view::PeerView| {
-        Some(p.incarnation) == begun && p.gate_index >= ctx.state.applied && p.log_index >= ctx.view.raft.log_index
-    };
-    ctx.has_contact(other) && ctx.peer(other).is_some_and(has_whole_log)
+    let Some(peer) = ctx.peer(other) else { return false };
+    let has_started = ctx.state.incarnation(other) == Some(peer.incarnation);
+    let has_whole_log = peer.gate_index >= ctx.state.applied && peer.log_index >= ctx.view.raft.log_index;
+    ctx.has_contact(other) && has_started && has_whole_log
 }
 
 /// Whether an entry may be proposed now.

@@ -2,40 +2,59 @@
 
 use crate::node::Snapshot;
 use baton_api::status::{PairBlocker, PairStatus};
-use baton_cluster::pair::{ConfirmationRefused, FenceAttempt, LoneStart};
+use baton_cluster::{
+    pair::{self, ClientSide, ConfirmationRefused, FenceAttempt, LoneStart},
+    time::{Instant, nanos},
+};
 
 /// Returns the pair's part of the status, if this is a two-node cluster.
 pub fn report(snapshot: &Snapshot) -> Option<PairStatus> {
-    let (pair, now) = (snapshot.core.pair_status()?, snapshot.now());
-    let answered = pair.client_probe.is_some_and(|probe| probe.vip_answered == Some(true));
-    let waits = pair.contact_lost_at.is_some() && pair.fence_at.is_none() && pair.attempt == FenceAttempt::None;
-    let is_alone = pair.alone.is_some_and(|(node, _)| node == snapshot.me());
-    let has_target = pair.client_probe.is_none_or(|probe| probe.client_side == baton_cluster::pair::ClientSide::Proven);
-    let blocked_by = match pair.lone_start {
-        LoneStart::Contested if answered => Some(PairBlocker::VipAnswered),
-        LoneStart::Contested => Some(PairBlocker::VipWasAnswered),
-        LoneStart::CutOff => Some(PairBlocker::CutOff),
-        _ if pair.uses_network && waits && !has_target && !snapshot.holds_lease() => Some(PairBlocker::CutOff),
-        _ if pair.uses_network && waits && answered && !snapshot.holds_lease() => Some(PairBlocker::VipAnswered),
-        _ if !waits || is_alone => None,
-        _ if answered => Some(PairBlocker::VipAnswered),
-        _ => (pair.maintenance && pair.may_fence && !pair.uses_network).then_some(PairBlocker::Maintenance),
-    };
+    let pair = snapshot.core.pair_status()?;
+    let now = Instant::from_nanos(snapshot.now());
     Some(PairStatus {
-        blocked_by,
+        blocked_by: blocker(snapshot, &pair),
         may_fence_early: pair.may_fence_early,
         network_tie_breaker: pair.uses_network,
-        lacks_target: pair.uses_network && !has_target,
-        split_ago_ns: pair.split_at.map(|at| now.saturating_sub(at)),
-        fence_in_ns: pair.fence_at.map(|at| at.saturating_sub(now)),
+        lacks_target: lacks_target(&pair),
+        split_ago_ns: pair.split_at.map(|at| nanos(now.since(at))),
+        fence_in_ns: pair.fence_at.map(|at| nanos(at.since(now))),
         other: snapshot.name(pair.other),
         alone: pair.alone.map(|(node, _)| snapshot.name(node)),
         left: pair.alone.is_some_and(|(_, left)| left),
-        unreachable_ns: pair.contact_lost_at.map(|since| now.saturating_sub(since)),
+        unreachable_ns: pair.contact_lost_at.map(|at| nanos(now.since(at))),
         fencing: pair.attempt != FenceAttempt::None,
         failed: pair.failed,
         may_fence: pair.may_fence,
     })
+}
+
+/// Returns why this node waits indefinitely, if it does.
+fn blocker(snapshot: &Snapshot, pair: &pair::PairStatus) -> Option<PairBlocker> {
+    let vip_answers = pair.client_probe.is_some_and(|probe| probe.vip_answered == Some(true));
+    match pair.lone_start {
+        LoneStart::Contested if vip_answers => return Some(PairBlocker::VipAnswered),
+        LoneStart::Contested => return Some(PairBlocker::VipWasAnswered),
+        LoneStart::CutOff => return Some(PairBlocker::CutOff),
+        LoneStart::Clear | LoneStart::Probing => {}
+    }
+    let is_waiting = pair.contact_lost_at.is_some() && pair.fence_at.is_none() && pair.attempt == FenceAttempt::None;
+    let is_alone = pair.alone.is_some_and(|(node, _)| node == snapshot.me());
+    let has_lapsed = pair.uses_network && !snapshot.holds_lease();
+    if !is_waiting || (is_alone && !has_lapsed) {
+        None
+    } else if has_lapsed && lacks_target(pair) {
+        Some(PairBlocker::CutOff)
+    } else if vip_answers {
+        Some(PairBlocker::VipAnswered)
+    } else if pair.maintenance && pair.may_fence && !pair.uses_network {
+        Some(PairBlocker::Maintenance)
+    } else {
+        None
+    }
+}
+
+fn lacks_target(pair: &pair::PairStatus) -> bool {
+    pair.uses_network && pair.client_probe.is_some_and(|probe| probe.client_side != ClientSide::Proven)
 }
 
 /// Explains why the confirmation that node `name` is off was not accepted.
@@ -62,7 +81,7 @@ mod tests {
     use crate::components::testing::{A, B, Fixture, SECOND, cluster, pair};
     use baton_cluster::{
         entry::{AdminFlag, Entry, Scope},
-        pair::{ClientProbe, ClientSide},
+        pair::ClientProbe,
     };
 
     const ANSWERED: ClientProbe = ClientProbe { vip_answered: Some(true), client_side: ClientSide::Proven };

@@ -369,7 +369,7 @@ mod tests {
         assert!(!is_fence_pending(&node.snapshot()));
         node.disconnect(B);
         assert!(is_fence_pending(&node.snapshot()));
-        node.now = node.core.pair_status().unwrap().fence_at.unwrap();
+        node.now = node.core.pair_status().unwrap().fence_at.unwrap().as_nanos();
         assert!(is_fence_pending(&node.snapshot()));
         node.core.on_power_off(node.now, 1, Err("timed out".to_owned()));
         assert!(!is_fence_pending(&node.snapshot()));

@@ -1,8 +1,10 @@
 //! What a node of a pair can find out without the backplane: who answers on the client network,
 //! and whether the other node has power.
 
+use std::time::Duration;
+
 use super::{PairCommand, PairSettings};
-use crate::{command::Command, ids::Nanos, step::output::StepOutput};
+use crate::{command::Command, step::output::StepOutput, time::Instant};
 
 /// The number of consecutive failed probes after which a node no longer expects to prove its
 /// position. One is not enough: it may have run into the very fault that breaks the backplane.
@@ -31,38 +33,59 @@ pub struct ClientProbe {
     pub client_side: ClientSide,
 }
 
+impl ClientProbe {
+    pub(super) fn found_vip(self) -> bool {
+        self.vip_answered == Some(true)
+    }
+
+    pub(super) fn reached_target(self) -> bool {
+        self.client_side == ClientSide::Proven
+    }
+}
+
 /// A repeated query, of which at most one is in progress.
 #[derive(Clone, Debug, Default)]
 struct Query {
     /// Identifies the query in progress. A reply with another number is outdated.
     number: u64,
-    running: bool,
-    finished_at: Option<Nanos>,
+    state: QueryState,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum QueryState {
+    #[default]
+    Due,
+    Running,
+    Finished {
+        at: Instant,
+    },
 }
 
 impl Query {
-    fn repeat(&mut self, pause: Nanos, command: fn(u64) -> PairCommand, out: &mut StepOutput<'_>) {
-        if self.running {
-            return;
-        }
-        let due = self.finished_at.map_or(0, |at| at.saturating_add(pause));
-        out.wake_at(due);
-        if out.now >= due {
-            (self.number, self.running) = (self.number + 1, true);
-            out.push(Command::Pair(command(self.number)));
+    fn repeat(&mut self, pause: Duration, command: fn(u64) -> PairCommand, out: &mut StepOutput<'_>) {
+        let now = Instant::from_nanos(out.now);
+        match self.state {
+            QueryState::Running => {}
+            QueryState::Finished { at } if now < at + pause => out.wake_at((at + pause).as_nanos()),
+            QueryState::Finished { .. } | QueryState::Due => {
+                self.number += 1;
+                self.state = QueryState::Running;
+                out.push(Command::Pair(command(self.number)));
+            }
         }
     }
 
-    fn finish(&mut self, now: Nanos, number: u64) -> bool {
-        let expected = self.running && number == self.number;
-        if expected {
-            (self.running, self.finished_at) = (false, Some(now));
+    /// Returns whether the reply belongs to the query in progress.
+    fn finish(&mut self, now: Instant, number: u64) -> bool {
+        let is_expected = self.state == QueryState::Running && number == self.number;
+        if is_expected {
+            self.state = QueryState::Finished { at: now };
         }
-        expected
+        is_expected
     }
 
     fn cancel(&mut self) {
-        (self.running, self.finished_at) = (false, None);
+        self.state = QueryState::Due;
     }
 }
 
@@ -77,7 +100,7 @@ pub(super) struct Observations {
     /// Whether the fence devices report the other node as off.
     pub other_is_off: bool,
     /// When another machine last answered for a VIP, as far as the probes show.
-    pub answered_at: Option<Nanos>,
+    pub answered_at: Option<Instant>,
     /// How many more probes may fail before [`Self::expects_proof`] becomes false.
     confidence: u8,
 }
@@ -85,14 +108,17 @@ pub(super) struct Observations {
 impl Observations {
     /// Discards the observations when contact is lost or regained.
     pub fn set_contact(&mut self, in_contact: bool) {
-        if std::mem::replace(&mut self.in_contact, in_contact) != in_contact {
+        if self.in_contact != in_contact {
+            self.in_contact = in_contact;
             self.discard();
         }
     }
 
     /// Discards the observations and the queries in progress.
     pub fn discard(&mut self) {
-        (self.client_probe, self.other_is_off, self.answered_at) = (None, false, None);
+        self.client_probe = None;
+        self.other_is_off = false;
+        self.answered_at = None;
         self.probe_query.cancel();
         self.power_query.cancel();
     }
@@ -109,37 +135,37 @@ impl Observations {
         let has_targets =
             |probe: ClientProbe| matches!(probe.client_side, ClientSide::Proven | ClientSide::Unreachable);
         let pause = if !self.in_contact {
-            pair.early_ns / 8
+            pair.early() / 8
         } else if self.confidence == 0 && self.client_probe.is_some_and(has_targets) {
-            pair.early_ns
+            pair.early()
         } else {
-            pair.fence_ns / 2
+            pair.turn_length() / 2
         };
         self.probe_query.repeat(pause, PairCommand::ProbeClientNetwork, out);
     }
 
     /// Queries the other node's power state.
     pub fn query_power(&mut self, pair: PairSettings, out: &mut StepOutput<'_>) {
-        self.power_query.repeat(pair.fence_ns / 4, PairCommand::QueryPower, out);
+        self.power_query.repeat(pair.turn_length() / 4, PairCommand::QueryPower, out);
     }
 
     /// Records the result of a [`PairCommand::ProbeClientNetwork`].
-    pub fn on_client_probe(&mut self, now: Nanos, number: u64, probe: ClientProbe) {
+    pub fn on_client_probe(&mut self, now: Instant, number: u64, probe: ClientProbe) {
         if !self.probe_query.finish(now, number) {
             return;
         }
         self.client_probe = Some(probe);
-        if probe.vip_answered == Some(true) {
+        if probe.found_vip() {
             self.answered_at = Some(now);
         }
         if self.in_contact {
-            let works = probe.client_side == ClientSide::Proven && probe.vip_answered == Some(true);
+            let works = probe.reached_target() && probe.found_vip();
             self.confidence = if works { FAILED_PROBES } else { self.confidence.saturating_sub(1) };
         }
     }
 
     /// Records the result of a [`PairCommand::QueryPower`].
-    pub fn on_power_state(&mut self, now: Nanos, number: u64, off: bool) {
+    pub fn on_power_state(&mut self, now: Instant, number: u64, off: bool) {
         if self.power_query.finish(now, number) {
             self.other_is_off = off;
         }

@@ -3,8 +3,8 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::{
     command::ClusterEvent,
-    entry::{Cause, StorageEntry},
-    ids::{GroupId, Role},
+    entry::{AdminFlag, Cause, Scope, StorageEntry},
+    ids::{GroupId, MILLISECOND, Nanos, Role},
     settings::{GroupSettings, Settings},
     storage_requests::StorageRequest,
     test_bench::{A, B, Bench, proposals},
@@ -16,13 +16,22 @@ const SECOND: Nanos = 1_000 * MILLISECOND;
 const FENCE: Nanos = 10 * SECOND;
 const TIMEOUT: Nanos = 2 * SECOND;
 const EARLY: Nanos = 1_250 * MILLISECOND;
-const SERVED: ClientProbe = ClientProbe { vip_answered: Some(true), client_side: ClientSide::Proven };
-const UNSERVED: ClientProbe = ClientProbe { vip_answered: Some(false), client_side: ClientSide::Proven };
+const POWER_ON_INTERVAL: Nanos = contact::POWER_ON_INTERVAL.as_secs() * SECOND;
+pub(super) const SERVED: ClientProbe = ClientProbe { vip_answered: Some(true), client_side: ClientSide::Proven };
+pub(super) const UNSERVED: ClientProbe = ClientProbe { vip_answered: Some(false), client_side: ClientSide::Proven };
 const NO_PROBE_TARGETS: ClientProbe = ClientProbe { vip_answered: None, client_side: ClientSide::Traffic };
+
+pub(super) const fn at_ms(since_boot: u64) -> Instant {
+    Instant::from_nanos(since_boot * MILLISECOND)
+}
+
+pub(super) fn alone(node: VoterId, other: VoterId) -> Entry {
+    Entry::TieBreaker(TieBreakerEntry::Alone { node, other, incarnation: 1, left: false, forced: false, grace: false })
+}
 
 /// Returns a node of a pair that has the permission to fence. A owns the group, and B is the
 /// leader.
-fn bench(me: VoterId) -> Bench {
+pub(super) fn bench(me: VoterId) -> Bench {
     let other = if me == A { B } else { A };
     let voters = vec![(A, Role::Node), (B, Role::Node)];
     let mut bench = Bench::of(Settings {
@@ -199,7 +208,7 @@ fn a_standby_without_proof_waits_for_its_turn_unless_the_owner_has_no_power() {
     let mut bench = standby_after(ClientProbe { vip_answered: Some(true), ..traffic });
     bench.sending.clear();
     assert_eq!(observing(&mut bench, TIMEOUT + FENCE - SECOND, traffic, false), []);
-    let left = bench.core.pair_status().and_then(|pair| pair.fence_at).map(|at| at - bench.now);
+    let left = bench.core.pair_status().and_then(|pair| pair.fence_at).map(|at| at.as_nanos() - bench.now);
     assert!(left.is_some_and(|left| left <= SECOND + 10 * MILLISECOND), "{left:?}");
     assert_eq!(observing(&mut bench, 2 * SECOND, traffic, false), [PairCommand::Fence(1)]);
 

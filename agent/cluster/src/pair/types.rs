@@ -1,7 +1,12 @@
 //! The settings, view and commands that the core of a two-node cluster exchanges with its driver.
 
-use super::{ClientProbe, LoneStart};
-use crate::ids::{Incarnation, Nanos, VoterId};
+use std::time::Duration;
+
+use super::{ClientProbe, FenceAttempt, LoneStart};
+use crate::{
+    ids::{Incarnation, Nanos, VoterId},
+    time::Instant,
+};
 
 /// The configuration of one node of a pair. All times count from the other node's last heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,6 +20,20 @@ pub struct PairSettings {
     pub fence_ns: Nanos,
     /// Whether the network is the tie-breaker, so that nothing is fenced (rule 15).
     pub uses_network: bool,
+}
+
+impl PairSettings {
+    pub(super) const fn early(self) -> Duration {
+        Duration::from_nanos(self.early_ns)
+    }
+
+    pub(super) const fn first_turn(self) -> Duration {
+        Duration::from_nanos(self.first_turn_ns)
+    }
+
+    pub(super) const fn turn_length(self) -> Duration {
+        Duration::from_nanos(self.fence_ns)
+    }
 }
 
 /// Who has Raft's third vote, according to the newest membership in the local log.
@@ -82,20 +101,6 @@ pub enum ConfirmationRefused {
     Behind,
 }
 
-/// The progress of fencing the other node. The variants carry the number of the attempt.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum FenceAttempt {
-    #[default]
-    None,
-    /// The other node, in this incarnation, is being fenced.
-    Fencing(u64, Incarnation),
-    /// The other node is off, and the tie-breaker must be taken. The flag is set if an operator has
-    /// overridden the log.
-    Fenced(u64, Incarnation, bool),
-    /// The tie-breaker is being taken. The flag is as in `Fenced`.
-    TakingTieBreaker(u64, bool),
-}
-
 /// The status of one node of a two-node cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PairStatus {
@@ -104,7 +109,7 @@ pub struct PairStatus {
     /// shutdown.
     pub alone: Option<(VoterId, bool)>,
     /// When contact with the other node was lost.
-    pub contact_lost_at: Option<Nanos>,
+    pub contact_lost_at: Option<Instant>,
     pub attempt: FenceAttempt,
     pub failed: Option<String>,
     /// Whether this node has the permission to fence, which means that it has been part of the pair
@@ -113,7 +118,7 @@ pub struct PairStatus {
     /// Whether this node may fence before its regular turn.
     pub may_fence_early: bool,
     /// When the next fence begins, if one is planned.
-    pub fence_at: Option<Nanos>,
+    pub fence_at: Option<Instant>,
     /// Whether maintenance mode prevents automatic fencing.
     pub maintenance: bool,
     /// The latest probe of the client network.
@@ -122,5 +127,5 @@ pub struct PairStatus {
     pub lone_start: LoneStart,
     pub uses_network: bool,
     /// When this node last outlasted a split brain.
-    pub split_at: Option<Nanos>,
+    pub split_at: Option<Instant>,
 }

@@ -1,7 +1,8 @@
 //! A timed model of rule 15. Two real state machines run through every schedule of up to three faults
 //! and repairs, with delays on both sides of each timeout.
 
-use super::*;
+use super::{watch::Wait, *};
+use crate::{ids::MILLISECOND, pair::ClientSide};
 
 const TICK: Nanos = 10 * MILLISECOND;
 const LEASE: Nanos = 50 * MILLISECOND;
@@ -68,7 +69,7 @@ struct World {
 
 impl World {
     fn new(omission: Option<Omission>) -> Self {
-        let mut world = Self { now: 100 * EXTENSION, omission, ..Self::default() };
+        let mut world = Self { now: 100 * nanos(EXTENSION), omission, ..Self::default() };
         world.nodes[0].owns = true;
         world.run(50);
         Self { outage: 0, ..world }
@@ -149,25 +150,33 @@ impl World {
             node.released
         };
         let partner = match now > node.seen + HOLD {
-            true => Partner::Gone { released: node.withholds.then_some(released) },
+            true => Partner::Gone { released: node.withholds.then_some(Instant::from_nanos(released)) },
             false if is_paired => Partner::Paired,
             false => Partner::Heard,
         };
-        node.machine.was_paired |= self.omission == Some(Omission::LongWait);
+        if self.omission == Some(Omission::LongWait) {
+            match &mut node.machine.partner {
+                PartnerWatch::Gone { wait, .. } => *wait = Wait::Short,
+                present => *present = PartnerWatch::Paired { since: Instant::BOOT },
+            }
+        }
         let situation = Situation {
-            now,
-            lease: LEASE,
-            hold: HOLD,
+            now: Instant::from_nanos(now),
+            lease: Duration::from_nanos(LEASE),
+            hold: Duration::from_nanos(HOLD),
             other: VoterId(1),
             partner,
-            acknowledged: node.acknowledged,
+            acknowledged: Instant::from_nanos(node.acknowledged),
             partner_is_alone: node.partner_is_alone,
             is_alone: node.is_alone,
             has_inherited_lease: self.omission == Some(Omission::FinalLapse)
                 || (self.omission == Some(Omission::LongWait) && !node.owns),
         };
         let decision = node.machine.step(&situation);
-        (node.owns, node.is_alone) = (node.owns || decision.may_take_over, node.is_alone || decision.may_take_over);
+        if matches!(decision.takeover, Takeover::Allowed { .. }) {
+            node.owns = true;
+            node.is_alone = true;
+        }
         node.withholds = node.is_alone || now > node.seen + HOLD;
         if now < node.machine.limit(&situation).until(node.acknowledged, node.partner_is_alone)
             || self.omission == Some(Omission::LeaseLimit)
@@ -179,7 +188,7 @@ impl World {
         node.probe = Some((number, now + 6 * TICK, ClientProbe { vip_answered: Some(vip_answered), client_side }));
         if has_target {
             self.answered[at] = Some(now);
-            self.was_split |= self.answered[1 - at].is_some_and(|other| now <= other + INTERVAL);
+            self.was_split |= self.answered[1 - at].is_some_and(|other| now <= other + nanos(INTERVAL));
         }
     }
 
