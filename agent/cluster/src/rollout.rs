@@ -4,13 +4,22 @@
 //! replicated state and in the member's [`Installation`], and every [`Action`] can be repeated. An
 //! agent that crashes or restarts therefore loses only its timers. All timers measure elapsed
 //! time on this machine. Nothing here opens a gate or extends a lease.
+//!
+//! The engine decides *when* a member installs or undoes a revision, and [`installer`] decides *how*.
 
 mod health_gate;
+pub mod installer;
+mod record;
 mod rotation;
+#[cfg(test)]
+mod tests;
 mod types;
+
+use std::time::Duration;
 
 use self::health_gate::{GateStep, HealthGate};
 pub use self::{
+    record::{Contents, Record, StartVerdict, WantedFile},
     rotation::KeyPhase,
     types::{Action, Fitness, Installation, RevertCause},
 };
@@ -18,41 +27,73 @@ use crate::{
     admin::validation::validate_request,
     backoff::Backoff,
     core::Core,
-    entry::{Purpose, Revision, RevisionEntry},
-    ids::{MILLISECOND, Nanos, Role, VoterId},
+    entry::{Purpose, Revision, RevisionEntry, RolloutPlan},
+    ids::{Role, VoterId},
     message::AdminRequest,
     step::context::Context,
+    time::Instant,
 };
 
-const SECOND: Nanos = 1_000 * MILLISECOND;
 /// How long a member may be down, or without quorum, before the revision counts as the cause.
-const ABSENCE_TIMEOUT: Nanos = 15 * SECOND;
+const ABSENCE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a failing installation is retried. A reload is refused during a move, for example.
-const INSTALL_TIMEOUT: Nanos = 5 * SECOND;
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the others wait for a running member, in addition to the time of its health gate.
-const TURN_TIMEOUT: Nanos = 60 * SECOND;
-const RETRY: Backoff<Nanos> = Backoff { first: 100 * MILLISECOND, longest: 10 * SECOND };
+const TURN_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY: Backoff<Duration> = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(10) };
+
+// The specific causes of a revert must be found before the turn as a whole times out.
+const _: () = assert!(ABSENCE_TIMEOUT.as_secs() + INSTALL_TIMEOUT.as_secs() < TURN_TIMEOUT.as_secs());
+
+/// Where a member with a quorum stands with the newest revision.
+#[derive(Clone, Debug)]
+enum Phase<'a> {
+    Reverting(RevertCause),
+    /// The revision removes this voter, which must lose its vote before any member installs it.
+    RemovingVote(VoterId),
+    AwaitingTurn,
+    Installing,
+    /// The node watches its health. It continues after its own turn, because a group may move to it
+    /// in a later one.
+    Verifying(&'a RolloutPlan),
+    /// The member needs no health gate, and tells the cluster that it has the revision.
+    Reporting,
+    /// The revision can no longer be reverted, so the member forgets how to undo it.
+    Keeping,
+    Idle,
+}
 
 /// Measures how long a value has been unchanged.
 #[derive(Clone, Debug, Default)]
-struct Stopwatch<T>(Option<(T, Nanos)>);
+struct Stopwatch<T> {
+    value: T,
+    /// `None` before the first observation.
+    since: Option<Instant>,
+}
 
 impl<T: PartialEq> Stopwatch<T> {
-    fn elapsed(&mut self, now: Nanos, value: T) -> Nanos {
-        self.0.take_if(|(known, _)| *known != value);
-        now.saturating_sub(self.0.get_or_insert((value, now)).1)
+    fn observe(&mut self, now: Instant, value: T) {
+        if self.since.is_none() || self.value != value {
+            *self = Self { value, since: Some(now) };
+        }
+    }
+
+    fn elapsed(&self, now: Instant) -> Duration {
+        now.since(self.since.unwrap_or(now))
     }
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Engine {
-    quorum: Stopwatch<bool>,
+    has_quorum: Stopwatch<bool>,
     /// The revision to which the remaining fields belong.
     number: u64,
-    /// The member that has its turn, and the one that is down.
+    /// The member that has its turn.
     turn: Stopwatch<Option<VoterId>>,
-    absence: Stopwatch<Option<VoterId>>,
+    /// See [`absent_member`].
+    absent: Stopwatch<Option<VoterId>>,
     gate: Option<HealthGate>,
+    /// Why the revision has failed on this member. That is final, even if the member recovers.
     failure: Option<RevertCause>,
     retry: Option<Retry>,
 }
@@ -61,109 +102,180 @@ pub struct Engine {
 #[derive(Clone, Debug)]
 struct Retry {
     action: Action,
-    since: Nanos,
-    delay: Nanos,
-    due: Nanos,
+    since: Instant,
+    delay: Duration,
+    due: Instant,
 }
 
 impl Engine {
     /// Returns what to do now. The driver calls this again after each action and whenever the core
     /// has stepped. `is_current` means that the agent has applied the whole log since its start.
-    pub fn next(&mut self, now: Nanos, core: &Core, is_current: bool, local: &Installation) -> Option<Action> {
+    pub fn next(&mut self, now: Instant, core: &Core, is_current: bool, local: &Installation) -> Option<Action> {
         let ctx = core.context(core.stepped_at());
-        let has_quorum = is_current && ctx.view.raft.leader.is_some() && has_majority(&ctx);
-        let unchanged_for = self.quorum.elapsed(now, has_quorum);
-        let action = if has_quorum {
-            self.revision(now, &ctx, local).or_else(|| admission(&ctx)).or_else(|| rotation::next(&ctx))
+        self.observe(now, &ctx, is_current);
+        let action = if !self.has_quorum.value {
+            self.without_quorum(now, local)?
+        } else if let Some(action) = self.advance_revision(now, &ctx, local) {
+            action
+        } else if let Some(action) = admission(&ctx) {
+            action
         } else {
-            let is_undone = local.is_undone() && local.is_loaded;
-            let is_due = unchanged_for >= ABSENCE_TIMEOUT || self.failure.is_some() || local.is_undone();
-            local.unconfirmed.clone().filter(|_| is_due && !is_undone).map(Action::Undo)
-        }?;
-        let must_wait = self.retry.as_ref().is_some_and(|retry| retry.action == action && now < retry.due);
-        (!must_wait).then_some(action)
+            rotation::next(&ctx)?
+        };
+        if let Action::Revert(cause @ (RevertCause::Unhealthy(..) | RevertCause::CannotInstall(_))) = &action {
+            self.failure = Some(cause.clone());
+        }
+        match &self.retry {
+            Some(retry) if retry.action == action && now < retry.due => None,
+            _ => Some(action),
+        }
     }
 
-    /// Records that an action, which began at `began`, has succeeded or failed.
-    pub fn on_result(&mut self, now: Nanos, began: Nanos, action: Action, has_succeeded: bool) {
-        let earlier = self.retry.take().filter(|retry| retry.action == action);
-        if !has_succeeded {
-            let (since, delay) = earlier.map_or((began, 0), |retry| (retry.since, retry.delay));
-            let delay = RETRY.after(delay);
-            self.retry = Some(Retry { action, since, delay, due: now + delay });
+    /// Records that the last action has succeeded.
+    pub fn on_success(&mut self) {
+        self.retry = None;
+    }
+
+    /// Records that an action, which began at `began`, has failed.
+    pub fn on_failure(&mut self, now: Instant, began: Instant, action: Action) {
+        match &mut self.retry {
+            Some(retry) if retry.action == action => {
+                retry.delay = RETRY.after(retry.delay);
+                retry.due = now + retry.delay;
+            }
+            _ => self.retry = Some(Retry { action, since: began, delay: RETRY.first, due: now + RETRY.first }),
         }
     }
 
     /// Records the result of [`Action::Verify`].
-    pub fn on_fitness(&mut self, now: Nanos, fitness: Fitness) {
+    pub fn on_fitness(&mut self, now: Instant, fitness: Fitness) {
         if let Some(gate) = &mut self.gate {
             gate.observe(now, fitness);
         }
     }
 
     /// Returns the action that has been failing for so long that an operator should know.
-    pub fn stuck(&self, now: Nanos) -> Option<&Action> {
-        self.retry.as_ref().filter(|retry| now >= retry.since + INSTALL_TIMEOUT).map(|retry| &retry.action)
+    pub fn stuck(&self, now: Instant) -> Option<&Action> {
+        let retry = self.retry.as_ref()?;
+        if now.since(retry.since) >= INSTALL_TIMEOUT { Some(&retry.action) } else { None }
     }
 
-    fn revision(&mut self, now: Nanos, ctx: &Context<'_>, local: &Installation) -> Option<Action> {
-        let (revisions, me) = (&ctx.state.revisions, ctx.me());
-        let newest = revisions.newest()?;
-        if self.number != newest.number {
-            *self = Self { number: newest.number, ..Self::default() };
+    /// Updates the timers. Without a quorum, the replicated state may be outdated, and is ignored.
+    fn observe(&mut self, now: Instant, ctx: &Context<'_>, is_current: bool) {
+        let has_quorum = is_current && ctx.quorum().is_held();
+        if has_quorum && let Some(newest) = ctx.state.revisions.newest() {
+            if self.number != newest.number {
+                *self = Self { number: newest.number, ..Self::default() };
+            }
+            self.turn.observe(now, ctx.state.revisions.queue().next());
+            self.absent.observe(now, absent_member(ctx, newest));
         }
-        let turn_age = self.turn.elapsed(now, revisions.queue().next());
+        self.has_quorum.observe(now, has_quorum);
+    }
+
+    /// An unconfirmed revision may be what has cut this member off, so it returns to its previous files.
+    fn without_quorum(&self, now: Instant, local: &Installation) -> Option<Action> {
+        let unconfirmed = local.unconfirmed.as_ref()?;
+        let must_undo = if local.is_undone() {
+            // An undo that was interrupted is completed.
+            !local.is_loaded
+        } else {
+            self.failure.is_some() || self.has_quorum.elapsed(now) >= ABSENCE_TIMEOUT
+        };
+        if must_undo { Some(Action::Undo(unconfirmed.clone())) } else { None }
+    }
+
+    /// Returns the action of the current phase, and runs the health gate in its phase.
+    fn advance_revision(&mut self, now: Instant, ctx: &Context<'_>, local: &Installation) -> Option<Action> {
+        let me = ctx.me();
+        let revisions = &ctx.state.revisions;
+        let newest = revisions.newest()?;
+        let report = Action::Propose(RevisionEntry::Installed { number: newest.number, member: me });
+        match self.phase(now, ctx, newest, local) {
+            Phase::Idle | Phase::AwaitingTurn => None,
+            Phase::Reverting(cause) => Some(Action::Revert(cause)),
+            Phase::RemovingVote(voter) => Some(Action::Command(AdminRequest::Voter { voter, on: false })),
+            Phase::Installing => {
+                Some(Action::Install { revision: Box::new(newest.clone()), is_supervised: revisions.is_rolling_out() })
+            }
+            Phase::Verifying(plan) => {
+                let has_turn = revisions.pending_for(me).is_some();
+                let is_last = revisions.queue().eq([me]);
+                let gate = self.gate.get_or_insert_with(|| HealthGate::new(now, plan));
+                match gate.step(now, has_turn) {
+                    GateStep::Wait => None,
+                    GateStep::Verify(since) => Some(Action::Verify { since, whole_cluster: is_last }),
+                    GateStep::Passed => Some(report),
+                    GateStep::Failed(problem) => Some(Action::Revert(RevertCause::Unhealthy(me, problem))),
+                }
+            }
+            Phase::Reporting => Some(report),
+            Phase::Keeping => Some(Action::Keep),
+        }
+    }
+
+    fn phase<'a>(&self, now: Instant, ctx: &Context<'_>, newest: &'a Revision, local: &Installation) -> Phase<'a> {
+        let me = ctx.me();
+        let revisions = &ctx.state.revisions;
         if revisions.is_revertible()
-            && let Some(cause) = self.reason_to_revert(now, ctx, newest, local, turn_age)
+            && let Some(cause) = self.reason_to_revert(now, ctx, newest, local)
         {
-            return Some(Action::Revert(cause));
+            return Phase::Reverting(cause);
         }
         if let Some(Purpose::RemoveMember(voter)) = newest.purpose() {
             if voter == me {
-                return None;
+                return Phase::Idle;
             }
-            if ctx.state.voters.contains_key(&voter) && revisions.queue().next().is_some() {
-                let is_due = revisions.queue().find(|member| ctx.is_reachable(*member)) == Some(me)
-                    && !ctx.state.is_leaving(voter);
-                return is_due.then_some(Action::Command(AdminRequest::Voter { voter, on: false }));
+            if ctx.state.voters.contains_key(&voter) && self.turn.value.is_some() {
+                let must_request = first_reachable(ctx) == Some(me) && !ctx.state.is_leaving(voter);
+                return if must_request { Phase::RemovingVote(voter) } else { Phase::AwaitingTurn };
             }
         }
         if local.number < newest.number || !local.is_loaded {
             let has_begun = local.number == newest.number;
-            let action =
-                || Action::Install { revision: Box::new(newest.clone()), is_supervised: revisions.is_rolling_out() };
-            return (has_begun || may_install(ctx, newest, turn_age)).then(action);
+            return if has_begun || self.may_install(now, ctx, newest) {
+                Phase::Installing
+            } else {
+                Phase::AwaitingTurn
+            };
         }
-        let installed = Action::Propose(RevisionEntry::Installed { number: newest.number, member: me });
-        let is_pending = revisions.pending_for(me).is_some();
         if let Some(plan) = &newest.plan
             && revisions.is_rolling_out()
             && plan.purpose != Purpose::Forced
             && ctx.settings.role == Role::Node
         {
-            // A node that has passed keeps watching, because a group may move to it in a later turn.
-            return match self.gate.get_or_insert_with(|| HealthGate::new(now, plan)).step(now, is_pending) {
-                GateStep::Wait => None,
-                GateStep::Verify(since) => Some(Action::Verify { since, whole_cluster: revisions.queue().eq([me]) }),
-                GateStep::Passed => Some(installed),
-                GateStep::Failed(problem) => {
-                    Some(Action::Revert(self.failure.insert(RevertCause::Unhealthy(me, problem)).clone()))
-                }
-            };
+            Phase::Verifying(plan)
+        } else if revisions.pending_for(me).is_some() {
+            Phase::Reporting
+        } else if local.unconfirmed.is_some() && !revisions.is_revertible() {
+            Phase::Keeping
+        } else {
+            Phase::Idle
         }
-        if is_pending {
-            return Some(installed);
+    }
+
+    fn may_install(&self, now: Instant, ctx: &Context<'_>, newest: &Revision) -> bool {
+        if ctx.state.revisions.is_rolling_out() {
+            // The operator has accepted only the absence of those that did not validate. They catch up
+            // once the revision has passed everywhere else.
+            return self.turn.value == Some(ctx.me()) && self.absent.value.is_none();
         }
-        (local.unconfirmed.is_some() && !revisions.is_revertible()).then_some(Action::Keep)
+        // Nothing may block a revert, so only restarts in place take turns, and not forever.
+        if newest.plan.as_ref().is_some_and(|plan| !plan.restarts) {
+            return true;
+        }
+        match first_reachable(ctx) {
+            Some(first) if first != ctx.me() => self.turn.elapsed(now) >= ABSENCE_TIMEOUT,
+            _ => true,
+        }
     }
 
     fn reason_to_revert(
-        &mut self,
-        now: Nanos,
+        &self,
+        now: Instant,
         ctx: &Context<'_>,
         newest: &Revision,
         local: &Installation,
-        turn_age: Nanos,
     ) -> Option<RevertCause> {
         if self.failure.is_some() {
             return self.failure.clone();
@@ -171,24 +283,31 @@ impl Engine {
         if local.is_undone() && local.unconfirmed.as_ref().is_some_and(|undone| undone.number == newest.number) {
             return Some(RevertCause::CutOff(ctx.me()));
         }
+        let turn_age = self.turn.elapsed(now);
         if let Some(Purpose::RemoveMember(voter)) = newest.purpose() {
             let still_votes = ctx.state.voters.contains_key(&voter) && !ctx.state.is_leaving(voter);
-            return (still_votes && turn_age >= ABSENCE_TIMEOUT).then_some(RevertCause::StillVotes(voter));
+            return if still_votes && turn_age >= ABSENCE_TIMEOUT {
+                Some(RevertCause::StillVotes(voter))
+            } else {
+                None
+            };
         }
-        let (Some(member), Some(plan)) = (ctx.state.revisions.queue().next(), &newest.plan) else {
-            return newest.trial_ns().is_some_and(|trial| turn_age >= trial).then_some(RevertCause::NotConfirmed);
+        let (Some(member), Some(plan)) = (self.turn.value, &newest.plan) else {
+            // No turn is supervised. A trial counts from the end of the last turn.
+            let trial = Duration::from_nanos(newest.trial_ns()?);
+            return if turn_age >= trial { Some(RevertCause::NotConfirmed) } else { None };
         };
-        let absent = absent_member(ctx, newest);
-        if self.absence.elapsed(now, absent) >= ABSENCE_TIMEOUT
-            && let Some(absent) = absent
+        if let Some(absent) = self.absent.value
+            && self.absent.elapsed(now) >= ABSENCE_TIMEOUT
         {
-            return Some(RevertCause::Down(absent));
+            Some(RevertCause::Down(absent))
+        } else if matches!(self.stuck(now), Some(Action::Install { .. })) {
+            Some(RevertCause::CannotInstall(ctx.me()))
+        } else if turn_age >= TURN_TIMEOUT + HealthGate::time_limit(plan) {
+            Some(RevertCause::TimedOut(member))
+        } else {
+            None
         }
-        if matches!(self.stuck(now), Some(Action::Install { .. })) {
-            return Some(self.failure.insert(RevertCause::CannotInstall(ctx.me())).clone());
-        }
-        let limit = TURN_TIMEOUT.saturating_add(plan.health_timeout_ns).saturating_add(plan.settle_ns);
-        (turn_age >= limit).then_some(RevertCause::TimedOut(member))
     }
 }
 
@@ -201,17 +320,9 @@ fn admission(ctx: &Context<'_>) -> Option<Action> {
     requests.find(|request| validate_request(ctx, request).is_ok()).map(Action::Command)
 }
 
-fn may_install(ctx: &Context<'_>, newest: &Revision, turn_age: Nanos) -> bool {
-    let (revisions, me) = (&ctx.state.revisions, ctx.me());
-    if revisions.is_rolling_out() {
-        // The operator has accepted only the absence of those that did not validate. They catch up
-        // once the revision has passed everywhere else.
-        return revisions.queue().next() == Some(me) && absent_member(ctx, newest).is_none();
-    }
-    // Nothing may block a revert, so only restarts in place take turns, and not forever.
-    let restarts = newest.plan.as_ref().is_none_or(|plan| plan.restarts);
-    let first = revisions.queue().find(|member| ctx.is_reachable(*member));
-    !restarts || first.is_none_or(|first| first == me) || turn_age >= ABSENCE_TIMEOUT
+/// Returns the first reachable member of those that have yet to install the newest revision.
+fn first_reachable(ctx: &Context<'_>) -> Option<VoterId> {
+    ctx.state.revisions.queue().find(|member| ctx.is_reachable(*member))
 }
 
 /// Returns a member that has gone down since it validated the revision, which may be the cause.
@@ -221,10 +332,4 @@ fn absent_member(ctx: &Context<'_>, revision: &Revision) -> Option<VoterId> {
         .iter()
         .copied()
         .find(|member| ctx.state.voters.contains_key(member) && !ctx.is_reachable(*member))
-}
-
-fn has_majority(ctx: &Context<'_>) -> bool {
-    let reachable = ctx.state.voters.keys().filter(|voter| ctx.is_reachable(**voter));
-    ctx.state.count_votes(reachable) >= ctx.state.majority()
-        || ctx.state.alone.is_some_and(|alone| alone.node == ctx.me())
 }

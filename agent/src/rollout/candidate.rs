@@ -27,7 +27,7 @@ impl Rollouts {
         let number = self.node.latest().map_or(0, |snapshot| snapshot.core.state().revisions.next_number());
         let prepare = move |this: &Self| {
             let (running, progress) = (this.running(), this.journal.get());
-            let (next, base) = (this.with_shared(&bundle.configuration)?, progress.base(&this.bundles()));
+            let (next, base) = (this.with_shared(&bundle.configuration)?, journal::base(&progress, &this.bundles()));
             let writes = bundle.writes(running.this.id, &base, progress.installation.number);
             let mut edits = Vec::new();
             if document::split(&running.text.0)?.0 != bundle.configuration {

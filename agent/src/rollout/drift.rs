@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt as _, path::PathBuf, sync::Arc, time::Duration};
 
-use super::Rollouts;
+use super::{Rollouts, journal};
 use baton_api::health::join_names;
 use baton_cluster::health::{Subject, catalog};
 use baton_host::sanitize;
@@ -31,7 +31,11 @@ impl Scanner {
             return Vec::new();
         }
         if self.name != progress.bundle {
-            *self = Self { bundle: progress.base(&rollouts.bundles()), name: progress.bundle, known: BTreeMap::new() };
+            *self = Self {
+                bundle: journal::base(&progress, &rollouts.bundles()),
+                name: progress.bundle,
+                known: BTreeMap::new(),
+            };
         }
         for (path, wanted) in self.bundle.files.keys().filter_map(|path| Some((path, self.bundle.managed(path)?))) {
             let stamp = fs::symlink_metadata(path).ok().map(|file| (file.ino(), file.ctime(), file.ctime_nsec()));

@@ -6,14 +6,18 @@ use anyhow::{Context as _, Result};
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::{Rollouts, is_ready, journal::Progress};
+use super::{
+    Rollouts,
+    installer::{Attempt, Installer},
+    is_ready, now,
+};
 use crate::{admin::AdminService, executor::Evidence, node::Snapshot};
 use baton_api::Backend as _;
 use baton_cluster::{
     entry::RevisionEntry,
     health::{Condition, Subject, catalog},
-    ids::Nanos,
     rollout::{Action, Engine, RevertCause},
+    time::Instant,
 };
 use baton_host::{clock, sanitize, secrets};
 use baton_telemetry::notice::{Notice, NoticeKind};
@@ -28,39 +32,45 @@ struct Driver {
     service: Arc<AdminService>,
     engine: Engine,
     /// When the last installation began, or this agent started.
-    changed_at: Nanos,
+    changed_at: Instant,
+    /// Why the last action failed. A repeated error is logged only once.
+    last_error: Option<String>,
 }
 
 impl Rollouts {
     /// Runs until the agent exits.
     pub async fn drive(self: Arc<Self>, service: Arc<AdminService>) {
         let mut snapshots = self.node.subscribe();
-        let mut driver =
-            Driver { rollouts: Arc::clone(&self), service, engine: Engine::default(), changed_at: clock::now() };
-        let mut last_error = None;
+        let mut driver = Driver {
+            rollouts: Arc::clone(&self),
+            service,
+            engine: Engine::default(),
+            changed_at: now(),
+            last_error: None,
+        };
         loop {
-            let (snapshot, progress) = (snapshots.borrow_and_update().clone(), self.journal.get());
+            let snapshot = snapshots.borrow_and_update().clone();
+            let progress = self.journal.get();
             if let Some(snapshot) = snapshot.filter(|snapshot| !snapshot.lifecycle.is_exiting()) {
-                if progress.starts > 0 && is_ready(&snapshot) {
-                    // If the count stays too high, the worst result is a revert.
-                    self.blocking(|this| this.journal.set(Progress { starts: 0, ..this.journal.get() })).await.ok();
+                if is_ready(&snapshot)
+                    && let Some(rejoined) = progress.rejoined()
+                {
+                    // If the count of starts stays too high, the worst result is a revert.
+                    self.blocking(|this| this.journal.set(rejoined)).await.ok();
                 }
-                let began = clock::now();
+                let began = now();
                 let action = driver.engine.next(began, &snapshot.core, is_ready(&snapshot), &progress.installation);
                 driver.service.health.publish("rollout", driver.conditions(&snapshot));
                 if let Some(action) = action {
-                    let error = driver.perform(&snapshot, &action).await.err().map(|error| format!("{error:#}"));
-                    driver.engine.on_result(clock::now(), began, action, error.is_none());
-                    if std::mem::replace(&mut last_error, error.clone()) != error && error.is_some() {
-                        warn!(error, "a step of a change has failed; retrying");
-                    }
+                    let result = driver.perform(&snapshot, &action).await;
+                    driver.on_result(began, action, result);
                     // The next decision needs a snapshot that shows the result.
                     self.node.snapshot().await;
                 }
             }
             tokio::select! {
                 changed = snapshots.changed() => if changed.is_err() { return },
-                () = sleep(TICK), if progress.installation.unconfirmed.is_some() || last_error.is_some() => {}
+                () = sleep(TICK), if progress.installation.unconfirmed.is_some() || driver.last_error.is_some() => {}
             }
         }
     }
@@ -68,38 +78,48 @@ impl Rollouts {
 
 impl Driver {
     async fn perform(&mut self, snapshot: &Arc<Snapshot>, action: &Action) -> Result<()> {
-        let (rollouts, service) = (&self.rollouts, &*self.service);
+        let rollouts = &self.rollouts;
+        let service = &*self.service;
         let progress = rollouts.journal.get();
         match action.clone() {
             Action::Install { revision, is_supervised } => {
-                if progress.installation.number < revision.number {
-                    rollouts.begin(service, snapshot, &revision, is_supervised).await?;
-                    self.changed_at = clock::now();
-                }
-                rollouts.complete(service).await
+                let revisions = &snapshot.core.state().revisions;
+                let installer = Installer::install(progress, rollouts.member(), revisions, &revision, is_supervised);
+                Attempt::new(rollouts, service, snapshot, &revision).run(installer, &mut self.changed_at).await
             }
             Action::Undo(revision) => {
-                if !progress.installation.is_undone() {
-                    rollouts
-                        .blocking(move |this| this.journal.begin_undo(&this.running(), &this.file, &revision))
-                        .await?;
-                }
-                rollouts.complete(service).await
+                let installer = Installer::undo(progress, &revision);
+                Attempt::new(rollouts, service, snapshot, &revision).run(installer, &mut self.changed_at).await
             }
             Action::Keep => {
                 let snapshot = Arc::clone(snapshot);
                 rollouts.blocking(move |this| this.keep(&snapshot)).await
             }
             Action::Verify { since, whole_cluster } => {
-                let evidence = Evidence { failures_since: self.changed_at, successes_since: since };
+                let evidence =
+                    Evidence { failures_since: self.changed_at.as_nanos(), successes_since: since.as_nanos() };
                 let fitness = progress.baseline.compare(service, evidence, whole_cluster).await?;
-                self.engine.on_fitness(clock::now(), fitness);
+                self.engine.on_fitness(now(), fitness);
                 Ok(())
             }
             Action::Revert(cause) => self.revert(snapshot, &cause).await,
             Action::Propose(entry) => rollouts.propose(entry).await,
             Action::Command(request) => Ok(service.submit_unchecked(None, request).await?),
             Action::Key(rotation, phase) => rollouts.advance_key(rotation, phase).await,
+        }
+    }
+
+    fn on_result(&mut self, began: Instant, action: Action, result: Result<()>) {
+        let Err(error) = result else {
+            self.engine.on_success();
+            self.last_error = None;
+            return;
+        };
+        self.engine.on_failure(now(), began, action);
+        let error = format!("{error:#}");
+        if self.last_error.as_ref() != Some(&error) {
+            warn!(error, "a step of a change has failed; retrying");
+            self.last_error = Some(error);
         }
     }
 
@@ -136,7 +156,7 @@ impl Driver {
     /// The status page is public, so an error that may quote a file is only logged.
     fn stuck_task(&self, snapshot: &Snapshot) -> Option<Condition> {
         let revisions = &snapshot.core.state().revisions;
-        let task = match self.engine.stuck(clock::now())? {
+        let task = match self.engine.stuck(now())? {
             Action::Install { revision, .. } => {
                 format!("install revision {} of the configuration and its files", revision.number)
             }

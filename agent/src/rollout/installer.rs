@@ -1,4 +1,4 @@
-//! Brings this member's files, its agent and its resources to a revision.
+//! Performs the steps of an installation. [`baton_cluster::rollout::installer`] decides which.
 
 use std::{
     collections::BTreeSet,
@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use tokio::time::timeout;
 use tracing::{debug, info};
 
@@ -15,6 +15,7 @@ use super::{
     Rollouts,
     fitness::Baseline,
     journal::{self, Progress},
+    now,
 };
 use crate::{
     admin::{AdminService, in_time},
@@ -24,25 +25,28 @@ use crate::{
 };
 use baton_api::{Backend as _, resource_request::ResourceRequest};
 use baton_cluster::{
-    entry::{Purpose, Revision},
-    ids::{GroupId, MILLISECOND, Nanos},
-    rollout::Installation,
+    entry::Revision,
+    ids::GroupId,
+    rollout::installer::{self, AgentConfiguration, FileUser, Inspection, Member, ResourceReload, Step},
+    time::Instant,
 };
 use baton_config::Config;
-use baton_host::clock;
 use baton_node::{GroupEvent, Input};
 use baton_resources::{FileEffect, ReloadStep};
 use baton_rollout::{
-    bundle::Bundle,
+    bundle::{Bundle, FileVersion},
     document, effects,
     protocol::{MemberReply, MemberRequest},
     store,
 };
 
 /// The longest time for which a revert keeps a group from starting.
-const PAUSE_MAX: Nanos = 10_000 * MILLISECOND;
-
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// See [`ResourceReload::IfStartedSoon`].
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) type Installer = installer::Installer<Option<FileVersion>, Baseline>;
+type Outcome = installer::Outcome<Option<FileVersion>, Baseline>;
 
 /// A resource that must load a new file.
 struct Reload {
@@ -51,114 +55,168 @@ struct Reload {
     effect: FileEffect,
 }
 
-impl Rollouts {
-    /// Decides what a revision changes on this member, and records that.
-    pub(super) async fn begin(
-        self: &Arc<Self>,
-        service: &AdminService,
-        snapshot: &Snapshot,
-        revision: &Revision,
-        is_supervised: bool,
-    ) -> Result<()> {
-        let (running, me, mut before) = (self.running(), snapshot.me(), self.journal.get());
-        let revisions = &snapshot.core.state().revisions;
-        let is_pending = revisions.pending_for(me).is_some() || before.installation.unconfirmed.is_some();
-        let installation = Installation::installing(revision, is_supervised);
-        if !is_pending && (running.this.managed_by.is_some() || !self.is_node()) {
-            return self.blocking(|this| this.journal.set(Progress { installation, ..Progress::default() })).await;
+/// One attempt to install or undo a revision, with what its steps leave for later ones.
+pub(super) struct Attempt<'a> {
+    rollouts: &'a Arc<Rollouts>,
+    service: &'a AdminService,
+    snapshot: &'a Snapshot,
+    revision: &'a Revision,
+    /// The bundle of [`Step::Fetch`], with its hash.
+    fetched: Option<(String, Bundle)>,
+    /// The configuration of [`Step::ParseConfiguration`], and the running one before that step.
+    target: Arc<Config>,
+    /// The users of the files of [`Step::WriteFiles`].
+    reloads: Vec<Reload>,
+    paused: BTreeSet<GroupId>,
+}
+
+impl<'a> Attempt<'a> {
+    pub fn new(
+        rollouts: &'a Arc<Rollouts>,
+        service: &'a AdminService,
+        snapshot: &'a Snapshot,
+        revision: &'a Revision,
+    ) -> Self {
+        let target = rollouts.running();
+        Self {
+            rollouts,
+            service,
+            snapshot,
+            revision,
+            fetched: None,
+            target,
+            reloads: Vec::new(),
+            paused: BTreeSet::new(),
         }
-        if self.journal.is_inherited && before.bundle.is_none() {
-            before.installation.number = revisions.installed.get(&me).copied().unwrap_or(0);
-        }
-        let (name, bundle) = self.fetch_complete(store::parts(&revisions.history)).await?;
-        let has_validated = revision.validated_by.contains(&me) && is_pending;
-        // A new machine has received a configuration that may be newer than the revision.
-        let takes_configuration = has_validated || (is_pending && !self.peers_run_this_configuration(snapshot).await);
-        let reverted =
-            revisions.history.iter().nth_back(1).filter(|_| revision.purpose() == Some(Purpose::Revert)).cloned();
-        let signed = revision.clone();
-        let plan = move |this: &Self| {
-            let mut next = before.followed_by(&running, installation, (&name, &bundle));
-            let differs = document::split(&running.text.0)?.0 != bundle.configuration || before.configuration.is_some();
-            if !takes_configuration || !(differs || reverted.is_some_and(|reverted| this.file_has(&reverted))) {
-                next.configuration = None;
+    }
+
+    /// Runs the installer until it finishes or a step fails. `changed_at` receives the time at which
+    /// a new plan was recorded.
+    pub async fn run(mut self, mut installer: Installer, changed_at: &mut Instant) -> Result<()> {
+        while *installer.step() != Step::Finished {
+            let result = self.perform(installer.step().clone(), installer.record().clone()).await;
+            if result.is_err() {
+                self.pause_starts_until(Instant::BOOT);
+            } else if *installer.step() == Step::RecordPlan {
+                *changed_at = now();
             }
-            match this.check_permission(|key| key.verify_revision(&signed)) {
-                // A member that already has everything needs no permission, but does not adopt the bundle.
-                Err(_) if next.writes.is_empty() && next.configuration.is_none() => {
-                    (next.bundle, next.installation.unconfirmed) = (before.bundle, None);
+            installer.observe(result?);
+        }
+        Ok(())
+    }
+
+    async fn perform(&mut self, step: Step, record: Progress) -> Result<Outcome> {
+        let rollouts = self.rollouts;
+        match step {
+            Step::Fetch => {
+                let parts = store::parts(&self.snapshot.core.state().revisions.history);
+                self.fetched = Some(rollouts.fetch_complete(parts).await?);
+            }
+            Step::AskPeers => return Ok(rollouts.ask_peers(self.snapshot).await),
+            Step::Inspect { reverted } => return self.inspect(record, reverted).await,
+            Step::InspectPrevious => {
+                let revision = self.revision.clone();
+                let contents =
+                    rollouts.blocking(move |this| journal::previous_contents(&record, &this.running(), &revision));
+                return Ok(Outcome::InspectedPrevious(contents.await?));
+            }
+            Step::Validate => {
+                rollouts.validate(rollouts.target(&record).await?, record.writes).await?;
+            }
+            Step::TakeBaseline => return Ok(Outcome::Baseline(Baseline::take(self.service).await?)),
+            Step::RecordPlan => {
+                rollouts.blocking(|this| this.journal.begin(&this.running(), &this.file, record)).await?
+            }
+            Step::ParseConfiguration => {
+                self.target = rollouts.target(&record).await?;
+                return Ok(Outcome::Parsed(compare(rollouts.running().digest, self.target.digest)));
+            }
+            Step::StopAddedServices => {
+                self.paused = effects::changed_groups(&rollouts.running().shared, &self.target.shared);
+                self.pause_starts_until(now() + PAUSE_MAX);
+                rollouts.reconfigurer.stop_services_unknown_to(&self.target).await?;
+            }
+            Step::WriteFiles { pauses_starts } => {
+                let target = Arc::clone(&self.target);
+                self.reloads = rollouts.blocking(move |this| this.write(record, &target)).await?;
+                if pauses_starts {
+                    self.paused.extend(self.reloads.iter().map(|reload| reload.group.clone()));
+                    self.pause_starts_until(now() + PAUSE_MAX);
                 }
-                permitted => permitted?,
             }
-            Ok(next)
-        };
-        let mut next = self.blocking(plan).await?;
-        if !has_validated && !next.is_revert && (next.configuration.is_some() || !next.writes.is_empty()) {
-            self.validate(self.target(&next).await?, next.writes.clone()).await?;
+            Step::ReloadAgent => {
+                if reload::request(&rollouts.reloads, Method::InProcess, Some(Arc::clone(&self.target))).await.is_err()
+                {
+                    return Ok(Outcome::ReloadRefused);
+                }
+            }
+            Step::RestartAgent => rollouts.restart_with(Arc::clone(&self.target)).await?,
+            Step::ReloadResources => {
+                let reloads = std::mem::take(&mut self.reloads);
+                rollouts.reload_resources(self.service, &self.target, reloads).await?;
+            }
+            Step::ResumeGroups => self.resume_groups(&record.baseline),
+            Step::RecordLoaded => {
+                *rollouts.installed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&self.target));
+                info!(revision = record.installation.number, "configuration installed");
+                rollouts.blocking(|this| this.journal.set(record)).await?;
+            }
+            Step::Finished => {}
+            Step::Failed(error) => return Err(error.into()),
         }
-        if is_supervised && self.is_node() {
-            next.baseline = Baseline::take(service).await?;
-        }
-        self.blocking(move |this| this.journal.begin(&this.running(), &this.file, next)).await
+        Ok(Outcome::Done)
     }
 
-    /// Carries out what the journal has recorded. After a restart in place, the next agent calls this again.
-    pub(super) async fn complete(self: &Arc<Self>, service: &AdminService) -> Result<()> {
-        let progress = self.journal.get();
-        let target = self.target(&progress).await?;
-        let mut reverted = BTreeSet::new();
-        let loaded = self.write_and_load(service, &target, progress.is_revert, &mut reverted).await;
-        self.pause_starts(&reverted, 0);
-        loaded?;
-        *self.installed.lock().unwrap_or_else(PoisonError::into_inner) = Some(target);
+    async fn inspect(&mut self, record: Progress, reverted: Option<String>) -> Result<Outcome> {
+        let (name, bundle) = self.fetched.take().context("the bundle was not fetched")?;
+        let revision = self.revision.clone();
+        let inspection = self.rollouts.blocking(move |this| {
+            let running = this.running();
+            let permission = this.check_permission(|key| key.verify_revision(&revision));
+            Ok(Inspection {
+                agent: compare(&document::split(&running.text.0)?.0, &bundle.configuration),
+                contents: journal::contents(&record, &running, name, bundle),
+                file_has_reverted_text: reverted.is_some_and(|bundle| this.file_has(&bundle)),
+                refusal: permission.err().map(|error| format!("{error:#}")),
+            })
+        });
+        Ok(Outcome::Inspected(inspection.await?))
+    }
+
+    fn pause_starts_until(&self, until: Instant) {
+        for group in &self.paused {
+            self.rollouts.node.send_job(Job::PauseStarts(group.clone(), until.as_nanos()));
+        }
+    }
+
+    fn resume_groups(&self, baseline: &Baseline) {
+        self.pause_starts_until(Instant::BOOT);
         // The failures that the change has caused must not keep the groups off this node.
-        for group in reverted.into_iter().filter(|group| progress.baseline.was_eligible(group)) {
-            self.node.send_job(Job::Cleanup(group.clone(), None));
-            self.node.send(Input::Group(group, GroupEvent::Cleanup));
+        for group in self.paused.iter().filter(|group| baseline.was_eligible(group)) {
+            self.rollouts.node.send_job(Job::Cleanup(group.clone(), None));
+            self.rollouts.node.send(Input::Group(group.clone(), GroupEvent::Cleanup));
         }
-        info!(revision = progress.installation.number, "configuration installed");
-        let installation = Installation { is_loaded: true, ..progress.installation };
-        let done =
-            Progress { installation, bundle: progress.bundle, baseline: progress.baseline, ..Progress::default() };
-        self.blocking(|this| this.journal.set(done)).await
     }
+}
 
-    /// `paused` receives the groups whose starts a revert has paused.
-    async fn write_and_load(
-        self: &Arc<Self>,
-        service: &AdminService,
-        target: &Arc<Config>,
-        is_revert: bool,
-        paused: &mut BTreeSet<GroupId>,
-    ) -> Result<()> {
-        let (running, next) = (self.running(), Arc::clone(target));
-        if is_revert {
-            *paused = effects::changed_groups(&running.shared, &target.shared);
-            self.pause_starts(paused, clock::now() + PAUSE_MAX);
-            // A new service may need its new files to stop.
-            self.reconfigurer.stop_services_unknown_to(target).await?;
-        }
-        let reloads = self.blocking(move |this| this.write(&next)).await?;
-        if is_revert {
-            paused.extend(reloads.iter().map(|reload| reload.group.clone()));
-            self.pause_starts(paused, clock::now() + PAUSE_MAX);
-        }
-        if target.digest != running.digest
-            && reload::request(&self.reloads, Method::InProcess, Some(Arc::clone(target))).await.is_err()
-        {
-            self.restart_with(Arc::clone(target)).await?;
-        }
-        self.reload_resources(service, target, reloads).await
-    }
+fn compare<T: PartialEq>(running: T, wanted: T) -> AgentConfiguration {
+    if running == wanted { AgentConfiguration::Current } else { AgentConfiguration::Outdated }
+}
 
-    fn pause_starts(&self, groups: &BTreeSet<GroupId>, until: Nanos) {
-        groups.iter().for_each(|group| self.node.send_job(Job::PauseStarts(group.clone(), until)));
+impl Rollouts {
+    pub(super) fn member(&self) -> Member {
+        let running = self.running();
+        Member {
+            id: running.this.id,
+            is_node: self.is_node(),
+            is_externally_managed: running.this.managed_by.is_some(),
+            predates_journal: self.journal.is_inherited,
+        }
     }
 
     /// Forgets how to undo the installation, and removes the objects that no revision needs.
     pub(super) fn keep(&self, snapshot: &Snapshot) -> Result<()> {
-        let mut progress = self.journal.get();
-        progress.installation.unconfirmed = None;
+        let progress = self.journal.get().kept();
         let history = snapshot.core.state().revisions.history.iter();
         let used =
             history.flat_map(|revision| revision.previous.iter().chain([&revision.bundle])).chain(&progress.bundle);
@@ -175,9 +233,8 @@ impl Rollouts {
     }
 
     /// Writes the files, and returns the resources that use them.
-    fn write(&self, target: &Config) -> Result<Vec<Reload>> {
-        let progress = self.journal.get();
-        progress.write_files(&self.running(), &self.file)?;
+    fn write(&self, progress: Progress, target: &Config) -> Result<Vec<Reload>> {
+        journal::write_files(&progress, &self.running(), &self.file)?;
         let paths: Vec<PathBuf> = progress.writes.into_keys().collect();
         let users = baton_resources::users_of(target, &paths).into_iter();
         let mut reloads: Vec<Reload> = users
@@ -189,21 +246,29 @@ impl Rollouts {
 
     async fn reload_resources(&self, service: &AdminService, config: &Config, reloads: Vec<Reload>) -> Result<()> {
         for Reload { group, resource, effect } in reloads {
-            let snapshot = in_time(self.node.snapshot()).await?;
-            let (state, everywhere) = (
-                snapshot.core.state(),
-                config.shared.groups.get(&group).is_some_and(|group| group.runs_on_standbys(&resource)),
-            );
-            let runs = state.groups.contains_key(&group) && (everywhere || snapshot.owned_epoch(&group).is_some());
-            if effect == FileEffect::Immediate || !runs || state.unmanaged(&group).contains(&resource) {
+            if effect == FileEffect::Immediate {
                 continue;
             }
-            if !everywhere && !snapshot.core.is_running(&group) {
-                // After a restart in place, the service is being adopted and still has its old files. A
-                // start that takes longer may be failing, and must not hold up its repair.
-                let has_started = self.node.wait_for(|snapshot| snapshot.core.is_running(&group));
-                if timeout(ADOPTION_TIMEOUT, has_started).await.is_err() {
-                    continue;
+            let snapshot = in_time(self.node.snapshot()).await?;
+            let state = snapshot.core.state();
+            let user = FileUser {
+                is_managed: state.groups.contains_key(&group) && !state.unmanaged(&group).contains(&resource),
+                runs_on_standbys: config
+                    .shared
+                    .groups
+                    .get(&group)
+                    .is_some_and(|group| group.runs_on_standbys(&resource)),
+                is_owned_here: snapshot.owned_epoch(&group).is_some(),
+                group_has_started: snapshot.core.is_running(&group),
+            };
+            match user.reload() {
+                ResourceReload::Skip => continue,
+                ResourceReload::Now => {}
+                ResourceReload::IfStartedSoon => {
+                    let has_started = self.node.wait_for(|snapshot| snapshot.core.is_running(&group));
+                    if timeout(ADOPTION_TIMEOUT, has_started).await.is_err() {
+                        continue;
+                    }
                 }
             }
             let request = |step| {
@@ -244,23 +309,21 @@ impl Rollouts {
         .await
     }
 
-    /// Whether a member that has installed the newest revision runs what this one does. If that is
-    /// not the revision's configuration, an operator has since edited all members by hand.
-    async fn peers_run_this_configuration(self: &Arc<Self>, snapshot: &Snapshot) -> bool {
+    async fn ask_peers(self: &Arc<Self>, snapshot: &Snapshot) -> Outcome {
         let newest = snapshot.core.state().revisions.next_number() - 1;
         for peer in snapshot.peers().filter(|peer| snapshot.peer(*peer).digest == snapshot.digest()) {
             if let Ok(MemberReply::State(state)) = self.call(peer, MemberRequest::Inspect).await
                 && (state.revision, state.running_digest) == (newest, snapshot.config().digest)
             {
-                return true;
+                return Outcome::PeerRunsSameConfiguration;
             }
         }
-        false
+        Outcome::NoPeerRunsSameConfiguration
     }
 
-    /// Whether the configuration file has a revision's text, because the operator edited it in place.
-    fn file_has(&self, revision: &Revision) -> bool {
-        let text = self.bundles().get(&revision.bundle).map(|bundle| bundle.configuration).ok();
+    /// Whether the configuration file has the text of a bundle.
+    fn file_has(&self, bundle: &str) -> bool {
+        let text = self.bundles().get(bundle).map(|bundle| bundle.configuration).ok();
         text.is_some() && text == journal::split_file(&self.file).map(|(shared, _)| shared)
     }
 }

@@ -9,37 +9,23 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use serde::{Deserialize, Serialize};
 use tracing::{error, warn};
 
 use super::fitness::Baseline;
-use baton_cluster::{entry::Revision, rollout::Installation};
+use baton_cluster::{
+    entry::Revision,
+    rollout::{Contents, Record, StartVerdict, WantedFile},
+};
 use baton_config::Config;
 use baton_host::files::AtomicFile;
 use baton_rollout::{
-    bundle::{Bundle, FileVersion, Writes},
+    bundle::{Bundle, FileVersion},
     document, install,
     store::Store,
 };
 
-/// After this many starts that did not get as far as the cluster, the revision counts as the cause.
-const FAILED_STARTS_MAX: u32 = 3;
-
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Progress {
-    pub installation: Installation,
-    pub bundle: Option<String>,
-    /// The files that may not be written yet, or whose resources may not be reloaded.
-    pub writes: Writes,
-    /// The shared configuration that may not be written or loaded yet.
-    pub configuration: Option<String>,
-    /// Whether the installation takes back a change that this member had.
-    pub is_revert: bool,
-    pub baseline: Baseline,
-    /// The starts of the agent since it was last connected.
-    pub starts: u32,
-}
+/// A file whose version is `None` is removed.
+pub(super) type Progress = Record<Option<FileVersion>, Baseline>;
 
 pub struct Journal {
     path: PathBuf,
@@ -48,52 +34,60 @@ pub struct Journal {
     pub(super) is_inherited: bool,
 }
 
-impl Progress {
-    /// Returns the bundle of the last installation. Without it, every file counts as an edit.
-    pub fn base(&self, store: &Store) -> Bundle {
-        self.bundle.as_ref().and_then(|name| store.get(name).ok()).unwrap_or_default()
-    }
+/// Returns the bundle of the last installation. Without it, every file counts as an edit.
+pub(super) fn base(progress: &Progress, store: &Store) -> Bundle {
+    progress.bundle.as_ref().and_then(|name| store.get(name).ok()).unwrap_or_default()
+}
 
-    /// Returns the record of the installation that follows this one.
-    pub fn followed_by(&self, config: &Config, installation: Installation, (name, bundle): (&str, &Bundle)) -> Self {
-        let base = self.base(&Store::in_data_dir(&config.this.data_dir));
-        let is_turn = installation.unconfirmed.is_some() && !installation.is_undone();
-        let mut writes = self.writes.clone();
-        for (path, wanted) in bundle.writes(config.this.id, &base, self.installation.number) {
-            // In its turn, a node also loads a file that the operator has edited in place.
-            if is_turn || writes.contains_key(&path) || !install::is_installed(&path, wanted.as_ref()) {
-                writes.insert(path, wanted);
-            }
-        }
-        let is_revert = self.is_revert
-            || self.installation.unconfirmed.as_ref().is_some_and(|undone| undone.previous.as_deref() == Some(name));
-        let configuration = Some(bundle.configuration.clone());
-        Self {
-            installation,
-            bundle: Some(name.to_owned()),
-            writes,
-            configuration,
-            is_revert,
-            baseline: self.baseline.clone(),
-            starts: 0,
-        }
+/// Compares a bundle with this member's files.
+pub(super) fn contents(
+    progress: &Progress,
+    running: &Config,
+    name: String,
+    bundle: Bundle,
+) -> Contents<Option<FileVersion>> {
+    let base = base(progress, &Store::in_data_dir(&running.this.data_dir));
+    let mut files = Vec::new();
+    for (path, version) in bundle.writes(running.this.id, &base, progress.installation.number) {
+        let is_on_disk = install::is_installed(&path, version.as_ref());
+        files.push(WantedFile { path, version, is_on_disk });
     }
+    Contents { bundle: name, configuration: bundle.configuration, files }
+}
 
-    pub fn write_files(&self, running: &Config, file: &Path) -> Result<()> {
-        let store = Store::in_data_dir(&running.this.data_dir);
-        let directories = self.base(&store).directories;
-        for (path, wanted) in &self.writes {
-            install::install(&store, path, wanted.as_ref(), &directories)?;
-        }
-        let Some(shared) = &self.configuration else { return Ok(()) };
-        let local = match split_file(file) {
-            Some((current, _)) if current == *shared => return Ok(()),
-            Some((_, local)) => local,
-            None if baton_config::local_file_of(file).exists() => String::new(),
-            None => document::split(&running.text.0)?.1,
-        };
-        install::install_configuration(file, &document::join(shared, &local))
+/// Compares the bundle that a revision has replaced with this member's files, in order to restore
+/// it. The validation has fetched all that this needs.
+pub(super) fn previous_contents(
+    progress: &Progress,
+    running: &Config,
+    revision: &Revision,
+) -> Result<Contents<Option<FileVersion>>> {
+    let store = Store::in_data_dir(&running.this.data_dir);
+    let name = revision.previous.clone().context("the revision has no predecessor")?;
+    let bundle = if super::is_node(running, running.this.id) {
+        store.get(&name)?
+    } else {
+        Bundle::of_configuration(store.configuration(&name)?)
+    };
+    warn!(revision = revision.number, "restoring the previous files without the other members");
+    Ok(contents(progress, running, name, bundle))
+}
+
+/// Writes the recorded files, and then the configuration file with its `[this]` section unchanged.
+pub(super) fn write_files(progress: &Progress, running: &Config, file: &Path) -> Result<()> {
+    let store = Store::in_data_dir(&running.this.data_dir);
+    let directories = base(progress, &store).directories;
+    for (path, wanted) in &progress.writes {
+        install::install(&store, path, wanted.as_ref(), &directories)?;
     }
+    let Some(shared) = &progress.configuration else { return Ok(()) };
+    let local = match split_file(file) {
+        Some((current, _)) if current == *shared => return Ok(()),
+        Some((_, local)) => local,
+        None if baton_config::local_file_of(file).exists() => String::new(),
+        None => document::split(&running.text.0)?.1,
+    };
+    install::install_configuration(file, &document::join(shared, &local))
 }
 
 impl Journal {
@@ -118,7 +112,7 @@ impl Journal {
 
     /// Saves the edits that an installation will overwrite, and then records it.
     pub(super) fn begin(&self, running: &Config, file: &Path, next: Progress) -> Result<()> {
-        let base = self.get().base(&Store::in_data_dir(&running.this.data_dir));
+        let base = base(&self.get(), &Store::in_data_dir(&running.this.data_dir));
         let dir = install::edits_dir(&running.this.data_dir, next.installation.number);
         let save = |path: &Path, edit: Option<Vec<u8>>| {
             let Some(contents) = edit else { return Ok(()) };
@@ -133,37 +127,25 @@ impl Journal {
         self.set(next)
     }
 
-    /// Records the return to what a revision has replaced. The validation has fetched all that it needs.
-    pub(super) fn begin_undo(&self, running: &Config, file: &Path, revision: &Revision) -> Result<()> {
-        let (store, name) = (
-            Store::in_data_dir(&running.this.data_dir),
-            revision.previous.as_ref().context("the revision has no predecessor")?,
-        );
-        let bundle = if super::is_node(running, running.this.id) {
-            store.get(name)?
-        } else {
-            Bundle::of_configuration(store.configuration(name)?)
-        };
-        warn!(revision = revision.number, "restoring the previous files without the other members");
-        self.begin(running, file, self.get().followed_by(running, Installation::undoing(revision), (name, &bundle)))
-    }
-
     /// Counts a start of the agent. If an unconfirmed revision keeps it from starting, this restores
     /// the previous files and returns true.
     pub fn undo_after_failed_starts(&self, config: &Config, file: &Path) -> bool {
+        let result = match self.get().at_start() {
+            StartVerdict::Proceed => Ok(false),
+            StartVerdict::Count(counted) => self.set(counted).map(|()| false),
+            StartVerdict::Undo(revision) => self.restore_previous(config, file, &revision).map(|()| true),
+        };
+        result.unwrap_or_else(|error| {
+            error!(error = format!("{error:#}"), "cannot undo the last revision");
+            false
+        })
+    }
+
+    fn restore_previous(&self, config: &Config, file: &Path, revision: &Revision) -> Result<()> {
         let progress = self.get();
-        let Some(revision) = progress.installation.unconfirmed.clone().filter(|_| !progress.installation.is_undone())
-        else {
-            return false;
-        };
-        let result = if progress.starts < FAILED_STARTS_MAX {
-            self.set(Progress { starts: progress.starts + 1, ..progress }).map(|()| false)
-        } else {
-            self.begin_undo(config, file, &revision).and_then(|()| self.get().write_files(config, file)).map(|()| true)
-        };
-        result
-            .inspect_err(|error| error!(error = format!("{error:#}"), "cannot undo the last revision"))
-            .unwrap_or(false)
+        let previous = previous_contents(&progress, config, revision)?;
+        self.begin(config, file, progress.undoing(revision, previous))?;
+        write_files(&self.get(), config, file)
     }
 }
 

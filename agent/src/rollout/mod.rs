@@ -35,8 +35,10 @@ use baton_cluster::{
     entry::{Entry, RevisionEntry},
     ids::{Role, VoterId},
     protocol::Protocol,
+    time::Instant,
 };
 use baton_config::Config;
+use baton_host::clock;
 use baton_rollout::{
     admin_key::{AdminKey, Permit},
     document,
@@ -64,6 +66,10 @@ pub struct Rollouts {
 /// Whether the agent has rejoined the cluster, and is not about to leave it.
 fn is_ready(snapshot: &Snapshot) -> bool {
     snapshot.is_current() && !snapshot.lifecycle.is_adopting() && !snapshot.lifecycle.is_exiting()
+}
+
+fn now() -> Instant {
+    Instant::from_nanos(clock::now())
 }
 
 fn is_node(config: &Config, member: VoterId) -> bool {

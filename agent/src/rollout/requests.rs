@@ -114,7 +114,9 @@ impl Rollouts {
 
     async fn capture(self: &Arc<Self>, like: Option<String>) -> Result<String> {
         let (store, mut found) = (self.bundles(), Bundle::of_configuration(document::split(&self.running().text.0)?.0));
-        if let Some(like) = like.filter(|_| self.is_node()) {
+        if let Some(like) = like
+            && self.is_node()
+        {
             for (path, _) in self.fetch_bundle(&like).await?.named() {
                 let (store, file) = (store.clone(), path.clone());
                 let keep = move || -> Result<Option<FileVersion>> {

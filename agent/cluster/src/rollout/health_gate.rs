@@ -1,29 +1,28 @@
 //! Decides whether a node has passed its turn: it must prove its health after the installation,
 //! stay healthy for the settling time, and then prove it again.
 
-use super::Fitness;
-use crate::{
-    entry::RolloutPlan,
-    ids::{MILLISECOND, Nanos},
-};
+use std::time::Duration;
 
-const VERIFY_INTERVAL: Nanos = 50 * MILLISECOND;
+use super::Fitness;
+use crate::{entry::RolloutPlan, time::Instant};
+
+const VERIFY_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug)]
 pub(super) struct HealthGate {
-    settle_ns: Nanos,
-    deadline: Nanos,
+    settling_time: Duration,
+    deadline: Instant,
     stage: Stage,
     /// Evidence from before this time does not count.
-    since: Nanos,
-    verify_at: Nanos,
+    since: Instant,
+    verify_at: Instant,
     last_obstacle: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Stage {
     Unproven,
-    SettlingUntil(Nanos),
+    SettlingUntil(Instant),
     FinalProof,
     Passed,
     Failed(String),
@@ -32,16 +31,16 @@ enum Stage {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum GateStep {
     Wait,
-    Verify(Nanos),
+    Verify(Instant),
     Passed,
     Failed(String),
 }
 
 impl HealthGate {
-    pub(super) fn new(now: Nanos, plan: &RolloutPlan) -> Self {
+    pub(super) fn new(now: Instant, plan: &RolloutPlan) -> Self {
         Self {
-            settle_ns: plan.settle_ns,
-            deadline: now.saturating_add(plan.health_timeout_ns).saturating_add(plan.settle_ns),
+            settling_time: Duration::from_nanos(plan.settle_ns),
+            deadline: now + Self::time_limit(plan),
             stage: Stage::Unproven,
             since: now,
             verify_at: now,
@@ -49,29 +48,37 @@ impl HealthGate {
         }
     }
 
+    /// Returns how long a node may take to pass.
+    pub(super) fn time_limit(plan: &RolloutPlan) -> Duration {
+        Duration::from_nanos(plan.health_timeout_ns) + Duration::from_nanos(plan.settle_ns)
+    }
+
     /// After the node's own turn, only a definite failure counts.
-    pub(super) fn step(&mut self, now: Nanos, has_turn: bool) -> GateStep {
+    pub(super) fn step(&mut self, now: Instant, has_turn: bool) -> GateStep {
         match &self.stage {
             Stage::Failed(problem) => return GateStep::Failed(problem.clone()),
             Stage::Passed if has_turn => return GateStep::Passed,
             Stage::Unproven | Stage::FinalProof if has_turn && now >= self.deadline => {
                 return GateStep::Failed(self.last_obstacle.clone());
             }
-            Stage::SettlingUntil(end) if now >= *end => (self.stage, self.since) = (Stage::FinalProof, now),
+            Stage::SettlingUntil(end) if now >= *end => {
+                self.stage = Stage::FinalProof;
+                self.since = now;
+            }
             _ if now < self.verify_at => return GateStep::Wait,
             _ => {}
         }
         GateStep::Verify(self.since)
     }
 
-    pub(super) fn observe(&mut self, now: Nanos, fitness: Fitness) {
+    pub(super) fn observe(&mut self, now: Instant, fitness: Fitness) {
         self.verify_at = now + VERIFY_INTERVAL;
         if let Fitness::Pending(obstacle) = &fitness {
             self.last_obstacle.clone_from(obstacle);
         }
         self.stage = match (&self.stage, fitness) {
             (_, Fitness::Failed(problem)) => Stage::Failed(problem),
-            (Stage::Unproven, Fitness::Healthy) => Stage::SettlingUntil(now.saturating_add(self.settle_ns)),
+            (Stage::Unproven, Fitness::Healthy) => Stage::SettlingUntil(now + self.settling_time),
             (Stage::SettlingUntil(_), Fitness::Pending(_)) => Stage::Unproven,
             (Stage::FinalProof, Fitness::Healthy) => Stage::Passed,
             _ => return,
@@ -82,6 +89,7 @@ impl HealthGate {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ids::MILLISECOND;
 
     /// Returns the verdict and its time in milliseconds, for a settling time of 1 s.
     fn run(is_healthy_at: impl Fn(u64) -> bool) -> (GateStep, u64) {
@@ -90,11 +98,11 @@ mod tests {
             health_timeout_ns: 5_000 * MILLISECOND,
             ..RolloutPlan::default()
         };
-        let mut gate = HealthGate::new(0, &plan);
+        let mut gate = HealthGate::new(Instant::BOOT, &plan);
         for time in (0..).step_by(100) {
             let fitness = if is_healthy_at(time) { Fitness::Healthy } else { Fitness::Pending("slow".to_owned()) };
-            match gate.step(time * MILLISECOND, true) {
-                GateStep::Verify(_) => gate.observe(time * MILLISECOND, fitness),
+            match gate.step(Instant::from_nanos(time * MILLISECOND), true) {
+                GateStep::Verify(_) => gate.observe(Instant::from_nanos(time * MILLISECOND), fitness),
                 verdict => return (verdict, time),
             }
         }

@@ -44,7 +44,10 @@ pub(super) fn next(ctx: &Context<'_>) -> Option<Action> {
         phases.push((KeyPhase::of(&report.keys, rotation.key), *member));
     }
     let (lowest, member) = phases.into_iter().min()?;
-    (member == ctx.me()).then(|| match lowest {
+    if member != ctx.me() {
+        return None;
+    }
+    Some(match lowest {
         KeyPhase::Lacks => Action::Key(rotation.clone(), KeyPhase::Accepts),
         KeyPhase::Accepts => Action::Key(rotation.clone(), KeyPhase::Signs),
         KeyPhase::Signs => Action::Key(rotation.clone(), KeyPhase::Done),

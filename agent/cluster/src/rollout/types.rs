@@ -5,8 +5,9 @@ use serde::{Deserialize, Serialize};
 use super::KeyPhase;
 use crate::{
     entry::{Revision, RevisionEntry, Rotation},
-    ids::{Nanos, VoterId},
+    ids::VoterId,
     message::AdminRequest,
+    time::Instant,
 };
 
 /// What a member has on its disk. The driver stores this before it changes any file.
@@ -55,7 +56,7 @@ pub enum Action {
     /// Determines whether what was healthy before the installation has been so after `since`. The
     /// last member also checks that all groups are served.
     Verify {
-        since: Nanos,
+        since: Instant,
         whole_cluster: bool,
     },
     /// Commits the revert of the newest revision.

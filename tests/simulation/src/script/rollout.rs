@@ -1,6 +1,9 @@
-//! Runs the real rollout engine on every member, with a model of its driver, and injects one fault
-//! after a chosen step.
+//! Runs the real rollout engine and the real installer on every member, with a model of the files,
+//! and injects one fault after a chosen step.
 
+mod host;
+
+use self::host::{Effect, Host, Installer, NEW, OLD};
 use super::{Cluster, Failure, Script, THIRD, faults::Faults};
 use crate::{
     agent::Stimulus,
@@ -10,14 +13,15 @@ use crate::{
 use baton_cluster::{
     entry::{Entry, Revision, RevisionEntry, RolloutPlan, Rotation},
     ids::{MILLISECOND, VoterId},
-    rollout::{Action, Engine, Fitness, Installation, KeyPhase},
-    time::WallTime,
+    rollout::{Action, Engine, Fitness, Installation, KeyPhase, installer},
+    time::{self, WallTime},
 };
 use baton_node::Input;
 
 const SECOND: u64 = 1_000 * MILLISECOND;
-/// Longer than the engine waits for a member.
-const LONG_FAULT: u64 = 20 * SECOND;
+/// Covers the 15 s that the engine waits for a member, which take 19.4 s on the slowest clock, and
+/// the steps of an installation and of its undo.
+const LONG_FAULT: u64 = 24 * SECOND;
 const RUN_MAX: u64 = 120 * SECOND;
 const NEW_KEY: u32 = 1;
 
@@ -26,6 +30,8 @@ pub enum Change {
     Good,
     BreaksStandby,
     BreaksOwner,
+    /// The agent of a node exits at every start.
+    PreventsStart,
     Unconfirmed,
     Key,
 }
@@ -39,18 +45,26 @@ pub enum Fault {
 
 /// The part of a member that the core does not have.
 #[derive(Default)]
-struct Installer {
-    engine: Engine,
-    /// The agent to which the engine belongs.
+struct Member {
+    host: Host,
+    /// The agent to which the engine and the attempt belong.
     generation: u64,
-    local: Installation,
-    has_new_files: bool,
+    engine: Engine,
+    attempt: Option<Attempt>,
+}
+
+/// An installation in progress.
+struct Attempt {
+    action: Action,
+    began: time::Instant,
+    bundle: String,
+    installer: Installer,
 }
 
 struct Run {
     script: Script,
     change: Change,
-    members: [Installer; 3],
+    members: [Member; 3],
     /// The arbiter, the standby and the owner.
     order: [VoterId; 3],
     steps: usize,
@@ -77,8 +91,8 @@ pub fn run(seed: u64, change: Change, fault: Option<(Fault, VoterId, usize)>) ->
     let is_kept = newest.is_some_and(|newest| newest.previous.is_some());
     let may_revert = change != Change::Good || fault.is_some_and(|(fault, ..)| fault != Fault::AgentCrash);
     run.script.require("only a good change is kept", |_| if is_kept { change == Change::Good } else { may_revert })?;
-    run.script.require("all members have the same files", |_| {
-        run.members.iter().all(|member| member.has_new_files == is_kept)
+    run.script.require("all members have and use the same files", |_| {
+        run.members.iter().all(|member| member.host.has_only(if is_kept { NEW } else { OLD }))
     })?;
     run.script.recover().map(|()| run.steps)
 }
@@ -87,7 +101,8 @@ impl Run {
     fn commit(&mut self) -> Result<(), Failure> {
         let revision = Revision {
             number: 1,
-            previous: Some(String::new()),
+            bundle: NEW.to_owned(),
+            previous: Some(OLD.to_owned()),
             members: self.order.into(),
             validated_by: self.order.into(),
             trial_ends: (self.change == Change::Unconfirmed).then_some(WallTime::from_unix_seconds(1)),
@@ -119,12 +134,13 @@ impl Run {
         self.until(|run| run.script.world.now >= end)?;
         if fault == Fault::PowerCut {
             self.script.boot(victim);
+            self.members[position].host.boot();
             return Ok(());
         }
         self.script.faults = Faults::default();
         let member = &self.members[position];
         self.script.require("a member without quorum undoes an unconfirmed change", |_| {
-            member.local.unconfirmed.is_none() || !member.has_new_files
+            member.host.journal.installation.unconfirmed.is_none() || member.host.has_only(OLD)
         })
     }
 
@@ -143,9 +159,9 @@ impl Run {
     }
 
     fn check(&mut self) -> Result<(), Failure> {
-        let has_reached_owner = self.members[World::position(self.order[2])].has_new_files;
+        let has_reached_owner = !self.members[World::position(self.order[2])].host.has_only(OLD);
         self.script.require("a change that breaks the standby never reaches the owner", |_| {
-            self.change != Change::BreaksStandby || !has_reached_owner
+            !matches!(self.change, Change::BreaksStandby | Change::PreventsStart) || !has_reached_owner
         })?;
         self.script.require("every member accepts the signing key of every other", |script| {
             let loaded = script
@@ -167,7 +183,7 @@ impl Run {
                 && self.script.world.machines.iter().all(|machine| machine.keys == [NEW_KEY]);
         };
         let done = Installation { number: newest.number, is_loaded: true, unconfirmed: None };
-        revisions.queue().next().is_none() && self.members.iter().all(|member| member.local == done)
+        revisions.queue().next().is_none() && self.members.iter().all(|member| member.host.journal.installation == done)
     }
 
     /// Performs one step of a member's next action.
@@ -177,35 +193,57 @@ impl Run {
         else {
             return;
         };
-        if std::mem::replace(&mut member.generation, machine.generation) != machine.generation {
+        let is_node = machine.id != THIRD;
+        if member.generation != machine.generation {
+            member.generation = machine.generation;
             member.engine = Engine::default();
+            member.attempt = None;
+            member.host.start_agent(if self.change == Change::PreventsStart && is_node { Some(NEW) } else { None });
         }
-        let (now, core) = (machine.local(self.script.world.now), node.core());
-        match member.engine.next(now, core, core.is_started() && !node.lifecycle().is_adopting(), &member.local) {
+        let now = time::Instant::from_nanos(machine.local(self.script.world.now));
+        let core = node.core();
+        if let Some(attempt) = member.attempt.take() {
+            let has_quorum = core.quorum().is_held();
+            return self.continue_attempt(position, attempt, now, has_quorum);
+        }
+        let is_current = core.is_started() && !node.lifecycle().is_adopting();
+        if is_current && let Some(rejoined) = member.host.journal.rejoined() {
+            member.host.journal = rejoined;
+        }
+        let journal = &member.host.journal;
+        match member.engine.next(now, core, is_current, &journal.installation) {
             None => return,
             Some(Action::Verify { .. }) => {
-                let is_broken = matches!(
-                    (self.change, machine.id == self.order[2]),
-                    (Change::BreaksStandby, _) | (Change::BreaksOwner, true)
-                );
-                let fitness =
-                    if is_broken && member.has_new_files { Fitness::Failed(String::new()) } else { Fitness::Healthy };
+                let is_owner = machine.id == self.order[2];
+                let is_affected =
+                    self.change == Change::BreaksStandby || (self.change == Change::BreaksOwner && is_owner);
+                let fitness = if is_affected && member.host.has_only(NEW) {
+                    Fitness::Failed(String::new())
+                } else {
+                    Fitness::Healthy
+                };
                 return member.engine.on_fitness(now, fitness);
             }
-            Some(Action::Install { revision, is_supervised }) if member.local.number < revision.number => {
-                member.local = Installation::installing(&revision, is_supervised)
+            Some(ref action @ Action::Install { ref revision, is_supervised }) => {
+                let me = installer::Member {
+                    id: machine.id,
+                    is_node,
+                    is_externally_managed: false,
+                    predates_journal: false,
+                };
+                let installer =
+                    Installer::install(journal.clone(), me, &core.state().revisions, revision, is_supervised);
+                member.attempt =
+                    Some(Attempt { action: action.clone(), began: now, bundle: revision.bundle.clone(), installer });
+                return;
             }
-            Some(Action::Undo(revision)) if !member.local.is_undone() => {
-                member.local = Installation::undoing(&revision)
+            Some(Action::Undo(revision)) => {
+                let installer = Installer::undo(journal.clone(), &revision);
+                member.attempt =
+                    Some(Attempt { action: Action::Undo(revision), began: now, bundle: OLD.to_owned(), installer });
+                return;
             }
-            Some(Action::Install { .. } | Action::Undo(_)) if member.has_new_files == (member.local.number == 1) => {
-                member.local.is_loaded = true
-            }
-            Some(Action::Install { .. } | Action::Undo(_)) => {
-                member.has_new_files = member.local.number == 1;
-                self.deliver(position, Stimulus::Input(Input::Restart));
-            }
-            Some(Action::Keep) => member.local.unconfirmed = None,
+            Some(Action::Keep) => member.host.journal = journal.kept(),
             Some(Action::Revert(_)) => {
                 if let Some(revert) = core
                     .state()
@@ -228,6 +266,23 @@ impl Run {
             }
         }
         self.steps += 1;
+    }
+
+    fn continue_attempt(&mut self, position: usize, mut attempt: Attempt, now: time::Instant, has_quorum: bool) {
+        let member = &mut self.members[position];
+        match member.host.perform(&mut attempt.installer, &attempt.bundle, has_quorum) {
+            Effect::Read => member.attempt = Some(attempt),
+            Effect::Changed => {
+                member.attempt = Some(attempt);
+                self.steps += 1;
+            }
+            Effect::Restart => {
+                self.deliver(position, Stimulus::Input(Input::Restart));
+                self.steps += 1;
+            }
+            Effect::Finished => member.engine.on_success(),
+            Effect::Failed => member.engine.on_failure(now, attempt.began, attempt.action),
+        }
     }
 
     fn propose(&mut self, position: usize, entry: RevisionEntry) {

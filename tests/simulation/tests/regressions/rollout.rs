@@ -32,6 +32,11 @@ fn a_change_that_breaks_the_owner_is_reverted() {
 }
 
 #[test]
+fn a_change_that_keeps_the_agent_from_starting_is_undone() {
+    survives_every_fault(Change::PreventsStart);
+}
+
+#[test]
 fn a_trial_that_is_not_confirmed_is_reverted() {
     survives_every_fault(Change::Unconfirmed);
 }
