@@ -264,8 +264,10 @@ pub enum ClusterEvent {
     Voters(VotersEntry),
     /// One node of a two-node cluster is now alone, or the two are a pair again.
     TieBreaker(TieBreakerEntry),
-    /// This node and the given one were both alone, and the other has given up (rule 15).
+    /// This node and the given one were both alone, and served at the same time (rule 15).
     SplitBrainEnded(VoterId),
+    /// This node and the given one were both alone, without evidence that they served at the same time.
+    LogsDiverged(VoterId),
     /// This leader has stepped aside for the given voter.
     SteppedAside(VoterId),
     /// A node that this voter had found unreachable is reachable again.

@@ -321,6 +321,7 @@ impl TwoNode {
             client_probe: self.latest_probe(),
             uses_network: pair.uses_network,
             split_at: self.rivalry.split_at,
+            diverged_at: self.rivalry.diverged_at,
             lone_start: self.start.state(),
         })
     }

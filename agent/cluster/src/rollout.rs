@@ -7,6 +7,7 @@
 //!
 //! The engine decides *when* a member installs or undoes a revision, and [`installer`] decides *how*.
 
+mod discarded;
 mod health_gate;
 pub mod installer;
 mod record;
@@ -19,6 +20,7 @@ use std::time::Duration;
 
 use self::health_gate::{GateStep, HealthGate};
 pub use self::{
+    discarded::Discarded,
     record::{Contents, Record, StartVerdict, WantedFile},
     rotation::KeyPhase,
     types::{Action, Fitness, Installation, RevertCause},

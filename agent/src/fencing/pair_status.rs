@@ -17,6 +17,7 @@ pub fn report(snapshot: &Snapshot) -> Option<PairStatus> {
         network_tie_breaker: pair.uses_network,
         lacks_target: lacks_target(&pair),
         split_ago_ns: pair.split_at.map(|at| nanos(now.since(at))),
+        diverged_ago_ns: pair.diverged_at.map(|at| nanos(now.since(at))),
         fence_in_ns: pair.fence_at.map(|at| nanos(at.since(now))),
         other: snapshot.name(pair.other),
         alone: pair.alone.map(|(node, _)| snapshot.name(node)),

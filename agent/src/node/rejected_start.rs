@@ -24,7 +24,11 @@ pub fn prepare_next(config: &Config, own: Incarnation, error: QuorumError) -> an
         {
             let name = config.shared.name_of(peer);
             let is_lost = matches!(error, QuorumError::DataLost { .. });
-            match prepare_resync(dir, incarnation).map(|aside| if is_lost { None } else { aside }) {
+            let moved = prepare_resync(dir, incarnation).map(|aside| if is_lost { None } else { aside });
+            if let Ok(Some(aside)) = &moved {
+                crate::rollout::set_aside::leave_marker(dir, aside);
+            }
+            match moved {
                 Ok(aside) if config.shared.pair_fencing.uses_network => {
                     aside.iter().for_each(|aside| warn!(to = %aside.display(), "both nodes have run alone; moved this node's Raft log aside"));
                     StartAgain(format!("restarting to copy the Raft log from {name}")).into()

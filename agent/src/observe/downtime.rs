@@ -52,8 +52,15 @@ impl Component for ServiceWatch {
                 };
                 self.watch.on_failure(now, group, *epoch, failure);
             }
+            Event::Cluster(ClusterEvent::LogsDiverged(other)) => {
+                let text = format!(
+                    "{} had also run alone; whether both ever served at the same time is unknown",
+                    other.name()
+                );
+                context.act(Action::Notice(Notice::new(NoticeKind::LogsDiverged, text)));
+            }
             Event::Cluster(ClusterEvent::SplitBrainEnded(other)) => {
-                let text = format!("both nodes ran alone; {} sets its Raft log aside", other.name());
+                let text = format!("both nodes served at the same time; {} sets its Raft log aside", other.name());
                 context.act(Action::Notice(Notice::new(NoticeKind::SplitBrain, text)));
             }
             Event::Cluster(event) => self.watch.on_cluster_event(event),

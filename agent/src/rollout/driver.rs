@@ -48,6 +48,7 @@ impl Rollouts {
             changed_at: now(),
             last_error: None,
         };
+        let mut has_rejoined = false;
         loop {
             let snapshot = snapshots.borrow_and_update().clone();
             let progress = self.journal.get();
@@ -57,6 +58,10 @@ impl Rollouts {
                 {
                     // If the count of starts stays too high, the worst result is a revert.
                     self.blocking(|this| this.journal.set(rejoined)).await.ok();
+                }
+                if is_ready(&snapshot) && !has_rejoined {
+                    has_rejoined = true;
+                    self.report_log_set_aside(&driver.service, &snapshot).await;
                 }
                 let began = now();
                 let action = driver.engine.next(began, &snapshot.core, is_ready(&snapshot), &progress.installation);
@@ -139,6 +144,7 @@ impl Driver {
     fn conditions(&self, snapshot: &Snapshot) -> Vec<Condition> {
         let revisions = &snapshot.core.state().revisions;
         let mut conditions = Vec::from_iter(self.stuck_task(snapshot));
+        conditions.extend(self.rollouts.discarded_revision(snapshot));
         if let Some(newest) = revisions.newest()
             && newest.trial_ends.is_some()
         {

@@ -278,6 +278,8 @@ impl Notice {
             NoticeKind::FenceFailed => "fencing failed",
             NoticeKind::QuorumLost => "quorum lost",
             NoticeKind::SplitBrain => "split brain ended",
+            NoticeKind::LogsDiverged => "diverged Raft logs found",
+            NoticeKind::LogSetAside => "Raft log set aside",
             NoticeKind::QuorumRestored => "quorum restored",
             NoticeKind::AgentStarted => "agent started",
             NoticeKind::AgentReloaded => "agent reloaded",
@@ -331,6 +333,8 @@ impl Notice {
             NoticeKind::ClusterStarted => "an operator started all groups".to_owned(),
             NoticeKind::QuorumLost
             | NoticeKind::SplitBrain
+            | NoticeKind::LogsDiverged
+            | NoticeKind::LogSetAside
             | NoticeKind::QuorumRestored
             | NoticeKind::AgentStarted
             | NoticeKind::AgentReloaded

@@ -17,8 +17,8 @@ use baton_lab::{
 use super::{
     QUIET_PERIOD, TIMEOUT, assert_keeps_serving, assert_not_served, fail_over,
     membership::{assert_hitless, reload_agents},
-    pair::{restart_and_rejoin, wait_until_alone, wait_until_paired},
-    wait_for_warning, wait_until_serving,
+    pair::{pair_status, restart_and_rejoin, wait_until_alone, wait_until_paired},
+    wait_for_events, wait_for_warning, wait_until_serving,
 };
 
 /// Runs a scenario, which gets the owner, on a new pair.
@@ -98,6 +98,9 @@ fn either_node_serves_when_it_starts_without_the_other() -> Result<()> {
         scene.lab.network_faults().heal()?;
         restart_and_rejoin(scene, owner)?;
         ensure!(scene.overlap(scene.began(), clock::now())?.wire_ns == 0, "both nodes have answered");
+        for node in 0..2 {
+            ensure!(pair_status(scene, node)?["split_ago_ns"].is_null(), "a split brain was reported");
+        }
         Ok(())
     })
 }
@@ -128,6 +131,7 @@ fn a_split_brain_ends_when_contact_returns() -> Result<()> {
         assert_keeps_serving(scene, winner, QUIET_PERIOD)?;
         ensure!(scene.overlap(from, clock::now())?.ns() == 0, "both nodes still serve");
         wait_for_warning(scene, &nodes[winner], "a split brain ended")?;
+        wait_for_events(scene, 1 - winner, &["Raft log set aside"])?;
         let files = fs::read_dir(Baton::data_dir(&scene.lab, &nodes[1 - winner]))?;
         let names: Vec<_> = files.flatten().map(|file| file.file_name()).collect();
         ensure!(names.iter().any(|name| name.to_string_lossy().contains("overruled")), "{names:?}");

@@ -49,6 +49,9 @@ pub struct PairStatus {
     /// How long ago this node outlasted a split brain.
     #[serde(default)]
     pub split_ago_ns: Option<Nanos>,
+    /// How long ago it found that both nodes had run alone, without evidence of a split brain.
+    #[serde(default)]
+    pub diverged_ago_ns: Option<Nanos>,
 }
 
 /// A reason for which a node of a pair waits indefinitely.
@@ -115,14 +118,24 @@ impl PairStatus {
         });
         let split = self.split_ago_ns.filter(|ago| *ago < SPLIT_REPORT_TIME).map(|ago| {
             let cause = format!(
-                "a split brain ended {} ago: both nodes ran alone, and {other} has set its Raft log aside",
+                "a split brain ended {} ago: both nodes served, and {other} has set its Raft log aside",
                 duration::show_truncated(ago, SECOND)
             );
             catalog::SPLIT_BRAIN.about(Subject::Cluster, cause).next(format!(
                 "Find out why the nodes lost contact, and repeat the commands that were given on {other} meanwhile"
             ))
         });
-        no_target.into_iter().chain(split)
+        let diverged = self.diverged_ago_ns.filter(|ago| *ago < SPLIT_REPORT_TIME).map(|ago| {
+            let cause = format!(
+                "both nodes had run alone when contact returned {} ago; whether they ever served at the same time is \
+                 unknown",
+                duration::show_truncated(ago, SECOND)
+            );
+            catalog::LOGS_DIVERGED
+                .about(Subject::Cluster, cause)
+                .next(format!("See `baton events`, and repeat the changes that were made while {other} ran alone"))
+        });
+        no_target.into_iter().chain(split).chain(diverged)
     }
 
     /// Why this node waits, and the next step.

@@ -32,6 +32,10 @@ pub(super) fn alone(node: VoterId, other: VoterId) -> Entry {
 /// Returns a node of a pair that has the permission to fence. A owns the group, and B is the
 /// leader.
 pub(super) fn bench(me: VoterId) -> Bench {
+    bench_with(me, false)
+}
+
+fn bench_with(me: VoterId, uses_network: bool) -> Bench {
     let other = if me == A { B } else { A };
     let voters = vec![(A, Role::Node), (B, Role::Node)];
     let mut bench = Bench::of(Settings {
@@ -44,13 +48,7 @@ pub(super) fn bench(me: VoterId) -> Bench {
         incarnation: 1,
         adopted: BTreeMap::new(),
         keys: Vec::new(),
-        pair: Some(PairSettings {
-            other,
-            early_ns: EARLY,
-            fence_ns: FENCE,
-            first_turn_ns: TIMEOUT,
-            uses_network: false,
-        }),
+        pair: Some(PairSettings { other, early_ns: EARLY, fence_ns: FENCE, first_turn_ns: TIMEOUT, uses_network }),
         pairs_with: other.bit(),
         mutations: Default::default(),
     });
@@ -360,4 +358,21 @@ fn a_fenced_node_that_still_appears_reachable_is_not_eligible() {
     }));
     let web = GroupId::new("web");
     assert_eq!(proposals(&bench.settle()), [Entry::Assign { group: web, epoch: 2, to: B, cause: Cause::Unreachable }]);
+}
+
+#[test]
+fn a_split_brain_is_reported_only_if_the_other_node_also_held_a_lease() {
+    for (holds_lease, event) in [(true, ClusterEvent::SplitBrainEnded(B)), (false, ClusterEvent::LogsDiverged(B))] {
+        let mut bench = bench_with(A, true);
+        bench.view.tie_breaker.mine = true;
+        bench.apply(&alone(A, B));
+        bench.peer(B).is_alone = true;
+        bench.peer(B).holds_lease = holds_lease;
+        bench.settle();
+        bench.peer(B).is_alone = false;
+        let commands = bench.settle();
+        assert_eq!(bench.core.pair_status().unwrap().split_at.is_some(), holds_lease);
+        assert!(commands.contains(&Command::Record(event)), "{commands:?}");
+        assert!(commands.contains(&Command::Announce { group: GroupId::new("web") }));
+    }
 }

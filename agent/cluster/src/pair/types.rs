@@ -128,4 +128,6 @@ pub struct PairStatus {
     pub uses_network: bool,
     /// When this node last outlasted a split brain.
     pub split_at: Option<Instant>,
+    /// When it last found that both nodes had run alone, without evidence of a split brain.
+    pub diverged_at: Option<Instant>,
 }

@@ -8,7 +8,7 @@ use super::{
     hold,
     network::{Partner, Situation, Takeover},
     now,
-    rivalry::{Claim, Encounter, Verdict},
+    rivalry::{Claim, Encounter, Overlap, Verdict},
 };
 use crate::{
     command::{ClusterEvent, Command},
@@ -52,8 +52,11 @@ impl TwoNode {
     fn step_rivalry(&mut self, ctx: &Context<'_>, other: VoterId, out: &mut StepOutput<'_>) {
         if let Some(encounter) = encounter(ctx, other) {
             self.rivalry.on_rival(now(ctx), encounter);
-        } else if self.rivalry.on_no_rival(now(ctx)) {
-            out.record(ClusterEvent::SplitBrainEnded(other));
+        } else if let Some(overlap) = self.rivalry.on_no_rival(now(ctx)) {
+            out.record(match overlap {
+                Overlap::Proven => ClusterEvent::SplitBrainEnded(other),
+                Overlap::Unknown => ClusterEvent::LogsDiverged(other),
+            });
             // Clients may have learned the other node's MAC address.
             for (id, group) in &ctx.state.groups {
                 if group.owner == Some(ctx.me()) {
@@ -124,6 +127,7 @@ fn encounter(ctx: &Context<'_>, other: VoterId) -> Option<Encounter> {
     Some(Encounter {
         mine: Claim { holds_lease: ctx.holds_lease(ctx.me()), term: ctx.view.raft.term, id: Reverse(ctx.me()) },
         theirs: Claim { holds_lease: peer.holds_lease, term: peer.term, id: Reverse(other) },
+        owns_groups: ctx.state.owns_any(ctx.me()),
     })
 }
 

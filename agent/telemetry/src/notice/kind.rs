@@ -80,13 +80,17 @@ pub enum NoticeKind {
     OwnerReturned,
     /// Such a node has not returned within the grace period.
     OwnerLost,
-    /// Both nodes of a pair have run alone.
+    /// Both nodes of a pair have served at the same time.
     SplitBrain,
+    /// Both nodes of a pair have run alone, without evidence of a split brain.
+    LogsDiverged,
+    /// This node of a pair has replaced its Raft log with the other node's.
+    LogSetAside,
 }
 
 impl NoticeKind {
     /// All kinds of notices.
-    pub const ALL: [Self; 38] = [
+    pub const ALL: [Self; 40] = [
         Self::ResourceFailed,
         Self::ResourceRestarted,
         Self::ResourceUnhealthy,
@@ -125,6 +129,8 @@ impl NoticeKind {
         Self::OwnerReturned,
         Self::OwnerLost,
         Self::SplitBrain,
+        Self::LogsDiverged,
+        Self::LogSetAside,
     ];
 
     /// The name in metrics and JSON.
@@ -157,6 +163,8 @@ impl NoticeKind {
             Self::FenceFailed => "fence_failed",
             Self::QuorumLost => "quorum_lost",
             Self::SplitBrain => "split_brain",
+            Self::LogsDiverged => "logs_diverged",
+            Self::LogSetAside => "log_set_aside",
             Self::QuorumRestored => "quorum_restored",
             Self::AgentStarted => "agent_started",
             Self::AgentReloaded => "agent_reloaded",
@@ -182,6 +190,8 @@ impl NoticeKind {
                 | Self::FenceFailed
                 | Self::QuorumLost
                 | Self::SplitBrain
+                | Self::LogsDiverged
+                | Self::LogSetAside
                 | Self::ReloadFailed
         )
     }

@@ -163,6 +163,14 @@ declare! {
         manual: "Check the default gateway, or set `probe_targets`.",
         ..Declaration::WARNING
     };
+    LOGS_DIVERGED = Declaration {
+        code: "logs_diverged",
+        kind: ProblemKind::TieBreaker,
+        has_own_event: true,
+        examples: &["both nodes had run alone when contact returned"],
+        manual: "See [After both nodes have run alone](../how-to/two-plain-machines.md#after-both-nodes-have-run-alone).",
+        ..Declaration::WARNING
+    };
     SPLIT_BRAIN = Declaration {
         code: "split_brain",
         kind: ProblemKind::SplitBrain,

@@ -102,6 +102,13 @@ declare! {
         manual: "The revision was applied with `--try`. Run `baton config confirm` or `baton config rollback`.",
         ..Declaration::WARNING
     };
+    REVISION_DISCARDED = Declaration {
+        code: "revision_discarded",
+        has_own_event: true,
+        examples: &["lb2 has the files of revision 4, which the cluster has discarded"],
+        manual: "See [After both nodes have run alone](../how-to/two-plain-machines.md#after-both-nodes-have-run-alone).",
+        ..Declaration::WARNING
+    };
     ROLLOUT_STUCK = Declaration {
         code: "rollout_stuck",
         examples: &["lb2 cannot install revision 4 of the configuration"],
