@@ -14,7 +14,13 @@ struct Mechanism {
     examples: &'static [&'static str],
 }
 
-const MECHANISMS: [Mechanism; 5] = [
+const MECHANISMS: [Mechanism; 6] = [
+    Mechanism {
+        home: "cluster/src/exchange.rs",
+        helper: "baton_cluster::exchange::Exchange",
+        is_copy: |line| contains_any(line, &["last_number:", "next_number:", "_number.fetch_add"]),
+        examples: &["last_number: u64,", "self.request_number.fetch_add(1, Relaxed)"],
+    },
     Mechanism {
         home: "cluster/src/backoff.rs",
         helper: "baton_cluster::backoff::Backoff",
@@ -145,5 +151,15 @@ fn general_code_imports_no_particular_resource_kind() {
             let kind = names_from_resources(&code).into_iter().find(|name| is_kind(name));
             assert_eq!(kind, None, "agent/{file} must use the registry of kinds");
         }
+    }
+}
+
+#[test]
+fn the_core_thread_reads_no_unbounded_channel() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    for path in ["src/node", "src/network"].into_iter().flat_map(|dir| source_files(&root.join(dir))) {
+        let code = fs::read_to_string(&path).unwrap();
+        let is_unbounded = contains_any(&code, &["unbounded_channel", "UnboundedReceiver", "mpsc::channel()"]);
+        assert!(!is_unbounded, "{} must use `NodeHandle` or a bounded channel", path.display());
     }
 }
