@@ -59,8 +59,9 @@ impl Isolator {
     /// Applies a reload that has added, changed or removed a group.
     pub fn reconfigure(&mut self, group: &GroupId, stack: Option<&Stack>) -> io::Result<()> {
         let resources = stack.map(isolated_resources).unwrap_or_default();
+        let needs_isolation = !resources.is_empty();
         // A reload cannot change the isolated resources of an existing group.
-        if resources.is_empty() != self.groups.contains(group) {
+        if needs_isolation == self.groups.contains(group) {
             return Ok(());
         }
         let Some(commands) = &self.commands else {
@@ -68,8 +69,10 @@ impl Isolator {
             return Ok(());
         };
         commands.send(IsolatorCommand::SetResources(group.clone(), resources)).ok();
-        if !self.groups.remove(group) {
+        if needs_isolation {
             self.groups.insert(group.clone());
+        } else {
+            self.groups.remove(group);
         }
         Ok(())
     }

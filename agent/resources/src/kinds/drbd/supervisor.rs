@@ -49,10 +49,14 @@ pub(super) async fn run(shared: Arc<DrbdHandle>, notifier: Notifier) {
         if responded {
             report_changes(&shared, &notifier);
         }
-        let (adjust_needed, abort_needed) = pending_repairs(&shared);
-        let adjust_needed = adjust_needed && responded;
-        adjust_needed_since = if adjust_needed { adjust_needed_since.or(Some(Instant::now())) } else { None };
-        if abort_needed {
+        let repairs = pending_repairs(&shared);
+        let adjust_needed = repairs.adjust && responded;
+        if adjust_needed {
+            adjust_needed_since.get_or_insert_with(Instant::now);
+        } else {
+            adjust_needed_since = None;
+        }
+        if repairs.abort_io {
             abort_io_if_suspended(&shared).await;
         } else if adjust_needed_since.is_some_and(|since| since.elapsed() >= ADJUST_DELAY)
             && last_adjust.elapsed() >= POLL_INTERVAL
@@ -103,25 +107,41 @@ pub(super) async fn refresh(handle: &DrbdHandle) -> Result<Option<Resource>, Cal
     };
     let mut cached = lock(&handle.cached);
     match &queried {
-        Ok(resource) => (cached.resource, cached.unresponsive_since) = (resource.clone(), None),
-        Err(_) => cached.unresponsive_since = cached.unresponsive_since.or(Some(Instant::now())),
+        Ok(resource) => {
+            cached.resource.clone_from(resource);
+            cached.unresponsive_since = None;
+        }
+        Err(_) => {
+            cached.unresponsive_since.get_or_insert_with(Instant::now);
+        }
     }
     if cached.resource.as_ref().is_some_and(Resource::connected) {
         // A connection means that an operator has resolved the split brain.
         cached.split = None;
     }
     let frozen = cached.resource.as_ref().is_some_and(|r| r.role == Role::Primary && r.suspended.any());
-    cached.frozen_since = if frozen { cached.frozen_since.or(Some(Instant::now())) } else { None };
+    if frozen {
+        cached.frozen_since.get_or_insert_with(Instant::now);
+    } else {
+        cached.frozen_since = None;
+    }
     queried
 }
 
-/// Returns whether the resource needs `drbdadm adjust`, and whether suspended I/O is blocking a
-/// stop.
-pub(super) fn pending_repairs(handle: &DrbdHandle) -> (bool, bool) {
+pub(super) struct Repairs {
+    /// The resource needs `drbdadm adjust`.
+    pub adjust: bool,
+    /// Suspended I/O is blocking a stop.
+    pub abort_io: bool,
+}
+
+pub(super) fn pending_repairs(handle: &DrbdHandle) -> Repairs {
     let cached = lock(&handle.cached);
-    let adjust_needed =
-        !cached.fenced && !cached.unmanaged && needs_adjust(cached.resource.as_ref(), cached.split, cached.stopping);
-    (adjust_needed, cached.stopping && cached.frozen_since.is_some())
+    let may_adjust = !cached.fenced && !cached.unmanaged;
+    Repairs {
+        adjust: may_adjust && needs_adjust(cached.resource.as_ref(), cached.split, cached.stopping),
+        abort_io: cached.stopping && cached.frozen_since.is_some(),
+    }
 }
 
 /// Runs `drbdadm adjust` and returns whether it succeeded. A failure is logged.
@@ -189,7 +209,8 @@ fn record_split_brain(handle: &DrbdHandle) {
 /// Reports an unexpected demotion, or a change in eligibility for promotion.
 fn report_changes(handle: &DrbdHandle, notifier: &Notifier) {
     let mut cached = lock(&handle.cached);
-    if cached.expect_primary && cached.resource.as_ref().is_none_or(|r| r.role != Role::Primary) {
+    let is_primary = cached.resource.as_ref().is_some_and(|resource| resource.role == Role::Primary);
+    if cached.expect_primary && !is_primary {
         cached.expect_primary = false;
         let status = "demoted to secondary outside Baton".to_owned();
         notifier.report(handle.common.event(HealthEvent::Died { status, release: false }));

@@ -87,14 +87,14 @@ async fn unmanaged_resource_is_not_adjusted_even_after_an_agent_restart() {
     let agent = || Drbd::new(&common(dir.path(), "disk"), spec.clone(), &Notifier::new(|_| ()));
     let adjusted = |drbd: &Drbd| lock(&drbd.shared.cached).adjust_error.is_some();
     let mut first = agent();
-    assert!(super::supervisor::pending_repairs(&first.shared).0, "a resource that is down needs adjusting");
+    assert!(super::supervisor::pending_repairs(&first.shared).adjust, "a resource that is down needs adjusting");
     first.set_unmanaged(true);
-    assert!(!super::supervisor::pending_repairs(&first.shared).0);
+    assert!(!super::supervisor::pending_repairs(&first.shared).adjust);
     let mut next = agent();
     assert!(done(next.start_standby()).await.is_err());
-    assert!(!super::supervisor::pending_repairs(&next.shared).0 && !adjusted(&next));
+    assert!(!super::supervisor::pending_repairs(&next.shared).adjust && !adjusted(&next));
     next.set_unmanaged(false);
-    assert!(super::supervisor::pending_repairs(&next.shared).0);
+    assert!(super::supervisor::pending_repairs(&next.shared).adjust);
     let mut last = agent();
     assert!(done(last.start_standby()).await.is_err());
     assert!(adjusted(&last));
