@@ -82,8 +82,10 @@ fn addresses(g: &GroupStatus) -> String {
 /// The remarks about a group, or else the reason for its placement.
 fn remarks(state: GroupState, g: &GroupStatus) -> String {
     let remarks = g.remarks();
-    match g.cause.filter(|_| state == GroupState::Serving && remarks.is_empty()) {
-        Some(cause) => describe_cause(cause, g.reason).to_owned(),
-        None => remarks.join(", "),
+    match g.cause {
+        Some(cause) if state == GroupState::Serving && remarks.is_empty() => {
+            format!("moved because {}", describe_cause(cause, g.reason))
+        }
+        _ => remarks.join(", "),
     }
 }

@@ -72,7 +72,8 @@ fn lease(status: &StatusReport, v: &VoterStatus) -> Line<'static> {
 }
 
 fn interfaces(v: &VoterStatus) -> Span<'static> {
-    match v.interfaces_up.filter(|_| !v.is_unreachable()) {
+    match v.interfaces_up {
+        _ if v.is_unreachable() => Span::raw("-").dim(),
         Some(true) => Span::raw("up"),
         Some(false) => Span::styled("down", style(Level::Down)),
         None => Span::raw("-").dim(),

@@ -37,7 +37,7 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Shows the cluster until the user quits or a signal arrives.
 pub(super) fn run(mut client: Client) -> Result<Exit, CliError> {
-    let terminal = Terminal::of_stdout().filter(|_| !is_dumb());
+    let terminal = if is_dumb() { None } else { Terminal::of_stdout() };
     let Some(Terminal { color, .. }) = terminal else {
         return Err(CliError::Usage(
             "`baton top` needs an interactive terminal; use `baton status` instead".to_owned(),
