@@ -136,6 +136,10 @@ impl DepartureTimer {
             self.plan = Plan::Stay;
             return;
         };
+        if reason.finding == Finding::StaleRoute && self.phase(now) == Phase::Releasing {
+            // This group is never released, so the planned move is tried again after another delay.
+            self.plan = Plan::Stay;
+        }
         match self.plan {
             Plan::Leave { epoch, finding, .. } if epoch == reason.epoch && finding == reason.finding => {}
             _ => {

@@ -97,3 +97,14 @@ fn only_the_previous_owner_is_better_off_without_the_provider() {
     assert!(is_better_off(Finding::NotDelivered, Finding::ProviderFails, true));
     assert!(!is_better_off(Finding::NotDelivered, Finding::ProviderFails, false));
 }
+
+#[test]
+fn a_failed_move_from_a_stale_route_is_tried_again() {
+    let mut timer = DepartureTimer::default();
+    for (now, phase) in
+        [(0, Phase::Waiting), (30_100, Phase::Moving), (31_000, Phase::Waiting), (61_100, Phase::Moving)]
+    {
+        timer.observe(at(now), Some(reason(Finding::StaleRoute)));
+        assert_eq!(timer.phase(at(now)), phase, "after {now} ms");
+    }
+}
