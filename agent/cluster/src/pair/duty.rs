@@ -144,6 +144,7 @@ impl Facts {
         } else if self.has_left {
             Duty::Wait(Reason::ShuttingDown)
         } else if self.uses_network {
+            // Nothing is fenced. `unfenced` decides on a takeover, and the rest does not apply to it.
             Duty::Wait(Reason::NetworkIsTieBreaker)
         } else if self.needs_permission && !self.has_permission {
             self.while_dependent_on_peer()

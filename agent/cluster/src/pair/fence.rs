@@ -4,6 +4,7 @@
 //! | --- | --- | --- |
 //! | `None` | It is this node's turn | `Fencing` |
 //! | `Fencing` | The device confirms that the other node is off | `Fenced` |
+//! | `Fencing` | Contact returns | `Fencing`, because the device may already be acting |
 //! | `Fencing` | The device fails | `None`, with a pause |
 //! | `None`, `Fencing` | An operator confirms it, or the wait of rule 15 ends | `Fenced` |
 //! | `Fenced` | The next step requests the tie-breaker vote | `TakingTieBreaker` |

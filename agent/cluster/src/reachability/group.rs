@@ -16,7 +16,7 @@ use crate::{entry::Cause, ids::Epoch, time::Instant};
 
 /// How long a provider must fail before that counts, because single calls are throttled.
 pub(super) const PROVIDER_TOLERANCE: Duration = Duration::from_secs(2);
-/// How long another owner must have been reachable before this node forgets that it was not.
+/// A node forgets its failed takeover after this long without a report of an unreachable owner.
 const FAILURE_MEMORY: Duration = Duration::from_secs(300);
 
 /// The inputs of one assessment of a group.
@@ -156,7 +156,10 @@ impl GroupWatch {
         if facts.group.uses_bgp() {
             return Evidence::new(Finding::Connected, "the routing daemon can export a route");
         }
-        if let ProviderAccess::Accepted | ProviderAccess::Doubtful { .. } = self.provider_access {
+        if let ProviderAccess::Doubtful { .. } = self.provider_access {
+            return Evidence::new(Finding::Connected, "one call to the provider has failed, and is being repeated");
+        }
+        if let ProviderAccess::Accepted = self.provider_access {
             return Evidence::new(Finding::Connected, "the provider accepts the node's calls");
         }
         facts.link.clone()

@@ -118,6 +118,7 @@ impl Targets {
             (_, Some(true)) => Self::HaveAnswered,
             (Self::Absent | Self::NeverAnswered, Some(false)) => Self::NeverAnswered,
             (Self::HaveAnswered | Self::Lost, Some(false)) => Self::Lost,
+            // A loss counts only while tests confirm it. The earlier answers are still known.
             (Self::Lost, None) => Self::HaveAnswered,
             (unchanged, None) => unchanged,
         }

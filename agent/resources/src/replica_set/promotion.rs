@@ -129,6 +129,8 @@ impl Replicas {
             _ => decide(view.me, &own, &view.set, &view.peers),
         };
         let would_drop_writes = server.promotion_drops_backlog() && own.applied < own.received;
+        // A primary approves only a replica that has applied its writes (rule 14), so an approved
+        // backlog is one that an operator has given up.
         let may_drop_writes = is_approved && !attempt.is_patient;
         Ok(match decision {
             Decision::YieldTo(node) => Step::Yield(Some(node), format!("{} has newer data", self.name_of(node))),
