@@ -395,7 +395,13 @@ impl Backend for AdminService {
             .node
             .call(move |components, context| components.resource_requests.begin(&request, command.as_ref(), context));
         let answer = in_time(begin).await??;
-        Ok(answer.await.map_err(|_| timed_out())??)
+        let Ok(answer) = answer.await else {
+            // The agent is exiting or reloading. A client repeats its command when the connection
+            // closes, which an immediate error would prevent.
+            sleep(RESPONSE_TIMEOUT).await;
+            return Err(timed_out());
+        };
+        Ok(answer?)
     }
 
     async fn restart(&self, timeout: Nanos, exit: bool) -> Result<String, RequestError> {
