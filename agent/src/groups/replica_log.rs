@@ -29,7 +29,7 @@ impl ReplicaLog for NodeHandle {
     }
 
     fn view(&self, resource: &ResourceInfo) -> Option<ReplicaView> {
-        use Ineligibility::{Hung, NoReport, NotReady, Restarting, Unreachable, Unready};
+        use Ineligibility::{Hung, NoReport, Restarting, StartingOrStopping, Unreachable, Unready};
         let snapshot = self.latest().filter(|snapshot| snapshot.core.is_started())?;
         let core = &snapshot.core;
         let me = snapshot.me();
@@ -38,7 +38,7 @@ impl ReplicaLog for NodeHandle {
         let peers = candidates.filter(|other| other.node != me && nodes.contains(&other.node)).map(|other| {
             let has_any = |reasons: &[Ineligibility]| reasons.iter().any(|reason| other.ineligible.contains(reason));
             let is_online = !has_any(&[Unreachable, Hung]);
-            let is_ready = is_online && !has_any(&[Unready, NoReport, NotReady, Restarting]);
+            let is_ready = is_online && !has_any(&[Unready, NoReport, StartingOrStopping, Restarting]);
             // A group that is kept apart from this one may give way.
             let is_eligible = other.ineligible.iter().all(|reason| matches!(reason, Unready | Ineligibility::Apart));
             (other.node, Peer { is_online, is_ready, is_eligible, instance: None })
