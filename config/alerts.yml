@@ -121,7 +121,15 @@ groups:
           runbook_url: docs/troubleshooting/alerts.md#batongroupnotowned
 
       - alert: BatonGroupNotServed
-        expr: baton:group:serving_nodes == 0 unless baton:group:stopped == 1
+        expr: |
+          (baton:group:serving_nodes == 0 unless baton:group:stopped == 1)
+          or group by (cluster, cluster_name, group) (
+            (
+              baton_group_state{state=~"starting|failed|blocked|unreachable"}
+              and on (job, instance, cluster, group) baton_group_serving == 1
+            )
+              * on (job, instance, cluster) group_left (cluster_name) baton:member:info
+          )
         for: 10s
         labels: {severity: critical}
         annotations:
