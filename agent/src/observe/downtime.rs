@@ -14,10 +14,11 @@ use crate::{
 pub use baton_cluster::service::ServiceReport;
 use baton_cluster::{
     command::ClusterEvent,
+    entry::MoveReason,
     ids::{GroupId, Nanos, VoterId},
     names,
     protocol::Protocol,
-    service::{Observation, Service, ServiceState, Watch},
+    service::{Change, Observation, Service, ServiceState, Watch},
     time::{Instant, nanos},
 };
 use baton_config::{Group, duration::brief};
@@ -63,7 +64,10 @@ impl Component for ServiceWatch {
                 let text = format!("both nodes served at the same time; {} sets its Raft log aside", other.name());
                 context.act(Action::Notice(Notice::new(NoticeKind::SplitBrain, text)));
             }
-            Event::Cluster(event) => self.watch.on_cluster_event(event),
+            Event::Cluster(event) => {
+                self.watch.on_cluster_event(event);
+                record_failing_checks(context, event);
+            }
             Event::Peer(from, message) => match &**message {
                 PeerMessage::Service(reports) => self.receive(context, *from, reports),
                 PeerMessage::MoveRequest(request) => context.act(Action::RecordMoveRequest(request.clone())),
@@ -146,6 +150,29 @@ impl ServiceWatch {
             }
             (true, None) | (false, Some(_)) => {}
         }
+    }
+}
+
+/// Names the checks from which a group escapes, for the record of that move.
+fn record_failing_checks(context: &mut Context<'_>, event: &ClusterEvent) {
+    let core = &context.snapshot.core;
+    let (ClusterEvent::Moving { group: id, .. } | ClusterEvent::OwnerChanged { group: id, .. }) = event else { return };
+    let Some(group) = core.state().groups.get(id) else { return };
+    // The snapshot may show the move in progress, or already complete.
+    let (owner, epoch) = match (event, group.movement) {
+        (_, Some(movement)) if movement.reason == MoveReason::Checks => (movement.from, group.epoch),
+        (ClusterEvent::OwnerChanged { from: Some(from), epoch, .. }, _) if group.reason == MoveReason::Checks => {
+            (*from, epoch.saturating_sub(1))
+        }
+        _ => return,
+    };
+    let mut checks = Vec::new();
+    for check in core.failing_checks(owner, id) {
+        checks.push(format!("{id}/{}", check.name));
+    }
+    if !checks.is_empty() {
+        let failure = ServiceState::Failed(shorten(&checks.join(", ")));
+        context.act(Action::RecordService(id.clone(), Change::Failed(epoch, failure)));
     }
 }
 

@@ -4,6 +4,7 @@
 use std::{thread, time::Duration};
 
 use anyhow::{Context, Result, ensure};
+use baton_cluster::service::Downtime;
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, GROUP},
@@ -32,6 +33,17 @@ interval = "100ms"
 scope = "node"
 "#;
 
+/// How long the whole cluster is killed or paused.
+const BLACKOUT: Duration = Duration::from_secs(3);
+
+const WEIGHTED_CHECK: &str = r#"
+[[group.track]]
+name = "nginx"
+command = ["/bin/sh", "-c", "! grep -q sick /proc/net/dev"]
+interval = "100ms"
+weight = 1000
+"#;
+
 fn events(scene: &Scene, machine: &Machine, scope: &str) -> Result<Vec<Event>> {
     let text = Baton::command(&scene.lab, machine, &["events", "--json", scope])?;
     text.lines().map(|line| serde_json::from_str(line).with_context(|| format!("invalid event: {line}"))).collect()
@@ -45,7 +57,7 @@ fn record(scene: &Scene, machine: &Machine, owner: usize) -> Result<FailoverReco
         // A record is written when it is complete, which may be after that of the next epoch.
         let records = events.iter().filter_map(Event::failover).filter(|record| record.group.is_some());
         let last = records.max_by_key(|record| record.epoch);
-        let is_final = |record: &&FailoverRecord| record.downtime_ns.is_some() && !record.ongoing;
+        let is_final = |record: &&FailoverRecord| record.downtime().is_some() && !record.ongoing;
         Ok(last.filter(is_final).filter(|record| record.to.as_ref() == Some(&scene.lab.nodes[owner].name)).cloned())
     })
 }
@@ -163,6 +175,119 @@ fn a_loss_of_quorum_is_recorded_with_its_downtime() -> Result<()> {
     for what in [NoticeKind::QuorumLost, NoticeKind::QuorumRestored] {
         let is_recorded = events.iter().any(|event| matches!(event, Event::Notice(notice) if notice.kind == what));
         ensure!(is_recorded, "{what:?} is missing: {events:?}");
+    }
+    Ok(())
+}
+
+/// Waits until a member has recorded the end of an outage after its event number `after`, and returns
+/// the downtimes.
+fn downtimes_after(scene: &Scene, machine: &Machine, after: u64) -> Result<Vec<Downtime>> {
+    let downtime = |event: &Event| match event {
+        Event::Notice(notice) => notice.downtime(),
+        Event::Failover(record) if record.ongoing => None,
+        Event::Failover(record) => record.downtime(),
+    };
+    wait::until_some(TIMEOUT, &format!("an outage in the events of {}", machine.name), || {
+        let found: Vec<_> = events(scene, machine, &format!("--since={after}"))?.iter().filter_map(downtime).collect();
+        Ok(if found.is_empty() { None } else { Some(found) })
+    })
+}
+
+/// Interrupts all members, and checks that the next owner reports no less downtime than that.
+fn reports_a_blackout(name: &str, interrupt: impl Fn(&mut Scene) -> Result<()>) -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = scene(name, default_agents())?;
+    scene.wait_until_steady(TIMEOUT)?;
+    let mut before = Vec::new();
+    for node in &scene.lab.nodes {
+        before.push(events(&scene, node, "--local")?.last().map_or(0, Event::seq));
+    }
+    let began = std::time::Instant::now();
+    interrupt(&mut scene)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let longest_possible = began.elapsed();
+
+    let downtimes = downtimes_after(&scene, &scene.lab.nodes[owner], before[owner])?;
+    let covers = |it: &Downtime| it.at_most().is_none_or(|limit| limit + Duration::from_nanos(TOLERANCE) >= BLACKOUT);
+    ensure!(downtimes.iter().any(covers), "too little is reported: {downtimes:?}");
+    ensure!(downtimes.iter().all(|it| it.at_least() <= longest_possible), "too much is reported: {downtimes:?}");
+    Ok(())
+}
+
+#[test]
+fn a_start_after_all_agents_died_is_not_reported_as_the_downtime() -> Result<()> {
+    reports_a_blackout("downtime-dead", |scene| {
+        scene.system.arbiter_process().context("no arbiter is running")?.kill()?;
+        scene.system.kill(0)?;
+        scene.system.kill(1)?;
+        thread::sleep(BLACKOUT);
+        scene.system.start(&scene.lab)
+    })
+}
+
+#[test]
+fn a_pause_of_all_agents_is_reported() -> Result<()> {
+    reports_a_blackout("downtime-paused", |scene| {
+        scene.system.arbiter_process().context("no arbiter is running")?.pause()?;
+        scene.pause(0)?;
+        scene.pause(1)?;
+        thread::sleep(BLACKOUT);
+        scene.system.resume(0)?;
+        scene.system.resume(1)?;
+        scene.system.arbiter_process().context("no arbiter is running")?.resume()
+    })
+}
+
+#[test]
+fn a_reload_is_no_outage_and_keeps_the_age_of_the_owner() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = scene("downtime-reload", default_agents())?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    wait_for_events(&scene, owner, &[", started, "])?;
+    let began = clock::now();
+    for member in scene.lab.voters() {
+        Baton::command(&scene.lab, member, &["restart"])?;
+    }
+    thread::sleep(Duration::from_secs(1));
+    let node = &scene.lab.nodes[owner];
+    let text = Baton::command(&scene.lab, node, &["events", "--since", "1h"])?;
+    ensure!(!text.contains("downtime"), "{text}");
+    let passed = clock::now() - began;
+    let status = Baton::status(&scene.lab, node)?.context("the agent does not respond")?;
+    ensure!(status["groups"][0]["since_ns"].as_u64() >= Some(passed), "{status:#}");
+    Ok(())
+}
+
+#[test]
+fn a_move_away_from_a_failing_weighted_check_is_a_failover_that_names_it() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = scene("downtime-weight", default_agents().with_resources(WEIGHTED_CHECK))?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    scene.lab.nodes[owner].ns.ip("link add name sick type bridge\n")?;
+    wait_until_serving(&scene, 1 - owner)?;
+    for member in scene.lab.voters() {
+        let record = record(&scene, member, 1 - owner)?;
+        ensure!(record.kind() == "failover" && record.outcome() == "downtime unknown", "{}", record.headline());
+        ensure!(record.explanation().contains("nginx"), "{}", record.headline());
+    }
+    Ok(())
+}
+
+#[test]
+fn all_members_report_the_state_that_only_the_owner_can_see() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = scene(
+        "downtime-state",
+        default_agents().with_resources(&CHECK.replace("scope = \"node\"", "scope = \"group\"")),
+    )?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let node = &scene.lab.nodes[owner];
+    Baton::command(&scene.lab, node, &["maintenance", "on"])?;
+    node.ns.ip("link add name sick type bridge\n")?;
+    for member in scene.lab.voters() {
+        Baton::wait_for_status(&scene.lab, member, "the failure", |status| {
+            status["health"]["groups"][0]["state"] == "failed"
+        })?;
     }
     Ok(())
 }

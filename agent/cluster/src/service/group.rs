@@ -136,9 +136,12 @@ impl GroupWatch {
         }
         self.doubt_report_of_absent_owner(seen);
         self.verdict = assess(&self.situation(seen, local));
-        // Until then, the cluster state is being replayed.
         if seen.core.is_started() {
             self.account_for_verdict(seen, local, elapsed);
+        } else {
+            // The cluster state is being replayed, or this machine is not a member.
+            self.evidence = accounting::Evidence::Nothing;
+            self.ledger.lose_sight();
         }
     }
 

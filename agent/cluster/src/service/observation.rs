@@ -140,7 +140,7 @@ impl Observation<'_> {
         }
         let Some(probe) = pair.client_probe else { return false };
         let is_cut_off = pair.uses_network && probe.client_side != ClientSide::Proven && !self.holds_lease();
-        probe.vip_answered == Some(true) || is_cut_off
+        probe.vip_answered == Some(true) || probe.client_side == ClientSide::Unreachable || is_cut_off
     }
 
     /// Returns the last time at which another member is known to have passed packets. If only its

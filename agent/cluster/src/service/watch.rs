@@ -193,3 +193,6 @@ fn contact(seen: &Observation<'_>, peer: VoterId) -> Contact {
     let hears_me = (report.unreachable | report.disconnected) & seen.me().bit() == 0;
     if is_heard && hears_me { Contact::With(report.incarnation) } else { Contact::Broken }
 }
+
+#[cfg(test)]
+mod tests;

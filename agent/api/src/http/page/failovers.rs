@@ -42,7 +42,12 @@ pub(super) fn render(events: &[Arc<Event>]) -> Html {
 
 /// The length of a record's summary bar. An unknown downtime has no bar.
 fn length(record: &FailoverRecord) -> Nanos {
-    record.downtime_ns.unwrap_or(0)
+    match (record.downtime_ns, record.downtime_bounds) {
+        (Some(downtime), _) => downtime,
+        // An earlier version recorded only the phases.
+        (None, None) if record.from.is_some() && record.to.is_some() => record.total_ns,
+        (None, _) => 0,
+    }
 }
 
 /// Draws the downtime on the scale that all summaries share.

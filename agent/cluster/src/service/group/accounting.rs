@@ -42,6 +42,13 @@ impl GroupWatch {
             (Evidence::Served | Evidence::StillServed, Some(owner)) if !elapsed.is_behind => {
                 self.extend_other_service(seen, elapsed, owner, next);
             }
+            // A gate passes packets whenever its lease is renewed, even if the agent hangs.
+            (Evidence::Down(_), Some(owner)) if elapsed.is_behind && owner == seen.me() => {
+                if let Some(lapse) = &elapsed.lease_lapse {
+                    self.ledger.count_down(lapse.start, lapse.end, Certainty::Presumed);
+                }
+                self.ledger.count_down(elapsed.since.max(seen.lease_end), seen.now, Certainty::Presumed);
+            }
             // The group may have changed its owner while this member was paused.
             (Evidence::Down(_), _) if elapsed.is_behind => {
                 self.ledger.count_down(elapsed.since, seen.now, Certainty::Presumed);
@@ -66,8 +73,12 @@ impl GroupWatch {
 
     fn extend_own_service(&mut self, seen: &Observation<'_>, elapsed: &Elapsed) {
         if let Some(lapse) = &elapsed.lease_lapse {
-            self.ledger.fail(self.tenure.epoch, lapse.start);
-            self.ledger.count_down(lapse.start, lapse.end, Certainty::Presumed);
+            let began = lapse.start.min(seen.lease_end);
+            // If the agent also hung, the lease may have expired for another reason before.
+            if began.since(elapsed.since) <= seen.precision() {
+                self.ledger.fail(self.tenure.epoch, began);
+            }
+            self.ledger.count_down(began, lapse.end, Certainty::Presumed);
             self.ledger.explain(&format!("{} was paused", seen.me().name()));
         } else if !seen.holds_lease() {
             self.ledger.extend_service(seen.lease_end);
@@ -249,8 +260,9 @@ impl GroupWatch {
                 _ => ServiceState::Starting,
             };
         }
-        if self.ledger.served_epoch().is_none() && local.resources == Resources::Starting {
-            return ServiceState::Down(format!("the agent on {name} was not running"));
+        let has_restarted = matches!(self.ledger, Ledger::Interrupted(_)) && self.ledger.served_epoch().is_none();
+        if has_restarted && local.resources == Resources::Starting {
+            return ServiceState::Down(format!("the agent on {name} had restarted"));
         }
         if !seen.holds_lease() {
             let cause = if seen.is_losing_quorum() { "no quorum".to_owned() } else { format!("{name} lost its lease") };

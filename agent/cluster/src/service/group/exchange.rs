@@ -38,8 +38,7 @@ pub(super) struct Received {
 impl Received {
     /// Whether the report still describes its sender, which has neither restarted nor just returned.
     pub(super) fn is_current(&self, seen: &Observation<'_>, sender: VoterId) -> bool {
-        let has_restarted = self.report.version().is_some_and(|it| it.incarnation < seen.peer(sender).incarnation);
-        !has_restarted && seen.now >= self.doubted_until
+        !has_outlived_sender(seen, sender, &self.report) && seen.now >= self.doubted_until
     }
 
     fn is_repeated_by(&self, report: &ServiceReport) -> bool {
@@ -92,7 +91,9 @@ impl GroupWatch {
         service: ServiceState,
         ended: Option<Outage>,
     ) {
-        let mut next = Statement { sequence: 0, epoch, verdict, service, since: at, ended };
+        // The sequence must keep growing if reloads remove the group and add it again.
+        let sequence = self.watched_since.as_nanos();
+        let mut next = Statement { sequence, epoch, verdict, service, since: at, ended };
         if let Some(last) = &self.stated {
             let is_same_epoch = last.epoch == epoch;
             if is_same_epoch && last.verdict == verdict && last.service == next.service && next.ended.is_none() {
@@ -173,7 +174,8 @@ impl GroupWatch {
         }
         let since = at.saturating_sub(Duration::from_nanos(report.for_ns));
         let is_superseded = self.ledger.served_epoch() > Some(report.epoch);
-        let is_usable = matches!(arrival, Arrival::Prompt(_)) && !is_superseded;
+        let is_usable =
+            matches!(arrival, Arrival::Prompt(_)) && !is_superseded && !has_outlived_sender(seen, from, report);
         if report.service.is_outage() && is_usable {
             self.on_reported_outage(seen, since, from, report);
         } else if report.service == ServiceState::Up && is_new {
@@ -184,7 +186,7 @@ impl GroupWatch {
                 // The outage is over, but this member does not know since when.
                 self.ledger = Ledger::default();
             }
-            self.record_reported_recovery(since, report, own);
+            self.record_reported_recovery(seen, since, report, own);
         }
     }
 
@@ -216,13 +218,21 @@ impl GroupWatch {
     }
 
     /// Records the outage that another member has ended. `own` is this member's account of it.
-    fn record_reported_recovery(&mut self, since: Instant, report: &ServiceReport, own: Option<Outage>) {
+    fn record_reported_recovery(
+        &mut self,
+        seen: &Observation<'_>,
+        since: Instant,
+        report: &ServiceReport,
+        own: Option<Outage>,
+    ) {
         // An earlier agent on this machine may have recorded it already.
         if since < self.watched_since {
             return;
         }
         let outage = match &report.details {
-            Some(details) => details.ended.clone().map(|owners| complete(owners, own)),
+            Some(Details { ended: Some(owners), .. }) => Some(complete(owners.clone(), own)),
+            // An owner whose agent has reloaded does not know whether the group was down before.
+            Some(_) => own.filter(|own| own.downtime.at_least() > seen.precision()),
             // An earlier version sends no figure, and this member may merely have lost sight of it.
             None => own.filter(|own| own.downtime != Downtime::UNKNOWN),
         };
@@ -230,6 +240,12 @@ impl GroupWatch {
             self.changes.push(Change::Recovered(since, outage));
         }
     }
+}
+
+/// Whether the sender of a report has since become unreachable or restarted. The network has then held
+/// the report up, and the ages in it are too small.
+fn has_outlived_sender(seen: &Observation<'_>, sender: VoterId, report: &ServiceReport) -> bool {
+    !seen.is_reachable(sender) || report.version().is_some_and(|it| it.incarnation < seen.peer(sender).incarnation)
 }
 
 /// Returns the owner's account of an outage, with what only this member has seen of it.

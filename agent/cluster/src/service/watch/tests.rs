@@ -1,0 +1,177 @@
+//! Tests what members conclude from their own observations and from each other's reports.
+
+use super::*;
+use crate::{
+    command::GateRole,
+    entry::Entry,
+    service::{Downtime, Resources},
+    test_bench::{A, ARBITER, B, Bench, web},
+};
+
+/// A member of a cluster in which [`A`] has just started the group for the first time.
+struct Member {
+    bench: Bench,
+    watch: Watch,
+    local: LocalGroup,
+}
+
+static NO_HOSTS: BTreeMap<VoterId, Instant> = BTreeMap::new();
+
+fn observation(bench: &Bench) -> Observation<'_> {
+    Observation {
+        now: Instant::from_nanos(bench.now),
+        core: &bench.core,
+        view: &bench.view,
+        lease_end: Instant::from_nanos(bench.view.lease_end),
+        stall_ended: None,
+        hosts_seen: &NO_HOSTS,
+    }
+}
+
+impl Member {
+    fn new(me: VoterId) -> Self {
+        let mut member = Self::restarted(me);
+        let first =
+            ClusterEvent::OwnerChanged { group: web(), epoch: 1, from: None, to: Some(A), cause: Cause::Initial };
+        member.watch.on_cluster_event(&first);
+        member.observe_after(0);
+        member
+    }
+
+    fn restarted(me: VoterId) -> Self {
+        let bench = Bench::new(me);
+        let mut watch = Watch::default();
+        watch.configure(Instant::from_nanos(bench.now), [&web()]);
+        let gate = GateRole::Owner { steer: None };
+        Self { bench, watch, local: LocalGroup { gate, resources: Resources::Running, ..LocalGroup::default() } }
+    }
+
+    fn observe_after(&mut self, millis: u64) -> Service {
+        self.bench.pass_ms(millis);
+        self.bench.settle();
+        self.watch.observe(&observation(&self.bench), |_, _| self.local.clone());
+        self.watch.verdict(&web())
+    }
+
+    fn reports(&mut self) -> Vec<ServiceReport> {
+        self.watch.take_reports(Instant::from_nanos(self.bench.now), 1)
+    }
+
+    fn hear(&mut self, reports: &[ServiceReport]) -> Service {
+        let seen = observation(&self.bench);
+        for report in reports {
+            self.watch.on_report(&seen, seen.now, A, report);
+        }
+        self.observe_after(0)
+    }
+
+    fn downtimes(&mut self) -> Vec<Downtime> {
+        let downtime = |(_, change)| if let Change::Recovered(_, it) = change { Some(it.downtime) } else { None };
+        self.watch.take_changes().into_iter().filter_map(downtime).collect()
+    }
+}
+
+const fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+#[test]
+fn all_members_have_the_owners_verdict_and_figure_despite_repeated_and_reordered_reports() {
+    let mut owner = Member::new(A);
+    let mut arbiter = Member::new(ARBITER);
+    owner.local.resources = Resources::Failed;
+    assert_eq!(owner.observe_after(0), Service::Failed);
+    let failure = owner.reports();
+    assert_eq!(arbiter.hear(&failure), Service::Failed);
+
+    owner.local.resources = Resources::Running;
+    owner.observe_after(100);
+    let recovery = owner.reports();
+    for reports in [&recovery, &failure, &recovery] {
+        assert_eq!(arbiter.hear(reports), Service::Serving);
+    }
+    assert_eq!(owner.downtimes(), [Downtime::SinceDetection(ms(100))]);
+    assert_eq!(arbiter.downtimes(), [Downtime::SinceDetection(ms(100))]);
+}
+
+#[test]
+fn a_restarted_owner_has_no_figure_and_a_later_agent_does_not_record_the_outage_again() {
+    let mut owner = Member::restarted(A);
+    owner.local.resources = Resources::Starting;
+    owner.observe_after(0);
+    owner.local.resources = Resources::Running;
+    owner.observe_after(22);
+    assert_eq!(owner.downtimes(), [Downtime::Unknown { at_least: ms(22), at_most: None }]);
+
+    owner.observe_after(100);
+    let mut arbiter = Member::restarted(ARBITER);
+    assert_eq!(arbiter.hear(&owner.reports()), Service::Serving);
+    assert_eq!(arbiter.downtimes(), []);
+}
+
+#[test]
+fn an_owner_reports_its_stall_although_it_never_saw_its_lease_expire() {
+    let mut owner = Member::new(A);
+    owner.bench.view.stalls.total = 1_000 * MILLISECOND;
+    owner.bench.view.stalls.last_end = owner.bench.now + 1_000 * MILLISECOND;
+    assert_eq!(owner.observe_after(1_000), Service::Serving);
+    assert_eq!(owner.downtimes(), [Downtime::Measured(ms(1_000) - observation(&owner.bench).lease())]);
+}
+
+#[test]
+fn a_standby_that_was_paused_before_it_took_over_has_only_an_upper_bound() {
+    let mut standby = Member::new(B);
+    standby.hear(&Member::new(A).reports());
+    let reason = Cause::Shutdown;
+    standby.bench.apply(&Entry::ReleaseTo {
+        group: web(),
+        epoch: 1,
+        node: A,
+        incarnation: 1,
+        reason,
+        to: B,
+        grace: false,
+    });
+    standby.observe_after(2_000);
+    assert_eq!(standby.downtimes(), [Downtime::Unknown { at_least: ms(0), at_most: Some(ms(2_000)) }]);
+}
+
+#[test]
+fn an_unreachable_owner_is_down_only_if_no_other_member_reaches_it() {
+    let mut arbiter = Member::new(ARBITER);
+    arbiter.bench.sending.remove(&A);
+    assert_eq!(arbiter.observe_after(100), Service::Unknown);
+    arbiter.bench.report(B, |report| report.unreachable = A.bit());
+    assert_eq!(arbiter.observe_after(0), Service::Down);
+    arbiter.bench.sending.remove(&B);
+    assert_eq!(arbiter.observe_after(100), Service::Unknown);
+}
+
+#[test]
+fn the_outage_of_an_earlier_version_is_measured_from_its_reports() {
+    let report = |service: &str| {
+        let text = format!(r#"{{"group":"web","epoch":1,"service":{service},"for_ns":0}}"#);
+        [serde_json::from_str::<ServiceReport>(&text).unwrap()]
+    };
+    let mut arbiter = Member::new(ARBITER);
+    assert_eq!(arbiter.hear(&report(r#""up""#)), Service::Serving);
+    assert_eq!(arbiter.hear(&report(r#"{"down":"web was stopped on a"}"#)), Service::Down);
+    arbiter.observe_after(100);
+    assert_eq!(arbiter.hear(&report(r#""up""#)), Service::Serving);
+    assert_eq!(arbiter.downtimes(), [Downtime::Measured(ms(100))]);
+}
+
+#[test]
+fn an_outage_that_the_owner_has_forgotten_is_recorded_by_the_others() {
+    let mut owner = Member::new(A);
+    let mut arbiter = Member::new(ARBITER);
+    owner.local.gate = GateRole::Closed;
+    owner.observe_after(0);
+    arbiter.hear(&owner.reports());
+    for _ in 0..5 {
+        arbiter.observe_after(100);
+    }
+    let mut reloaded = Member::new(A);
+    arbiter.hear(&reloaded.watch.take_reports(Instant::from_nanos(reloaded.bench.now), 2));
+    assert_eq!(arbiter.downtimes(), [Downtime::Measured(ms(500))]);
+}
