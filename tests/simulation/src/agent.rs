@@ -73,6 +73,7 @@ pub struct Process {
     /// The loop's current wait; `None` while it is preempted.
     wait: Option<Wait>,
     spins: u32,
+    pub observer: crate::service::Observer,
 }
 
 /// Something that an operator or another process on the machine asks of the agent.
@@ -123,6 +124,7 @@ impl Process {
             scheduled: None,
             wait: Some(Wait { deadline: 0, inputs_from: 0 }),
             spins: 0,
+            observer: Default::default(),
         }
     }
 
@@ -241,7 +243,8 @@ pub fn run(world: &mut World, position: usize, at: Instant) {
                 }
                 // An idle core publishes a snapshot for the components.
                 reachability::run(world, position, &mut agent, reachability::Task::Update);
-                return suspend(world, position, agent, Some(due));
+                suspend(world, position, agent, Some(due));
+                return world.observe_services(position);
             }
             Turn::Exit(exit) => {
                 world.machines[position].agent = Some(agent);

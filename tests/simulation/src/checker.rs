@@ -40,6 +40,9 @@ pub struct Statistics {
     /// Completed planned moves.
     pub moves: u64,
     pub conclusions: u64,
+    /// Outages whose length the new owner knew, and those whose length it did not.
+    pub measured_downtimes: u64,
+    pub unknown_downtimes: u64,
     /// Terms that had a leader.
     pub terms: u64,
     /// Changes of the admin flags.

@@ -16,6 +16,7 @@
 //! - a group's resources stop before they start in a later epoch;
 //! - a stopped group gets no owner, and a group in maintenance only completes a move in progress;
 //! - a command takes effect at most once, and its reported outcome matches the log;
+//! - the states and downtimes that the members report agree with what a client saw;
 //! - no request is refused because of an unreachable node whose heartbeats arrive.
 //!
 //! Within [`RECOVERY_MAX_NS`] after the faults end, every group must be served, no floor may be
@@ -55,6 +56,7 @@ mod replacements;
 mod restarts;
 mod runner;
 pub mod script;
+mod service;
 mod setup;
 mod storage;
 mod targeted_faults;

@@ -21,6 +21,12 @@ pub enum Mutation {
     StartUnclaimed,
     /// Watchdog: the agent sends keepalives for as long as it runs (rule 11).
     FedAlways,
+    /// Events: the part of an outage that a member has seen is reported as the whole.
+    BoundAsDowntime,
+    /// Status: an owner takes its group to be served even without a lease.
+    WatchIgnoresLease,
+    /// Status: an owner does not tell the other members whether it serves.
+    LoseServiceReports,
     /// Kernel: a lease from the previous electorate survives a membership change (rule 9).
     KeepLease,
     /// Kernel: the acknowledgments that a replaced machine has already sent still count (rule 9).
@@ -42,7 +48,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// The mutations outside the core, by name.
-    pub const KERNEL: [(&'static str, Self); 14] = [
+    pub const KERNEL: [(&'static str, Self); 17] = [
         ("skip_second_floor_check", Self::SkipSecondFloorCheck),
         ("plain_exchange", Self::PlainExchange),
         ("heartbeat_claims_applied", Self::HeartbeatClaimsApplied),
@@ -52,6 +58,9 @@ impl Mutation {
         ("orphan_keeps_gates", Self::OrphanKeepsGates),
         ("start_unclaimed", Self::StartUnclaimed),
         ("fed_always", Self::FedAlways),
+        ("bound_as_downtime", Self::BoundAsDowntime),
+        ("watch_ignores_lease", Self::WatchIgnoresLease),
+        ("lose_service_reports", Self::LoseServiceReports),
         ("commits_alone", Self::CommitsAlone),
         ("fence_unverified", Self::FenceUnverified),
         ("take_void", Self::TakeVoid),
@@ -76,6 +85,11 @@ impl Mutation {
     pub fn concerns_membership(self) -> bool {
         let core_rules = ["skip_settled", "skip_change_conclusion", "shorten_at_once"];
         matches!(self, Self::Core(name) if core_rules.contains(&name)) || self == Self::KeepLease
+    }
+
+    /// Returns whether the rule concerns only what is reported to operators.
+    pub fn concerns_reports(self) -> bool {
+        matches!(self, Self::BoundAsDowntime | Self::WatchIgnoresLease | Self::LoseServiceReports)
     }
 
     /// Returns whether the rule concerns the replacement of a machine (rule 9).

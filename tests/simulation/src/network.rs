@@ -79,6 +79,11 @@ impl Network {
         self.cuts[usize::from(from)][usize::from(to)][link] == 0
     }
 
+    /// Whether any link passes packets from one member to another.
+    pub fn connects(&self, from: u8, to: u8) -> bool {
+        (0..self.links).any(|link| self.passes(from, to, link))
+    }
+
     fn delay(&mut self) -> u64 {
         let conditions = self.conditions;
         if self.random.per_mille(conditions.straggle) {

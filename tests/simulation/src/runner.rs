@@ -91,6 +91,8 @@ impl Summary {
         sum.directives += one.directives;
         sum.released_stopped += one.released_stopped;
         sum.conclusions += one.conclusions;
+        sum.measured_downtimes += one.measured_downtimes;
+        sum.unknown_downtimes += one.unknown_downtimes;
         sum.fenced += one.fenced;
         sum.outdated += one.outdated;
         sum.terms += one.terms;

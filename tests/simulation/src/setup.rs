@@ -111,6 +111,7 @@ impl World {
             voters,
             random,
             checker: Checker::default(),
+            services: Default::default(),
             trace: Trace::new(trace),
             plan,
             mutation: options.mutation,

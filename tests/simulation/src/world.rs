@@ -147,6 +147,7 @@ pub struct World {
     pub voters: Vec<(VoterId, Role)>,
     pub random: Random,
     pub checker: Checker,
+    pub services: crate::service::Services,
     pub trace: Trace,
     pub plan: FaultPlan,
     pub mutation: Option<Mutation>,
@@ -339,6 +340,7 @@ impl World {
         self.now = at;
         self.checker.statistics.events += 1;
         self.dispatch(event);
+        self.step_services();
         if self.checker.statistics.events > EVENTS_MAX {
             self.checker.record_stall(at, "the simulation does not terminate".to_owned());
         }

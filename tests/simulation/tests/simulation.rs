@@ -29,6 +29,8 @@ fn all_pass(voters: u8, seeds: u64) {
     assert!(sum.membership_changes > seeds / 2, "{sum:?}");
     assert!(sum.fenced > seeds / 10 && sum.outdated > seeds / 20, "{sum:?}");
     assert!(sum.silent_owners_left > seeds / 10, "{sum:?}");
+    // "Unknown" is always true, so it must not be the only answer. These agents restart very often.
+    assert!(sum.unknown_downtimes > 0 && 2 * sum.measured_downtimes > sum.unknown_downtimes, "{sum:?}");
     assert!(sum.reloads > seeds / 2, "{sum:?}");
     assert!(sum.moves > seeds / 10 && sum.terms > seeds, "{sum:?}");
 }
@@ -181,6 +183,9 @@ mutations! {
     start_unfenced: 3 voters, 2500 seeds from 1;
     vouch_running: 3 voters, 600 seeds from 1;
     start_unclaimed: 3 voters, 400 seeds from 600;
+    bound_as_downtime: 3 voters, 300 seeds from 1;
+    watch_ignores_lease: 3 voters, 300 seeds from 1;
+    lose_service_reports: 3 voters, 50 seeds from 1;
     fed_always: 3 voters, 2000 seeds from 1;
     answer_from_state: 3 voters, 3000 seeds from 1;
     skip_outdate_index: 3 voters, 4000 seeds from 400;

@@ -286,7 +286,10 @@ impl Components for Simulated<'_, '_> {
         let host = &mut *self.0.borrow_mut();
         match command {
             Command::SetGate { .. } => {}
-            Command::Record(event) => host.trace("=", event),
+            Command::Record(event) => {
+                host.trace("=", &event);
+                host.process.observer.record(event);
+            }
             Command::Pair(command) => {
                 host.trace(">", command);
                 host.world.execute_pair_command(host.position, command);

@@ -75,6 +75,7 @@ impl Cluster {
             raft_lease_ns: random.range(2 * timing.interval_ns, hold),
             random,
             checker: Checker::default(),
+            services: Default::default(),
             trace: Trace::new(trace),
             plan: empty_plan(seed),
             mutation: None,

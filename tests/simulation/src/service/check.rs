@@ -1,0 +1,168 @@
+//! Checks that the reported states and downtimes agree with what the clients saw.
+
+use baton_cluster::{
+    ids::{Epoch, MILLISECOND},
+    service::{Downtime, Outage, Service},
+    time::nanos,
+};
+
+use super::client::Experience;
+use crate::{
+    agent::Agent,
+    clock::{DRIFT_PPM_MAX, Instant},
+    world::World,
+};
+
+const MILLION: u64 = 1_000_000;
+
+/// The outages of one group that its owners have reported.
+#[derive(Default)]
+pub struct Reported(Vec<Recovery>);
+
+struct Recovery {
+    at: Instant,
+    epoch: Epoch,
+}
+
+impl World {
+    /// The documented accuracy of a downtime on the slowest clock, which is also the time that a verdict
+    /// may need to follow a change.
+    fn tolerance(&self) -> u64 {
+        on_slowest_clock(250 * MILLISECOND + 2 * self.timing.hold_ns())
+    }
+
+    /// Checks that no verdict of a member contradicts the client for longer than a report takes.
+    pub(super) fn check_verdicts(&mut self, position: usize, agent: &mut Agent) {
+        for slot in 0..self.groups.len() {
+            let verdict = agent.process.observer.watch.verdict(&self.group_ids[slot]);
+            let experience = self.services.clients[slot].present();
+            let is_wrong = match experience {
+                Experience::Served => verdict.is_outage(),
+                Experience::Down | Experience::Off => verdict == Service::Serving,
+                Experience::Disturbed => false,
+            };
+            if !is_wrong || !self.is_informed(position, agent, slot) {
+                agent.process.observer.wrong_since.remove(&slot);
+                continue;
+            }
+            let since = *agent.process.observer.wrong_since.entry(slot).or_insert(self.now);
+            // The agent may have been paused since, while the experience changed back and forth.
+            let lasted = self.services.clients[slot].time(experience, &(since..self.now));
+            if lasted == self.now - since && lasted > 2 * self.tolerance() {
+                let what =
+                    format!("is {verdict:?}, but its client has been {experience:?} for {} ms", lasted / MILLISECOND);
+                self.record_untruth(agent, slot, &what);
+            }
+        }
+    }
+
+    /// Whether a member knows the group's owner, and the network is holding up no report for it.
+    fn is_informed(&self, position: usize, agent: &Agent, slot: usize) -> bool {
+        let id = &self.group_ids[slot];
+        let core = agent.node.core();
+        core.is_started()
+            && self.checker.newest().is_some_and(|newest| newest.groups.get(id) == core.state().groups.get(id))
+            && self.services.in_transit.iter().all(|transmission| transmission.to != position)
+    }
+
+    /// Notes that an owner serves without having to report an outage, because it has reloaded or the
+    /// group was off. Other members may report one that ends now.
+    pub(super) fn note_service(&mut self, agent: &Agent, slot: usize, epoch: Epoch) {
+        let core = agent.node.core();
+        let id = &self.group_ids[slot];
+        let is_owner = core.state().groups.get(id).is_some_and(|group| group.owner == Some(core.settings().me));
+        let has_adopted = core.settings().adopted.get(id).is_some_and(|(adopted, _)| *adopted == epoch);
+        let last_report = self.services.reported[slot].0.last().map_or(0, |recovery| recovery.at);
+        let was_off = self.services.clients[slot].time(Experience::Off, &(last_report..self.now)) > 0;
+        if is_owner && (has_adopted || was_off) {
+            self.services.reported[slot].0.push(Recovery { at: self.now, epoch });
+        }
+    }
+
+    /// Checks a downtime that a member has just recorded.
+    pub(super) fn check_outage(&mut self, agent: &Agent, slot: usize, outage: &Outage) {
+        let core = agent.node.core();
+        let group = core.state().groups.get(&self.group_ids[slot]);
+        if group.is_some_and(|group| group.owner == Some(core.settings().me) && group.epoch == outage.epoch) {
+            self.services.reported[slot].0.push(Recovery { at: self.now, epoch: outage.epoch });
+            match outage.downtime {
+                Downtime::Unknown { .. } => self.checker.statistics.unknown_downtimes += 1,
+                Downtime::Measured(_) | Downtime::SinceDetection(_) => self.checker.statistics.measured_downtimes += 1,
+            }
+            if let Some(what) = self.contradiction(slot, outage.downtime, self.now) {
+                self.record_untruth(agent, slot, &what);
+            }
+            return;
+        }
+        // Another member may learn of a recovery much later, when there have been several.
+        let mut recoveries = self.services.reported[slot].0.iter().filter(|recovery| recovery.epoch == outage.epoch);
+        if recoveries.all(|recovery| self.contradiction(slot, outage.downtime, recovery.at).is_some()) {
+            self.record_untruth(agent, slot, &format!("had an outage that its client did not see: {outage:?}"));
+        }
+    }
+
+    /// Describes how the client's experience contradicts a downtime that ended at `end`, if it does.
+    fn contradiction(&self, slot: usize, downtime: Downtime, end: Instant) -> Option<String> {
+        let client = &self.services.clients[slot];
+        let longest = downtime.at_most().map(|at_most| on_slowest_clock(nanos(at_most)));
+        let window = longest.map_or(0, |longest| end.saturating_sub(longest))..end;
+        let unserved = window.end - window.start - client.time(Experience::Served, &window);
+        if on_fastest_clock(nanos(downtime.at_least())) > unserved + self.tolerance() {
+            return Some(format!("was down for {downtime:?}, but its client lost only {} ms", unserved / MILLISECOND));
+        }
+        let outages =
+            client.periods().filter(|(period, experience)| *experience == Experience::Down && period.start < end);
+        let (last, _) = outages.last()?;
+        let lost = last.end.min(end) - last.start;
+        let is_reported_already = self.services.reported[slot].0.iter().any(|it| (last.end..end).contains(&it.at));
+        let has_just_ended = end.saturating_sub(last.end) < self.timing.hold_ns();
+        if has_just_ended && !is_reported_already && lost > longest? + self.tolerance() {
+            return Some(format!("was down for {downtime:?}, but its client lost {} ms", lost / MILLISECOND));
+        }
+        None
+    }
+
+    /// Checks, once the cluster is stable, that all members see every group as served, and that an
+    /// outage was reported after each one that the client saw.
+    pub(super) fn check_final_reports(&mut self) {
+        for (slot, id) in self.group_ids.iter().enumerate() {
+            let client = &self.services.clients[slot];
+            let recent = self.now.saturating_sub(300 * MILLISECOND)..self.now;
+            if client.time(Experience::Served, &recent) < recent.end - recent.start {
+                continue;
+            }
+            for agent in self.machines.iter().filter_map(|machine| machine.agent.as_ref()) {
+                let verdict = agent.process.observer.watch.verdict(id);
+                if verdict != Service::Serving && agent.node.core().is_started() {
+                    let member = agent.node.core().settings().me;
+                    self.checker
+                        .record_violation(self.now, format!("untrue report: {id} stays {verdict:?} on {member}"));
+                }
+            }
+            let last_report = self.services.reported[slot].0.last().map_or(0, |recovery| recovery.at);
+            for ((period, experience), (_, next)) in client.periods().zip(client.periods().skip(1)) {
+                let is_long = period.end - period.start > self.tolerance();
+                if experience == Experience::Down && next == Experience::Served && is_long && period.start > last_report
+                {
+                    let description = format!("untrue report: the outage of {id} in {period:?} was never reported");
+                    self.checker.record_violation(self.now, description);
+                }
+            }
+        }
+    }
+
+    fn record_untruth(&mut self, agent: &Agent, slot: usize, what: &str) {
+        let member = agent.node.core().settings().me;
+        let description = format!("untrue report: according to {member}, {} {what}", self.group_ids[slot]);
+        self.checker.record_violation(self.now, description);
+    }
+}
+
+/// Returns the true time that passes while the slowest clock advances by `measured`.
+const fn on_slowest_clock(measured: u64) -> u64 {
+    measured * MILLION / (MILLION - DRIFT_PPM_MAX)
+}
+
+const fn on_fastest_clock(measured: u64) -> u64 {
+    measured * MILLION / (MILLION + DRIFT_PPM_MAX)
+}
