@@ -118,6 +118,11 @@ impl<'s> Priorities<'s> {
         let text =
             "only some nodes have `nopreempt`; a weighted check that fails can now move the group to this node too";
         nopreempt.into_iter().for_each(|origin| report.note(origin, Outcome::Changed, text));
+        let delay = |instance: &Instance| instance.preempt_delay.map(|(ms, _)| ms);
+        let failback_delay = if fails_back { delay(best) } else { None };
+        if self.instances.iter().all(|instance| delay(instance) == failback_delay) {
+            return;
+        }
         let text = "the group leaves a node whose weighted check fails within a second; only its return waits for \
                     `failback_delay`, if that is set";
         for (_, origin) in self.instances.iter().filter_map(|instance| instance.preempt_delay) {
