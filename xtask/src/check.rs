@@ -19,6 +19,9 @@ const LEFT_OUT: &[(&str, &[&str])] = &[
             "files::private_view::",
             "process_runs_as_the_user",
             "realtime::tests::",
+            "command_reads_its_input",
+            "connections_are_counted_by_address",
+            "notify_socket_name_cannot_be_squatted",
             "links_of_another_user",
             "symlink_owned_by_another_user",
             "loopback_addresses_reply_to_a_ping",
@@ -32,12 +35,19 @@ const LEFT_OUT: &[(&str, &[&str])] = &[
     ),
     (
         "root, and libvirt, LXC or systemd",
-        &["kinds::libvirt::tests::", "kinds::lxc::tests::", "kinds::systemd::tests::"],
+        &[
+            "kinds::libvirt::tests::",
+            "kinds::libvirt::pending_migrations::",
+            "kinds::lxc::tests::",
+            "kinds::systemd::tests::",
+        ],
     ),
     ("openssl", &["https_verifies_the_certificate", "https_requires_a_trusted_certificate", "certificates::tests::"]),
     (
-        "curl, pgrep or promtool",
+        "crmsh, curl, pgrep or promtool",
         &[
+            "crmsh_converts_its_own_text",
+            "the_lines_of_a_crmsh_text",
             "email_notifications_become_an_alert",
             "imported_scripts_keep_their_result",
             "tracked_processes_are_matched",
