@@ -10,7 +10,7 @@ use super::cases::{Case, FaultKind};
 use crate::scene::Scene;
 
 /// A longer gap means that the lease expired or that packets were dropped.
-const NOTICEABLE: Duration = Duration::from_millis(50);
+pub const NOTICEABLE: Duration = Duration::from_millis(50);
 /// An owner defends a VIP at most this often. Clients follow a repeated claim until the next defense.
 const DEFENSE_INTERVAL: Duration = Duration::from_millis(250);
 /// The time within which the agent must restore VIPs that another process has deleted.
@@ -23,6 +23,7 @@ pub enum GapCause {
     AddressConflict,
     DeletedAddress,
     Stall,
+    IdleClient,
 }
 
 impl GapCause {
@@ -31,6 +32,7 @@ impl GapCause {
             Self::AddressConflict => "the client followed the other machine's claim until the owner's next defense",
             Self::DeletedAddress => "the VIPs were missing until the agent restored them",
             Self::Stall => "the test machine stalled",
+            Self::IdleClient => "the client itself was delayed, and none of its probes waited noticeably",
         }
     }
 }

@@ -137,6 +137,9 @@ pub fn run(
                 gate.describe_gap(scene, before, start - LEAD_NS, now)
             );
         }
+        if gap_cause.is_none() && fault_ns.is_some_and(|gap| Duration::from_nanos(gap) > gaps::NOTICEABLE) {
+            gap_cause = Some(GapCause::IdleClient);
+        }
     }
 
     let repair = clock::now();
