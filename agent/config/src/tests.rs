@@ -32,7 +32,7 @@ pub(super) fn diagnostics(text: &str) -> Vec<String> {
     let dir = tempfile::tempdir().unwrap();
     let text = text.replace("/etc/baton/cluster.key", example_key(dir.path()).to_str().unwrap());
     match check(&dir.path().join("x.toml"), &text, None) {
-        Ok(loaded) => loaded.config.warnings,
+        Ok(loaded) => loaded.config.warnings.iter().map(ToString::to_string).collect(),
         Err(e) => e.diagnostics().iter().map(|m| format!("{}: {}", m.line, m.message)).collect(),
     }
 }
@@ -266,4 +266,16 @@ fn a_bare_check_interval_is_taken_for_seconds() {
     let help = |text: &str| format!("{:#}", check(Path::new("x.toml"), text, None).unwrap_err());
     assert!(help(&format!("{EXAMPLE}{check_section}")).contains("`interval = \"2s\"`"));
     assert!(help("[cluster]\ninterval = 2\n").contains("`interval = \"2ms\"`"));
+}
+
+#[test]
+fn an_accepted_risk_is_no_warning_and_a_fault_cannot_be_accepted() {
+    let dir = tempfile::tempdir().unwrap();
+    let load = |code: &str| {
+        let text = example(dir.path()).replace("\n[cluster]", &format!("\n[cluster]\naccepted_risks = [\"{code}\"]"));
+        check(&dir.path().join("x.toml"), &text.replace("\n[this]", "\n[this]\nunenforced_lease = true"), None)
+    };
+    assert!(load("single_link").unwrap().warnings.is_some());
+    assert!(load("lease_not_enforced").unwrap().warnings.is_none());
+    assert!(format!("{:#}", load("no_quorum").err().unwrap()).contains("not a risk that can be accepted"));
 }

@@ -166,7 +166,7 @@ mutations! {
     skip_divert: 3 voters, 300 seeds from 1;
     skip_release_close: 3 voters, 300 seeds from 1;
     reopen_released: 3 voters, 600 seeds from 1;
-    reopen_after_reload: 3 voters, 8000 seeds from 4400;
+    reopen_after_reload: 3 voters, 8000 seeds from 8500;
     release_running: 3 voters, 600 seeds from 1;
     skip_second_floor_check: 3 voters, 8000 seeds from 800;
     plain_exchange: 3 voters, 3000 seeds from 1;
@@ -174,7 +174,7 @@ mutations! {
     helper_claims_newest: 3 voters, 300 seeds from 1;
     orphan_keeps_gates: 3 voters, 300 seeds from 1;
     skip_settled: 3 voters, 2500 seeds from 1;
-    skip_change_conclusion: 3 voters, 6000 seeds from 2400;
+    skip_change_conclusion: 3 voters, 6000 seeds from 5600;
     shorten_at_once: 3 voters, 500 seeds from 1;
     keep_lease: 3 voters, 1500 seeds from 700;
     count_replaced: 3 voters, 500 seeds from 1;

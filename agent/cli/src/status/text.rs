@@ -54,7 +54,7 @@ impl View<'_> {
     fn header(&self, health: &Health) -> String {
         let status = self.status;
         let lost = if status.quorum { "" } else { "lost, " };
-        let mut fields = vec![
+        let mut fields = [
             format!("Health: {}", health.level().as_str()),
             format!("Quorum: {lost}{}/{}", status.online_count(), status.voter_count()),
             format!("Cluster: {}", status.cluster),
