@@ -72,6 +72,7 @@ fn metric_names() -> BTreeSet<String> {
         peers: vec![peer],
         groups: vec![group],
         fence_devices: vec![("ipmi-lb2".into(), true)],
+        problems: [("check_failed".into(), "web".into())].into(),
         discarded: vec![("forged", 1)],
         rejected: vec![("rpc", 1)],
         ..MetricsSnapshot::default()

@@ -1,5 +1,7 @@
 //! Tests nodes with two client-facing interfaces, of which one goes down.
 
+use std::{thread, time::Duration};
+
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
     baton::{Baton, GROUP},
@@ -23,7 +25,7 @@ fn owner_of_inner(scene: &Scene) -> Result<Option<usize>> {
     Ok(group.and_then(|group| scene.lab.nodes.iter().position(|node| group["owner"] == node.name.as_str())))
 }
 
-fn with_second_interface(settings: &str) -> Result<Scene> {
+fn with_second_interface(settings: &str, further_groups: &str) -> Result<Scene> {
     let mut scene = scene("fronts", default_agents().with_group_settings(settings))?;
     scene.wait_until_steady(TIMEOUT)?;
     scene.system.stop()?;
@@ -31,15 +33,16 @@ fn with_second_interface(settings: &str) -> Result<Scene> {
     for node in &nodes {
         node.ns.ip("link add front1 type veth peer name cable\nlink set front1 up\nlink set cable up\n")?;
     }
-    Baton::edit(&scene.lab, |_, text| text.replace("[\"front0\"]", "[\"front0\", \"front1\"]") + INNER)?;
+    Baton::edit(&scene.lab, |_, text| text.replace("[\"front0\"]", "[\"front0\", \"front1\"]") + further_groups)?;
     scene.system.start(&scene.lab)?;
     Ok(scene)
 }
 
-fn survives_the_loss_of_the_second_network(settings: &str) -> Result<()> {
+#[test]
+fn failure_of_an_unused_interface_does_not_affect_a_group() -> Result<()> {
     repeat_if_stalled(|| {
         let _lock = Exclusive::take()?;
-        let mut scene = with_second_interface(settings)?;
+        let mut scene = with_second_interface("fronts = \"own\"", INNER)?;
         let nodes = scene.lab.nodes.clone();
         let owner = scene.wait_until_steady(TIMEOUT)?;
         wait::until_some(TIMEOUT, "an owner of the inner group", || owner_of_inner(&scene))?;
@@ -60,19 +63,31 @@ fn survives_the_loss_of_the_second_network(settings: &str) -> Result<()> {
 }
 
 #[test]
-fn failure_of_an_unused_interface_does_not_affect_a_group() -> Result<()> {
-    survives_the_loss_of_the_second_network("fronts = \"own\"")
-}
-
-#[test]
 fn a_network_that_fails_on_all_nodes_does_not_stop_a_group_on_another_one() -> Result<()> {
-    survives_the_loss_of_the_second_network("")
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = with_second_interface("", "")?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let epoch = scene.system.failover_count(&scene.lab)?;
+        let nodes = [1 - owner, owner].map(|node| scene.lab.nodes[node].clone());
+
+        assert_hitless(&mut scene, "the failure of the second network", |scene| {
+            nodes.iter().try_for_each(|node| node.ns.ip("link set cable down\n"))?;
+            wait_for_warning(scene, &nodes[1], &format!("interface front1 is down on {}", nodes[1].name))?;
+            thread::sleep(Duration::from_secs(2));
+            Ok(())
+        })?;
+        ensure!(scene.system.failover_count(&scene.lab)? == epoch, "the owner changed");
+        // The standby is no worse than the owner, so an operator may still move the group.
+        Baton::command(&scene.lab, &nodes[1], &["move", GROUP, &nodes[0].name, "--no-wait"])?;
+        wait_until_serving(&scene, 1 - owner)
+    })
 }
 
 #[test]
 fn a_node_without_its_second_network_gives_way_and_still_takes_over() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut scene = with_second_interface("")?;
+    let mut scene = with_second_interface("", "")?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     scene.lab.nodes[owner].ns.ip("link set cable down\n")?;
     wait_until_serving(&scene, 1 - owner)?;

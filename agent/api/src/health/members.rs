@@ -33,8 +33,9 @@ pub(super) fn problems(status: &StatusReport) -> Vec<Condition> {
         } else {
             found.push(absence(member));
         }
-        found.extend(mismatch(member));
         found.extend(operator_requests(member));
+        // A risk is listed under the first obstacle, and a mismatch is the least likely cause.
+        found.extend(mismatch(member));
     }
     found
 }

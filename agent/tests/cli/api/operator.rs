@@ -51,8 +51,11 @@ fn failure_risk_is_shown_in_the_status_and_on_the_page() {
     servers.backend.status.lock().unwrap().voters[1].standby = true;
     let risk = "a failure of lb1 would stop web: no other node is eligible (lb2: the node is in standby mode)";
     let status = unwrapped(&baton(&servers, "status").1);
-    assert!(status.contains(&format!("warning: {risk}. Run `baton online lb2`")), "{status}");
-    assert!(servers.get("/", "text/html").contains(&format!("<p>{risk}</p>")));
+    assert!(
+        status.replace("   ", " ").contains(&format!("Run `baton online lb2` when the work is done - {risk}")),
+        "{status}"
+    );
+    assert!(servers.get("/", "text/html").contains(&format!("&rarr; {risk}</p>")));
     assert!(servers.get("/status", "*/*").contains("\"risks\":[{\"failure\":\"lb1\""));
 }
 
@@ -137,7 +140,7 @@ fn support_bundle_is_complete_and_contains_no_secrets() {
         }
     }
     for (name, expected) in [
-        ("status.txt", "Cluster lb, seen from lb1"),
+        ("status.txt", "Cluster: lb   Seen from: lb1"),
         ("status.json", "access denied for [removed]"),
         ("metrics.txt", "baton_quorum 1"),
         ("configuration.toml", "DB_PASSWORD = \"[removed]\""),
