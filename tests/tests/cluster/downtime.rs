@@ -231,7 +231,8 @@ fn a_pause_of_all_agents_is_reported() -> Result<()> {
         scene.system.arbiter_process().context("no arbiter is running")?.pause()?;
         scene.pause(0)?;
         scene.pause(1)?;
-        thread::sleep(BLACKOUT);
+        // The gate stays open until the lease expires, which takes up to a second.
+        thread::sleep(Duration::from_secs(1) + BLACKOUT);
         scene.system.resume(0)?;
         scene.system.resume(1)?;
         scene.system.arbiter_process().context("no arbiter is running")?.resume()
