@@ -212,8 +212,10 @@ impl RecordAssembler {
     pub fn take_finished(&mut self, now: Nanos) -> Vec<Draft> {
         let me = self.me;
         let mut finished = Vec::new();
+        // The end of a drain opens the gate again, which begins no further start.
+        let has_started = |s: &Draft| s.steps.iter().any(|step| step.phase == PhaseName::Started);
         let starting = |s: &Draft| s.group.as_ref().and_then(|group| self.starting.get(group)) == Some(&s.epoch);
-        let blocked = |s: &Draft| s.awaits_fence || (s.to == Some(me) && starting(s));
+        let blocked = |s: &Draft| s.awaits_fence || (s.to == Some(me) && starting(s) && !has_started(s));
         let late = |s: &Draft| !blocked(s) && now >= s.changed_at + SETTLE_NS;
         let is_probed = |s: &Draft| s.group.as_ref().and_then(|group| self.probed.get(group)) == Some(&s.epoch);
         let probe_done = |s: &Draft| !is_probed(s) || s.steps.iter().any(|step| step.phase.is_probe_result());

@@ -67,6 +67,16 @@ fn failover_is_one_record_from_last_heartbeat_to_first_packet() {
 }
 
 #[test]
+fn the_end_of_a_drain_does_not_keep_a_record_open() {
+    let mut s = RecordAssembler::new(B);
+    add_fact(&mut s, 100, owner_changed(5, Some(A), Some(B), Cause::Unreachable));
+    s.add_mark(110, &Mark::GateOpen { group: web(), epoch: 5 });
+    s.add_mark(120, &Mark::Started { group: web(), epoch: 5 });
+    s.add_mark(130, &Mark::GateOpen { group: web(), epoch: 5 });
+    assert_eq!(s.take_finished(120 + SETTLE_NS).len(), 1);
+}
+
+#[test]
 fn slow_start_is_recorded_completely() {
     let started = |s: &mut RecordAssembler, at, name: &str| {
         s.add_mark(at, &Mark::ResourceStarted { group: web(), epoch: 5, resource: name.into() });
