@@ -1,13 +1,19 @@
-//! Registers file descriptors with Tokio, and enlarges a process's table of them in advance.
+//! Waits for file descriptors, and enlarges a process's table of them in advance.
 //!
 //! The kernel doubles the table whenever it is full, starting at 64 entries. In a process with
 //! several threads, each doubling waits for an RCU grace period, which takes tens of milliseconds.
 //! A server that has been idle therefore stalls several times when its clients arrive. A table never
 //! shrinks, and a child's table is as large as the highest descriptor that it inherits requires.
 
-use std::{fs::File, io, os::fd::OwnedFd};
+use std::{
+    fs::File,
+    io,
+    os::fd::{BorrowedFd, OwnedFd},
+    time::Duration,
+};
 
 use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
     io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd},
     process::{Resource, getrlimit},
 };
@@ -19,6 +25,15 @@ pub fn readable(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // dropped.
     let watched = unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) };
     Ok(watched?)
+}
+
+/// Blocks until one of the descriptors is readable or the timeout has passed. It may also return earlier.
+pub fn wait_until_readable<'a>(descriptors: impl Iterator<Item = BorrowedFd<'a>>, timeout: Option<Duration>) {
+    let mut polled: Vec<_> = descriptors.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
+    if poll(&mut polled, timeout.and_then(|timeout| Timespec::try_from(timeout).ok()).as_ref()).is_err() {
+        // A lasting error must not make the caller spin.
+        std::thread::sleep(Duration::from_millis(1));
+    }
 }
 
 /// Enlarges this process's table to `count` entries, or to its limit on open files if that is lower.

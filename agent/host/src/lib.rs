@@ -1,5 +1,6 @@
 //! Linux facilities that Baton uses: clocks, scheduling, processes and files.
 
+pub mod address_book;
 pub mod causes;
 pub mod clock;
 pub mod descriptors;
