@@ -132,7 +132,12 @@ pub struct PeerLink {
     /// The source MAC address of the newest heartbeat, encoded by [`crate::steering::mac_number`],
     /// or 0 if none was seen.
     pub mac: Word,
-    pub reserved: [Word; 3],
+    /// 1 if `mac` may be a router's, so that it identifies the peer only if it equals `proven_mac`.
+    pub needs_proof: Word,
+    /// The source MAC address of the newest [path probe](crate::path_probe) from the peer.
+    pub proven_mac: Word,
+    /// The path probes that have returned over this link; see [`crate::path_probe::echoes`].
+    pub echoes: Word,
     /// The round-trip times.
     pub rtt: Histogram,
     /// The inter-arrival times.
@@ -179,7 +184,9 @@ pub struct Peer {
     pub path: PathWords,
     /// The lowest incarnation whose acknowledgments count, or 0 if the peer was never replaced.
     pub first_incarnation: Word,
-    pub reserved: [Word; 5],
+    /// The path probes that have returned through the tunnel.
+    pub tunnel_echoes: Word,
+    pub reserved: [Word; 4],
     pub links: [PeerLink; LINKS_MAX],
 }
 

@@ -19,6 +19,7 @@ pub mod index;
 pub mod layout;
 pub mod lease;
 pub mod packet;
+pub mod path_probe;
 pub mod receive;
 pub mod recent;
 pub mod siphash;

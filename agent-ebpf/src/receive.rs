@@ -45,7 +45,7 @@ pub fn receive<'a>(
 ) -> Verdict {
     if words[0] as u32 != MAGIC {
         counters.malformed.add(1);
-        return Verdict::Consumed;
+        return Verdict::Pass;
     }
     let heartbeat = Heartbeat::read(words);
     if u64::from(heartbeat.cluster) != control.cluster.load() {
@@ -60,7 +60,8 @@ pub fn receive<'a>(
     }
     if u64::from(heartbeat.to) != control.me.load() || control.others.load() >> node & 1 == 0 {
         counters.stray.add(1);
-        return Verdict::Consumed;
+        // This machine may be a router between two other members.
+        return Verdict::Pass;
     }
     let mut key = [control.key[0].load(), control.key[1].load()];
     if tag(key, words) != words[8] {

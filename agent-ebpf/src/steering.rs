@@ -22,18 +22,19 @@ pub const SOCKET_LOOKUP_TTL_NS: u64 = 1_000_000_000;
 /// How long fragments may follow the first one. Linux discards an incomplete packet after 30 s
 /// (`ipfrag_time`).
 pub const FRAGMENT_AGE_NS: u64 = 30_000_000_000;
-/// The bit that is flipped in the source MAC address of a frame that must not be sent back. It is
-/// the "locally administered" bit of IEEE 802.
-pub const MAC_FINAL: u64 = 0x02;
+/// The hop limit of a packet that must not be sent back. Hosts begin with 64, 128 or 255, so a client's
+/// packet would have to cross 55 routers to arrive with it.
+pub const HOP_LIMIT_FINAL: u8 = 200;
+/// Agents up to protocol 7 flip this bit of their MAC address when they send a frame back.
+pub const MAC_FLIPPED_BIT: u64 = 0x02;
 /// The mark of a packet that the peer steered here, and that was redirected to a client-facing
 /// interface.
 pub const MARK_FROM_PEER: u32 = 0xba70_0001;
-/// Like [`MARK_FROM_PEER`], for a packet that must not be sent back.
-pub const MARK_FINAL: u32 = 0xba70_0002;
 
+/// Returns the [`mac_number`] of a node's tunnel interface. It never appears on a real network.
 #[inline(always)]
-pub const fn is_steering_mark(mark: u32) -> bool {
-    mark == MARK_FROM_PEER || mark == MARK_FINAL
+pub const fn tunnel_mac(node: u8) -> u64 {
+    mac_number([0x02, 0xba, 0x70, 0x74, 0x6e, node])
 }
 
 /// The bits of a [`Versioned`] word that hold the value.
@@ -285,7 +286,7 @@ mod tests {
     fn mac_addresses_and_vip_values_round_trip() {
         let mac = [2, 3, 4, 5, 6, 0xff];
         assert_eq!(mac_bytes(mac_number(mac)), mac);
-        assert_eq!(mac_bytes(mac_number(mac) ^ MAC_FINAL), [0, 3, 4, 5, 6, 0xff]);
+        assert_eq!(mac_bytes(mac_number(mac) ^ MAC_FLIPPED_BIT), [0, 3, 4, 5, 6, 0xff]);
         let value = vip_value(255, 15, 7);
         assert_eq!((vip_slot(value), vip_interface(value), vip_number(value)), (255, 15, 7));
         // An oversized slot must map to no row, and must not collide with a sentinel.

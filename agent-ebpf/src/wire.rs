@@ -15,6 +15,8 @@ use crate::siphash::siphash24;
 
 /// "BTN" and the version of this layout.
 pub const MAGIC: u32 = 0x4e54_4200 | 1;
+/// The first bytes of Baton's other datagrams on the heartbeat port, which user space handles.
+pub const SIDE_MAGIC: [u8; 4] = *b"\xffBTN";
 /// The size of a heartbeat in words, including the tag.
 pub const WORDS: usize = 9;
 /// The size of a heartbeat in bytes, including the tag.
@@ -46,6 +48,8 @@ pub const FLAG_INCARNATION: u8 = 4;
 pub const FLAG_LIMITED: u8 = 8;
 /// Flag: the sender does so, and is alone.
 pub const FLAG_ALONE: u8 = 16;
+/// The sender returns [path probes](crate::path_probe), and can forward through the tunnel.
+pub const FLAG_PROBES: u8 = 32;
 
 /// An encoded heartbeat: eight signed words and the tag.
 pub type Words = [u64; WORDS];

@@ -94,6 +94,8 @@ pub struct ExecutorContext {
     /// The resource state that other agents send for planned moves.
     pub handovers: Arc<HandoverInbox>,
     pub flows: FlowSource,
+    /// Prepares the local clients of a VIP before it moves to this node.
+    pub drains: Option<crate::drains::Drains>,
     pub holds_lease: LeaseCheck,
     pub closed_gate: ClosedGate,
     /// The groups that the previous agent handed over. Their running resources are not stopped.
@@ -110,6 +112,7 @@ struct SharedContext {
     recorder: Recorder,
     handovers: Arc<HandoverInbox>,
     flows: FlowSource,
+    drains: Option<crate::drains::Drains>,
     holds_lease: LeaseCheck,
     closed_gate: ClosedGate,
     starts: Semaphore,
@@ -145,6 +148,7 @@ impl Executor {
             recorder: context.recorder,
             handovers: context.handovers,
             flows: context.flows,
+            drains: context.drains,
             holds_lease: context.holds_lease,
             closed_gate: context.closed_gate,
             starts: Semaphore::new(context.max_concurrent_starts),

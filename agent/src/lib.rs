@@ -36,6 +36,10 @@ pub fn main() -> ExitCode {
             Preflight::Reload => check_reload(config),
         },
         is_unchanged,
+        test_vips: |config| {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            Ok(runtime.block_on(reachability::test_new_vips(None, config)))
+        },
     })
 }
 

@@ -348,7 +348,7 @@ fn frames(make: impl Fn(u64) -> Heartbeat) -> Result<Vec<Vec<u8>>> {
 
 /// Builds a UDP frame to `port`. Like the agents' heartbeats, it has no checksum.
 fn udp(payload: &[u8], port: u16) -> Result<Vec<u8>> {
-    let builder = PacketBuilder::ethernet2([2, 0, 0, 0, 0, 2], [2, 0, 0, 0, 0, 1]);
+    let builder = PacketBuilder::ethernet2([2, 0, 0, 0, 0, 2], [0; 6]);
     let builder = builder.ipv4([10, 77, 0, 2], [10, 77, 0, 1], 64).udp(port, port);
     let mut frame = Vec::new();
     builder.write(&mut frame, payload)?;

@@ -12,7 +12,7 @@ use baton_ebpf::{
     layout::{Control, Counters},
     receive::{Verdict, receive},
     steering::mac_number,
-    wire::{BYTES, KIND_HEARTBEAT, LINKS_MAX, MAGIC, Words, tag},
+    wire::{BYTES, KIND_HEARTBEAT, LINKS_MAX, MAGIC, SIDE_MAGIC, Words, tag},
 };
 
 use super::{
@@ -124,11 +124,17 @@ fn ingress<F: Frame>(frame: &F, is_tunnel: bool) -> F::Action {
     if !is_tunnel && is_not_heartbeat(frame, control, 2) {
         return frame.pass();
     }
+    if frame.is_for_other_interface() {
+        return frame.pass();
+    }
     let Some(udp) = udp(frame, is_tunnel) else {
         return frame.pass();
     };
     let port = u64::from(u16::from_be_bytes(udp.header[1]));
     if port != control.port.load() || port == 0 || to_vip(frame, control, &udp) {
+        return frame.pass();
+    }
+    if frame.get::<u32>(udp.transport + 8) == Some(u32::from_ne_bytes(SIDE_MAGIC)) {
         return frame.pass();
     }
     let arrival = link(control, frame.ifindex());
@@ -140,7 +146,8 @@ fn ingress<F: Frame>(frame: &F, is_tunnel: bool) -> F::Action {
     let mut datagram = MaybeUninit::<Datagram>::uninit();
     if udp.header[2] != UDP_LENGTH || !frame.fill(udp.transport, &mut datagram) {
         counters.malformed.add(1);
-        return frame.drop();
+        // The datagram may belong to another machine, for which this one routes.
+        return frame.pass();
     }
     // SAFETY: the whole value was filled, and any bit pattern is valid.
     let datagram = unsafe { datagram.assume_init_mut() };

@@ -9,7 +9,7 @@ use baton_ebpf::{
     layout::{Control, ROLE_DRAIN, ROLE_OWNER, gate_peer},
     packet::{read_ipv6_address, read_u32},
     recent::FlowId,
-    steering::{FLOW_LOCAL, FLOW_PEER, FLOW_REFERRED, FLOW_SOCKET, FLOW_UNKNOWN, is_steering_mark},
+    steering::{FLOW_LOCAL, FLOW_PEER, FLOW_REFERRED, FLOW_SOCKET, FLOW_UNKNOWN, MARK_FROM_PEER},
 };
 
 use super::{
@@ -106,7 +106,7 @@ pub fn decide(frame: &TcContext, control: &Control) -> i32 {
         return UNDECIDED;
     };
     let cached = row.lookup(&flow);
-    if cached.flow_owner() == FLOW_UNKNOWN || is_steering_mark(mark(frame)) || !is_untagged_unicast(frame) {
+    if cached.flow_owner() == FLOW_UNKNOWN || mark(frame) == MARK_FROM_PEER || !is_untagged_unicast(frame) {
         return UNDECIDED;
     }
     let Some(group) = GATE.get(cached.slot()) else {
@@ -120,7 +120,7 @@ pub fn decide(frame: &TcContext, control: &Control) -> i32 {
         return UNDECIDED;
     }
     if cached.flow_owner() == FLOW_PEER || cached.flow_owner() == FLOW_REFERRED {
-        return match send(frame, control, peer, false, now) {
+        return match send(frame, control, peer, now) {
             Some(action) => {
                 group.steered.add(1);
                 action

@@ -7,8 +7,8 @@ use aya_ebpf::{
     EbpfContext,
     bindings::{BPF_F_INGRESS, BPF_F_MARK_MANGLED_0, xdp_action},
     helpers::generated::{
-        bpf_clone_redirect, bpf_csum_diff, bpf_l4_csum_replace, bpf_redirect, bpf_skb_load_bytes, bpf_skb_store_bytes,
-        bpf_xdp_load_bytes, bpf_xdp_store_bytes,
+        bpf_clone_redirect, bpf_csum_diff, bpf_l4_csum_replace, bpf_redirect, bpf_skb_change_type, bpf_skb_load_bytes,
+        bpf_skb_store_bytes, bpf_xdp_load_bytes, bpf_xdp_store_bytes,
     },
     programs::{TcContext, XdpContext},
 };
@@ -34,6 +34,10 @@ pub const TCP: u8 = 6;
 pub const UDP: u8 = 17;
 pub const ICMPV6: u8 = 58;
 
+/// Packet types in linux/if_packet.h.
+pub const PACKET_HOST: u32 = 0;
+pub const PACKET_OTHERHOST: u32 = 3;
+
 /// The maximum number of inline VLAN tags that are skipped.
 const VLAN_TAGS_MAX: usize = 2;
 
@@ -54,6 +58,9 @@ pub trait Frame {
     fn put<T: Copy>(&self, offset: u32, value: &T) -> bool;
     /// Returns the interface on which the packet arrived or is being sent.
     fn ifindex(&self) -> u32;
+    /// Whether an incoming frame is for a VLAN or macvlan above this interface, or for another machine.
+    /// The kernel passes it to that interface or drops it.
+    fn is_for_other_interface(&self) -> bool;
     /// Updates the transport checksum at `offset` by a result of [`difference`]. `check` is the
     /// current checksum, and must not be 0.
     fn fix_checksum(&self, offset: u32, check: u16, difference: i64) -> bool;
@@ -104,6 +111,11 @@ impl Frame for TcContext {
     fn ifindex(&self) -> u32 {
         // SAFETY: the kernel passes a valid context.
         unsafe { (*self.skb.skb).ifindex }
+    }
+
+    #[inline(always)]
+    fn is_for_other_interface(&self) -> bool {
+        packet_type(self) == PACKET_OTHERHOST || has_vlan_id(self)
     }
 
     #[inline(always)]
@@ -177,6 +189,12 @@ impl Frame for XdpContext {
         self.ingress_ifindex() as u32
     }
 
+    /// XDP runs before the kernel has classified the frame.
+    #[inline(always)]
+    fn is_for_other_interface(&self) -> bool {
+        false
+    }
+
     #[inline(always)]
     fn fix_checksum(&self, offset: u32, check: u16, difference: i64) -> bool {
         // RFC 1624: HC' = ~(~HC + difference), with the carries folded in. A result of 0 is written
@@ -227,13 +245,29 @@ pub fn mark(frame: &TcContext) -> u32 {
     unsafe { (*frame.skb.skb).mark }
 }
 
-/// Whether the packet is unicast to this machine and had no VLAN tag that the NIC removed.
+#[inline(always)]
+pub fn packet_type(frame: &TcContext) -> u32 {
+    // SAFETY: the kernel passes a valid context.
+    unsafe { (*frame.skb.skb).pkt_type }
+}
+
+#[inline(always)]
+pub fn set_packet_type(frame: &TcContext, kind: u32) {
+    // SAFETY: the context is valid, and the other argument is an integer.
+    unsafe { bpf_skb_change_type(frame.skb.skb, kind) };
+}
+
+/// Whether an incoming frame had a tag that names a VLAN. A tag with the ID 0 carries only a priority.
+#[inline(always)]
+fn has_vlan_id(frame: &TcContext) -> bool {
+    // SAFETY: the kernel passes a valid context. The read is volatile because the verifier rejects a narrower one.
+    unsafe { (*frame.skb.skb).vlan_present != 0 && (&raw const (*frame.skb.skb).vlan_tci).read_volatile() & 0xfff != 0 }
+}
+
+/// Whether the packet is unicast to this interface, and not to a VLAN above it.
 #[inline(always)]
 pub fn is_untagged_unicast(frame: &TcContext) -> bool {
-    /// `PACKET_HOST` in linux/if_packet.h.
-    const PACKET_HOST: u32 = 0;
-    // SAFETY: the kernel passes a valid context.
-    unsafe { (*frame.skb.skb).pkt_type == PACKET_HOST && (*frame.skb.skb).vlan_present == 0 }
+    packet_type(frame) == PACKET_HOST && !has_vlan_id(frame)
 }
 
 /// Whether an outgoing packet arrived on an interface, which means that this machine did not create

@@ -9,7 +9,7 @@
 use aya_ebpf::{macros::classifier, programs::TcContext};
 use baton_ebpf::{
     layout::{GateGroup, ROLE_CLOSED, ROLE_DRAIN, ROLE_OWNER, gate_epoch, gate_peer, gate_role, tenure_row},
-    steering::is_steering_mark,
+    steering::MARK_FROM_PEER,
 };
 
 use super::{
@@ -21,6 +21,7 @@ use super::{
     policy,
     snapshot::GateSnapshot,
     tcp_close::is_bare_fin_or_rst,
+    transit::is_routed_on,
     vip::{NO_VIP, VipPacket, WHOLE, find},
 };
 
@@ -56,7 +57,7 @@ fn gate(frame: &TcContext, side: Side) -> i32 {
         }
     }
     let parsed = find(frame, control, ingress);
-    if parsed.vip == NO_VIP {
+    if parsed.vip == NO_VIP || (ingress && frame.is_for_other_interface()) {
         return frame.pass();
     }
     // A VIP whose slot has no row belongs to no group. It is blocked, and there is no counter for
@@ -69,6 +70,9 @@ fn gate(frame: &TcContext, side: Side) -> i32 {
     let role = gate.role();
     if !gate.is_open() {
         if !ingress && ends_connection(frame, &parsed) {
+            return frame.pass();
+        }
+        if ingress && role == ROLE_CLOSED && is_routed_on(frame, &parsed.opaque(frame)) {
             return frame.pass();
         }
         let action = block(frame, group, side, &parsed);
@@ -87,7 +91,7 @@ fn gate(frame: &TcContext, side: Side) -> i32 {
         // Only the owner receives ARP requests and neighbor solicitations for the VIP.
         return if owner { frame.pass() } else { block(frame, group, side, &parsed) };
     }
-    if owner && gate_peer(word) == 0 && parsed.tracked == 0 && !is_steering_mark(mark(frame)) {
+    if owner && gate_peer(word) == 0 && parsed.tracked == 0 && mark(frame) != MARK_FROM_PEER {
         record_delivery(&parsed, word, now);
         return frame.pass();
     }
@@ -190,7 +194,7 @@ fn is_icmp(parsed: &VipPacket) -> bool {
     parsed.protocol == ICMP || parsed.protocol == ICMPV6
 }
 
-/// tc ingress of a client-facing interface.
+/// tc ingress of a client-facing interface, and of a node's backplane link.
 #[classifier]
 pub fn gate_ingress(ctx: TcContext) -> i32 {
     gate(&ctx, Side::ClientIngress)

@@ -30,7 +30,7 @@ pub fn steer_local(ctx: TcContext) -> i32 {
         return ctx.pass();
     };
     let parsed = find(&ctx, control, true);
-    if parsed.vip == NO_VIP || parsed.protocol != TCP || parsed.fragment != WHOLE {
+    if parsed.vip == NO_VIP || parsed.neighbour || parsed.fragment != WHOLE {
         return ctx.pass();
     }
     let Some(group) = GATE.get(parsed.slot()) else {
@@ -39,6 +39,11 @@ pub fn steer_local(ctx: TcContext) -> i32 {
     let gate = GateSnapshot::take(group, control);
     let role = gate.role();
     let peer = gate_peer(gate.word);
+    let is_tcp = parsed.protocol == TCP;
+    // A draining node's datagram may be a reply to the new owner, which sends from the VIP.
+    if !is_tcp && (role != ROLE_DRAIN || !gate.has_lease()) {
+        return ctx.pass();
+    }
     let opens = parsed.tracked != 0;
     if opens && role != ROLE_CLOSED && !gate.has_lease() {
         // Another node may own the VIP by now.
@@ -56,11 +61,11 @@ pub fn steer_local(ctx: TcContext) -> i32 {
     {
         return ctx.pass();
     }
-    if socket::lookup(&ctx, &parsed, &flow, !opens) != socket::NONE {
+    if is_tcp && socket::lookup(&ctx, &parsed, &flow, !opens) != socket::NONE {
         return ctx.pass();
     }
     if gate.is_open()
-        && let Some(action) = send(&ctx, control, peer, false, gate.now)
+        && let Some(action) = send(&ctx, control, peer, gate.now)
     {
         group.steered.add(1);
         return action;

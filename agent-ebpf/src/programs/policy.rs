@@ -13,7 +13,7 @@ use baton_ebpf::{
     index::hide_from_verifier,
     layout::{Control, GateGroup, ROLE_DRAIN, ROLE_OWNER, ROLE_RECEIVE, gate_epoch, gate_peer, gate_role, tenure_row},
     steering::{
-        FLOW_AGED, FLOW_FORMER, FLOW_LOCAL, FLOW_PEER, FLOW_REFERRED, FLOW_SOCKET, FLOW_UNKNOWN, MARK_FINAL,
+        FLOW_AGED, FLOW_FORMER, FLOW_LOCAL, FLOW_PEER, FLOW_REFERRED, FLOW_SOCKET, FLOW_UNKNOWN, HOP_LIMIT_FINAL,
         MARK_FROM_PEER,
     },
 };
@@ -26,9 +26,10 @@ use super::{
     },
     frame::{Frame, UDP, is_untagged_unicast, mark},
     gate::{record_delivery, record_tenure},
+    hop_limit,
     maps::TENURES,
     socket,
-    steer::{self, copy, is_link, origin_kind, send},
+    steer::{copy, is_from_peer, is_link, send},
     vip::{FIRST, LATER, VipPacket},
     zeroed::zeroed,
 };
@@ -102,7 +103,7 @@ pub fn ingress(
 ) -> i32 {
     let peer = gate_peer(word);
     let marked = mark(frame);
-    if marked == MARK_FROM_PEER || marked == MARK_FINAL {
+    if marked == MARK_FROM_PEER {
         frame.set_mark(0);
     }
     // SAFETY: the type consists of plain integers.
@@ -111,27 +112,27 @@ pub fn ingress(
     let parsed = &parsed.opaque(frame);
     let packet = Packet { frame, parsed, control, group, flow: &flow, kind, word, now };
     let role = gate_role(word);
-    let mut origin = origin_kind::CLIENT;
+    let mut from_peer = false;
     let verdict = if role == ROLE_OWNER && peer == 0 {
         packet.accept()
     } else if parsed.network != 14 || !is_untagged_unicast(frame) {
         // A packet that has a VLAN tag or is not unicast to this machine is not steered.
         if role == ROLE_OWNER { PASS | ACCEPTED } else { DROP }
     } else {
-        origin = hide_from_verifier(steer::origin(frame, control, peer, marked), opaque_bits(now) & 3);
-        match (origin, role) {
-            (origin_kind::CLIENT, ROLE_OWNER) => packet.on_new_owner(),
+        let is_steered = marked == MARK_FROM_PEER || (is_link(control, frame.ifindex()) && is_from_peer(frame, peer));
+        from_peer = hide_from_verifier(u32::from(is_steered), opaque_bits(now) & 1) != 0;
+        match (from_peer, role) {
+            (false, ROLE_OWNER) => packet.on_new_owner(),
             // The target of a move may still have flows from an earlier move. It accepts no new
             // flows directly from clients.
-            (origin_kind::CLIENT, _) => packet.on_old_owner(),
-            (_, ROLE_DRAIN) => packet.steered_to_old_owner(),
-            (origin_kind::FINAL, _) => PASS,
-            _ => packet.steered_to_new_owner(),
+            (false, _) => packet.on_old_owner(),
+            (true, ROLE_DRAIN) => packet.steered_to_old_owner(),
+            (true, _) => packet.steered_to_new_owner(),
         }
     };
     let decision = Decision {
         verdict: hide_from_verifier(verdict, opaque_bits(now) * 0b100_1001 & VERDICT_MASK),
-        from_client: hide_from_verifier(u32::from(origin == origin_kind::CLIENT), opaque_bits(now) & 1) != 0,
+        from_client: hide_from_verifier(u32::from(!from_peer), opaque_bits(now) & 1) != 0,
         drains: hide_from_verifier(u32::from(role == ROLE_DRAIN), opaque_bits(now) & 1) != 0,
     };
     let packet = Packet { parsed: &parsed.opaque(frame), kind: hide_from_verifier(kind, opaque_bits(now)), ..packet };
@@ -397,7 +398,14 @@ impl Packet<'_> {
         {
             cache_flow(self.frame, self.flow, self.parsed.slot(), flow_owner, self.now);
         }
-        let verdict = verdict & ACTION_MASK;
+        let mut verdict = verdict & ACTION_MASK;
+        // A packet from the peer is sent back only once.
+        if verdict == TO_PEER && !decision.from_client {
+            let is_final = hop_limit::read(self.frame) == HOP_LIMIT_FINAL;
+            if is_final || !hop_limit::write(self.frame, HOP_LIMIT_FINAL) {
+                verdict = PASS;
+            }
+        }
         if verdict == DROP {
             self.group.dropped_ingress.add(1);
             return self.frame.drop();
@@ -411,7 +419,7 @@ impl Packet<'_> {
         }
         if verdict == TO_PEER {
             let back = !decision.from_client;
-            if let Some(action) = send(self.frame, control, peer, back, self.now) {
+            if let Some(action) = send(self.frame, control, peer, self.now) {
                 if back {
                     self.group.bounced.add(1);
                 } else {

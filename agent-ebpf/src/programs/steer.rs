@@ -1,49 +1,24 @@
 //! Steering between the two nodes of a move. The sender addresses a frame to the peer's MAC
 //! address, and the receiver redirects it to the ingress of the VIP's interface.
 //!
-//! A frame that must not be sent back has one bit of its source MAC address flipped
-//! ([`MAC_FINAL`]). On the receiver, the packet mark carries the frame's origin from this program
-//! to the gate.
+//! On the receiver, the packet mark carries the frame's origin from this program to the gate.
 
 use aya_ebpf::{macros::classifier, programs::TcContext};
 use baton_ebpf::{
     layout::{Control, Peer, ROLE_CLOSED, gate_peer, gate_role},
     packet::macs,
-    steering::{MAC_FINAL, MARK_FINAL, MARK_FROM_PEER, Steer, is_steering_mark, vip_interface},
+    steering::{MAC_FLIPPED_BIT, MARK_FROM_PEER, tunnel_mac, vip_interface},
 };
 
 use super::{
-    frame::{Frame, clone_to_egress, is_untagged_unicast, mark, redirect_egress, redirect_ingress, rewrite_macs},
+    frame::{
+        ETHERTYPE_ARP, Frame, PACKET_OTHERHOST, TC_NEXT, clone_to_egress, is_untagged_unicast, mark, redirect_egress,
+        redirect_ingress, rewrite_macs, set_packet_type,
+    },
     maps::{CONTROL, GATE, PEER, STEER},
-    vip::{NO_VIP, find},
+    path_probe,
+    vip::{NO_VIP, VipPacket, find},
 };
-
-/// Where a packet came from. These are integers so that their value can be hidden from the
-/// verifier.
-pub mod origin_kind {
-    /// From a client.
-    pub const CLIENT: u32 = 0;
-    /// From the peer, over the backplane.
-    pub const PEER: u32 = 1;
-    /// From the peer, and must not be sent back.
-    pub const FINAL: u32 = 2;
-}
-
-/// Returns the origin of a packet on a client-facing interface. If the interface is also a
-/// backplane link, the source MAC address decides.
-#[inline(always)]
-pub fn origin(frame: &TcContext, control: &Control, peer: u8, mark: u32) -> u32 {
-    if mark == MARK_FROM_PEER {
-        return origin_kind::PEER;
-    }
-    if mark == MARK_FINAL {
-        return origin_kind::FINAL;
-    }
-    if !is_link(control, frame.ifindex()) {
-        return origin_kind::CLIENT;
-    }
-    sender(frame, peer)
-}
 
 /// Whether an interface is a backplane link.
 #[inline(always)]
@@ -56,27 +31,24 @@ pub fn is_link(control: &Control, ifindex: u32) -> bool {
     found
 }
 
-/// Returns the origin according to the source MAC address. Any sender other than the peer counts as
-/// a client.
+/// Whether the frame's source MAC address is the peer's.
 #[inline(always)]
-fn sender(frame: &TcContext, peer: u8) -> u32 {
+pub fn is_from_peer(frame: &TcContext, peer: u8) -> bool {
     let (Some(head), Some(row)) = (frame.linear::<12>(), PEER.get(u32::from(peer))) else {
-        return origin_kind::CLIENT;
+        return false;
     };
     let [_, source] = macs(head);
-    let mut origin = origin_kind::CLIENT;
     for link in &row.links {
         let known = link.mac.load();
-        if known == 0 {
-            continue;
-        }
-        if source == known {
-            origin = origin_kind::PEER;
-        } else if source == known ^ MAC_FINAL {
-            origin = origin_kind::FINAL;
+        // Across a router, heartbeats come from the same MAC address as the clients' packets.
+        if known != 0
+            && (source ^ known) & !MAC_FLIPPED_BIT == 0
+            && (link.needs_proof.load() == 0 || link.proven_mac.load() == known)
+        {
+            return true;
         }
     }
-    origin
+    source == tunnel_mac(peer)
 }
 
 /// Whether the peer's host was seen within about the time that a lease takes to expire
@@ -93,7 +65,7 @@ fn is_alive(control: &Control, peer: &Peer, now: u64) -> bool {
 /// Addresses the frame to the peer, and returns the interface to send it through. Returns 0 if
 /// there is no path or the peer's host is unreachable.
 #[inline(always)]
-fn address_to_peer(frame: &TcContext, control: &Control, peer: u8, back: bool, now: u64) -> u32 {
+fn address_to_peer(frame: &TcContext, control: &Control, peer: u8, now: u64) -> u32 {
     let Some(row) = PEER.get(u32::from(peer)) else {
         return 0;
     };
@@ -103,18 +75,16 @@ fn address_to_peer(frame: &TcContext, control: &Control, peer: u8, back: bool, n
     if ifindex == 0 || !is_alive(control, row, now) {
         return 0;
     }
-    let ours = if back { ours ^ MAC_FINAL } else { ours };
     if !rewrite_macs(frame, |_| [theirs, ours]) {
         return 0;
     }
     ifindex as u32
 }
 
-/// Sends the packet to the peer, marked as final if `back` is set. Returns `None` and leaves the
-/// packet unchanged if there is no path.
+/// Sends the packet to the peer. Returns `None` and leaves the packet unchanged if there is no path.
 #[inline(always)]
-pub fn send(frame: &TcContext, control: &Control, peer: u8, back: bool, now: u64) -> Option<i32> {
-    match address_to_peer(frame, control, peer, back, now) {
+pub fn send(frame: &TcContext, control: &Control, peer: u8, now: u64) -> Option<i32> {
+    match address_to_peer(frame, control, peer, now) {
         0 => None,
         ifindex => Some(redirect_egress(ifindex)),
     }
@@ -127,7 +97,7 @@ pub fn copy(frame: &TcContext, control: &Control, peer: u8, now: u64) -> bool {
     let Some(before) = frame.linear::<12>().map(macs) else {
         return false;
     };
-    let ifindex = address_to_peer(frame, control, peer, false, now);
+    let ifindex = address_to_peer(frame, control, peer, now);
     if ifindex == 0 {
         return false;
     }
@@ -135,9 +105,21 @@ pub fn copy(frame: &TcContext, control: &Control, peer: u8, now: u64) -> bool {
     rewrite_macs(frame, |_| before) && sent
 }
 
+/// Returns the index and the MAC address of a VIP's interface, or zeros if it has none on this machine.
 #[inline(always)]
-fn is_client_facing(steer: &Steer, ifindex: u32) -> bool {
-    steer.interfaces.iter().any(|interface| interface.load().is_some_and(|[known, _]| known == u64::from(ifindex)))
+pub fn interface_of(parsed: &VipPacket) -> [u64; 2] {
+    if let Some(steer) = STEER.get(0)
+        && let Some(interface) = steer.interfaces.get(vip_interface(parsed.vip) as usize)
+        && let Some(interface) = interface.load()
+    {
+        return interface;
+    }
+    [0, 0]
+}
+
+#[inline(always)]
+fn is_arp_request(frame: &TcContext) -> bool {
+    frame.get::<[u8; 2]>(12) == Some(ETHERTYPE_ARP) && frame.get::<[u8; 2]>(14 + 6) == Some([0, 1])
 }
 
 #[inline(always)]
@@ -148,45 +130,48 @@ fn ingress(frame: &TcContext) -> i32 {
     let parsed = find(frame, control, true);
     // If an interface is both client-facing and a backplane link, this program sees the packets
     // that it redirected a second time.
-    if parsed.vip == NO_VIP || is_steering_mark(mark(frame)) {
+    if parsed.vip == NO_VIP || mark(frame) == MARK_FROM_PEER || frame.is_for_other_interface() {
         return frame.pass();
     }
-    // Tagged frames belong to VLAN interfaces on top of this one, and frames for other hosts are
-    // not ours.
-    if parsed.neighbour || parsed.network != 14 || !is_untagged_unicast(frame) {
+    let parsed = parsed.opaque(frame);
+    let [ifindex, mac] = interface_of(&parsed);
+    let is_vip_interface = ifindex == u64::from(frame.ifindex());
+    if parsed.neighbour {
+        // Linux answers ARP on every card that hears the request, which would draw the clients onto the
+        // backplane. A macvlan above this card must still get the frame, so it is not dropped.
+        if ifindex != 0 && !is_vip_interface && is_arp_request(frame) {
+            set_packet_type(frame, PACKET_OTHERHOST);
+        }
         return frame.pass();
     }
-    let (Some(group), Some(steer)) = (GATE.get(parsed.slot()), STEER.get(0)) else {
+    if parsed.network != 14 || !is_untagged_unicast(frame) {
+        return frame.pass();
+    }
+    let action = path_probe::receive(frame, control, &parsed);
+    // On the VIP's own interface, the gate determines the origin from the source MAC address.
+    if action != TC_NEXT || is_vip_interface {
+        return action;
+    }
+    let Some(group) = GATE.get(parsed.slot()) else {
         return frame.drop();
     };
-    let (mut ifindex, mut mac) = (0, 0);
-    if let Some(interface) = steer.interfaces.get(vip_interface(parsed.vip) as usize)
-        && let Some(interface) = interface.load()
-    {
-        [ifindex, mac] = interface;
-    }
-    if ifindex == u64::from(frame.ifindex()) {
-        // The gate is on this same interface, and determines the origin from the source MAC
-        // address.
-        return frame.pass();
-    }
     let word = group.word.load();
     let peer = gate_peer(word);
-    let origin = if gate_role(word) == ROLE_CLOSED || peer == 0 { origin_kind::CLIENT } else { sender(frame, peer) };
-    if origin == origin_kind::CLIENT && is_client_facing(steer, frame.ifindex()) {
-        // A client on this network addresses a VIP of another one. The gate here has decided.
+    let is_steered = gate_role(word) != ROLE_CLOSED && peer != 0 && is_from_peer(frame, peer);
+    if !is_steered && is_link(control, frame.ifindex()) {
+        // A link has the gate, which decides on a client's packet. The tunnel has no clients.
         return frame.pass();
     }
-    if origin == origin_kind::CLIENT || ifindex == 0 || mac == 0 || !rewrite_macs(frame, |[_, from]| [mac, from]) {
+    if !is_steered || ifindex == 0 || mac == 0 || !rewrite_macs(frame, |[_, from]| [mac, from]) {
         group.dropped_backplane.add(1);
         return frame.drop();
     }
-    frame.set_mark(if origin == origin_kind::FINAL { MARK_FINAL } else { MARK_FROM_PEER });
+    frame.set_mark(MARK_FROM_PEER);
     redirect_ingress(ifindex as u32)
 }
 
-/// tc ingress of a backplane link. Redirects packets that the peer of a move has steered here to
-/// the VIP's interface.
+/// tc ingress of a node's backplane links and of its tunnel, before the gate. Redirects packets that
+/// the peer of a move has steered here to the VIP's interface.
 #[classifier]
 pub fn steer_ingress(ctx: TcContext) -> i32 {
     ingress(&ctx)

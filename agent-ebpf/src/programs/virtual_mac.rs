@@ -8,27 +8,19 @@
 //! draining node sends from its own address. These programs run next to the gate, which decides
 //! what passes, and only on the interfaces of groups that have a virtual MAC address.
 
-use aya_ebpf::{
-    bindings::__sk_buff,
-    helpers::generated::{bpf_l4_csum_replace, bpf_skb_change_type},
-    macros::classifier,
-    programs::TcContext,
-};
+use aya_ebpf::{helpers::generated::bpf_l4_csum_replace, macros::classifier, programs::TcContext};
 use baton_ebpf::{
     layout::{ROLE_DRAIN, ROLE_OWNER, gate_role},
     steering::{mac_bytes, mac_number},
 };
 
 use super::{
-    frame::{ETHERTYPE_ARP, Frame, ICMPV6, difference},
+    frame::{ETHERTYPE_ARP, Frame, ICMPV6, PACKET_HOST, PACKET_OTHERHOST, difference, packet_type, set_packet_type},
     maps::{CONTROL, GATE, MACS},
     snapshot::GateSnapshot,
     vip::{NO_VIP, VipPacket, find},
 };
 
-/// `PACKET_HOST` and `PACKET_OTHERHOST` in linux/if_packet.h.
-const PACKET_HOST: u32 = 0;
-const PACKET_OTHERHOST: u32 = 3;
 /// The offsets of the source MAC address in a frame, and of the sender MAC address in an untagged
 /// ARP packet.
 const SENDER: u32 = 6;
@@ -92,9 +84,7 @@ fn rewrite_payload(frame: &TcContext, parsed: &VipPacket, mac: [u8; 6]) {
 
 #[inline(always)]
 fn ingress(frame: &TcContext) {
-    let skb: *mut __sk_buff = frame.skb.skb;
-    // SAFETY: the kernel passes a valid context.
-    if unsafe { (*skb).pkt_type } != PACKET_OTHERHOST {
+    if packet_type(frame) != PACKET_OTHERHOST {
         return;
     }
     let Some(mac) = frame.get::<[u8; 6]>(0) else {
@@ -112,8 +102,7 @@ fn ingress(frame: &TcContext) {
     // delivered a frame to both nodes, the target would steer a duplicate.
     let role = gate.role();
     if (role == ROLE_OWNER || role == ROLE_DRAIN) && gate.has_lease() {
-        // SAFETY: the context is valid, and the other argument is an integer.
-        unsafe { bpf_skb_change_type(skb, PACKET_HOST) };
+        set_packet_type(frame, PACKET_HOST);
     }
 }
 

@@ -106,6 +106,7 @@ pub fn voter(id: u8, role: Role) -> VoterStatus {
         disk_hangs: false,
         suspected: false,
         connect_error: None,
+        forwarding: None,
         links: ["eth1", "eth2"]
             .map(|device| LinkStatus { up: true, device: device.into(), ..LinkStatus::default() })
             .to_vec(),

@@ -244,7 +244,6 @@ pub fn parse_request(line: &[u8]) -> serde_json::Result<(Request, Option<Command
 /// A response from the agent.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "response", rename_all = "snake_case")]
-#[expect(clippy::large_enum_variant, reason = "responses are handled one at a time, and most of them are events")]
 pub enum Response {
     Status {
         status: Box<StatusReport>,

@@ -193,6 +193,11 @@ impl HeartbeatLoop {
             self.shared.smallest_lead.store(smallest.update(now, raw), Relaxed);
             self.shared.observed_window.store(smallest.window, Release);
             self.shared.last_tick.store(now, Release);
+            if let Ok(mut replacement) = self.shared.new_sockets.try_lock()
+                && let Some(sockets) = replacement.take()
+            {
+                self.config.sockets = sockets;
+            }
             if !self.shared.paused.load(Acquire) {
                 self.renew_alone(now);
                 self.send_heartbeats(now);
@@ -231,6 +236,7 @@ impl HeartbeatLoop {
             incarnation: Some(self.config.incarnation),
             flags: if holds_lease { wire::FLAG_LEASE } else { 0 }
                 | if self.config.is_node { wire::FLAG_NODE } else { 0 }
+                | if self.config.is_node && self.tables.in_kernel() { wire::FLAG_PROBES } else { 0 }
                 | self
                     .shared
                     .lease_limit()

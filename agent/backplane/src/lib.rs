@@ -1,9 +1,11 @@
-//! Communication between voters on their dedicated network: heartbeats and the authenticated RPC
-//! channel.
+//! Communication between voters on their dedicated network: heartbeats, the authenticated RPC
+//! channel, and the tunnel for forwarded packets.
 
 pub mod channel;
 pub mod heartbeat;
 pub mod responder;
+pub mod signature;
+pub mod tunnel;
 
 #[cfg(test)]
 mod tests {

@@ -141,7 +141,7 @@ fn assert_lease_is_renewed_until_floor_rises(hook: LinkHook, chain: Chain, mecha
     let two = pair.attach(&pair.two, 1, hook, chain);
     assert_eq!(
         one.hooks().iter().filter(|hook| hook.mechanism == mechanism).count(),
-        if hook == LinkHook::Xdp { 1 } else { 5 }
+        if hook == LinkHook::Xdp { 1 } else { 4 }
     );
     assert!(one.hooks().iter().all(|hook| hook.fallback.is_none()));
     let socket = pair.one.socket();
@@ -257,7 +257,7 @@ fn new_incarnation_adopts_pins_without_lease_or_roles() {
         assert_eq!(one.tables().link_view(VoterId(2), 0), inspector.link(VoterId(2), 0));
         let hooks = one.hooks().to_vec();
         let first: Vec<_> = pair.one.namespace.run(move || hooks.iter().map(Hook::is_first).collect());
-        assert_eq!(first, [Some(true); 5]);
+        assert_eq!(first, [Some(true); 4]);
         // The new incarnation obtains a lease with its own heartbeats, and the peer learns of it.
         send_heartbeats_until(&one.tables(), &socket, 2, 0, "a lease for the new incarnation", || {
             one.tables().lease_end() > 0

@@ -66,11 +66,12 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(600);
 pub(super) fn run(
     args: &Args,
     file: Option<&Path>,
+    agent: crate::Agent,
     connect: impl FnOnce() -> Result<Client, CliError>,
 ) -> Result<Exit, CliError> {
     let file = file.unwrap_or(Path::new(config::CONFIG_FILE));
     match &args.action {
-        Action::Init(args) => init::run(args, file),
+        Action::Init(args) => init::run(args, file, agent),
         Action::Join(args) => join::run(args, file),
         Action::Stop(change) => set_stopped(true, change, connect()?),
         Action::Start(change) => set_stopped(false, change, connect()?),

@@ -96,6 +96,10 @@ fn connectivity_findings(config: &Config) -> Vec<Finding> {
             found.extend(refused.map(|finding| {
                 bad("heartbeats".to_owned(), finding.cause.clone(), "allow outgoing heartbeats in the firewall")
             }));
+            for finding in status.findings.iter().filter(|finding| finding.is(&catalog::NO_FORWARDING)) {
+                let problem = bad("connection forwarding".to_owned(), finding.cause.clone(), "see `baton status`");
+                found.push(Finding { verdict: Verdict::Doubtful, ..problem });
+            }
             found
         }
         Err(error) => vec![bad(

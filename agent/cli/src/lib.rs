@@ -68,6 +68,8 @@ pub struct Agent {
     /// Whether the agent that runs this check has the same shared configuration, so that a reload
     /// changes no group.
     pub is_unchanged: fn(&Config) -> bool,
+    /// Asks the client network whether other machines have this node's VIPs.
+    pub test_vips: fn(&Config) -> std::io::Result<baton_rollout::protocol::VipTest>,
 }
 
 /// How thoroughly [`Agent::preflight`] checks.
@@ -292,10 +294,10 @@ fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, CliError> {
         Command::Move(args) => move_group::run(args, file, client()?),
         Command::Ban(args) => ban::run(args, client()?),
         Command::Unban(args) => ban::unban(args, client()?),
-        Command::Cluster(args) => cluster::run(args, cli.config.as_deref(), client),
+        Command::Cluster(args) => cluster::run(args, cli.config.as_deref(), agent, client),
         Command::Standby(args) => standby::run(args, client()?),
         Command::Online(args) => online::run(args, client()?),
-        Command::Member(args) => member::run(args, cli.config.as_deref(), client()?),
+        Command::Member(args) => member::run(args, cli.config.as_deref(), client),
         Command::Group(args) => group::run(args, client()?),
         Command::Fence(args) => fence::run(args, cli.config.as_deref(), client),
         Command::Resource(args) => resource::run(args, client),

@@ -1,6 +1,7 @@
 //! `baton member`: lists and changes the voting members of a running cluster.
 
 mod machines;
+mod renumber;
 
 use std::{
     io::{self, Write as _},
@@ -63,6 +64,15 @@ enum Action {
         #[arg(long)]
         keep_config: bool,
     },
+    /// Change the backplane addresses of a member
+    ///
+    /// Assign the new addresses to its machine first, and run this command there. The old ones may be
+    /// gone already. If `baton status` reports the change, you can run the command on any node.
+    Renumber {
+        /// Name of the member, and its address on each link: lb2=10.0.0.7,192.0.2.12
+        #[arg(value_name = "MEMBER=ADDRESS")]
+        member: baton_joining::draft::Machine,
+    },
     /// Replace a member's machine
     ///
     /// With one name, retires the member's machine for good and prints a join token for a
@@ -82,7 +92,16 @@ enum Action {
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs a subcommand, and waits until the change has taken effect.
-pub(super) fn run(args: &Args, file: Option<&std::path::Path>, mut client: Client) -> Result<Exit, CliError> {
+pub(super) fn run(
+    args: &Args,
+    file: Option<&std::path::Path>,
+    connect: impl Fn() -> Result<Client, CliError>,
+) -> Result<Exit, CliError> {
+    // An agent without any of its addresses cannot start, so this command must work without one.
+    if let Action::Renumber { member } = &args.action {
+        return renumber::run(member, file.unwrap_or(baton_config::CONFIG_FILE.as_ref()), connect);
+    }
+    let mut client = connect()?;
     // An older agent has no session, and no admin key either.
     if !matches!(args.action, Action::List)
         && let Ok(session) = Session::open(client.reconnect()?)
@@ -90,6 +109,7 @@ pub(super) fn run(args: &Args, file: Option<&std::path::Path>, mut client: Clien
         session.check_admin()?;
     }
     match &args.action {
+        Action::Renumber { .. } => {}
         Action::List => write!(io::stdout().lock(), "{}", table::voter_list(&client.status()?))?,
         Action::Add { voter, arbiter, invite } if voter.contains('=') => {
             let (machine, role) =

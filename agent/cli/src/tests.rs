@@ -75,7 +75,12 @@ fn run(line: &str, status: Value, configuration: &str) -> Outcome {
     });
     let globals = ["baton", "--socket", socket.to_str().unwrap(), "--config", file.to_str().unwrap()];
     let cli = Cli::try_parse_from(globals.into_iter().chain(line.split(' '))).unwrap();
-    let agent = Agent { run: |_, _, _| Ok(()), preflight: |_, _| Vec::new(), is_unchanged: |_| true };
+    let agent = Agent {
+        run: |_, _, _| Ok(()),
+        preflight: |_, _| Vec::new(),
+        is_unchanged: |_| true,
+        test_vips: |_| Ok(Default::default()),
+    };
     let (exit, error) = match dispatch(&cli, agent) {
         Ok(exit) => (exit, String::new()),
         Err(failure) => (failure.report(), failure.to_string()),

@@ -6,7 +6,7 @@
 //!
 //! | Question | Module |
 //! | --- | --- |
-//! | Who answers on the client network? | [`prober`] |
+//! | Who answers on the client network? | [`prober`], within its [`budget`] |
 //! | Does an interface pass packets? | `situation`, `links` |
 //! | Which interfaces count for a group? | `interfaces` |
 //! | Do the VIPs answer another member? | `probes` |
@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{Epoch, GroupId};
 
 mod assessor;
+pub mod budget;
 mod delivery;
 pub(crate) mod departure;
 mod group;

@@ -12,7 +12,6 @@ mod host;
 mod kernel_options;
 mod latency;
 mod network;
-mod path_mtu;
 mod redundancy;
 
 use std::time::Duration;

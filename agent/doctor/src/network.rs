@@ -7,7 +7,7 @@ use baton_host::causes::causes;
 use baton_kernel::interfaces::Interfaces;
 use baton_kernel::{Interface, probe};
 use baton_netlink::{
-    RequestSocket,
+    RequestSocket, address,
     link::{self, Link},
     offload, sysctl,
 };
@@ -26,16 +26,7 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
     let backplane: Vec<Link> =
         interfaces.present_links().filter_map(|d| check_link(d, "backplane", &mut found)).collect();
     found.extend(check_mtu(&client_links, &backplane));
-    let client_mtu = client_links.iter().map(|link| link.mtu).max();
-    for (number, interface) in interfaces.links.iter().enumerate() {
-        let own = backplane.iter().find(|link| link.index == interface.ifindex).map_or(0, |link| link.mtu);
-        found.extend(
-            client_mtu
-                .filter(|mtu| link::fits_client_packets(own, *mtu))
-                .into_iter()
-                .flat_map(|mtu| super::path_mtu::findings(config, number, &interface.name, mtu.min(own))),
-        );
-    }
+    found.extend(check_leases(config));
     for interface in &interfaces.client_interfaces {
         found.push(check_xdp(interface));
         found.extend(check_lro(interface));
@@ -47,16 +38,6 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
     found.extend(
         interfaces.missing_links(config).into_iter().map(|cause| Finding::doubtful("backplane links", cause, remedy)),
     );
-    if !client_links.is_empty() {
-        // A member without client-facing interfaces never steers packets.
-        for interface in interfaces.present_links().filter(|link| !interfaces.client_interfaces.contains(link)) {
-            found.extend(check_sysctls(
-                &sysctl::BACKPLANE,
-                interface,
-                "set it with sysctl, and make it persistent in /etc/sysctl.d",
-            ));
-        }
-    }
     found
 }
 
@@ -78,7 +59,20 @@ fn check_link(interface: &Interface, role: &str, found: &mut Vec<Finding>) -> Op
     }
 }
 
-/// Full-size client packets must fit through the backplane, or a switchover breaks connections.
+fn check_leases(config: &Config) -> Vec<Finding> {
+    let leased = RequestSocket::open().and_then(|mut socket| address::leased(&mut socket)).unwrap_or_default();
+    let own = config.me().into_iter().flat_map(|me| me.current_addresses());
+    let describe = |ip| {
+        Finding::doubtful(
+            format!("backplane address {ip}"),
+            "it is leased (by DHCP or a router advertisement), and the link is interrupted if it changes or expires",
+            "use a static address, or reserve this one in the DHCP server",
+        )
+    };
+    own.filter(|ip| leased.contains(ip)).map(describe).collect()
+}
+
+/// Full-size client packets must fit through a link, or a switchover needs the slower tunnel.
 fn check_mtu(client_links: &[Link], backplane: &[Link]) -> Vec<Finding> {
     let Some(client_link) = client_links.iter().max_by_key(|l| l.mtu) else { return Vec::new() };
     let narrow = backplane.iter().filter(|link| !link::fits_client_packets(link.mtu, client_link.mtu));
@@ -87,8 +81,8 @@ fn check_mtu(client_links: &[Link], backplane: &[Link]) -> Vec<Finding> {
             Finding::doubtful(
                 format!("MTU of backplane {}", link.name),
                 format!(
-                    "{} is smaller than the MTU of interface {} ({}), so switchovers cannot forward \
-                     connections over this link",
+                    "{} is smaller than the MTU of interface {} ({}), so this link carries forwarded \
+                     connections only through the slower tunnel",
                     link.mtu, client_link.name, client_link.mtu
                 ),
                 format!(

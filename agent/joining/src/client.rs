@@ -11,7 +11,8 @@ use thiserror::Error;
 
 use super::{
     channel::{ChannelError, SecureStream},
-    message::{Done, Hello, RESPONSE_BYTES_MAX, Refusal, Response, Welcome, decode},
+    message::{Hello, RESPONSE_BYTES_MAX, Refusal, Request, Response, Welcome, decode},
+    ports::{self, Ends, PortTest},
     token::Token,
 };
 
@@ -74,9 +75,28 @@ impl JoinClient {
                 }
                 Response::Welcome(welcome) => return Ok((Self { stream }, welcome)),
                 Response::Refused(refusal) => return Err(refusal.into()),
-                Response::Bye => return Err(ChannelError::Malformed("an unexpected final message".into()).into()),
+                _ => return Err(unexpected()),
             }
         }
+    }
+
+    /// Tests the cluster's ports together with the first member. Returns what is blocked on each link that
+    /// both could test.
+    pub fn test_ports(&mut self, links: impl IntoIterator<Item = Ends>) -> Result<Vec<Vec<String>>, JoinError> {
+        let mut test = PortTest::open(links);
+        self.stream.send(&Request::TestPorts { links: test.links() })?;
+        let Response::PortsOpen { links } = receive_response(&mut self.stream)? else { return Err(unexpected()) };
+        test.restrict_to(&links);
+        let own = test.run();
+        self.stream.send(&Request::PortsTested { outcomes: own.clone() })?;
+        let Response::PortsTested { outcomes } = receive_response(&mut self.stream)? else { return Err(unexpected()) };
+        Ok(test
+            .links()
+            .into_iter()
+            .zip(own)
+            .zip(outcomes)
+            .map(|((ends, own), other)| ports::blocked(ends, own, other))
+            .collect())
     }
 
     /// Confirms that all files are installed.
@@ -85,12 +105,16 @@ impl JoinClient {
     /// Fails if the first member does not acknowledge it. Running the command again repeats the
     /// confirmation.
     pub fn confirm(mut self) -> Result<(), JoinError> {
-        self.stream.send(&Done {})?;
+        self.stream.send(&Request::Done {})?;
         match receive_response(&mut self.stream)? {
             Response::Bye => Ok(()),
-            _ => Err(ChannelError::Malformed("an unexpected reply to the final message".into()).into()),
+            _ => Err(unexpected()),
         }
     }
+}
+
+fn unexpected() -> JoinError {
+    ChannelError::Malformed("an unexpected message".into()).into()
 }
 
 fn receive_response(stream: &mut SecureStream) -> Result<Response, ChannelError> {

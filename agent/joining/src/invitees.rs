@@ -140,7 +140,13 @@ impl Invitees {
             [device] => Some(vec![device.name.clone()]),
             _ => None,
         };
-        let near: Vec<&Interface> = hello.interfaces.iter().filter(near).collect();
+        let mut near: Vec<&Interface> = hello.interfaces.iter().filter(near).collect();
+        // Of several cards in one subnet, the operator has named one by its address.
+        let named =
+            near.iter().find_map(|d| Some((*d, *d.addresses.iter().find(|a| invitee.backplane.contains(&a.0))?)));
+        if let Some((card, subnet)) = named {
+            near.retain(|d| *d == card || !d.addresses.iter().any(|a| same_network(a.0, subnet)));
+        }
         let found = if near.is_empty() { only(hello.interfaces.iter().filter(other).collect()) } else { only(near) };
         found.ok_or(Refusal::WhichFront { name, devices })
     }

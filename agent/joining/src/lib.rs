@@ -21,6 +21,7 @@ mod limit;
 pub mod links;
 pub mod machine;
 pub mod message;
+pub mod ports;
 pub mod server;
 pub mod token;
 pub mod writer;

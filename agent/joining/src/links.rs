@@ -12,7 +12,11 @@ pub fn address_near(member: &Invitee, neighbor: IpAddr, vips: &[IpAddr]) -> Opti
     let unused =
         member.devices.iter().filter(|device| device.addresses.iter().all(|(own, _)| !member.backplane.contains(own)));
     let mut addresses = unused.flat_map(|device| &device.addresses);
-    addresses.find(|own| same_network(neighbor, **own) && !vips.contains(&own.0)).map(|(address, _)| *address)
+    // The kernel sends through only one of two cards in the same subnet.
+    let has_link = |own: (IpAddr, u8)| member.backplane.iter().any(|link| same_network(*link, own));
+    addresses
+        .find(|own| same_network(neighbor, **own) && !vips.contains(&own.0) && !has_link(**own))
+        .map(|(address, _)| *address)
 }
 
 /// Returns the addresses on a node's client-facing interfaces that could become a link.
@@ -72,6 +76,7 @@ mod tests {
     fn a_network_that_is_not_shared_or_is_already_a_link_is_not_added() {
         assert!(links([10, 0, 0], [&["192.0.2.1"], &["198.51.100.2"], &[]]).is_empty());
         assert!(links([10, 0, 0], [&["192.0.2.1"], &["192.0.2.1"], &[]]).is_empty());
+        assert!(links([192, 0, 2], [&["192.0.2.5"], &["192.0.2.6"], &[]]).is_empty());
         assert!(links([192, 0, 2], [&["192.0.2.1", "192.0.2.5"], &["192.0.2.2", "192.0.2.6"], &[]]).is_empty());
     }
 }

@@ -6,6 +6,8 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use thiserror::Error;
 
+use crate::ports::{Ends, Outcome};
+
 /// The protocol version, which increases with every incompatible change.
 pub const PROTOCOL: u16 = 1;
 /// The maximum size of a [`Hello`], enough for several thousand interfaces.
@@ -38,9 +40,17 @@ pub struct Hello {
     pub interfaces: Vec<Interface>,
 }
 
-/// The second and last message from a joining machine, which confirms that its files are written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Done {}
+/// A message from a joining machine after the [`Welcome`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged, deny_unknown_fields)]
+pub enum Request {
+    /// The machine has opened its ports on these links. The response is [`Response::PortsOpen`].
+    TestPorts { links: Vec<Ends> },
+    /// The machine has finished its side of the test. The response is [`Response::PortsTested`].
+    PortsTested { outcomes: Vec<Outcome> },
+    /// The machine's files are written.
+    Done {},
+}
 
 /// A message from the first member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +64,13 @@ pub enum Response {
     },
     Welcome(Welcome),
     Refused(Refusal),
-    /// Acknowledges [`Done`]: the machine now counts as joined.
+    PortsOpen {
+        links: Vec<Ends>,
+    },
+    PortsTested {
+        outcomes: Vec<Outcome>,
+    },
+    /// Acknowledges [`Request::Done`]: the machine now counts as joined.
     Bye,
 }
 
@@ -70,6 +86,9 @@ pub struct Welcome {
     pub admin_key: Option<String>,
     /// The first member's configuration.
     pub configuration: String,
+    /// Whether the first member knows [`Request::TestPorts`].
+    #[serde(default)]
+    pub tests_ports: bool,
 }
 
 impl std::fmt::Debug for Welcome {
@@ -206,6 +225,7 @@ mod tests {
     #[test]
     fn debug_output_omits_the_key() {
         let welcome = Welcome {
+            tests_ports: true,
             name: "lb2".into(),
             key: "secret".into(),
             admin_key: Some("secret".into()),

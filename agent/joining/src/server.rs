@@ -20,7 +20,8 @@ use super::{
     channel::{ChannelError, IO_TIMEOUT, SecureStream},
     invitees::Invitees,
     limit::HandshakeLimiter,
-    message::{Done, HELLO_BYTES_MAX, Response, Welcome, decode, decode_hello},
+    message::{HELLO_BYTES_MAX, Request, Response, Welcome, decode, decode_hello},
+    ports::{self, Ends, PortTest},
 };
 use baton_cluster::ids::Role;
 use baton_host::causes::causes;
@@ -45,6 +46,8 @@ pub enum JoinEvent {
     Joined(String, IpAddr),
     /// A token holder was refused, or its connection broke.
     Failed(IpAddr, String),
+    /// A port that the cluster needs is blocked.
+    Blocked(String),
     /// A handshake failed. The number is the total of failed handshakes.
     Unauthenticated(IpAddr, u64),
 }
@@ -64,6 +67,8 @@ pub struct JoinServer {
     offer: Mutex<Option<Offer>>,
     offered: Condvar,
     limit: Mutex<HandshakeLimiter>,
+    /// Only one test of the ports can listen on them at a time.
+    ports: Mutex<()>,
     connections: AtomicUsize,
     deadline: Instant,
     events: Sender<JoinEvent>,
@@ -91,6 +96,7 @@ impl JoinServer {
             offer: Mutex::default(),
             offered: Condvar::new(),
             limit: Mutex::default(),
+            ports: Mutex::default(),
             connections: AtomicUsize::new(0),
             deadline,
             events,
@@ -202,8 +208,20 @@ impl JoinServer {
         let Offer { key, admin_key, configuration } = self.wait_for_offer(stream)?;
         let is_node = self.invitees().all().iter().any(|invitee| invitee.name == name && invitee.role == Role::Node);
         let admin_key = if is_node { admin_key } else { None };
-        stream.send(&Response::Welcome(Welcome { name: name.clone(), key, admin_key, configuration }))?;
-        let Done {} = decode(&stream.receive(HELLO_BYTES_MAX, WRITE_TIMEOUT)?).map_err(ChannelError::Malformed)?;
+        stream.send(&Response::Welcome(Welcome {
+            name: name.clone(),
+            key,
+            admin_key,
+            configuration,
+            tests_ports: true,
+        }))?;
+        loop {
+            match receive_request(stream, WRITE_TIMEOUT)? {
+                Request::TestPorts { links } => self.test_ports(stream, &links)?,
+                Request::PortsTested { .. } => return Err(ChannelError::Malformed("an unexpected message".into())),
+                Request::Done {} => break,
+            }
+        }
         stream.send(&Response::Bye)?;
         // Hold the lock while sending, so that a caller who sees that all have joined also finds
         // the event.
@@ -211,6 +229,21 @@ impl JoinServer {
         invitees.mark_joined(&name);
         self.send_event(JoinEvent::Joined(name, from));
         Ok(())
+    }
+
+    fn test_ports(&self, stream: &mut SecureStream, theirs: &[Ends]) -> Result<(), ChannelError> {
+        let _ports = lock(&self.ports);
+        let test = PortTest::open(theirs.iter().map(|ends| ends.reversed()));
+        stream.send(&Response::PortsOpen { links: test.links() })?;
+        let own = test.run();
+        // The ports must stay open until the other side has finished too.
+        let Request::PortsTested { outcomes } = receive_request(stream, IO_TIMEOUT)? else {
+            return Err(ChannelError::Malformed("an unexpected message".into()));
+        };
+        for ((ends, own), other) in test.links().into_iter().zip(&own).zip(outcomes) {
+            ports::blocked(ends, *own, other).into_iter().for_each(|text| self.send_event(JoinEvent::Blocked(text)));
+        }
+        stream.send(&Response::PortsTested { outcomes: own })
     }
 
     /// Waits for the offer. The periodic keepalive also detects a broken connection.
@@ -229,6 +262,10 @@ impl JoinServer {
             stream.send(&Response::Wait { missing })?;
         }
     }
+}
+
+fn receive_request(stream: &mut SecureStream, timeout: Duration) -> Result<Request, ChannelError> {
+    decode(&stream.receive(HELLO_BYTES_MAX, timeout)?).map_err(ChannelError::Malformed)
 }
 
 /// Listens on each address that this machine has, and returns the other addresses with their

@@ -8,9 +8,12 @@ use tracing::{info, warn};
 
 use crate::{GroupMac, Interface};
 use baton_config::Config;
+use baton_host::address_book;
 use baton_netlink::{
-    NetlinkError, RequestSocket, address, fdb,
-    link::{self, Link, Mac},
+    NetlinkError, RequestSocket,
+    address::{self, AssignedAddress, share_network},
+    fdb,
+    link::{self, Kind, Link, Mac},
     sysctl,
 };
 
@@ -43,8 +46,9 @@ impl Interfaces {
         let mut socket = RequestSocket::open()?;
         let all: Vec<Interface> = link::list(&mut socket)?.iter().map(to_interface).collect();
         let mut links = Vec::new();
-        for link in &me.links {
-            links.push(find_by_address(&all, link.address, None)?.unwrap_or_else(|| Interface::missing(link.address)));
+        address_book::load(&config.this.data_dir);
+        for address in me.current_addresses() {
+            links.push(find_by_address(&all, address, None)?.unwrap_or_else(|| Interface::missing(address)));
         }
         if links.iter().all(Interface::is_missing) {
             anyhow::bail!(describe_missing(config, &links).join("; "));
@@ -84,7 +88,7 @@ impl Interfaces {
             let mut socket = RequestSocket::open()?;
             // A bridge would stop forwarding these frames to the machines behind it, even while
             // another node owns the address.
-            if link::by_name(&mut socket, &interface.name)?.bridge {
+            if link::by_name(&mut socket, &interface.name)?.kind == Kind::Bridge {
                 return Ok(false);
             }
             fdb::add_local_macs(&mut socket, &interface.name, interface.ifindex, &macs).map(|()| true)
@@ -106,7 +110,8 @@ fn describe_missing(config: &Config, links: &[Interface]) -> Vec<String> {
     let describe = |(number, link): (usize, &Interface)| {
         format!(
             "backplane address {} (link {number} of {}) is not assigned to any interface on this machine; bring the \
-             link up, or correct `backplane` or the name under [this]",
+             link up, or correct `backplane` or the name under [this]. If the address has changed, run `baton member \
+             renumber {1}=ADDRESS` here",
             link.name, config.this.name
         )
     };
@@ -137,6 +142,37 @@ pub fn enforce_sysctls(config: &Config) -> Vec<String> {
         }
     }
     problems
+}
+
+/// Returns the name of the interface through which a node of a cluster forwards inside a tunnel.
+pub fn tunnel_name(cluster_id: u32) -> String {
+    format!("baton{cluster_id:08x}")
+}
+
+/// An Ethernet interface that answers ARP by itself, and is not a backplane link.
+pub(crate) struct OtherCard {
+    pub interface: Interface,
+    /// Whether it has an address in the subnet of a link.
+    pub shares_subnet: bool,
+}
+
+/// Returns the oldest such interfaces. A host may have hundreds of later ones for its guests.
+pub(crate) fn other_cards(links: &[u32]) -> Vec<OtherCard> {
+    const CARDS_MAX: usize = 16;
+    let Ok(mut socket) = RequestSocket::open() else { return Vec::new() };
+    let mut cards = link::list(&mut socket).unwrap_or_default();
+    cards.retain(|card| card.mac.is_some() && !card.port && card.kind != Kind::Vrf && !links.contains(&card.index));
+    cards.sort_by_key(|card| card.index);
+    let mut own = address::list(&mut socket, 0).unwrap_or_default();
+    own.retain(AssignedAddress::is_machine_address);
+    let covers_link = |address: &AssignedAddress| {
+        own.iter().any(|link| links.contains(&link.index) && share_network(address.ip, link.ip, address.prefix))
+    };
+    let describe = |card: &Link| OtherCard {
+        interface: to_interface(card),
+        shares_subnet: own.iter().any(|address| address.index == card.index && covers_link(address)),
+    };
+    cards.iter().take(CARDS_MAX).map(describe).collect()
 }
 
 /// Lists all interfaces except loopback.

@@ -12,13 +12,15 @@ pub mod error;
 mod neighbor;
 pub mod offload;
 mod rtnl;
+pub mod side;
 pub mod sysctl;
+pub mod tap;
 mod transport;
 
 pub use connections::{conntrack, sock_diag, translations};
 pub use error::NetlinkError;
 pub use neighbor::{announce, claim, frame, listener, membership, packet};
-pub use rtnl::{address, exported, fdb, guest_ports, link, route, rule, tc, watch};
+pub use rtnl::{address, bypass, exported, fdb, guest_ports, link, neighbor_table, route, rule, tc, vrf, watch};
 pub use transport::{batch, connection::RequestSocket};
 
 #[cfg(test)]

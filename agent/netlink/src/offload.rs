@@ -5,6 +5,8 @@ use std::{io, os::fd::AsRawFd as _};
 
 use rustix::net::{AddressFamily, SocketType, socket};
 
+use crate::link::interface_request;
+
 /// From linux/sockios.h.
 const SIOCETHTOOL: libc::Ioctl = 0x8946;
 /// From linux/ethtool.h.
@@ -24,16 +26,7 @@ struct EthtoolValue {
 pub fn lro_enabled(interface: &str) -> io::Result<bool> {
     let any = socket(AddressFamily::INET, SocketType::DGRAM, None)?;
     let mut value = EthtoolValue { command: ETHTOOL_GFLAGS, data: 0 };
-    // SAFETY: `ifreq` consists of integers, integer arrays and pointers, for all of which zero is
-    // valid.
-    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
-    let max_len = request.ifr_name.len() - 1;
-    if interface.len() > max_len {
-        return Err(io::ErrorKind::InvalidInput.into());
-    }
-    for (to, from) in request.ifr_name.iter_mut().zip(interface.bytes()) {
-        *to = from as libc::c_char;
-    }
+    let mut request = interface_request(interface)?;
     request.ifr_ifru.ifru_data = (&raw mut value).cast();
     // SAFETY: The kernel reads the name and the command, and writes only to `value`, which outlives
     // the call.

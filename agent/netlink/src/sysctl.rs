@@ -78,14 +78,6 @@ pub const CLIENT_INTERFACE: [Requirement; 7] = [
     },
 ];
 
-/// The requirements for a backplane interface that carries steered packets.
-pub const BACKPLANE: [Requirement; 1] = [Requirement {
-    path: "ipv4/conf/DEVICE/rp_filter",
-    scope: Scope::LargerOfAllAndDevice,
-    allowed: &[2, 0],
-    reason: "strict filtering (1) drops the packets that the peer forwards during a move",
-}];
-
 /// A sysctl that does not meet its requirement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
@@ -137,7 +129,7 @@ impl Finding {
     }
 }
 
-/// Checks an interface against [`CLIENT_INTERFACE`] or [`BACKPLANE`]. Sysctls that the kernel
+/// Checks an interface against [`CLIENT_INTERFACE`]. Sysctls that the kernel
 /// lacks, as without IPv6, are skipped.
 ///
 /// # Errors

@@ -281,6 +281,9 @@ pub trait Announced: Send {
     /// Repeats the announcement, and resumes a suspended one.
     fn announce(&mut self);
 
+    /// Repeats the announcement of the VIPs whose turn it is.
+    fn refresh(&mut self, turn: baton_netlink::announce::Turn);
+
     /// Asks the cloud providers to deliver the VIPs to this node, which is about to own them in `epoch`.
     fn attract(&mut self, epoch: Epoch) -> Work<'static, ()>;
 

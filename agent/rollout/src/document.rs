@@ -73,6 +73,20 @@ pub fn add_member(text: &str, member: &NewMember) -> Result<String> {
     Ok(document.to_string())
 }
 
+/// Replaces the backplane addresses of a member.
+pub fn renumber_member(text: &str, name: &str, addresses: &[IpAddr]) -> Result<String> {
+    let mut document = parse(text)?;
+    let member =
+        tables(&mut document, "voter")?.iter_mut().find(|it| it.get("name").and_then(Item::as_str) == Some(name));
+    let links = member.and_then(|member| member.get_mut("backplane")?.as_array_mut());
+    let links = links
+        .with_context(|| format!("the configuration has no `backplane` list for {name}; edit the file manually"))?;
+    for (position, address) in addresses.iter().enumerate().take(links.len()) {
+        links.replace(position, address.to_string());
+    }
+    Ok(document.to_string())
+}
+
 /// Removes a `[[voter]]` section and the references to it. Two remaining members become a pair.
 pub fn remove_member(text: &str, name: &str) -> Result<String> {
     let mut document = parse(text)?;

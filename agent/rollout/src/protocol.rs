@@ -1,6 +1,6 @@
 //! The requests that a command sends to each member through its local agent.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{collections::BTreeSet, fmt, net::IpAddr, path::PathBuf};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
@@ -127,6 +127,28 @@ pub struct Validation {
     pub warnings: Vec<String>,
     /// The fingerprint of the admin key that the node would use.
     pub admin_key: Option<u32>,
+    pub vips_in_use: Vec<AddressInUse>,
+}
+
+/// The result of asking the client network for addresses that are about to become VIPs.
+#[derive(Clone, Debug, Default)]
+pub struct VipTest {
+    pub in_use: Vec<AddressInUse>,
+    pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddressInUse {
+    pub vip: IpAddr,
+    pub mac: String,
+    pub is_gateway: bool,
+}
+
+impl fmt::Display for AddressInUse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let holder = if self.is_gateway { "the gateway" } else { "another machine" };
+        write!(f, "VIP {} is already in use by {holder} (MAC address {})", self.vip, self.mac)
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use crate::{drains::Census, network::steering::Obstacle, node::Snapshot};
+use crate::{
+    drains::Census,
+    network::steering::{Forwarding, Obstacle},
+    node::Snapshot,
+};
 use baton_api::{RequestError, protocol::ErrorKind};
 use baton_cluster::{
     core::RequestRefused,
@@ -64,13 +68,14 @@ impl Plan {
         let sampled = snapshot.view.routers.iter().find(|(id, _)| id == group).map(|(_, routing)| *routing);
         let routing = if is_mine { sampled } else { snapshot.core.routing(group) };
         let peer = if is_mine { Some(to) } else { owner };
+        let forwarding = peer.and_then(|peer| snapshot.datapath.forwarding.get(&peer)).copied();
         let breaks = match routing {
             Some(Routing::Replicated) => None,
             Some(Routing::NotReplicated) => Some(Obstacle { why: NOT_REPLICATED, permanent: true }),
             Some(Routing::AlsoServes) => Some(Obstacle { why: ALSO_SERVES, permanent: true }),
-            None if snapshot.core.would_steer(group, to) => None,
-            None => match peer.and_then(|peer| snapshot.datapath.steering_obstacles.get(&peer)) {
-                Some(obstacle) => Some(*obstacle),
+            None if snapshot.core.would_steer(group, to) && forwarding != Some(Forwarding::Testing) => None,
+            None => match forwarding.and_then(Forwarding::obstacle) {
+                Some(obstacle) => Some(obstacle),
                 // An agent that has just started has not exchanged reports with the others yet.
                 None => Some(Obstacle { why: CANNOT_STEER, permanent: false }),
             },
@@ -171,10 +176,10 @@ mod tests {
         let mut node = Fixture::new(&cluster());
         node.hand_over(B);
         assert_eq!(plan(&mut node, A).unwrap().breaks, Some(Obstacle { why: CANNOT_STEER, permanent: false }));
-        node.datapath.steering_obstacles.insert(B, Obstacle { why: "the MTU is too small", permanent: true });
+        node.datapath.forwarding.insert(B, Forwarding::Filtered);
         let refused = plan(&mut node, A).unwrap().ensure_lossless("web: ").unwrap_err().message;
         assert!(
-            refused.starts_with("web: open connections would break: the MTU is too small; add --force"),
+            refused.starts_with("web: open connections would break: forwarded packets") && refused.contains("--force"),
             "{refused}"
         );
 

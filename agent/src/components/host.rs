@@ -23,7 +23,7 @@ use crate::{
         move_history::MoveHistory,
         rejected_traffic::{self, RejectedTraffic},
     },
-    reachability::{Assessor, Conflicts, NeighborListener, examine, read_traffic},
+    reachability::{Assessor, Conflicts, NeighborListener, examine, probe_vips, read_traffic},
     recovery::ConnectionRecovery,
 };
 use baton_backplane::{channel::Channel, heartbeat::HeartbeatState};
@@ -233,7 +233,10 @@ impl Host {
                 Action::RecordService(group, change) => self.recorder.service(group, change),
                 Action::RecordMoveRequest(request) => self.recorder.request(request),
                 Action::Probe(owner, request) => {
-                    self.listener.iter().for_each(|listener| listener.probe(owner, request.clone()))
+                    let node = self.node.clone();
+                    let reply =
+                        probe_vips(Arc::clone(&snapshot.active), self.components.sources.kernel.tables(), request);
+                    tokio::spawn(async move { node.emit(Event::Probed(owner, reply.await)) });
                 }
                 Action::Examine(examination) => {
                     let node = self.node.clone();

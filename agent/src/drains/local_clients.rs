@@ -1,4 +1,4 @@
-//! Handles the connections from processes on this node to a VIP.
+//! Handles the connections from the processes, containers and guests of this node to a VIP.
 
 use std::{
     collections::BTreeSet,
@@ -8,7 +8,7 @@ use std::{
 
 use tracing::{info, warn};
 
-use super::{COUNT_SHARE, move_settings::MoveSettings};
+use super::{COUNT_SHARE, move_settings::MoveSettings, routed_clients::Ends};
 use baton_cluster::{command::GateRole, ids::GroupId};
 use baton_config::Config;
 use baton_netlink::{NetlinkError, conntrack, sock_diag::TcpSockets};
@@ -24,13 +24,24 @@ pub(super) struct LocalClients {
     connected: (BTreeSet<IpAddr>, Instant),
     /// The VIPs that this node has begun to serve without steering since the last check.
     taken_over: BTreeSet<IpAddr>,
+    /// The groups whose gate is not closed.
+    present: BTreeSet<GroupId>,
+    /// The tracked connections to the VIPs, and until when further groups may use this listing.
+    tracked: (Vec<Ends>, Instant),
 }
 
 impl LocalClients {
-    pub(super) fn new(config: &Config) -> Self {
+    pub(super) fn new(config: &Config, present: BTreeSet<GroupId>) -> Self {
         let all_vips = config.shared.vip_addresses().collect();
         let connected = (BTreeSet::new(), Instant::now());
-        Self { settings: MoveSettings::new(config), all_vips, connected, taken_over: BTreeSet::new() }
+        Self {
+            settings: MoveSettings::new(config),
+            all_vips,
+            connected,
+            taken_over: BTreeSet::new(),
+            present,
+            tracked: (Vec::new(), Instant::now()),
+        }
     }
 
     /// Whether [`Self::check`] has anything to do.
@@ -45,13 +56,23 @@ impl LocalClients {
         for vip in &vips {
             self.taken_over.remove(vip);
         }
+        let is_arriving = self.present.insert(group.clone());
         match role {
-            GateRole::Closed => self.settings.leave(&group),
+            GateRole::Closed => {
+                self.settings.leave(&group);
+                self.present.remove(&group);
+            }
             GateRole::Owner { steer: None } => {
                 self.settings.leave(&group);
                 self.taken_over.extend(vips);
             }
-            GateRole::Owner { .. } | GateRole::Receive { .. } => self.settings.join(group, vips, false),
+            GateRole::Owner { .. } | GateRole::Receive { .. } => {
+                self.settings.join(group.clone(), vips, false);
+                if is_arriving {
+                    self.list_tracked();
+                    self.settings.keep_routing(&group, &self.tracked.0);
+                }
+            }
             GateRole::Drain { .. } => self.settings.join(group, vips, true),
         }
         self.update_settings();
@@ -66,10 +87,26 @@ impl LocalClients {
         }
     }
 
+    /// Hundreds of groups may move at once, and each listing walks the kernel's whole table.
+    fn list_tracked(&mut self) {
+        let began = Instant::now();
+        if began < self.tracked.1 {
+            return;
+        }
+        match conntrack::untranslated_to(&self.all_vips) {
+            Ok(connections) => self.tracked = (connections, Instant::now() + 2 * began.elapsed()),
+            Err(error) => warn!(%error, "cannot list the connections from containers and guests to the VIPs"),
+        }
+    }
+
     fn update_settings(&mut self) {
         let began = Instant::now();
         if self.settings.is_active() && began >= self.connected.1 {
             let connected = TcpSockets::open().and_then(|mut sockets| sockets.connected_to(&self.all_vips));
+            if self.settings.has_routed_clients() {
+                self.list_tracked();
+                self.settings.retain_routed_clients(&self.tracked.0);
+            }
             let pause = LIST_INTERVAL.max(began.elapsed() * COUNT_SHARE as u32);
             self.connected = (connected.unwrap_or_default(), began + pause);
         }

@@ -8,6 +8,7 @@ mod census;
 mod local_clients;
 mod move_settings;
 mod progress;
+mod routed_clients;
 mod stale;
 
 use std::{
@@ -22,6 +23,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 pub use self::{
@@ -75,6 +77,8 @@ enum Task {
     Announced(GroupId, Epoch),
     LostGroup(LostGroup),
     Role(GroupId, BTreeSet<IpAddr>, GateRole),
+    /// Is answered once the earlier tasks are done.
+    Flush(oneshot::Sender<()>),
 }
 
 /// The handle of the thread, which exits when the last handle is dropped.
@@ -83,8 +87,13 @@ pub struct Drains(mpsc::Sender<Task>);
 
 impl Drains {
     /// Starts the thread. The caller must be in the agent's network namespace.
-    pub fn start(config: &Config, kernel: Arc<Kernel>, node: NodeHandle) -> io::Result<Self> {
-        let local_clients = LocalClients::new(config);
+    pub fn start(
+        config: &Config,
+        adopted: BTreeSet<GroupId>,
+        kernel: Arc<Kernel>,
+        node: NodeHandle,
+    ) -> io::Result<Self> {
+        let local_clients = LocalClients::new(config, adopted);
         let (sender, tasks) = mpsc::channel();
         let thread = std::thread::Builder::new().name("drains".into()).stack_size(STACK_BYTES);
         thread.spawn(move || {
@@ -114,6 +123,13 @@ impl Drains {
 
     pub fn role_changed(&self, group: GroupId, vips: BTreeSet<IpAddr>, role: GateRole) {
         self.0.send(Task::Role(group, vips, role)).ok();
+    }
+
+    /// Completes when the settings for all roles that were reported so far are in effect.
+    pub fn flush(&self) -> oneshot::Receiver<()> {
+        let (sender, done) = oneshot::channel();
+        self.0.send(Task::Flush(sender)).ok();
+        done
     }
 
     /// Reports that another node serves a group, with all its announcements confirmed.
@@ -168,6 +184,7 @@ impl DrainWorker {
                 Ok(Task::End(group)) => drop(self.drains.remove(&group)),
                 Ok(Task::LostGroup(lost)) => self.reset_stale_connections(&lost),
                 Ok(Task::Role(group, vips, role)) => self.local_clients.role_changed(group, vips, role),
+                Ok(Task::Flush(done)) => _ = done.send(()),
                 Err(RecvTimeoutError::Timeout) => {
                     self.check_drains(clock::now());
                     self.local_clients.check();

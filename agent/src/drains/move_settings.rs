@@ -2,7 +2,8 @@
 //!
 //! A steered packet is injected on the VIP's interface, where a strict `rp_filter` drops it if its
 //! client is behind another interface. A reply to a local client comes from a VIP that this node
-//! also has, which requires `accept_local`.
+//! also has, which requires `accept_local`. So does anything that the new owner sends from the VIP to the
+//! old owner.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,6 +15,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
+use super::routed_clients::{Ends, RoutedClients};
 use baton_cluster::ids::GroupId;
 use baton_config::Config;
 use baton_kernel::interfaces::LOOPBACK;
@@ -35,6 +37,7 @@ struct Participation {
     vips: BTreeSet<IpAddr>,
     is_old_owner: bool,
     has_local_clients: bool,
+    routed: RoutedClients,
 }
 
 /// The changed settings. They are stored in a file, so that the next agent reverts them after a
@@ -45,6 +48,8 @@ struct Changes {
     sysctls: BTreeMap<String, i64>,
     /// The source address with which local clients connect to each VIP.
     sources: BTreeMap<IpAddr, IpAddr>,
+    #[serde(default)]
+    routed: RoutedClients,
 }
 
 /// The settings for all moves in which this node takes part.
@@ -73,7 +78,25 @@ impl MoveSettings {
 
     pub(super) fn join(&mut self, group: GroupId, vips: BTreeSet<IpAddr>, is_old_owner: bool) {
         let has_local_clients = self.parts.get(&group).is_some_and(|part| part.has_local_clients);
-        self.parts.insert(group, Participation { vips, is_old_owner, has_local_clients });
+        let routed = self.parts.remove(&group).map(|part| part.routed).unwrap_or_default();
+        self.parts.insert(group, Participation { vips, is_old_owner, has_local_clients, routed });
+    }
+
+    /// Keeps those of the tracked connections in transit that this node has been routing to a group.
+    pub(super) fn keep_routing(&mut self, group: &GroupId, tracked: &[Ends]) {
+        let Some(part) = self.parts.get_mut(group) else { return };
+        match RoutedClients::find(tracked, &part.vips, &self.interfaces) {
+            Ok(routed) => part.routed = routed,
+            Err(error) => warn!(%group, %error, "cannot find the connections from containers and guests to the VIPs"),
+        }
+    }
+
+    pub(super) fn has_routed_clients(&self) -> bool {
+        !self.changes.routed.is_empty()
+    }
+
+    pub(super) fn retain_routed_clients(&mut self, open: &[Ends]) {
+        self.parts.values_mut().for_each(|part| part.routed.retain(open));
     }
 
     pub(super) fn leave(&mut self, group: &GroupId) {
@@ -89,7 +112,9 @@ impl MoveSettings {
         let (sysctls, sources) = (self.wanted_sysctls(), self.wanted_sources());
         let former = |path: &String| self.changes.sysctls.get(path).copied().or_else(|| sysctl::read(path).ok());
         let formers = sysctls.keys().filter_map(|path| Some((path.clone(), former(path)?))).collect();
-        let changes = Changes { sysctls: formers, sources };
+        let mut routed = RoutedClients::default();
+        self.parts.values().for_each(|part| routed.extend(&part.routed));
+        let changes = Changes { sysctls: formers, sources, routed };
         if changes == self.changes {
             return;
         }
@@ -100,6 +125,9 @@ impl MoveSettings {
                 warn!(%error, "cannot set sysctl for a planned move");
             }
         }
+        if let Err(error) = self.changes.routed.replace(&before.routed) {
+            warn!(%error, "cannot change the routes of containers and guests for a planned move");
+        }
         set_routes(&before.sources, &self.changes.sources, false);
         set_routes(&self.changes.sources, &before.sources, true);
         if let Err(error) = fs::write(&self.file, serde_json::to_vec(&self.changes).unwrap_or_default()) {
@@ -108,8 +136,9 @@ impl MoveSettings {
     }
 
     fn wanted_sysctls(&self) -> BTreeMap<String, i64> {
-        let local_clients = self.parts.values().any(|part| part.has_local_clients);
-        let loosens = local_clients || (self.is_active() && self.interfaces.len() > 1);
+        let hears_own_vips =
+            self.parts.values().any(|part| part.is_old_owner || part.has_local_clients || !part.routed.is_empty());
+        let loosens = hears_own_vips || (self.is_active() && self.interfaces.len() > 1);
         let mut wanted = BTreeMap::new();
         if loosens {
             for interface in &self.interfaces {
@@ -118,7 +147,7 @@ impl MoveSettings {
                 if effective == Some(STRICT) || self.changes.sysctls.contains_key(&path) {
                     wanted.insert(path, LOOSE);
                 }
-                wanted.extend(local_clients.then(|| (format!("ipv4/conf/{interface}/accept_local"), 1)));
+                wanted.extend(hears_own_vips.then(|| (format!("ipv4/conf/{interface}/accept_local"), 1)));
             }
         }
         wanted

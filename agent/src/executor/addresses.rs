@@ -6,10 +6,17 @@ use std::{collections::BTreeSet, net::IpAddr};
 use tracing::{error, info, warn};
 
 use super::{AddressSource, Slot, failures::log_attempt, local_group::LocalGroup};
-use baton_cluster::ids::{GroupId, Nanos};
+use baton_cluster::ids::{GroupId, MILLISECOND, Nanos};
 use baton_host::{clock, repeats::Repeats};
-use baton_netlink::{announce::Schedule, sock_diag::TcpSockets, watch::Event};
+use baton_netlink::{
+    announce::{Schedule, Turn},
+    sock_diag::TcpSockets,
+    watch::Event,
+};
 use baton_resources::{Context, Operation, Resource, ResourceError};
+
+/// The shortest time between two searches for the VIPs whose periodic announcement is due.
+const TURN_MIN: Nanos = 200 * MILLISECOND;
 
 #[derive(Debug, Default)]
 pub(super) struct AddressTracker {
@@ -47,16 +54,13 @@ impl AddressTracker {
         self.suspended = false;
     }
 
-    /// Announces the VIPs if a quick repeat is due, or the periodic one for neighbors that missed
-    /// them all.
+    /// Announces the VIPs if a quick repeat is due, and otherwise those whose turn it is in the periodic
+    /// announcement for neighbors that missed them all.
     pub fn repeat_announcement(&mut self, group: &mut LocalGroup) {
         let now = clock::now();
         let interval = group.stack.announce_interval;
         let running = group.state.running.is_some();
-        let due = match &mut self.schedule {
-            Some(schedule) => schedule.take_due(now),
-            None => running && interval > 0 && now >= self.announced_at + interval,
-        };
+        let due = self.schedule.as_mut().is_some_and(|schedule| schedule.take_due(now));
         if due {
             self.announced_at = now;
             self.schedule.take_if(|schedule| schedule.due().is_none());
@@ -73,6 +77,9 @@ impl AddressTracker {
         } else if self.suspended || due {
             self.suspended = false;
             announced.for_each(|vips| vips.announce());
+        } else if interval > 0 && self.schedule.is_none() && now >= self.announced_at + TURN_MIN {
+            let turn = Turn { from: std::mem::replace(&mut self.announced_at, now), to: now, interval };
+            announced.for_each(|vips| vips.refresh(turn));
         }
     }
 

@@ -77,6 +77,7 @@ pub fn measure_stack(resources: usize, rounds: u64, realtime: bool) -> anyhow::R
         reports: Arc::new(move |report| drop(sender.send(report))),
         recorder: Recorder::start(VoterId(1), BTreeMap::new(), History::in_memory())?,
         handovers: Arc::default(),
+        drains: None,
         flows: Arc::new(|_| Ok(Vec::new())),
         holds_lease: Box::new(|| true),
         closed_gate: Box::new(|_| None),

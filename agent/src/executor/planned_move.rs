@@ -27,6 +27,8 @@ use baton_telemetry::mark::Mark;
 /// How long the target waits for the owner's handover message, which is longer than an export
 /// takes. Without the message, the resources start with their local state.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the target waits for the settings that its local clients need.
+const LOCAL_CLIENTS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the owner repeats the handover message until the move ends, because it can be lost.
 const RESEND_INTERVAL: Nanos = 1_000 * MILLISECOND;
 /// How long after the VIPs the other resources begin to drain. A drain can reload a service and
@@ -180,6 +182,12 @@ pub(super) async fn receive(
         Ok(states) => states,
         Err(reason) => return Some(Err(reason)),
     };
+    // The connections that this node routes to a VIP must be protected before the address becomes local.
+    if let Some(drains) = &group.shared.drains
+        && tokio::time::timeout(LOCAL_CLIENTS_TIMEOUT, drains.flush()).await.is_err()
+    {
+        warn!(group = %group.id, "connections from containers or guests on this node may break during the move");
+    }
     if let Err(error) = prepare_all(group, movement, &states).await {
         return Some(Err(error.to_string()));
     }

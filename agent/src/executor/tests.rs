@@ -154,6 +154,7 @@ pub(super) fn executor_context(history: History) -> (ExecutorContext, UnboundedR
         reports: Arc::new(move |report| drop(sender.send(report))),
         recorder,
         handovers: Arc::default(),
+        drains: None,
         flows: Arc::new(|_| Ok(Vec::new())),
         holds_lease: Box::new(|| true),
         closed_gate: Box::new(|_| None),

@@ -15,32 +15,47 @@ use crate::reachability::segment::Segment;
 use baton_cluster::{
     ids::GroupId,
     pair::{ClientProbe, ClientSide},
-    reachability::prober::{Answers, Pace},
+    reachability::{
+        budget::Priority,
+        prober::{Pace, Probe, Question, Subject},
+    },
 };
 use baton_config::Config;
 use baton_netlink::{NetlinkError, RequestSocket, link};
 
-/// The number of VIPs that are probed in each group, and on each interface.
-const VIPS_PER_GROUP: usize = 4;
-const VIPS_PER_INTERFACE: usize = 16;
+/// The most VIPs that one round asks for on an interface. Each is of another group, which may be the only one
+/// that the other node has started.
+const VIPS_PER_ROUND: usize = 3;
+/// The most interfaces that a [`Purpose::Monitor`] probe uses.
+const MONITORED_MAX: usize = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// This node has just acknowledged its partner, so no takeover can follow from the probe.
+    Monitor,
+    Decide,
+    /// This node's lease has lapsed, and it repeats the probe for as long as that lasts.
+    Recover,
+}
 
 /// What to probe on one interface.
 #[derive(Debug, Default)]
 struct Interface {
+    /// The first VIP of each group, followed by the second of each, and so on.
     vips: Vec<IpAddr>,
+    groups: BTreeSet<GroupId>,
     /// The gateways of the groups' own routes, which only the owner has in its routing table.
     gateways: BTreeSet<IpAddr>,
 }
 
 /// One probe, which can run on any thread of the agent's network namespace.
 #[derive(Debug)]
-pub struct ProbePlan {
+pub struct ProbePlan<'a> {
+    config: &'a Config,
+    purpose: Purpose,
     interfaces: BTreeMap<String, Interface>,
-    targets: Vec<IpAddr>,
     /// The VIPs that ARP does not find.
     routed: Vec<IpAddr>,
-    /// Whether any traffic counts as a weak sign of the clients' side.
-    counts_traffic: bool,
     /// How long each round waits for replies.
     round: Duration,
 }
@@ -53,19 +68,22 @@ struct Outcome {
     target_answered: Option<bool>,
 }
 
-impl ProbePlan {
+impl<'a> ProbePlan<'a> {
     /// Plans to probe the VIPs of the selected groups. Only interfaces with VIPs count as the
     /// clients' side: an idle or a management interface proves nothing.
-    pub fn new(config: &Config, selected: impl Fn(&GroupId) -> bool, round: Duration) -> Self {
+    pub fn new(config: &'a Config, purpose: Purpose, selected: impl Fn(&GroupId) -> bool, round: Duration) -> Self {
         let me = config.this.id;
         let mut interfaces: BTreeMap<String, Interface> = BTreeMap::new();
-        for group in config.shared.groups.values() {
-            for (position, vip) in group.vips.iter().enumerate() {
-                let Some(name) = vip.interface.get(&me) else { continue };
-                let vips = &mut interfaces.entry(name.clone()).or_default().vips;
-                if position < VIPS_PER_GROUP && vips.len() < VIPS_PER_INTERFACE && selected(&group.id) {
-                    vips.push(vip.address);
-                }
+        let groups = config.shared.groups.values();
+        let mut vips: Vec<_> =
+            groups.flat_map(|group| group.vips.iter().enumerate().map(move |vip| (vip, group))).collect();
+        vips.sort_by_key(|((position, _), _)| *position);
+        for ((_, vip), group) in vips {
+            let Some(name) = vip.interface.get(&me) else { continue };
+            let interface = interfaces.entry(name.clone()).or_default();
+            if selected(&group.id) {
+                interface.vips.push(vip.address);
+                interface.groups.insert(group.id.clone());
             }
         }
         if interfaces.is_empty() {
@@ -88,27 +106,35 @@ impl ProbePlan {
             .filter(|group| !group.is_on_one_segment())
             .flat_map(|group| group.addresses())
             .collect();
-        Self {
-            interfaces,
-            routed,
-            counts_traffic: !config.shared.pair_fencing.uses_network,
-            targets: config.shared.pair_fencing.probe_targets.clone(),
-            round,
-        }
+        Self { config, purpose, interfaces, routed, round }
     }
 
-    /// Runs the probe, which takes up to three rounds.
+    /// Runs the probe.
     pub async fn run(self) -> ClientProbe {
         let links = RequestSocket::open().and_then(|mut socket| link::list(&mut socket)).unwrap_or_default();
         let find = |name: &String| links.iter().find(|link| link.has_name(name));
         let present: Vec<_> = self.interfaces.iter().filter_map(|(name, plan)| Some((find(name)?, plan))).collect();
         let mut counted = Vec::new();
-        if self.counts_traffic {
+        // Any traffic is a weak sign of the clients' side, which is enough to choose who fences first.
+        if !self.config.shared.pair_fencing.uses_network {
             counted.extend(present.iter().map(|(link, _)| (link.name.clone(), link.index)));
         }
         let traffic = TrafficCounters::start(&counted);
-        let outcomes = join_all(present.iter().map(|(link, plan)| self.probe(&link.name, plan))).await;
         let failed = |error: &NetlinkError| debug!(%error, "cannot probe a client interface");
+        let mut segments = Vec::new();
+        for (link, plan) in &present {
+            if let Ok(mut segment) = Segment::open(self.config, &link.name).inspect_err(failed) {
+                let targets = self.targets(&mut segment, plan);
+                let is_promising =
+                    link.ready() && targets.iter().any(|it| plan.gateways.contains(it) || segment.leads_to(*it));
+                segments.push((is_promising, self.probe(segment, targets, plan)));
+            }
+        }
+        if self.purpose == Purpose::Monitor {
+            segments.sort_by_key(|(is_promising, _)| !is_promising);
+            segments.truncate(MONITORED_MAX);
+        }
+        let outcomes = join_all(segments.into_iter().map(|(_, probe)| probe)).await;
         let outcomes: Vec<Outcome> = outcomes.into_iter().filter_map(|done| done.inspect_err(failed).ok()).collect();
         let client_side = match outcomes.iter().filter_map(|outcome| outcome.target_answered).max() {
             Some(true) => ClientSide::Proven,
@@ -121,20 +147,39 @@ impl ProbePlan {
         ClientProbe { vip_answered: outcomes.iter().filter_map(|outcome| outcome.vip_answered).max(), client_side }
     }
 
-    async fn probe(&self, interface: &str, plan: &Interface) -> Result<Outcome, NetlinkError> {
-        let mut segment = Segment::open(interface)?;
-        let mut targets = self.targets.clone();
+    fn targets(&self, segment: &mut Segment, plan: &Interface) -> Vec<IpAddr> {
+        let mut targets = self.config.shared.pair_fencing.probe_targets.clone();
         if targets.is_empty() {
-            targets.extend(segment.gateways().iter().chain(&plan.gateways));
+            targets.extend(segment.gateways().iter().chain(&plan.gateways).collect::<BTreeSet<_>>());
         }
-        let outcome = |answers: &Answers| Outcome {
-            vip_answered: answers.any_of(&plan.vips),
-            target_answered: answers.any_of(&targets),
+        targets
+    }
+
+    async fn probe(
+        &self,
+        mut segment: Segment,
+        targets: Vec<IpAddr>,
+        plan: &Interface,
+    ) -> Result<Outcome, NetlinkError> {
+        let per_round = if self.purpose == Purpose::Monitor { 1 } else { plan.groups.len().min(VIPS_PER_ROUND) };
+        // ARP and NDP can fail separately, and have separate budgets.
+        let (ipv4, ipv6) = plan.vips.iter().partition(|vip| vip.is_ipv4());
+        let probe = Probe {
+            questions: vec![
+                Question::any(Subject::Vip, ipv4, per_round),
+                Question::any(Subject::Vip, ipv6, per_round),
+                Question::any(Subject::Target, targets.clone(), targets.len()),
+            ],
+            pace: if self.config.shared.pair_fencing.uses_network {
+                Pace::Patient(self.round)
+            } else {
+                Pace::Eager(self.round)
+            },
+            priority: if self.purpose == Purpose::Recover { Priority::Urgent } else { Priority::Decisive },
         };
-        let is_enough = |answers: &Answers| {
-            matches!(outcome(answers), Outcome { vip_answered: None | Some(true), target_answered: Some(true) })
-        };
-        let addresses = plan.vips.iter().chain(&targets).copied().collect();
-        Ok(outcome(&segment.ask(&addresses, &self.routed, Pace::Eager(self.round), is_enough).await?))
+        let answers = segment
+            .ask(probe, &self.routed, |it| [&plan.vips, &targets].iter().all(|all| it.any_of(all) == Some(true)))
+            .await?;
+        Ok(Outcome { vip_answered: answers.any_of(&plan.vips), target_answered: answers.any_of(&targets) })
     }
 }

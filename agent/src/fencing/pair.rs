@@ -9,7 +9,10 @@ use baton_host::{clock, realtime};
 use tokio::{runtime, sync::oneshot};
 use tracing::{debug, error, warn};
 
-use super::{client_probe::ProbePlan, permission::FencePermission};
+use super::{
+    client_probe::{ProbePlan, Purpose},
+    permission::FencePermission,
+};
 use crate::{lifecycle::active_config::ConfigStore, node::NodeHandle};
 use baton_cluster::{
     command::GateRole,
@@ -31,7 +34,7 @@ const FIRST_TURN_MIN: Nanos = 2_000 * MILLISECOND;
 /// The shortest and the longest time that a probe waits for replies in each round.
 const PROBE_ROUND: (Nanos, Nanos) = (5 * MILLISECOND, 100 * MILLISECOND);
 
-/// The same if the network is the tie-breaker, which needs two probes within 150 ms.
+/// The same if the network is the tie-breaker, which needs an answer within 150 ms.
 const TIE_BREAKER_ROUND: Nanos = 15 * MILLISECOND;
 
 pub struct PairFencer {
@@ -128,9 +131,18 @@ impl PairFencer {
                 let round = (settings.early_ns / u64::from(4 * baton_cluster::reachability::prober::ROUNDS))
                     .clamp(PROBE_ROUND.0, PROBE_ROUND.1);
                 let round = if settings.uses_network { TIE_BREAKER_ROUND } else { round };
+                let is_acknowledged =
+                    clock::now() < self.tables.peer_view(other).last_acknowledged + core.hold_ns() / 2;
+                let purpose = if has_lapsed {
+                    Purpose::Recover
+                } else if settings.uses_network && is_acknowledged {
+                    Purpose::Monitor
+                } else {
+                    Purpose::Decide
+                };
                 let config = Arc::clone(&active.config);
                 worker.spawn(async move {
-                    let plan = ProbePlan::new(&config, |id| groups.contains(id), Duration::from_nanos(round));
+                    let plan = ProbePlan::new(&config, purpose, |id| groups.contains(id), Duration::from_nanos(round));
                     report(PairEvent::ClientProbe(number, plan.run().await));
                 });
             }

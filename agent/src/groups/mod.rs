@@ -101,6 +101,7 @@ impl Groups {
             reports: Arc::new(move |report| node.report(report)),
             recorder: parts.recorder.clone(),
             handovers,
+            drains: Some(drains.clone()),
             flows: Arc::new(move |slot| kernel.recent_flows(slot)),
             holds_lease: Box::new(move || tables.lease_end() > clock::now()),
             closed_gate: closed_gate(parts),

@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use crate::{
     admin::AdminService,
     components::{Components, Sources},
+    network::{renumbering, steering::Forwarding},
     node::Snapshot,
     observe::{lease_log, replication},
 };
@@ -45,6 +46,8 @@ pub fn collect(components: &Components, snapshot: &Snapshot) -> Vec<Condition> {
     let mut found = snapshot.config().warnings.clone();
     found.extend(single_link(snapshot.config()));
     found.extend(gate(&components.sources, snapshot));
+    found.extend(renumbering::findings(snapshot));
+    found.extend(forwarding(snapshot));
     found.extend(replication::findings(snapshot));
     for text in components.recovery.advisories() {
         found.push(catalog::CONNECTION_TRACKING.on_machine(node, text));
@@ -63,6 +66,33 @@ pub fn collect(components: &Components, snapshot: &Snapshot) -> Vec<Condition> {
         let next = "Restore its [[voter]] section (with any unused name and address), run `systemctl reload baton`, \
                     then `baton member remove NAME`";
         found.push(catalog::MEMBER_NOT_CONFIGURED.on_machine(node, cause).item(member.to_string()).next(next));
+    }
+    found
+}
+
+/// Returns a finding for each peer to which a group could otherwise move without breaking connections.
+fn forwarding(snapshot: &Snapshot) -> Vec<Condition> {
+    let config = snapshot.config();
+    let mut found = Vec::new();
+    for (peer, state) in &snapshot.datapath.forwarding {
+        let next = match state {
+            Forwarding::Filtered => format!("Allow UDP port {} between the nodes in all firewalls", config.shared.port),
+            Forwarding::NoTunnelInterface => "Run `modprobe tun`, or give the container that device".to_owned(),
+            _ => continue,
+        };
+        let nodes = [snapshot.me().min(*peer), snapshot.me().max(*peer)];
+        let mut shared = config.shared.groups.values().filter(|group| nodes.iter().all(|it| group.nodes.contains(it)));
+        if shared.any(|group| group.grace_obstacle().is_none())
+            && let Some(obstacle) = state.obstacle()
+        {
+            let cause = format!(
+                "cannot forward connections to {}, so a move breaks them: {}",
+                snapshot.name(*peer),
+                obstacle.why
+            );
+            let item = nodes.map(|node| snapshot.name(node)).join(",");
+            found.push(catalog::NO_FORWARDING.on_machine(&config.this.name, cause).item(item).next(next));
+        }
     }
     found
 }

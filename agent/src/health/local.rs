@@ -58,7 +58,8 @@ impl LocalHealth {
     /// Restores the sysctls that the VIPs need, and checks that each VIP fits its interface.
     pub fn check_network(&self, config: &Config) {
         self.set_all(&catalog::SYSCTLS, baton_kernel::interfaces::enforce_sysctls(config));
-        let misplaced = baton_resources::vip::check_local_addresses(config);
+        let mut misplaced = baton_resources::vip::check_virtual_macs(config);
+        misplaced.extend(baton_resources::vip::check_local_addresses(config));
         self.set_all(&catalog::VIP_INTERFACE, misplaced.into_iter().take(NAMED_MAX));
     }
 }

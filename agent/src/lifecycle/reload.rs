@@ -138,21 +138,17 @@ impl Reloader {
     /// After any error the caller falls back to a restart, which reports what the operator must
     /// fix.
     async fn apply_in_process(&self, given: Option<Arc<Config>>) -> Result<String, RequestError> {
-        let (old, (file, name)) = (self.store.config(), self.source.clone());
-        let load = move || {
-            baton_config::load(&file, name.as_deref(), baton_resources::parsers())
-                .ok()
-                .map(|loaded| Arc::new(loaded.config))
-        };
+        let old = self.store.config();
         let is_validated = given.is_some();
-        let loaded = if is_validated { given } else { spawn_blocking(load.clone()).await.ok().flatten() };
+        let loaded = if is_validated { given } else { self.read_files().await };
         let new = loaded
             .filter(|new| self.executable.is_running() && reconfigure::is_possible(&old, new, self.is_privileged));
         let new = new.ok_or_else(|| "this change needs a restart of the agent".to_owned())?;
         if !is_validated {
             self.validate(&self.executable).await?;
+            self.check_new_vips(&new).await?;
             // The validation has read the file again.
-            if spawn_blocking(load).await.ok().flatten().is_none_or(|again| again.digest != new.digest) {
+            if self.read_files().await.is_none_or(|again| again.digest != new.digest) {
                 return Err("the configuration file changed during its validation".to_owned().into());
             }
         }
@@ -168,6 +164,36 @@ impl Reloader {
         }
         info!("configuration applied without a restart");
         Ok("the configuration was applied without restarting the agent".to_owned())
+    }
+
+    async fn read_files(&self) -> Option<Arc<Config>> {
+        let (file, name) = self.source.clone();
+        let loaded =
+            spawn_blocking(move || baton_config::load(&file, name.as_deref(), baton_resources::parsers()).ok());
+        Some(Arc::new(loaded.await.ok()??.config))
+    }
+
+    /// Fails if another machine has a new VIP.
+    async fn check_new_vips(&self, new: &Config) -> Result<(), String> {
+        let running = self.store.config();
+        // A node that has another configuration already may be that machine.
+        let mut nodes = running.peers().filter(|peer| peer.role == Role::Node);
+        let is_ahead = |snapshot: &Snapshot, node| {
+            snapshot.receives_heartbeats(node) && snapshot.peer(node).digest != running.digest as u32
+        };
+        if self.node.latest().is_none_or(|snapshot| nodes.any(|node| is_ahead(&snapshot, node.id))) {
+            return Ok(());
+        }
+        let test = crate::reachability::test_new_vips(Some(&running), new).await;
+        for problem in &test.warnings {
+            warn!(problem, "a new VIP may be in use");
+        }
+        match test.in_use.first() {
+            Some(found) => {
+                Err(format!("nothing was changed, because {found}; correct the VIP, or remove it from that machine"))
+            }
+            None => Ok(()),
+        }
     }
 
     async fn validate(&self, executable: &Executable) -> Result<(), String> {
@@ -198,6 +224,11 @@ impl Reloader {
             return Err(message.into());
         }
         self.validate(&executable).await?;
+        if config.is_none()
+            && let Some(new) = self.read_files().await
+        {
+            self.check_new_vips(&new).await?;
+        }
         if self.wait_for_fence().await {
             // The file may have changed during the wait.
             self.validate(&executable).await?;

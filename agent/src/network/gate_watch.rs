@@ -22,7 +22,7 @@ use crate::{
     lifecycle::active_config::ConfigStore,
     node::{NodeHandle, settings},
 };
-use baton_host::{causes::causes, repeats::Repeats};
+use baton_host::{address_book, causes::causes, repeats::Repeats};
 use baton_kernel::{DisplacedProgram, Interface, Kernel, interfaces};
 
 /// The interval between checks. A VIP may be served without a lease for this long after another
@@ -131,8 +131,9 @@ impl Worker {
         let mut errors: Vec<String> = uncovered
             .map(|error| format!("the gate does not cover an interface, and Baton will retry: {}", causes(&error)))
             .collect();
-        for (link, (address, known)) in self.backplane.iter_mut().enumerate() {
-            let Some(interface) = interfaces::find_by_address(&present, *address, Some(known))? else { continue };
+        for (link, (configured, known)) in self.backplane.iter_mut().enumerate() {
+            let address = address_book::current(self.store.config().this.id, *configured);
+            let Some(interface) = interfaces::find_by_address(&present, address, Some(known))? else { continue };
             if interface.ifindex != known.ifindex {
                 if let Err(error) = self.kernel.move_backplane(link, &interface) {
                     errors.push(format!("backplane link {address} is down, and Baton will retry: {}", causes(&error)));

@@ -1,10 +1,21 @@
 //! This machine's interfaces, backplane links and gate slots.
 
 pub mod forwarded_flows;
+mod forwarding;
 pub mod gate_watch;
 pub mod link_quality;
 pub mod monitor;
+pub mod renumbering;
 pub mod route_guard;
 pub mod slots;
 pub mod state;
 pub mod steering;
+
+use baton_backplane::signature::Signer;
+use baton_config::Config;
+use baton_netlink::side::Kind;
+
+fn signer(config: &Config, kind: Kind) -> Signer {
+    let other = config.key.other();
+    Signer::new(kind, [&config.key].into_iter().chain(&other).map(|key| key.channel_psk(&config.shared.name)))
+}

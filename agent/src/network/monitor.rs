@@ -6,10 +6,10 @@ use std::{cell::RefCell, rc::Rc, sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 use tracing::{error, info};
 
-use super::{gate_watch::GateWatch, state::NetworkState, steering::Steering};
+use super::{forwarding::Forwarder, gate_watch::GateWatch, state::NetworkState, steering::Steering};
 use crate::{lifecycle::active_config::ConfigStore, node::NodeHandle};
 use baton_cluster::{command::GateRole, ids::GroupId};
-use baton_host::{clock, repeats::LogThrottle};
+use baton_host::{address_book, clock, repeats::LogThrottle};
 use baton_kernel::{Interface, Kernel, Tables, interfaces::Interfaces};
 use baton_netlink::{
     address::host_prefix,
@@ -55,8 +55,12 @@ impl NetworkMonitor {
         let backplane = addresses.zip(interfaces.links.iter().cloned()).collect();
         let (moves, moved_links) = mpsc::channel(MOVED_LINKS_MAX);
         let gate_watch = Arc::new(GateWatch::start(Arc::clone(kernel), backplane, store.clone(), node.clone(), moves)?);
-        let backplane = interfaces.links.iter().map(|interface| interface.name.clone()).collect();
-        let links = Rc::new(RefCell::new(Links { network, steering: Steering::find(&config, interfaces)?, backplane }));
+        let backplane: Vec<String> = interfaces.links.iter().map(|interface| interface.name.clone()).collect();
+        let can_steer = kernel.acknowledges_heartbeats() && !interfaces.client_interfaces.is_empty();
+        let forwarder = if can_steer { Some(Forwarder::start(&config, kernel.tables(), node.clone())?) } else { None };
+        let mut steering = Steering::new(config.this.id, forwarder);
+        steering.configure(&config, &network, &backplane);
+        let links = Rc::new(RefCell::new(Links { network, steering, backplane }));
         Ok(Self {
             watch,
             links,
@@ -77,15 +81,15 @@ impl NetworkMonitor {
     }
 
     pub async fn run(mut self) {
-        // Interfaces may have appeared between attaching the programs and subscribing.
-        self.gate_watch.interfaces_changed();
         let (mut throttle, mut configs) = (LogThrottle::new(), self.store.subscribe());
+        let mut addresses = address_book::subscribe();
+        // Interfaces and addresses may have changed between attaching the programs and subscribing.
+        self.reconfigure();
         loop {
             tokio::select! {
                 biased;
-                Ok(()) = configs.changed() => {
-                    Arc::make_mut(&mut self.links.borrow_mut().network).set_vips(&self.store.config());
-                }
+                Ok(()) = configs.changed() => self.reconfigure(),
+                Ok(()) = addresses.changed() => self.reconfigure(),
                 event = self.watch.next() => match event {
                     Ok(event) => self.apply(event),
                     Err(error) => {
@@ -100,14 +104,28 @@ impl NetworkMonitor {
         }
     }
 
+    fn reconfigure(&self) {
+        let Links { network, steering, backplane } = &mut *self.links.borrow_mut();
+        Arc::make_mut(network).configure(&self.store.config());
+        steering.configure(&self.store.config(), network, backplane);
+        self.gate_watch.interfaces_changed();
+    }
+
     fn apply(&self, event: watch::Event) {
-        let Links { network, steering, .. } = &mut *self.links.borrow_mut();
+        let Links { network, steering, backplane } = &mut *self.links.borrow_mut();
         if network.changes_interfaces(&event) {
             self.gate_watch.interfaces_changed();
         }
-        steering.apply(&event);
         for (interface, up) in Arc::make_mut(network).apply(&event) {
             info!(%interface, up, "interface state changed");
+        }
+        if let watch::Event::Link { now, .. } = &event
+            && let Some(mac) = now.mac
+        {
+            self.tables.steering().set_client_mac(now.index, mac.0);
+        }
+        if matches!(event, watch::Event::Link { .. }) || network.changes_interfaces(&event) {
+            steering.configure(&self.store.config(), network, backplane);
         }
         let is_served = |group: &GroupId| {
             let slot = self.store.active().slots.of(group);
@@ -131,12 +149,10 @@ impl NetworkMonitor {
 
     fn move_link(&self, number: usize, interface: Interface) {
         let Links { network, steering, backplane } = &mut *self.links.borrow_mut();
-        if let Some((link, prefix)) = network.backplane_interface(number, interface.ifindex) {
-            steering.move_link(number, link, prefix);
-        }
         if let Some(name) = backplane.get_mut(number) {
             *name = interface.name;
         }
+        steering.configure(&self.store.config(), network, backplane);
         self.node.wake();
     }
 }

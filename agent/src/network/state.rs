@@ -43,17 +43,17 @@ impl NetworkState {
         let mut network = Self {
             client_interfaces: me.iter().flat_map(|me| &me.interfaces).map(|name| (name.clone(), false)).collect(),
             gated: gated.iter().copied().flatten().map(|interface| interface.ifindex).collect(),
-            backplane: me.iter().flat_map(|me| &me.links).map(|link| link.address).collect(),
             links: watch.links().map(|link| (link.index, link.clone())).collect(),
             ..Self::default()
         };
         watch.addresses().for_each(|address| network.add(address));
         network.update_interface_states();
-        network.set_vips(config);
+        network.configure(config);
         network
     }
 
-    pub fn set_vips(&mut self, config: &Config) {
+    pub fn configure(&mut self, config: &Config) {
+        self.backplane = config.me().iter().flat_map(|me| me.current_addresses()).collect();
         let groups = config.shared.groups.values();
         let vips = groups.flat_map(|group| group.vips.iter().map(|vip| (vip.address, group.id.clone())));
         self.vips = Arc::new(vips.collect());
@@ -121,11 +121,10 @@ impl NetworkState {
         }
     }
 
-    /// The interface with this index, and the prefix length of a backplane link's address on it.
-    pub fn backplane_interface(&self, link: usize, index: u32) -> Option<(&Link, u8)> {
-        let ip = *self.backplane.get(link)?;
-        let (.., prefix) = self.present.range((index, ip, 0)..=(index, ip, u8::MAX)).next()?;
-        Some((self.links.get(&index)?, *prefix))
+    /// Returns the prefix length of an address on an interface.
+    pub fn prefix_of(&self, name: &str, ip: IpAddr) -> Option<u8> {
+        let index = self.find(name)?.index;
+        self.present.range((index, ip, 0)..=(index, ip, u8::MAX)).next().map(|(.., prefix)| *prefix)
     }
 
     /// If a client interface is down, returns the groups that need only interfaces that are up.
@@ -189,6 +188,10 @@ impl NetworkState {
     /// Returns whether an address is assigned to an interface.
     pub fn has(&self, name: &str, ip: IpAddr) -> bool {
         self.find(name).is_some_and(|link| self.is_assigned(link.index, ip))
+    }
+
+    pub fn has_anywhere(&self, ip: IpAddr) -> bool {
+        self.links.keys().any(|index| self.is_assigned(*index, ip))
     }
 
     fn is_assigned(&self, index: u32, ip: IpAddr) -> bool {
@@ -300,6 +303,6 @@ mod tests {
         assert!(network.changes_interfaces(&address(ip)));
         assert!(!network.changes_interfaces(&address([192, 0, 2, 100].into())), "a failover adds thousands of these");
         network.apply(&address(ip));
-        assert_eq!(network.backplane_interface(0, 8), Some((&link(8, "other"), 24)));
+        assert_eq!(network.prefix_of("other", ip), Some(24));
     }
 }

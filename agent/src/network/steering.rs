@@ -1,36 +1,32 @@
-//! Selects the backplane link over which the BPF programs steer packets to each peer.
+//! Selects the path over which the BPF programs steer packets to each peer.
 //!
-//! A link qualifies if the peer's heartbeats arrive on it (they reveal its MAC address), the peer
-//! is directly connected, and its MTU fits the packets of the client interfaces. The first such
-//! link that is neither lossy nor slow is used.
+//! A link is a candidate if the peer's heartbeats arrive on it (they reveal its MAC address), the peer is
+//! directly connected, and its MTU fits the packets of the client interfaces. The [`Forwarder`] finds out
+//! which candidates work, and provides the tunnel if none does.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 use tracing::info;
 
-use super::link_quality::LinkQuality;
-use baton_backplane::heartbeat::HeartbeatState;
-use baton_cluster::ids::VoterId;
-use baton_config::Config;
-use baton_kernel::interfaces::Interfaces;
-use baton_kernel::{PeerPath, Tables};
-use baton_netlink::{
-    NetlinkError, RequestSocket,
-    address::{self, share_network},
-    link::{self, Link},
-    watch::Event,
+use super::{
+    forwarding::{
+        Candidate, Findings, Forwarder, Plan,
+        proof::{Verdict, choose},
+        tunnel_path,
+    },
+    link_quality::LinkQuality,
+    state::NetworkState,
 };
-
-/// A backplane link of this machine.
-#[derive(Clone, Debug)]
-struct BackplaneLink {
-    ifindex: u32,
-    mac: Option<[u8; 6]>,
-    mtu: u32,
-    /// The link's own address and prefix length.
-    address: IpAddr,
-    prefix: u8,
-}
+use baton_backplane::heartbeat::HeartbeatState;
+use baton_cluster::ids::{Role, VoterId};
+use baton_config::{Config, Voter};
+use baton_ebpf::path_probe::TUNNEL;
+use baton_kernel::{PeerPath, Tables};
+use baton_netlink::{address::share_network, link};
 
 /// Why packets cannot be steered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,169 +36,221 @@ pub struct Obstacle {
     pub permanent: bool,
 }
 
+/// How this node forwards packets to a peer, or why it does not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Forwarding {
+    Link(usize),
+    Tunnel,
+    /// The two nodes share no VIP.
+    Unneeded,
+    /// The path in use has not been proven yet.
+    Testing,
+    NoHeartbeats,
+    Filtered,
+    NoTunnelInterface,
+    PeerHasNoTunnel,
+    NoBpf,
+}
+
+impl Forwarding {
+    pub fn obstacle(self) -> Option<Obstacle> {
+        let why = match self {
+            Self::Link(_) | Self::Tunnel | Self::Unneeded => return None,
+            Self::Testing => "the path between the nodes is still being tested",
+            Self::NoHeartbeats => "no heartbeats are received from the peer on any backplane link",
+            Self::Filtered => "forwarded packets pass neither a backplane link nor the tunnel between the nodes",
+            Self::NoTunnelInterface => {
+                "no backplane link carries forwarded packets, and the agent cannot create a tunnel with /dev/net/tun"
+            }
+            Self::PeerHasNoTunnel => {
+                "the peer is not a neighbor on any Ethernet link with the MTU of the VIP interface, and its agent \
+                 cannot use a tunnel"
+            }
+            Self::NoBpf => {
+                "heartbeats are not handled in BPF on this machine, so open connections cannot be forwarded and will \
+                 break during a move"
+            }
+        };
+        Some(Obstacle { why, permanent: !matches!(self, Self::Testing | Self::NoHeartbeats) })
+    }
+
+    /// The value in the status.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Link(_) => "direct",
+            Self::Tunnel => "tunnel",
+            Self::Testing => "testing",
+            _ => "none",
+        }
+    }
+}
+
+/// One backplane link to one peer.
+#[derive(Debug)]
+struct PeerLink {
+    ends: (SocketAddr, SocketAddr),
+    is_adjacent: bool,
+    /// The link as a candidate, still without the peer's MAC address.
+    direct: Option<Candidate>,
+}
+
+#[derive(Debug)]
+struct Peer {
+    id: VoterId,
+    links: Vec<PeerLink>,
+    /// See [`Plan::vips`].
+    vips: [Option<IpAddr>; 2],
+}
+
 /// The paths to the peers.
 #[derive(Debug)]
 pub struct Steering {
-    links: Vec<BackplaneLink>,
-    /// The largest MTU of the client interfaces. Without such an interface, nothing is steered.
-    client_mtu: Option<u32>,
-    client_interfaces: Vec<u32>,
-    /// The other nodes with their address on each link.
-    peers: Vec<(VoterId, Vec<IpAddr>)>,
-    paths: BTreeMap<VoterId, PeerPath>,
+    me: VoterId,
+    /// `None` on a machine that cannot steer.
+    forwarder: Option<Arc<Forwarder>>,
+    /// The largest MTU of the client interfaces.
+    client_mtu: u32,
+    peers: Vec<Peer>,
+    pub states: BTreeMap<VoterId, Forwarding>,
 }
 
 impl Steering {
-    /// Reads the current state of the links. Fails if an interface is missing.
-    pub fn find(config: &Config, interfaces: &Interfaces) -> Result<Self, NetlinkError> {
-        let mut socket = RequestSocket::open()?;
-        let mut links = Vec::new();
-        let own_links = config.me().map(|me| me.links.clone()).unwrap_or_default();
-        for (interface, own) in interfaces.links.iter().zip(&own_links) {
-            if interface.is_missing() {
-                links.push(BackplaneLink { ifindex: 0, mac: None, mtu: 0, address: own.address, prefix: 0 });
-                continue;
-            }
-            let found = link::by_name(&mut socket, &interface.name)?;
-            let present = address::list(&mut socket, interface.ifindex)?;
-            let prefix = present.iter().find(|p| p.ip == own.address).map_or(0, |p| p.prefix);
-            links.push(BackplaneLink {
-                ifindex: interface.ifindex,
-                mac: found.mac.map(|mac| mac.0),
-                mtu: found.mtu,
-                address: own.address,
-                prefix,
-            });
-        }
-        let mut client_mtu = None;
-        for interface in &interfaces.client_interfaces {
-            client_mtu = client_mtu.max(Some(link::by_name(&mut socket, &interface.name)?.mtu));
-        }
-        let nodes = config.shared.voters.values().filter(|v| v.id != config.this.id && !v.interfaces.is_empty());
-        Ok(Self {
-            links,
-            client_mtu,
-            client_interfaces: interfaces.client_interfaces.iter().map(|d| d.ifindex).collect(),
-            peers: nodes.map(|v| (v.id, v.links.iter().map(|l| l.address).collect())).collect(),
-            paths: BTreeMap::new(),
-        })
+    pub const fn new(me: VoterId, forwarder: Option<Arc<Forwarder>>) -> Self {
+        Self { me, forwarder, client_mtu: 0, peers: Vec::new(), states: BTreeMap::new() }
     }
 
-    /// Switches a backplane link to another interface, on which its address has this prefix length.
-    pub fn move_link(&mut self, number: usize, link: &Link, prefix: u8) {
-        if let Some(own_link) = self.links.get_mut(number) {
-            *own_link = BackplaneLink {
-                ifindex: link.index,
-                mac: link.mac.map(|mac| mac.0),
-                mtu: link.mtu,
-                prefix,
-                ..*own_link
-            };
-        }
+    /// Derives the candidates. `backplane` has the interface name of each link.
+    pub fn configure(&mut self, config: &Config, network: &NetworkState, backplane: &[String]) {
+        let Some(me) = config.me().filter(|me| me.role == Role::Node) else { return };
+        self.client_mtu = me.interfaces.iter().filter_map(|name| Some(network.find(name)?.mtu)).max().unwrap_or(0);
+        let describe = |peer: &Voter| {
+            let ends = config.shared.endpoints(me).into_iter().zip(config.shared.endpoints(peer));
+            let links = ends.zip(backplane).map(|(ends, name)| self.describe_link(network, name, ends)).collect();
+            let groups = config.shared.groups.values();
+            let shared = groups.filter(|group| group.nodes.contains(&me.id) && group.nodes.contains(&peer.id));
+            let first_vip = |is_ipv6| shared.clone().flat_map(|it| it.addresses()).find(|vip| vip.is_ipv6() == is_ipv6);
+            Peer { id: peer.id, links, vips: [first_vip(false), first_vip(true)] }
+        };
+        self.peers = config.peers().filter(|peer| peer.role == Role::Node).map(describe).collect();
     }
 
-    /// Applies a change of an interface's MTU or MAC address.
-    pub fn apply(&mut self, event: &Event) {
-        let Event::Link { now, .. } = event else { return };
-        let Link { index, mtu, .. } = *now;
-        for own_link in self.links.iter_mut().filter(|own_link| own_link.ifindex == index) {
-            own_link.mtu = mtu;
-            own_link.mac = now.mac.map(|mac| mac.0);
+    fn describe_link(&self, network: &NetworkState, name: &str, ends: (SocketAddr, SocketAddr)) -> PeerLink {
+        let (own, peer) = (ends.0.ip(), ends.1.ip());
+        let is_adjacent = network.prefix_of(name, own).is_some_and(|prefix| share_network(own, peer, prefix));
+        let mut direct = None;
+        if is_adjacent
+            && let Some(interface) = network.find(name)
+            && let Some(mac) = interface.mac
+            && link::fits_client_packets(interface.mtu, self.client_mtu)
+        {
+            let path = PeerPath { ifindex: interface.index, peer_mac: [0; 6], own_mac: mac.0 };
+            direct = Some(Candidate { path, bytes: interface.mtu.min(self.client_mtu) });
         }
-        if self.client_interfaces.contains(&index) {
-            // Keeping the largest MTU ever seen is conservative, and covers all client interfaces.
-            self.client_mtu = self.client_mtu.max(Some(mtu));
-        }
+        PeerLink { ends, is_adjacent, direct }
     }
 
-    /// Writes the best path to each peer to the BPF map. Returns the peers that have a path, as
+    /// Writes the best path to each peer to the BPF map. Returns the peers to which packets can be steered, as
     /// [`VoterId::bit`]s.
     pub fn update(&mut self, tables: &Tables, heartbeats: &HeartbeatState, quality: &LinkQuality) -> u16 {
-        if !tables.in_kernel() {
+        let Some(forwarder) = &self.forwarder else {
+            self.states.extend(self.peers.iter().map(|peer| (peer.id, Forwarding::NoBpf)));
             return 0;
-        }
+        };
+        let findings = forwarder.findings.load();
         let mut mask = 0;
-        for (peer, addresses) in &self.peers {
-            let path = |number: usize, own_link: &BackplaneLink| {
-                let is_adjacent = addresses
-                    .get(number)
-                    .is_some_and(|peer_address| share_network(own_link.address, *peer_address, own_link.prefix));
-                let mtu_fits = self.client_mtu.is_some_and(|mtu| link::fits_client_packets(own_link.mtu, mtu));
-                let is_up = heartbeats.is_link_up(*peer, number);
-                let (own_mac, peer_mac) = (own_link.mac?, tables.steering().peer_mac(*peer, number)?);
-                (is_adjacent && mtu_fits && is_up).then_some(PeerPath { ifindex: own_link.ifindex, peer_mac, own_mac })
-            };
-            let usable: Vec<(usize, PeerPath)> = self
-                .links
-                .iter()
-                .enumerate()
-                .filter_map(|(number, own_link)| Some((number, path(number, own_link)?)))
-                .collect();
-            let used = self.paths.get(peer).and_then(|path| usable.iter().find(|(_, now)| now.ifindex == path.ifindex));
-            let best = usable.iter().fold(used.or(usable.first()), |best, one| {
-                best.filter(|best| !quality.is_better(*peer, one.0, best.0)).or(Some(one))
-            });
-            let path = best.map(|(_, path)| *path);
-            if path.is_some() {
-                mask |= peer.bit();
+        for peer in &self.peers {
+            let returns_probes = tables.peer_view(peer.id).returns_probes;
+            for (number, link) in peer.links.iter().enumerate() {
+                tables.steering().set_needs_proof(peer.id, number, returns_probes || !link.is_adjacent);
             }
-            if self.paths.get(peer).copied() != path {
-                match path.and_then(|path| self.links.iter().find(|own_link| own_link.ifindex == path.ifindex)) {
-                    Some(own_link) => {
-                        info!(node = %peer.name(), source = %own_link.address, "connection forwarding available")
-                    }
-                    None => {
-                        info!(
-                            node = %peer.name(),
-                            "connection forwarding unavailable; a move to this node would break open connections"
-                        )
-                    }
-                }
-                tables.steering().set_path(*peer, path);
-                match path {
-                    Some(path) => self.paths.insert(*peer, path),
-                    None => self.paths.remove(peer),
-                };
+            let links = self.rank_links(peer, heartbeats, quality);
+            let plan = self.plan(peer, &links, tables);
+            let is_probed = returns_probes && peer.vips != [None; 2];
+            forwarder.set_plan(peer.id, if is_probed { plan } else { Plan::default() });
+            let (state, path) = self.select(peer.id, &plan, &links, is_probed.then_some(&**findings));
+            tables.steering().set_path(peer.id, path);
+            if state == Forwarding::Testing || state.obstacle().is_none() {
+                mask |= peer.id.bit();
+            }
+            if self.states.insert(peer.id, state).unwrap_or(Forwarding::NoHeartbeats) != state {
+                log_change(peer, state);
             }
         }
         mask
     }
 
-    /// Returns why packets cannot be steered to a peer, if they cannot.
-    pub fn obstacle(&self, peer: VoterId, acknowledges_heartbeats: bool) -> Option<Obstacle> {
-        let permanent = |why| Some(Obstacle { why, permanent: true });
-        if !acknowledges_heartbeats {
-            return permanent(
-                "heartbeats are not handled in BPF on this machine, so open connections cannot be \
-                         forwarded and will break during a move",
+    /// Returns the links on which heartbeats arrive, best first. The one in use stays first unless another is
+    /// clearly better.
+    fn rank_links(&self, peer: &Peer, heartbeats: &HeartbeatState, quality: &LinkQuality) -> Vec<usize> {
+        let mut links: Vec<usize> =
+            (0..peer.links.len()).filter(|link| heartbeats.is_link_up(peer.id, *link)).collect();
+        links.sort_by_key(|link| self.states.get(&peer.id) != Some(&Forwarding::Link(*link)));
+        for position in 1..links.len() {
+            if quality.is_better(peer.id, links[position], links[0]) {
+                links[..=position].rotate_right(1);
+            }
+        }
+        links
+    }
+
+    fn plan(&self, peer: &Peer, links: &[usize], tables: &Tables) -> Plan {
+        let tunnel_link = links.first().copied();
+        let mut plan = Plan { tunnel_link, client_mtu: self.client_mtu, vips: peer.vips, ..Plan::default() };
+        for &number in links {
+            plan.ends[number] = Some(peer.links[number].ends);
+            if let Some(mut candidate) = peer.links[number].direct
+                && let Some(mac) = tables.steering().peer_mac(peer.id, number)
+            {
+                candidate.path.peer_mac = mac;
+                plan.direct[number] = Some(candidate);
+            }
+        }
+        plan
+    }
+
+    /// `findings` is `None` for a peer that is not probed.
+    fn select(
+        &self,
+        peer: VoterId,
+        plan: &Plan,
+        links: &[usize],
+        findings: Option<&Findings>,
+    ) -> (Forwarding, Option<PeerPath>) {
+        if links.is_empty() {
+            return (Forwarding::NoHeartbeats, None);
+        }
+        if plan.vips == [None; 2] {
+            return (Forwarding::Unneeded, None);
+        }
+        let mut direct = links.iter().copied().filter(|link| plan.direct[*link].is_some());
+        let over_link = |link: usize| (Forwarding::Link(link), plan.direct[link].map(|candidate| candidate.path));
+        let Some(findings) = findings else {
+            // An agent of an earlier version returns no probes, so a link to it has to be trusted.
+            return direct.next().map_or((Forwarding::PeerHasNoTunnel, None), over_link);
+        };
+        let verdicts = findings.verdicts.get(&peer).copied().unwrap_or_default();
+        let Some(chosen) = choose(direct, &verdicts) else {
+            return (
+                if findings.tunnel.is_some() { Forwarding::Filtered } else { Forwarding::NoTunnelInterface },
+                None,
             );
+        };
+        let (state, path) = match chosen {
+            TUNNEL => (Forwarding::Tunnel, findings.tunnel.map(|index| tunnel_path(index, self.me, peer))),
+            link => over_link(link),
+        };
+        (if verdicts[chosen] == Verdict::Works { state } else { Forwarding::Testing }, path)
+    }
+}
+
+fn log_change(peer: &Peer, state: Forwarding) {
+    let node = peer.id.name();
+    match state {
+        Forwarding::Link(link) => {
+            info!(%node, source = %peer.links[link].ends.0.ip(), "connection forwarding available")
         }
-        if self.paths.contains_key(&peer) {
-            return None;
-        }
-        let addresses = self.peers.iter().find(|(known, _)| *known == peer).map(|(_, addresses)| addresses)?;
-        let mtu_too_small = self
-            .links
-            .iter()
-            .all(|own_link| self.client_mtu.is_none_or(|mtu| !link::fits_client_packets(own_link.mtu, mtu)));
-        let is_routed = self
-            .links
-            .iter()
-            .zip(addresses)
-            .all(|(own_link, peer_address)| !share_network(own_link.address, *peer_address, own_link.prefix));
-        if self.links.iter().all(|own_link| own_link.mac.is_none() && own_link.ifindex != 0) {
-            permanent(
-                "packets cannot be forwarded over a tunnel without an Ethernet header; add an Ethernet link to `backplane`",
-            )
-        } else if mtu_too_small {
-            permanent(
-                "the backplane MTU is smaller than the VIP interface's; raise it, or open connections will \
-                     break during a move",
-            )
-        } else if is_routed {
-            permanent("the peer is not directly connected on any backplane link (its address is in another subnet)")
-        } else {
-            Some(Obstacle { why: "no heartbeats are received from the peer on any backplane link", permanent: false })
-        }
+        Forwarding::Tunnel => info!(%node, "connection forwarding available through the tunnel"),
+        Forwarding::Unneeded | Forwarding::Testing => {}
+        _ => info!(%node, "connection forwarding unavailable; a move to this node would break open connections"),
     }
 }

@@ -88,7 +88,6 @@ impl KernelDatapath {
         let (active, links) = (self.store.active(), self.links.borrow());
         let peers = || self.peers.iter().copied();
         let peer_links = peers().flat_map(|peer| (0..links.backplane.len()).map(move |link| (peer, link)));
-        let obstacle = |peer| Some((peer, links.steering.obstacle(peer, self.kernel.acknowledges_heartbeats())?));
         let state = DatapathState {
             now: clock::now(),
             started: self.started,
@@ -113,7 +112,7 @@ impl KernelDatapath {
                 .filter_map(|key| Some((key, self.tables.peer(key.0).links.get(key.1)?.ack_received.load())))
                 .collect(),
             link_faults: peer_links.filter_map(|key| Some((key, self.quality.fault(key.0, key.1)?))).collect(),
-            steering_obstacles: peers().filter_map(obstacle).collect(),
+            forwarding: links.steering.states.clone(),
         };
         (active, state)
     }

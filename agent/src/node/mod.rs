@@ -6,6 +6,7 @@
 mod datapath;
 mod dispatcher;
 mod handle;
+mod heartbeats;
 mod log;
 mod queue;
 mod rejected_start;
@@ -30,7 +31,7 @@ use tokio::{
     task::{LocalSet, spawn_local, yield_now},
     time::sleep,
 };
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
 use self::{
     datapath::KernelDatapath,
@@ -57,15 +58,11 @@ use crate::{
     rollout::exchange::RolloutMessage,
     stacks::StackBuilder,
 };
-use baton_backplane::{
-    heartbeat::{self, HeartbeatConfig, HeartbeatSender, HeartbeatState},
-    responder::Responder,
-};
+use baton_backplane::heartbeat::HeartbeatState;
 use baton_cluster::{
     command::GateRole,
-    ids::{Incarnation, Role, VoterId},
+    ids::{Incarnation, VoterId},
 };
-use baton_config::Config;
 use baton_host::{clock, descriptors, realtime};
 use baton_kernel::{Kernel, interfaces::Interfaces};
 use baton_node::{
@@ -74,7 +71,7 @@ use baton_node::{
 };
 use baton_quorum::{Formation, incarnation};
 use baton_resources::fencing::{device::PowerControl, watchdog::Watchdog};
-use baton_restart_helper::{HandoverState, HelperConnection, HelperProcess};
+use baton_restart_helper::HelperConnection;
 use baton_telemetry::recorder::Recorder;
 
 /// The event loop's environment in the agent.
@@ -138,7 +135,8 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
         .arm_for(adopted.keys())
         .map_err(|error| anyhow!("cannot arm {}: {error}", config.this.watchdog.display()))?;
     let handovers = Arc::new(HandoverInbox::default());
-    let drains = Drains::start(config, Arc::clone(kernel), handle.clone()).context("cannot start the drains thread")?;
+    let drains = Drains::start(config, adopted.keys().cloned().collect(), Arc::clone(kernel), handle.clone())
+        .context("cannot start the drains thread")?;
     let (recovery, outbox) = recovery::start(&parts).context("cannot start the recovery thread")?;
     let adopted_groups = adopted.keys().cloned().collect();
     let groups = Groups::start(&parts, adopted_groups, Arc::clone(&handovers), drains.clone(), recovery.clone())?;
@@ -148,7 +146,7 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
         let handle = handle.clone();
         helper.on_exit(move || handle.send(Input::RestartHelperExited))?;
     }
-    let (heartbeat_thread, _responder) = start_heartbeats(&parts, config)?;
+    let heartbeat_thread = heartbeats::start(&parts, config)?;
     let heartbeat_event = descriptors::readable(heartbeat_thread.wake_fd().try_clone_to_owned()?)?;
     let mut datapath = KernelDatapath::new(&parts, monitor.links(), recovery.clone(), restart_helper, started_at);
     let (transport, messages) = ChannelTransport::start(&parts, config)?;
@@ -201,7 +199,7 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
         // The restart helper takes over the heartbeats before this agent's threads exit.
         let successor = io.components.detach();
         drop(heartbeat_thread);
-        hand_over_heartbeats(successor, &parts.heartbeats);
+        heartbeats::hand_over(successor, &parts.heartbeats);
         return Ok(Exit::Restarting);
     }
     // The heartbeat thread keeps renewing the lease, and nothing else would close the gates.
@@ -271,44 +269,5 @@ async fn sleep_until(instant: u64) {
     let left = instant.saturating_sub(clock::now());
     if left > 0 {
         sleep(Duration::from_nanos(left)).await;
-    }
-}
-
-/// Starts the heartbeat thread and, without BPF, the thread that acknowledges heartbeats.
-fn start_heartbeats(parts: &Parts, config: &Config) -> anyhow::Result<(HeartbeatSender, Option<Responder>)> {
-    let me = config.me().context("this machine has no [[voter]] section in the configuration")?;
-    let timing = config.shared.timing;
-    let realtime = config.this.realtime;
-    let tables = parts.kernel.tables();
-    let peers: Vec<_> = config.peers().map(|peer| (peer.id, config.shared.endpoints(peer))).collect();
-    let sockets = heartbeat::open_sockets(&config.shared.endpoints(me), &peers)?;
-    let start_responder =
-        || Responder::start(Arc::clone(&tables), &sockets, realtime.then_some(realtime::RESPONDER_PRIORITY));
-    let responder = (!parts.kernel.acknowledges_heartbeats()).then(start_responder).transpose()?;
-    let settings = HeartbeatConfig {
-        me: me.id,
-        incarnation: parts.incarnation,
-        is_node: me.role == Role::Node,
-        digest: config.digest as u32,
-        interval: timing.interval_ns,
-        hold: timing.hold_ns(),
-        sockets,
-        suspended_ns: clock::suspended_time(),
-        realtime,
-    };
-    Ok((HeartbeatSender::start(settings, tables, Arc::clone(&parts.heartbeats))?, responder))
-}
-
-fn hand_over_heartbeats(helper: Option<HelperProcess>, state: &HeartbeatState) {
-    let last = HandoverState {
-        sequence: state.sequence.load(Relaxed),
-        progress: state.progress.load(Relaxed),
-        term: state.term.load(Relaxed),
-        lease_limit: state.lease_limit(),
-        log_index: state.log_index.load(Relaxed),
-    };
-    if let Some(Err(error)) = helper.map(|helper| helper.hand_over(&last)) {
-        let error = anyhow::Error::new(error);
-        error!(%error, "cannot hand heartbeats to the restart helper; the lease will expire during the reload");
     }
 }

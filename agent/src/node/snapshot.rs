@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     lifecycle::active_config::ActiveConfig,
-    network::{link_quality::Fault, state::NetworkState, steering::Obstacle},
+    network::{link_quality::Fault, state::NetworkState, steering::Forwarding},
 };
 use baton_cluster::{
     command::GateRole,
@@ -45,8 +45,8 @@ pub struct DatapathState {
     pub link_faults: BTreeMap<(VoterId, usize), Fault>,
     /// The number of acknowledgments that have arrived, by peer and link number.
     pub acknowledgments: BTreeMap<(VoterId, usize), u64>,
-    /// Why packets cannot be steered to a peer.
-    pub steering_obstacles: BTreeMap<VoterId, Obstacle>,
+    /// How packets are steered to each other node.
+    pub forwarding: BTreeMap<VoterId, Forwarding>,
 }
 
 /// The state of this member after the core has settled.

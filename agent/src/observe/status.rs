@@ -114,6 +114,7 @@ fn member(components: &Components, snapshot: &Snapshot, voter: &Voter) -> VoterS
         disk_hangs: if me { snapshot.view.disk_hangs } else { report.is_some_and(|report| report.disk_hangs) },
         suspected: core.is_under_round(id),
         connect_error: connect_error(sources, snapshot, id),
+        forwarding: snapshot.datapath.forwarding.get(&id).map(|state| state.name().to_owned()),
         keys: report.into_iter().flat_map(|report| &report.keys).map(|key| format!("{key:08x}")).collect(),
         links: if me { Vec::new() } else { links(sources, snapshot, voter) },
     }
@@ -153,7 +154,7 @@ fn links(sources: &Sources, snapshot: &Snapshot, voter: &Voter) -> Vec<LinkStatu
         });
         let last_seen_ns = (row.last_seen != 0).then(|| snapshot.now().saturating_sub(row.last_seen));
         LinkStatus {
-            address: link.address.to_string(),
+            address: baton_host::address_book::current(voter.id, link.address).to_string(),
             device,
             hook: mechanism(hook),
             up: last_seen_ns.is_some_and(|age| age <= heartbeat_timeout(snapshot)),

@@ -49,16 +49,13 @@ async fn test_providers(config: &Config, id: &GroupId, epoch: Epoch) -> Result<(
 }
 
 async fn test_link(config: &Config, test: &LinkTest) -> Result<LinkAnswers, NetlinkError> {
-    let mut segment = Segment::open(&test.interface)?;
+    let mut segment = Segment::open(config, &test.interface)?;
     // The nodes of a router may have its VIP as their gateway.
     let is_vip = |ip: &IpAddr| config.shared.groups.values().any(|group| group.addresses().any(|vip| vip == *ip));
     let mut targets = test.routers.clone();
     targets.extend(segment.gateways().into_iter().filter(|gateway| !is_vip(gateway)));
     targets.extend(&config.shared.pair_fencing.probe_targets);
-    let addresses = test.addresses(&targets, || segment.neighbors());
-    if addresses.is_empty() {
-        return Ok(LinkAnswers::default());
-    }
-    let all = segment.ask(&addresses, &[], LinkTest::PACE, |answers| answers.any_of(&targets) == Some(true)).await?;
+    let probe = test.probe(&targets, || segment.neighbors().iter().map(|neighbor| neighbor.ip).collect());
+    let all = segment.ask(probe, &[], |answers| answers.any_of(&targets) == Some(true)).await?;
     Ok(LinkAnswers { targets, all })
 }

@@ -76,16 +76,16 @@ impl Host for Readings<'_> {
         let datapath = &self.snapshot.datapath;
         let mut paths = Vec::new();
         for peer in self.snapshot.config().peers() {
-            for (number, link) in peer.links.iter().enumerate() {
+            for (number, address) in peer.current_addresses().enumerate() {
                 let interface = self.client_interface_of(number);
-                let is_neighbor = interface.is_some_and(|name| datapath.network.has_own_address(name, link.address));
+                let is_neighbor = interface.is_some_and(|name| datapath.network.has_own_address(name, address));
                 paths.push(HeartbeatPath {
                     member: peer.id,
                     role: peer.role,
                     link: number,
                     acknowledgments: datapath.acknowledgments.get(&(peer.id, number)).copied().unwrap_or(0),
                     interface,
-                    neighbor: if is_neighbor { Some(link.address) } else { None },
+                    neighbor: if is_neighbor { Some(address) } else { None },
                 });
             }
         }

@@ -1,19 +1,28 @@
-//! Runs a [`Prober`] on a client interface. ARP and neighbor discovery pass the firewalls that drop
-//! pings.
+//! Runs a [`Prober`] on a client interface. Every ARP request and neighbor solicitation of the agent is sent
+//! here. They pass the firewalls that drop pings.
 
 use std::{
-    collections::BTreeSet,
-    fs,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    sync::{Mutex, PoisonError},
 };
 
-use baton_cluster::reachability::prober::{Answers, Pace, Packet, Prober};
+use baton_cluster::{
+    reachability::{
+        budget::Budget,
+        prober::{Answers, Packet, Probe, Prober, Request, Step, Subject},
+    },
+    time::Instant,
+};
+use baton_config::Config;
+use baton_host::clock;
 use baton_netlink::{
-    NetlinkError, RequestSocket, address,
-    claim::Claim,
+    NetlinkError, RequestSocket,
+    address::{self, AssignedAddress, share_network},
     frame::Frame,
     link::{self, Link},
     listener::{Family, Listener},
+    neighbor_table::{self, Neighbor},
     packet::PacketSocket,
     route,
 };
@@ -27,73 +36,75 @@ const FRAMES_MAX: usize = 4_096;
 const BEYOND_GATEWAY: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1)), IpAddr::V6(Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 1))];
 
-/// Returns the source address for neighbor solicitations on an interface, preferably the link-local one.
-pub(super) fn ipv6_source(
-    socket: &mut RequestSocket,
-    index: u32,
-    is_allowed: impl Fn(&IpAddr) -> bool,
-) -> Result<Option<Ipv6Addr>, NetlinkError> {
-    let usable = address::list(socket, index)?.into_iter().filter(|own| !own.unusable && is_allowed(&own.ip));
-    let ipv6 = usable.filter_map(|own| if let IpAddr::V6(ip) = own.ip { Some(ip) } else { None });
-    Ok(ipv6.max_by_key(Ipv6Addr::is_unicast_link_local))
-}
-
-/// Passes a received ARP packet or neighbor advertisement to a prober.
-pub(super) fn observe_claim(prober: &mut Prober, claim: Claim) {
-    let packet = if claim.solicited { Packet::NeighborReply(claim.mac.0) } else { Packet::Unsolicited };
-    prober.observe(claim.address, packet);
-}
+/// The budget of each port, by interface index. Probes run on several threads, and must share it.
+static BUDGETS: Mutex<BTreeMap<u32, Budget>> = Mutex::new(BTreeMap::new());
 
 /// The network behind one interface.
 pub struct Segment {
     socket: RequestSocket,
     link: Link,
+    /// The addresses from which this machine can ask.
+    own: Vec<AssignedAddress>,
 }
 
 impl Segment {
-    pub fn open(interface: &str) -> Result<Self, NetlinkError> {
+    pub fn open(config: &Config, interface: &str) -> Result<Self, NetlinkError> {
         let mut socket = RequestSocket::open()?;
-        Ok(Self { link: link::by_name(&mut socket, interface)?, socket })
+        let link = link::by_name(&mut socket, interface)?;
+        // A request from a VIP would claim it, so a closed gate drops it.
+        let vips: BTreeSet<IpAddr> = config.shared.vip_addresses().collect();
+        let mut own = address::list_in_order(&mut socket, link.index)?;
+        own.retain(|address| !address.unusable && !vips.contains(&address.ip));
+        Ok(Self { socket, link, own })
     }
 
     pub fn gateways(&mut self) -> Vec<IpAddr> {
         BEYOND_GATEWAY.iter().filter_map(|beyond| route::gateway(&mut self.socket, *beyond, self.link.index)).collect()
     }
 
-    /// Returns the IPv4 hosts with which this machine has recently exchanged packets.
-    pub fn neighbors(&self) -> Vec<IpAddr> {
-        let table = fs::read_to_string("/proc/thread-self/net/arp").unwrap_or_default();
-        let complete = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
-            [address, _, "0x2", .., interface] if interface == self.link.name => address.parse().ok(),
-            _ => None,
-        };
-        table.lines().filter_map(complete).collect()
+    /// Whether an address is in one of the interface's subnets, or behind one of its routers.
+    pub fn leads_to(&mut self, ip: IpAddr) -> bool {
+        self.own.iter().any(|own| share_network(own.ip, ip, own.prefix))
+            || route::gateway(&mut self.socket, ip, self.link.index).is_some()
     }
 
-    /// Asks until `is_enough` accepts the answers or the last round is over. Addresses behind a
-    /// router are pinged too, and `routed` ones are only pinged.
+    /// Returns the hosts with which this machine has exchanged packets, the most recent ones first.
+    pub fn neighbors(&mut self) -> Vec<Neighbor> {
+        let mut neighbors = neighbor_table::list(&mut self.socket).unwrap_or_default();
+        neighbors.retain(|neighbor| neighbor.index == self.link.index);
+        neighbors
+    }
+
+    /// Asks until `is_enough` accepts the answers or the probe is over. Addresses behind a router are pinged
+    /// too, and `routed` addresses are only pinged.
     pub async fn ask(
         &mut self,
-        addresses: &BTreeSet<IpAddr>,
+        mut probe: Probe,
         routed: &[IpAddr],
-        pace: Pace,
         is_enough: impl Fn(&Answers) -> bool,
     ) -> Result<Answers, NetlinkError> {
-        let Self { socket, link } = self;
+        let Self { socket, link, own } = self;
+        // The silence of an address that cannot be asked would prove nothing.
+        let has_ipv6 = own.iter().any(|own| own.ip.is_ipv6());
+        probe.questions.iter_mut().for_each(|question| question.addresses.retain(|ip| ip.is_ipv4() || has_ipv6));
+        if probe.questions.iter().all(|question| question.addresses.is_empty()) {
+            return Ok(Answers::default());
+        }
         let why = "the interface has no MAC address";
         let mac = link.mac.ok_or_else(|| NetlinkError::NoEthernet { device: link.name.clone(), why })?;
-        let source = ipv6_source(socket, link.index, |_| true)?;
-        let mut prober = Prober::new(addresses.iter().copied().filter(|ip| ip.is_ipv4() || source.is_some()), pace);
         let own_macs: Vec<_> = link::list(socket)?.into_iter().filter_map(|link| link.mac).collect();
         let sender = PacketSocket::open(link.index)?;
         let listeners = [Listener::open(link.index, Family::Arp)?, Listener::open(link.index, Family::Advertisements)?];
+        let mut prober = Prober::new(link.index, probe);
         let mut pings = FuturesUnordered::new();
-        while let Some(step) = prober.next_step(&is_enough) {
-            for ip in step.ask {
+        while let Some(step) = next_step(&mut prober, link, &is_enough) {
+            for request in step.ask {
+                let ip = request.address;
                 if !routed.contains(&ip) {
-                    sender.send(&[Frame::probe(ip, mac, source.unwrap_or(Ipv6Addr::UNSPECIFIED))]);
+                    sender.send(Frame::probe(ip, mac, source(own, request)).as_slice());
                 }
-                if routed.contains(&ip) || route::gateway(socket, ip, link.index).is_some() {
+                if routed.contains(&ip) || (prober.accepts_pings() && route::gateway(socket, ip, link.index).is_some())
+                {
                     pings.push(ping(ip, Some(&link.name)).map(move |reply| (ip, reply)));
                 }
             }
@@ -112,7 +123,9 @@ impl Segment {
             for listener in &listeners {
                 listener.receive(FRAMES_MAX, |claim| {
                     if !own_macs.contains(&claim.mac) {
-                        observe_claim(&mut prober, claim);
+                        let packet =
+                            if claim.solicited { Packet::NeighborReply(claim.mac.0) } else { Packet::Unsolicited };
+                        prober.observe(claim.address, packet);
                     }
                 });
             }
@@ -120,5 +133,58 @@ impl Segment {
         // Closing a packet socket blocks for tens of milliseconds.
         spawn_blocking(move || drop((sender, listeners)));
         Ok(prober.answers().clone())
+    }
+}
+
+fn next_step(prober: &mut Prober, link: &Link, is_enough: impl Fn(&Answers) -> bool) -> Option<Step> {
+    let mut budgets = BUDGETS.lock().unwrap_or_else(PoisonError::into_inner);
+    let budget = budgets.entry(link.lower.unwrap_or(link.index)).or_default();
+    prober.next_step(Instant::from_nanos(clock::now()), budget, is_enough)
+}
+
+/// Returns the address from which to ask, chosen as the kernel would.
+///
+/// A request from 0.0.0.0 is the last resort. Port filters drop it, and a machine that is checking its address
+/// for conflicts takes it for a rival claim (RFC 5227, 2.1.1). A VIP's owner makes no such check, and a host in
+/// another subnet may answer nothing else.
+fn source(own: &[AssignedAddress], request: Request) -> IpAddr {
+    let target = request.address;
+    let anonymous = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+    let mut family = own.iter().filter(|own| own.ip.is_ipv4() == target.is_ipv4());
+    if target.is_ipv6() {
+        let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        return family.map(|own| own.ip).max_by_key(is_link_local).unwrap_or(anonymous);
+    }
+    let in_subnet = family.clone().find(|own| share_network(own.ip, target, own.prefix));
+    if request.may_ignore_own_address && (in_subnet.is_none() || request.subject == Subject::Vip) {
+        return anonymous;
+    }
+    in_subnet.or(family.next()).map_or(anonymous, |own| own.ip)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_machine_in_the_subnet_is_never_asked_without_a_source_address() {
+        let own = ["10.0.0.1", "192.0.2.1"].map(|ip| AssignedAddress {
+            index: 2,
+            ip: ip.parse().unwrap(),
+            prefix: 24,
+            unusable: false,
+            deprecated: false,
+        });
+        for (address, subject, may_ignore_own_address, expected) in [
+            ("192.0.2.254", Subject::Target, true, "192.0.2.1"),
+            ("192.0.2.2", Subject::Neighbor, true, "192.0.2.1"),
+            ("192.0.2.100", Subject::Vip, false, "192.0.2.1"),
+            ("192.0.2.100", Subject::Vip, true, "0.0.0.0"),
+            ("203.0.113.1", Subject::Target, false, "10.0.0.1"),
+            ("203.0.113.1", Subject::Target, true, "0.0.0.0"),
+        ] {
+            let request = Request { address: address.parse().unwrap(), subject, may_ignore_own_address };
+            assert_eq!(source(&own, request).to_string(), expected, "{request:?}");
+        }
     }
 }

@@ -11,6 +11,7 @@ use tempfile::NamedTempFile;
 use super::{Rollouts, journal};
 use crate::{
     lifecycle::{reconfigure, reload::CHECK_TIMEOUT},
+    reachability::test_new_vips,
     startup::preflight::Identity,
 };
 use baton_config::{ClusterKey, Config};
@@ -42,7 +43,12 @@ impl Rollouts {
         };
         let (next, writes, edits) = self.blocking(prepare).await?;
         let (name, saved) = (next.this.name.clone(), install::edits_dir(&next.this.data_dir, number));
-        let mut validation = self.validate(Arc::new(next), writes).await?;
+        let next = Arc::new(next);
+        let running = self.store.config();
+        let (validation, vips) =
+            tokio::join!(self.validate(Arc::clone(&next), writes), test_new_vips(Some(&running), &next));
+        let mut validation = Validation { vips_in_use: vips.in_use, ..validation? };
+        validation.warnings.extend(vips.warnings);
         validation.warnings.extend(edits.iter().map(|path| {
             format!(
                 "this overwrites an edit on {name} that was not applied; it is saved as {}{}",

@@ -28,7 +28,11 @@ use crate::{
         serve::{self, Next},
         vip_history::VipHistory,
     },
-    network::{forwarded_flows::Sampler, route_guard},
+    network::{
+        forwarded_flows::Sampler,
+        renumbering::{self, OwnLinks},
+        route_guard,
+    },
     node::{self, NodeHandle},
     observe::{
         event_exchange::{self, EventExchange},
@@ -88,6 +92,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         return Err(executable.execute());
     }
     rcu::clean_up();
+    let own_links = OwnLinks::open(&config);
     let interfaces = Interfaces::find(&config)?;
     for problem in interfaces.missing_links(&config) {
         warn!(problem, "starting without a backplane link; it is used when it appears");
@@ -161,6 +166,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         rollout_inbox,
         node: node.clone(),
     };
+    renumbering::start(&parts, own_links).context("cannot start the addresses thread")?;
     let (exit_sender, exit) = oneshot::channel();
     let core_thread = node::spawn(parts, inbox, exit_sender).context("cannot start the core thread")?;
     drop(boost);

@@ -94,6 +94,7 @@ pub fn check_start(config: &Config) -> Vec<String> {
         let path = config.this.watchdog.display();
         errors.push(format!("watchdog device {path} does not exist; load its driver or change `watchdog`"));
     }
+    errors.extend(baton_resources::vip::check_virtual_macs(config));
     errors.extend(Interfaces::find(config).err().map(|error| format!("{error:#}")));
     errors
 }

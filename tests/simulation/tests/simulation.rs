@@ -92,6 +92,15 @@ fn under_lasting_faults_clusters_serve_and_recover() {
     }
 }
 
+/// In the first run, probes for VIPs use up the budget. In the second, a silent owner has one reachable and one
+/// unverified successor. In the third, the owner falls silent while its probes are already failing.
+#[test]
+fn a_group_leaves_two_silent_nodes_for_the_third() {
+    for seed in [882, 2075, 3386] {
+        assert_eq!(run_once(seed, &Options::new(3), false).violation, None, "seed {seed}");
+    }
+}
+
 #[test]
 fn a_seed_reproduces_the_same_run() {
     for seed in [3, 8] {

@@ -11,7 +11,7 @@ use baton_lab::{
     baton::{Baton, GROUP},
     lock::Exclusive,
     scene::{Builder, Scene},
-    topology::{Lab, Machine, Spec},
+    topology::{Lab, Machine, Spec, VIP4},
     trial::Fault,
     wait,
 };
@@ -249,4 +249,28 @@ fn only_the_owner_with_a_lease_passes_a_load_balancers_probe() -> Result<()> {
     ensure!(codes(&scene)? == only(owner) && code(&scene.lab.nodes[owner], "nosuch")? == "404");
     Fault::Backplane.apply(&mut scene, owner)?;
     wait::until(TIMEOUT, "only the new owner to respond with 200", || Ok(codes(&scene)? == only(1 - owner)))
+}
+
+#[test]
+fn an_owner_is_not_serving_while_another_machine_gets_the_confirmed_address() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let builder = Scene::builder(Spec::standard("cloud-elsewhere"))?.without_probe();
+    let stranger = builder.lab.client()?;
+    stranger.ns.sysctl("net/ipv4/conf/all/arp_ignore", "1")?;
+    stranger.ns.ip(&format!("address add {VIP4}/32 dev lo"))?;
+    let route = format!("{VIP4}/32 via {}", stranger.client_addresses.context("no address")?.0);
+    builder.lab.nodes.iter().try_for_each(|node| node.ns.ip(&format!("route add {route}")))?;
+    let _location = mock(&builder.lab, hetzner)?;
+    let environment = format!("HCLOUD_TOKEN = \"testing\", HCLOUD_ENDPOINT = \"{ENDPOINT}/v1\"");
+    let section = example("hetzner-floating-ip", &[], &environment)?;
+    let scene = builder.start(Box::new(agents().with_vips(vec![VIP4.into()]).with_resources(&section)))?;
+    let (lab, node) = (&scene.lab, &scene.lab.nodes[0]);
+    wait::until(TIMEOUT, "the diagnosis", || {
+        thread::sleep(Duration::from_millis(200));
+        let status = status(lab, node).unwrap_or_default();
+        Ok(status["health"]["groups"][0]["state"] == "unreachable"
+            && status.to_string().contains("another machine answers for them"))
+    })?;
+    lab.nodes.iter().try_for_each(|node| node.ns.ip(&format!("route del {route}")))?;
+    wait_for_state(&scene, 0, "serving")
 }

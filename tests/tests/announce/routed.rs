@@ -270,13 +270,16 @@ fn keeps_connections(daemon: Daemon) -> Result<()> {
     open.iter().try_for_each(echo).context("a connection broke")?;
     scene.ensure_no_probe_lost("the move", began, clock::now() - SERVED_NS)?;
 
-    let node = &scene.lab.nodes[1 - old];
-    let doctor = || -> Result<String> {
-        Ok(String::from_utf8(Baton::build_command(&scene.lab, node, &["doctor", "--seconds", "0"])?.output()?.stdout)?)
+    let wait_for_path = |path: &str| {
+        Baton::wait_for_status(&scene.lab, &scene.lab.nodes[1 - old], path, |it| {
+            it["voters"][old]["forwarding"] == path
+        })
     };
-    ensure!(doctor()?.contains("packets of 1450 bytes arrive"), "{}", doctor()?);
-    scene.lab.nodes.iter().try_for_each(|node| node.ns.ip("link set vx0 mtu 1500\nlink set front0 mtu 1500\n"))?;
-    ensure!(doctor()?.contains("packets of 1500 bytes do not arrive"), "{}", doctor()?);
+    wait_for_path("direct")?;
+    // The clients' packets no longer fit the link.
+    scene.lab.nodes.iter().try_for_each(|node| node.ns.ip("link set vx0 mtu 1300"))?;
+    wait_for_path("tunnel")?;
+    open.iter().try_for_each(echo).context("a connection broke in the tunnel")?;
     scene.check_safety()
 }
 

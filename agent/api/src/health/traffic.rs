@@ -14,7 +14,8 @@ pub(super) fn problems(status: &StatusReport) -> Vec<Condition> {
     let unexpected = frequent.filter(|(reason, _)| !(flooded && *reason == "stray"));
     let problem = |(reason, count): (&String, &u64)| {
         let (severity, what, next) = describe(reason)?;
-        let cause = format!("dropped {count} {what} in the last 2 minutes");
+        let verb = if reason == "miswired" { "accepted" } else { "dropped" };
+        let cause = format!("{verb} {count} {what} in the last 2 minutes");
         Some(Condition { severity, ..catalog::DROPPED_TRAFFIC.on_machine(&status.node, cause).item(reason).next(next) })
     };
     unexpected.filter_map(problem).collect()
@@ -39,9 +40,10 @@ fn describe(reason: &str) -> Option<(Severity, &'static str, &'static str)> {
             "Check for duplicate member IDs or wrong `backplane` addresses",
         ),
         "miswired" => (
-            Severity::Warning,
+            Severity::Info,
             "heartbeats that arrived on the wrong link",
-            "Check for swapped cables or VLANs, and for the order of the `backplane` addresses",
+            "If two cards share a switch, set `arp_ignore = 1` on both to make the links independent. Otherwise check \
+             for swapped cables or VLANs, and for the order of the `backplane` addresses",
         ),
         "bad_handshakes" => (
             Severity::Info,

@@ -75,6 +75,9 @@ pub struct VoterStatus {
     #[serde(default)]
     #[serde(rename = "hindrance")]
     pub connect_error: Option<String>,
+    /// How the reporting node forwards connections to this one: `direct`, `tunnel`, `testing` or `none`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forwarding: Option<String>,
     /// The members that this member reports as disconnected. Their heartbeats may still arrive.
     #[serde(default)]
     pub cannot_reach: Vec<String>,

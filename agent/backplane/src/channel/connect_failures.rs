@@ -78,8 +78,8 @@ pub(super) fn describe_connect_error(error: &io::Error, remote: SocketAddr) -> S
                      whether a firewall rejects TCP port {port}"
         ),
         io::ErrorKind::TimedOut => format!(
-            "connection timed out; the machine or the link is down, or a firewall drops TCP port {port} \
-                     (check `nft list ruleset` on both machines)"
+            "connection timed out; the machine or the link is down, its address has changed, or a firewall drops \
+             TCP port {port} (check `nft list ruleset` on both machines)"
         ),
         io::ErrorKind::PermissionDenied => {
             format!(

@@ -18,6 +18,7 @@ fn socket(address: SocketAddr) -> io::Result<Socket> {
     } else {
         socket.set_freebind_v6(true)?
     }
+    baton_netlink::vrf::enter(&socket, address.ip())?;
     Ok(socket)
 }
 

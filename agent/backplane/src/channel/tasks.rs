@@ -26,7 +26,7 @@ use super::{
     socket,
 };
 use baton_cluster::ids::Incarnation;
-use baton_host::repeats::Repeats;
+use baton_host::{address_book, repeats::Repeats};
 
 /// Spawns the listeners and dialers. Only the voter with the smaller ID dials, so there is one
 /// connection per link.
@@ -41,12 +41,14 @@ pub(super) fn start(inner: &Arc<ChannelState>) {
     inner.tasks.lock().unwrap_or_else(PoisonError::into_inner).extend(tasks);
 }
 
-async fn listen(inner: Arc<ChannelState>, index: usize, local: SocketAddr) {
+async fn listen(inner: Arc<ChannelState>, index: usize, configured: SocketAddr) {
     // Dropping this task also drops its connections.
     let mut connections = JoinSet::new();
     let mut logged_error = None;
     let mut accept_failures = Repeats::default();
+    let mut addresses = address_book::subscribe();
     loop {
+        let local = address_book::endpoint(inner.me, configured);
         let listener = match socket::listen(local) {
             Ok(listener) => listener,
             Err(error) => {
@@ -72,8 +74,9 @@ async fn listen(inner: Arc<ChannelState>, index: usize, local: SocketAddr) {
         if logged_error.is_some() {
             tracing::info!(address = %local, "listening on backplane address");
         }
-        loop {
+        while local == address_book::endpoint(inner.me, configured) {
             tokio::select! {
+                Ok(()) = addresses.changed() => {}
                 accepted = listener.accept() => match accepted {
                     Ok((stream, from)) => {
                         if let Some(failures) = accept_failures.recovered() {
@@ -96,8 +99,12 @@ async fn listen(inner: Arc<ChannelState>, index: usize, local: SocketAddr) {
     }
 }
 
+fn is_address_of(peer: &Peer, link: usize, from: SocketAddr) -> bool {
+    peer.addresses.get(link).is_some_and(|configured| address_book::current(peer.id, configured.ip()) == from.ip())
+}
+
 fn accept(inner: &Arc<ChannelState>, index: usize, stream: TcpStream, from: SocketAddr, connections: &mut JoinSet<()>) {
-    let known = inner.peers.values().any(|peer| peer.addresses.get(index).is_some_and(|at| at.ip() == from.ip()));
+    let known = inner.peers.values().any(|peer| is_address_of(peer, index, from));
     if !known {
         increment(&inner.counters.strangers);
         return;
@@ -125,7 +132,7 @@ fn accept(inner: &Arc<ChannelState>, index: usize, stream: TcpStream, from: Sock
         let handshake_result =
             timeout(HANDSHAKE_TIMEOUT, handshake::respond(&mut stream, &inner.secrets, answer)).await;
         drop(permit);
-        let caller = inner.peers.values().find(|peer| peer.addresses.get(index).is_some_and(|at| at.ip() == from.ip()));
+        let caller = inner.peers.values().find(|peer| is_address_of(peer, index, from));
         if let (Ok(Err(error)), Some(peer)) = (&handshake_result, caller) {
             peer.connect_failures.record(peer.id, index, from, connect_failures::describe_handshake_error(error));
         }
@@ -134,9 +141,10 @@ fn accept(inner: &Arc<ChannelState>, index: usize, stream: TcpStream, from: Sock
         };
         // The source address must belong to that voter on that link, so that no voter can
         // impersonate another.
-        let peer = inner.peers.get(&theirs.from).filter(|peer| {
-            usize::from(theirs.link) == index && peer.addresses.get(index).is_some_and(|at| at.ip() == from.ip())
-        });
+        let peer = inner
+            .peers
+            .get(&theirs.from)
+            .filter(|peer| usize::from(theirs.link) == index && is_address_of(peer, index, from));
         let Some(peer) = peer else {
             increment(&inner.counters.strangers);
             return;
@@ -156,6 +164,8 @@ async fn dial(inner: Arc<ChannelState>, peer: Arc<Peer>, index: usize, local: So
     let hello = Hello { cluster: secret.cluster, from: inner.me, to: peer.id, link, incarnation: inner.incarnation };
     loop {
         let mut wait = RECONNECT_DELAY;
+        let local = address_book::endpoint(inner.me, local);
+        let remote = address_book::endpoint(peer.id, remote);
         let attempt = async {
             let record_failure = |why| peer.connect_failures.record(peer.id, index, remote, why);
             let connected = socket::connect(local, remote).await;

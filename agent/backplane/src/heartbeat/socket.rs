@@ -72,6 +72,7 @@ pub fn bind(address: SocketAddr) -> Result<UdpSocket, HeartbeatError> {
         // restart.
         socket.set_reuse_port(true)?;
         socket.set_nonblocking(true)?;
+        baton_netlink::vrf::enter(&socket, address.ip())?;
         socket.bind(&address.into())?;
         Ok(socket.into())
     };

@@ -16,6 +16,8 @@ use baton_cluster::{
 /// is needed.
 #[derive(Debug, Default)]
 pub struct HeartbeatState {
+    /// Sockets for the same peers and links, which the thread takes after an address has changed.
+    pub new_sockets: std::sync::Mutex<Option<Vec<super::PeerSocket>>>,
     /// The progress counter, which increases while the core is running.
     pub progress: AtomicU32,
     /// The Raft leader that the core knows, or 0.

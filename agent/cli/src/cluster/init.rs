@@ -13,6 +13,7 @@ use std::{
 
 use super::{
     super::{
+        Agent,
         exit::{CliError, Exit},
         fence,
     },
@@ -124,7 +125,7 @@ impl Args {
 }
 
 /// Prints the join token and waits until all members have joined.
-pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
+pub(crate) fn run(args: &Args, file: &Path, agent: Agent) -> Result<Exit, CliError> {
     let mut invitation =
         if is_missing(file) { invite_with_new_config(args, file)? } else { invite_with_existing_config(args, file)? };
     if let Some(unknown) = args.only.iter().find(|only| !invitation.invitees.pending().contains(only)) {
@@ -151,6 +152,10 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
                 add_client_network(&host, &events, &args.vip_addresses())?
             };
             let texts = files_to_distribute(&invitation, &members, &args.own.settings(), file)?;
+            // The members that have already joined may be serving the VIPs.
+            if args.only.is_empty() {
+                check_vips(agent, &texts.config, invitation.draft.is_some())?;
+            }
             if invitation.draft.is_some() {
                 local_files::write(file, &texts, false)?;
             }
@@ -182,6 +187,20 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
         local_files::start_command(file)
     )?;
     Ok(Exit::Success)
+}
+
+/// Warns of VIPs that are in use, because another daemon may serve them until the cutover. The gateway's
+/// address on the command line is refused as a typing error.
+fn check_vips(agent: Agent, config: &Config, is_from_options: bool) -> Result<(), CliError> {
+    let test = (agent.test_vips)(config)?;
+    for found in &test.in_use {
+        if found.is_gateway && is_from_options {
+            return Err(CliError::Usage(format!("nothing was written, because {found}; correct `--vip`")));
+        }
+        eprintln!("warning: {found}; correct the VIP, or remove it from that machine before you start Baton");
+    }
+    test.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    Ok(())
 }
 
 /// Returns the members with their addresses on the client network as a further link.

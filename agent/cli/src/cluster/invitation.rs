@@ -180,6 +180,7 @@ pub(super) fn print_event(events: &JoinEvent) -> io::Result<()> {
         JoinEvent::Failed(from, reason) => {
             writeln!(out, "{from} did not join: {}", reason.replace(char::is_control, " "))
         }
+        JoinEvent::Blocked(text) => writeln!(out, "warning: {text}"),
         JoinEvent::Unauthenticated(from, total) => {
             writeln!(out, "rejected a connection from {from} without a valid token ({total} so far)")
         }

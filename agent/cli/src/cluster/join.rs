@@ -13,8 +13,8 @@ use super::{
     },
     local_files,
 };
-use baton_config::{local_file_of, with_local_section};
-use baton_joining::{client::JoinClient, token::Token};
+use baton_config::{Config, local_file_of, with_local_section};
+use baton_joining::{client::JoinClient, ports::Ends, token::Token};
 use baton_rollout::document;
 
 /// Arguments of `baton cluster join`.
@@ -31,6 +31,9 @@ pub(crate) struct Args {
     /// /etc/baton/NAME/baton.toml
     #[arg(long)]
     start: bool,
+    /// Join even if the cluster's ports are blocked between this machine and the inviting one
+    #[arg(long)]
+    skip_port_test: bool,
 }
 
 /// Joins the cluster. The command can be repeated after an interruption.
@@ -42,7 +45,7 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
             file.display()
         )));
     }
-    let (guest, welcome) = JoinClient::request(&args.token, &args.own.hello(file)?, |missing| {
+    let (mut guest, welcome) = JoinClient::request(&args.token, &args.own.hello(file)?, |missing| {
         eprintln!(
             "token accepted; waiting for {} to join (you can press Ctrl-C and run the same command later)",
             missing.join(", ")
@@ -57,6 +60,9 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
         texts.configuration = document::split(&texts.configuration).map_err(CliError::Agent)?.0;
     }
     local_files::check_metrics_address(&texts.config)?;
+    if welcome.tests_ports && !args.skip_port_test {
+        test_ports(&mut guest, &texts.config, &args.token)?;
+    }
     local_files::write(file, &texts, args.force)?;
     guest.confirm()?;
     local_files::report_problems(file)?;
@@ -80,4 +86,27 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
         local_files::start_command(file)
     )?;
     Ok(Exit::Success)
+}
+
+/// Warns of each blocked port, and fails if no link to the inviting member works.
+fn test_ports(guest: &mut JoinClient, config: &Config, token: &Token) -> Result<(), CliError> {
+    let inviter = config.peers().find(|peer| peer.links.iter().any(|link| token.addresses.contains(&link.address)));
+    let Some((me, inviter)) = config.me().zip(inviter) else { return Ok(()) };
+    let ends = config.shared.endpoints(me).into_iter().zip(config.shared.endpoints(inviter));
+    let links = guest.test_ports(ends.map(|(own, other)| Ends { own, other }))?;
+    let port = config.shared.port;
+    let next = format!(
+        "allow TCP and UDP port {port} in both directions in the firewalls of {} and {}",
+        me.name, inviter.name
+    );
+    if !links.is_empty() && links.iter().all(|blocked| !blocked.is_empty()) {
+        return Err(CliError::Failed(format!(
+            "this machine has not joined:\n  {}\nTo continue, {next} and run this command again, or add `--skip-port-test`",
+            links.concat().join("\n  ")
+        )));
+    }
+    for blocked in links.concat() {
+        eprintln!("warning: {blocked}, so that link will not work; {next}");
+    }
+    Ok(())
 }

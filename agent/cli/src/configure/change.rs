@@ -63,8 +63,8 @@ pub(crate) struct Options {
     /// How long each node must be healthy before the next one gets the change [default: 3s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse_positive)]
     pub settle: Option<Nanos>,
-    /// Apply the change even if it fails health checks or has an invalid certificate, and replace a
-    /// change that is in progress
+    /// Apply the change even if it fails health checks, has an invalid certificate or adds a VIP that is in
+    /// use, and replace a change that is in progress
     #[arg(long)]
     pub force: bool,
     /// Print the result as JSON, and everything else on standard error

@@ -14,6 +14,7 @@ use baton_cluster::{
     placement::plan,
 };
 use baton_config::ClusterConfig;
+use baton_host::address_book::{self, AddressBook};
 use baton_rollout::{
     bundle::{self, Bundle, FileEntry, satisfies},
     diff,
@@ -92,6 +93,15 @@ pub(super) fn prepare(session: &Session, change: &Change, force: bool) -> Result
     .concat();
     effects
         .extend(change.forget.iter().map(|path| Effect::harmless(format!("{} is no longer managed", path.display()))));
+    let in_use: Vec<String> = found.vips_in_use.iter().map(ToString::to_string).collect();
+    if !in_use.is_empty() && !force {
+        let next = "Correct the VIP, remove it from that machine, or add `--force` to take it over";
+        return Err(CliError::refused(
+            "validation_failed",
+            format!("nothing was changed: {}. {next}", in_use.join("; ")),
+        ));
+    }
+    effects.extend(in_use.into_iter().map(Effect::breaking));
     let mut warnings = [change.warnings.clone(), found.warnings].concat();
     for (path, _) in new
         .named()
@@ -191,6 +201,8 @@ fn validate(session: &Session, members: &[VoterId], request: MemberRequest) -> R
                 found.effects.retain(|effect| !all.effects.contains(effect));
                 all.effects.extend(found.effects);
                 all.warnings.extend(found.warnings);
+                found.vips_in_use.retain(|vip| !all.vips_in_use.contains(vip));
+                all.vips_in_use.extend(found.vips_in_use);
                 all.groups.extend(found.groups);
                 all.restarts |= found.restarts;
             }
@@ -248,6 +260,7 @@ fn check_members(
     after: &ClusterConfig,
     purpose: Purpose,
 ) -> Result<(), CliError> {
+    let book = AddressBook::read(&session.running()?.this.data_dir.join(address_book::FILE));
     for old in before.voters.values() {
         let name = &old.name;
         let problem = match after.voters.get(&old.id) {
@@ -262,9 +275,16 @@ fn check_members(
                 format!("{name} still votes; remove it with `baton member remove {name}`")
             }
             Some(new)
-                if session.is_up(old.id) && !old.links.iter().zip(&new.links).any(|(a, b)| a.address == b.address) =>
+                if session.is_up(old.id)
+                    && !old
+                        .links
+                        .iter()
+                        .zip(&new.links)
+                        .any(|(a, b)| book.current(old.id, a.address) == book.current(old.id, b.address)) =>
             {
-                format!("{name} would keep none of its backplane addresses; change one link at a time")
+                format!(
+                    "{name} would keep none of its backplane addresses; change one link at a time, or use `baton member renumber`"
+                )
             }
             _ => continue,
         };

@@ -19,7 +19,12 @@ use baton_cluster::{
 use baton_joining::{draft::Machine, invitees::Invitee, links};
 use baton_rollout::document::{self, NewMember};
 
-fn roll_out(session: &mut Session, configuration: String, description: &str, purpose: Purpose) -> Result<(), CliError> {
+pub(super) fn roll_out(
+    session: &mut Session,
+    configuration: String,
+    description: &str,
+    purpose: Purpose,
+) -> Result<(), CliError> {
     // No service changes, so a node only has to show that it is healthy.
     let options = Options { yes: true, settle: Some(0), ..Options::default() };
     match configure::apply(session, Change { purpose, ..Change::new(configuration, description) }, &options)? {

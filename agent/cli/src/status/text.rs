@@ -219,6 +219,9 @@ impl View<'_> {
             let backplane = match member.last_seen_ns {
                 _ if member.me => "-".to_owned(),
                 Some(ago) if member.is_unreachable() => format!("last seen {} ago", age(ago)),
+                _ if member.forwarding.as_deref() == Some("tunnel") => {
+                    format!("{up}/{} links up, forwarding through the tunnel", member.links.len())
+                }
                 _ => format!("{up}/{} links up", member.links.len()),
             };
             vec![

@@ -27,6 +27,8 @@ const FAILURES_MIN: u32 = 2;
 pub(super) enum Delivery<'a> {
     /// The network has had its time, and still sends the traffic to the previous owner.
     Misdirected,
+    /// The provider's network has had its time, and pings are answered that never reach this node.
+    AnsweredElsewhere,
     /// Probes fail for this reason, and the gate confirms that the traffic has stopped.
     Lost(&'a str),
     /// Probes fail for this reason, but the gate does not confirm it.
@@ -134,7 +136,14 @@ impl DeliveryWatch {
             return Delivery::Awaited;
         }
         if probe.pings == Pings::Answered {
-            return Delivery::PingsArrive;
+            // A provider can deliver the address to a machine that is not a member, and has no gate.
+            let has_passed_gate = traffic.echo_at.is_some_and(|at| at >= probe.asked_at);
+            if has_passed_gate || self.traffic.is_none() || !group.has_provider() {
+                return Delivery::PingsArrive;
+            }
+            if traffic.client_at.is_none_or(|at| now >= at + CLIENT_MEMORY) {
+                return if is_overdue { Delivery::AnsweredElsewhere } else { Delivery::Awaited };
+            }
         }
         let nothing_has_arrived = traffic.client_at.is_none() && traffic.echo_at.is_none();
         if !is_overdue && (probe.awaits_first || nothing_has_arrived) {

@@ -4,11 +4,12 @@
 //! with ARP and NDP. A *target* is a machine that stands for the clients' side of the network: a
 //! gateway, a BGP neighbor or a configured probe target.
 
-use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+use std::{net::IpAddr, time::Duration};
 
 use super::{
     Evidence, Finding,
-    prober::{Answers, Pace},
+    budget::Priority,
+    prober::{Answers, Pace, Probe, Question, Subject},
     situation::Situation,
 };
 use crate::{ids::Role, time::Instant};
@@ -22,7 +23,9 @@ const URGENT_INTERVAL: Duration = Duration::from_millis(50);
 const URGENT_PERIOD: Duration = Duration::from_secs(3);
 /// How long the heartbeats are watched closely after another node has reported a silence.
 const ALERT_PERIOD: Duration = Duration::from_millis(200);
-const NEIGHBORS_MAX: usize = 8;
+const ROUND: Duration = Duration::from_millis(40);
+/// A test that takes longer is waiting for the budget. A silent owner does not wait for its result.
+const TEST_TIME: Duration = Duration::from_millis(140);
 
 /// A request to find out who answers on an interface. It ends as soon as a target answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,16 +46,16 @@ pub enum Scope {
 }
 
 impl LinkTest {
-    pub const PACE: Pace = Pace::Eager(Duration::from_millis(40));
-
-    /// Returns the addresses to ask. `neighbors` reads the neighbor table.
-    pub fn addresses(&self, targets: &[IpAddr], neighbors: impl FnOnce() -> Vec<IpAddr>) -> BTreeSet<IpAddr> {
-        let mut addresses: BTreeSet<IpAddr> = targets.iter().copied().collect();
+    /// Returns whom to ask. `neighbors` reads the neighbor table.
+    pub fn probe(&self, targets: &[IpAddr], neighbors: impl FnOnce() -> Vec<IpAddr>) -> Probe {
+        let mut questions = vec![Question::any(Subject::Target, targets.to_vec(), targets.len())];
+        let mut priority = Priority::Routine;
         if let Scope::Everyone { members } = &self.scope {
-            addresses.extend(members);
-            addresses.extend(neighbors().into_iter().take(NEIGHBORS_MAX));
+            priority = Priority::Urgent;
+            questions.extend(Question::each(Subject::Neighbor, members.iter().copied()));
+            questions.push(Question::any(Subject::Neighbor, neighbors(), if members.is_empty() { 2 } else { 1 }));
         }
-        addresses
+        Probe { questions, pace: Pace::Eager(ROUND), priority }
     }
 }
 
@@ -130,6 +133,7 @@ enum Test {
     #[default]
     Due,
     Running {
+        began_at: Instant,
         began_in: Situation,
         scope: Scope,
     },
@@ -165,6 +169,9 @@ impl LinkWatch {
 
     /// Records the current situation. Any change makes a test due.
     pub fn observe(&mut self, now: Instant, situation: Situation) {
+        if matches!(self.test, Test::Running { began_at, .. } if now >= began_at + TEST_TIME) {
+            self.defer_verdict(None);
+        }
         if situation == self.situation {
             return;
         }
@@ -193,7 +200,7 @@ impl LinkWatch {
             return None;
         }
         let scope = self.scope();
-        self.test = Test::Running { began_in: self.situation.clone(), scope: scope.clone() };
+        self.test = Test::Running { began_at: now, began_in: self.situation.clone(), scope: scope.clone() };
         Some(scope)
     }
 
@@ -218,7 +225,7 @@ impl LinkWatch {
 
     /// Records the result of the running test, which is `None` if the interface cannot be tested.
     pub fn finish_test(&mut self, now: Instant, answers: Option<&LinkAnswers>) {
-        let Test::Running { began_in, scope } = std::mem::replace(&mut self.test, Test::Due) else { return };
+        let Test::Running { began_in, scope, .. } = std::mem::replace(&mut self.test, Test::Due) else { return };
         let target_answered = answers.and_then(|answers| answers.all.any_of(&answers.targets));
         if self.invalidates(&began_in, &scope) {
             return self.defer_verdict(target_answered);
@@ -294,7 +301,13 @@ impl LinkWatch {
             return URGENT_INTERVAL;
         }
         let relies_on_targets = self.has_target() && !self.situation.reaches_member;
-        if relies_on_targets || !self.situation.missing.is_empty() { INTERVAL } else { RELAXED_INTERVAL }
+        // Probes that are already failing cannot reveal a further fault.
+        let relies_on_neighbors = self.situation.vips_answer == Some(false) && !self.situation.reaches_member;
+        if relies_on_targets || relies_on_neighbors || !self.situation.missing.is_empty() {
+            INTERVAL
+        } else {
+            RELAXED_INTERVAL
+        }
     }
 }
 

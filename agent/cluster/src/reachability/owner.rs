@@ -104,8 +104,10 @@ impl Ownership {
     }
 
     fn delivery_verdict(&self, facts: &Facts<'_>) -> Option<Evidence> {
-        // Without contrary evidence, the provider's confirmation is enough.
-        let trusts_provider = facts.group.has_provider() && !self.delivery.is_forwarded(facts.now);
+        if facts.group.has_provider() && facts.group.vips.is_empty() {
+            // The provider translates a public address to the node's own, which the gate does not watch.
+            return Some(Evidence::new(Finding::Unverified, "only the provider reports the address at this node"));
+        }
         let evidence = match self.delivery.verdict(facts.now, facts.group, &facts.probe) {
             Delivery::NothingToConfirm => return None,
             Delivery::Misdirected => {
@@ -115,9 +117,10 @@ impl Ownership {
             Delivery::Unanswered(reason) => Evidence::new(Finding::Unanswered, reason),
             Delivery::PingsArrive => Evidence::new(Finding::Delivered, "the VIPs answer another member's pings"),
             Delivery::ClientsArrive => Evidence::new(Finding::Delivered, "clients' packets arrive"),
-            Delivery::Awaited | Delivery::Unknown if trusts_provider => {
-                Evidence::new(Finding::Delivered, "the provider reports the address at this node")
-            }
+            Delivery::AnsweredElsewhere => Evidence::new(
+                Finding::NotDelivered,
+                "the provider reports the VIPs at this node, but another machine answers for them",
+            ),
             Delivery::Awaited => Evidence::new(Finding::Confirming, "waiting for the network to deliver the VIPs"),
             Delivery::Unknown => Evidence::new(
                 Finding::Unverified,

@@ -1,19 +1,25 @@
 //! Finds out who answers on the client network.
 //!
-//! The test of an interface, the probe of another node's VIPs, and the probe before a pair's takeover
-//! all use this prober. Its caller has the sockets: it performs each [`Step`], and passes on what it
-//! receives.
+//! The tests of interfaces and of new VIPs, the probe of another node's VIPs, and the probe before a
+//! pair's takeover all use this prober. Its caller has the sockets: it performs each [`Step`], and passes
+//! on what it receives.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     net::IpAddr,
     time::Duration,
 };
 
-use super::host::MacAddress;
+use super::{
+    budget::{Admission, Budget, Priority},
+    host::MacAddress,
+};
+use crate::time::Instant;
 
 /// The most requests for each address. A single one may be lost.
 pub const ROUNDS: u32 = 3;
+/// For how many rounds [`Pace::Patient`] waits for a target.
+const PATIENT_ROUNDS: u32 = 7;
 
 /// The length of a round, and when the answers are evaluated.
 #[derive(Clone, Copy, Debug)]
@@ -22,12 +28,68 @@ pub enum Pace {
     Eager(Duration),
     /// Only at the end of each round, so that a second machine with the same address is noticed.
     Thorough(Duration),
+    /// Like `Eager`, with further rounds for a slow target. The other addresses then get as many rounds
+    /// after the target's answer as they would after an immediate one.
+    Patient(Duration),
 }
 
-/// The caller sends a request to each address, and then collects replies for this long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subject {
+    /// A machine that stands for the clients' side of the network, such as a gateway.
+    Target,
+    /// Any other machine, including a member.
+    Neighbor,
+    Vip,
+}
+
+/// Addresses of which one has to answer.
+#[derive(Clone, Debug)]
+pub struct Question {
+    pub subject: Subject,
+    pub addresses: Vec<IpAddr>,
+    /// How many of them each round asks. The next round continues with the following ones.
+    per_round: usize,
+}
+
+impl Question {
+    pub fn any(subject: Subject, addresses: Vec<IpAddr>, per_round: usize) -> Self {
+        Self { subject, addresses, per_round }
+    }
+
+    /// Returns one question for each address.
+    pub fn each(subject: Subject, addresses: impl IntoIterator<Item = IpAddr>) -> Vec<Self> {
+        addresses.into_iter().map(|address| Self::any(subject, vec![address], 1)).collect()
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Probe {
+    pub questions: Vec<Question>,
+    pub pace: Pace,
+    pub priority: Priority,
+}
+
+impl Probe {
+    /// Returns the probe that finds all machines that answer for each of these addresses.
+    pub fn who_has(subject: Subject, addresses: Vec<IpAddr>) -> Self {
+        let pace = Pace::Thorough(Duration::from_millis(100));
+        Self { questions: Question::each(subject, addresses), pace, priority: Priority::Routine }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Request {
+    pub address: IpAddr,
+    pub subject: Subject,
+    /// Whether the address has just ignored a request from this machine's own address, and has never
+    /// answered one.
+    pub may_ignore_own_address: bool,
+}
+
+/// The caller sends the requests, and then collects replies for this long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    pub ask: Vec<IpAddr>,
+    pub ask: Vec<Request>,
     pub wait: Duration,
 }
 
@@ -65,10 +127,6 @@ impl Answers {
         !self.answered.is_empty()
     }
 
-    pub fn is_complete(&self) -> bool {
-        self.silent.is_empty()
-    }
-
     /// Returns each address that was asked, with the MAC addresses that have replied for it.
     pub fn responders(&self) -> Vec<(IpAddr, Vec<MacAddress>)> {
         let mut all: Vec<_> = self.silent.iter().map(|address| (*address, Vec::new())).collect();
@@ -78,29 +136,60 @@ impl Answers {
     }
 }
 
-/// What the caller is waiting for. Rounds are counted from 1.
+/// What the caller is waiting for.
 #[derive(Clone, Copy, Debug)]
 enum Stage {
-    NotStarted,
-    EarlyReplies { round: u32, rest: Duration },
-    EndOfRound { round: u32 },
+    /// Some requests of this round have not been sent.
+    Budget,
+    EarlyReplies {
+        rest: Duration,
+    },
+    EndOfRound,
 }
 
 #[derive(Clone, Debug)]
 pub struct Prober {
-    pace: Pace,
+    interface: u32,
+    /// The probe, without the questions that have been answered.
+    open: Probe,
     stage: Stage,
+    /// Rounds are counted from 1.
+    round: u32,
+    last_round: u32,
+    unsent: VecDeque<(IpAddr, Subject)>,
     answers: Answers,
 }
 
 impl Prober {
-    pub fn new(addresses: impl IntoIterator<Item = IpAddr>, pace: Pace) -> Self {
-        let answers = Answers { silent: addresses.into_iter().collect(), answered: BTreeMap::new() };
-        Self { pace, stage: Stage::NotStarted, answers }
+    /// Begins a probe on the interface with this index.
+    pub fn new(interface: u32, mut probe: Probe) -> Self {
+        let mut answers = Answers::default();
+        for question in &mut probe.questions {
+            question.addresses.retain(|address| !answers.silent.contains(address));
+            question.addresses.truncate(question.per_round * ROUNDS as usize);
+            answers.silent.extend(&question.addresses);
+        }
+        probe.questions.retain(|question| !question.addresses.is_empty());
+        let has_target = probe.questions.iter().any(|question| question.subject == Subject::Target);
+        let last_round = if has_target && matches!(probe.pace, Pace::Patient(_)) { PATIENT_ROUNDS } else { ROUNDS };
+        Self {
+            interface,
+            open: probe,
+            stage: Stage::EndOfRound,
+            round: 0,
+            last_round,
+            unsent: VecDeque::new(),
+            answers,
+        }
     }
 
     pub fn answers(&self) -> &Answers {
         &self.answers
+    }
+
+    /// Whether an echo reply is a useful answer. It does not show which machine has sent it.
+    pub fn accepts_pings(&self) -> bool {
+        !matches!(self.open.pace, Pace::Thorough(_))
     }
 
     pub fn observe(&mut self, from: IpAddr, packet: Packet) {
@@ -116,30 +205,81 @@ impl Prober {
         }
     }
 
-    /// Returns the next step, or `None` if `is_enough` accepts the answers or the last round is over.
-    pub fn next_step(&mut self, is_enough: impl Fn(&Answers) -> bool) -> Option<Step> {
+    /// Returns the next step, or `None` if all questions are answered, `is_enough` accepts the answers, or
+    /// the last round is over.
+    pub fn next_step(
+        &mut self,
+        now: Instant,
+        budget: &mut Budget,
+        is_enough: impl Fn(&Answers) -> bool,
+    ) -> Option<Step> {
+        self.close_answered_questions(budget);
+        if self.open.questions.is_empty() || is_enough(&self.answers) {
+            return None;
+        }
         match self.stage {
-            Stage::NotStarted => Some(self.begin_round(1)),
-            _ if is_enough(&self.answers) => None,
-            Stage::EarlyReplies { round, rest } => {
-                self.stage = Stage::EndOfRound { round };
-                Some(Step { ask: Vec::new(), wait: rest })
+            Stage::Budget => {}
+            Stage::EarlyReplies { rest } => {
+                self.stage = Stage::EndOfRound;
+                return Some(Step { ask: Vec::new(), wait: rest });
             }
-            Stage::EndOfRound { round: ROUNDS } => None,
-            Stage::EndOfRound { round } => Some(self.begin_round(round + 1)),
+            Stage::EndOfRound if self.round >= self.last_round => return None,
+            Stage::EndOfRound => self.begin_round(),
+        }
+        Some(self.send(now, budget))
+    }
+
+    fn close_answered_questions(&mut self, budget: &mut Budget) {
+        let answered = &self.answers.answered;
+        let is_answered = |question: &mut Question| question.addresses.iter().any(|it| answered.contains_key(it));
+        for question in self.open.questions.extract_if(.., is_answered) {
+            for address in question.addresses.iter().filter(|address| answered.contains_key(address)) {
+                budget.on_answer(self.interface, *address);
+            }
+            if question.subject == Subject::Target && matches!(self.open.pace, Pace::Patient(_)) {
+                self.last_round = self.round.max(1) + ROUNDS - 1;
+            }
         }
     }
 
-    fn begin_round(&mut self, round: u32) -> Step {
-        let ask = self.answers.silent.iter().copied().collect();
-        match self.pace {
-            Pace::Eager(length) => {
+    fn begin_round(&mut self) {
+        let awaits_target = self.open.questions.iter().any(|question| question.subject == Subject::Target);
+        for Question { subject, addresses, per_round } in &self.open.questions {
+            // While no target answers, further requests for the others would prove nothing.
+            if self.round < ROUNDS || *subject == Subject::Target || !awaits_target {
+                let in_turn = addresses.iter().cycle().skip(self.round as usize * per_round);
+                self.unsent.extend(in_turn.take(addresses.len().min(*per_round)).map(|address| (*address, *subject)));
+            }
+        }
+        self.round += 1;
+    }
+
+    /// Sends as much of the round as the budget allows. The wait for replies begins after its last request.
+    fn send(&mut self, now: Instant, budget: &mut Budget) -> Step {
+        let mut ask = Vec::new();
+        while let Some(&(address, subject)) = self.unsent.front() {
+            match budget.admit(now, self.interface, address, subject, self.open.priority) {
+                Admission::Send(request) => ask.push(request),
+                Admission::Skip => {}
+                Admission::WaitUntil(_)
+                    if self.open.priority == Priority::Urgent && self.round > 1 && subject == Subject::Neighbor => {}
+                Admission::WaitUntil(due) => {
+                    self.stage = Stage::Budget;
+                    // The requests that were sent may already settle the probe.
+                    let (Pace::Eager(length) | Pace::Thorough(length) | Pace::Patient(length)) = self.open.pace;
+                    return Step { ask, wait: due.since(now).min(length) };
+                }
+            }
+            self.unsent.pop_front();
+        }
+        match self.open.pace {
+            Pace::Eager(length) | Pace::Patient(length) => {
                 let wait = length / 8;
-                self.stage = Stage::EarlyReplies { round, rest: length - wait };
+                self.stage = Stage::EarlyReplies { rest: length - wait };
                 Step { ask, wait }
             }
             Pace::Thorough(length) => {
-                self.stage = Stage::EndOfRound { round };
+                self.stage = Stage::EndOfRound;
                 Step { ask, wait: length }
             }
         }
@@ -147,46 +287,4 @@ impl Prober {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::reachability::testing::{GATEWAY, OTHER_MAC, OWN_MAC, VIP, ms};
-
-    #[test]
-    fn silence_is_concluded_only_after_three_full_rounds() {
-        for pace in [Pace::Eager(ms(15)), Pace::Thorough(ms(15))] {
-            let mut prober = Prober::new([VIP], pace);
-            let steps: Vec<Step> = std::iter::from_fn(|| prober.next_step(Answers::is_complete)).collect();
-            assert_eq!(steps.iter().map(|step| step.wait).sum::<Duration>(), ms(45));
-            assert_eq!(steps.iter().filter(|step| step.ask == [VIP]).count(), 3);
-            assert_eq!(prober.answers().any_of(&[VIP]), Some(false));
-        }
-    }
-
-    #[test]
-    fn an_eager_probe_ends_early_when_the_answers_are_enough() {
-        let mut prober = Prober::new([VIP, GATEWAY], Pace::Eager(ms(40)));
-        assert_eq!(prober.next_step(Answers::has_any).unwrap().wait, ms(5));
-        prober.observe(GATEWAY, Packet::EchoReply);
-        assert_eq!(prober.next_step(Answers::has_any), None);
-        assert_eq!(prober.answers().any_of(&[VIP, GATEWAY]), Some(true));
-    }
-
-    #[test]
-    fn every_responder_is_recorded_and_only_silent_addresses_are_asked_again() {
-        let mut prober = Prober::new([VIP, GATEWAY], Pace::Thorough(ms(100)));
-        prober.next_step(Answers::is_complete);
-        prober.observe(VIP, Packet::NeighborReply(OWN_MAC));
-        prober.observe(VIP, Packet::NeighborReply(OTHER_MAC));
-        assert_eq!(prober.next_step(Answers::is_complete).unwrap().ask, [GATEWAY]);
-        assert_eq!(prober.answers().responders(), [(GATEWAY, vec![]), (VIP, vec![OWN_MAC, OTHER_MAC])]);
-    }
-
-    #[test]
-    fn announcements_and_addresses_that_were_not_asked_do_not_count() {
-        let mut prober = Prober::new([VIP], Pace::Eager(ms(40)));
-        prober.observe(VIP, Packet::Unsolicited);
-        prober.observe(GATEWAY, Packet::NeighborReply(OTHER_MAC));
-        assert!(!prober.answers().has_any());
-        assert_eq!(prober.answers().any_of(&[GATEWAY]), None);
-    }
-}
+mod tests;

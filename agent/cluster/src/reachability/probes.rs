@@ -27,6 +27,7 @@ pub(super) use self::{
 };
 use super::{
     Finding,
+    budget::RateWindow,
     host::{Action, GroupLayout, Host, Layout, MacAddress, ProbeNote, Run},
 };
 use crate::{
@@ -42,8 +43,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const HEALTHY_INTERVAL: Duration = Duration::from_secs(2);
 /// With many groups, the interval grows to this much per group.
 const INTERVAL_PER_GROUP: Duration = Duration::from_millis(200);
-/// The most VIPs of a group that are probed. They share an interface and its announcements.
-const PROBED_MAX: usize = 16;
+/// No probe begins while this many VIPs were asked for by ARP or NDP in the last second. This node's replies
+/// pass its switch port, and the requests must fit the prober's budget.
+const VIPS_PER_SECOND: usize = 4;
 /// The most probes that wait for a reply. Each group has at most one, and the rest are postponed.
 const PENDING_MAX: usize = 4_096;
 
@@ -53,6 +55,8 @@ pub(super) struct ProbeSummary {
     /// Whether the first probe is still to come.
     pub awaits_first: bool,
     pub pings: Pings,
+    /// When the last conclusive probe was requested.
+    pub asked_at: Instant,
     /// Whether the VIPs answered ARP or NDP, if they were asked.
     pub answers_arp: Option<bool>,
     pub failure: Option<ProbeFailure>,
@@ -78,6 +82,7 @@ struct ArpResult {
 pub(super) struct Probes {
     schedules: BTreeMap<GroupId, Schedule>,
     requests: Exchange<GroupId, ()>,
+    asked_vips: RateWindow,
     ping_history: PingHistory,
     /// The VIPs that have answered this member's pings, or another's while this node owned them.
     known_to_answer: BTreeSet<IpAddr>,
@@ -90,6 +95,7 @@ impl Default for Probes {
         Self {
             schedules: BTreeMap::new(),
             requests: Exchange::new(PENDING_MAX),
+            asked_vips: RateWindow::default(),
             ping_history: PingHistory::default(),
             known_to_answer: BTreeSet::new(),
             arp_results: BTreeMap::new(),
@@ -134,7 +140,8 @@ impl Probes {
     }
 
     pub fn deadline(&self) -> Option<Instant> {
-        self.schedules.values().filter_map(Schedule::due_at).chain(self.requests.deadline()).min()
+        let free_at = self.asked_vips.free_at(VIPS_PER_SECOND);
+        self.schedules.values().filter_map(|schedule| schedule.begins_at(free_at)).chain(self.requests.deadline()).min()
     }
 
     pub fn send_due(&mut self, now: Instant, host: &dyn Host, layout: &Layout, actions: &mut Vec<Action>) {
@@ -144,8 +151,10 @@ impl Probes {
             }
         }
         self.schedules.retain(|id, schedule| !schedule.is_due(now) || host.owns(id, schedule.epoch));
-        for (id, schedule) in &mut self.schedules {
-            if !schedule.is_due(now) {
+        let mut due: Vec<_> = self.schedules.iter_mut().filter(|(_, schedule)| schedule.is_due(now)).collect();
+        due.sort_by_key(|(_, schedule)| schedule.due_at());
+        for (id, schedule) in due {
+            if schedule.begins_at(self.asked_vips.free_at(VIPS_PER_SECOND)) > Some(now) {
                 continue;
             }
             if let Some(group) = layout.groups.get(id)
@@ -156,7 +165,10 @@ impl Probes {
                 let routed = !group.is_on_one_segment();
                 // The failover record would take an early echo request for a client's first packet.
                 let ping = routed || schedule.is_recorded();
-                let addresses = group.vips.iter().copied().take(PROBED_MAX).collect();
+                let addresses = schedule.sample(&group.vips);
+                if !routed {
+                    addresses.iter().for_each(|_| self.asked_vips.record(now));
+                }
                 let request =
                     ProbeRequest { group: id.clone(), epoch: schedule.epoch, number, ping, routed, addresses };
                 actions.push(Action::RequestProbe(prober, request));

@@ -7,9 +7,9 @@ use std::{
 };
 
 use super::{
-    Evidence, Finding, LinkAnswers, LinkTest, Reachability,
+    Evidence, Finding, LinkAnswers, Reachability,
     host::*,
-    prober::{Packet, Prober},
+    prober::{Packet, Probe, Prober, Subject},
 };
 use crate::{
     core::Core,
@@ -67,7 +67,7 @@ pub fn reachability(finding: Finding, epoch: Option<Epoch>) -> Reachability {
 
 /// Returns the result of a test of the gateway, the other node and a neighbor.
 pub fn answers_from(responders: &[IpAddr]) -> LinkAnswers {
-    let mut prober = Prober::new([GATEWAY, PEER, NEIGHBOR], LinkTest::PACE);
+    let mut prober = Prober::new(1, Probe::who_has(Subject::Neighbor, vec![GATEWAY, PEER, NEIGHBOR]));
     for address in responders {
         prober.observe(*address, Packet::NeighborReply(OTHER_MAC));
     }

@@ -112,6 +112,13 @@ pub struct Voter {
     pub capacity: Option<Capacity>,
 }
 
+impl Voter {
+    /// Returns the address that the member has on each link, which may differ from the configured one.
+    pub fn current_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.links.iter().map(|link| baton_host::address_book::current(self.id, link.address))
+    }
+}
+
 /// One member's end of one backplane link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Link {
@@ -444,7 +451,7 @@ impl ClusterConfig {
 
     /// Returns the address and port of a member on each backplane link.
     pub fn endpoints(&self, member: &Voter) -> Vec<SocketAddr> {
-        member.links.iter().map(|link| SocketAddr::new(link.address, self.port)).collect()
+        member.current_addresses().map(|address| SocketAddr::new(address, self.port)).collect()
     }
 
     /// Returns the members and their roles, sorted by ID, as `Entry::Configure` and the core expect

@@ -96,7 +96,7 @@ impl Attacher<'_> {
         let error = attach_error(program, interface);
         let mechanism = if self.chain.uses_tcx() { Mechanism::Tcx } else { Mechanism::Clsact };
         match mechanism {
-            Mechanism::Tcx => tcx(classifier, interface, direction, &pin).map_err(error)?,
+            Mechanism::Tcx => tcx(classifier, interface, direction, &pin, program).map_err(error)?,
             _ => clsact(classifier, interface, direction, program, voter).map_err(error)?,
         }
         let program_id = classifier.info().map_err(object::program_error(program))?.id();
@@ -186,12 +186,15 @@ fn tcx(
     interface: &Interface,
     direction: TcAttachType,
     pin: &Path,
+    name: &str,
 ) -> Result<(), ProgramError> {
     // Replacing a link's program does not move it ahead of a foreign program. In that case, attach
     // a new link at the head before removing the old one. Do the same if the old link's interface
-    // is gone or its ifindex was reused.
+    // is gone or its ifindex was reused, and for steering, which must also be ahead of the gate.
     let old = open_pinned_link(pin);
-    if let Some(link) = old {
+    if let Some(link) = old
+        && name != STEER_INGRESS
+    {
         let running = link.info().map_err(|error| ProgramError::IOError(io::Error::other(error)))?.program_id();
         if matches!(foreign_programs_before(interface, direction, Mechanism::Tcx, running), Ok(Some(0)))
             && let Ok(link) = link.try_into()
@@ -238,11 +241,10 @@ pub(crate) fn remove_filters(interface: &Interface, voter: FilterOwner) {
     }
 }
 
-/// Returns the priority of a clsact filter. The gate runs first, then heartbeats, then steering.
+/// Returns the priority of a clsact filter. Heartbeats are handled after steering and the gate.
 fn priority(program: &str) -> u16 {
     match program {
         HEARTBEAT_INGRESS | HEARTBEAT_EGRESS | object::HEARTBEAT_IP_INGRESS | object::HEARTBEAT_IP_EGRESS => 2,
-        STEER_INGRESS => 3,
         _ => 1,
     }
 }

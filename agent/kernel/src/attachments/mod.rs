@@ -55,7 +55,7 @@ impl Attachments {
 
     /// Returns the client-facing interfaces that the gate is attached to.
     pub(crate) fn gated_interfaces(&self) -> Vec<Interface> {
-        self.hooks().iter().filter(|hook| hook.program == GATE_INGRESS).map(|hook| hook.interface.clone()).collect()
+        self.hooks().iter().filter(|hook| hook.program == GATE_EGRESS).map(|hook| hook.interface.clone()).collect()
     }
 
     /// Makes the gate cover exactly these interfaces, which are all that exist except loopback.
@@ -141,7 +141,7 @@ impl Attachments {
     /// Returns the client-facing interfaces that have a foreign XDP program, with the program's ID.
     pub(crate) fn xdp_bypasses(&self) -> io::Result<Vec<(Interface, u32)>> {
         let mut found = Vec::new();
-        for hook in self.hooks().iter().filter(|hook| hook.program == GATE_INGRESS) {
+        for hook in self.hooks().iter().filter(|hook| hook.program == GATE_EGRESS) {
             let xdp = match interfaces::xdp_program(hook.interface.ifindex) {
                 // A removed interface receives nothing.
                 Err(error) if error.raw_os_error() == Some(libc::ENODEV) => None,

@@ -51,7 +51,12 @@ pub(crate) fn attach_other(attacher: &mut Attacher<'_>, other: &Interface) -> Re
         let (egress, ingress) =
             if info.mac.is_some() { (GATE_OTHER, ORIGIN_INGRESS) } else { (TUNNEL_EGRESS, TUNNEL_INGRESS) };
         attacher.tc(egress, other, TcAttachType::Egress, None)?;
-        attacher.tc(ingress, other, TcAttachType::Ingress, None)
+        attacher.tc(ingress, other, TcAttachType::Ingress, None)?;
+        let (cluster, _) = attacher.voter;
+        if other.name == interfaces::tunnel_name(cluster as u32) {
+            attacher.tc(STEER_INGRESS, other, TcAttachType::Ingress, None)?;
+        }
+        Ok(())
     });
     attached.or_else(|error| {
         attacher.hooks.truncate(before);
@@ -93,7 +98,7 @@ fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig) -> Result<(), 
     }
     let features = Features::detect();
     for link in config.present_links() {
-        // A tunnel carries heartbeats, but no steered packets.
+        // An IP tunnel carries heartbeats, but no Ethernet frames.
         if link.interface.ifindex != interfaces::LOOPBACK
             && interfaces::query(link.interface.ifindex).is_ok_and(|found| found.mac.is_none())
         {
@@ -103,9 +108,7 @@ fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig) -> Result<(), 
             }
             continue;
         }
-        // Attach this before the heartbeat program, so that the heartbeat program runs first in a
-        // TCX chain.
-        attacher.tc(STEER_INGRESS, &link.interface, TcAttachType::Ingress, None)?;
+        attach_steering(attacher, config, &link.interface)?;
         if !features.atomic_exchange {
             continue;
         }
@@ -121,5 +124,41 @@ fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig) -> Result<(), 
             attacher.tc(HEARTBEAT_INGRESS, &link.interface, TcAttachType::Ingress, fallback)?;
         }
     }
+    if features.atomic_exchange {
+        attach_to_other_cards(attacher, config);
+    }
     Ok(())
+}
+
+/// Attaches the programs for the VIPs' packets that arrive on a backplane link.
+fn attach_steering(attacher: &mut Attacher<'_>, config: &KernelConfig, link: &Interface) -> Result<(), KernelError> {
+    if config.client_interfaces.is_empty() {
+        // An arbiter has no VIPs, so it can only be routing these packets.
+        attacher.detach_filter(STEER_INGRESS, link, TcAttachType::Ingress);
+        return Ok(());
+    }
+    if !config.client_interfaces.contains(link) {
+        attacher.tc(GATE_INGRESS, link, TcAttachType::Ingress, None)?;
+    }
+    // The program that is attached last runs first.
+    attacher.tc(STEER_INGRESS, link, TcAttachType::Ingress, None)
+}
+
+/// Handles heartbeats on the cards that are not links. Linux answers ARP for a link's address on every
+/// card of the same switch, and may send through any card of the same subnet.
+fn attach_to_other_cards(attacher: &mut Attacher<'_>, config: &KernelConfig) {
+    let links: Vec<u32> = config.present_links().map(|link| link.interface.ifindex).collect();
+    for card in interfaces::other_cards(&links) {
+        if !config.others.contains(&card.interface) && !config.client_interfaces.contains(&card.interface) {
+            continue;
+        }
+        let mut attached = attacher.tc(HEARTBEAT_INGRESS, &card.interface, TcAttachType::Ingress, None);
+        if attached.is_ok() && card.shares_subnet {
+            attached = attacher.tc(HEARTBEAT_EGRESS, &card.interface, TcAttachType::Egress, None);
+        }
+        if let Err(error) = attached {
+            // The interface may just have been removed, and the status reports a link without heartbeats.
+            tracing::debug!(error = causes(&error), "cannot handle heartbeats on another interface");
+        }
+    }
 }

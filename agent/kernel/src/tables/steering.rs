@@ -10,7 +10,7 @@ use baton_ebpf::{
 
 use crate::KernelConfig;
 
-/// A backplane link over which a peer is reachable.
+/// The backplane link or the tunnel over which a peer is reachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerPath {
     pub ifindex: u32,
@@ -35,6 +35,19 @@ impl<'a> Steering<'a> {
     pub fn peer_mac(&self, voter: VoterId, link: usize) -> Option<[u8; 6]> {
         let mac = self.peer(voter)?.links.get(link)?.mac.load();
         (mac != 0).then(|| mac_bytes(mac))
+    }
+
+    /// Sets whether [`Self::peer_mac`] identifies the peer only after a path probe has come from it.
+    pub fn set_needs_proof(&self, voter: VoterId, link: usize, needs_proof: bool) {
+        if let Some(row) = self.peer(voter).and_then(|peer| peer.links.get(link)) {
+            row.needs_proof.store(needs_proof.into());
+        }
+    }
+
+    /// Returns the counter of the probes that have returned over a link or through the tunnel.
+    pub fn echoes(&self, voter: VoterId, path: usize) -> u64 {
+        let Some(peer) = self.peer(voter) else { return 0 };
+        peer.links.get(path).map_or(&peer.tunnel_echoes, |link| &link.echoes).load()
     }
 
     /// Sets or clears the path over which packets are steered to a peer. Only one thread may call
@@ -70,6 +83,11 @@ impl<'a> Steering<'a> {
             fence(Ordering::SeqCst);
         }
         true
+    }
+
+    /// Updates the MAC address of an interface, if it is client-facing. That of a bond or bridge can change.
+    pub fn set_client_mac(&self, ifindex: u32, mac: [u8; 6]) {
+        self.set_client_interface(self.client_interface_number(ifindex) as usize, ifindex, mac);
     }
 
     /// Returns the position of a client-facing interface, or [`NO_INTERFACE`].

@@ -28,6 +28,8 @@ pub struct PeerView {
     /// See [`wire::FLAG_LIMITED`] and [`wire::FLAG_ALONE`].
     pub limits_lease: bool,
     pub is_alone: bool,
+    /// See [`wire::FLAG_PROBES`].
+    pub returns_probes: bool,
     pub gate_index: Index,
     /// The peer's last Raft log index.
     pub log_index: Index,
@@ -56,6 +58,7 @@ impl PeerView {
             incarnation: peer.incarnation.load(),
             holds_lease: flags & wire::FLAG_LEASE != 0,
             is_node: flags & wire::FLAG_NODE != 0,
+            returns_probes: flags & wire::FLAG_PROBES != 0,
             limits_lease: flags & wire::FLAG_LIMITED != 0,
             is_alone: flags & wire::FLAG_ALONE != 0,
             gate_index: peer.gate_index.load(),

@@ -137,7 +137,10 @@ fn displaced_gate_is_detected_and_reattached() {
             assert_eq!(seen, ["gate_ingress runs after another BPF program on front"]);
             kernel.reattach().expect("reattach");
             assert_eq!(kernel.displaced(), []);
-            assert!(kernel.hooks().iter().all(|hook| hook.is_first() == Some(true)), "{:?}", kernel.hooks());
+            // The clsact filter for heartbeats has a later priority.
+            for hook in kernel.hooks().iter().filter(|hook| hook.program != "beat_ingress") {
+                assert_eq!(hook.is_first(), Some(true), "{hook:?}");
+            }
 
             // Deleting the clsact qdisc removes all filters of the interface.
             if !tcx {

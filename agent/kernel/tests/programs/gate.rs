@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use crate::support::{OUR_MAC, OWNER, PEER_MAC, address6, programs, vip};
+use crate::support::{LOOPBACK_MAC, OWNER, PEER_MAC, address6, programs, vip};
 use baton_cluster::command::GateRole;
 use baton_host::clock;
 use baton_kernel::{
@@ -36,7 +36,7 @@ fn open(tables: &Tables, epoch: u64) {
 }
 
 fn ethernet(ethertype: u16, payload: &[u8]) -> Vec<u8> {
-    [&OUR_MAC[..], &PEER_MAC, &ethertype.to_be_bytes(), payload].concat()
+    [&LOOPBACK_MAC[..], &PEER_MAC, &ethertype.to_be_bytes(), payload].concat()
 }
 
 fn vlan(mut frame: Vec<u8>, tags: usize) -> Vec<u8> {
@@ -48,7 +48,7 @@ fn vlan(mut frame: Vec<u8>, tags: usize) -> Vec<u8> {
 
 fn tcp(source: [u8; 4], destination: [u8; 4], flags: u8) -> Vec<u8> {
     let mut frame = Vec::new();
-    let builder = PacketBuilder::ethernet2(PEER_MAC, OUR_MAC).ipv4(source, destination, 64).tcp(1234, 80, 1, 1000);
+    let builder = PacketBuilder::ethernet2(PEER_MAC, LOOPBACK_MAC).ipv4(source, destination, 64).tcp(1234, 80, 1, 1000);
     builder.write(&mut frame, b"data").expect("built");
     frame[14 + 20 + 13] = flags;
     frame
@@ -56,7 +56,7 @@ fn tcp(source: [u8; 4], destination: [u8; 4], flags: u8) -> Vec<u8> {
 
 fn udp(source: [u8; 4], destination: [u8; 4]) -> Vec<u8> {
     let mut frame = Vec::new();
-    let builder = PacketBuilder::ethernet2(PEER_MAC, OUR_MAC).ipv4(source, destination, 64).udp(1234, 53);
+    let builder = PacketBuilder::ethernet2(PEER_MAC, LOOPBACK_MAC).ipv4(source, destination, 64).udp(1234, 53);
     builder.write(&mut frame, b"data").expect("built");
     frame
 }
@@ -73,7 +73,7 @@ fn fragment(source: [u8; 4], destination: [u8; 4]) -> Vec<u8> {
 }
 
 fn arp(operation: u8, sender: [u8; 4], target: [u8; 4]) -> Vec<u8> {
-    let body = [&[0, 1, 8, 0, 6, 4, 0, operation][..], &PEER_MAC, &sender, &OUR_MAC, &target].concat();
+    let body = [&[0, 1, 8, 0, 6, 4, 0, operation][..], &PEER_MAC, &sender, &LOOPBACK_MAC, &target].concat();
     ethernet(0x0806, &body)
 }
 

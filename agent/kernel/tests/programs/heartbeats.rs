@@ -73,7 +73,7 @@ fn a_heartbeat_is_recorded_and_acknowledged_in_place() {
             );
             assert_eq!(wire::tag(KEY, &words), words[8]);
             assert_eq!(result.packet[..6], PEER_MAC);
-            assert_eq!(result.packet[6..12], OUR_MAC);
+            assert_eq!(result.packet[6..12], LOOPBACK_MAC);
             assert_eq!(result.packet.len(), frame.len());
 
             let peer = tables.peer_view(VoterId(2));
@@ -159,14 +159,14 @@ fn foreign_packets_pass_and_invalid_heartbeats_are_counted() {
         assert_eq!(run(&udp(&good, FrameShape::default())[..38]), pass);
         assert_eq!(counters(), Default::default());
 
-        // Wrong payload lengths and a truncated datagram are malformed.
+        // Wrong payload lengths and a truncated datagram are malformed. They may be for a machine behind this one.
         for length in [0, 1, 7, 71, 73, 400] {
             let mut payload = good.to_vec();
             payload.resize(length, 0);
-            assert_eq!(run(&udp(&payload, FrameShape::default())), drop, "{length}");
+            assert_eq!(run(&udp(&payload, FrameShape::default())), pass, "{length}");
         }
         let whole = udp(&good, FrameShape::default());
-        assert_eq!(run(&whole[..whole.len() - 1]), drop);
+        assert_eq!(run(&whole[..whole.len() - 1]), pass);
         assert_eq!(counters().malformed, 7);
 
         // The signature covers every bit of the datagram.
@@ -180,7 +180,9 @@ fn foreign_packets_pass_and_invalid_heartbeats_are_counted() {
                 assert_eq!(action, pass, "another cluster's, bit {bit}");
             } else {
                 forged += 1;
-                assert_eq!(action, drop, "bit {bit}");
+                // A changed magic number or member ID may make it somebody else's datagram.
+                let may_be_foreign = bit < 32 || (72..88).contains(&bit);
+                assert!(action == drop || (may_be_foreign && action == pass), "bit {bit}");
             }
         }
         let counted = counters();

@@ -41,7 +41,8 @@ fn outgoing_frames(mac: [u8; 6]) -> Vec<Vec<u8>> {
         "2001:db8::99".parse().expect("an address"),
         Mac(mac),
         "2001:db8::10".parse().expect("an address"),
-    );
+    )
+    .expect("one family");
     announced.into_iter().chain([datagram, solicitation.as_bytes().to_vec()]).collect()
 }
 

@@ -12,7 +12,7 @@ use crate::support::{
     steered::{Outcome::*, *},
 };
 use baton_cluster::{command::GateRole, ids::VoterId};
-use baton_ebpf::steering::{FLOW_AGE_NS, MARK_FINAL, MARK_FROM_PEER};
+use baton_ebpf::steering::{FLOW_AGE_NS, MARK_FROM_PEER, mac_bytes, mac_number, tunnel_mac};
 use baton_host::clock;
 use baton_kernel::{
     Flow, GateCounters, VipRow,
@@ -280,7 +280,11 @@ fn tagged_and_foreign_frames_are_not_steered() {
             frame[..6].copy_from_slice(&OUR_MAC);
             frame
         };
-        for frame in [tagged(to_vip(family, 1, ACK)), tagged(udp(family, 1)), other] {
+        // The kernel hands this frame to a macvlan, which has its own gate, or drops it.
+        for role in [NEW_OWNER, DRAIN, RECEIVE] {
+            assert_eq!(Node::new(role).via_client_side(&other), Pass);
+        }
+        for frame in [tagged(to_vip(family, 1, ACK)), tagged(udp(family, 1))] {
             assert_eq!(Node::new(NEW_OWNER).via_client_side(&frame), Pass);
             assert_eq!(Node::new(DRAIN).via_client_side(&frame), Drop);
             assert_eq!(Node::new(RECEIVE).via_client_side(&frame), Drop);
@@ -461,20 +465,21 @@ fn backplane_injects_only_the_peers_packets() {
     for family in FAMILIES {
         let node = Node::new(NEW_OWNER);
         let run = |frame: &[u8]| node.0.run_marked(STEER_INGRESS, frame, 0).expect("test run");
-        for (source, mark) in [(PEER_MAC, MARK_FROM_PEER), (flipped(PEER_MAC), MARK_FINAL)] {
+        for source in [PEER_MAC, flipped(PEER_MAC), mac_bytes(tunnel_mac(PEER.0))] {
             for frame in [to_vip(family, 1, SYN), udp(family, 1), echo(family), fragment(family, 1, 5, true)] {
                 let frame = from(frame, source);
                 let result = run(&frame);
-                assert_eq!((result.action, result.mark), (TC_REDIRECT, mark));
+                assert_eq!((result.action, result.mark), (TC_REDIRECT, MARK_FROM_PEER));
                 assert_eq!(result.packet[..6], CLIENT_SIDE_MAC);
                 assert_eq!(result.packet[6..], frame[6..]);
             }
         }
         assert_eq!(node.counters().dropped_backplane, 0);
-        // If the link is also client-facing, its gate decides on the clients' packets.
+        // On a link, the gate decides on the clients' packets.
+        node.0.tables().control().link_ifindex[1].store(LOOPBACK.into());
         assert_eq!(run(&to_vip(family, 1, SYN)).action, TC_NEXT);
-        assert!(node.0.tables().steering().set_client_interface(1, 0, [0; 6]));
-        // Packets from other senders, and packets while there is no steering peer, are dropped.
+        node.0.tables().control().link_ifindex[1].store(0);
+        // In the tunnel, packets from other senders, and packets while there is no steering peer, are dropped.
         assert_eq!(run(&to_vip(family, 1, SYN)).action, TC_DROP);
         for role in [OWNER, GateRole::Closed, GateRole::Drain { to: VoterId(3) }] {
             node.set_role(role);
@@ -510,7 +515,7 @@ fn shared_interface_classifies_by_source_mac() {
     node.0.set_vips(&[row(Ipv4Addr::from(VIP).into()), row(Ipv6Addr::from(vip6()).into())]).expect("two VIPs");
     for (port, family) in (10..).zip(FAMILIES) {
         let (client, peer) = (to_vip(family, port, ACK), from(to_vip(family, port, ACK), PEER_MAC));
-        let last = from(to_vip(family, port, ACK), flipped(PEER_MAC));
+        let last = as_final(&peer);
         for frame in [&client, &peer, &last] {
             let result = node.0.run_marked(STEER_INGRESS, frame, 0).expect("test run");
             assert_eq!((result.action, result.mark, &result.packet), (TC_NEXT, 0, frame));
@@ -522,7 +527,7 @@ fn shared_interface_classifies_by_source_mac() {
         );
         // The first flow is now recorded as this node's.
         let client = to_vip(family, 2, ACK);
-        let (peer, last) = (from(client.clone(), PEER_MAC), from(client.clone(), flipped(PEER_MAC)));
+        let (peer, last) = (from(client.clone(), PEER_MAC), as_final(&from(client.clone(), PEER_MAC)));
         node.set_role(NEW_OWNER);
         assert_eq!(
             [node.via_client_side(&client), node.via_client_side(&peer), node.via_client_side(&last)],
@@ -533,5 +538,26 @@ fn shared_interface_classifies_by_source_mac() {
             [node.via_client_side(&client), node.via_client_side(&peer), node.via_client_side(&last)],
             [ToPeer, Bounced, Pass]
         );
+    }
+}
+
+/// Across a router, the peer's heartbeats have the same source MAC address as the clients' packets.
+#[test]
+fn a_target_accepts_no_connection_from_a_mac_address_that_is_not_proven_to_be_the_owners() {
+    let node = Node::with_link(RECEIVE, LOOPBACK);
+    let syn = from(to_vip(Family::V4, 1, SYN), PEER_MAC);
+    node.0.tables().steering().set_needs_proof(PEER, 0, true);
+    assert_eq!(node.via_client_side(&syn), ToPeer);
+    assert!(!node.has_tenure());
+    node.0.tables().peer(PEER).links[0].proven_mac.store(mac_number(PEER_MAC));
+    assert_eq!(node.via_client_side(&syn), Pass);
+}
+
+#[test]
+fn a_client_gains_nothing_from_the_hop_limit_of_a_final_packet() {
+    for family in FAMILIES {
+        for role in [RECEIVE, DRAIN] {
+            assert_eq!(Node::new(role).via_client_side(&as_final(&to_vip(family, 1, SYN))), ToPeer);
+        }
     }
 }

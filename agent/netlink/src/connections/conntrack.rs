@@ -3,7 +3,12 @@
 //! A connection that is translated to a container, a guest or another machine has no local socket,
 //! so only conntrack knows about it.
 
-use std::{collections::BTreeSet, fs, net::IpAddr, ops::RangeInclusive};
+use std::{
+    collections::BTreeSet,
+    fs,
+    net::{IpAddr, SocketAddr},
+    ops::RangeInclusive,
+};
 
 use netlink_packet_core::{NetlinkSerializable, ParseableParametrized as _};
 use netlink_packet_netfilter::{
@@ -55,6 +60,36 @@ pub fn count_translated(addresses: &BTreeSet<IpAddr>) -> Result<usize, NetlinkEr
 /// CONFIG_NF_CT_NETLINK.
 pub fn for_each(mut visit: impl FnMut(&Connection)) -> Result<(), NetlinkError> {
     for_each_entry(|entry| connection(entry).iter().for_each(&mut visit))
+}
+
+/// Returns the client and the server of each open TCP connection to these addresses whose destination is
+/// not translated.
+pub fn untranslated_to(servers: &BTreeSet<IpAddr>) -> Result<Vec<(SocketAddr, SocketAddr)>, NetlinkError> {
+    let mut found = Vec::new();
+    for_each_entry(|entry| {
+        if connection(entry).is_some_and(|it| servers.contains(&it.original.1) && it.translated_address().is_none()) {
+            found.extend(entry.iter().find_map(|attribute| match attribute {
+                ConntrackAttribute::CtaTupleOrig(tuple) => tcp_ends(tuple),
+                _ => None,
+            }));
+        }
+    })?;
+    Ok(found)
+}
+
+/// Returns the source and destination of a TCP tuple.
+pub(super) fn tcp_ends(tuple: &[Tuple]) -> Option<(SocketAddr, SocketAddr)> {
+    let (mut source_port, mut destination_port) = (None, None);
+    for field in tuple.iter().flat_map(|part| if let Tuple::Proto(fields) = part { &fields[..] } else { &[] }) {
+        match field {
+            ProtoTuple::Protocol(protocol) if *protocol != Protocol::Tcp => return None,
+            ProtoTuple::SourcePort(port) => source_port = Some(*port),
+            ProtoTuple::DestinationPort(port) => destination_port = Some(*port),
+            _ => {}
+        }
+    }
+    let (source, destination) = addresses(tuple)?;
+    Some((SocketAddr::new(source, source_port?), SocketAddr::new(destination, destination_port?)))
 }
 
 pub(super) fn for_each_entry(mut visit: impl FnMut(&[ConntrackAttribute])) -> Result<(), NetlinkError> {

@@ -189,16 +189,7 @@ pub(super) fn translation(entry: &[ConntrackAttribute]) -> Option<Translation> {
     if !status.contains(Status::DstNat) {
         return None;
     }
-    let tuple = tuple?;
-    let (mut is_tcp, mut client_port, mut server_port) = (false, None, None);
-    for field in tuple.iter().flat_map(|part| if let Tuple::Proto(fields) = part { &fields[..] } else { &[] }) {
-        match field {
-            ProtoTuple::Protocol(protocol) => is_tcp = *protocol == Protocol::Tcp,
-            ProtoTuple::SourcePort(port) => client_port = Some(*port),
-            ProtoTuple::DestinationPort(port) => server_port = Some(*port),
-            _ => {}
-        }
-    }
+    let (client, server) = conntrack::tcp_ends(tuple?)?;
     // The states are those of enum tcp_conntrack: ESTABLISHED to LAST_ACK, then TIME_WAIT and CLOSE.
     let phase = match state {
         Some(3..=6) if status.contains(Status::SeenReply) => Phase::Open,
@@ -207,9 +198,5 @@ pub(super) fn translation(entry: &[ConntrackAttribute]) -> Option<Translation> {
         None if status.contains(Status::Offload) => Phase::Open,
         _ => Phase::Unconfirmed,
     };
-    if !is_tcp {
-        return None;
-    }
-    let (client, server) = conntrack::addresses(tuple)?;
-    Some(Translation { client: (client, client_port?).into(), server: (server, server_port?).into(), phase })
+    Some(Translation { client, server, phase })
 }

@@ -56,6 +56,28 @@ impl Iterator for Schedule {
     }
 }
 
+/// A period in the cycle of periodic announcements. Each address has its own time in the cycle, because a
+/// switch with ARP inspection disables a port that announces many at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Turn {
+    pub from: Nanos,
+    pub to: Nanos,
+    /// The length of the cycle, which must not be 0.
+    pub interval: Nanos,
+}
+
+impl Turn {
+    pub fn includes(self, address: IpAddr) -> bool {
+        let low_bits = match address {
+            IpAddr::V4(ip) => ip.to_bits(),
+            IpAddr::V6(ip) => ip.to_bits() as u32,
+        };
+        // Multiplying by the golden ratio spreads consecutive addresses evenly.
+        let offset = ((u128::from(low_bits.wrapping_mul(0x9e37_79b9)) * u128::from(self.interval)) >> 32) as Nanos;
+        (self.from + offset) / self.interval != (self.to + offset) / self.interval
+    }
+}
+
 /// The result of sending announcements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SendReport {
@@ -147,6 +169,21 @@ impl FrameSender {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn periodic_announcements_cover_each_address_once_and_come_without_bursts() {
+        let second = 1_000 * MILLISECOND;
+        let addresses: Vec<IpAddr> = (100..164).map(|host| [192, 0, 2, host].into()).collect();
+        let mut announced = Vec::new();
+        for at in 7..37 {
+            let turn = Turn { from: at * second, to: (at + 1) * second, interval: 30 * second };
+            let due: Vec<IpAddr> = addresses.iter().copied().filter(|address| turn.includes(*address)).collect();
+            assert!(due.len() <= 4, "{due:?}");
+            announced.extend(due);
+        }
+        announced.sort();
+        assert_eq!(announced, addresses);
+    }
 
     #[test]
     fn the_schedule_repeats_and_ends() {

@@ -82,11 +82,11 @@ mod tests {
 
     #[test]
     fn announcements_are_claims_and_probes_are_not() {
-        for address in ["192.0.2.10", "2001:db8::10"] {
+        for (address, from) in [("192.0.2.10", "0.0.0.0"), ("2001:db8::10", "fe80::1")] {
             let address = address.parse().unwrap();
             let announced = Frame::announcement(address, MAC, false);
             assert_eq!(Claim::parse(announced.as_bytes()), Some(Claim { address, mac: MAC, solicited: false }));
-            let question = Frame::probe(address, MAC, "fe80::1".parse().unwrap());
+            let question = Frame::probe(address, MAC, from.parse().unwrap()).unwrap();
             assert_eq!(Claim::parse(question.as_bytes()), None);
         }
     }

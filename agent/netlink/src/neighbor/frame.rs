@@ -55,13 +55,13 @@ impl Frame {
         }
     }
 
-    /// Builds a frame that asks who has `address` without claiming it: an ARP probe for IPv4 (RFC
-    /// 5227, 2.1.1), or a neighbor solicitation for IPv6. The solicitation is sent from `from`,
-    /// because it would be duplicate address detection without a source address.
-    pub fn probe(address: IpAddr, mac: Mac, from: Ipv6Addr) -> Self {
-        match address {
-            IpAddr::V4(address) => Self::request(mac, Ipv4Addr::UNSPECIFIED, address),
-            IpAddr::V6(address) => Self::solicitation(address, mac, from),
+    /// Builds the ARP request or neighbor solicitation with which the host `from` asks who has `address`.
+    /// Returns `None` if their families differ.
+    pub fn probe(address: IpAddr, mac: Mac, from: IpAddr) -> Option<Self> {
+        match (address, from) {
+            (IpAddr::V4(address), IpAddr::V4(from)) => Some(Self::request(mac, from, address)),
+            (IpAddr::V6(address), IpAddr::V6(from)) => Some(Self::solicitation(address, mac, from)),
+            _ => None,
         }
     }
 
@@ -162,14 +162,17 @@ mod tests {
 
     #[test]
     fn probes_do_not_claim_the_address() {
-        let own = "fe80::1".parse().unwrap();
-        let probe = Frame::probe("192.0.2.10".parse().unwrap(), MAC, own);
+        let own: Ipv6Addr = "fe80::1".parse().unwrap();
+        let probe = Frame::probe("192.0.2.10".parse().unwrap(), MAC, [192, 0, 2, 1].into()).unwrap();
         let packet = SlicedPacket::from_ethernet(probe.as_bytes()).unwrap();
         let Some(NetSlice::Arp(arp)) = packet.net else { panic!("not ARP: {packet:?}") };
-        assert_eq!((arp.sender_protocol_addr(), arp.target_protocol_addr()), (&[0; 4][..], &[192, 0, 2, 10][..]));
+        assert_eq!(
+            (arp.sender_protocol_addr(), arp.target_protocol_addr()),
+            (&[192, 0, 2, 1][..], &[192, 0, 2, 10][..])
+        );
 
         let vip: Ipv6Addr = "2001:db8::ff:10".parse().unwrap();
-        let question = Frame::probe(vip.into(), MAC, own);
+        let question = Frame::probe(vip.into(), MAC, own.into()).unwrap();
         let packet = SlicedPacket::from_ethernet(question.as_bytes()).unwrap();
         let Some(NetSlice::Ipv6(ip)) = &packet.net else { panic!("not IPv6: {packet:?}") };
         assert_eq!((ip.header().source_addr(), ip.header().destination_addr()), (own, solicited_node(vip)));

@@ -44,6 +44,16 @@ impl PacketSocket {
         Ok(Self { socket })
     }
 
+    /// Sends one frame of any size, without blocking.
+    pub fn send_bytes(&self, frame: &[u8]) -> Result<(), Errno> {
+        rustix::io::write(&self.socket, frame).map(drop)
+    }
+
+    /// Makes the socket send through another interface.
+    pub fn rebind(&self, index: u32) -> Result<(), Errno> {
+        bind(&self.socket, index, 0)
+    }
+
     /// Sends frames in order, without blocking or allocating. Returns the number sent and, if that
     /// is not all, the error.
     pub fn send(&self, frames: &[Frame]) -> (usize, Option<Errno>) {

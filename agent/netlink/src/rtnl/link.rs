@@ -1,10 +1,13 @@
 //! Looks up network interfaces and their state.
 
-use std::fmt;
+use std::{fmt, io};
 
 use netlink_packet_route::{
     AddressFamily,
-    link::{InfoKind, InfoPortKind, LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage, LinkXdp, Prop},
+    link::{
+        InfoData, InfoKind, InfoMacVlan, InfoPortKind, LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage,
+        LinkXdp, MacVlanMode, Prop,
+    },
 };
 
 use crate::{NetlinkError, RequestSocket, error::UNDECODABLE};
@@ -17,6 +20,31 @@ impl fmt::Display for Mac {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [a, b, c, d, e, g] = self.0;
         write!(f, "{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{g:02x}")
+    }
+}
+
+/// The kinds of interface that Baton treats differently.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Kind {
+    Bridge,
+    Vrf,
+    /// A macvlan or ipvlan, which gets only those frames of its lower interface that are for its own address.
+    SingleMac,
+    #[default]
+    Other,
+}
+
+impl Kind {
+    fn of(info: &[LinkInfo]) -> Self {
+        let passthrough = InfoMacVlan::Mode(MacVlanMode::Passthrough);
+        let gets_all_frames =
+            info.iter().any(|it| matches!(it, LinkInfo::Data(InfoData::MacVlan(data)) if data.contains(&passthrough)));
+        match info.iter().find(|it| matches!(it, LinkInfo::Kind(_))) {
+            Some(LinkInfo::Kind(InfoKind::Bridge)) => Self::Bridge,
+            Some(LinkInfo::Kind(InfoKind::Vrf)) => Self::Vrf,
+            Some(LinkInfo::Kind(InfoKind::MacVlan | InfoKind::IpVlan)) if !gets_all_frames => Self::SingleMac,
+            _ => Self::Other,
+        }
     }
 }
 
@@ -43,8 +71,9 @@ pub struct Link {
     /// Whether the controller takes all incoming traffic, as a bridge, bond or team does. A VRF
     /// does not.
     pub port: bool,
-    /// Whether the interface is a bridge.
-    pub bridge: bool,
+    pub kind: Kind,
+    /// The ifindex of the interface below a VLAN or macvlan.
+    pub lower: Option<u32>,
     /// The text set by `ip link set INTERFACE alias TEXT`.
     pub alias: String,
     /// The ID of the network namespace of the veth peer, if that is another namespace.
@@ -104,17 +133,22 @@ impl Link {
                 LinkAttribute::Address(bytes) if header.link_layer_type == LinkLayerType::Ether => {
                     link.mac = bytes.try_into().ok().map(Mac);
                 }
+                LinkAttribute::Link(index) => link.lower = Some(index),
                 LinkAttribute::Mtu(mtu) => link.mtu = mtu,
                 LinkAttribute::Controller(index) => link.controller = Some(index),
                 LinkAttribute::IfAlias(alias) => link.alias = alias,
                 LinkAttribute::LinkNetNsId(id) => link.peer_netns_id = Some(id.cast_unsigned()),
                 LinkAttribute::LinkInfo(info) => {
-                    link.bridge = info.contains(&LinkInfo::Kind(InfoKind::Bridge));
+                    link.kind = Kind::of(&info);
                     link.port =
                         info.iter().any(|info| matches!(info, LinkInfo::PortKind(kind) if *kind != InfoPortKind::Vrf));
                 }
                 _ => {}
             }
+        }
+        if link.peer_netns_id.is_some() {
+            // The index belongs to the other namespace.
+            link.lower = None;
         }
         (header.interface_family != AddressFamily::Bridge && !link.name.is_empty()).then_some(link)
     }
@@ -134,6 +168,13 @@ pub fn by_name(socket: &mut RequestSocket, name: &str) -> Result<Link, NetlinkEr
 /// Looks up an interface by its ifindex. Fails with ENODEV if there is none.
 pub fn by_index(socket: &mut RequestSocket, index: u32) -> Result<Link, NetlinkError> {
     Link::from_message(message_by_index(socket, index)?).ok_or(UNDECODABLE)
+}
+
+/// Sets the MAC address and the MTU of an interface, and brings it up.
+pub(crate) fn bring_up(socket: &mut RequestSocket, index: u32, mac: Mac, mtu: u32) -> Result<(), NetlinkError> {
+    let message = rtnetlink::LinkUnspec::new_with_index(index).address(mac.0.to_vec()).mtu(mtu).up().build();
+    let request = socket.handle().link().set(message).execute();
+    socket.execute("configure", &format!("interface with index {index}"), &[], request)
 }
 
 /// Returns the root qdisc of an interface, such as "pfifo_fast", or "mq" for a multi-queue NIC.
@@ -157,4 +198,19 @@ fn message_by_name(socket: &mut RequestSocket, name: &str) -> Result<LinkMessage
 
 fn message_by_index(socket: &mut RequestSocket, index: u32) -> Result<LinkMessage, NetlinkError> {
     socket.get(&format!("interface with index {index}"), socket.handle().link().get().match_index(index).execute())
+}
+
+/// Returns the argument of an ioctl about an interface.
+pub(crate) fn interface_request(interface: &str) -> io::Result<libc::ifreq> {
+    // SAFETY: `ifreq` consists of integers, integer arrays and pointers, for all of which zero is
+    // valid.
+    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
+    let max_len = request.ifr_name.len() - 1;
+    if interface.len() > max_len {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    for (to, from) in request.ifr_name.iter_mut().zip(interface.bytes()) {
+        *to = from as libc::c_char;
+    }
+    Ok(request)
 }

@@ -5,13 +5,14 @@
 //! without a gate.
 
 use libc::{
-    IFA_ADDRESS, IFA_FLAGS, IFA_LOCAL, IFLA_ADDRESS, IFLA_ALT_IFNAME, IFLA_IFALIAS, IFLA_IFNAME, IFLA_INFO_KIND,
-    IFLA_INFO_SLAVE_KIND, IFLA_LINK_NETNSID, IFLA_LINKINFO, IFLA_MASTER, IFLA_MTU, IFLA_PROP_LIST, IFLA_QDISC,
-    IFLA_XDP, RTA_GATEWAY, RTA_OIF, RTM_DELADDR, RTM_DELLINK, RTM_DELROUTE, RTM_DELRULE, RTM_NEWADDR, RTM_NEWLINK,
-    RTM_NEWROUTE, RTM_NEWRULE, RTM_NEWTFILTER, TCA_KIND, TCA_OPTIONS,
+    IFA_ADDRESS, IFA_FLAGS, IFA_LOCAL, IFLA_ADDRESS, IFLA_ALT_IFNAME, IFLA_IFALIAS, IFLA_IFNAME, IFLA_INFO_DATA,
+    IFLA_INFO_KIND, IFLA_INFO_SLAVE_KIND, IFLA_LINK, IFLA_LINK_NETNSID, IFLA_LINKINFO, IFLA_MASTER, IFLA_MTU,
+    IFLA_PROP_LIST, IFLA_QDISC, IFLA_XDP, NDA_DST, NDA_LLADDR, RTA_GATEWAY, RTA_OIF, RTM_DELADDR, RTM_DELLINK,
+    RTM_DELROUTE, RTM_DELRULE, RTM_NEWADDR, RTM_NEWLINK, RTM_NEWNEIGH, RTM_NEWROUTE, RTM_NEWRULE, RTM_NEWTFILTER,
+    TCA_KIND, TCA_OPTIONS,
 };
 
-use self::Keep::{Bytes, Ip, Nested, Text};
+use self::Keep::{Bytes, Ip, MacvlanMode, Nested, Text};
 use super::wire::{HEADER_LEN, Message, attribute, attributes, put, text};
 
 /// How the value of an attribute is passed on.
@@ -23,6 +24,8 @@ enum Keep {
     /// A string, converted to valid UTF-8.
     Text,
     Nested(Schema),
+    /// Only the mode of a macvlan. The attributes of a driver's data depend on the driver.
+    MacvlanMode,
 }
 
 type Schema = &'static [(u16, Keep)];
@@ -33,7 +36,8 @@ const LINK: Schema = &[
     (IFLA_MTU, Bytes),
     (IFLA_QDISC, Text),
     (IFLA_MASTER, Bytes),
-    (IFLA_LINKINFO, Nested(&[(IFLA_INFO_KIND, Text), (IFLA_INFO_SLAVE_KIND, Text)])),
+    (IFLA_LINK, Bytes),
+    (IFLA_LINKINFO, Nested(&[(IFLA_INFO_KIND, Text), (IFLA_INFO_SLAVE_KIND, Text), (IFLA_INFO_DATA, MacvlanMode)])),
     (IFLA_IFALIAS, Text),
     (IFLA_LINK_NETNSID, Bytes),
     // IFLA_XDP_PROG_ID, and its variants for native, generic and offloaded programs.
@@ -42,6 +46,11 @@ const LINK: Schema = &[
 ];
 const ADDRESS: Schema = &[(IFA_ADDRESS, Ip), (IFA_LOCAL, Ip), (IFA_FLAGS, Bytes)];
 const ROUTE: Schema = &[(RTA_OIF, Bytes), (RTA_GATEWAY, Ip)];
+/// FRA_PRIORITY and FRA_PROTOCOL.
+const RULE: Schema = &[(6, Bytes), (21, Bytes)];
+const NEIGHBOR: Schema = &[(NDA_DST, Ip), (NDA_LLADDR, Bytes)];
+/// IFLA_MACVLAN_MODE.
+const MACVLAN: Schema = &[(IFLA_INFO_DATA, Nested(&[(1, Bytes)]))];
 /// The options are TCA_BPF_NAME and TCA_BPF_ID.
 const BPF_FILTER: Schema = &[(TCA_KIND, Text), (TCA_OPTIONS, Nested(&[(7, Text), (11, Bytes)]))];
 
@@ -52,7 +61,8 @@ pub(crate) fn sanitize(message: &Message<'_>) -> Vec<u8> {
         RTM_NEWLINK | RTM_DELLINK => (16, LINK),
         RTM_NEWADDR | RTM_DELADDR => (8, ADDRESS),
         RTM_NEWROUTE | RTM_DELROUTE => (12, ROUTE),
-        RTM_NEWRULE | RTM_DELRULE => (12, &[]),
+        RTM_NEWRULE | RTM_DELRULE => (12, RULE),
+        RTM_NEWNEIGH => (12, NEIGHBOR),
         RTM_NEWTFILTER if attribute(payload, 20, TCA_KIND) == Some(b"bpf\0") => (20, BPF_FILTER),
         RTM_NEWTFILTER => (20, &[]),
         _ => (payload.len(), &[]),
@@ -79,7 +89,10 @@ fn copy_attributes(bytes: &mut Vec<u8>, list: &[u8], schema: Schema) {
                     put(bytes, kind, &nested);
                 }
             }
-            Some(Ip) | None => {}
+            Some(MacvlanMode) if attribute(list, 0, IFLA_INFO_KIND) == Some(b"macvlan\0") => {
+                copy_attributes(bytes, list, MACVLAN)
+            }
+            Some(Ip | MacvlanMode) | None => {}
         }
     }
 }
@@ -96,7 +109,7 @@ pub(crate) fn decode(kind: u16, payload: &[u8]) -> Option<netlink_packet_route::
 
 #[cfg(any(test, fuzzing))]
 baton_parsers::parser!("netlink", |bytes| {
-    for kind in [RTM_NEWLINK, RTM_NEWADDR, RTM_NEWROUTE, RTM_DELRULE, RTM_NEWTFILTER] {
+    for kind in [RTM_NEWLINK, RTM_NEWADDR, RTM_NEWROUTE, RTM_DELRULE, RTM_NEWNEIGH, RTM_NEWTFILTER] {
         decode(kind, bytes);
     }
     crate::drbd::generic::Family::parse(bytes);

@@ -40,11 +40,26 @@ fn link_attributes_are_decoded() {
         lab::ip("link set front master br0");
         let (bridge, port) =
             (link::by_name(&mut socket, "br0").unwrap(), link::by_name(&mut socket, "uplink").unwrap());
-        assert!(bridge.bridge && !bridge.port && port.port && !port.bridge, "{bridge:?} {port:?}");
+        assert!(
+            bridge.kind == link::Kind::Bridge && !bridge.port && port.port && port.kind != link::Kind::Bridge,
+            "{bridge:?} {port:?}"
+        );
         assert_eq!((port.name.as_str(), port.controller, port.mtu), ("front", Some(bridge.index), 1500));
         assert!(port.has_name("uplink"));
         assert_eq!(link::qdisc(&mut socket, "front").unwrap().as_deref(), Some("noqueue"));
         assert_eq!(link::xdp_program(&mut socket, port.index), Ok(None));
+    });
+}
+
+#[test]
+fn only_a_passthrough_macvlan_gets_frames_for_other_addresses() {
+    lab::run(|_| {
+        for (mode, kind) in [("bridge", link::Kind::SingleMac), ("passthru", link::Kind::Other)] {
+            lab::ip(&format!("link add upper link front type macvlan mode {mode}"));
+            let upper = link::by_name(&mut RequestSocket::open().unwrap(), "upper").unwrap();
+            assert_eq!((upper.kind, upper.lower), (kind, Some(lab::link().index)));
+            lab::ip("link del upper");
+        }
     });
 }
 

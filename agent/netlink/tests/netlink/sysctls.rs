@@ -1,6 +1,6 @@
 //! Tests of sysctl checks in a private network namespace.
 
-use baton_netlink::sysctl::{self, BACKPLANE, CLIENT_INTERFACE};
+use baton_netlink::sysctl::{self, CLIENT_INTERFACE};
 
 use crate::lab;
 
@@ -9,18 +9,15 @@ fn wrong_sysctls_are_found_and_fixed() {
     lab::run(|_| {
         lab::write_sysctl("ipv4/conf/front/arp_ignore", "0");
         lab::write_sysctl("ipv4/conf/all/arp_ignore", "0");
-        lab::write_sysctl("ipv4/conf/front/rp_filter", "1");
-        let found: Vec<_> =
-            [sysctl::check(&CLIENT_INTERFACE, "front").unwrap(), sysctl::check(&BACKPLANE, "front").unwrap()].concat();
+        let found: Vec<_> = sysctl::check(&CLIENT_INTERFACE, "front").unwrap();
         let paths: Vec<_> = found.iter().map(sysctl::Finding::path).collect();
-        for path in ["ipv4/conf/front/arp_ignore", "ipv4/conf/front/rp_filter", "ipv4/ip_nonlocal_bind"] {
+        for path in ["ipv4/conf/front/arp_ignore", "ipv4/ip_nonlocal_bind"] {
             assert!(paths.iter().any(|p| p == path), "{paths:?}");
         }
         for finding in &found {
             finding.apply().unwrap();
         }
         assert_eq!(sysctl::check(&CLIENT_INTERFACE, "front").unwrap(), []);
-        assert_eq!(sysctl::check(&BACKPLANE, "front").unwrap(), []);
         assert_eq!(sysctl::read("ipv4/conf/front/arp_ignore").unwrap(), 1);
     });
 }

@@ -89,10 +89,9 @@ pub(super) fn open_interfaces(locations: &HashMap<IpAddr, VipLocation>) -> Vec<C
 }
 
 pub(super) fn locate_vips(ActiveConfig { config, slots, .. }: &ActiveConfig) -> HashMap<IpAddr, VipLocation> {
-    let probe_interface = config.me().and_then(|me| me.probe_interface.as_ref());
     let vips = config.shared.groups.values().flat_map(|group| group.vips.iter().map(move |vip| (group, vip)));
     let locations = vips.filter_map(|(group, vip)| {
-        let (slot, device) = (slots.of(&group.id)?, vip.interface.get(&config.this.id).or(probe_interface)?.clone());
+        let (slot, device) = (slots.of(&group.id)?, vip.interface.get(&config.this.id)?.clone());
         let (on_conflict, virtual_mac) = (group.on_conflict, group.virtual_mac.map(Mac));
         Some((vip.address, VipLocation { group: group.id.clone(), slot, device, on_conflict, virtual_mac }))
     });

@@ -441,6 +441,7 @@ pub fn report() -> StatusReport {
         disk_hangs: false,
         suspected: false,
         connect_error: None,
+        forwarding: None,
         links: if id == 1 { Vec::new() } else { vec![link.clone(), link.clone()] },
     };
     StatusReport {

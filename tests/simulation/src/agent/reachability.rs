@@ -8,9 +8,10 @@ use baton_cluster::{
     command::GateRole,
     ids::VoterId,
     reachability::{
-        Assessor, LinkAnswers, LinkTest, ProbeReply, ProbeRequest,
+        Assessor, LinkAnswers, ProbeReply, ProbeRequest,
+        budget::Budget,
         host::{Action, Examination},
-        prober::{Answers, Packet, Prober},
+        prober::{Packet, Probe, Prober, Request, Subject},
     },
     time::Instant,
 };
@@ -31,6 +32,7 @@ const PING_TIMEOUT: Duration = Duration::from_millis(900);
 pub struct Component {
     pub assessor: Assessor,
     counters: Counters,
+    budget: Budget,
     /// The number of groups in the configuration that the assessor has.
     configured_groups: Option<usize>,
     had_carrier: bool,
@@ -93,7 +95,7 @@ impl Driver<'_> {
             Task::Update => {}
             Task::TestLink(prober) => self.test_link(prober),
             Task::Receive(owner, ProbeMessage::Request(request)) => {
-                let prober = Prober::new(request.addresses.clone(), ProbeRequest::PACE);
+                let prober = Prober::new(0, Probe::who_has(Subject::Vip, request.addresses.clone()));
                 self.probe_vips(owner, request, prober);
             }
             Task::ProbeVips { owner, request, prober } => self.probe_vips(owner, request, prober),
@@ -129,7 +131,7 @@ impl Driver<'_> {
         let me = self.world.machines[self.position].id;
         match action {
             Action::Examine(Examination::Link(test)) => {
-                self.test_link(Prober::new(test.addresses(&self.targets(), || vec![NEIGHBOR]), LinkTest::PACE));
+                self.test_link(Prober::new(0, test.probe(&self.targets(), || vec![NEIGHBOR])));
             }
             Action::RequestProbe(to, request) => {
                 self.world.send(me, to, Payload::Probe(ProbeMessage::Request(request)))
@@ -150,8 +152,8 @@ impl Driver<'_> {
 
     fn test_link(&mut self, mut prober: Prober) {
         let targets = self.targets();
-        let has_addresses = *prober.answers() != Answers::default();
-        if has_addresses && let Some(step) = prober.next_step(|answers| answers.any_of(&targets) == Some(true)) {
+        let budget = &mut self.agent.process.reachability.budget;
+        if let Some(step) = prober.next_step(self.now, budget, |answers| answers.any_of(&targets) == Some(true)) {
             self.ask(&mut prober, &step.ask);
             self.schedule(self.now + step.wait, Task::TestLink(prober));
         } else {
@@ -161,7 +163,7 @@ impl Driver<'_> {
     }
 
     fn probe_vips(&mut self, owner: VoterId, request: ProbeRequest, mut prober: Prober) {
-        if let Some(step) = prober.next_step(Answers::is_complete) {
+        if let Some(step) = prober.next_step(self.now, &mut self.agent.process.reachability.budget, |_| false) {
             self.ask(&mut prober, &step.ask);
             return self.schedule(self.now + step.wait, Task::ProbeVips { owner, request, prober });
         }
@@ -187,8 +189,8 @@ impl Driver<'_> {
         }
     }
 
-    fn ask(&self, prober: &mut Prober, addresses: &[IpAddr]) {
-        for address in addresses {
+    fn ask(&self, prober: &mut Prober, requests: &[Request]) {
+        for Request { address, .. } in requests {
             if let Some(mac) = self.world.arp(self.position, *address) {
                 prober.observe(*address, Packet::NeighborReply(mac));
             }

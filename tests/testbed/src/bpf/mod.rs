@@ -22,6 +22,8 @@ pub const PORT: u16 = 7700;
 pub const KEY: [u64; 2] = [0x0123_4567_89ab_cdef, 0xfeed_f00d_dead_beef];
 /// The MAC address of the machine under test.
 pub const OUR_MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
+/// A test run receives its packet on loopback, so a frame to any other address is for another interface.
+pub const LOOPBACK_MAC: [u8; 6] = [0; 6];
 pub const PEER_MAC: [u8; 6] = [2, 0, 0, 0, 0, 2];
 /// The incarnation of the machine under test.
 pub const INCARNATION: u64 = 5;
@@ -114,7 +116,7 @@ pub fn udp(payload: &[u8], shape: FrameShape) -> Vec<u8> {
 
 /// Builds a UDP frame from the peer with the given ports.
 pub fn udp_ports(payload: &[u8], shape: FrameShape, source: u16, destination: u16) -> Vec<u8> {
-    let builder = PacketBuilder::ethernet2(PEER_MAC, OUR_MAC);
+    let builder = PacketBuilder::ethernet2(PEER_MAC, LOOPBACK_MAC);
     let mut frame = Vec::new();
     if shape.ipv6 {
         let builder = builder.ipv6(address6(2), address6(1), 64).udp(source, destination);

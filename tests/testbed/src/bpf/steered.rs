@@ -5,7 +5,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use baton_cluster::{command::GateRole, ids::VoterId};
-use baton_ebpf::steering::{MARK_FINAL, MARK_FROM_PEER, mac_number};
+use baton_ebpf::steering::{HOP_LIMIT_FINAL, MARK_FROM_PEER, mac_number};
 use baton_host::clock;
 use baton_kernel::{
     GateCounters, Interface, KernelConfig, LinkConfig, LinkHook, PeerPath, VipRow,
@@ -43,10 +43,26 @@ use Outcome::{Bounced, Drop, Pass, ToPeer};
 
 pub struct Node(pub Programs);
 
-/// Flips the bit of a source MAC address that marks a frame as final.
+/// Flips the bit of a source MAC address that earlier versions flip in a frame that they send back.
 pub fn flipped(mut mac: [u8; 6]) -> [u8; 6] {
     mac[0] ^= 2;
     mac
+}
+
+/// Returns an untagged frame with the hop limit of a packet that was sent back.
+pub fn as_final(frame: &[u8]) -> Vec<u8> {
+    let mut frame = frame.to_vec();
+    if frame[12..14] == [8, 0] {
+        // The checksum changes as in RFC 1624.
+        let word = |frame: &[u8], at: usize| u16::from_be_bytes([frame[at], frame[at + 1]]);
+        let mut sum = u32::from(!word(&frame, 24)) + u32::from(!word(&frame, 22));
+        frame[22] = HOP_LIMIT_FINAL;
+        sum += u32::from(word(&frame, 22));
+        frame[24..26].copy_from_slice(&(!((sum % 0xffff) as u16)).to_be_bytes());
+    } else {
+        frame[21] = HOP_LIMIT_FINAL;
+    }
+    frame
 }
 
 impl Node {
@@ -95,12 +111,12 @@ impl Node {
             TC_DROP => Drop,
             TC_REDIRECT => {
                 assert_eq!(result.packet[..6], PEER_MAC);
-                assert_eq!(result.packet[12..], frame[12..]);
-                match result.packet[6..12].try_into().expect("six bytes") {
-                    OUR_MAC => ToPeer,
-                    mac if mac == flipped(OUR_MAC) => Bounced,
-                    mac => panic!("sent from {mac:?}"),
+                assert_eq!(result.packet[6..12], OUR_MAC, "a node sends only from its own MAC address");
+                if result.packet[12..] == frame[12..] {
+                    return ToPeer;
                 }
+                assert_eq!(result.packet[12..], as_final(frame)[12..]);
+                Bounced
             }
             other => panic!("action {other}"),
         }
@@ -115,7 +131,7 @@ impl Node {
     }
 
     pub fn via_backplane_final(&self, frame: &[u8]) -> Outcome {
-        self.run_ingress(frame, MARK_FINAL)
+        self.run_ingress(&as_final(frame), MARK_FROM_PEER)
     }
 
     pub fn counters(&self) -> GateCounters {

@@ -91,7 +91,7 @@ declare! {
         code: "vip_interface",
         examples: &["VIP … is in the subnet of eth1, but is configured on eth0"],
         manual: "A VIP does not fit its interface, or the interface is a port of a bridge or bond. Correct \
-                 `interfaces` or the VIP's `device`.",
+                 `interfaces` or the VIP's `device`. A macvlan or ipvlan cannot have a `virtual_mac`.",
         ..Declaration::WARNING
     };
     ROUTE_GUARD = Declaration {

@@ -75,8 +75,39 @@ declare! {
                  and the backplane between them.",
         ..Declaration::WARNING
     };
+    ADDRESS_CHANGED = Declaration {
+        code: "address_changed",
+        kind: ProblemKind::Backplane,
+        caused_by: &[CausedBy::SameItem],
+        examples: &["the backplane address of lb2 has changed from … to …"],
+        manual: "The members use the new address. Restore the old one, or [record the new \
+                 one](../operations/members.md#change-the-address-of-a-member).",
+        ..Declaration::WARNING
+    };
+    ADDRESS_MISSING = Declaration {
+        code: "address_missing",
+        kind: ProblemKind::Backplane,
+        delay: Duration::from_secs(2),
+        caused_by: &[CausedBy::OnSameNode(&[&INTERFACE_DOWN])],
+        examples: &["no interface has the backplane address"],
+        manual: "Restore the address, or [name the new one](../operations/members.md#change-the-address-of-a-member).",
+        ..Declaration::WARNING
+    };
+    NO_FORWARDING = Declaration {
+        code: "no_forwarding",
+        kind: ProblemKind::Backplane,
+        can_be_accepted: true,
+        delay: Duration::from_secs(2),
+        caused_by: &[CausedBy::OnSameNode(&[&BACKPLANE_DEGRADED]), CausedBy::SameItem],
+        examples: &["cannot forward connections to lb2"],
+        manual: "Neither a link nor the tunnel [carries the clients' \
+                 packets](../concepts/connection-draining.md#forwarding-paths), so a switchover breaks open \
+                 connections. Allow UDP port 7420 between the nodes, and give the agents `/dev/net/tun`.",
+        ..Declaration::WARNING
+    };
     HEARTBEATS_NOT_SENT = Declaration {
         code: "heartbeats_not_sent",
+        caused_by: &[CausedBy::OnSameNode(&[&ADDRESS_MISSING])],
         has_own_event: true,
         examples: &["this member cannot send heartbeats"],
         manual: "The local kernel rejects them. Allow outgoing UDP port 7420, or fix the address or the route.",
@@ -97,7 +128,7 @@ declare! {
         delay: Duration::from_secs(1),
         caused_by: &[
             CausedBy::OnSameNode(&[&MEMBER_UNREACHABLE, &AGENT_STOPPED, &AGENT_HUNG]),
-            CausedBy::OnSameNode(&[&INTERFACE_DOWN]),
+            CausedBy::OnSameNode(&[&INTERFACE_DOWN, &ADDRESS_MISSING]),
             CausedBy::SameItem,
         ],
         examples: &["backplane links to lb2 down: 1 of 2"],

@@ -176,9 +176,17 @@ fn a_failed_takeover_is_remembered_until_the_owner_has_been_reachable_for_five_m
 }
 
 #[test]
-fn an_owner_trusts_the_provider_and_tolerates_its_failure_while_clients_arrive() {
+fn the_word_of_a_provider_is_no_evidence_of_delivery() {
     let mut node = Node::new(A, cloud_group());
+    assert_eq!(node.after(20), Finding::Confirming);
+    assert_eq!(node.after(15_000), Finding::Unverified);
+    node.has_clients = true;
     assert_eq!(node.after(20), Finding::Delivered);
+}
+
+#[test]
+fn an_owner_tolerates_the_failure_of_its_provider_while_clients_arrive() {
+    let mut node = Node::new(A, cloud_group());
     node.host.run = Run::Running(1, Confirmation::Pending);
     assert_eq!(node.after(5_000), Finding::Confirming);
     node.host.run = Run::Running(1, Confirmation::Failed("denied".into()));

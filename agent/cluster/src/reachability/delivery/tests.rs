@@ -78,3 +78,14 @@ fn clients_prove_a_route_only_where_pings_do_not_work() {
     let clients = [1_299, 1_300, 2_400].map(|now| watch.clients(at(now)));
     assert_eq!(clients, [Clients::ServedNow, Clients::ServedRecently, Clients::Absent]);
 }
+
+#[test]
+fn behind_a_provider_an_answered_ping_counts_only_if_the_gate_has_seen_it() {
+    let group = GroupLayout { provider_interval: Some(Duration::from_secs(10)), ..arp_group() };
+    let probe = ProbeSummary { asked_at: at(14_000), ..passed(Pings::Answered) };
+    assert_eq!(watch(None, Some(14_001)).verdict(at(15_000), &group, &probe), Delivery::PingsArrive);
+    assert_eq!(watch(None, None).verdict(at(14_999), &group, &probe), Delivery::Awaited);
+    assert_eq!(watch(None, Some(9_000)).verdict(at(15_000), &group, &probe), Delivery::AnsweredElsewhere);
+    // The pings may arrive on an interface without the gate.
+    assert_eq!(watch(Some(9_000), None).verdict(at(15_000), &group, &probe), Delivery::ClientsArrive);
+}

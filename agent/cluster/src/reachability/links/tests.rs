@@ -62,6 +62,18 @@ fn missing_heartbeats_only_cause_a_test_which_then_decides() {
 }
 
 #[test]
+fn a_node_whose_test_waits_for_the_budget_does_not_attract_a_group() {
+    let mut link = tested(with_heartbeats(), &[GATEWAY]);
+    let doubt = Situation { silent_nodes: [B].into(), ..missing(Role::Node) };
+    link.observe(at(1), doubt.clone());
+    link.begin_test(at(1)).expect("a test is due");
+    link.observe(at(100), doubt.clone());
+    assert_eq!(link.state(), LinkState::Connected);
+    link.observe(at(150), doubt);
+    assert_eq!(link.state(), LinkState::Unknown);
+}
+
+#[test]
 fn a_gateway_that_has_never_answered_leaves_the_decision_to_other_evidence() {
     for (situation, responders, expected) in [
         (without_heartbeats(), &[][..], LinkState::Unknown),

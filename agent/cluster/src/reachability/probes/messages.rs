@@ -1,12 +1,12 @@
 //! The messages between an owner and the member that probes its VIPs.
 
-use std::{net::IpAddr, time::Duration};
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     ids::{Epoch, GroupId},
-    reachability::{host::MacAddress, prober::Pace},
+    reachability::host::MacAddress,
 };
 
 /// An owner's request to probe its VIPs on the receiver's client network.
@@ -23,10 +23,6 @@ pub struct ProbeRequest {
     /// Whether ARP and NDP say nothing about the VIPs, so that they are only pinged.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub routed: bool,
-}
-
-impl ProbeRequest {
-    pub const PACE: Pace = Pace::Thorough(Duration::from_millis(100));
 }
 
 /// The response to a [`ProbeRequest`], whose group, epoch and number it repeats.

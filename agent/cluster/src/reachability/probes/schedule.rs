@@ -1,6 +1,6 @@
 //! Decides when the VIPs of one group are probed, and how their owner responds to a result.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
 use super::{
     ProbeFailure, ProbeSummary,
@@ -26,6 +26,8 @@ pub(super) const RESULT_LIFETIME: Duration = Duration::from_secs(7);
 /// announced once per [`LOG_INTERVAL`].
 pub(super) const ANNOUNCEMENTS: u32 = 10;
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// The most routed VIPs of a group that are pinged.
+const ROUTED_MAX: usize = 16;
 
 /// A conclusive probe.
 #[derive(Clone, Debug)]
@@ -77,6 +79,9 @@ enum History {
 #[derive(Debug)]
 pub(super) struct Schedule {
     pub epoch: Epoch,
+    is_on_one_segment: bool,
+    /// The number of successful probes, which selects the VIPs of the next one.
+    successes: usize,
     stage: Stage,
     history: History,
     /// When the last probe was requested or skipped.
@@ -94,6 +99,8 @@ impl Schedule {
         let delay = if group.is_on_one_segment() { FIRST_DELAY } else { FIRST_PING_DELAY };
         Self {
             epoch,
+            is_on_one_segment: group.is_on_one_segment(),
+            successes: 0,
             stage: Stage::Idle { due: now + delay },
             history: History::NotTried,
             asked_at: now,
@@ -108,6 +115,22 @@ impl Schedule {
         match self.stage {
             Stage::Idle { due } => Some(due),
             Stage::AwaitingReply => None,
+        }
+    }
+
+    /// Returns when the next probe begins, if ARP and NDP have to wait until `free_at`.
+    pub fn begins_at(&self, free_at: Instant) -> Option<Instant> {
+        let due = self.due_at()?;
+        Some(if self.is_on_one_segment { due.max(free_at) } else { due })
+    }
+
+    /// Returns the VIPs of the next probe: the first, and the others in turn. One that fails stays in it.
+    pub fn sample(&self, vips: &[IpAddr]) -> Vec<IpAddr> {
+        match vips {
+            [first, others @ ..] if self.is_on_one_segment && !others.is_empty() => {
+                vec![*first, others[self.successes % others.len()]]
+            }
+            _ => vips.iter().copied().take(ROUTED_MAX).collect(),
         }
     }
 
@@ -148,7 +171,13 @@ impl Schedule {
             }
             _ => None,
         };
-        ProbeSummary { awaits_first: false, pings: last.pings, answers_arp: last.answers_arp, failure }
+        ProbeSummary {
+            awaits_first: false,
+            pings: last.pings,
+            asked_at: last.asked_at,
+            answers_arp: last.answers_arp,
+            failure,
+        }
     }
 
     pub fn advise(&mut self, advice: Advice) {
@@ -225,6 +254,7 @@ impl Schedule {
         let has_recovered = matches!(self.history, History::Failing { .. });
         let delay = if is_first { FIRST_PING_DELAY } else { healthy_interval };
         self.history = History::Passing;
+        self.successes += 1;
         self.stage = Stage::Idle { due: now + delay };
         // Clients that missed the announcements during the fault may still send to another machine.
         Response { record: is_first, log: has_recovered, announce: has_recovered }

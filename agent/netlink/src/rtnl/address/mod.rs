@@ -184,6 +184,12 @@ pub struct AssignedAddress {
 }
 
 impl AssignedAddress {
+    /// Whether other machines can know this one by the address. That excludes the VIPs that Baton has added.
+    pub fn is_machine_address(&self) -> bool {
+        let is_link_local = matches!(self.ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        !self.unusable && !self.deprecated && !is_link_local && !self.ip.is_loopback()
+    }
+
     /// Returns `None` for an address that is neither IPv4 nor IPv6.
     pub(crate) fn from_message(message: &AddressMessage) -> Option<Self> {
         let mut flags = AddressFlags::from_bits_retain(message.header.flags.bits().into());
@@ -217,6 +223,13 @@ pub fn list(socket: &mut RequestSocket, index: u32) -> Result<BTreeSet<AssignedA
 /// address unless a route specifies another.
 pub fn list_in_order(socket: &mut RequestSocket, index: u32) -> Result<Vec<AssignedAddress>, NetlinkError> {
     dump(socket, index, &|_| true)
+}
+
+/// Returns the addresses with a limited lifetime, which come from DHCP or from router advertisements.
+pub fn leased(socket: &mut RequestSocket) -> Result<Vec<IpAddr>, NetlinkError> {
+    let mut messages = socket.dump("addresses", |handle| handle.address().get().execute())?;
+    messages.retain(|message| u32::from(message.header.flags.bits()) & AddressFlags::Permanent.bits() == 0);
+    Ok(messages.iter().filter_map(AssignedAddress::from_message).map(|address| address.ip).collect())
 }
 
 /// Like [`list`], but only for these addresses. Decoding all others would take most of the time.

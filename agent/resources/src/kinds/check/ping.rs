@@ -10,7 +10,6 @@ use std::{
 };
 
 use etherparse::checksum::Sum16BitWords;
-use rustix::net::sockopt;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use baton_host::clock;
@@ -27,29 +26,15 @@ const REPLY_BYTES_MAX: usize = 60 + 8 + PAYLOAD_BYTES;
 pub async fn ping(address: IpAddr, interface: Option<&str>) -> io::Result<()> {
     let (socket, raw) = open(address, interface)?;
     socket.connect((address, 0))?;
-    exchange(address, (socket, raw), 0).await.map(drop)
+    exchange(address, (socket, raw)).await.map(drop)
 }
 
 /// Like [`ping`], but returns false if a router replies that it has no route to the address.
 pub async fn has_route(address: IpAddr) -> io::Result<bool> {
-    exchange(address, open(address, None)?, 0).await
+    exchange(address, open(address, None)?).await
 }
 
-/// Like [`ping`], with an IP packet of `bytes` that must not be fragmented.
-pub async fn ping_unfragmented(address: IpAddr, interface: &str, bytes: usize) -> io::Result<()> {
-    let (socket, raw) = open(address, Some(interface))?;
-    socket.connect((address, 0))?;
-    let header = if address.is_ipv4() {
-        sockopt::set_ip_mtu_discover(&socket, sockopt::Ipv4PathMtuDiscovery::DO)?;
-        20
-    } else {
-        sockopt::set_ipv6_mtu_discover(&socket, sockopt::Ipv6PathMtuDiscovery::DO)?;
-        40
-    };
-    exchange(address, (socket, raw), bytes.saturating_sub(header + 8 + PAYLOAD_BYTES)).await.map(drop)
-}
-
-async fn exchange(address: IpAddr, (socket, raw): (UdpSocket, bool), padding: usize) -> io::Result<bool> {
+async fn exchange(address: IpAddr, (socket, raw): (UdpSocket, bool)) -> io::Result<bool> {
     static SEQUENCE: AtomicU16 = AtomicU16::new(0);
     let sequence = SEQUENCE.fetch_add(1, Relaxed);
     let mut payload = [0; PAYLOAD_BYTES];
@@ -58,9 +43,7 @@ async fn exchange(address: IpAddr, (socket, raw): (UdpSocket, bool), padding: us
     payload[12..14].copy_from_slice(&sequence.to_ne_bytes());
     // tokio's `UdpSocket` works with any message-oriented socket.
     let socket = tokio::net::UdpSocket::from_std(socket)?;
-    let mut request = echo_request(address, sequence, &payload);
-    // Zeros do not change the checksum.
-    request.resize(request.len() + padding, 0);
+    let request = echo_request(address, sequence, &payload);
     socket.send_to(&request, (address, 0)).await?;
     let mut bytes = [0; REPLY_BYTES_MAX];
     loop {

@@ -6,7 +6,7 @@ use baton_config::{Config, Vip};
 use baton_netlink::{
     NetlinkError, RequestSocket,
     address::{self, AssignedAddress, host_prefix, share_network},
-    link::{self, Link},
+    link::{self, Kind, Link},
 };
 
 /// LOOPBACK_IFINDEX (include/net/flow.h).
@@ -28,7 +28,7 @@ fn find_problems(config: &Config, socket: &mut RequestSocket) -> Result<Vec<Stri
     let present = address::list(socket, 0)?;
     let mut warnings = Vec::new();
     let is_me = |ip: IpAddr| present.iter().any(|found| found.ip == ip);
-    let Some(me) = config.me().filter(|me| me.links.iter().any(|link| is_me(link.address))) else {
+    let Some(me) = config.me().filter(|me| me.current_addresses().any(is_me)) else {
         return Ok(warnings);
     };
     let vips = || config.shared.groups.values().flat_map(|group| &group.vips);
@@ -44,6 +44,27 @@ fn find_problems(config: &Config, socket: &mut RequestSocket) -> Result<Vec<Stri
         warnings.extend(machine.check_subnet_interface(vip, device));
     }
     Ok(warnings)
+}
+
+/// Returns an error for each interface that can never receive the frames for a group's virtual MAC address.
+pub fn check_virtual_macs(config: &Config) -> Vec<String> {
+    let mut errors = Vec::new();
+    for group in config.shared.groups.values().filter(|group| group.virtual_mac.is_some()) {
+        let interfaces: BTreeSet<&String> =
+            group.vips.iter().filter_map(|vip| vip.interface.get(&config.this.id)).collect();
+        for name in interfaces {
+            // A missing interface is reported elsewhere.
+            let found = RequestSocket::open().and_then(|mut socket| link::by_name(&mut socket, name));
+            if found.is_ok_and(|link| link.kind == Kind::SingleMac) {
+                errors.push(format!(
+                    "the `virtual_mac` of group {} cannot work on {name}, because a macvlan or ipvlan receives only \
+                     the frames for its own MAC address; remove `virtual_mac`, or use the interface below {name}",
+                    group.id
+                ));
+            }
+        }
+    }
+    errors
 }
 
 /// Returns a warning if a client interface is a port of another interface, which then receives its

@@ -1,8 +1,13 @@
 //! A group's VIPs on the loopback interface. During a planned move, they accept the packets that
 //! the peer forwards, and are not announced. IPv4 addresses have host scope and IPv6 addresses are
-//! deprecated, so that the kernel never selects them as a source.
+//! deprecated, so that the kernel never selects them as a source. In a VRF, the VRF's own interface
+//! takes the place of loopback.
 
-use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
 
 use super::{
     ErrorList, VipSpec,
@@ -11,6 +16,7 @@ use super::{
 use baton_netlink::{
     NetlinkError, RequestSocket,
     address::{self, Address, AddressSet, Scope},
+    vrf,
 };
 
 /// Loopback is the first interface of every network namespace (LOOPBACK_IFINDEX,
@@ -38,16 +44,21 @@ enum Presence {
 
 impl Loopback {
     pub(super) fn new<'a>(specs: impl Iterator<Item = &'a VipSpec>) -> Result<Self, NetlinkError> {
-        let device: Arc<str> = Arc::from("lo");
-        let address = |spec: &VipSpec| Address {
-            ip: spec.ip,
-            prefix: address::host_prefix(spec.ip),
-            interface: Arc::clone(&device),
-            index: INDEX,
-            label: None,
-            scope: Scope::Host,
-            prefix_route: false,
-            preferred: false,
+        let mut devices: BTreeMap<Arc<str>, (Arc<str>, u32)> = BTreeMap::new();
+        let address = |spec: &VipSpec| {
+            let (device, index) = devices.entry(Arc::clone(&spec.interface)).or_insert_with_key(|interface| {
+                vrf::of_interface(interface).map_or(("lo".into(), INDEX), |vrf| (vrf.name.into(), vrf.index))
+            });
+            Address {
+                ip: spec.ip,
+                prefix: address::host_prefix(spec.ip),
+                interface: Arc::clone(device),
+                index: *index,
+                label: None,
+                scope: Scope::Host,
+                prefix_route: false,
+                preferred: false,
+            }
         };
         Ok(Self {
             set: AddressSet::new(specs.map(address).collect())?,
@@ -114,6 +125,7 @@ impl Loopback {
     /// Returns the number of VIPs on the loopback interface.
     pub(super) fn count(&self, requests: &mut RequestSocket) -> Result<usize, NetlinkError> {
         let ours: BTreeSet<IpAddr> = self.set.addresses().iter().map(|address| address.ip).collect();
-        Ok(address::find(requests, INDEX, &ours)?.len())
+        let devices: BTreeSet<u32> = self.set.addresses().iter().map(|address| address.index).collect();
+        devices.into_iter().map(|index| Ok(address::find(requests, index, &ours)?.len())).sum()
     }
 }

@@ -32,7 +32,7 @@ use tracing::warn;
 pub use self::{
     announcer::{Announcer, Selection, check_provider},
     backlog::{INLINE_IPV4_MAX, INLINE_IPV6_MAX},
-    check::{check_local_addresses, enslaved_interface_warning},
+    check::{check_local_addresses, check_virtual_macs, enslaved_interface_warning},
     routes::RoutingSpec,
     spec::{VipKind, VipSpec},
 };
@@ -471,6 +471,17 @@ impl Announced for Vip {
     fn announce(&mut self) {
         if self.started() {
             self.announcers.announce(self.epoch, Selection::All);
+        }
+    }
+
+    fn refresh(&mut self, turn: baton_netlink::announce::Turn) {
+        if !self.started() {
+            return;
+        }
+        for interface in &self.interfaces {
+            for spec in interface.specs.iter().filter(|spec| turn.includes(spec.ip)) {
+                self.announcers.announce(self.epoch, Selection::Address(&interface.name, spec.ip));
+            }
         }
     }
 

@@ -1,0 +1,203 @@
+//! Decides whether a path carries forwarded packets, and which path to use.
+
+use std::time::Duration;
+
+use baton_cluster::{backoff::Backoff, time::Instant};
+use baton_ebpf::path_probe::TUNNEL;
+
+/// The time between probes of a path that works.
+const INTERVAL: Duration = Duration::from_millis(750);
+const ECHO_TIMEOUT: Duration = Duration::from_millis(250);
+/// How often the counter is read while a verdict depends on it.
+const READ_INTERVAL: Duration = Duration::from_millis(10);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Verdict {
+    #[default]
+    Untested,
+    Works,
+    Fails,
+}
+
+/// The verdicts on the links to a peer, followed by that on the tunnel.
+pub type Verdicts = [Verdict; TUNNEL + 1];
+
+/// Returns the best of these links, which are in the order of preference, or else [`TUNNEL`]. An untested path
+/// is better than none, because TCP repeats what is lost until the test is over.
+pub fn choose(links: impl Iterator<Item = usize> + Clone, verdicts: &Verdicts) -> Option<usize> {
+    let first_with = |wanted| links.clone().chain([TUNNEL]).find(|path| verdicts[*path] == wanted);
+    [Verdict::Works, Verdict::Untested].into_iter().find_map(first_with)
+}
+
+/// The kernel's counters for one path.
+#[derive(Clone, Copy, Debug)]
+pub struct Reading {
+    /// The returned probes of each address family that is tested.
+    pub echoes: [Option<u32>; 2],
+    /// The heartbeats that the peer has acknowledged on the same link.
+    pub acknowledgments: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    Idle { due: Instant },
+    Waiting { until: Instant, before: Reading },
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct PathProof {
+    verdict: Verdict,
+    stage: Stage,
+    /// The number of consecutive probes that were lost, and how many make the path fail.
+    lost: u32,
+    lost_max: u32,
+    retries: Backoff<Duration>,
+}
+
+impl PathProof {
+    /// A filter may log each probe that it drops, so a failed link is retried rarely.
+    pub const fn of_link() -> Self {
+        Self::new(3, Duration::from_secs(30))
+    }
+
+    /// The tunnel is the last resort, and both nodes first have to set it up.
+    pub const fn of_tunnel() -> Self {
+        Self::new(7, INTERVAL)
+    }
+
+    const fn new(lost_max: u32, longest: Duration) -> Self {
+        let stage = Stage::Idle { due: Instant::BOOT };
+        Self { verdict: Verdict::Untested, stage, lost: 0, lost_max, retries: Backoff { first: INTERVAL, longest } }
+    }
+
+    pub const fn verdict(&self) -> Verdict {
+        self.verdict
+    }
+
+    pub fn observe(&mut self, now: Instant, reading: Reading) {
+        let Stage::Waiting { until, before } = self.stage else { return };
+        let has_returned =
+            reading.echoes.iter().zip(before.echoes).all(|(count, old)| count.is_none() || *count != old);
+        if has_returned {
+            self.verdict = Verdict::Works;
+            self.lost = 0;
+            self.stage = Stage::Idle { due: now + INTERVAL };
+            return;
+        }
+        if now < until {
+            return;
+        }
+        // A peer that is paused or cut off returns nothing, which says nothing about filters.
+        if reading.acknowledgments != before.acknowledgments {
+            self.lost = self.lost.saturating_add(1);
+        }
+        if self.lost < self.lost_max {
+            self.stage = Stage::Idle { due: now };
+        } else {
+            self.verdict = Verdict::Fails;
+            self.stage = Stage::Idle { due: now + self.retries.nth(self.lost - self.lost_max) };
+        }
+    }
+
+    /// Returns whether the caller must send a probe now.
+    pub fn begin_probe(&mut self, now: Instant, reading: Reading) -> bool {
+        let is_due = matches!(self.stage, Stage::Idle { due } if due <= now);
+        if is_due {
+            self.stage = Stage::Waiting { until: now + ECHO_TIMEOUT, before: reading };
+        }
+        is_due
+    }
+
+    pub fn deadline(&self, now: Instant) -> Instant {
+        match self.stage {
+            Stage::Idle { due } => due,
+            Stage::Waiting { until, .. } if self.verdict == Verdict::Untested => until.min(now + READ_INTERVAL),
+            Stage::Waiting { until, .. } => until,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+
+    use super::{Verdict::*, *};
+
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Network {
+        Open,
+        LosesEverySecondProbe,
+        FiltersIpv6,
+        PeerIsPaused,
+    }
+
+    struct Simulation {
+        proof: PathProof,
+        now: Instant,
+        reading: Reading,
+        probes: u32,
+    }
+
+    impl Simulation {
+        fn new() -> Self {
+            let reading = Reading { echoes: [Some(7); 2], acknowledgments: 0 };
+            Self { proof: PathProof::of_link(), now: Instant::BOOT, reading, probes: 0 }
+        }
+
+        /// Returns each verdict that the path has had.
+        fn run(&mut self, network: Network, seconds: u64) -> Vec<Verdict> {
+            let end = self.now + Duration::from_secs(seconds);
+            let mut verdicts = Vec::new();
+            while self.now < end {
+                self.proof.observe(self.now, self.reading);
+                if self.proof.begin_probe(self.now, self.reading) {
+                    self.probes += 1;
+                    let families = match network {
+                        Network::Open => 2,
+                        Network::LosesEverySecondProbe => 2 * (self.probes % 2) as usize,
+                        Network::FiltersIpv6 => 1,
+                        Network::PeerIsPaused => 0,
+                    };
+                    self.reading.echoes.iter_mut().flatten().take(families).for_each(|count| *count += 1);
+                }
+                self.reading.acknowledgments += u64::from(network != Network::PeerIsPaused);
+                verdicts.push(self.proof.verdict());
+                self.now = self.proof.deadline(self.now);
+            }
+            verdicts.dedup();
+            verdicts
+        }
+    }
+
+    #[test]
+    fn only_a_filter_makes_a_path_fail_and_it_does_so_within_two_seconds() {
+        let mut random = StdRng::seed_from_u64(63);
+        let mut simulation = Simulation::new();
+        assert_eq!(simulation.run(Network::Open, 1), [Untested, Works]);
+        for _ in 0..200 {
+            let harmless = if random.random() { Network::PeerIsPaused } else { Network::LosesEverySecondProbe };
+            assert_eq!(simulation.run(harmless, random.random_range(1..20)), [Works], "{harmless:?}");
+            assert_eq!(simulation.run(Network::FiltersIpv6, 2).last(), Some(&Fails));
+            assert_eq!(simulation.run(Network::FiltersIpv6, random.random_range(1..200)), [Fails]);
+            assert_eq!(simulation.run(Network::Open, 31), [Fails, Works]);
+        }
+    }
+
+    #[test]
+    fn a_filtered_link_gets_two_probes_a_minute() {
+        let mut simulation = Simulation::new();
+        simulation.run(Network::FiltersIpv6, 3_600);
+        assert!(simulation.probes < 130, "{}", simulation.probes);
+    }
+
+    #[test]
+    fn a_proven_path_is_preferred_to_an_untested_one_and_a_link_to_the_tunnel() {
+        let chosen = |first, second, tunnel| choose([1, 0].into_iter(), &[second, first, Works, Works, tunnel]);
+        assert_eq!(chosen(Works, Works, Works), Some(1));
+        assert_eq!(chosen(Untested, Works, Works), Some(0));
+        assert_eq!(chosen(Untested, Fails, Works), Some(TUNNEL));
+        assert_eq!(chosen(Fails, Untested, Untested), Some(0));
+        assert_eq!(chosen(Fails, Fails, Untested), Some(TUNNEL));
+        assert_eq!(chosen(Fails, Fails, Fails), None);
+    }
+}
