@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        shard: [default, cluster, services, chaos, guests, models, upgrades]
+        shard: [default, cluster, services, sites, guest-sites, chaos, guests, models, upgrades]
     steps:
       - uses: actions/checkout@v4
         with:

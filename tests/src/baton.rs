@@ -395,7 +395,7 @@ impl Baton {
                 .with_context(|| format!("cannot mount a BPF file system on {}", bpf.display()))?;
         }
         if self.joined {
-            joined::form_cluster(lab, &self.profile.name, &self.vips)?;
+            joined::form_cluster(lab, &self.profile.name, &self.vips, self.two_nodes)?;
         }
         self.prepared = true;
         Ok(())

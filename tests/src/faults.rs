@@ -48,6 +48,11 @@ impl NetworkFaults {
         Self { ns, faults: Mutex::default() }
     }
 
+    /// Returns the namespace that has the bridges.
+    pub fn switch(&self) -> &NetNs {
+        &self.ns
+    }
+
     fn faults(&self) -> MutexGuard<'_, Faults> {
         self.faults.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail};
 use crate::{
     overlap::Tenure,
     process::Proc,
+    sites::Trait,
     system::System,
     topology::{Lab, VIP4, VIP6},
 };
@@ -73,12 +74,18 @@ impl Keepalived {
         lab.dir().path().join(format!("keepalived-{}.lower", lab.nodes[node].name))
     }
 
-    fn configuration(&self, lab: &Lab, node: usize) -> String {
+    pub(crate) fn configuration(&self, lab: &Lab, node: usize) -> String {
         let mut text = String::from("global_defs {\n  vrrp_version 3\n");
         if self.realtime {
             text.push_str("  vrrp_rt_priority 50\n  vrrp_no_swap\n");
         }
         let [v4, v6] = Lab::vips().map(|vip| lab.prefix_length(vip));
+        let ipv6 = format!("{VIP6}/{v6} dev front0");
+        let addresses = if lab.has(Trait::Ipv6Only) {
+            ipv6
+        } else {
+            format!("{VIP4}/{v4} dev front0\n  }}\n  virtual_ipaddress_excluded {{\n    {ipv6}")
+        };
         let priority = 150 - 10 * node;
         let (preemption, tracked) = if self.by_priority {
             let file = Self::priority_file(lab, node);
@@ -91,7 +98,7 @@ impl Keepalived {
             text,
             "}}\n{tracked}vrrp_instance web {{\n  state BACKUP\n{preemption}  interface {}\n  virtual_router_id 51\n  \
              priority {priority}\n  advert_int {}\n  track_interface {{\n    front0\n  }}\n  virtual_ipaddress {{\n    \
-             {VIP4}/{v4} dev front0\n  }}\n  virtual_ipaddress_excluded {{\n    {VIP6}/{v6} dev front0\n  }}\n}}\n",
+             {addresses}\n  }}\n}}\n",
             self.interface, self.advert
         )
         // Writing to a string cannot fail.
@@ -123,7 +130,10 @@ impl Keepalived {
 
     /// Returns a member's latest VRRP state according to its log.
     fn state(&self, node: usize) -> Option<String> {
-        let log = fs::read_to_string(self.logs.get(node)?).ok()?;
+        Self::last_state(&fs::read_to_string(self.logs.get(node)?).ok()?)
+    }
+
+    pub(crate) fn last_state(log: &str) -> Option<String> {
         let (_, after) = log.rsplit_once("Entering ")?;
         after.split_whitespace().next().map(str::to_owned)
     }

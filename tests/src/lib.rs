@@ -55,6 +55,7 @@ pub mod routed;
 pub mod safety;
 pub mod saturation;
 pub mod scene;
+pub mod sites;
 pub mod soak;
 pub mod spread;
 pub mod stall;

@@ -18,6 +18,7 @@ use crate::{
     lab_dir::LabDir,
     netns::NetNs,
     routed::{Fabric, Routing},
+    sites::Trait,
 };
 
 pub type Mac = [u8; 6];
@@ -58,6 +59,8 @@ pub struct Spec {
     pub guests: bool,
     /// The routers between the client and the nodes, if they are not on one segment.
     pub routing: Option<Routing>,
+    /// The traits that [`crate::sites::Site::build`] gives the lab.
+    pub traits: Vec<Trait>,
 }
 
 impl Spec {
@@ -74,6 +77,7 @@ impl Spec {
             backends: 0,
             guests: false,
             routing: None,
+            traits: Vec::new(),
         }
     }
 }

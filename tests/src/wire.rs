@@ -23,7 +23,7 @@ use crate::{
     overlap::{Tenure, tenures_of},
     packet::{self, Claim},
     realtime,
-    topology::{Lab, Mac},
+    topology::{Lab, Mac, backplane_mac},
 };
 
 /// The time between two requests for the same address.
@@ -120,7 +120,8 @@ impl WireObserver {
     }
 
     fn holder(&self, mac: Mac) -> usize {
-        self.macs.iter().position(|m| *m == mac).unwrap_or(self.macs.len())
+        // A node's other cards may be on the same switch.
+        self.macs.iter().position(|own| *own == mac || backplane_mac(mac[4], own[5]) == mac).unwrap_or(self.macs.len())
     }
 }
 
@@ -214,7 +215,8 @@ fn arp_filter(vips: &[IpAddr]) -> Vec<libc::sock_filter> {
     program
 }
 
-fn open_packet_socket(vips: &[IpAddr]) -> Result<OwnedFd> {
+/// Opens a socket on `front0` that receives no ARP packets except from these senders.
+pub(crate) fn open_packet_socket(vips: &[IpAddr]) -> Result<OwnedFd> {
     let protocol = (libc::ETH_P_ALL as u16).to_be();
     let mut steps = arp_filter(vips);
     let program = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };

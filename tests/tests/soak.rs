@@ -48,6 +48,12 @@ fn network_pair_serves_and_reports_accurately() -> Result<()> {
     short_run(Topology::NetworkPair)
 }
 
+#[test]
+fn a_site_with_random_traits_passes_the_standard_exercise() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    baton_lab::sites::exercise::run_random(1)
+}
+
 /// In an idle cluster no member writes to its Raft log, so none knows that its disk hangs.
 #[test]
 fn commands_that_need_a_hung_disk_are_refused_promptly() -> Result<()> {

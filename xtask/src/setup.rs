@@ -112,6 +112,7 @@ const FOR_TESTS: &[Dependency] = &[
     ("qemu-system-x86_64", "qemu-system-x86"),
     ("qemu-img", "qemu-utils"),
     ("udevadm", "udev"),
+    ("ovs-vswitchd", "openvswitch-switch"),
     ("teamd", "libteam-utils"),
     ("strip", "binutils"),
     ("ldd", "libc-bin"),
@@ -246,7 +247,11 @@ fn ensure_moto() -> Result<()> {
 
 /// Installs the dependencies of the chaos and soak runs.
 pub fn ensure_for_chaos() -> Result<()> {
-    set_up(false, Toolchain::Auto, Requirements { bpf: false, programs: &[FOR_BUILDING, FOR_DEMO, ROUTERS] })
+    set_up(
+        false,
+        Toolchain::Auto,
+        Requirements { bpf: false, programs: &[FOR_BUILDING, FOR_DEMO, ROUTERS, KEEPALIVED] },
+    )
 }
 
 /// Installs the build dependencies. This is fast if nothing is missing.

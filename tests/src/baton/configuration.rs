@@ -105,6 +105,10 @@ impl Baton {
     /// Returns whether a machine is listed in its own configuration, with any ID and any
     /// client-facing interfaces.
     pub(super) fn is_configured(lab: &Lab, machine: &Machine) -> Result<bool> {
+        if !lab.spec.traits.is_empty() {
+            // A site keeps its members, but not their addresses.
+            return Ok(true);
+        }
         let section = Self::section(lab, machine);
         let named = section.find("name = ").map_or(&*section, |at| &section[at..]);
         // `baton cluster init` and `baton member add` may have appended a link.

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use super::{Baton, CLUSTER, GROUP, configuration_file};
 use crate::{
     process::Proc,
+    sites::Trait,
     topology::{Lab, Machine},
     wait,
 };
@@ -15,13 +16,19 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Creates the key and the configuration on all voters.
-pub(super) fn form_cluster(lab: &Lab, profile: &str, vips: &[IpAddr]) -> Result<()> {
+pub(super) fn form_cluster(lab: &Lab, profile: &str, vips: &[IpAddr], is_network_pair: bool) -> Result<()> {
     let machines: Vec<&Machine> = lab.voters().collect();
     let (first, others) = machines.split_first().context("the lab has no voters")?;
     let mut command = cluster_command(lab, first, &["init", "--name", CLUSTER, "--profile", profile])?;
     command.args(["--accept-changes", "--admin-key"]);
+    if is_network_pair {
+        command.args(["--tie-breaker", "network"]);
+    }
     for machine in &machines {
-        let backplane: Vec<String> = machine.backplane.iter().map(ToString::to_string).collect();
+        let backplane: Vec<String> = match machine.client_addresses {
+            Some((_, ipv6)) if lab.has(Trait::Ipv6Only) => vec![ipv6.to_string()],
+            _ => machine.backplane.iter().map(ToString::to_string).collect(),
+        };
         let option = if lab.is_node(machine) { "--node" } else { "--arbiter" };
         command.arg(option).arg(format!("{}={}", machine.name, backplane.join(",")));
     }

@@ -1,5 +1,5 @@
 //! The lab's binary inside a guest. It acts as init with the control server, as the probe
-//! responder, as the ledger service or its client, or as a resource without an agent.
+//! responder, as the service of a site, as the ledger service or its client, or as a resource without an agent.
 
 #![forbid(unsafe_code)]
 
@@ -8,6 +8,7 @@ use std::{net::IpAddr, path::Path};
 use anyhow::{Context as _, Result};
 use baton_lab::{
     responder,
+    sites::service,
     vm::{drbd, init, nfs},
 };
 
@@ -30,6 +31,7 @@ fn main() -> Result<()> {
         [verb, file] if verb == "ledger-client" && std::process::id() != 1 => {
             drbd::ledger::write_locally(Path::new(file))
         }
+        [verb, node] if verb == "site-service" && std::process::id() != 1 => service::serve_forever(node.parse()?),
         _ => init::main(),
     }
 }

@@ -7,6 +7,7 @@ use std::{thread, time::Duration};
 use anyhow::{Result, anyhow, ensure};
 use baton_lab::{
     lock::Exclusive,
+    sites::exercise,
     soak::{self, Plan, Topology},
 };
 use clap::Parser;
@@ -33,10 +34,13 @@ struct Arguments {
     /// The length of the longest faults, in seconds
     #[arg(long, default_value_t = 150)]
     longest_fault: u64,
+    /// How many sites with random traits get the standard exercise afterward
+    #[arg(long, default_value_t = 5)]
+    sites: u64,
 }
 
 fn main() -> Result<()> {
-    let Arguments { minutes, topology, seed, from, episodes, longest_fault } = Arguments::parse();
+    let Arguments { minutes, topology, seed, from, episodes, longest_fault, sites } = Arguments::parse();
     let _machine = Exclusive::take()?;
     let (time, longest_fault) = (Duration::from_secs(minutes.saturating_mul(60)), Duration::from_secs(longest_fault));
     let run = move |topology| {
@@ -50,5 +54,5 @@ fn main() -> Result<()> {
     let runs: Vec<_> = topology.into_iter().map(|topology| thread::spawn(move || run(topology))).collect();
     let passed: Vec<_> = runs.into_iter().map(|run| run.join().map_err(|_| anyhow!("a run panicked"))).collect();
     ensure!(passed.into_iter().all(|passed| passed.unwrap_or(false)), "the soak test failed");
-    Ok(())
+    (0..sites).try_for_each(|number| exercise::run_random(seed.wrapping_add(number)))
 }

@@ -41,14 +41,18 @@ const QUERY_PAUSE: Duration = Duration::from_millis(250);
 const CONTINUOUS: Nanos = 750 * MILLISECOND;
 
 /// A thread in a machine's namespace that takes timestamped samples until it is dropped.
-struct Sampler<T> {
+pub(crate) struct Sampler<T> {
     samples: Arc<Mutex<Vec<(Nanos, T)>>>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl<T: Clone + Send + 'static> Sampler<T> {
-    fn start(ns: &NetNs, pause: Duration, mut sample: impl FnMut() -> Option<T> + Send + 'static) -> Result<Self> {
+    pub(crate) fn start(
+        ns: &NetNs,
+        pause: Duration,
+        mut sample: impl FnMut() -> Option<T> + Send + 'static,
+    ) -> Result<Self> {
         let (samples, stop) = (Arc::<Mutex<Vec<_>>>::default(), Arc::<AtomicBool>::default());
         let (ns, recorded, stopped) = (ns.clone(), Arc::clone(&samples), Arc::clone(&stop));
         let thread = realtime::spawn("oracle", realtime::LOAD, move || {

@@ -23,20 +23,22 @@ use super::{
     debian::output,
     guest::{Guest, Spec},
     image::Image,
-    network::Nic,
+    network::{Nic, VIRTIO},
 };
 use crate::{
     baton::{self, Baton, Profile},
+    keepalived::Keepalived,
     overlap::Tenure,
     process::Proc,
     scene::Scene,
+    sites::Trait,
     system::System,
     topology::{CLIENT_NETWORK, Lab, Machine, backplane_mac, bridge_port},
     wait,
 };
 
 /// The kernel modules that the agent needs. An installed system loads them automatically.
-const MODULES: [&str; 4] = ["sch_ingress", "cls_bpf", "tcp_diag", "udp_diag"];
+const MODULES: [&str; 5] = ["tun", "sch_ingress", "cls_bpf", "tcp_diag", "udp_diag"];
 /// The size of the disk for the agent's files.
 const OWN_DISK_MIB: u64 = 64;
 const SETUP_TIMEOUT: Duration = Duration::from_secs(300);
@@ -88,6 +90,8 @@ pub fn indented(record: &FailoverRecord) -> String {
 /// The guests of a lab with their agents, and the arbiter's agent.
 pub struct Cluster {
     baton: Baton,
+    /// What the guests run in place of the agents.
+    keepalived: Option<Keepalived>,
     image: Image,
     initramfs: Option<PathBuf>,
     memory_mib: u32,
@@ -109,7 +113,24 @@ impl Cluster {
     pub fn new(baton: Baton, mut image: Image) -> Result<Self> {
         image.modules(&MODULES).binary("/usr/bin/baton", &Baton::binary()?)?.program("ip")?;
         let (disks_mib, setup, nodes) = (Vec::new(), String::new(), Vec::new());
-        Ok(Self { baton, image, initramfs: None, memory_mib: 512, disks_mib, setup, nodes, last_poll: None })
+        Ok(Self {
+            baton,
+            keepalived: None,
+            image,
+            initramfs: None,
+            memory_mib: 512,
+            disks_mib,
+            setup,
+            nodes,
+            last_poll: None,
+        })
+    }
+
+    /// Runs keepalived in place of the agents, as a control.
+    pub fn running_keepalived(mut self, keepalived: Keepalived) -> Result<Self> {
+        self.image.program("keepalived")?;
+        self.keepalived = Some(keepalived);
+        Ok(self)
     }
 
     /// Gives each node additional blank disks of these sizes in MiB, starting at `/dev/vdb`.
@@ -248,7 +269,12 @@ fn nics(lab: &Lab, machine: &Machine) -> Vec<Nic> {
         Some(number) => backplane_mac(number, machine.id),
         None => machine.client_mac,
     };
-    lab.networks().iter().map(|network| Nic { tap: bridge_port(&machine.name, network), mac: mac(network) }).collect()
+    let models = [(Trait::E1000e, "e1000e"), (Trait::Vmxnet3, "vmxnet3")];
+    let model = models.into_iter().find(|(one, _)| lab.has(*one)).map_or(VIRTIO, |(_, model)| model);
+    lab.networks()
+        .iter()
+        .map(|network| Nic { tap: bridge_port(&machine.name, network), mac: mac(network), model })
+        .collect()
 }
 
 /// Returns a shell script that names and addresses a guest's interfaces, and mounts the agent's
@@ -290,7 +316,7 @@ impl System for Cluster {
     }
 
     fn lease(&self) -> Option<Duration> {
-        self.baton.lease()
+        if self.keepalived.is_some() { None } else { self.baton.lease() }
     }
 
     /// A failover with storage runs about twenty commands in sequence, which takes minutes under
@@ -306,6 +332,13 @@ impl System for Cluster {
             if let Some(agent) = node.agent
                 && node.guest.job_status(agent)?.running
             {
+                continue;
+            }
+            if let Some(keepalived) = &self.keepalived {
+                let text = keepalived.configuration(lab, usize::from(machine.id - 1));
+                node.guest.write(std::path::Path::new("/run/keepalived.conf"), &text, 0o644)?;
+                let args = ["keepalived", "--dont-fork", "--vrrp", "--log-console", "--use-file=/run/keepalived.conf"];
+                node.agent = Some(node.guest.start(&args)?);
                 continue;
             }
             let file = baton::configuration_file(lab, machine);
@@ -327,6 +360,11 @@ impl System for Cluster {
             return Ok(false);
         }
         self.last_poll = Some(Instant::now());
+        if self.keepalived.is_some() {
+            // The first node has the higher priority, and preempts the second.
+            let states = [self.log(0)?, self.log(1)?].map(|log| Keepalived::last_state(&log));
+            return Ok(states == ["MASTER", "BACKUP"].map(|state| Some(state.to_owned())));
+        }
         Ok(baton::is_converged(&self.statuses(lab)?, lab.voters().count()))
     }
 

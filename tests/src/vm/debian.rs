@@ -18,8 +18,6 @@ const ARCHIVE: &str = "http://deb.debian.org/debian/";
 const SECURITY: &str = "http://deb.debian.org/debian-security/";
 /// The archive's keys (package debian-archive-keyring).
 const KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
-/// The package that depends on the newest kernel of a release.
-const KERNEL_METAPACKAGE: &str = "linux-image-cloud-amd64";
 
 /// apt with private sources and state.
 #[derive(Debug)]
@@ -46,14 +44,14 @@ impl Apt {
         Ok(apt)
     }
 
-    /// Downloads and unpacks the release's newest cloud kernel, and returns the directory that has
+    /// Downloads and unpacks the kernel of a metapackage, and returns the directory that has
     /// it.
-    pub fn kernel(&self) -> Result<PathBuf> {
-        let depends = output(self.command("apt-cache").args(["depends", KERNEL_METAPACKAGE]))?;
+    pub fn kernel(&self, metapackage: &str) -> Result<PathBuf> {
+        let depends = output(self.command("apt-cache").args(["depends", metapackage]))?;
         let package = depends
             .lines()
             .find_map(|line| line.trim().strip_prefix("Depends: ").filter(|name| name.starts_with("linux-image-")))
-            .with_context(|| format!("{KERNEL_METAPACKAGE} depends on no kernel:\n{depends}"))?;
+            .with_context(|| format!("{metapackage} depends on no kernel:\n{depends}"))?;
         output(self.command("apt-get").args(["download", "-q", package]))?;
         let files = fs::read_dir(&self.dir)?.collect::<Result<Vec<_>, _>>()?;
         let file = files.iter().map(fs::DirEntry::path).find(|path| path.extension().is_some_and(|e| e == "deb"));

@@ -287,7 +287,7 @@ fn arguments(spec: &Spec, socket: &Path, console: &Path) -> Result<Vec<OsString>
     for (number, nic) in spec.nics.iter().enumerate() {
         add("-netdev", format!("tap,id=net{number},ifname={},script=no,downscript=no", nic.tap).into());
         let mac = nic.mac.map(|byte| format!("{byte:02x}")).join(":");
-        add("-device", format!("virtio-net-pci,netdev=net{number},mac={mac}").into());
+        add("-device", format!("{},netdev=net{number},mac={mac}", nic.model).into());
     }
     for (number, disk) in spec.disks.iter().enumerate() {
         // The host outlives its guests, so flushed data may stay in its page cache.

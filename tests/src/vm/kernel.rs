@@ -14,6 +14,9 @@ use super::debian::Apt;
 /// The available kernel series, each with the Debian release that ships it.
 pub const SERIES: [(&str, &str); 3] = [("5.10", "bullseye"), ("6.1", "bookworm"), ("6.12", "trixie")];
 
+/// Selects Debian's standard kernel. The others are cloud kernels, which are smaller and boot faster.
+pub const WITH_ALL_DRIVERS: &str = "6.1-standard";
+
 /// A kernel that QEMU can boot.
 #[derive(Clone, Debug)]
 pub struct Kernel {
@@ -32,7 +35,11 @@ impl Kernel {
     /// Returns a kernel of the series from the cache. Downloads the newest one if none is cached or
     /// `refresh` is set.
     pub fn get(cache: &Path, series: &str, refresh: bool) -> Result<Self> {
-        let Some((_, debian)) = SERIES.iter().find(|(known, _)| *known == series) else {
+        let (number, metapackage) = match series.strip_suffix("-standard") {
+            Some(number) => (number, "linux-image-amd64"),
+            None => (series, "linux-image-cloud-amd64"),
+        };
+        let Some((_, debian)) = SERIES.iter().find(|(known, _)| *known == number) else {
             let known = SERIES.map(|(known, _)| known).join(", ");
             bail!("unknown kernel series {series}; expected one of: {known}");
         };
@@ -43,7 +50,7 @@ impl Kernel {
         lock.lock().context("cannot lock the kernel cache")?;
         let link = cache.join(series);
         if refresh || !link.exists() {
-            fetch(cache, &link, debian)
+            fetch(cache, &link, debian, metapackage)
                 .with_context(|| format!("cannot fetch kernel {series} from Debian {debian}"))?;
         }
         Self::open(&link, series)
@@ -68,10 +75,10 @@ impl Kernel {
 /// Downloads a kernel into a directory named after its release, and atomically points `link` to it.
 /// A guest that another run is starting keeps its existing directory.
 #[expect(clippy::disallowed_methods, reason = "moves directories and a symbolic link")]
-fn fetch(cache: &Path, link: &Path, debian: &str) -> Result<()> {
+fn fetch(cache: &Path, link: &Path, debian: &str, metapackage: &str) -> Result<()> {
     eprintln!("vm: fetching the kernel of Debian {debian}");
     let work = tempfile::Builder::new().prefix("fetch-").tempdir_in(cache)?;
-    let unpacked = Apt::new(work.path().to_owned(), debian)?.kernel()?;
+    let unpacked = Apt::new(work.path().to_owned(), debian)?.kernel(metapackage)?;
     let modules = ["lib/modules", "usr/lib/modules"].map(|path| unpacked.join(path));
     let modules = modules.iter().find(|path| path.exists()).context("the package has no modules")?;
     let release = fs::read_dir(modules)?.next().context("the package has no modules")??.file_name();

@@ -4,6 +4,8 @@ use anyhow::Result;
 
 use crate::{lab_dir::LabDir, netns::NetNs, topology::Mac};
 
+pub const VIRTIO: &str = "virtio-net-pci";
+
 /// A network interface of a guest.
 #[derive(Clone, Debug)]
 pub struct Nic {
@@ -11,6 +13,8 @@ pub struct Nic {
     pub tap: String,
     /// The MAC address in the guest.
     pub mac: Mac,
+    /// QEMU's name of the device.
+    pub model: &'static str,
 }
 
 /// Bridges in a dedicated namespace. The namespace can also act as a host on each bridge.
@@ -36,6 +40,6 @@ impl Network {
         self.taps += 1;
         let tap = format!("tap{}", self.taps);
         self.ns.ip(&format!("tuntap add {tap} mode tap vnet_hdr\nlink set {tap} master {bridge} up"))?;
-        Ok(Nic { tap, mac: [0x52, 0x54, 0, 0x77, 0, self.taps] })
+        Ok(Nic { tap, mac: [0x52, 0x54, 0, 0x77, 0, self.taps], model: VIRTIO })
     }
 }

@@ -127,7 +127,7 @@ fn run_shard(shard: Shard, all: &[TestId], results: &mut Results) -> Result<()> 
             results.step(lints.join().map_err(|_panic| anyhow!("the lints panicked"))?);
             ran
         }
-        Shard::Cluster | Shard::Services | Shard::Guests => results.run(&own, &[]),
+        Shard::Cluster | Shard::Services | Shard::Sites | Shard::GuestSites | Shard::Guests => results.run(&own, &[]),
         Shard::Chaos => {
             results.run(&own, &[])?;
             prove::missing_gate_is_detected(all)

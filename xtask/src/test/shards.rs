@@ -17,6 +17,10 @@ pub enum Shard {
     Cluster,
     /// Real services, routers, cloud APIs, containers, and imported configurations.
     Services,
+    /// The standard exercise on networks with various traits, and the faults of such networks.
+    Sites,
+    /// The standard exercise on VLANs, bonds, VRFs and other drivers, in emulated machines.
+    GuestSites,
     /// The chaos and soak runs, the demo, and the proof that the lab detects a missing gate.
     Chaos,
     /// Storage, watchdogs, bonds and other kernels, in emulated machines.
@@ -30,6 +34,8 @@ pub enum Shard {
 /// The prefixes of test names, with their shards. The first match applies.
 const PREFIXES: &[(Shard, &[&str])] = &[
     (Shard::Guests, &["drbd::", "guests::", "imported::ipvs::", "storage::", "storage_guides::"]),
+    (Shard::GuestSites, &["sites::in_guests::"]),
+    (Shard::Sites, &["sites::"]),
     (Shard::Chaos, &["chaos::", "demo::", "soak::"]),
     (
         Shard::Models,
@@ -108,14 +114,14 @@ impl Shard {
 
     /// The name on the command line.
     pub fn name(self) -> String {
-        format!("{self:?}").to_lowercase()
+        clap::ValueEnum::to_possible_value(&self).map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
     /// The prefixes of the paths whose changes this shard can detect.
     const fn paths(self) -> &'static [&'static str] {
         match self {
             Self::Default => &[""],
-            Self::Cluster | Self::Services | Self::Chaos | Self::Guests => {
+            Self::Cluster | Self::Services | Self::Sites | Self::GuestSites | Self::Chaos | Self::Guests => {
                 &["Cargo.lock", "agent", "config", "tests/fixtures", "tests/src", "tests/tests"]
             }
             Self::Models => &["agent-ebpf", "agent/cluster", "agent/node", "tests/simulation"],
