@@ -1,4 +1,4 @@
-//! Authenticates the [datagrams beside the heartbeats](baton_netlink::side).
+//! Authenticates the [datagrams beside the heartbeats](baton_netlink::side), and beacons.
 
 use blake2::{
     Blake2bMac,

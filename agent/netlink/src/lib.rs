@@ -19,7 +19,7 @@ mod transport;
 
 pub use connections::{conntrack, sock_diag, translations};
 pub use error::NetlinkError;
-pub use neighbor::{announce, claim, frame, listener, membership, packet};
+pub use neighbor::{announce, beacon, claim, frame, listener, membership, packet};
 pub use rtnl::{address, bypass, exported, fdb, guest_ports, link, neighbor_table, route, rule, tc, vrf, watch};
 pub use transport::{batch, connection::RequestSocket};
 

@@ -26,6 +26,8 @@ pub enum Kind {
     AddressNotice = 2,
     /// The test of the ports while a machine joins.
     PortTest = 3,
+    /// A [beacon](crate::beacon) is signed like these datagrams, but travels in an ARP request.
+    Beacon = 4,
 }
 
 impl Kind {

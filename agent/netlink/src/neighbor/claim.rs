@@ -69,6 +69,7 @@ impl Claim {
 #[cfg(any(test, fuzzing))]
 baton_parsers::parser!("claim", |bytes| {
     Claim::parse(bytes);
+    crate::beacon::BeaconFrame::parse(bytes);
 });
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ impl Frame {
     /// Returns `None` if their families differ.
     pub fn probe(address: IpAddr, mac: Mac, from: IpAddr) -> Option<Self> {
         match (address, from) {
-            (IpAddr::V4(address), IpAddr::V4(from)) => Some(Self::request(mac, from, address)),
+            (IpAddr::V4(address), IpAddr::V4(from)) => Some(Self::request(None, mac, from, address)),
             (IpAddr::V6(address), IpAddr::V6(from)) => Some(Self::solicitation(address, mac, from)),
             _ => None,
         }
@@ -72,12 +72,12 @@ impl Frame {
     /// Builds a gratuitous ARP request. Linux applies it even within the neighbor locktime (1 s),
     /// during which it ignores replies whose target differs from their sender.
     fn arp(address: Ipv4Addr, mac: Mac) -> Self {
-        Self::request(mac, address, address)
+        Self::request(None, mac, address, address)
     }
 
-    fn request(mac: Mac, sender: Ipv4Addr, target: Ipv4Addr) -> Self {
+    pub(super) fn request(recipient: Option<Mac>, mac: Mac, sender: Ipv4Addr, target: Ipv4Addr) -> Self {
         let mut frame = Self::empty();
-        frame.put(&BROADCAST_MAC).put(&mac.0).put(&ETHERTYPE_ARP);
+        frame.put(&recipient.map_or(BROADCAST_MAC, |to| to.0)).put(&mac.0).put(&ETHERTYPE_ARP);
         // Hardware type Ethernet, protocol IPv4, their address lengths, and the request opcode.
         frame.put(&[0, 1, 0x08, 0, 6, 4, 0, 1]);
         frame.put(&mac.0).put(&sender.octets()).put(&[0; 6]).put(&target.octets());
@@ -128,7 +128,7 @@ impl Frame {
         Self { bytes: [0; ADVERTISEMENT_LEN], len: 0 }
     }
 
-    fn put(&mut self, bytes: &[u8]) -> &mut Self {
+    pub(super) fn put(&mut self, bytes: &[u8]) -> &mut Self {
         let end = self.len + bytes.len();
         debug_assert!(end <= ADVERTISEMENT_LEN, "frame lengths are constant");
         if let Some(place) = self.bytes.get_mut(self.len..end) {

@@ -16,6 +16,7 @@ use rustix::{
 };
 
 use crate::{
+    beacon,
     claim::Claim,
     error::{NetlinkError, setup_error},
     packet::{bind, last_errno, open_raw},
@@ -62,23 +63,42 @@ impl Listener {
     /// Like [`Self::open`] for ARP, but the kernel drops claims outside a range of addresses. Every ARP
     /// broadcast of the network would otherwise wake the reader.
     pub fn for_arp_from(index: u32, senders: RangeInclusive<Ipv4Addr>) -> Result<Self, NetlinkError> {
+        Self::for_filtered_arp(index, &sender_filter(&senders))
+    }
+
+    /// Like [`Self::open`] for ARP, but the kernel drops all requests except [beacons](beacon).
+    pub fn for_replies_and_beacons(index: u32) -> Result<Self, NetlinkError> {
+        const OPERATION: u32 = 14 + 6;
+        const TARGET: u32 = 14 + 24;
+        let filter = [
+            instruction(LOAD_TWO_BYTES, 0, 0, OPERATION),
+            instruction(IF_EQUAL, 2, 0, libc::ARPOP_REPLY.into()),
+            instruction(LOAD_FOUR_BYTES, 0, 0, TARGET),
+            instruction(IF_EQUAL, 0, 1, beacon::ADDRESS.to_bits()),
+            instruction(RETURN, 0, 0, FRAME_BYTES as u32),
+            instruction(RETURN, 0, 0, 0),
+        ];
+        Self::for_filtered_arp(index, &filter)
+    }
+
+    fn for_filtered_arp(index: u32, filter: &[libc::sock_filter]) -> Result<Self, NetlinkError> {
         let listener = Self::open(index, Family::Arp)?;
-        attach_filter(&listener.socket, &sender_filter(&senders))
-            .map_err(setup_error("the listening packet socket's filter"))?;
+        attach_filter(&listener.socket, filter).map_err(setup_error("the listening packet socket's filter"))?;
         Ok(listener)
     }
 
     /// Reads up to `limit` frames and calls `each` for every claim. Returns whether more frames may
     /// be queued.
     pub fn receive(&self, limit: usize, mut each: impl FnMut(Claim)) -> bool {
+        self.receive_frames(limit, |frame| Claim::parse(frame).into_iter().for_each(&mut each))
+    }
+
+    /// Like [`Self::receive`], with the beginning of each frame.
+    pub fn receive_frames(&self, limit: usize, mut each: impl FnMut(&[u8])) -> bool {
         let mut frame = [0; FRAME_BYTES];
         for _ in 0..limit {
             match recv(&self.socket, &mut frame[..], RecvFlags::empty()) {
-                Ok((length, _)) => {
-                    if let Some(claim) = frame.get(..length).and_then(Claim::parse) {
-                        each(claim);
-                    }
-                }
+                Ok((length, _)) => each(frame.get(..length).unwrap_or_default()),
                 // ENETDOWN is reported once, and the socket resumes when the interface comes back
                 // up.
                 Err(Errno::INTR | Errno::NETDOWN) => {}
@@ -99,6 +119,8 @@ impl AsFd for Listener {
 pub(crate) const LOAD_BYTE: u16 = 0x30;
 /// BPF_LD | BPF_H | BPF_ABS, which loads a big-endian value.
 pub(crate) const LOAD_TWO_BYTES: u16 = 0x28;
+/// BPF_LD | BPF_W | BPF_ABS.
+const LOAD_FOUR_BYTES: u16 = 0x20;
 /// BPF_JMP | BPF_JEQ | BPF_K.
 pub(crate) const IF_EQUAL: u16 = 0x15;
 /// BPF_RET | BPF_K.
@@ -127,7 +149,7 @@ fn advertisement_filter() -> [libc::sock_filter; 6] {
 fn sender_filter(senders: &RangeInclusive<Ipv4Addr>) -> [libc::sock_filter; 5] {
     const SENDER: u32 = 14 + 14;
     [
-        instruction((libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16, 0, 0, SENDER),
+        instruction(LOAD_FOUR_BYTES, 0, 0, SENDER),
         instruction((libc::BPF_JMP | libc::BPF_JGE) as u16, 0, 2, senders.start().to_bits()),
         instruction((libc::BPF_JMP | libc::BPF_JGT) as u16, 1, 0, senders.end().to_bits()),
         instruction(RETURN, 0, 0, FRAME_BYTES as u32),

@@ -1,6 +1,7 @@
 //! ARP and neighbor discovery through packet sockets.
 
 pub mod announce;
+pub mod beacon;
 pub mod claim;
 pub mod frame;
 pub mod listener;
