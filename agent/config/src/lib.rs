@@ -232,7 +232,7 @@ fn validate(
     let mut groups = group::check_groups(&cluster.name, &raw.groups, &voters, &mut m);
     group::announce::complete(&raw, me, &mut groups, &mut m);
     let fence_devices = fence_device::check(&raw.fence_devices, &voters, &mut m);
-    let mut pair_fencing = pair_fencing::check(&raw.cluster, &groups, &mut m);
+    let mut pair_fencing = pair_fencing::check(&raw.cluster, &voters, &groups, &mut m);
     match raw.cluster.two_nodes.as_ref().filter(|two| two.value) {
         Some(_) if pair_fencing.uses_network => two_nodes::check_stateless(&raw.groups, &groups, &mut m),
         Some(two) => {

@@ -5,17 +5,19 @@ use std::{collections::BTreeMap, net::IpAddr};
 use serde::Serialize;
 
 use crate::{
-    model::Group,
+    model::{Group, Voter},
     parse::values::choice_or,
     parse::{diagnostic::Diagnostics, raw::RawCluster, values::check_duration},
 };
 use baton_cluster::{
     health::catalog,
-    ids::{GroupId, MILLISECOND, Nanos},
+    ids::{GroupId, MILLISECOND, Nanos, VoterId},
 };
 
 const SECOND: Nanos = 1_000 * MILLISECOND;
 const TARGETS_MAX: usize = 16;
+const TARGET_HELP: &str =
+    "use the IP address of a router or host on the clients' side that is not part of this cluster";
 
 /// The fencing settings of a two-node cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -44,7 +46,12 @@ impl PairFencing {
     }
 }
 
-pub(crate) fn check(raw: &RawCluster, groups: &BTreeMap<GroupId, Group>, m: &mut Diagnostics<'_>) -> PairFencing {
+pub(crate) fn check(
+    raw: &RawCluster,
+    voters: &BTreeMap<VoterId, Voter>,
+    groups: &BTreeMap<GroupId, Group>,
+    m: &mut Diagnostics<'_>,
+) -> PairFencing {
     let uses_network = choice_or(&raw.tie_breaker, "tie_breaker", &[("fence", false), ("network", true)], false, m);
     let mut fencing = PairFencing { uses_network, ..PairFencing::default() };
     if let Some(delay) =
@@ -80,12 +87,16 @@ pub(crate) fn check(raw: &RawCluster, groups: &BTreeMap<GroupId, Group>, m: &mut
         match target.value.parse::<IpAddr>() {
             Ok(ip) if !(ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || is_vip(&ip)) => {
                 fencing.probe_targets.push(ip);
+                let member = voters.values().find(|member| member.links.iter().any(|link| link.address == ip));
+                if uses_network && let Some(Voter { name, .. }) = member {
+                    m.warning(
+                        &target.span,
+                        format!("the tie-breaker ignores {ip}, because that is {name}"),
+                        TARGET_HELP,
+                    );
+                }
             }
-            _ => m.error(
-                &target.span,
-                format!("invalid probe target {:?}", target.value),
-                "use the IP address of a router or host on the clients' side that is not part of this cluster",
-            ),
+            _ => m.error(&target.span, format!("invalid probe target {:?}", target.value), TARGET_HELP),
         }
     }
     fencing
