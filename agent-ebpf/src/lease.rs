@@ -81,9 +81,9 @@ pub fn lease_expiry(control: &Control) -> u64 {
 }
 
 /// Renews the lease of a voter that is a majority by itself. The heartbeat thread calls this,
-/// because no acknowledgment is needed.
-pub fn renew_alone(control: &Control, now: u64) {
+/// because no acknowledgment is needed. The lease does not extend beyond `limit`.
+pub fn renew_alone(control: &Control, now: u64, limit: u64) {
     if control.electorate.load() >> 16 == 1 && control.incarnation.load() != 0 {
-        control.lease_end.raise(now + control.lease_ns.load());
+        control.lease_end.raise(limit.min(now + control.lease_ns.load()));
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! word 0  magic u32 (wire version in the low byte) · cluster u32
-//! word 1  kind · node · to · link · flags · leader · unreachable · reserved (u8 each)
+//! word 1  kind · node · to · link · flags · leader · unreachable · upper byte of the flags (u8 each)
 //! word 2  sequence: incarnation << 40 | counter for this link and peer
 //! word 3  stamp: send time on the sender's CLOCK_BOOTTIME, ns
 //! word 4  gate index        word 5  progress u32 · digest u32
@@ -38,18 +38,20 @@ pub const KIND_HEARTBEAT: u8 = 1;
 /// The kind of an acknowledgment.
 pub const KIND_ACK: u8 = 2;
 /// Flag: the sender holds a lease.
-pub const FLAG_LEASE: u8 = 1;
+pub const FLAG_LEASE: u16 = 1;
 /// Flag: the sender is a node, not an arbiter.
-pub const FLAG_NODE: u8 = 2;
+pub const FLAG_NODE: u16 = 2;
 /// Flag: in this acknowledgment, `progress` is the incarnation of the acknowledging voter. Earlier
 /// versions echo the heartbeat, which never has this flag.
-pub const FLAG_INCARNATION: u8 = 4;
+pub const FLAG_INCARNATION: u16 = 4;
 /// Flag: the sender uses the network as the tie-breaker of its pair.
-pub const FLAG_LIMITED: u8 = 8;
+pub const FLAG_LIMITED: u16 = 8;
 /// Flag: the sender does so, and is alone.
-pub const FLAG_ALONE: u8 = 16;
+pub const FLAG_ALONE: u16 = 16;
 /// The sender returns [path probes](crate::path_probe), and can forward through the tunnel.
-pub const FLAG_PROBES: u8 = 32;
+pub const FLAG_PROBES: u16 = 32;
+/// The flags from this bit on are the declaration of a node whose tie-breaker is the network.
+pub const DECLARATION_SHIFT: u32 = 6;
 
 /// An encoded heartbeat: eight signed words and the tag.
 pub type Words = [u64; WORDS];
@@ -69,7 +71,7 @@ pub struct Heartbeat {
     /// The backplane link, counted from 0.
     pub link: u8,
     /// [`FLAG_LEASE`], [`FLAG_NODE`].
-    pub flags: u8,
+    pub flags: u16,
     /// The Raft leader that the sender knows, or 0 for none.
     pub leader: u8,
     /// The voters that the sender cannot reach. The bit index is the voter ID minus 1.
@@ -113,10 +115,10 @@ impl Heartbeat {
                 self.node,
                 self.to,
                 self.link,
-                self.flags,
+                self.flags as u8,
                 self.leader,
                 self.unreachable,
-                0,
+                (self.flags >> 8) as u8,
             ]),
             self.sequence,
             self.stamp,
@@ -131,14 +133,14 @@ impl Heartbeat {
     /// Decodes a heartbeat without checking its magic number or tag.
     #[inline(always)]
     pub const fn read(words: &Words) -> Self {
-        let [kind, node, to, link, flags, leader, unreachable, _] = words[1].to_le_bytes();
+        let [kind, node, to, link, flags, leader, unreachable, upper_flags] = words[1].to_le_bytes();
         Self {
             cluster: (words[0] >> 32) as u32,
             kind,
             node,
             to,
             link,
-            flags,
+            flags: u16::from_le_bytes([flags, upper_flags]),
             leader,
             unreachable,
             sequence: words[2],
@@ -171,8 +173,9 @@ pub fn seal(words: &mut Words, key: [u64; 2], stamp: u64) {
 /// fields echo the heartbeat.
 #[inline(always)]
 pub fn acknowledge(words: &mut Words, key: [u64; 2], me: u8, incarnation: u64) {
-    let [_, node, _, link, flags, leader, unreachable, reserved] = words[1].to_le_bytes();
-    words[1] = u64::from_le_bytes([KIND_ACK, me, node, link, flags | FLAG_INCARNATION, leader, unreachable, reserved]);
+    let [_, node, _, link, flags, leader, unreachable, upper] = words[1].to_le_bytes();
+    words[1] =
+        u64::from_le_bytes([KIND_ACK, me, node, link, flags | FLAG_INCARNATION as u8, leader, unreachable, upper]);
     words[5] = words[5] & !0xffff_ffff | incarnation & INCARNATION_MAX;
     words[8] = tag(key, words);
 }
@@ -209,7 +212,7 @@ mod tests {
             node: 1,
             to: 2,
             link: 3,
-            flags: FLAG_LEASE,
+            flags: FLAG_LEASE | 0x2a5 << DECLARATION_SHIFT,
             leader: 4,
             unreachable: 0x81,
             sequence: sequence_number(7, 9),

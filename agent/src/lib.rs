@@ -40,6 +40,7 @@ pub fn main() -> ExitCode {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             Ok(runtime.block_on(reachability::test_new_vips(None, config)))
         },
+        start_tie_breaker: fencing::network::start_caretaker,
     })
 }
 

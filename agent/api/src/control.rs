@@ -280,7 +280,10 @@ async fn handle_and_record<B: Backend>(
     id: Option<CommandId>,
     client: UCred,
 ) -> Response {
-    if let Err(not_formed) = backend.ensure_formed().await {
+    // This confirmation is how the last node of a pair stops waiting for the cluster to form.
+    if !matches!(request, Request::ConfirmPeerOff { forget: true, .. })
+        && let Err(not_formed) = backend.ensure_formed().await
+    {
         return error(not_formed.kind, not_formed.message);
     }
     if let Some(id) = &id

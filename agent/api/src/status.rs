@@ -17,7 +17,7 @@ pub use self::{
     fence_device::FenceDeviceStatus,
     group::{CheckStatus, FenceStatus, GroupStatus, MoveStage, MoveStatus, NodeRun, ReachabilityStatus},
     member::{FalseAlarm, InterfaceStatus, LeaseMargin, LeaseStatus, LinkStatus, Liveness, VoterStatus},
-    pair::{PairBlocker, PairStatus},
+    pair::{PairBlocker, PairStatus, VipAnswer},
     vip::{AddressConflict, ProbeStatus, VipStatus},
 };
 use crate::{health::Problem, risks::Risk};

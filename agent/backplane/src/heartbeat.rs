@@ -28,7 +28,10 @@ use thiserror::Error;
 
 use self::clock_gain::MinLeadWindow;
 pub use self::state::HeartbeatState;
-use baton_cluster::ids::{Incarnation, MILLISECOND, Nanos, VoterId};
+use baton_cluster::{
+    ids::{Incarnation, MILLISECOND, Nanos, VoterId},
+    pair::LeaseLimit,
+};
 use baton_ebpf::wire;
 use baton_host::{clock, realtime};
 use baton_kernel::{HeartbeatFields, PeerView, Tables};
@@ -219,11 +222,11 @@ impl HeartbeatLoop {
         if clock::suspended_time().saturating_sub(self.config.suspended_ns) > SUSPEND_THRESHOLD {
             self.shared.suspended.store(true, Relaxed);
         }
-        let is_within_limit = self.shared.lease_limit().is_none_or(|limit| {
-            now < limit.until(self.tables.lease_basis(limit.partner), self.tables.peer_view(limit.partner).is_alone)
+        let limit = self.shared.lease_limit().map_or(Nanos::MAX, |limit| {
+            limit.until(self.tables.lease_basis(limit.partner), self.tables.peer_view(limit.partner).is_alone)
         });
-        if is_within_limit && !self.shared.suspended.load(Relaxed) {
-            self.tables.renew_alone(now);
+        if now < limit && !self.shared.suspended.load(Relaxed) {
+            self.tables.renew_alone(now, limit);
         }
     }
 
@@ -237,10 +240,7 @@ impl HeartbeatLoop {
             flags: if holds_lease { wire::FLAG_LEASE } else { 0 }
                 | if self.config.is_node { wire::FLAG_NODE } else { 0 }
                 | if self.config.is_node && self.tables.in_kernel() { wire::FLAG_PROBES } else { 0 }
-                | self
-                    .shared
-                    .lease_limit()
-                    .map_or(0, |limit| wire::FLAG_LIMITED | if limit.is_alone { wire::FLAG_ALONE } else { 0 }),
+                | self.shared.lease_limit().map_or(0, pair_flags),
             leader: (leader != 0).then_some(VoterId(leader)),
             unreachable: self.shared.unreachable.load(Relaxed) as u8,
             token: self.shared.progress.load(Relaxed),
@@ -316,6 +316,11 @@ impl HeartbeatLoop {
     }
 }
 
+fn pair_flags(limit: LeaseLimit) -> u16 {
+    let alone = if limit.is_alone { wire::FLAG_ALONE } else { 0 };
+    wire::FLAG_LIMITED | alone | limit.declaration.encode() << wire::DECLARATION_SHIFT
+}
+
 /// Hashes the fields of a peer's heartbeat whose change must wake the core immediately.
 fn fingerprint(peer: &PeerView) -> u64 {
     let leader = peer.leader.map_or(0, |l| u64::from(l.0));
@@ -323,6 +328,7 @@ fn fingerprint(peer: &PeerView) -> u64 {
         peer.incarnation,
         u64::from(peer.holds_lease),
         u64::from(peer.is_alone),
+        u64::from(peer.declaration),
         leader,
         peer.term,
         peer.log_index,

@@ -68,8 +68,9 @@ pub struct Agent {
     /// Whether the agent that runs this check has the same shared configuration, so that a reload
     /// changes no group.
     pub is_unchanged: fn(&Config) -> bool,
-    /// Asks the client network whether other machines have this node's VIPs.
+    /// Asks the client network whether other machines have this node's VIPs, and whether a probe target answers.
     pub test_vips: fn(&Config) -> std::io::Result<baton_rollout::protocol::VipTest>,
+    pub start_tie_breaker: baton_restart_helper::StartTieBreaker,
 }
 
 /// How thoroughly [`Agent::preflight`] checks.
@@ -306,7 +307,7 @@ fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, CliError> {
         Command::Restart(args) => reload::restart(args, client),
         // Unreachable: `main` handles this command, because it has its own exit codes.
         Command::DrbdFencePeer => Ok(Exit::Error),
-        Command::RestartHelper => restart_helper::run(),
+        Command::RestartHelper => restart_helper::run(agent),
         Command::RouteGuard(args) => route_guard::run(args),
         Command::Supervise(args) => supervise::run(args),
         Command::ShutdownOrder(args) => shutdown_order::run(args),

@@ -4,7 +4,7 @@
 use super::exit::{CliError, Exit};
 
 /// Sends heartbeats on behalf of the agent.
-pub(super) fn run() -> Result<Exit, CliError> {
-    baton_restart_helper::run().map_err(CliError::Agent)?;
+pub(super) fn run(agent: super::Agent) -> Result<Exit, CliError> {
+    baton_restart_helper::run(agent.start_tie_breaker).map_err(CliError::Agent)?;
     Ok(Exit::Success)
 }

@@ -80,6 +80,7 @@ fn run(line: &str, status: Value, configuration: &str) -> Outcome {
         preflight: |_, _| Vec::new(),
         is_unchanged: |_| true,
         test_vips: |_| Ok(Default::default()),
+        start_tie_breaker: |_| anyhow::bail!("there is no agent"),
     };
     let (exit, error) = match dispatch(&cli, agent) {
         Ok(exit) => (exit, String::new()),

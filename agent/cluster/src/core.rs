@@ -27,7 +27,7 @@ use crate::{
     leadership::{election::Election, handover::Handover},
     message::{Message, Report, Routing},
     mutations::Mutation,
-    pair::{self, ClientProbe, ConfirmationRefused, LocalStatus, LoneStart, PairSettings, TwoNode},
+    pair::{self, LocalStatus, LoneStart, NetworkEvent, TwoNode},
     placement::{self, Explanation},
     replication::claims,
     reporting::{self, Reporter},
@@ -42,7 +42,7 @@ use crate::{
     view::{RaftView, View},
 };
 
-use super::{reachability::Reachability, time::Instant};
+use super::reachability::Reachability;
 use shutdown::Shutdown;
 
 pub use self::conditions::FailingCheck;
@@ -56,6 +56,7 @@ pub use super::{
 mod admin_requests;
 mod conditions;
 mod events;
+mod pair_events;
 mod shutdown;
 #[cfg(test)]
 mod tests;
@@ -103,6 +104,7 @@ impl Core {
     pub fn new(settings: Settings, now: Nanos) -> Self {
         let proposals = Proposals::new(&settings.timing);
         let transitions = Transitions::new(settings.adopted.clone());
+        let two_node = TwoNode::new(settings.pair);
         Self {
             settings: Arc::new(settings),
             state: State::default(),
@@ -122,7 +124,7 @@ impl Core {
             reporter: Reporter::default(),
             conditions: Arc::default(),
             liveness: LivenessTracker::default(),
-            two_node: TwoNode::default(),
+            two_node,
             raft: RaftView::default(),
             shutdown: Shutdown::default(),
             aborted: false,
@@ -167,8 +169,11 @@ impl Core {
         let assessments = self.transitions.assess(&ctx, &self.conditions);
         self.transitions.step(&ctx, &assessments, releases_groups, &mut out);
         let left = releases_groups && self.transitions.idle() && !state.owns_any(settings.me);
-        let local_status =
-            LocalStatus { left, is_frozen: ctx.pair().is_some_and(|pair| self.storage_requests.waits_for(pair.other)) };
+        let local_status = LocalStatus {
+            left,
+            is_frozen: ctx.pair().is_some_and(|pair| self.storage_requests.waits_for(pair.other)),
+            has_unserved_group: self.transitions.has_unserved_group(&ctx),
+        };
         self.two_node.step(&ctx, local_status, &mut out);
         self.promises.withheld = self.two_node.withheld(&ctx);
         let promises_to_self = self.promises.step(&ctx, &mut out);
@@ -201,6 +206,7 @@ impl Core {
         if let Some(me) = state.voters.get(&settings.me)
             && me.incarnation < settings.incarnation
             && may_start
+            && !self.two_node.delays_barrier
         {
             out.propose(Entry::Barrier { voter: settings.me, incarnation: settings.incarnation });
         }
@@ -348,6 +354,9 @@ impl Core {
                 }
             }
             Message::TakeLeadership { term } => self.handover.on_take_leadership(from, term),
+            Message::Beacon(beacon) => {
+                self.on_network_event(now, NetworkEvent::Beacon { beacon, covers_all_networks: false })
+            }
             // If the queue is full, the sender repeats the request.
             Message::AdminRequest(request) => self.requests.push(now, None, request).unwrap_or(()),
         }
@@ -531,51 +540,6 @@ impl Core {
     /// Returns the fence that this node is waiting for before it starts a group that it owns.
     pub fn pending_fence(&self, group: &GroupId) -> Option<PendingFence> {
         self.transitions.pending_fence(group)
-    }
-
-    /// Handles a change of the Raft membership that makes this machine part of another pair, or of
-    /// none.
-    pub fn on_pair_changed(&mut self, pair: Option<PairSettings>) {
-        Arc::make_mut(&mut self.settings).pair = pair;
-        self.two_node.reset();
-    }
-
-    /// Handles the result of a [`crate::pair::PairCommand::Fence`]. `Ok` means that the device has
-    /// verified that the other node is off.
-    pub fn on_power_off(&mut self, now: Nanos, number: u64, outcome: Result<(), String>) {
-        self.wake = Some(now);
-        self.two_node.on_power_off(Instant::from_nanos(now), number, outcome);
-    }
-
-    /// Handles the result of a [`crate::pair::PairCommand::ProbeClientNetwork`].
-    pub fn on_client_probe(&mut self, now: Nanos, number: u64, probe: ClientProbe) {
-        self.wake = Some(now);
-        self.two_node.on_client_probe(Instant::from_nanos(now), number, probe);
-    }
-
-    /// Handles the result of a [`crate::pair::PairCommand::QueryPower`]. A failed query counts as
-    /// "not off".
-    pub fn on_power_state(&mut self, now: Nanos, number: u64, off: bool) {
-        self.wake = Some(now);
-        self.two_node.on_power_state(Instant::from_nanos(now), number, off);
-    }
-
-    /// Handles the failure of a [`crate::pair::PairCommand::TakeTieBreaker`].
-    pub fn on_tie_breaker_refused(&mut self, now: Nanos, number: u64, why: String) {
-        self.wake = Some(now);
-        self.two_node.on_tie_breaker_refused(Instant::from_nanos(now), number, why);
-    }
-
-    /// Handles an operator's confirmation that the other node is off, and will stay off until this
-    /// node continues alone. With `forced`, anything that the other node may have written while it
-    /// was alone is discarded.
-    ///
-    /// # Errors
-    /// Returns the reason if the confirmation does not allow this node to continue alone.
-    pub fn on_power_off_confirmed(&mut self, now: Nanos, forced: bool) -> Result<(), ConfirmationRefused> {
-        self.wake = Some(now);
-        let Self { settings, state, view, reports, detector, two_node, .. } = self;
-        two_node.on_power_off_confirmed(&Context { now, settings, state, view, reports, detector }, forced)
     }
 
     /// Returns the machines that should vote in Raft, and whether the tie-breaker of a pair should

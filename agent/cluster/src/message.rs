@@ -9,8 +9,10 @@ use super::{
     entry::{AdminFlag, Directive},
     health::Held,
     ids::{GroupId, Incarnation, Index, Nanos, VoterId},
+    pair::Beacon,
     protocol::Protocol,
     reachability::{Finding, Reachability},
+    state::Changes,
 };
 
 /// A message between two cores. The channel adds the sender's identity.
@@ -44,6 +46,8 @@ pub enum Message {
     /// An admin request that an agent of an earlier version forwards to the leader.
     #[serde(rename = "Order")]
     AdminRequest(AdminRequest),
+    /// A copy of a beacon of a pair (rule 15).
+    Beacon(Beacon),
 }
 
 /// The state that a voter reports to the others. In the masks, voter `id` has the bit `1 << id`.
@@ -150,6 +154,12 @@ pub struct Report {
     /// on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub withholds_disputed_vips: bool,
+    /// In a pair: what operators have changed since the sender became alone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes: Option<Changes>,
+    /// See [`crate::pair::TieBreakerView::rejects_log`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rejects_log: bool,
 }
 
 /// Why a health check keeps a group off a node. If there are several vetoes, the greatest is

@@ -20,14 +20,14 @@
 //! | [`fence`] | How far has the attempt to continue alone come? |
 //! | [`rejoin`] | When are the two a pair again? |
 //! | [`network`] | Without fence devices, when has the other node's lease ended? |
-//! | [`rivalry`] | If both nodes are alone, which one yields? |
+//! | [`rivalry`] | If both nodes are alone, whose log continues? |
 
 use std::time::Duration;
 
 use crate::{
     command::Command,
     entry::{Entry, TieBreakerEntry},
-    ids::{Index, VoterId},
+    ids::{Index, Nanos, VoterId},
     step::{context::Context, output::StepOutput},
     time::Instant,
 };
@@ -62,7 +62,10 @@ use self::{
 pub use self::{
     fence::FenceAttempt,
     lone_start::LoneStart,
-    network::LeaseLimit,
+    network::{
+        Beacon, BootRecord, Caretaker, Declaration, LeaseLimit, NetworkCommand, NetworkEvent, NetworkStatus,
+        PartnerRecord, Records, Responder, Stance, takeover_time,
+    },
     observations::{ClientProbe, ClientSide},
     types::{ConfirmationRefused, PairCommand, PairSettings, PairStatus, ThirdVote, TieBreakerView},
     unfenced::REJOIN,
@@ -75,6 +78,8 @@ pub(super) struct LocalStatus {
     pub left: bool,
     /// Writes to a replicated disk are blocked until the other node is known to be gone.
     pub is_frozen: bool,
+    /// This node has closed the gate of a group that the log still gives it.
+    pub has_unserved_group: bool,
 }
 
 /// The state of one node of a pair.
@@ -93,18 +98,30 @@ pub(super) struct TwoNode {
     network: NetworkTieBreaker,
     /// Set if the network is the tie-breaker.
     limit: Option<LeaseLimit>,
+    network_status: Option<NetworkStatus>,
+    /// Since when this node has been unable to serve what it owns, or anything at all.
+    unfit_since: Option<Nanos>,
+    /// Since when this node's heartbeats have waived its right to take over.
+    waived_at: Option<Nanos>,
+    /// Whether a node that boots alone must not start its groups yet, because its partner may be serving them.
+    pub(super) delays_barrier: bool,
     rivalry: Rivalry,
 }
 
 impl TwoNode {
+    pub(super) fn new(pair: Option<PairSettings>) -> Self {
+        let records = pair.and_then(|pair| pair.network).unwrap_or_default();
+        Self { network: NetworkTieBreaker::restore(records), ..Self::default() }
+    }
+
     pub(super) fn step(&mut self, ctx: &Context<'_>, local: LocalStatus, out: &mut StepOutput<'_>) {
         let Some(pair) = ctx.pair() else { return self.end(ctx, out) };
         self.fence_at = None;
         self.observe_contact(ctx, pair.other);
         self.permission.request(ctx, Permission::wanted(ctx, pair.other, local.left), out);
 
-        if pair.uses_network {
-            self.step_network(ctx, pair.other, out);
+        if pair.uses_network() {
+            self.step_network(ctx, pair.other, local, out);
         } else {
             self.start.observe(lone_start::Facts::of(ctx, pair.other), &self.observations);
             if self.start.state() != LoneStart::Clear {
@@ -135,6 +152,7 @@ impl TwoNode {
         }
         match facts.duty() {
             Duty::Wait(_) => {}
+            Duty::Leave if self.is_waiver_pending(ctx, pair.other) => out.wake_at(ctx.now + ctx.interval_ns()),
             Duty::Leave => announce_leaving(ctx, pair.other, out),
             Duty::Fence { lost_at } => self.fence_in_turn(ctx, pair, local, lost_at, out),
             Duty::DeclareAlone => self.declare_alone(ctx, pair.other, out),
@@ -262,7 +280,12 @@ impl TwoNode {
 
     pub(super) fn on_client_probe(&mut self, now: Instant, number: u64, probe: ClientProbe) {
         self.observations.on_client_probe(now, number, probe);
-        self.network.on_probe(number, probe);
+    }
+
+    pub(super) fn on_network_event(&mut self, event: NetworkEvent) {
+        if self.limit.is_some() {
+            self.network.on_event(event);
+        }
     }
 
     pub(super) fn on_power_state(&mut self, now: Instant, number: u64, off: bool) {
@@ -284,6 +307,9 @@ impl TwoNode {
         ctx: &Context<'_>,
         forced: bool,
     ) -> Result<(), ConfirmationRefused> {
+        if let Some(limit) = self.limit {
+            return self.confirm_unfenced(ctx, limit.partner);
+        }
         let tie_breaker = &ctx.view.tie_breaker;
         if !self.contact.is_lost() {
             return Err(ConfirmationRefused::Alive);
@@ -291,7 +317,7 @@ impl TwoNode {
         if tie_breaker.mine && self.start.state() == LoneStart::Clear {
             return Err(ConfirmationRefused::Alone);
         }
-        if self.latest_probe().is_some_and(ClientProbe::found_vip) {
+        if self.observations.client_probe.is_some_and(ClientProbe::found_vip) {
             return Err(ConfirmationRefused::Serving);
         }
         let may_be_behind = !tie_breaker.may_fence || tie_breaker.alone.is_some();
@@ -318,8 +344,8 @@ impl TwoNode {
             fence_at: self.fence_at,
             may_fence_early: self.may_fence_early(),
             maintenance: in_maintenance(ctx, pair.other),
-            client_probe: self.latest_probe(),
-            uses_network: pair.uses_network,
+            client_probe: self.observations.client_probe,
+            network: pair.network.map(|_| self.network_status.unwrap_or_default()),
             split_at: self.rivalry.split_at,
             diverged_at: self.rivalry.diverged_at,
             lone_start: self.start.state(),
@@ -332,11 +358,6 @@ impl TwoNode {
 
     pub(super) const fn may_fence_early(&self) -> bool {
         self.observations.expects_proof()
-    }
-
-    /// Only one of the two sources probes, depending on the kind of tie-breaker.
-    fn latest_probe(&self) -> Option<ClientProbe> {
-        self.observations.client_probe.or(self.network.last_result())
     }
 }
 
@@ -365,7 +386,8 @@ fn has_caught_up(ctx: &Context<'_>, other: VoterId) -> bool {
     let Some(peer) = ctx.peer(other) else { return false };
     let has_started = ctx.state.incarnation(other) == Some(peer.incarnation);
     let has_whole_log = peer.gate_index >= ctx.state.applied && peer.log_index >= ctx.view.raft.log_index;
-    ctx.has_contact(other) && has_started && has_whole_log
+    // The indexes of a node that is alone too are those of another log.
+    ctx.has_contact(other) && !peer.is_alone && has_started && has_whole_log
 }
 
 /// Whether an entry may be proposed now.

@@ -106,6 +106,8 @@ pub(super) fn own_report(
         disconnected: ctx.disconnected_mask(),
         cannot_fence: ctx.view.cannot_fence | unpermitted_mask(ctx),
         kept_off: ctx.view.kept_off,
+        changes: ctx.own_changes(),
+        rejects_log: ctx.view.tie_breaker.rejects_log,
         stopped: stopped_mask(ctx),
         withholds_disputed_vips: ctx.view.configuration_differs && ctx.view.withholds_disputed_vips,
         ..Report::default()
@@ -149,7 +151,7 @@ fn stopped_mask(ctx: &Context<'_>) -> u16 {
 
 /// Returns the bit of the other node of a pair, if this node has no permission to fence it.
 fn unpermitted_mask(ctx: &Context<'_>) -> u16 {
-    ctx.pair().filter(|pair| !pair.uses_network && !ctx.view.tie_breaker.may_fence).map_or(0, |pair| pair.other.bit())
+    ctx.pair().filter(|pair| !pair.uses_network() && !ctx.view.tie_breaker.may_fence).map_or(0, |pair| pair.other.bit())
 }
 
 /// Returns the running groups that other groups depend on. Nothing needs the rest, and listing them

@@ -48,7 +48,7 @@ pub use group::{GroupState, Movement};
 pub use replacement::REPLACEMENT_STEP;
 pub use revisions::Revisions;
 pub use storage::Storage;
-pub use tie_breaker::{Alone, TieBreakerState};
+pub use tie_breaker::{Alone, Changes, TieBreakerState};
 pub use voters::{Change, MembershipPhase, OpenChange, VOTERS_MIN, VoterState};
 
 /// The result of applying the log.
@@ -118,7 +118,11 @@ impl State {
         entry: &Entry,
         mutations: Mutations,
     ) -> Result<Vec<Effect>, Refusal> {
-        apply::apply(self, index, entry, mutations)
+        let effects = apply::apply(self, index, entry, mutations)?;
+        if let Some(alone) = &mut self.alone {
+            alone.changes = alone.changes.max(Changes::of(entry));
+        }
+        Ok(effects)
     }
 
     /// Skips one of Raft's blank or membership entries.

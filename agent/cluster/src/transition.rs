@@ -260,6 +260,14 @@ impl Transitions {
         self.groups.iter().filter(|(_, l)| matches!(l.stage, Stage::Running(e) if l.serves(e))).map(|(id, _)| id)
     }
 
+    /// Whether this node has released or diverted a group, and the log does not show that yet.
+    pub(super) fn has_unserved_group(&self, ctx: &Context<'_>) -> bool {
+        let mut owned = ctx.state.groups.iter().filter(|(_, group)| group.owner == Some(ctx.me()));
+        owned.any(|(id, group)| {
+            self.groups.get(id).is_none_or(|local| !local.serves(group.epoch) && local.stage != Stage::Stopping(0))
+        })
+    }
+
     /// Prepares for a group that a reload has added while this node owns it in `epoch`. The node
     /// may have proposed to release that epoch, so its gate must stay closed (rule 6).
     pub(super) fn keep_released(&mut self, id: &GroupId, epoch: Epoch) {

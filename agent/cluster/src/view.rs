@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{
     ids::{GroupId, Incarnation, Index, Nanos, VoterId},
-    pair::TieBreakerView,
+    pair::{Declaration, Stance, TieBreakerView},
     stalls::Stalls,
     time::WallTime,
 };
@@ -18,6 +18,8 @@ pub struct View {
     /// The most that this machine's clock has gained on its hardware clock since any time within
     /// the last hold (rule 2).
     pub clock_gain: Nanos,
+    /// How far this machine's clock is ahead of its hardware clock.
+    pub clock_lead: i64,
     /// The other voters, as their heartbeats show them.
     pub peers: BTreeMap<VoterId, PeerView>,
     /// When this machine's lease expires, or 0 if it never had one.
@@ -111,6 +113,23 @@ pub struct PeerView {
     /// Whether the peer uses the network as its tie-breaker, and whether it is alone by that rule.
     pub limits_lease: bool,
     pub is_alone: bool,
+    pub declaration: Option<Declaration>,
+}
+
+impl PeerView {
+    /// Returns the declaration, corrected for a lease that has expired since the peer's core last ran.
+    pub(crate) fn current_declaration(&self) -> Option<Declaration> {
+        let mut declaration = self.declaration?;
+        if !self.holds_lease {
+            declaration.stance = declaration.stance.min(Stance::Interrupted);
+        }
+        Some(declaration)
+    }
+
+    /// Whether the peer follows rule 15 as it was before heartbeats had declarations.
+    pub const fn is_old_network_partner(&self) -> bool {
+        self.limits_lease && self.declaration.is_none()
+    }
 }
 
 /// The state of the local Raft node.

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::latency::Measurement;
 use baton_cluster::{ids::Nanos, timing::Timing};
+use baton_config::ClusterConfig;
 
 /// One year in nanoseconds.
 const YEAR: f64 = 365.25 * 86_400e9;
@@ -87,6 +88,17 @@ impl Proposal {
             None => (None, Timing::tolerating(stall)),
         };
         Self { stall, profile, interval: timing.interval_ns, lease: timing.lease_ns, takeover: timing.hold_ns() }
+    }
+
+    /// Adds the time that a pair needs for its tie-breaker, or waits before it fences.
+    pub(crate) fn in_cluster(self, cluster: &ClusterConfig) -> Self {
+        let timing = Timing::of(self.interval, self.lease);
+        let takeover = match &cluster.pair_fencing {
+            _ if !cluster.two_nodes => self.takeover,
+            fencing if fencing.uses_network => timing.takeover_ns(true),
+            fencing => self.takeover.max(fencing.stall_tolerance_ns),
+        };
+        Self { takeover, ..self }
     }
 }
 

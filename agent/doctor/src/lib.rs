@@ -54,7 +54,7 @@ pub fn measure(config: &Config, time: Duration, false_failovers: f64) -> Option<
     let measured = latency::measure(config, time)?;
     let budget = Budget { false_failovers, duration: u64::try_from(time.as_nanos()).unwrap_or(Nanos::MAX) };
     let required = budget.worst_stall(&measured);
-    Some((measured, Proposal::for_stall(required)))
+    Some((measured, Proposal::for_stall(required).in_cluster(&config.shared)))
 }
 
 /// Returns the remedy for a failed operation that needs privileges. Root is not told to become root.

@@ -8,7 +8,7 @@ use baton_cluster::{
     health::Condition,
     ids::{CommandId, Epoch, GroupId, Index, Nanos, VoterId},
     message::{AdminRequest, Message},
-    pair::{ClientProbe, ConfirmationRefused},
+    pair::{ClientProbe, ConfirmationRefused, NetworkEvent},
     reachability::Reachability,
     state::State,
     storage_requests::{StorageRequest, StorageRequestRefused},
@@ -119,6 +119,7 @@ pub enum PairEvent {
     /// Whether the fence devices report that the other node is off.
     PowerState(u64, bool),
     ClientProbe(u64, ClientProbe),
+    Network(NetworkEvent),
     TieBreakerRefused(u64, String),
     /// An operator confirms that the other node is off. `force` discards what it may have written.
     ConfirmPowerOff {
@@ -133,6 +134,7 @@ impl PairEvent {
             Self::PowerOff(number, outcome) => core.on_power_off(now, number, outcome),
             Self::PowerState(number, off) => core.on_power_state(now, number, off),
             Self::ClientProbe(number, probe) => core.on_client_probe(now, number, probe),
+            Self::Network(event) => core.on_network_event(now, event),
             Self::TieBreakerRefused(number, reason) => core.on_tie_breaker_refused(now, number, reason),
             Self::ConfirmPowerOff { force, reply } => reply.send(core.on_power_off_confirmed(now, force)),
         }

@@ -25,6 +25,9 @@ pub enum QuorumError {
         /// The incarnation of this voter that the peer has recorded.
         incarnation: Incarnation,
     },
+    /// This node has written the log of a new pair, which the next start uses.
+    #[error("restarting to create the cluster without {}", .peer.name())]
+    CreatedAlone { peer: VoterId },
     /// Both nodes of a two-node cluster are alone according to their own logs.
     #[error(
         "an operator started {} alone while this machine was down; changes stored only on this machine \

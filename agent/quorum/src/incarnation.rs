@@ -78,6 +78,15 @@ pub fn skip_past(dir: &Path, known: Incarnation) -> io::Result<()> {
     AtomicFile::durable(&path).write(format!("{}\n", known.max(stored)))
 }
 
+/// Makes the next incarnation greater than any that a peer can know from a data directory that was lost.
+pub(crate) fn skip_past_lost_counter(dir: &Path) -> io::Result<()> {
+    // No member starts more often than this on average, and the count stays in range for centuries.
+    const SECONDS_PER_START: u64 = 900;
+    const LEAST: Incarnation = 1 << 20;
+    let by_clock = baton_host::clock::unix_time().as_unix_seconds() / SECONDS_PER_START;
+    skip_past(dir, by_clock.clamp(LEAST, INCARNATION_MAX / 2))
+}
+
 /// Marks the directory as a stale copy after a refused start, so that repeated starts cannot count
 /// up to a valid incarnation.
 pub fn mark_stale(dir: &Path, own: Incarnation) -> io::Result<()> {

@@ -82,8 +82,8 @@ pub struct QuorumConfig {
     pub two_nodes: bool,
     /// Whether both nodes can become alone, because the network is the tie-breaker (rule 15).
     pub may_split: bool,
-    /// Whether this node has rebooted since it was last part of the pair. An operator may then have
-    /// started the other node alone.
+    /// Whether this node must give up its log if the other node runs alone. With fence devices, that
+    /// applies after a reboot, and otherwise after the node has lost a comparison of the logs.
     pub check_overruled: bool,
     /// The cluster's lease duration. Raft's leader lease is never longer.
     pub lease_ns: Nanos,
@@ -156,7 +156,7 @@ impl Quorum {
             true => voters.iter().copied().find(|voter| *voter != me && config.two_nodes),
             false => Members::from_log(&log, &view).partner(me),
         };
-        let tie_breaker = TieBreaker::new(me, &log, &view);
+        let tie_breaker = TieBreaker::new(me, config.may_split, &log, &view);
         let service = Arc::new(RpcService {
             me,
             tie_breaker: tie_breaker.clone(),
@@ -179,7 +179,7 @@ impl Quorum {
             channel.record_incarnation(peer, service.incarnation(peer));
         }
         channel.serve(service.handler());
-        if partner.is_some() && config.check_overruled && tie_breaker.is_alone() {
+        if partner.is_some() && config.check_overruled && !first && (config.may_split || tie_breaker.is_alone()) {
             resync::ensure_not_overruled(&channel, me, &voters, config.may_split).await?;
         }
         if first {
@@ -194,6 +194,13 @@ impl Quorum {
                 StartMode::Replacing(catch_up) => {
                     catch_up.write(&config.data_dir).map_err(io_error)?;
                     tracing::info!("replacing the previous machine with this member ID");
+                }
+                StartMode::Without(peer) => {
+                    incarnation::skip_past_lost_counter(&config.data_dir).map_err(io_error)?;
+                    for entry in first_start::lone_log(me, peer, config.lease_ns) {
+                        log.seed(entry).await.map_err(io_error)?;
+                    }
+                    return Err(QuorumError::CreatedAlone { peer });
                 }
                 StartMode::Joining => {
                     tracing::info!("found an existing cluster; waiting for an operator to add this member")
@@ -328,6 +335,11 @@ impl Quorum {
     /// Returns whether this node holds the tie-breaker vote of a pair.
     pub fn holds_tie_breaker(&self) -> bool {
         self.tie_breaker.is_held()
+    }
+
+    /// See [`baton_cluster::pair::TieBreakerView::rejects_log`].
+    pub fn rejects_partner_log(&self, pair: &TieBreakerState) -> bool {
+        self.tie_breaker.rejects_partner_log(pair)
     }
 
     /// Takes the tie-breaker vote after the other node has been fenced.

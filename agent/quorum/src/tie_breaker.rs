@@ -4,10 +4,16 @@
 //! its own log. The tie-breaker responds only to that node and is unreachable otherwise. An entry
 //! therefore needs both nodes while they are a pair, and one node while it is alone.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use openraft::EntryPayload;
-use tokio::sync::{RwLock, RwLockReadGuard};
+use tokio::{
+    sync::{RwLock, RwLockReadGuard},
+    time::{Duration, timeout},
+};
 
 use super::{log::Log, state_machine::SharedAppliedState};
 use baton_cluster::{
@@ -19,6 +25,9 @@ use baton_cluster::{
 /// The tie-breaker's ID in Raft. No real voter has this ID.
 pub(super) const TIE_BREAKER: VoterId = VoterId(0);
 
+/// The core gives up its request for the vote after a second, and must not get the vote later.
+const TAKE_TIMEOUT: Duration = Duration::from_millis(800);
+
 /// The reason why the tie-breaker vote could not be taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TieBreakerError {
@@ -28,6 +37,8 @@ pub enum TieBreakerError {
     PeerRestarted,
     #[error("one of the two nodes is already running alone")]
     AlreadyAlone,
+    #[error("a write to the Raft log has not completed")]
+    DiskHangs,
 }
 
 /// This node's view of the tie-breaker.
@@ -43,16 +54,19 @@ pub(super) struct TieBreaker {
     /// Held for reading while a peer's request is handled, so that none is in progress when the
     /// vote is taken.
     request_lock: RwLock<()>,
+    /// Whether the other node may have a log that does not begin like this one.
+    may_have_foreign_log: AtomicBool,
 }
 
 impl TieBreaker {
-    pub fn new(me: VoterId, log: &Log, view: &SharedAppliedState) -> Arc<Self> {
+    pub fn new(me: VoterId, may_split: bool, log: &Log, view: &SharedAppliedState) -> Arc<Self> {
         Arc::new(Self {
             me,
             log: log.clone(),
             view: Arc::clone(view),
             pending_claim: Mutex::default(),
             request_lock: RwLock::new(()),
+            may_have_foreign_log: AtomicBool::new(may_split),
         })
     }
 
@@ -65,6 +79,27 @@ impl TieBreaker {
     /// Returns whether this node is alone as of the end of its log.
     pub fn is_alone(&self) -> bool {
         self.pair_state().alone() == Some(self.me)
+    }
+
+    /// Whether no Raft message may pass between the nodes. A node that has never started in this log may
+    /// have that of a former cluster, whose entries Raft would take for the same ones.
+    pub fn rejects_partner_log(&self, pair: &TieBreakerState) -> bool {
+        let has_never_started = pair.partner(self.me).is_some_and(|other| pair.incarnation(other) == 0);
+        self.may_have_foreign_log.load(Relaxed) && has_never_started && pair.alone() == Some(self.me)
+    }
+
+    /// Whether Raft's messages to and from `peer` are blocked. See [`Self::rejects_partner_log`].
+    pub fn rejects(&self, peer: VoterId) -> bool {
+        self.may_have_foreign_log.load(Relaxed) && {
+            let pair = self.pair_state();
+            pair.partner(self.me) == Some(peer) && self.rejects_partner_log(&pair)
+        }
+    }
+
+    pub fn on_empty_log(&self, peer: VoterId) {
+        if self.rejects(peer) {
+            self.may_have_foreign_log.store(false, Relaxed);
+        }
     }
 
     /// Returns whether this node holds the tie-breaker vote.
@@ -132,7 +167,8 @@ impl TieBreaker {
     /// Takes the vote after the other node has been fenced. `incarnation` is that node's newest
     /// incarnation in the local log when fencing began.
     pub async fn take(&self, other: VoterId, incarnation: Incarnation, forced: bool) -> Result<(), TieBreakerError> {
-        let _exclusive = self.request_lock.write().await;
+        let _exclusive =
+            timeout(TAKE_TIMEOUT, self.request_lock.write()).await.map_err(|_| TieBreakerError::DiskHangs)?;
         let pair = self.pair_state();
         if pair.partner(self.me) != Some(other) {
             return Err(TieBreakerError::NotAPair);

@@ -11,7 +11,7 @@
 //!   └──"end"──────────────────────► exits (also on timeout, or on a new incarnation in the maps)
 //! ```
 //!
-//! The helper uses only the pinned maps, makes no decisions, and owns nothing but its sockets.
+//! The helper uses only the pinned maps, and changes no gate and no floor.
 
 #![forbid(unsafe_code)]
 
@@ -33,7 +33,11 @@ pub use self::{
     run::run,
     spawn::{HelperProcess, SpawnError},
 };
-use baton_cluster::ids::{GroupId, Incarnation, Nanos, VoterId};
+use baton_cluster::{
+    ids::{GroupId, Incarnation, Nanos, VoterId},
+    pair::LeaseLimit,
+};
+use baton_kernel::Tables;
 
 /// The lines that the helper writes when it is ready, and when it has started sending heartbeats.
 const READY: &str = "ready";
@@ -43,8 +47,8 @@ const END: &str = "end";
 /// The byte with which an agent restarts the helper's timeout.
 const EXTEND: u8 = b'+';
 
-/// The helper's settings, which are the first line on its standard input.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The helper's settings, which are the first line on its standard input. They may contain keys.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HelperSettings {
     /// The agent for which the helper sends heartbeats.
     pub hello: HelperIdentity,
@@ -71,7 +75,14 @@ pub struct HelperSettings {
     pub within: Nanos,
     /// The path of the helper's Unix socket.
     pub socket: PathBuf,
+    /// The argument of [`StartTieBreaker`], if the network is the tie-breaker.
+    pub tie_breaker: Option<String>,
 }
+
+/// One step of the network tie-breaker. It gets the agent's last limit, and returns the current one.
+pub type TieBreaker = Box<dyn FnMut(&Tables, LeaseLimit) -> LeaseLimit>;
+/// The agent's code that probes the client networks, which this crate cannot depend on.
+pub type StartTieBreaker = fn(&str) -> anyhow::Result<TieBreaker>;
 
 /// The identity that the helper sends to each agent that connects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,7 +108,7 @@ pub struct HandoverState {
     /// The index of the last Raft log entry.
     pub log_index: u64,
     #[serde(default)]
-    pub lease_limit: Option<baton_cluster::pair::LeaseLimit>,
+    pub lease_limit: Option<LeaseLimit>,
 }
 
 /// Returns the path of the helper's socket in a run directory.

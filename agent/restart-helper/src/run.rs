@@ -18,7 +18,7 @@ use anyhow::{Context as _, bail, ensure};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tracing::{info, warn};
 
-use super::{BEATING, END, HandoverState, HelperIdentity, HelperSettings, READY};
+use super::{BEATING, END, HandoverState, HelperIdentity, HelperSettings, READY, StartTieBreaker};
 use baton_backplane::heartbeat::{self, HeartbeatConfig, HeartbeatSender, HeartbeatState};
 use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
@@ -38,7 +38,7 @@ const INPUT_BYTES_MAX: u64 = 1 << 20;
 ///
 /// # Errors
 /// Fails if the settings cannot be read, or the maps or sockets cannot be opened.
-pub fn run() -> anyhow::Result<()> {
+pub fn run(start_tie_breaker: StartTieBreaker) -> anyhow::Result<()> {
     log::init();
     // The helper must not receive the signals that are sent to the agent's session.
     if let Err(error) = rustix::process::setsid() {
@@ -63,6 +63,7 @@ pub fn run() -> anyhow::Result<()> {
         suspended_ns: clock::suspended_time(),
         realtime: settings.realtime,
     };
+    let mut tie_breaker = settings.tie_breaker.as_deref().map(start_tie_breaker).transpose()?;
     if settings.realtime {
         realtime::lock_memory()?;
         // This thread reports progress in place of the core. The new agent starts at a real-time
@@ -88,6 +89,9 @@ pub fn run() -> anyhow::Result<()> {
         shared.progress.fetch_add(1, Relaxed);
         if published() != hello.incarnation {
             break "a new agent is sending heartbeats";
+        }
+        if let (Some(step), Some(inherited)) = (&mut tie_breaker, last.lease_limit) {
+            shared.set_lease_limit(Some(step(&tables, inherited)));
         }
         let now = clock::now();
         let until = began.max(listener.extended_at).saturating_add(settings.within);

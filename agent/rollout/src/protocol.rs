@@ -134,6 +134,8 @@ pub struct Validation {
 #[derive(Clone, Debug, Default)]
 pub struct VipTest {
     pub in_use: Vec<AddressInUse>,
+    /// The problem, if a pair's tie-breaker would have no probe target that answers.
+    pub missing_target: Option<String>,
     pub warnings: Vec<String>,
 }
 

@@ -6,6 +6,7 @@ pub mod attributes;
 mod command_log;
 mod confirmation;
 mod executions;
+mod lost_peer;
 mod move_plan;
 pub mod resource_requests;
 pub mod run_queries;
@@ -20,7 +21,7 @@ use tokio::{
 
 use self::move_plan::Plan;
 use crate::{
-    fencing::{device_tests::DeviceTests, pair_status},
+    fencing::device_tests::DeviceTests,
     health::local::LocalHealth,
     lifecycle::{
         active_config::ConfigStore,
@@ -45,12 +46,11 @@ use baton_cluster::{
     ids::{CommandId, GroupId, Nanos, Role, VoterId},
     message::AdminRequest,
     names,
-    pair::ConfirmationRefused,
     storage_requests::{StorageRequest, StorageRequestRefused},
 };
 use baton_config::{Announce, Config};
 use baton_host::causes::causes;
-use baton_node::{Input, PairEvent};
+use baton_node::Input;
 use baton_quorum::Formation;
 use baton_resources::{fencing::device::KeptOff, ocf::peers::Peers};
 use baton_rollout::protocol::{MemberReply, MemberRequest, Record};
@@ -58,7 +58,7 @@ use baton_telemetry::{
     event::Event,
     history::History,
     metrics::MetricsSnapshot,
-    notice::{Notice, NoticeKind},
+    notice::Notice,
     recorder::{MoveRequest, Recorder},
 };
 
@@ -211,6 +211,11 @@ impl Backend for AdminService {
         let Some(missing) = self.formation.waiting_for() else { return Ok(()) };
         let message = if missing.is_empty() {
             "this member has no cluster state and cannot join yet; see the agent log".to_owned()
+        } else if let Some(other) = self.dispensable_peer().map(|other| self.name(other)) {
+            format!(
+                "cluster is not formed yet: waiting for {other}. If {other} is lost, serve without it by running \
+                 `baton fence confirm {other} --forget`"
+            )
         } else {
             format!("cluster is not formed yet: waiting for {}", names::list(missing))
         };
@@ -333,26 +338,7 @@ impl Backend for AdminService {
     }
 
     async fn confirm_peer_off(&self, node: VoterId, force: bool) -> Result<String, RequestError> {
-        self.keep_off(node).await?;
-        let name = self.name(node);
-        let deadline = Instant::now() + TRANSIENT_TIMEOUT;
-        if in_time(self.node.snapshot()).await?.core.pair_status().is_none_or(|pair| pair.other != node) {
-            return Err(format!("this node is not waiting for {name} to be fenced").into());
-        }
-        loop {
-            let confirm = self.node.request(|reply| Input::Pair(PairEvent::ConfirmPowerOff { force, reply }));
-            match in_time(confirm).await?.ok_or_else(timed_out)? {
-                Ok(()) => break,
-                // Both are normal for a moment after a power-off.
-                Err(ConfirmationRefused::Alive | ConfirmationRefused::Serving) if Instant::now() < deadline => {
-                    sleep(RETRY_INTERVAL).await;
-                }
-                Err(refused) => return Err(pair_status::describe_refusal(refused, &name).into()),
-            }
-        }
-        let how = if force { "confirmed by an operator with --forget" } else { "confirmed by an operator" };
-        self.recorder.notice(Notice::for_node(NoticeKind::NodeFenced, name.to_string(), how.to_owned()));
-        Ok(format!("{name} is off"))
+        self.continue_without(node, force).await
     }
 
     async fn keep_off(&self, node: VoterId) -> Result<String, RequestError> {

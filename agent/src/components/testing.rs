@@ -184,7 +184,7 @@ impl Fixture {
             early_ns: SECOND,
             first_turn_ns: 2 * SECOND,
             fence_ns: 12 * SECOND,
-            uses_network: false,
+            network: None,
         };
         let settings = Settings {
             me: A,

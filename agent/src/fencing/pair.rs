@@ -5,22 +5,26 @@
 
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
-use baton_host::{clock, realtime};
+use baton_host::clock;
 use tokio::{runtime, sync::oneshot};
 use tracing::{debug, error, warn};
 
 use super::{
-    client_probe::{ProbePlan, Purpose},
+    client_probe::ProbePlan,
+    network::{NetworkDriver, Plan},
     permission::FencePermission,
 };
-use crate::{lifecycle::active_config::ConfigStore, node::NodeHandle};
+use crate::{
+    lifecycle::active_config::{ActiveConfig, ConfigStore},
+    node::NodeHandle,
+};
 use baton_cluster::{
     command::GateRole,
     core::Core,
     ids::{GroupId, Incarnation, MILLISECOND, Nanos, VoterId},
-    pair::{PairCommand, PairSettings},
+    pair::{PairCommand, PairSettings, Records},
 };
-use baton_config::ClusterConfig;
+use baton_config::{ClusterConfig, Config};
 use baton_kernel::Tables;
 use baton_node::{Input, PairEvent};
 use baton_resources::fencing::device::{Fenced, Power, PowerControl};
@@ -33,9 +37,6 @@ use baton_telemetry::{
 const FIRST_TURN_MIN: Nanos = 2_000 * MILLISECOND;
 /// The shortest and the longest time that a probe waits for replies in each round.
 const PROBE_ROUND: (Nanos, Nanos) = (5 * MILLISECOND, 100 * MILLISECOND);
-
-/// The same if the network is the tie-breaker, which needs an answer within 150 ms.
-const TIE_BREAKER_ROUND: Nanos = 15 * MILLISECOND;
 
 pub struct PairFencer {
     store: ConfigStore,
@@ -50,6 +51,8 @@ pub struct PairFencer {
 struct Partner {
     settings: PairSettings,
     permission: FencePermission,
+    /// Set if the network is the tie-breaker, with the configuration of its plan.
+    network: Option<(NetworkDriver, Arc<Config>)>,
     worker: runtime::Handle,
     /// The worker thread exits when this is dropped.
     _stop_worker: oneshot::Sender<()>,
@@ -83,17 +86,14 @@ impl PairFencer {
         }
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let (worker, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
-        let is_realtime = uses_network && config.this.realtime;
-        std::thread::Builder::new().name("power".into()).spawn(move || {
-            // The lease depends on the probes.
-            if is_realtime && let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY) {
-                warn!(%error, "cannot set real-time priority for the probes");
-            }
-            drop(runtime.block_on(stopped));
-        })?;
+        std::thread::Builder::new().name("power".into()).spawn(move || drop(runtime.block_on(stopped)))?;
         let permission = FencePermission::open(&config.this.run_dir, self.incarnation)?;
-        let settings = settings(&config.shared, other);
-        self.partner = Some(Partner { settings, permission, worker, _stop_worker: stop });
+        let node = self.node.clone();
+        let report = move |event| node.send(Input::Pair(PairEvent::Network(event)));
+        let driver = uses_network.then(|| NetworkDriver::start(Plan::of(&config), report)).transpose()?;
+        let settings = settings(&config.shared, other, driver.as_ref().map(NetworkDriver::records));
+        let network = driver.map(|driver| (driver, config));
+        self.partner = Some(Partner { settings, permission, network, worker, _stop_worker: stop });
         Ok(Some(settings))
     }
 
@@ -102,7 +102,7 @@ impl PairFencer {
     }
 
     pub fn execute(&mut self, core: &Core, command: PairCommand) {
-        let Some(Partner { settings, permission, worker, .. }) = &mut self.partner else { return };
+        let Some(Partner { settings, permission, network, worker, .. }) = &mut self.partner else { return };
         let (other, node, devices) = (settings.other, self.node.clone(), self.power.devices.clone().power_only());
         let (name, report) = (other.name(), move |event| node.send(Input::Pair(event)));
         match command {
@@ -113,38 +113,21 @@ impl PairFencer {
             }
             PairCommand::ProbeClientNetwork(number) => {
                 let active = self.store.active();
-                let is_served_here =
-                    |id| active.slots.of(id).is_some_and(|slot| self.tables.gates().state(slot).1 != GateRole::Closed);
-                let is_owned_there = |id| core.state().groups.get(id).is_some_and(|group| group.owner == Some(other));
-                // Until its own start is committed, this node does not know what the other one
-                // owns.
-                let is_probed = |id| if core.is_started() { is_owned_there(id) } else { !is_served_here(id) };
-                // After a lapse, the other node may have this one's groups too. A routed VIP would answer locally.
-                let has_lapsed = settings.uses_network && self.tables.lease_end() <= clock::now();
-                let is_probed = |id| {
-                    is_probed(id)
-                        || (has_lapsed
-                            && active.config.shared.groups.get(id).is_some_and(|group| group.is_on_one_segment()))
-                };
-                let groups: BTreeSet<GroupId> =
-                    active.config.shared.groups.keys().filter(|id| is_probed(*id)).cloned().collect();
+                let groups = foreign_groups(core, &active, &self.tables, *settings);
                 let round = (settings.early_ns / u64::from(4 * baton_cluster::reachability::prober::ROUNDS))
                     .clamp(PROBE_ROUND.0, PROBE_ROUND.1);
-                let round = if settings.uses_network { TIE_BREAKER_ROUND } else { round };
-                let is_acknowledged =
-                    clock::now() < self.tables.peer_view(other).last_acknowledged + core.hold_ns() / 2;
-                let purpose = if has_lapsed {
-                    Purpose::Recover
-                } else if settings.uses_network && is_acknowledged {
-                    Purpose::Monitor
-                } else {
-                    Purpose::Decide
-                };
                 let config = Arc::clone(&active.config);
                 worker.spawn(async move {
-                    let plan = ProbePlan::new(&config, purpose, |id| groups.contains(id), Duration::from_nanos(round));
+                    let plan = ProbePlan { config: &config, groups, round: Duration::from_nanos(round) };
                     report(PairEvent::ClientProbe(number, plan.run().await));
                 });
+            }
+            PairCommand::Network(command) => {
+                let (Some((driver, planned)), active) = (network, self.store.active()) else { return };
+                if !Arc::ptr_eq(planned, &active.config) && driver.replace_plan(Plan::of(&active.config)) {
+                    *planned = Arc::clone(&active.config);
+                }
+                driver.execute(command, || foreign_groups(core, &active, &self.tables, *settings));
             }
             PairCommand::QueryPower(number) => {
                 worker.spawn(async move {
@@ -177,7 +160,24 @@ impl PairFencer {
     }
 }
 
-fn settings(cluster: &ClusterConfig, other: VoterId) -> PairSettings {
+/// Returns the groups that the other node may be serving.
+fn foreign_groups(core: &Core, active: &ActiveConfig, tables: &Tables, pair: PairSettings) -> BTreeSet<GroupId> {
+    let has_lapsed = pair.uses_network() && tables.lease_end() <= clock::now();
+    let groups = active.config.shared.groups.values().filter(|group| {
+        // After a lapse, the other node may have this one's groups too. A routed VIP would answer locally.
+        if has_lapsed && group.is_on_one_segment() {
+            true
+        } else if core.is_started() {
+            core.state().groups.get(&group.id).is_some_and(|state| state.owner == Some(pair.other))
+        } else {
+            // Until its own start is committed, this node does not know what the other one owns.
+            active.slots.of(&group.id).is_none_or(|slot| tables.gates().state(slot).1 == GateRole::Closed)
+        }
+    });
+    groups.map(|group| group.id.clone()).collect()
+}
+
+fn settings(cluster: &ClusterConfig, other: VoterId, network: Option<Records>) -> PairSettings {
     let tolerance = cluster.pair_fencing.stall_tolerance_ns;
     // After a stall, heartbeats must travel in both directions before the contact is restored.
     let early_ns = tolerance + (tolerance / 4).max(4 * cluster.timing.interval_ns);
@@ -186,7 +186,7 @@ fn settings(cluster: &ClusterConfig, other: VoterId) -> PairSettings {
         early_ns,
         first_turn_ns: FIRST_TURN_MIN.max(early_ns),
         fence_ns: cluster.pair_fencing.delay_ns,
-        uses_network: cluster.pair_fencing.uses_network,
+        network,
     }
 }
 
@@ -213,8 +213,8 @@ mod tests {
             let text = add_key(&pair(), "test", &format!("stall_tolerance = \"{tolerance}\"\nfence_delay = \"7s\""));
             let [early_ns, first_turn_ns, fence_ns] = [early_ms, first_turn_ms, 7_000].map(|ms| ms * MILLISECOND);
             assert_eq!(
-                settings(&config(&text).shared, B),
-                PairSettings { other: B, early_ns, first_turn_ns, fence_ns, uses_network: false }
+                settings(&config(&text).shared, B, None),
+                PairSettings { other: B, early_ns, first_turn_ns, fence_ns, network: None }
             );
         }
     }

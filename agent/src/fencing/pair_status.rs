@@ -1,21 +1,31 @@
 //! Describes the state of two-node fencing to operators.
 
 use crate::node::Snapshot;
-use baton_api::status::{PairBlocker, PairStatus};
+use baton_api::status::{PairBlocker, PairStatus, VipAnswer};
 use baton_cluster::{
-    pair::{self, ClientSide, ConfirmationRefused, FenceAttempt, LoneStart},
+    pair::{self, ConfirmationRefused, FenceAttempt, LoneStart},
     time::{Instant, nanos},
 };
+use baton_netlink::link::Mac;
 
 /// Returns the pair's part of the status, if this is a two-node cluster.
 pub fn report(snapshot: &Snapshot) -> Option<PairStatus> {
     let pair = snapshot.core.pair_status()?;
     let now = Instant::from_nanos(snapshot.now());
+    let network = pair.network.unwrap_or_default();
     Some(PairStatus {
         blocked_by: blocker(snapshot, &pair),
         may_fence_early: pair.may_fence_early,
-        network_tie_breaker: pair.uses_network,
-        lacks_target: lacks_target(&pair),
+        network_tie_breaker: pair.network.is_some(),
+        lacks_target: network.lacks_target,
+        peer_serves: network.partner_serves,
+        answered_by: network
+            .blocking_answer
+            .map(|answer| VipAnswer { address: answer.address, mac: answer.mac.map(|mac| Mac(mac).to_string()) }),
+        beacons_arrive: network.beacons_arrive,
+        has_waived: network.has_waived,
+        peer_is_off: network.is_partner_off,
+        takeover_ns: pair.network.map(|network| nanos(network.takeover_time)),
         split_ago_ns: pair.split_at.map(|at| nanos(now.since(at))),
         diverged_ago_ns: pair.diverged_at.map(|at| nanos(now.since(at))),
         fence_in_ns: pair.fence_at.map(|at| nanos(at.since(now))),
@@ -40,22 +50,19 @@ fn blocker(snapshot: &Snapshot, pair: &pair::PairStatus) -> Option<PairBlocker> 
     }
     let is_waiting = pair.contact_lost_at.is_some() && pair.fence_at.is_none() && pair.attempt == FenceAttempt::None;
     let is_alone = pair.alone.is_some_and(|(node, _)| node == snapshot.me());
-    let has_lapsed = pair.uses_network && !snapshot.holds_lease();
+    let has_lapsed = pair.network.is_some() && !snapshot.holds_lease();
     if !is_waiting || (is_alone && !has_lapsed) {
-        None
-    } else if has_lapsed && lacks_target(pair) {
-        Some(PairBlocker::CutOff)
-    } else if vip_answers {
-        Some(PairBlocker::VipAnswered)
-    } else if pair.maintenance && pair.may_fence && !pair.uses_network {
-        Some(PairBlocker::Maintenance)
-    } else {
-        None
+        return None;
     }
-}
-
-fn lacks_target(pair: &pair::PairStatus) -> bool {
-    pair.uses_network && pair.client_probe.is_some_and(|probe| probe.client_side != ClientSide::Proven)
+    match pair.network {
+        Some(network) if network.partner_serves || network.blocking_answer.is_some() => Some(PairBlocker::VipAnswered),
+        Some(network) if network.has_waived || (network.lacks_target && !network.is_partner_off) => {
+            Some(PairBlocker::CutOff)
+        }
+        None if vip_answers => Some(PairBlocker::VipAnswered),
+        None if pair.maintenance && pair.may_fence => Some(PairBlocker::Maintenance),
+        _ => None,
+    }
 }
 
 /// Explains why the confirmation that node `name` is off was not accepted.
@@ -67,6 +74,9 @@ pub fn describe_refusal(refused: ConfirmationRefused, name: &str) -> String {
         ConfirmationRefused::Serving => format!(
             "another machine answers for a VIP, so {name} may be running; power it off with \
              `baton fence off {name} --force`, and confirm again"
+        ),
+        ConfirmationRefused::SendsBeacons => format!(
+            "{name} is still serving, and says so on the client network; let its heartbeats pass again, or stop it"
         ),
         ConfirmationRefused::Alone => "this node is already running alone".to_owned(),
         ConfirmationRefused::Behind => format!(
@@ -82,7 +92,7 @@ mod tests {
     use crate::components::testing::{A, B, Fixture, SECOND, cluster, pair};
     use baton_cluster::{
         entry::{AdminFlag, Entry, Scope},
-        pair::ClientProbe,
+        pair::{ClientProbe, ClientSide},
     };
 
     const ANSWERED: ClientProbe = ClientProbe { vip_answered: Some(true), client_side: ClientSide::Proven };

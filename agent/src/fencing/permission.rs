@@ -9,18 +9,36 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use serde::{Deserialize, Serialize};
+
 use baton_cluster::ids::{Incarnation, MILLISECOND, Nanos};
 use baton_host::{clock, files::AtomicFile, process};
 
 /// The suspended time is the difference of two clocks, which cannot be read at the same instant.
 const TOLERANCE: Nanos = 10 * MILLISECOND;
 
+/// A time in which this machine has been running without a reboot or a suspend.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Boot {
+    id: String,
+    suspended_ns: Nanos,
+}
+
+impl Boot {
+    pub fn current() -> io::Result<Self> {
+        Ok(Self { id: process::boot()?, suspended_ns: clock::suspended_time() })
+    }
+
+    pub fn is(&self, other: &Self) -> bool {
+        self.id == other.id && self.suspended_ns.abs_diff(other.suspended_ns) < TOLERANCE
+    }
+}
+
 #[derive(Debug)]
 pub struct FencePermission {
     path: PathBuf,
-    boot: String,
-    /// How long the machine had been suspended when this agent started.
-    suspended_ns: Nanos,
+    /// The boot in which this agent started.
+    boot: Boot,
     incarnation: Incarnation,
     granted: bool,
 }
@@ -29,8 +47,7 @@ impl FencePermission {
     /// Reads the permission that a previous agent has stored since the last boot.
     pub fn open(run_dir: &Path, incarnation: Incarnation) -> io::Result<Self> {
         let path = run_dir.join("may-fence");
-        let mut permission =
-            Self { path, boot: process::boot()?, suspended_ns: clock::suspended_time(), incarnation, granted: false };
+        let mut permission = Self { path, boot: Boot::current()?, incarnation, granted: false };
         permission.granted = fs::read_to_string(&permission.path).is_ok_and(|text| permission.is_valid(&text));
         Ok(permission)
     }
@@ -43,7 +60,7 @@ impl FencePermission {
     pub fn set(&mut self, granted: bool) -> io::Result<()> {
         self.granted = false;
         if granted {
-            let text = format!("{} {} {}\n", self.boot, self.suspended_ns, self.incarnation);
+            let text = format!("{} {} {}\n", self.boot.id, self.boot.suspended_ns, self.incarnation);
             AtomicFile::durable(&self.path).write(text)?;
         } else if let Err(error) = fs::remove_file(&self.path)
             && error.kind() != io::ErrorKind::NotFound
@@ -58,10 +75,10 @@ impl FencePermission {
     /// incarnation invalidates it too, because the data directory is then an old copy.
     fn is_valid(&self, text: &str) -> bool {
         let mut parts = text.split_whitespace();
-        let boot = parts.next() == Some(&self.boot);
+        let id = parts.next().unwrap_or_default().to_owned();
         let suspended_ns = parts.next().and_then(|text| text.parse::<Nanos>().ok());
         let start = parts.next().and_then(|start| start.parse::<Incarnation>().ok());
-        boot && suspended_ns.is_some_and(|stored| stored.abs_diff(self.suspended_ns) < TOLERANCE)
+        suspended_ns.is_some_and(|suspended_ns| self.boot.is(&Boot { id, suspended_ns }))
             && start.is_some_and(|start| start <= self.incarnation)
     }
 }

@@ -26,6 +26,7 @@ use super::{
 };
 use crate::{
     admin::in_time,
+    fencing::network::Plan,
     node::{NodeHandle, Snapshot, settings},
     startup::preflight::Identity,
 };
@@ -188,6 +189,9 @@ impl Reloader {
         for problem in &test.warnings {
             warn!(problem, "a new VIP may be in use");
         }
+        if let Some(problem) = test.missing_target {
+            return Err(format!("nothing was changed, because {problem}"));
+        }
         match test.in_use.first() {
             Some(found) => {
                 Err(format!("nothing was changed, because {found}; correct the VIP, or remove it from that machine"))
@@ -332,6 +336,7 @@ fn helper_settings(snapshot: &Snapshot, timeout: Nanos) -> HelperSettings {
         realtime: config.this.realtime,
         within: timeout,
         socket: baton_restart_helper::socket_path(&config.this.run_dir),
+        tie_breaker: snapshot.core.lease_limit().and_then(|_| serde_json::to_string(&Plan::of(config)).ok()),
     }
 }
 

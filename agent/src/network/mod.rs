@@ -16,6 +16,10 @@ use baton_config::Config;
 use baton_netlink::side::Kind;
 
 fn signer(config: &Config, kind: Kind) -> Signer {
+    Signer::new(kind, signing_keys(config))
+}
+
+pub fn signing_keys(config: &Config) -> Vec<[u8; 32]> {
     let other = config.key.other();
-    Signer::new(kind, [&config.key].into_iter().chain(&other).map(|key| key.channel_psk(&config.shared.name)))
+    [&config.key].into_iter().chain(&other).map(|key| key.channel_psk(&config.shared.name)).collect()
 }

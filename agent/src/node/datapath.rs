@@ -21,6 +21,7 @@ use baton_cluster::{
     command::{Electorate, GateRole},
     core::Core,
     ids::{Epoch, GroupId, Incarnation, Index, MILLISECOND, Nanos, VoterId},
+    pair::Declaration,
     timing::Timing,
     view::{PeerView, RaftView, View},
 };
@@ -156,6 +157,7 @@ impl Datapath for KernelDatapath {
         View {
             now,
             clock_gain,
+            clock_lead: now.wrapping_sub(raw).cast_signed(),
             peers: self.peers.iter().map(|peer| (*peer, peer_view(&self.tables, *peer, me))).collect(),
             lease_end: self.tables.lease_end(),
             stalls: self.heartbeats.stalls(now, self.heartbeats.interval(self.timing.interval_ns)),
@@ -251,7 +253,7 @@ impl Datapath for KernelDatapath {
 }
 
 /// Returns the part of a peer's row that the core uses.
-fn peer_view(tables: &Tables, peer: VoterId, me: VoterId) -> PeerView {
+pub fn peer_view(tables: &Tables, peer: VoterId, me: VoterId) -> PeerView {
     let row = tables.peer_view(peer);
     PeerView {
         last_acknowledged: row.last_acknowledged,
@@ -267,6 +269,7 @@ fn peer_view(tables: &Tables, peer: VoterId, me: VoterId) -> PeerView {
         lease_basis: tables.lease_basis(peer),
         limits_lease: row.limits_lease,
         is_alone: row.is_alone,
+        declaration: Declaration::decode(row.declaration),
         // In a heartbeat, a voter's bit is its ID minus one.
         cannot_reach_me: u16::from(row.unreachable) << 1 & me.bit() != 0,
     }

@@ -45,14 +45,16 @@ impl RaftLog {
     pub async fn start(parts: &Parts, channel: Arc<Channel>, may_fence: bool) -> anyhow::Result<Self> {
         let config = parts.store.config();
         let realtime = config.this.realtime;
+        let may_split = config.shared.pair_fencing.uses_network;
+        let defeat = rejected_start::take_defeat(&config);
         let settings = QuorumConfig {
             data_dir: config.this.data_dir.clone(),
             cluster: config.shared.name.clone(),
             me: config.this.id,
             voters: config.shared.voters.keys().copied().collect(),
             two_nodes: config.shared.two_nodes,
-            may_split: config.shared.pair_fencing.uses_network,
-            check_overruled: !may_fence,
+            may_split,
+            check_overruled: if may_split { defeat.is_some() } else { !may_fence },
             lease_ns: config.shared.timing.lease_ns,
             snapshot_entries: None,
             propose_deadline: PROPOSE_DEADLINE,
@@ -64,7 +66,7 @@ impl RaftLog {
         };
         let started = Quorum::start_observed(settings, channel, parts.formation.clone()).await;
         let (quorum, mut applied) =
-            started.map_err(|error| rejected_start::prepare_next(&config, parts.incarnation, error))?;
+            started.map_err(|error| rejected_start::prepare_next(&config, parts.incarnation, defeat, error))?;
         let quorum = Arc::new(quorum);
         quorum.set_proposal_hook(add_successor(parts.node.clone()));
         applied.limit_to(Lane::Log.places());
@@ -124,6 +126,7 @@ impl Log for RaftLog {
             let state = self.quorum.pair_state();
             tie_breaker.mine = self.quorum.holds_tie_breaker();
             tie_breaker.alone = state.alone();
+            tie_breaker.rejects_log = self.quorum.rejects_partner_log(&state);
             tie_breaker.other_incarnation = state.incarnation(pair.other);
         }
         LogView { raft: self.quorum.view(), disk_hangs: self.quorum.is_disk_hung(), tie_breaker }

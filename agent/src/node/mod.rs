@@ -41,6 +41,7 @@ use self::{
     transport::ChannelTransport,
 };
 pub use self::{
+    datapath::peer_view,
     handle::{Inbox, NodeHandle},
     rejected_start::StartAgain,
     snapshot::{DatapathState, Snapshot},
@@ -62,6 +63,7 @@ use baton_backplane::heartbeat::HeartbeatState;
 use baton_cluster::{
     command::GateRole,
     ids::{Incarnation, VoterId},
+    pair::REJOIN,
 };
 use baton_host::{clock, descriptors, realtime};
 use baton_kernel::{Kernel, interfaces::Interfaces};
@@ -209,6 +211,9 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
         && let Err(error) = incarnation::mark_stale(&config.this.data_dir, *incarnation)
     {
         warn!(%error, "cannot mark `data_dir` as an outdated copy");
+    }
+    if matches!(&exit, Ok(Exit::Failed(reason)) if reason == REJOIN) {
+        rejected_start::note_defeat(config, node.core().state());
     }
     if let Ok(Exit::Stopped) = exit {
         // The heartbeats end last, so that this member stays reachable until its groups have

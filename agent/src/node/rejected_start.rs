@@ -1,9 +1,15 @@
 //! Handles a start that the other members have rejected.
 
+use std::fs;
+
 use anyhow::anyhow;
 use tracing::warn;
 
-use baton_cluster::{ids::Incarnation, state::REPLACEMENT_STEP};
+use crate::fencing::network::records;
+use baton_cluster::{
+    ids::Incarnation,
+    state::{Changes, REPLACEMENT_STEP, State},
+};
 use baton_config::Config;
 use baton_quorum::{QuorumError, incarnation, prepare_resync};
 
@@ -12,8 +18,27 @@ use baton_quorum::{QuorumError, incarnation, prepare_resync};
 #[error("{0}")]
 pub struct StartAgain(pub String);
 
+/// This file in `run_dir` says that the other node's log continues, and which changes this node loses.
+const DEFEAT_FILE: &str = "overruled";
+
+/// Makes the next start set the log aside, if the other node is still alone then.
+pub fn note_defeat(config: &Config, state: &State) {
+    let own = state.alone.filter(|alone| alone.node == config.this.id);
+    let changes = own.map(|alone| alone.changes).unwrap_or_default();
+    if let Err(error) = fs::write(config.this.run_dir.join(DEFEAT_FILE), serde_json::json!(changes).to_string()) {
+        warn!(%error, "cannot write to `run_dir`, so this node cannot rejoin the other one");
+    }
+}
+
+/// Returns the changes from [`note_defeat`], once.
+pub fn take_defeat(config: &Config) -> Option<Changes> {
+    let path = config.this.run_dir.join(DEFEAT_FILE);
+    let changes = serde_json::from_slice(&fs::read(&path).ok()?).ok();
+    fs::remove_file(path).ok().and(changes)
+}
+
 /// Prepares the data directory for the next start, and returns the error for the operator.
-pub fn prepare_next(config: &Config, own: Incarnation, error: QuorumError) -> anyhow::Error {
+pub fn prepare_next(config: &Config, own: Incarnation, defeat: Option<Changes>, error: QuorumError) -> anyhow::Error {
     let dir = &config.this.data_dir;
     // Only a node of a pair can be overruled, even if the configuration already lists a third
     // member.
@@ -26,7 +51,7 @@ pub fn prepare_next(config: &Config, own: Incarnation, error: QuorumError) -> an
             let is_lost = matches!(error, QuorumError::DataLost { .. });
             let moved = prepare_resync(dir, incarnation).map(|aside| if is_lost { None } else { aside });
             if let Ok(Some(aside)) = &moved {
-                crate::rollout::set_aside::leave_marker(dir, aside);
+                crate::rollout::set_aside::leave_marker(dir, aside, defeat);
             }
             match moved {
                 Ok(aside) if config.shared.pair_fencing.uses_network => {
@@ -42,6 +67,10 @@ pub fn prepare_next(config: &Config, own: Incarnation, error: QuorumError) -> an
                 Err(error) => anyhow::Error::new(error).context("cannot move the outdated Raft log aside"),
             }
         }
+        QuorumError::CreatedAlone { .. } => match records::leave_confirmation(&config.this.run_dir) {
+            Ok(()) => StartAgain(error.to_string()).into(),
+            Err(error) => anyhow::Error::new(error).context("cannot write to `run_dir`"),
+        },
         // Only a replacement skips to such a number. The next start asks the members to confirm it.
         QuorumError::DataLost { incarnation, .. } if incarnation > own && incarnation % REPLACEMENT_STEP == 0 => {
             match incarnation::skip_past(dir, incarnation) {

@@ -61,7 +61,7 @@ impl Component for ServiceWatch {
                 context.act(Action::Notice(Notice::new(NoticeKind::LogsDiverged, text)));
             }
             Event::Cluster(ClusterEvent::SplitBrainEnded(other)) => {
-                let text = format!("both nodes served at the same time; {} sets its Raft log aside", other.name());
+                let text = format!("both nodes served at the same time; {} has given way", other.name());
                 context.act(Action::Notice(Notice::new(NoticeKind::SplitBrain, text)));
             }
             Event::Cluster(event) => {

@@ -6,6 +6,7 @@ use std::{
 };
 
 use super::segment::Segment;
+use crate::fencing::network::find_missing_target;
 use baton_cluster::reachability::prober::{Probe, Subject};
 use baton_config::Config;
 use baton_netlink::{NetlinkError, link::Mac};
@@ -14,7 +15,8 @@ use baton_rollout::protocol::{AddressInUse, VipTest};
 /// The budget allows this many unused addresses to be tested in about five seconds.
 const TESTED_MAX: usize = 10;
 
-/// Tests this node's VIPs in `next` that `running` does not have. ARP and NDP say nothing about routed ones.
+/// Tests this node's VIPs and probe targets in `next` that `running` does not have. ARP and NDP say nothing about
+/// routed VIPs.
 pub async fn test_new_vips(running: Option<&Config>, next: &Config) -> VipTest {
     let known: BTreeSet<IpAddr> = running.iter().flat_map(|config| config.shared.vip_addresses()).collect();
     let mut by_interface: BTreeMap<&String, Vec<IpAddr>> = BTreeMap::new();
@@ -26,7 +28,7 @@ pub async fn test_new_vips(running: Option<&Config>, next: &Config) -> VipTest {
         }
     }
     let share = TESTED_MAX.div_ceil(by_interface.len().max(1));
-    let mut test = VipTest::default();
+    let mut test = VipTest { missing_target: find_missing_target(running, next).await, ..VipTest::default() };
     for (interface, vips) in by_interface {
         if let Err(error) = test_interface(next, interface, vips, share, &mut test).await {
             test.warnings.push(format!("{} cannot test whether the new VIPs are in use: {error}", next.this.name));

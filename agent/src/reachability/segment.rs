@@ -1,4 +1,4 @@
-//! Runs a [`Prober`] on a client interface. Every ARP request and neighbor solicitation of the agent is sent
+//! Runs a [`Prober`] on a client interface. Every ARP request and neighbor solicitation of the agent is built
 //! here. They pass the firewalls that drop pings.
 
 use std::{
@@ -9,8 +9,8 @@ use std::{
 
 use baton_cluster::{
     reachability::{
-        budget::Budget,
-        prober::{Answers, Packet, Probe, Prober, Request, Step, Subject},
+        budget::{Admission, Budget, Priority},
+        prober::{Answers, Packet, Probe, Prober, Request, Subject},
     },
     time::Instant,
 };
@@ -19,6 +19,7 @@ use baton_host::clock;
 use baton_netlink::{
     NetlinkError, RequestSocket,
     address::{self, AssignedAddress, share_network},
+    beacon::{BeaconFrame, Payload},
     frame::Frame,
     link::{self, Link},
     listener::{Family, Listener},
@@ -49,13 +50,48 @@ pub struct Segment {
 
 impl Segment {
     pub fn open(config: &Config, interface: &str) -> Result<Self, NetlinkError> {
+        Self::with_vips(&config.shared.vip_addresses().collect(), interface)
+    }
+
+    pub fn with_vips(vips: &BTreeSet<IpAddr>, interface: &str) -> Result<Self, NetlinkError> {
         let mut socket = RequestSocket::open()?;
         let link = link::by_name(&mut socket, interface)?;
         // A request from a VIP would claim it, so a closed gate drops it.
-        let vips: BTreeSet<IpAddr> = config.shared.vip_addresses().collect();
         let mut own = address::list_in_order(&mut socket, link.index)?;
         own.retain(|address| !address.unusable && !vips.contains(&address.ip));
         Ok(Self { socket, link, own })
+    }
+
+    pub const fn link(&self) -> &Link {
+        &self.link
+    }
+
+    /// Returns the index of the interface whose switch port carries this network.
+    pub fn port(&self) -> u32 {
+        port_of(&self.link)
+    }
+
+    pub fn own_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.own.iter().map(|own| own.ip)
+    }
+
+    /// Returns a request on which a pair's lease or takeover depends, unless the budget omits it.
+    pub fn decisive_request(&self, address: IpAddr, subject: Subject) -> Option<Frame> {
+        let admit = |now, budget: &mut Budget| budget.admit(now, self.link.index, address, subject, Priority::Decisive);
+        let Admission::Send(request) = with_budget(&self.link, admit) else { return None };
+        Frame::probe(address, self.link.mac?, source(&self.own, request))
+    }
+
+    /// Records the answer to a [`Self::decisive_request`].
+    pub fn on_answer(&self, address: IpAddr) {
+        with_budget(&self.link, |_, budget| budget.on_answer(self.link.index, address));
+    }
+
+    /// Returns a beacon from this interface, and counts it toward the budget.
+    pub fn beacon(&self, payload: Payload) -> Option<BeaconFrame> {
+        with_budget(&self.link, |now, budget| budget.on_other_arp(now));
+        let own = self.own_addresses().find_map(|ip| if let IpAddr::V4(ip) = ip { Some(ip) } else { None });
+        Some(BeaconFrame { mac: self.link.mac?, address: own.unwrap_or(Ipv4Addr::UNSPECIFIED), payload })
     }
 
     pub fn gateways(&mut self) -> Vec<IpAddr> {
@@ -97,7 +133,7 @@ impl Segment {
         let listeners = [Listener::open(link.index, Family::Arp)?, Listener::open(link.index, Family::Advertisements)?];
         let mut prober = Prober::new(link.index, probe);
         let mut pings = FuturesUnordered::new();
-        while let Some(step) = next_step(&mut prober, link, &is_enough) {
+        while let Some(step) = with_budget(link, |now, budget| prober.next_step(now, budget, &is_enough)) {
             for request in step.ask {
                 let ip = request.address;
                 if !routed.contains(&ip) {
@@ -136,10 +172,13 @@ impl Segment {
     }
 }
 
-fn next_step(prober: &mut Prober, link: &Link, is_enough: impl Fn(&Answers) -> bool) -> Option<Step> {
+fn port_of(link: &Link) -> u32 {
+    link.lower.unwrap_or(link.index)
+}
+
+fn with_budget<T>(link: &Link, action: impl FnOnce(Instant, &mut Budget) -> T) -> T {
     let mut budgets = BUDGETS.lock().unwrap_or_else(PoisonError::into_inner);
-    let budget = budgets.entry(link.lower.unwrap_or(link.index)).or_default();
-    prober.next_step(Instant::from_nanos(clock::now()), budget, is_enough)
+    action(Instant::from_nanos(clock::now()), budgets.entry(port_of(link)).or_default())
 }
 
 /// Returns the address from which to ask, chosen as the kernel would.

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use tempfile::NamedTempFile;
 
 use super::{Rollouts, journal};
@@ -47,6 +47,9 @@ impl Rollouts {
         let running = self.store.config();
         let (validation, vips) =
             tokio::join!(self.validate(Arc::clone(&next), writes), test_new_vips(Some(&running), &next));
+        if let Some(problem) = vips.missing_target {
+            bail!(problem);
+        }
         let mut validation = Validation { vips_in_use: vips.in_use, ..validation? };
         validation.warnings.extend(vips.warnings);
         validation.warnings.extend(edits.iter().map(|path| {

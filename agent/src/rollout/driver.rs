@@ -10,6 +10,7 @@ use super::{
     Rollouts,
     installer::{Attempt, Installer},
     is_ready, now,
+    set_aside::Loss,
 };
 use crate::{admin::AdminService, executor::Evidence, node::Snapshot};
 use baton_api::Backend as _;
@@ -26,6 +27,8 @@ use baton_telemetry::notice::{Notice, NoticeKind};
 const REASON_CHARS_MAX: usize = 400;
 /// The engine has timers while a change is in progress, and an idle core publishes few snapshots.
 const TICK: Duration = Duration::from_millis(50);
+/// How often a node checks whether an operator has accepted the loss of its changes.
+const LOSS_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Driver {
     rollouts: Arc<Rollouts>,
@@ -35,6 +38,9 @@ struct Driver {
     changed_at: Instant,
     /// Why the last action failed. A repeated error is logged only once.
     last_error: Option<String>,
+    loss: Option<Loss>,
+    /// `None` until the agent has rejoined the cluster.
+    loss_read_at: Option<Instant>,
 }
 
 impl Rollouts {
@@ -47,8 +53,9 @@ impl Rollouts {
             engine: Engine::default(),
             changed_at: now(),
             last_error: None,
+            loss: None,
+            loss_read_at: None,
         };
-        let mut has_rejoined = false;
         loop {
             let snapshot = snapshots.borrow_and_update().clone();
             let progress = self.journal.get();
@@ -59,10 +66,11 @@ impl Rollouts {
                     // If the count of starts stays too high, the worst result is a revert.
                     self.blocking(|this| this.journal.set(rejoined)).await.ok();
                 }
-                if is_ready(&snapshot) && !has_rejoined {
-                    has_rejoined = true;
-                    self.report_log_set_aside(&driver.service, &snapshot).await;
+                if is_ready(&snapshot) && !driver.settle_losses(&snapshot).await {
+                    sleep(LOSS_INTERVAL).await;
+                    continue;
                 }
+                let progress = self.journal.get();
                 let began = now();
                 let action = driver.engine.next(began, &snapshot.core, is_ready(&snapshot), &progress.installation);
                 driver.service.health.publish("rollout", driver.conditions(&snapshot));
@@ -82,6 +90,21 @@ impl Rollouts {
 }
 
 impl Driver {
+    /// Returns false while the journal may still describe a revision that the cluster has discarded.
+    async fn settle_losses(&mut self, snapshot: &Snapshot) -> bool {
+        if self.loss_read_at.is_none()
+            && let Err(error) = self.rollouts.settle_log_set_aside(&self.service, snapshot).await
+        {
+            self.log_failure(&error);
+            return false;
+        }
+        if self.loss_read_at.is_none_or(|read| self.loss.is_some() && now() >= read + LOSS_INTERVAL) {
+            self.loss = self.rollouts.undecided_loss(&snapshot.core.state().revisions).await;
+            self.loss_read_at = Some(now());
+        }
+        true
+    }
+
     async fn perform(&mut self, snapshot: &Arc<Snapshot>, action: &Action) -> Result<()> {
         let rollouts = &self.rollouts;
         let service = &*self.service;
@@ -121,6 +144,10 @@ impl Driver {
             return;
         };
         self.engine.on_failure(now(), began, action);
+        self.log_failure(&error);
+    }
+
+    fn log_failure(&mut self, error: &anyhow::Error) {
         let error = format!("{error:#}");
         if self.last_error.as_ref() != Some(&error) {
             warn!(error, "a step of a change has failed; retrying");
@@ -144,7 +171,7 @@ impl Driver {
     fn conditions(&self, snapshot: &Snapshot) -> Vec<Condition> {
         let revisions = &snapshot.core.state().revisions;
         let mut conditions = Vec::from_iter(self.stuck_task(snapshot));
-        conditions.extend(self.rollouts.discarded_revision(snapshot));
+        conditions.extend(self.loss.as_ref().map(|loss| loss.condition(snapshot)));
         if let Some(newest) = revisions.newest()
             && newest.trial_ends.is_some()
         {

@@ -1,90 +1,141 @@
-//! Reports that this node of a pair has set its Raft log aside, and what was lost with it.
+//! Keeps and reports what a node of a pair loses when it sets its Raft log aside.
 //!
 //! The agent that moves the log exits before it knows the other node's. It leaves a marker, and the
-//! next agent records the event once it has rejoined.
+//! next agent continues once it has rejoined.
 
-use std::{fs, io, path::Path, sync::Arc};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use super::Rollouts;
+use super::{
+    Rollouts,
+    journal::{self, Progress},
+};
 use crate::{admin::AdminService, node::Snapshot};
 use baton_api::Backend as _;
 use baton_cluster::{
     health::{Condition, Subject, catalog},
     rollout::Discarded,
+    state::{Changes, Revisions},
 };
 use baton_host::files::AtomicFile;
+use baton_rollout::install;
 use baton_telemetry::notice::{Notice, NoticeKind};
 
-/// This file in `data_dir` contains the path of the old log.
+/// This file in `data_dir` contains the path of the old log, and on a second line its changes, if they are known.
 const MARKER: &str = "set-aside";
+/// This file in `data_dir` contains a [`Loss`], until an operator has decided about it.
+const UNDECIDED: &str = "discarded.json";
 
-pub fn leave_marker(data_dir: &Path, old_log: &Path) {
-    if let Err(error) = AtomicFile::durable(&data_dir.join(MARKER)).write(old_log.display().to_string()) {
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Loss {
+    description: String,
+    /// The directory with the node's former files, if it had other ones.
+    copies: Option<PathBuf>,
+    /// The number of the revision that will count as the decision.
+    decided_by: u64,
+}
+
+pub fn leave_marker(data_dir: &Path, old_log: &Path, changes: Option<Changes>) {
+    let text = format!("{}\n{}", old_log.display(), serde_json::json!(changes));
+    if let Err(error) = AtomicFile::durable(&data_dir.join(MARKER)).write(text) {
         warn!(%error, "cannot note that the Raft log was set aside; `baton events` will not show it");
     }
 }
 
-fn take_marker(data_dir: &Path) -> io::Result<Option<String>> {
-    let marker = data_dir.join(MARKER);
-    if !marker.try_exists()? {
-        return Ok(None);
+impl Loss {
+    pub fn condition(&self, snapshot: &Snapshot) -> Condition {
+        let me = snapshot.name(snapshot.me());
+        let dismiss = snapshot.config().this.data_dir.join(UNDECIDED);
+        let restore = match &self.copies {
+            Some(copies) => format!("Restore what you need from {} with `baton config apply`, or", copies.display()),
+            None => "Repeat those that you need (see `baton events`), and then".to_owned(),
+        };
+        let next = format!("{restore} delete {} on {me} to accept the loss", dismiss.display());
+        catalog::REVISION_DISCARDED.about(Subject::Cluster, self.description.clone()).on(me).next(next)
     }
-    let old_log = fs::read_to_string(&marker)?;
-    fs::remove_file(marker)?;
-    Ok(Some(old_log))
 }
 
 impl Rollouts {
-    /// Returns a warning while this node has the files of a revision that was lost with its log.
-    pub(super) fn discarded_revision(&self, snapshot: &Snapshot) -> Option<Condition> {
-        if !snapshot.core.is_started() || snapshot.core.pair_status().is_none() {
-            return None;
+    /// Makes a node that has the files of a discarded revision install the cluster's newest one, whatever
+    /// their numbers are. This must succeed before the next installation, which overwrites the journal.
+    pub(super) async fn settle_log_set_aside(
+        self: &Arc<Self>,
+        service: &AdminService,
+        snapshot: &Snapshot,
+    ) -> Result<()> {
+        let (revisions, is_pair) = (snapshot.core.state().revisions.clone(), snapshot.core.pair_status().is_some());
+        if let Some(text) = self.blocking(move |this| this.keep_discarded(&revisions, is_pair)).await? {
+            service.record(Notice::new(NoticeKind::LogSetAside, text));
         }
-        let discarded = self.journal.get().discarded(&snapshot.core.state().revisions)?;
-        let me = snapshot.name(snapshot.me());
-        let cause = format!("{me} has the files of revision {}, which the cluster has discarded", discarded.last);
-        let next = format!(
-            "Delete `installation.json` in the data directory of {me}, run `baton reload` there, and apply the right \
-             files again"
-        );
-        Some(catalog::REVISION_DISCARDED.about(Subject::Cluster, cause).on(me).next(next))
+        Ok(())
     }
 
-    /// This must run before the next installation, which overwrites the journal.
-    pub(super) async fn report_log_set_aside(self: &Arc<Self>, service: &AdminService, snapshot: &Snapshot) {
-        match self.blocking(|this| Ok(take_marker(&this.running().this.data_dir)?)).await {
-            Ok(None) => {}
-            Ok(Some(old_log)) => {
-                let discarded = self.journal.get().discarded(&snapshot.core.state().revisions);
-                let text = describe(&snapshot.name(snapshot.me()), &old_log, discarded);
-                service.record(Notice::new(NoticeKind::LogSetAside, text));
+    /// Returns the text of the event, if the log was set aside.
+    fn keep_discarded(&self, revisions: &Revisions, is_pair: bool) -> Result<Option<String>> {
+        let (running, progress) = (self.running(), self.journal.get());
+        let data_dir = &running.this.data_dir;
+        let marker = fs::read_to_string(data_dir.join(MARKER)).unwrap_or_default();
+        let (old_log, changes) = marker.split_once('\n').unwrap_or((&marker, ""));
+        let changes: Option<Changes> = serde_json::from_str(changes).unwrap_or(None);
+        let last = progress.installation.number;
+        let own_revision = (changes == Some(Changes::Revisions) && last > 0).then_some(Discarded { first: last, last });
+        let discarded = progress.discarded(revisions).filter(|_| is_pair).or(own_revision);
+        let description = describe(&running.this.name, discarded, changes);
+
+        if discarded.is_some() || changes > Some(Changes::None) {
+            let copies = discarded.map(|_| self.copy_files(&progress)).transpose()?;
+            let loss = Loss { description: description.clone(), copies, decided_by: revisions.next_number() };
+            AtomicFile::durable(&data_dir.join(UNDECIDED)).write(serde_json::to_vec(&loss)?)?;
+        }
+        if !old_log.is_empty() {
+            fs::remove_file(data_dir.join(MARKER))?;
+        }
+        if discarded.is_some() {
+            self.journal.set(Progress::default())?;
+        }
+        Ok((!old_log.is_empty()).then(|| format!("{description}; the old log is in {old_log}")))
+    }
+
+    fn copy_files(&self, progress: &Progress) -> Result<PathBuf> {
+        let copies = self.running().this.data_dir.join(format!("discarded-{}", progress.installation.number));
+        let files = journal::base(progress, &self.bundles()).files.into_keys();
+        for path in files.chain([std::path::absolute(&self.file)?]) {
+            if let Some(found) = install::read(&path)? {
+                install::save_edit(&copies, &path, &found.contents)?;
             }
-            Err(error) => warn!(%error, "cannot check whether the Raft log was set aside"),
         }
+        Ok(copies)
+    }
+
+    /// Returns the loss about which no operator has decided yet.
+    pub(super) async fn undecided_loss(self: &Arc<Self>, revisions: &Revisions) -> Option<Loss> {
+        let next_number = revisions.next_number();
+        let read = move |this: &Self| {
+            let path = this.running().this.data_dir.join(UNDECIDED);
+            let loss: Loss = serde_json::from_slice(&fs::read(&path)?)?;
+            if loss.copies.is_none() || next_number <= loss.decided_by {
+                return Ok(Some(loss));
+            }
+            fs::remove_file(path)?;
+            Ok(None)
+        };
+        self.blocking(read).await.ok().flatten()
     }
 }
 
-fn describe(me: &str, old_log: &str, discarded: Option<Discarded>) -> String {
-    let lost = match discarded {
-        Some(discarded) => format!("{discarded} of the configuration and any other changes"),
-        None => "any changes".to_owned(),
+fn describe(me: &str, discarded: Option<Discarded>, changes: Option<Changes>) -> String {
+    let lost = match (discarded, changes) {
+        (Some(discarded), _) => format!("{discarded} of the configuration and any other changes"),
+        (None, Some(Changes::None)) => return format!("{me} had accepted no changes while it ran alone"),
+        (None, Some(_)) => "the commands".to_owned(),
+        (None, None) => "any changes".to_owned(),
     };
-    format!("the cluster has discarded {lost} that {me} accepted while it ran alone; the old log is in {old_log}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_next_agent_reports_the_discarded_revisions_once() {
-        let dir = tempfile::tempdir().unwrap();
-        leave_marker(dir.path(), Path::new("/data/overruled-3"));
-        let old_log = take_marker(dir.path()).unwrap().unwrap();
-        let text = describe("lb1", &old_log, Some(Discarded { first: 2, last: 3 }));
-        assert!(text.contains("discarded revisions 2 to 3") && text.ends_with("/data/overruled-3"), "{text}");
-        assert_eq!(take_marker(dir.path()).unwrap(), None);
-    }
+    format!("the cluster has discarded {lost} that {me} accepted while it ran alone")
 }

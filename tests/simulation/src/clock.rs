@@ -32,6 +32,11 @@ impl Clock {
         self.at_boot + at.saturating_sub(self.booted).saturating_mul(self.rate_ppm) / MILLION
     }
 
+    /// Returns how far the clock is ahead of the hardware clock, which runs in true time.
+    pub fn lead(&self, at: Instant) -> i64 {
+        self.local(at).wrapping_sub(self.at_boot + at.saturating_sub(self.booted)).cast_signed()
+    }
+
     /// Returns the most that the clock has gained on true time within the last `window`.
     pub fn gained(&self, at: Instant, window: Nanos) -> Nanos {
         let from = at.saturating_sub(window).max(self.booted);

@@ -231,11 +231,11 @@ impl Kernel {
     /// expired lease was regained.
     pub fn renew_alone(&mut self, now: Nanos) -> bool {
         let before = self.control.lease_end;
-        let is_within = |limit: LeaseLimit| {
-            self.view().get(&limit.partner).is_some_and(|peer| now < limit.until(peer.lease_basis, peer.is_alone))
-        };
-        if self.electorate.voters == self.me.bit() && self.control.limit.is_none_or(is_within) {
-            self.control.lease_end = before.max(now + self.electorate.lease_ns);
+        let limit = self.control.limit.map_or(Nanos::MAX, |limit| {
+            self.view().get(&limit.partner).map_or(0, |peer| limit.until(peer.lease_basis, peer.is_alone))
+        });
+        if self.electorate.voters == self.me.bit() {
+            self.control.lease_end = before.max(limit.min(now + self.electorate.lease_ns));
         }
         before <= now && self.control.lease_end > now
     }
@@ -334,6 +334,7 @@ impl Kernel {
                     term: heartbeat.term,
                     limits_lease: heartbeat.limit.is_some(),
                     is_alone: heartbeat.limit.is_some_and(|limit| limit.is_alone),
+                    declaration: heartbeat.limit.map(|limit| limit.declaration),
                     cannot_reach_me: heartbeat.unreachable & self.me.bit() != 0,
                     ..PeerView::default()
                 });

@@ -6,11 +6,15 @@
 use baton_cluster::{
     command::GateRole,
     ids::{Nanos, VoterId},
-    pair::{ClientProbe, ClientSide, PairCommand, PairSettings},
+    pair::{
+        ClientProbe, ClientSide, NetworkCommand, NetworkEvent, PairCommand, PairSettings, PartnerRecord, Records,
+        Responder,
+    },
 };
 use baton_node::PairEvent;
 
 use super::{
+    client_network::Distraction,
     machine::Machine,
     mutation::Mutation,
     random::Random,
@@ -29,6 +33,8 @@ pub struct Pair {
     gateway: bool,
     /// Whether that gateway is the tie-breaker (rule 15).
     uses_network: bool,
+    /// What each node has stored about the other.
+    records: [PartnerRecord; 2],
 }
 
 impl Pair {
@@ -41,6 +47,7 @@ impl Pair {
             reboots,
             gateway: random.per_mille(500),
             uses_network: false,
+            records: Default::default(),
             random,
         }
     }
@@ -64,7 +71,9 @@ impl Pair {
             early_ns: self.timeout_ns * 5 / 8,
             first_turn_ns: self.timeout_ns,
             fence_ns,
-            uses_network: self.uses_network,
+            network: self
+                .uses_network
+                .then(|| Records { partner: self.records[World::position(me)], ..Records::default() }),
         }
     }
 }
@@ -81,6 +90,7 @@ pub enum PairResult {
     PowerState(u64),
     /// Whether the fence device reports success.
     PowerOff(u64, bool),
+    Network(NetworkEvent),
 }
 
 impl World {
@@ -90,9 +100,7 @@ impl World {
         match command {
             PairCommand::Permit(on) => machine.permitted = on,
             PairCommand::ProbeClientNetwork(number) => {
-                // A probe of the network tie-breaker has three rounds of 15 ms.
-                let holds = if self.pair.as_ref().is_some_and(|pair| pair.uses_network) { 1 } else { 2 };
-                let duration = self.random.spread(self.timing.interval_ns, holds * self.timing.hold_ns());
+                let duration = self.random.spread(self.timing.interval_ns, 2 * self.timing.hold_ns());
                 self.queue
                     .push(self.now + duration, Event::Pair(position, generation, PairResult::ClientProbe(number)));
             }
@@ -101,6 +109,7 @@ impl World {
                 self.queue.push(self.now + duration, Event::Pair(position, generation, PairResult::PowerState(number)));
             }
             PairCommand::Fence(number) => self.request_power_off(position, generation, number),
+            PairCommand::Network(command) => self.execute_network_command(position, command),
             // The event loop passes this command to the log.
             PairCommand::TakeTieBreaker(..) => {}
             PairCommand::PowerOn => {
@@ -114,11 +123,40 @@ impl World {
         }
     }
 
+    fn execute_network_command(&mut self, position: usize, command: NetworkCommand) {
+        let is_attached = |at: usize| self.machines[at].powered && self.machines[at].is_on_client_network();
+        let has_gateway = !self.client_network.distractions.contains(&Distraction::GatewayDown);
+        let (receiver, event) = match command {
+            NetworkCommand::AskTargets { at, .. } if has_gateway && is_attached(position) => {
+                (position, NetworkEvent::TargetAnswered { sent: at, by_ping: true })
+            }
+            NetworkCommand::AskVips { .. } if self.probe_client_network(position).vip_answered == Some(true) => (
+                position,
+                NetworkEvent::VipAnswered(Responder {
+                    address: [192, 0, 2, 10].into(),
+                    mac: None,
+                    has_other_key: false,
+                }),
+            ),
+            NetworkCommand::Beacon(beacon) if is_attached(0) && is_attached(1) => {
+                (1 - position, NetworkEvent::Beacon { beacon, covers_all_networks: true })
+            }
+            NetworkCommand::Store(records) => {
+                self.pair.iter_mut().for_each(|pair| pair.records[position] = records.partner);
+                (position, NetworkEvent::Stored(records.partner))
+            }
+            _ => return,
+        };
+        let arrival = self.now + self.random.spread(self.timing.interval_ns / 100, self.timing.interval_ns / 2);
+        self.queue.push(arrival, Event::Pair(receiver, self.machines[receiver].generation, PairResult::Network(event)));
+    }
+
     /// Returns the event that reports a completed command to the event loop.
     pub fn pair_event(&self, position: usize, result: PairResult) -> PairEvent {
         match result {
             PairResult::ClientProbe(number) => PairEvent::ClientProbe(number, self.probe_client_network(position)),
             PairResult::PowerState(number) => PairEvent::PowerState(number, self.other_is_off(position)),
+            PairResult::Network(event) => PairEvent::Network(event),
             PairResult::PowerOff(number, true) => PairEvent::PowerOff(number, Ok(())),
             PairResult::PowerOff(number, false) => PairEvent::PowerOff(number, Err("no response".to_owned())),
         }

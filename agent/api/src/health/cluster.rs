@@ -5,7 +5,8 @@ use baton_cluster::health::{Condition, Subject, catalog};
 
 pub(super) fn problems(status: &StatusReport) -> Vec<Condition> {
     let mut found = quorum(status);
-    found.extend(super::false_alarms::problem(&status.lease.false_alarms));
+    let is_network_pair = status.pair.as_ref().is_some_and(|pair| pair.network_tie_breaker);
+    found.extend(super::false_alarms::problem(&status.lease.false_alarms, is_network_pair));
     if status.voters.iter().any(|v| v.me && v.keys.len() > 1) {
         let cause = "a key rotation is in progress, and two cluster keys are accepted";
         found.push(catalog::KEY_ROTATION.about(Subject::Cluster, cause).next("Run `baton key list` for the next step"));
@@ -40,9 +41,14 @@ fn quorum(status: &StatusReport) -> Vec<Condition> {
             format!("an even number of members ({all}) tolerates no more failures than {}", all.saturating_sub(1));
         found.push(catalog::EVEN_MEMBERS.about(Subject::Cluster, cause).next("Add or remove an arbiter"));
     }
-    if status.pair.as_ref().is_some_and(|pair| pair.network_tie_breaker) {
-        let cause = "the network is the tie-breaker, so both nodes serve if they reach a probe target but not each \
-                     other (split brain)";
+    if let Some(pair) = status.pair.as_ref().filter(|pair| pair.network_tie_breaker) {
+        let mut cause =
+            "the network is the tie-breaker, so both nodes serve if they reach a probe target but not each \
+                     other (split brain)"
+                .to_owned();
+        if let Some(takeover) = pair.takeover_ns.filter(|_| pair.alone.is_none()) {
+            cause += &format!("; {} takes over after {}", status.node, baton_config::duration::brief(takeover));
+        }
         found.push(catalog::NETWORK_TIE_BREAKER.about(Subject::Cluster, cause).next("An arbiter removes this risk"));
     }
     found

@@ -15,7 +15,7 @@ const THRESHOLD: usize = 3;
 const LISTED_MAX: usize = 5;
 
 /// The problem is only a note, because the cluster is healthy between the pauses.
-pub(super) fn problem(alarms: &[FalseAlarm]) -> Option<Condition> {
+pub(super) fn problem(alarms: &[FalseAlarm], is_network_pair: bool) -> Option<Condition> {
     if alarms.len() < THRESHOLD {
         return None;
     }
@@ -30,7 +30,7 @@ pub(super) fn problem(alarms: &[FalseAlarm]) -> Option<Condition> {
     let timing = Timing::tolerating(longest.min(60 * LEASE_RANGE.1));
     let mut next = "Check for snapshots, backups and live migrations".to_owned();
     if timing.lease_ns <= LEASE_RANGE.1 {
-        let (lease, hold) = (show(timing.lease_ns), brief(timing.hold_ns()));
+        let (lease, hold) = (show(timing.lease_ns), brief(timing.takeover_ns(is_network_pair)));
         next += &format!("; `lease = \"{lease}\"` would ride them out, but a real failover would then take {hold}");
     }
     if timing.lease_ns > DEFAULT_CONNECTION_GRACE {

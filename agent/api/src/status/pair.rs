@@ -1,5 +1,7 @@
 //! The state of a two-node cluster, as one of its nodes sees it.
 
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
 
 use baton_cluster::{
@@ -46,12 +48,37 @@ pub struct PairStatus {
     /// Whether it is, and no probe target answers.
     #[serde(default)]
     pub lacks_target: bool,
+    /// Whether the other node's heartbeats or beacons say that it serves.
+    #[serde(default)]
+    pub peer_serves: bool,
+    /// The answer for a VIP that keeps this node from taking over.
+    #[serde(default)]
+    pub answered_by: Option<VipAnswer>,
+    /// Whether the client networks carry the other node's beacons.
+    #[serde(default)]
+    pub beacons_arrive: bool,
+    /// Whether this node stopped while no probe target answered, and so does not take over.
+    #[serde(default)]
+    pub has_waived: bool,
+    /// Whether this node needs no probe target, because the other node is known to be off.
+    #[serde(default)]
+    pub peer_is_off: bool,
+    /// The time from the other node's last heartbeat to a takeover, if the network is the tie-breaker.
+    #[serde(default)]
+    pub takeover_ns: Option<Nanos>,
     /// How long ago this node outlasted a split brain.
     #[serde(default)]
     pub split_ago_ns: Option<Nanos>,
     /// How long ago it found that both nodes had run alone, without evidence of a split brain.
     #[serde(default)]
     pub diverged_ago_ns: Option<Nanos>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VipAnswer {
+    pub address: IpAddr,
+    /// `None` if the answer was an echo reply.
+    pub mac: Option<String>,
 }
 
 /// A reason for which a node of a pair waits indefinitely.
@@ -111,21 +138,23 @@ impl PairStatus {
     pub(crate) fn tie_breaker_problems(&self, me: &str) -> impl Iterator<Item = Condition> {
         let other = &self.other;
         let no_target = self.lacks_target.then(|| {
-            let cause = format!("no probe target answers {me}, so it cannot serve without {other}");
+            let cause = if self.peer_is_off {
+                format!("no probe target answers {me}, which serves only because {other} is known to be off")
+            } else {
+                format!("no probe target answers {me}, so it cannot serve without {other}")
+            };
             catalog::NO_PROBE_TARGET
                 .about(Subject::Cluster, cause)
                 .next("Check the default gateway, or set `probe_targets` in [cluster]")
         });
         let split = self.split_ago_ns.filter(|ago| *ago < SPLIT_REPORT_TIME).map(|ago| {
             let cause = format!(
-                "a split brain ended {} ago: both nodes served, and {other} has set its Raft log aside",
+                "a split brain ended {} ago: both nodes served, until {other} gave way",
                 duration::show_truncated(ago, SECOND)
             );
-            catalog::SPLIT_BRAIN.about(Subject::Cluster, cause).next(format!(
-                "Find out why the nodes lost contact, and repeat the commands that were given on {other} meanwhile"
-            ))
+            catalog::SPLIT_BRAIN.about(Subject::Cluster, cause).next("Find out why the nodes lost contact")
         });
-        let diverged = self.diverged_ago_ns.filter(|ago| *ago < SPLIT_REPORT_TIME).map(|ago| {
+        let diverged = self.diverged_ago_ns.filter(|ago| *ago < SPLIT_REPORT_TIME && split.is_none()).map(|ago| {
             let cause = format!(
                 "both nodes had run alone when contact returned {} ago; whether they ever served at the same time is \
                  unknown",
@@ -138,6 +167,26 @@ impl PairStatus {
         no_target.into_iter().chain(split).chain(diverged)
     }
 
+    /// The second half of the cause if the network is the tie-breaker.
+    fn describe_unfenced_wait(&self, me: &str) -> String {
+        let answer = match &self.answered_by {
+            Some(VipAnswer { address, mac: Some(mac) }) => format!(" ({address} at {mac})"),
+            Some(VipAnswer { address, mac: None }) => format!(" ({address})"),
+            None => String::new(),
+        };
+        match self.blocked_by {
+            Some(PairBlocker::VipAnswered) if self.peer_serves => {
+                format!("but it still answers for a VIP{answer}, so {me} does not take over")
+            }
+            Some(PairBlocker::VipAnswered) => {
+                format!("but another machine answers for a VIP{answer}, so {me} does not take over")
+            }
+            Some(_) if self.has_waived => format!("and may be serving without a probe target, so {me} serves nothing"),
+            Some(_) => format!("and no probe target responds, so {me} serves nothing"),
+            None => format!("and {me} continues alone once that node's lease has ended"),
+        }
+    }
+
     /// Why this node waits, and the next step.
     fn describe_wait(&self, me: &str, unreachable_for: Nanos) -> (String, String) {
         let Self { other, .. } = self;
@@ -146,14 +195,12 @@ impl PairStatus {
         let time_left = self.fence_in_ns.map(|left| duration::show(left.div_ceil(SECOND) * SECOND));
         match (&self.failed, self.blocked_by) {
             (_, blocker) if self.network_tie_breaker => {
-                let consequence = match blocker {
-                    Some(PairBlocker::VipAnswered) => {
-                        format!("but another machine answers for a VIP, so {me} does not take over")
-                    }
-                    Some(_) => format!("and no probe target responds, so {me} serves nothing"),
-                    None => format!("and {me} continues alone once that node's lease has ended"),
+                let next = if blocker.is_some() && !self.peer_serves {
+                    format!("Check the network. {confirm}")
+                } else {
+                    format!("Check the network, the firewalls and the agent on {other}")
                 };
-                (format!("{missing}, {consequence}"), format!("Check the network and the agent on {other}"))
+                (format!("{missing}, {}", self.describe_unfenced_wait(me)), next)
             }
             (_, Some(PairBlocker::VipAnswered)) => (
                 format!("{missing}, but another machine answers for a VIP, so {me} does not take over"),

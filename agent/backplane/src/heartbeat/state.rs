@@ -8,7 +8,7 @@ use std::sync::atomic::{
 use super::clock_gain;
 use baton_cluster::{
     ids::{Nanos, VoterId},
-    pair::LeaseLimit,
+    pair::{Declaration, LeaseLimit},
     stalls::Stalls,
 };
 
@@ -74,26 +74,31 @@ pub struct HeartbeatState {
     pub(super) steady: AtomicBool,
     pub(super) stop: AtomicBool,
     /// The fields of a [`LeaseLimit`], in order. The partner is 0 if there is no limit.
-    limit: [AtomicU64; 5],
+    limit: [AtomicU64; 6],
 }
 
 impl HeartbeatState {
     pub fn set_lease_limit(&self, limit: Option<LeaseLimit>) {
-        let Some(LeaseLimit { partner, hold, extension, is_alone }) = limit else {
+        let Some(LeaseLimit { partner, allowance, extended_since, extended_until, is_alone, declaration }) = limit
+        else {
             return self.limit[0].store(0, Release);
         };
         // In this order, a reader never combines the begin of an extension with the end of an earlier one.
-        let values = [partner.0.into(), hold, extension.0, extension.1, is_alone.into()];
+        let values =
+            [partner.0.into(), allowance, extended_since, extended_until, is_alone.into(), declaration.encode().into()];
         self.limit.iter().zip(values).rev().for_each(|(field, value)| field.store(value, Release));
     }
 
     pub fn lease_limit(&self) -> Option<LeaseLimit> {
-        let [partner, hold, from, until, is_alone] = self.limit.each_ref().map(|field| field.load(Acquire));
+        let [partner, allowance, extended_since, extended_until, is_alone, declaration] =
+            self.limit.each_ref().map(|field| field.load(Acquire));
         (partner != 0).then_some(LeaseLimit {
             partner: VoterId(partner as u8),
-            hold,
-            extension: (from, until),
+            allowance,
+            extended_since,
+            extended_until,
             is_alone: is_alone != 0,
+            declaration: Declaration::decode(declaration as u16)?,
         })
     }
 

@@ -199,7 +199,7 @@ fn check_vips(agent: Agent, config: &Config, is_from_options: bool) -> Result<()
         }
         eprintln!("warning: {found}; correct the VIP, or remove it from that machine before you start Baton");
     }
-    test.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    test.warnings.iter().chain(&test.missing_target).for_each(|warning| eprintln!("warning: {warning}"));
     Ok(())
 }
 

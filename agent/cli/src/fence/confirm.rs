@@ -3,17 +3,22 @@
 
 use std::{
     io::{self, Write as _},
-    time::Duration,
+    thread,
+    time::{Duration, Instant},
 };
 
 use super::devices::unknown_node;
 use crate::{
-    client::Client,
+    client::{Client, ClientError},
     exit::{CliError, Exit},
 };
-use baton_api::{protocol::Request, status::StatusReport};
+use baton_api::{
+    protocol::{ErrorKind, Request},
+    status::StatusReport,
+};
 
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESTART_POLL: Duration = Duration::from_millis(100);
 
 /// Arguments of `baton fence confirm`.
 #[derive(Debug, clap::Args)]
@@ -24,7 +29,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
     /// In a two-node cluster, discard what the lost node may have written while it ran without its
-    /// peer
+    /// peer. If the network is the tie-breaker, a node that has lost its own state creates the cluster again
     #[arg(long, conflicts_with = "group")]
     forget: bool,
 }
@@ -32,7 +37,10 @@ pub(super) struct Args {
 /// Confirms the fence for each waiting group, and waits until the confirmations are applied.
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     let Args { node, group, forget } = args;
-    let status = client.status()?;
+    let status = match client.status() {
+        Err(error) if *forget && is_unformed(&error) => return continue_without_peer(node, true, client),
+        status => status?,
+    };
     if status.pair.as_ref().is_some_and(|pair| pair.other == *node) {
         return continue_without_peer(node, *forget, client);
     }
@@ -69,14 +77,26 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     Ok(Exit::Success)
 }
 
+/// Whether the agent has no log, and waits for the other members.
+fn is_unformed(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused { kind: ErrorKind::Timeout, .. })
+}
+
 /// Confirms that the peer in a two-node cluster is off, so that this node continues without it.
 fn continue_without_peer(node: &str, forget: bool, mut client: Client) -> Result<Exit, CliError> {
     // The agent first waits a few seconds for the peer's last heartbeats to age, and has its own
     // timeouts.
     client.disable_read_timeout()?;
     client.execute(&Request::ConfirmPeerOff { node: node.to_owned(), forget })?;
+    // A node that had no log restarts with the one that it has created.
+    let deadline = Instant::now() + TAKEOVER_TIMEOUT;
+    while client.status().is_err() && Instant::now() < deadline {
+        thread::sleep(RESTART_POLL);
+        client = client.await_agent()?;
+    }
     let alone = |s: &StatusReport| {
-        s.pair.as_ref().is_some_and(|pair| pair.alone.as_deref() == Some(&*s.node) && pair.blocked_by.is_none())
+        s.lease.held
+            && s.pair.as_ref().is_some_and(|pair| pair.alone.as_deref() == Some(&*s.node) && pair.blocked_by.is_none())
     };
     let status = client.wait(TAKEOVER_TIMEOUT, "this node is still waiting for its peer", alone)?;
     writeln!(io::stdout().lock(), "{} continues without {node}", status.node)?;

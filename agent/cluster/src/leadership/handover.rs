@@ -211,7 +211,8 @@ fn best_successor(ctx: &Context<'_>, leaving: bool) -> Option<VoterId> {
     // The lowest rank is the best: the most reachable voters, and then the best class.
     let rank = |voter| (std::cmp::Reverse(reachable_voter_count(ctx, voter)), leader_class(ctx, voter));
     let is_ready = |voter| ctx.report(voter).is_some_and(|report| report.ready && report.same_configuration);
-    let candidates = ctx.others().filter(|&voter| could_lead(ctx, voter) && is_ready(voter));
+    let has_same_log = |voter| ctx.peer(voter).is_none_or(|peer| !peer.is_alone);
+    let candidates = ctx.others().filter(|&voter| could_lead(ctx, voter) && is_ready(voter) && has_same_log(voter));
     let best = candidates.min_by_key(|&voter| (rank(voter), voter))?;
     if leaving || rank(best) < rank(ctx.me()) { Some(best) } else { None }
 }

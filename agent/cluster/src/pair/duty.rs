@@ -110,7 +110,7 @@ impl Facts {
             has_permission: tie_breaker.may_fence,
             needs_permission: !ctx.mutated(Mutation::FenceUnpermitted),
             has_left: local.left,
-            uses_network: pair.uses_network,
+            uses_network: pair.uses_network(),
             in_maintenance: in_maintenance(ctx, pair.other),
             needs_third_member: tie_breaker.third == ThirdVote::Joint,
             reaches_third_member: reaches_third_member(ctx, pair.other),

@@ -1,203 +1,336 @@
 //! The network as the tie-breaker of a pair (docs/internals/safety.md, rule 15).
 //!
 //! A node renews its lease only while its partner or a probe target answers. Waiting for that to end
-//! takes the place of the fence in rule 12. So each node answers two questions:
+//! takes the place of the fence in rule 12.
 //!
-//! - Until when may it renew its own lease? This file keeps that [`LeaseLimit`].
-//! - Has its partner's lease certainly ended? [`watch`] decides that.
+//! | Module | Question |
+//! | --- | --- |
+//! | [`declaration`] | What do a node's heartbeats promise? |
+//! | [`lease`] | Until when may this node renew its lease? |
+//! | [`precedence`] | If the two nodes cannot share a log, which one serves? |
+//! | [`watch`] | Has the partner's lease certainly ended? |
+//! | [`targets`], [`beacons`] | What does this node send on the client networks, and when? |
 //!
-//! [`prober`] schedules the probes that both answers depend on.
+//! Every [`Instant`] in these modules is on the hardware clock, which NTP does not adjust.
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-pub(super) use self::watch::Takeover;
-use self::{prober::Prober, watch::PartnerWatch};
-use super::ClientProbe;
-use crate::{
-    ids::{Nanos, VoterId},
-    time::{Instant, nanos},
+use self::{beacons::Beacons, lease::OwnLease, precedence::Precedence, targets::Targets, watch::PartnerWatch};
+pub use self::{
+    caretaker::Caretaker,
+    declaration::{Declaration, Stance, takeover_time},
+    lease::LeaseLimit,
+    messages::{Beacon, BootRecord, NetworkCommand, NetworkEvent, PartnerRecord, Records, Responder},
 };
+pub(super) use self::{
+    declaration::{Assurance, Terms},
+    situation::{LogAccess, Partner, Situation},
+};
+use crate::time::Instant;
 
+mod beacons;
+mod caretaker;
+mod declaration;
+mod lease;
+mod messages;
 #[cfg(test)]
 mod model;
-mod prober;
+mod precedence;
+mod situation;
+mod targets;
 #[cfg(test)]
 mod tests;
 mod watch;
 
-/// The time for two probes, once the partner's acknowledgments have been missing for a hold.
-const PROBE_TIME: Duration = Duration::from_millis(150);
-/// For how long an answer from a target lets a node renew its lease.
-const EXTENSION: Duration = Duration::from_secs(3);
-/// The time between probes while the partner does not answer.
-const INTERVAL: Duration = Duration::from_secs(1);
+/// For how long a target's answer extends the lease of a node on probation, and of any other.
+const SHORT_EXTENSION: Duration = Duration::from_millis(300);
+const LONG_EXTENSION: Duration = Duration::from_secs(3);
+/// This is longer than the failover of a VRRP router with default timers, which takes 3.6 s.
+const PROBATION: Duration = Duration::from_millis(4_250);
+/// A target that answers this often counts as continuously reachable. Gateways limit their replies.
+const ANSWER_GAP_MAX: Duration = Duration::from_millis(1_500);
 
-// One lost probe must not end an extension.
-const _: () = assert!(2 * INTERVAL.as_nanos() < EXTENSION.as_nanos());
-
-/// Until when the heartbeat thread may renew the lease. It evaluates this by itself, so that a core
-/// that hangs extends nothing. Like the kernel maps, it counts in plain nanoseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaseLimit {
-    pub partner: VoterId,
-    pub hold: Nanos,
-    /// The begin and the end of the last extension.
-    pub extension: (Nanos, Nanos),
-    /// Whether this node has the tie-breaker vote.
-    pub is_alone: bool,
-}
-
-impl LeaseLimit {
-    /// `acknowledged` is the send time of the newest heartbeat that the partner has acknowledged, or
-    /// 0 if there is none.
-    pub fn until(&self, acknowledged: Nanos, partner_is_alone: bool) -> Nanos {
-        let (extended_at, extended_until) = self.extension;
-        let missed_at = acknowledged + self.hold;
-        let by_partner = if acknowledged == 0 { 0 } else { missed_at + nanos(PROBE_TIME) };
-        // A partner expects an extension only from a node that has missed it, so a later
-        // acknowledgment ends the extension.
-        let is_expected = extended_at >= missed_at;
-        let partner_has_taken_over = partner_is_alone && !self.is_alone;
-        if is_expected && !partner_has_taken_over { by_partner.max(extended_until) } else { by_partner }
-    }
-}
-
-/// The partner, as its heartbeats show it now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Partner {
-    /// Both nodes are a pair, and acknowledge each other.
-    Paired,
-    /// The partner hears this node, but cannot acknowledge it until its agent has started.
-    Starting { seen: Instant },
-    /// The partner's heartbeats arrive, but the two are not a pair.
-    Heard,
-    /// The partner is silent or hung. `released` is when this node last acknowledged it, once it is
-    /// certain that no further acknowledgment is sent.
-    Gone { released: Option<Instant> },
-}
-
-/// What one step depends on.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Situation {
-    pub now: Instant,
-    /// How long a lease lasts after its last renewal.
-    pub lease: Duration,
-    /// How long it takes to notice that heartbeats or acknowledgments are missing.
-    pub hold: Duration,
-    pub other: VoterId,
-    pub partner: Partner,
-    /// See [`LeaseLimit::until`].
-    pub acknowledged: Instant,
-    pub partner_is_alone: bool,
-    pub is_alone: bool,
-    /// Whether the restart helper has kept the previous agent's lease.
-    pub has_inherited_lease: bool,
-}
-
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Decision {
-    /// The number of the probe to begin.
-    pub probe: Option<u64>,
-    pub takeover: Takeover,
+    pub commands: Vec<NetworkCommand>,
+    pub limit: LeaseLimit,
+    pub may_take_over: bool,
+    /// Whether both nodes were serving, and the partner has just stopped.
+    pub has_outlasted_rival: bool,
     pub wake_at: Option<Instant>,
-}
-
-/// The state of this node's own right to renew its lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum OwnLease {
-    Unbroken,
-    /// The limit has passed. The partner may have taken over, and a target's answer says nothing
-    /// about that. The node needs an acknowledgment, or must take over after the long wait.
-    Lapsed,
-}
-
-/// A time in which this node may renew its lease without its partner. A later one is greater.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Extension {
-    from: Instant,
-    until: Instant,
-}
-
-impl Extension {
-    fn by_probe(began: Instant) -> Self {
-        Self { from: began, until: began + EXTENSION }
-    }
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct NetworkTieBreaker {
-    extension: Extension,
-    prober: Prober,
-    partner: PartnerWatch,
+    lease: OwnLease,
+    precedence: Precedence,
+    watch: PartnerWatch,
+    targets: Targets,
+    beacons: Beacons,
+    /// What has arrived since the last step.
+    events: Vec<NetworkEvent>,
+    records: Records,
+    /// The records that were last passed to the driver.
+    stored: Records,
+    is_waiver_on_disk: bool,
 }
 
 impl NetworkTieBreaker {
+    pub fn restore(records: Records) -> Self {
+        Self {
+            lease: OwnLease::restore(&records.boot),
+            watch: PartnerWatch::restore(&records.boot),
+            records,
+            stored: records,
+            is_waiver_on_disk: records.partner.has_waived,
+            ..Self::default()
+        }
+    }
+
+    pub fn on_event(&mut self, event: NetworkEvent) {
+        self.events.push(event);
+    }
+
+    /// Accepts an operator's word that the partner is off, in place of a target's answers.
+    pub fn confirm(&mut self) {
+        self.records.boot.is_partner_off = true;
+        self.watch.restart_wait();
+    }
+
     pub fn step(&mut self, at: &Situation) -> Decision {
-        let renews_until = self.renews_until(at);
-        self.observe(at, renews_until);
+        let answer = self.take_events(at);
+        self.observe_partner(at);
+        let claim = self.own_stance(at);
+        let has_outlasted_rival = self.settle_precedence(at, claim);
 
-        let takeover = self.partner.takeover(at);
-        let probe_due = self.prober.next_due(at, renews_until, &self.partner);
-
-        // A node that has taken over gets its lease from the same probe, even after a lapse.
-        if let Takeover::Allowed { probe_began } = takeover
+        let is_clear = !self.precedence.is_opposed() && !self.has_waived();
+        if let Some(sent) = answer {
+            self.on_answer(at, sent, is_clear);
+        }
+        let mut commands = Vec::new();
+        let is_serving_alone = at.is_alone && self.lease.is_held(at);
+        if is_serving_alone || !is_clear {
+            self.watch.restart_wait();
+        }
+        if !is_serving_alone && self.targets.is_reachable(at.now) {
+            commands.extend(self.watch.ask_vips(at));
+        }
+        let proof = self.targets.fresh_answer(at.now).filter(|_| self.watch.has_waited(at.now));
+        if let Some(sent) = proof
             && at.is_alone
         {
-            self.extension = self.extension.max(Extension::by_probe(probe_began));
+            self.lease.resume(at, sent, self.is_partner_off());
         }
-        let probe = if at.now >= probe_due { self.prober.begin(at.now) } else { None };
-        Decision { probe, takeover, wake_at: self.wake_at(at, probe_due) }
-    }
-
-    fn observe(&mut self, at: &Situation, renews_until: Instant) {
-        let lease = if at.now < renews_until || at.has_inherited_lease { OwnLease::Unbroken } else { OwnLease::Lapsed };
-        self.partner.observe(at, lease);
-        // A partner that hears this node does not take over, even if it cannot acknowledge yet.
-        if let Partner::Starting { seen } = at.partner
-            && lease == OwnLease::Unbroken
+        if at.is_alone
+            && let Some(until) = self.lease.exclusive_until(at)
         {
-            self.extension = Extension { from: at.now, until: renews_until.max(seen + PROBE_TIME) };
+            self.watch.on_exclusive_lease(until);
         }
-        if let Some((began, result)) = self.prober.take_result() {
-            if result.reached_target() && lease == OwnLease::Unbroken {
-                self.extension = Extension::by_probe(began);
+
+        let stance = self.precedence.declared(self.own_stance(at));
+        // A node that gives way because of a beacon still reveals that it was serving.
+        commands.extend(self.beacons.reply(at.now, if claim == Stance::Alone { claim } else { stance }));
+        commands.extend(self.beacons.step(at, stance));
+        commands.extend(self.targets.step(at, self.urgency(at)));
+        commands.extend(self.store_records(at));
+        self.lease.offer(at, Terms::wanted(at, self.targets.response_time(), self.records.partner.is_old));
+        let limit = self.lease.limit(at, stance, at.is_leaving && self.is_waiver_on_disk);
+        Decision { commands, limit, may_take_over: proof.is_some(), has_outlasted_rival, wake_at: self.wake_at(at) }
+    }
+
+    /// Returns when the newest request was sent that a target has answered since the last step.
+    fn take_events(&mut self, at: &Situation) -> Option<Instant> {
+        let mut answer = None;
+        for event in std::mem::take(&mut self.events) {
+            match event {
+                NetworkEvent::TargetAnswered { sent, by_ping } => {
+                    if self.targets.has_been_silent(at.now) {
+                        self.beacons.announce_again(at, !self.lease.is_held(at));
+                    }
+                    self.targets.on_answer(at.now, sent, by_ping);
+                    answer = answer.max(Some(sent));
+                }
+                NetworkEvent::VipAnswered(_) if self.is_partner_off() => {}
+                NetworkEvent::VipAnswered(responder) => {
+                    if self.watch.on_vip_answer(at.now, responder, self.may_be_partner(responder)) {
+                        self.beacons.announce_again(at, true);
+                    }
+                }
+                NetworkEvent::Beacon { beacon, covers_all_networks } => {
+                    self.records.partner.is_old = false;
+                    self.records.partner.beacons_arrive |= covers_all_networks;
+                    self.beacons.on_beacon(at.now, beacon, covers_all_networks);
+                    self.precedence.on_beacon(at, beacon);
+                    // After a pause of this node, the beacon may be old.
+                    if beacon.stance == Some(Stance::Withdrawn) && !self.targets.has_been_silent(at.now) {
+                        self.watch.on_withdrawal(at.now);
+                    }
+                }
+                NetworkEvent::Stored(record) => self.is_waiver_on_disk = record.has_waived,
             }
-            self.partner.on_probe(began, result);
+        }
+        if self.is_partner_off() && at.needs_targets() {
+            self.targets.assume_answer(at.now);
+            return Some(at.now);
+        }
+        answer
+    }
+
+    fn observe_partner(&mut self, at: &Situation) {
+        self.lease.observe(at);
+        self.watch.observe(at);
+        let Records { partner: record, boot } = &mut self.records;
+        record.beacons_arrive &= !self.beacons.are_ignored();
+        if !at.partner.is_present() {
+            return;
+        }
+        if at.partner_is_old {
+            *record = PartnerRecord { is_old: true, ..PartnerRecord::default() };
+        }
+        let Some(partner) = at.declaration else { return };
+        record.is_old = false;
+        // The partner's word counts until it acknowledges this node again.
+        boot.is_partner_off = partner.waives || (boot.is_partner_off && at.misses_acknowledgments());
+        if at.is_leaving {
+            record.has_waived |= self.targets.is_missing(at.now) || at.partner_lacks_target;
+            // Of two nodes that stop together, neither may rely on the other's waiver.
+            boot.is_partner_off &= !record.has_waived;
+        } else if !at.misses_acknowledgments() && !partner.may_extend {
+            record.has_waived = false;
         }
     }
 
-    fn wake_at(&self, at: &Situation, probe_due: Instant) -> Option<Instant> {
-        let end_of_wait = self.partner.expiry(at).map(|expiry| expiry.certain);
-        let next_extension = match at.partner {
-            Partner::Starting { .. } => Some(at.now + PROBE_TIME / 4),
-            _ => None,
+    /// Returns whether this node has outlasted a rival.
+    fn settle_precedence(&mut self, at: &Situation, claim: Stance) -> bool {
+        let has_outlasted_rival = self.precedence.observe(at, claim);
+        if self.precedence.must_stop_serving() {
+            self.lease.give_up_extension();
+            self.records.boot.is_partner_off = false;
+        }
+        if self.precedence.is_opposed() {
+            self.watch.on_opposition(self.precedence.partner_stance(at));
+        }
+        has_outlasted_rival
+    }
+
+    fn on_answer(&mut self, at: &Situation, sent: Instant, is_clear: bool) {
+        if !self.precedence.must_stop_serving() {
+            self.lease.on_answer(at, sent, self.is_partner_off());
+        }
+        if is_clear {
+            let has_just_served = self.lease.has_served_in_series();
+            self.watch.on_answer(at, &self.records, has_just_served);
+        }
+    }
+
+    fn own_stance(&self, at: &Situation) -> Stance {
+        let holds_lease = self.lease.is_held(at);
+        let could_take_over = (holds_lease || self.targets.is_reachable(at.now)) && !self.has_waived();
+        if holds_lease && at.is_alone {
+            Stance::Alone
+        } else if holds_lease && at.owns_groups {
+            Stance::Serving
+        } else if at.is_unfit || !could_take_over {
+            Stance::Unfit
+        } else if at.is_alone || at.owns_groups {
+            Stance::Interrupted
+        } else {
+            Stance::Idle
+        }
+    }
+
+    fn urgency(&self, at: &Situation) -> targets::Urgency {
+        use targets::Urgency;
+        let depends_on_target = at.misses_acknowledgments() && self.lease.is_held(at);
+        let is_overdue = self.watch.has_waited(at.now) && self.targets.fresh_answer(at.now).is_none();
+        let begins_wait = !at.is_alone && self.watch.awaits_prompt_answer(at);
+        if !at.needs_targets() {
+            Urgency::Monitor
+        } else if self.precedence.must_stop_serving() {
+            Urgency::Relaxed
+        } else if begins_wait || is_overdue || (depends_on_target && !self.lease.has_served_in_series()) {
+            Urgency::Immediate
+        } else if (depends_on_target && !self.lease.is_established(at)) || self.targets.has_been_silent(at.now) {
+            Urgency::Frequent
+        } else {
+            Urgency::Relaxed
+        }
+    }
+
+    fn store_records(&mut self, at: &Situation) -> Option<NetworkCommand> {
+        let is_partner_off = self.is_partner_off();
+        self.records.boot = if at.is_alone && !at.partner.is_present() {
+            BootRecord::new(self.lease.established_until(at), self.watch.partner_established_at(), is_partner_off)
+        } else {
+            BootRecord { is_partner_off, ..BootRecord::default() }
         };
-        let deadlines = [Some(probe_due), end_of_wait, next_extension];
+        if self.records == self.stored {
+            return None;
+        }
+        self.stored = self.records;
+        Some(NetworkCommand::Store(self.records))
+    }
+
+    fn wake_at(&self, at: &Situation) -> Option<Instant> {
+        let deadlines = [
+            Some(at.instant_of(at.acknowledged) + at.hold()),
+            Some(self.targets.due(at, self.urgency(at))),
+            Some(self.beacons.due()),
+            self.watch.due(),
+        ];
         deadlines.into_iter().flatten().filter(|deadline| *deadline > at.now).min()
     }
 
-    /// Keeps the result of a probe for the next step.
-    pub fn on_probe(&mut self, number: u64, result: ClientProbe) {
-        self.prober.on_result(number, result);
+    /// Whether an answer for a VIP may come from the partner, although no beacon says that it serves.
+    const fn may_be_partner(&self, responder: Responder) -> bool {
+        !self.records.partner.beacons_arrive || responder.has_other_key
     }
 
-    pub const fn last_result(&self) -> Option<ClientProbe> {
-        self.prober.last_result()
+    pub const fn is_partner_off(&self) -> bool {
+        self.records.boot.is_partner_off
     }
 
-    pub fn limit(&self, at: &Situation) -> LeaseLimit {
-        LeaseLimit {
-            partner: at.other,
-            hold: nanos(at.hold),
-            extension: (self.extension.from.as_nanos(), self.extension.until.as_nanos()),
-            is_alone: at.is_alone,
+    /// Whether this node has promised not to take over, and no operator has overruled that.
+    pub const fn has_waived(&self) -> bool {
+        self.records.partner.has_waived && !self.is_partner_off()
+    }
+
+    pub fn status(&self, at: &Situation) -> NetworkStatus {
+        let partner_serves = self.precedence.partner_stance(at).is_some_and(|stance| stance >= Stance::Serving);
+        let partner_terms = at.declaration.map(|partner| partner.terms).unwrap_or_default();
+        NetworkStatus {
+            lacks_target: self.targets.is_missing(at.now),
+            reaches_target: self.lease.is_held(at) || !self.targets.has_been_silent(at.now),
+            partner_serves,
+            blocking_answer: self
+                .watch
+                .recent_vip_answer(at.now)
+                .filter(|it| partner_serves || self.may_be_partner(*it)),
+            beacons_arrive: self.records.partner.beacons_arrive,
+            has_waived: self.has_waived(),
+            is_partner_off: self.is_partner_off(),
+            takeover_time: declaration::with_margin(partner_terms.allowance(at.longest_lease)),
         }
     }
+}
 
-    /// Returns what the heartbeat thread makes of the limit in this situation.
-    pub fn renews_until(&self, at: &Situation) -> Instant {
-        Instant::from_nanos(self.limit(at).until(at.acknowledged.as_nanos(), at.partner_is_alone))
-    }
+/// What the network tie-breaker knows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NetworkStatus {
+    /// Whether no target has answered for a while.
+    pub lacks_target: bool,
+    /// Whether the partner or a target has answered a moment ago.
+    pub reaches_target: bool,
+    /// Whether the partner's heartbeats or beacons say that it serves.
+    pub partner_serves: bool,
+    /// The answer for a VIP that keeps this node from taking over.
+    pub blocking_answer: Option<Responder>,
+    /// See [`PartnerRecord::beacons_arrive`].
+    pub beacons_arrive: bool,
+    /// See [`PartnerRecord::has_waived`].
+    pub has_waived: bool,
+    /// See [`BootRecord::is_partner_off`].
+    pub is_partner_off: bool,
+    /// The time from the partner's last heartbeat to a takeover.
+    pub takeover_time: Duration,
 }

@@ -1,18 +1,26 @@
-//! Two nodes that are both alone hear each other again (docs/internals/safety.md, rule 15).
+//! Decides whose log continues when both nodes have run alone (docs/internals/safety.md, rule 15).
 //!
-//! The weaker one closes its gates and restarts. It sets its log aside only when the other confirms
-//! that it is still alone, so they cannot both do that.
+//! The weaker one withdraws and restarts. It sets its log aside only when the other confirms that it
+//! is still alone, so they cannot both do that.
 
 use std::{cmp::Reverse, time::Duration};
 
-use crate::{ids::VoterId, time::Instant};
+use crate::{ids::VoterId, state::Changes, time::Instant};
 
-/// The number of heartbeats that the weaker node still sends, so that the winner sees it too.
-const FAREWELL_HEARTBEATS: u32 = 3;
+/// For how many holds a claim must be the weaker one. The leases and the reports have settled by then.
+const SETTLING_HOLDS: u32 = 3;
+/// For how many holds the weaker node stays withdrawn, so that the other can take over at once.
+const FAREWELL_HOLDS: u32 = 4;
+/// Beacons and heartbeats may both reveal a split brain. Within this time, that is one event.
+const SAME_EVENT: Duration = Duration::from_secs(10);
 
 /// A node's claim to remain alone. The fields are compared in order, and the greater claim wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Claim {
+    /// Whether an operator has re-created the cluster on this node, and so discarded the other's log.
+    pub is_new_cluster: bool,
+    /// `None` on both sides if the other node runs a version that does not report its changes.
+    pub changes: Option<Changes>,
     pub holds_lease: bool,
     pub term: u64,
     /// The lower ID wins.
@@ -24,6 +32,8 @@ pub(super) struct Claim {
 pub(super) struct Encounter {
     pub mine: Claim,
     pub theirs: Claim,
+    /// Whether both claims are known. That needs the channel, as copying the log does.
+    pub is_complete: bool,
     /// Whether this node owns any group.
     pub owns_groups: bool,
 }
@@ -54,9 +64,12 @@ enum State {
     #[default]
     NoRival,
     BothAlone {
-        since: Instant,
+        weaker_since: Option<Instant>,
         latest: Encounter,
         overlap: Overlap,
+    },
+    Lost {
+        restart_at: Instant,
     },
 }
 
@@ -72,41 +85,59 @@ pub(super) struct Rivalry {
     state: State,
     /// When this node last outlasted a split brain.
     pub split_at: Option<Instant>,
-    /// When a rivalry last ended with [`Overlap::Unknown`].
+    /// When a rivalry last ended with [`Overlap::Unknown`], and may have cost the other node its changes.
     pub diverged_at: Option<Instant>,
 }
 
 impl Rivalry {
     pub fn on_rival(&mut self, now: Instant, encounter: Encounter) {
-        self.state = match self.state {
-            State::NoRival => State::BothAlone { since: now, latest: encounter, overlap: encounter.overlap() },
-            State::BothAlone { since, overlap, .. } => {
-                State::BothAlone { since, latest: encounter, overlap: overlap.max(encounter.overlap()) }
-            }
+        let (weaker_since, overlap) = match self.state {
+            State::NoRival => (None, Overlap::Unknown),
+            State::BothAlone { weaker_since, overlap, .. } => (weaker_since, overlap),
+            State::Lost { .. } => return,
+        };
+        let is_weaker = encounter.is_complete && encounter.mine < encounter.theirs;
+        self.state = State::BothAlone {
+            weaker_since: if is_weaker { weaker_since.or(Some(now)) } else { None },
+            latest: encounter,
+            overlap: overlap.max(encounter.overlap()),
         };
     }
 
-    /// If this ends a rivalry, returns what is known about it.
+    /// If this ends a rivalry that this node has won, returns what is known about it.
     pub fn on_no_rival(&mut self, now: Instant) -> Option<Overlap> {
-        let State::BothAlone { overlap, .. } = self.state else { return None };
-        self.state = State::NoRival;
-        match overlap {
-            Overlap::Proven => self.split_at = Some(now),
-            Overlap::Unknown => self.diverged_at = Some(now),
+        let State::BothAlone { overlap, latest, .. } = std::mem::take(&mut self.state) else { return None };
+        if overlap == Overlap::Unknown && latest.theirs.changes != Some(Changes::None) {
+            self.diverged_at = Some(now);
         }
         Some(overlap)
     }
 
-    pub fn verdict(&self, now: Instant, heartbeat_interval: Duration) -> Verdict {
-        let State::BothAlone { since, latest, .. } = self.state else { return Verdict::Stay };
-        let due = since + FAREWELL_HEARTBEATS * heartbeat_interval;
-        if now < due {
-            Verdict::WaitUntil(due)
-        } else if latest.mine < latest.theirs {
-            Verdict::Yield
-        } else {
-            Verdict::Stay
+    /// Records the end of a rivalry, and returns whether it is a new event.
+    pub fn record(&mut self, now: Instant, overlap: Overlap) -> bool {
+        let is_new = self.split_at.is_none_or(|last| now > last + SAME_EVENT);
+        if overlap == Overlap::Proven {
+            self.split_at = Some(now);
         }
+        is_new
+    }
+
+    pub fn decide(&mut self, now: Instant, hold: Duration) -> Verdict {
+        if let State::BothAlone { weaker_since: Some(since), .. } = self.state {
+            if now < since + SETTLING_HOLDS * hold {
+                return Verdict::WaitUntil(since + SETTLING_HOLDS * hold);
+            }
+            self.state = State::Lost { restart_at: now + FAREWELL_HOLDS * hold };
+        }
+        match self.state {
+            State::Lost { restart_at } if now < restart_at => Verdict::WaitUntil(restart_at),
+            State::Lost { .. } => Verdict::Yield,
+            State::NoRival | State::BothAlone { .. } => Verdict::Stay,
+        }
+    }
+
+    pub const fn has_lost(&self) -> bool {
+        matches!(self.state, State::Lost { .. })
     }
 }
 
@@ -115,51 +146,73 @@ mod tests {
     use super::*;
     use crate::pair::tests::at_ms;
 
-    const INTERVAL: Duration = Duration::from_millis(10);
-    const FIRST: Claim = Claim { holds_lease: true, term: 5, id: Reverse(VoterId(1)) };
+    const HOLD: Duration = Duration::from_millis(10);
+    const FIRST: Claim = Claim {
+        is_new_cluster: false,
+        changes: Some(Changes::None),
+        holds_lease: true,
+        term: 5,
+        id: Reverse(VoterId(1)),
+    };
     const SECOND: Claim = Claim { id: Reverse(VoterId(2)), ..FIRST };
 
-    fn facing(mine: Claim, theirs: Claim) -> Rivalry {
+    fn between(mine: Claim, theirs: Claim) -> Encounter {
+        Encounter { mine, theirs, is_complete: true, owns_groups: true }
+    }
+
+    fn facing(encounter: Encounter) -> Rivalry {
         let mut rivalry = Rivalry::default();
-        rivalry.on_rival(at_ms(0), Encounter { mine, theirs, owns_groups: true });
+        rivalry.on_rival(at_ms(0), encounter);
         rivalry
     }
 
     #[test]
-    fn the_lease_decides_before_the_term_and_the_term_before_the_id() {
+    fn changes_decide_before_the_lease_the_term_and_the_id() {
+        let with = |changes, claim| Claim { changes: Some(changes), ..claim };
         for (winner, loser) in [
+            (Claim { is_new_cluster: true, ..SECOND }, with(Changes::Revisions, FIRST)),
+            (with(Changes::Commands, Claim { holds_lease: false, term: 1, ..SECOND }), FIRST),
+            (with(Changes::Revisions, SECOND), with(Changes::Commands, FIRST)),
             (SECOND, Claim { holds_lease: false, term: 9, ..FIRST }),
             (SECOND, Claim { term: 4, ..FIRST }),
             (FIRST, SECOND),
         ] {
-            assert_eq!(facing(winner, loser).verdict(at_ms(30), INTERVAL), Verdict::Stay);
-            assert_eq!(facing(loser, winner).verdict(at_ms(30), INTERVAL), Verdict::Yield);
+            assert_eq!(facing(between(winner, loser)).decide(at_ms(30), HOLD), Verdict::Stay);
+            let mut rivalry = facing(between(loser, winner));
+            assert_eq!((rivalry.decide(at_ms(29), HOLD), rivalry.has_lost()), (Verdict::WaitUntil(at_ms(30)), false));
+            assert_eq!((rivalry.decide(at_ms(30), HOLD), rivalry.has_lost()), (Verdict::WaitUntil(at_ms(70)), true));
+            assert_eq!(rivalry.decide(at_ms(70), HOLD), Verdict::Yield);
         }
     }
 
     #[test]
+    fn no_log_is_given_up_before_both_claims_are_known() {
+        let mut rivalry = facing(Encounter { is_complete: false, ..between(SECOND, FIRST) });
+        assert_eq!(rivalry.decide(at_ms(9_000), HOLD), Verdict::Stay);
+    }
+
+    #[test]
     fn a_split_brain_stays_on_record_when_the_rival_loses_its_lease() {
-        let lapsed = Encounter { mine: FIRST, theirs: Claim { holds_lease: false, ..SECOND }, owns_groups: true };
-        let mut rivalry = facing(FIRST, SECOND);
+        let lapsed = between(FIRST, Claim { holds_lease: false, ..SECOND });
+        let mut rivalry = facing(between(FIRST, SECOND));
         rivalry.on_rival(at_ms(10), lapsed);
         assert_eq!(rivalry.on_no_rival(at_ms(20)), Some(Overlap::Proven));
         assert_eq!(rivalry.on_no_rival(at_ms(30)), None);
         rivalry.on_rival(at_ms(40), lapsed);
         assert_eq!(rivalry.on_no_rival(at_ms(50)), Some(Overlap::Unknown));
-        assert_eq!((rivalry.split_at, rivalry.diverged_at), (Some(at_ms(20)), Some(at_ms(50))));
+        assert_eq!(rivalry.diverged_at, None, "the other node had no changes");
     }
 
     #[test]
     fn two_leases_without_a_group_are_not_a_split_brain() {
-        assert_eq!(Encounter { mine: FIRST, theirs: SECOND, owns_groups: false }.overlap(), Overlap::Unknown);
+        assert_eq!(Encounter { owns_groups: false, ..between(FIRST, SECOND) }.overlap(), Overlap::Unknown);
     }
 
     #[test]
-    fn the_weaker_node_waits_for_three_heartbeats_and_stays_if_its_rival_vanishes() {
-        let mut rivalry = facing(SECOND, FIRST);
-        rivalry.on_rival(at_ms(20), Encounter { mine: SECOND, theirs: FIRST, owns_groups: true });
-        assert_eq!(rivalry.verdict(at_ms(20), INTERVAL), Verdict::WaitUntil(at_ms(30)));
-        rivalry.on_no_rival(at_ms(25));
-        assert_eq!(rivalry.verdict(at_ms(30), INTERVAL), Verdict::Stay);
+    fn the_weaker_node_stays_if_its_rival_vanishes() {
+        let mut rivalry = facing(between(SECOND, FIRST));
+        rivalry.decide(at_ms(30), HOLD);
+        rivalry.on_no_rival(at_ms(40));
+        assert_eq!(rivalry.decide(at_ms(70), HOLD), Verdict::Stay);
     }
 }

@@ -48,7 +48,13 @@ fn bench_with(me: VoterId, uses_network: bool) -> Bench {
         incarnation: 1,
         adopted: BTreeMap::new(),
         keys: Vec::new(),
-        pair: Some(PairSettings { other, early_ns: EARLY, fence_ns: FENCE, first_turn_ns: TIMEOUT, uses_network }),
+        pair: Some(PairSettings {
+            other,
+            early_ns: EARLY,
+            fence_ns: FENCE,
+            first_turn_ns: TIMEOUT,
+            network: uses_network.then(Records::default),
+        }),
         pairs_with: other.bit(),
         mutations: Default::default(),
     });
@@ -374,5 +380,18 @@ fn a_split_brain_is_reported_only_if_the_other_node_also_held_a_lease() {
         assert_eq!(bench.core.pair_status().unwrap().split_at.is_some(), holds_lease);
         assert!(commands.contains(&Command::Record(event)), "{commands:?}");
         assert!(commands.contains(&Command::Announce { group: GroupId::new("web") }));
+    }
+}
+
+#[test]
+fn a_node_does_not_form_a_pair_with_one_that_is_alone_too() {
+    for is_alone in [false, true] {
+        let mut bench = bench_with(B, true);
+        bench.view.tie_breaker.mine = true;
+        bench.apply(&alone(B, A));
+        let peer = bench.peer(A);
+        (peer.is_alone, peer.gate_index, peer.log_index) = (is_alone, 99, 99);
+        bench.settle();
+        assert_eq!(has_caught_up(&bench.core.context(bench.now), A), !is_alone);
     }
 }

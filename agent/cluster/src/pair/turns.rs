@@ -112,7 +112,7 @@ mod tests {
         early_ns: 1_250 * MILLISECOND,
         first_turn_ns: 2_000 * MILLISECOND,
         fence_ns: 12_000 * MILLISECOND,
-        uses_network: false,
+        network: None,
     };
     const SIDES: [ClientSide; 4] =
         [ClientSide::Proven, ClientSide::Unreachable, ClientSide::Traffic, ClientSide::Quiet];

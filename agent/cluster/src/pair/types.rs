@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{ClientProbe, FenceAttempt, LoneStart};
+use super::{ClientProbe, FenceAttempt, LoneStart, NetworkCommand, NetworkStatus, Records};
 use crate::{
     ids::{Incarnation, Nanos, VoterId},
     time::Instant,
@@ -18,11 +18,15 @@ pub struct PairSettings {
     pub first_turn_ns: Nanos,
     /// The time between two turns, which must exceed the time that a device takes to cut the power.
     pub fence_ns: Nanos,
-    /// Whether the network is the tie-breaker, so that nothing is fenced (rule 15).
-    pub uses_network: bool,
+    /// Set if the network is the tie-breaker (rule 15), with what the previous agent has stored.
+    pub network: Option<Records>,
 }
 
 impl PairSettings {
+    pub const fn uses_network(self) -> bool {
+        self.network.is_some()
+    }
+
     pub(super) const fn early(self) -> Duration {
         Duration::from_nanos(self.early_ns)
     }
@@ -61,6 +65,8 @@ pub struct TieBreakerView {
     /// Whether this node has the permission to fence, which means that it has been part of the pair
     /// since it booted.
     pub may_fence: bool,
+    /// Whether this node has re-created the cluster, and the other one may still have the old log.
+    pub rejects_log: bool,
 }
 
 /// A command that concerns the other node of a pair.
@@ -85,6 +91,8 @@ pub enum PairCommand {
     /// Powers the other node on, unless an operator keeps it off. The driver retries after a
     /// failure.
     PowerOn,
+    /// The results go to [`crate::core::Core::on_network_event`].
+    Network(NetworkCommand),
 }
 
 /// Why an operator's confirmation does not let this node continue alone.
@@ -94,6 +102,8 @@ pub enum ConfirmationRefused {
     Alive,
     /// Another machine responds for a VIP.
     Serving,
+    /// The other node's beacons say that it serves.
+    SendsBeacons,
     /// This node is already alone.
     Alone,
     /// The other node may have run alone since this node was last part of the pair, and may have
@@ -125,7 +135,8 @@ pub struct PairStatus {
     pub client_probe: Option<ClientProbe>,
     /// Whether and why a node that starts alone still waits.
     pub lone_start: LoneStart,
-    pub uses_network: bool,
+    /// Set if the network is the tie-breaker.
+    pub network: Option<NetworkStatus>,
     /// When this node last outlasted a split brain.
     pub split_at: Option<Instant>,
     /// When it last found that both nodes had run alone, without evidence of a split brain.

@@ -38,7 +38,7 @@ pub enum Priority {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Admission {
+pub enum Admission {
     Send(Request),
     /// The address has just been found silent, and that result stands.
     Skip,
@@ -81,7 +81,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    pub(super) fn admit(
+    pub fn admit(
         &mut self,
         now: Instant,
         interface: u32,
@@ -138,7 +138,12 @@ impl Budget {
         })
     }
 
-    pub(super) fn on_answer(&mut self, interface: u32, address: IpAddr) {
+    /// Counts an ARP packet that is not a probe.
+    pub fn on_other_arp(&mut self, now: Instant) {
+        self.arp.record(now);
+    }
+
+    pub fn on_answer(&mut self, interface: u32, address: IpAddr) {
         if let Some(record) = self.records.get_mut(&(interface, address)) {
             record.answers_own_address |= record.unanswered % ROUNDS == 1;
             record.unanswered = 0;

@@ -1,7 +1,7 @@
 //! Finds out who answers on the client network.
 //!
 //! The tests of interfaces and of new VIPs, the probe of another node's VIPs, and the probe before a
-//! pair's takeover all use this prober. Its caller has the sockets: it performs each [`Step`], and passes
+//! pair's fence all use this prober. Its caller has the sockets: it performs each [`Step`], and passes
 //! on what it receives.
 
 use std::{
@@ -18,8 +18,6 @@ use crate::time::Instant;
 
 /// The most requests for each address. A single one may be lost.
 pub const ROUNDS: u32 = 3;
-/// For how many rounds [`Pace::Patient`] waits for a target.
-const PATIENT_ROUNDS: u32 = 7;
 
 /// The length of a round, and when the answers are evaluated.
 #[derive(Clone, Copy, Debug)]
@@ -28,9 +26,6 @@ pub enum Pace {
     Eager(Duration),
     /// Only at the end of each round, so that a second machine with the same address is noticed.
     Thorough(Duration),
-    /// Like `Eager`, with further rounds for a slow target. The other addresses then get as many rounds
-    /// after the target's answer as they would after an immediate one.
-    Patient(Duration),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,7 +150,6 @@ pub struct Prober {
     stage: Stage,
     /// Rounds are counted from 1.
     round: u32,
-    last_round: u32,
     unsent: VecDeque<(IpAddr, Subject)>,
     answers: Answers,
 }
@@ -170,17 +164,7 @@ impl Prober {
             answers.silent.extend(&question.addresses);
         }
         probe.questions.retain(|question| !question.addresses.is_empty());
-        let has_target = probe.questions.iter().any(|question| question.subject == Subject::Target);
-        let last_round = if has_target && matches!(probe.pace, Pace::Patient(_)) { PATIENT_ROUNDS } else { ROUNDS };
-        Self {
-            interface,
-            open: probe,
-            stage: Stage::EndOfRound,
-            round: 0,
-            last_round,
-            unsent: VecDeque::new(),
-            answers,
-        }
+        Self { interface, open: probe, stage: Stage::EndOfRound, round: 0, unsent: VecDeque::new(), answers }
     }
 
     pub fn answers(&self) -> &Answers {
@@ -223,7 +207,7 @@ impl Prober {
                 self.stage = Stage::EndOfRound;
                 return Some(Step { ask: Vec::new(), wait: rest });
             }
-            Stage::EndOfRound if self.round >= self.last_round => return None,
+            Stage::EndOfRound if self.round >= ROUNDS => return None,
             Stage::EndOfRound => self.begin_round(),
         }
         Some(self.send(now, budget))
@@ -236,20 +220,13 @@ impl Prober {
             for address in question.addresses.iter().filter(|address| answered.contains_key(address)) {
                 budget.on_answer(self.interface, *address);
             }
-            if question.subject == Subject::Target && matches!(self.open.pace, Pace::Patient(_)) {
-                self.last_round = self.round.max(1) + ROUNDS - 1;
-            }
         }
     }
 
     fn begin_round(&mut self) {
-        let awaits_target = self.open.questions.iter().any(|question| question.subject == Subject::Target);
         for Question { subject, addresses, per_round } in &self.open.questions {
-            // While no target answers, further requests for the others would prove nothing.
-            if self.round < ROUNDS || *subject == Subject::Target || !awaits_target {
-                let in_turn = addresses.iter().cycle().skip(self.round as usize * per_round);
-                self.unsent.extend(in_turn.take(addresses.len().min(*per_round)).map(|address| (*address, *subject)));
-            }
+            let in_turn = addresses.iter().cycle().skip(self.round as usize * per_round);
+            self.unsent.extend(in_turn.take(addresses.len().min(*per_round)).map(|address| (*address, *subject)));
         }
         self.round += 1;
     }
@@ -266,14 +243,14 @@ impl Prober {
                 Admission::WaitUntil(due) => {
                     self.stage = Stage::Budget;
                     // The requests that were sent may already settle the probe.
-                    let (Pace::Eager(length) | Pace::Thorough(length) | Pace::Patient(length)) = self.open.pace;
+                    let (Pace::Eager(length) | Pace::Thorough(length)) = self.open.pace;
                     return Step { ask, wait: due.since(now).min(length) };
                 }
             }
             self.unsent.pop_front();
         }
         match self.open.pace {
-            Pace::Eager(length) | Pace::Patient(length) => {
+            Pace::Eager(length) => {
                 let wait = length / 8;
                 self.stage = Stage::EarlyReplies { rest: length - wait };
                 Step { ask, wait }

@@ -138,9 +138,11 @@ impl Observation<'_> {
         if pair.lone_start == LoneStart::CutOff {
             return true;
         }
+        if let Some(network) = pair.network {
+            return network.partner_serves || network.blocking_answer.is_some() || !network.reaches_target;
+        }
         let Some(probe) = pair.client_probe else { return false };
-        let is_cut_off = pair.uses_network && probe.client_side != ClientSide::Proven && !self.holds_lease();
-        probe.vip_answered == Some(true) || probe.client_side == ClientSide::Unreachable || is_cut_off
+        probe.vip_answered == Some(true) || probe.client_side == ClientSide::Unreachable
     }
 
     /// Returns the last time at which another member is known to have passed packets. If only its

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Effect, State, admin_flags};
 use crate::{
-    entry::{AbortReason, Cause, Entry, FenceProof, Tenure, TieBreakerEntry},
+    entry::{AbortReason, Cause, Directive, Entry, FenceProof, RevisionEntry, Tenure, TieBreakerEntry},
     ids::{GroupId, Incarnation, Index, VoterId},
     refusal::Refusal,
 };
@@ -20,6 +20,39 @@ pub struct Alone {
     pub left: bool,
     /// The index of the `alone` entry.
     pub since: Index,
+    #[serde(default)]
+    pub changes: Changes,
+}
+
+/// What operators have changed since a node became alone. The greater is the worse to lose.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Changes {
+    #[default]
+    None,
+    Commands,
+    Revisions,
+}
+
+impl Changes {
+    pub(super) fn of(entry: &Entry) -> Self {
+        let is_command = matches!(entry, Entry::Command { .. });
+        match entry.action() {
+            // The leader writes these by itself too, for example when a ban expires.
+            Entry::Directive(Directive::Unban { .. } | Directive::EndTemporaryMove { .. }) | Entry::Voters { .. }
+                if !is_command =>
+            {
+                Self::None
+            }
+            Entry::Revision(RevisionEntry::Commit(_) | RevisionEntry::Confirm(_) | RevisionEntry::Rotate(_)) => {
+                Self::Revisions
+            }
+            Entry::Standby { .. } | Entry::AdminFlag { .. } | Entry::Directive(_) | Entry::Voters { .. } => {
+                Self::Commands
+            }
+            _ => Self::None,
+        }
+    }
 }
 
 /// Who has the tie-breaker according to a prefix of the log, committed or not. The state machine
@@ -94,7 +127,7 @@ pub(super) fn apply(state: &mut State, index: Index, what: TieBreakerEntry) -> R
     match what {
         TieBreakerEntry::Pair => state.alone = None,
         TieBreakerEntry::Alone { node, other, left, grace, .. } => {
-            state.alone = Some(Alone { node, left, since: index });
+            state.alone = Some(Alone { node, left, since: index, changes: Changes::None });
             effects.extend(revoke_all(state, index, node, other, left, grace));
         }
     }
@@ -185,7 +218,7 @@ mod tests {
     fn alone_takes_the_tie_breaker_and_revokes_the_peers_groups() {
         let entries = [formed(), vec![alone(B, A, 1)]].concat();
         let (state, _) = apply(&entries);
-        assert_eq!(state.alone, Some(Alone { node: B, left: false, since: 5 }));
+        assert_eq!(state.alone, Some(Alone { node: B, left: false, since: 5, changes: Changes::None }));
         let group = &state.groups[&GroupId::new("web")];
         assert_eq!((group.owner, group.epoch), (None, 2));
         assert_eq!(state.concluded(A), Some(5));

@@ -14,7 +14,7 @@ use crate::{
     pair::{PairSettings, ThirdVote},
     reachability::{Evidence, Finding},
     settings::Settings,
-    state::State,
+    state::{Changes, State},
     timing::majority,
     view::{PeerView, View},
 };
@@ -72,6 +72,13 @@ impl<'a> Context<'a> {
     /// fence can then establish that the other node is dead.
     pub(crate) fn pair(&self) -> Option<PairSettings> {
         if self.view.tie_breaker.third == ThirdVote::Machine { None } else { self.settings.pair }
+    }
+
+    /// Returns what operators have changed on this node, if it is alone and has applied its whole log.
+    pub(crate) fn own_changes(&self) -> Option<Changes> {
+        let is_current = self.started() || (self.leads() && self.state.applied >= self.view.raft.log_index);
+        let alone = self.state.alone.filter(|alone| alone.node == self.me() && is_current)?;
+        Some(alone.changes)
     }
 
     /// Whether `id` is joining a pair or leaving one behind, while the tie-breaker still has a

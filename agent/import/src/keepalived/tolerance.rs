@@ -1,7 +1,7 @@
 //! Carries over how long keepalived tolerates a silent master or a link that is down. Baton moves the
 //! VIP much sooner, but keeps the connections for that long.
 
-use baton_cluster::ids::MILLISECOND;
+use baton_cluster::{ids::MILLISECOND, timing::Timing};
 use baton_config::{CONNECTION_GRACE_MAX, DEFAULT_CONNECTION_GRACE};
 use baton_joining::writer::Group;
 
@@ -53,13 +53,8 @@ impl Tolerance {
 }
 
 /// Describes how long clients wait after the owner has died, at the default timing.
-fn failover_time(options: &ImportOptions) -> &'static str {
-    if options.network_tie_breaker {
-        // Without a third vote, the standby must first probe the client network.
-        "500 ms, or after up to 6 s if the pair has just formed or a probe is lost"
-    } else {
-        "66 ms"
-    }
+fn failover_time(options: &ImportOptions) -> String {
+    format!("{} ms", Timing::DEFAULT.takeover_ns(options.network_tie_breaker).div_ceil(MILLISECOND))
 }
 
 /// Reports the failover time, and sets `connection_grace` if any instance of the group tolerates

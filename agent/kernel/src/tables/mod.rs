@@ -61,7 +61,7 @@ pub struct HeartbeatFields {
     /// The sender's incarnation, or `None` for the published one.
     pub incarnation: Option<Incarnation>,
     /// [`wire::FLAG_LEASE`] and [`wire::FLAG_NODE`].
-    pub flags: u8,
+    pub flags: u16,
     /// The Raft leader that the sender knows.
     pub leader: Option<VoterId>,
     /// The voters that the sender cannot reach. Voter n is bit n - 1.
@@ -233,11 +233,11 @@ impl Tables {
 
     /// Renews the lease if this voter is its own majority, and otherwise does nothing. The
     /// heartbeat thread calls this.
-    pub fn renew_alone(&self, now: Nanos) {
+    pub fn renew_alone(&self, now: Nanos, limit: Nanos) {
         // A restart helper from a three-member cluster has a read-only mapping, and may see its
         // successor become one of two nodes.
         if self.rows.control.is_writable() {
-            lease::renew_alone(self.control(), now);
+            lease::renew_alone(self.control(), now, limit);
         }
     }
 

@@ -28,6 +28,8 @@ pub struct PeerView {
     /// See [`wire::FLAG_LIMITED`] and [`wire::FLAG_ALONE`].
     pub limits_lease: bool,
     pub is_alone: bool,
+    /// See [`wire::DECLARATION_SHIFT`].
+    pub declaration: u16,
     /// See [`wire::FLAG_PROBES`].
     pub returns_probes: bool,
     pub gate_index: Index,
@@ -48,7 +50,7 @@ pub struct PeerView {
 
 impl PeerView {
     pub(crate) fn of(peer: &Peer) -> Self {
-        let flags = peer.flags.load() as u8;
+        let flags = peer.flags.load() as u16;
         let leader = peer.leader.load() as u8;
         Self {
             floor: peer.floor.load(),
@@ -61,6 +63,7 @@ impl PeerView {
             returns_probes: flags & wire::FLAG_PROBES != 0,
             limits_lease: flags & wire::FLAG_LIMITED != 0,
             is_alone: flags & wire::FLAG_ALONE != 0,
+            declaration: flags >> wire::DECLARATION_SHIFT,
             gate_index: peer.gate_index.load(),
             log_index: peer.log_index.load(),
             token: peer.progress.load() as u32,

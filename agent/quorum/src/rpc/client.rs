@@ -46,7 +46,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     async fn new_client(&mut self, target: u64, _node: &()) -> Peer {
         // The channel rejects an ID that belongs to no voter.
         let peer = voter_id(target).unwrap_or(VoterId(0));
-        let tie_breaker = (peer == TIE_BREAKER).then(|| Arc::clone(&self.tie_breaker));
+        let tie_breaker = Arc::clone(&self.tie_breaker);
         Peer { peer, channel: Arc::clone(&self.channel), log: self.log.clone(), tie_breaker }
     }
 }
@@ -56,8 +56,8 @@ pub(crate) struct Peer {
     peer: VoterId,
     channel: Arc<Channel>,
     log: Log,
-    /// Set if the peer is the tie-breaker, for which this node may respond locally.
-    tie_breaker: Option<Arc<TieBreaker>>,
+    /// If this is the peer, the node may respond for it locally.
+    tie_breaker: Arc<TieBreaker>,
 }
 
 /// This node does not hold the tie-breaker vote.
@@ -80,6 +80,10 @@ impl Peer {
         body: Result<Bytes, serde_json::Error>,
         deadline: Duration,
     ) -> Result<T, CallFailure> {
+        if self.tie_breaker.rejects(self.peer) {
+            let error = std::io::Error::other("the other node may have the log of a former cluster");
+            return Err(CallFailure::Unreachable(Unreachable::new(&error)));
+        }
         let body = body.map_err(|error| CallFailure::Unreachable(Unreachable::new(&error)))?;
         match self.channel.call(self.peer, method, body, deadline).await {
             Ok(reply) => wire::decode(&reply).map_err(|error| CallFailure::Unreachable(Unreachable::new(&error))),
@@ -108,9 +112,9 @@ impl RaftNetwork<TypeConfig> for Peer {
         rpc: Append,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, CallError<openraft::error::Infallible>> {
-        if let Some(tie_breaker) = &self.tie_breaker {
+        if self.peer == TIE_BREAKER {
             let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
-            let responds = tie_breaker.responds(last.map(|id| id.index)).await;
+            let responds = self.tie_breaker.responds(last.map(|id| id.index)).await;
             return if responds {
                 Ok(AppendEntriesResponse::Success)
             } else {
@@ -144,8 +148,8 @@ impl RaftNetwork<TypeConfig> for Peer {
         rpc: RequestVote,
         _option: RPCOption,
     ) -> Result<VoteResponse<u64>, CallError<openraft::error::Infallible>> {
-        if let Some(tie_breaker) = &self.tie_breaker {
-            let responds = tie_breaker.responds(rpc.last_log_id.map(|id| id.index)).await;
+        if self.peer == TIE_BREAKER {
+            let responds = self.tie_breaker.responds(rpc.last_log_id.map(|id| id.index)).await;
             let granted = || VoteResponse::new(rpc.vote, rpc.last_log_id, true);
             return if responds { Ok(granted()) } else { Err(Unreachable::new(&TieBreakerUnavailable).into()) };
         }
@@ -169,9 +173,9 @@ impl RaftNetwork<TypeConfig> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
-        if let Some(tie_breaker) = &self.tie_breaker {
+        if self.peer == TIE_BREAKER {
             // The entries that the snapshot covers are already on the local disk.
-            let responds = tie_breaker.responds(None).await;
+            let responds = self.tie_breaker.responds(None).await;
             return if responds {
                 Ok(SnapshotResponse::new(vote))
             } else {

@@ -85,6 +85,9 @@ impl RpcService {
                 // there is none.
                 return Err("this member is starting".to_owned());
             }
+            if !query.has_log {
+                self.tie_breaker.on_empty_log(peer);
+            }
             let alone = self.tie_breaker.is_alone();
             let answer = IdentityResponse {
                 voters: self.voters.clone(),
@@ -96,6 +99,9 @@ impl RpcService {
             return wire::encode(&answer).map_err(text);
         }
         let raft = self.raft.get().ok_or("this member is starting")?;
+        if self.tie_breaker.rejects(peer) {
+            return Err("this node has re-created the cluster".to_owned());
+        }
         // The other node's entries would overwrite committed ones.
         if self.may_split && matches!(method, method::APPEND | method::SNAPSHOT) && self.tie_breaker.is_alone() {
             return Err("this node is running alone".to_owned());
@@ -111,7 +117,7 @@ impl RpcService {
             let leads = raft.metrics().borrow().current_leader == Some(node_id(self.me));
             !leads && Members::from_raft(raft).third_vote() != ThirdVote::TieBreaker
         };
-        let _guard = self
+        let guard = self
             .tie_breaker
             .admit_request(peer, is_vote, yields)
             .await
@@ -150,7 +156,14 @@ impl RpcService {
                 if !may_append(self.me, &entry) {
                     return Err("this change must be confirmed by the other node first".to_owned());
                 }
-                wire::encode(&propose(raft, entry).await).map_err(text)
+                // The guard must last until the entry is in the log, but not until its commit, which may need
+                // the tie-breaker. Raft handles its calls in order.
+                let appended = async {
+                    raft.with_raft_state(|_| ()).await.ok();
+                    drop(guard);
+                };
+                let (response, ()) = futures::future::join(propose(raft, entry), appended).await;
+                wire::encode(&response).map_err(text)
             }
             method::PRE_VOTE => {
                 let query: PreVoteRequest = wire::decode(&body).map_err(text)?;

@@ -54,6 +54,8 @@ pub(crate) struct PreVoteRequest {
 pub(crate) struct IdentityQuery {
     /// The voters in the caller's configuration.
     pub voters: Vec<VoterId>,
+    #[serde(default)]
+    pub has_log: bool,
 }
 
 /// The responder's knowledge of the caller and of the cluster.

@@ -21,11 +21,13 @@ use crate::{
     Formation, QuorumError,
     members::Members,
     rpc::wire::{self, IdentityQuery, IdentityResponse, method},
+    tie_breaker::TIE_BREAKER,
     types::{LogEntry, LogId, node_id},
 };
 use baton_backplane::channel::{Channel, RpcError};
 use baton_cluster::{
-    ids::{Incarnation, VoterId},
+    entry::{Entry, TieBreakerEntry},
+    ids::{Incarnation, Nanos, Role, VoterId},
     names,
     state::REPLACEMENT_STEP,
     timing::majority,
@@ -46,6 +48,8 @@ pub(crate) enum StartMode {
     Joining,
     /// This machine takes the ID of one that the cluster has retired.
     Replacing(CatchUp),
+    /// An operator has declared this other node of a pair lost.
+    Without(VoterId),
 }
 
 /// Returns how many peers must answer so that at least one is in every majority that included this
@@ -130,8 +134,8 @@ pub(crate) async fn query_peers(
     two_nodes: bool,
     formation: &Formation,
 ) -> Result<StartMode, QuorumError> {
-    let query =
-        wire::encode(&IdentityQuery { voters: voters.to_vec() }).map_err(|source| QuorumError::Encoding { source })?;
+    let query = wire::encode(&IdentityQuery { voters: voters.to_vec(), has_log: false })
+        .map_err(|source| QuorumError::Encoding { source })?;
     let mut answers: BTreeMap<VoterId, IdentityResponse> = BTreeMap::new();
     let mut last_logged = Instant::now();
     let mut logged = Vec::new();
@@ -159,7 +163,13 @@ pub(crate) async fn query_peers(
                     formation.set(Some(missing(&answers)));
                 }
                 Err(RpcError::UnknownPeer(_)) => return Err(QuorumError::NoAddress { peer }),
-                Err(error) => tracing::debug!(%peer, %error, "no answer yet"),
+                Err(error) => {
+                    tracing::debug!(%peer, %error, "no answer yet");
+                    // The other node of a pair may have died since it answered.
+                    if two_nodes && answers.remove(&peer).is_some() {
+                        formation.set(Some(missing(&answers)));
+                    }
+                }
             }
         }
         if let Some((peer, incarnation)) = channel.superseded_by() {
@@ -181,6 +191,11 @@ pub(crate) async fn query_peers(
             Ok(None) => {}
             Err((peer, KnownIncarnation(incarnation))) => return Err(QuorumError::DataLost { me, peer, incarnation }),
         }
+        if formation.is_peer_given_up()
+            && let [other] = missing(&answers)[..]
+        {
+            return Ok(StartMode::Without(other));
+        }
         if last_logged.elapsed() >= LOG_INTERVAL {
             last_logged = Instant::now();
             // The backplane logs why each member is unreachable.
@@ -201,6 +216,18 @@ pub(crate) async fn query_peers(
 pub(crate) fn initial_membership(voters: &[VoterId]) -> LogEntry {
     let ids: BTreeSet<u64> = voters.iter().copied().map(node_id).collect();
     LogEntry { log_id: LogId::default(), payload: EntryPayload::Membership(Membership::new(vec![ids.clone()], ids)) }
+}
+
+/// Returns the log of a pair that one node has created without the other.
+pub(crate) fn lone_log(me: VoterId, other: VoterId, lease_ns: Nanos) -> Vec<LogEntry> {
+    let voters = vec![(me.min(other), Role::Node), (me.max(other), Role::Node)];
+    let alone = TieBreakerEntry::Alone { node: me, other, incarnation: 0, left: false, forced: true, grace: false };
+    let entries = [Entry::Configure { voters, groups: Vec::new(), lease_ns }, Entry::TieBreaker(alone)];
+    let mut log = vec![initial_membership(&[me, other, TIE_BREAKER])];
+    for (entry, index) in entries.into_iter().zip(1..) {
+        log.push(LogEntry { log_id: LogId { index, ..LogId::default() }, payload: EntryPayload::Normal(entry) });
+    }
+    log
 }
 
 #[cfg(test)]

@@ -1,13 +1,19 @@
 //! Progress of a member's first start, for `baton status`.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{
+    Arc, Mutex, PoisonError,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use baton_cluster::ids::VoterId;
 
 /// A shared view of the members that [`Quorum::start_observed`](crate::Quorum::start_observed) is
 /// waiting for.
 #[derive(Clone, Debug, Default)]
-pub struct Formation(Arc<Mutex<Option<Vec<VoterId>>>>);
+pub struct Formation {
+    missing: Arc<Mutex<Option<Vec<VoterId>>>>,
+    is_given_up: Arc<AtomicBool>,
+}
 
 impl Formation {
     /// Returns the members that have not responded yet, or `None` unless a first start is in
@@ -15,11 +21,20 @@ impl Formation {
     ///
     /// The list is empty if all members have responded but this member cannot join yet.
     pub fn waiting_for(&self) -> Option<Vec<VoterId>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.missing.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Makes a node of a pair stop waiting for the other one, and create the cluster alone.
+    pub fn give_up_peer(&self) {
+        self.is_given_up.store(true, Relaxed);
+    }
+
+    pub(crate) fn is_peer_given_up(&self) -> bool {
+        self.is_given_up.load(Relaxed)
     }
 
     pub(crate) fn set(&self, missing: Option<Vec<VoterId>>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = missing;
+        *self.missing.lock().unwrap_or_else(PoisonError::into_inner) = missing;
     }
 }
 

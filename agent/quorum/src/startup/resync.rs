@@ -47,15 +47,15 @@ pub fn prepare_resync(dir: &Path, known: Incarnation) -> io::Result<Option<PathB
     Ok(moved.then_some(backup_dir))
 }
 
-/// Fails if the other node also runs alone, which means that an operator has overruled this node.
+/// Fails if the other node also runs alone, which means that this node has been overruled.
 pub(crate) async fn ensure_not_overruled(
     channel: &Arc<Channel>,
     me: VoterId,
     voters: &[VoterId],
     may_split: bool,
 ) -> Result<(), QuorumError> {
-    let query =
-        wire::encode(&IdentityQuery { voters: voters.to_vec() }).map_err(|source| QuorumError::Encoding { source })?;
+    let query = wire::encode(&IdentityQuery { voters: voters.to_vec(), has_log: true })
+        .map_err(|source| QuorumError::Encoding { source })?;
     let began = Instant::now();
     // A pair that may split also finds out later.
     let timeout = if may_split { 2 * QUERY_TIMEOUT } else { OVERRULE_CHECK_TIMEOUT };

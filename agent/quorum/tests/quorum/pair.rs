@@ -108,6 +108,19 @@ async fn node_commits_alone_only_after_fencing_its_peer() {
 }
 
 #[tokio::test]
+async fn a_forwarded_entry_that_cannot_be_committed_does_not_block_the_tie_breaker() {
+    let cluster = pair().await;
+    let (leader, follower) = (cluster.voter(1), cluster.voter(2));
+    let started = follower.channel.own_incarnation();
+    // The follower still forwards entries, but stores none, as with a disk that hangs.
+    follower.quorum.take_tie_breaker(ONE, leader.channel.own_incarnation(), false).await.expect("taken");
+    assert!(!commits(&cluster, 2, group("forwarded")).await);
+    let taken = timeout(Duration::from_secs(5), leader.quorum.take_tie_breaker(TWO, started, false)).await;
+    assert_eq!(taken, Ok(Ok(())));
+    wait("the entry is committed", || has_group(&cluster, 1, "forwarded")).await;
+}
+
+#[tokio::test]
 async fn third_member_replaces_the_tie_breaker() {
     let mut cluster = pair().await;
     // The new configuration names three members, but the log still describes a pair.

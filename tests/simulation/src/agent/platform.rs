@@ -90,6 +90,7 @@ impl Datapath for Simulated<'_, '_> {
         View {
             now: machine.local(now),
             clock_gain: machine.clock.gained(now, core.hold_ns()),
+            clock_lead: machine.clock.lead(now),
             peers: kernel.view(),
             lease_end: kernel.control.lease_end,
             stalls: kernel.control.stalls,

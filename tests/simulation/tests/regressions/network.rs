@@ -1,7 +1,7 @@
 //! Random sequences of faults on the client network.
 
 use baton_cluster::ids::VoterId;
-use baton_simulation::script::{Cluster, Distraction};
+use baton_simulation::script::{Cluster, Distraction, Failure, Script};
 
 use super::assert_passes;
 
@@ -76,5 +76,47 @@ fn a_pair_without_fences_survives_each_single_fault() {
             script.run_for_holds(5)?;
         }
         Ok(())
+    });
+}
+
+fn wait_until_paired(script: &mut Script) -> Result<[VoterId; 2], Failure> {
+    script.settle()?;
+    script.run_until("the nodes are a pair", |s| NODES.iter().all(|node| s.member(*node).alone.is_none()))?;
+    script.run_for_holds(8)?;
+    Ok(if script.member(NODES[0]).serves { NODES } else { [NODES[1], NODES[0]] })
+}
+
+#[test]
+fn a_pair_without_fences_serves_soon_after_its_gateway_returns() {
+    assert_passes(Cluster::NetworkPair, |script| {
+        for _ in 0..4 {
+            let mut nodes = wait_until_paired(script)?;
+            nodes.rotate_left(script.below(2) as usize);
+            let ([victim, survivor], lead, length) = (nodes, script.below(3), 1 + script.below(14));
+            script.crash(victim);
+            script.run_for_holds(lead)?;
+            script.distract(&[Distraction::GatewayDown]);
+            script.run_for_holds(length)?;
+            script.distract(&[]);
+            script.run_for_holds(12)?;
+            script.require("the survivor serves", |s| s.member(survivor).serves)?;
+            script.boot(victim);
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_pair_without_fences_has_one_owner_after_booting_behind_a_filter() {
+    assert_passes(Cluster::NetworkPair, |script| {
+        wait_until_paired(script)?;
+        NODES.into_iter().for_each(|node| script.crash(node));
+        script.isolate(NODES[0]);
+        script.distract(&[Distraction::GatewayDown]);
+        NODES.into_iter().for_each(|node| script.boot(node));
+        script.run_for_holds(20)?;
+        script.distract(&[]);
+        script.run_for_holds(100)?;
+        script.require("one node serves", |s| NODES.iter().filter(|node| s.member(**node).serves).count() == 1)
     });
 }

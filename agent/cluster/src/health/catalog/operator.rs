@@ -105,7 +105,7 @@ declare! {
     REVISION_DISCARDED = Declaration {
         code: "revision_discarded",
         has_own_event: true,
-        examples: &["lb2 has the files of revision 4, which the cluster has discarded"],
+        examples: &["the cluster has discarded revision 4 of the configuration"],
         manual: "See [After both nodes have run alone](../how-to/two-plain-machines.md#after-both-nodes-have-run-alone).",
         ..Declaration::WARNING
     };

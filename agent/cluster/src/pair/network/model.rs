@@ -1,251 +1,217 @@
-//! A timed model of rule 15. Two real state machines run through every schedule of up to three faults
-//! and repairs, with delays on both sides of each timeout.
+//! A timed model of rule 15. Heartbeats, Raft, ARP and the gateway fail separately.
 
-use super::{watch::Wait, *};
-use crate::{ids::MILLISECOND, pair::ClientSide};
+mod world;
 
-const TICK: Nanos = 10 * MILLISECOND;
-const LEASE: Nanos = 50 * MILLISECOND;
-const HOLD: Nanos = 66 * MILLISECOND;
-/// In ticks.
-const DELAYS: [u32; 6] = [0, 10, 24, 48, 250, 550];
+use proptest::prelude::*;
 
-/// A part of the rule that a run leaves out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Omission {
-    LeaseLimit,
-    Floor,
-    FinalLapse,
-    LongWait,
+use self::world::{Fault, Fault::*, Omission, SECOND, Site, TICK, World};
+
+const FAULTS: [Fault; 11] =
+    [Isolation(0), Isolation(1), Swap, Freeze(0), Freeze(1), Power(0), Power(1), Gateway, Heartbeats, Raft, Arp];
+/// The times between faults, in ticks. They lie on both sides of each timeout.
+const DELAYS: [u32; 6] = [0, 9, 24, 60, 200, 480];
+
+fn ordinary() -> World {
+    World::new(Site::default(), None)
 }
 
-/// Each fault is also its own repair.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
-    Isolation(usize),
-    Freeze(usize),
-    Power(usize),
-    Gateway,
-    /// No packet passes between the nodes, although both reach the gateway.
-    Split,
-    /// Heartbeats are dropped, but ARP passes.
-    Firewall,
+fn after(mut world: World, schedule: &[(Fault, u32)]) -> World {
+    for (fault, ticks) in schedule {
+        world.toggle(*fault);
+        world.run(*ticks);
+    }
+    world
 }
 
-const FAULTS: [Fault; 9] = {
-    use Fault::*;
-    [Isolation(0), Isolation(1), Freeze(0), Freeze(1), Power(0), Power(1), Gateway, Split, Firewall]
-};
-
-#[derive(Clone, Default)]
-struct Node {
-    machine: NetworkTieBreaker,
-    /// These two are in the node's log, and survive a reboot.
-    owns: bool,
-    is_alone: bool,
-    lease_end: Nanos,
-    acknowledged: Nanos,
-    released: Nanos,
-    seen: Nanos,
-    is_heard: bool,
-    partner_is_alone: bool,
-    withholds: bool,
-    probe: Option<(u64, Nanos, ClientProbe)>,
-}
-
-#[derive(Clone, Default)]
-struct World {
-    now: Nanos,
-    nodes: [Node; 2],
-    faults: Vec<Fault>,
-    omission: Option<Omission>,
-    /// When the gateway last answered each node, since a packet last passed between them.
-    answered: [Option<Nanos>; 2],
-    /// Whether the named risk has occurred.
-    was_split: bool,
-    two_owners: bool,
-    outage: Nanos,
-}
-
-impl World {
-    fn new(omission: Option<Omission>) -> Self {
-        let mut world = Self { now: 100 * nanos(EXTENSION), omission, ..Self::default() };
-        world.nodes[0].owns = true;
-        world.run(50);
-        Self { outage: 0, ..world }
-    }
-
-    fn has(&self, fault: Fault) -> bool {
-        self.faults.contains(&fault)
-    }
-
-    fn toggle(&mut self, fault: Fault) {
-        if self.faults.extract_if(.., |active| *active == fault).count() == 0 {
-            self.faults.push(fault);
-        }
-        if let Fault::Power(at) = fault {
-            let Node { owns, is_alone, .. } = self.nodes[at];
-            self.nodes[at] = Node { owns, is_alone, withholds: true, ..Node::default() };
-        }
-    }
-
-    fn is_attached(&self, at: usize) -> bool {
-        !self.has(Fault::Isolation(at)) && !self.has(Fault::Power(at))
-    }
-
-    fn runs(&self, at: usize) -> bool {
-        !self.has(Fault::Freeze(at)) && !self.has(Fault::Power(at))
-    }
-
-    fn serves(&self, at: usize) -> bool {
-        self.nodes[at].owns && self.now < self.nodes[at].lease_end
-    }
-
-    fn run(&mut self, ticks: u32) {
-        for _ in 0..ticks {
-            self.now += TICK;
-            let passes_arp = self.is_attached(0) && self.is_attached(1) && !self.has(Fault::Split);
-            let passes_heartbeats = passes_arp && !self.has(Fault::Firewall);
-            for at in 0..2 {
-                if self.runs(at) {
-                    self.step(at, passes_arp);
-                }
-                if self.runs(at) && passes_heartbeats {
-                    self.send_heartbeat(at);
-                }
-                self.two_owners |= self.serves(0) && self.serves(1);
+/// Returns a schedule that leads to two owners without a named risk.
+fn explore(start: &World, depth: usize) -> Option<Vec<(Fault, u32)>> {
+    for fault in FAULTS {
+        let (mut world, mut elapsed) = (start.clone(), 0);
+        world.toggle(fault);
+        for delay in DELAYS {
+            world.run(delay - std::mem::replace(&mut elapsed, delay));
+            if world.is_unexplained {
+                return Some(vec![(fault, delay)]);
             }
-            // The log takes a while to reach the node that returns.
-            if passes_heartbeats && self.runs(0) && self.runs(1) && self.now.is_multiple_of(25 * TICK) {
-                let leader = (0..2).filter(|at| self.nodes[*at].is_alone).max_by_key(|at| self.serves(*at));
-                for (at, node) in self.nodes.iter_mut().enumerate().filter(|_| leader.is_some()) {
-                    (node.owns, node.is_alone) = (leader == Some(at), false);
-                }
-            }
-            self.outage += if (0..2).any(|at| self.serves(at) && self.is_attached(at)) { 0 } else { TICK };
-        }
-    }
-
-    fn send_heartbeat(&mut self, from: usize) {
-        let ([sender, receiver], now) = (self.nodes.get_disjoint_mut([from, 1 - from]).unwrap(), self.now);
-        (receiver.seen, receiver.is_heard, receiver.partner_is_alone) =
-            (now, now <= sender.seen + HOLD, sender.is_alone);
-        if !receiver.withholds || self.omission == Some(Omission::Floor) {
-            (receiver.released, sender.acknowledged) = (now, now);
-        }
-        self.answered = [None; 2];
-    }
-
-    fn step(&mut self, at: usize, passes_arp: bool) {
-        let (now, vip_answered) = (self.now, passes_arp && self.serves(1 - at));
-        let has_target = self.is_attached(at) && !self.has(Fault::Gateway);
-        let node = &mut self.nodes[at];
-        if let Some((number, _, result)) = node.probe.take_if(|(_, done, _)| now >= *done) {
-            node.machine.on_probe(number, result);
-        }
-        let is_paired = node.is_heard && node.released == node.seen && !node.is_alone && !node.partner_is_alone;
-        let released = if self.omission == Some(Omission::LongWait) {
-            node.released.max(now - now % (50 * TICK))
-        } else {
-            node.released
-        };
-        let partner = match now > node.seen + HOLD {
-            true => Partner::Gone { released: node.withholds.then_some(Instant::from_nanos(released)) },
-            false if is_paired => Partner::Paired,
-            false => Partner::Heard,
-        };
-        if self.omission == Some(Omission::LongWait) {
-            match &mut node.machine.partner {
-                PartnerWatch::Gone { wait, .. } => *wait = Wait::Short,
-                present => *present = PartnerWatch::Paired { since: Instant::BOOT },
+            if let Some(rest) = (depth > 1).then(|| explore(&world, depth - 1)).flatten() {
+                return Some([vec![(fault, delay)], rest].concat());
             }
         }
-        let situation = Situation {
-            now: Instant::from_nanos(now),
-            lease: Duration::from_nanos(LEASE),
-            hold: Duration::from_nanos(HOLD),
-            other: VoterId(1),
-            partner,
-            acknowledged: Instant::from_nanos(node.acknowledged),
-            partner_is_alone: node.partner_is_alone,
-            is_alone: node.is_alone,
-            has_inherited_lease: self.omission == Some(Omission::FinalLapse)
-                || (self.omission == Some(Omission::LongWait) && !node.owns),
-        };
-        let decision = node.machine.step(&situation);
-        if matches!(decision.takeover, Takeover::Allowed { .. }) {
-            node.owns = true;
-            node.is_alone = true;
-        }
-        node.withholds = node.is_alone || now > node.seen + HOLD;
-        if now < node.machine.limit(&situation).until(node.acknowledged, node.partner_is_alone)
-            || self.omission == Some(Omission::LeaseLimit)
-        {
-            node.lease_end = now + LEASE;
-        }
-        let Some(number) = decision.probe else { return };
-        let client_side = if has_target { ClientSide::Proven } else { ClientSide::Unreachable };
-        node.probe = Some((number, now + 6 * TICK, ClientProbe { vip_answered: Some(vip_answered), client_side }));
-        if has_target {
-            self.answered[at] = Some(now);
-            self.was_split |= self.answered[1 - at].is_some_and(|other| now <= other + nanos(INTERVAL));
-        }
     }
-
-    /// Returns a schedule that leads to two owners without the named risk.
-    fn explore(&self, depth: usize) -> Option<Vec<(Fault, u32)>> {
-        FAULTS.into_iter().find_map(|fault| {
-            let (mut world, mut elapsed) = (self.clone(), 0);
-            world.toggle(fault);
-            DELAYS.into_iter().find_map(|delay| {
-                world.run(delay - std::mem::replace(&mut elapsed, delay));
-                let rest = if world.two_owners && !world.was_split {
-                    Vec::new()
-                } else {
-                    (depth > 1 && !world.was_split).then(|| world.explore(depth - 1))??
-                };
-                Some([vec![(fault, delay)], rest].concat())
-            })
-        })
-    }
+    None
 }
 
 #[test]
-fn only_the_named_risk_leads_to_two_owners() {
-    assert_eq!(World::new(None).explore(3), None);
+fn only_the_named_risks_lead_to_two_owners() {
+    assert_eq!(explore(&ordinary(), 3), None);
 }
 
 #[test]
 fn each_part_of_the_rule_is_needed() {
-    for omission in [Omission::LeaseLimit, Omission::Floor, Omission::FinalLapse, Omission::LongWait] {
-        assert!(World::new(Some(omission)).explore(3).is_some(), "{omission:?}");
+    use Omission::*;
+    for omission in [LeaseLimit, Floor, Beacons, WaitAfterLapse, LongWait, Probation] {
+        let world = World::new(Site::default(), Some(omission));
+        assert!((1..=3).any(|depth| explore(&world, depth).is_some()), "{omission:?}");
     }
 }
 
+/// Each combination begins while the pair runs, and before both nodes boot with various offsets.
 #[test]
-fn a_single_fault_costs_at_most_half_a_second_and_only_on_the_owner() {
-    for (fault, length) in
-        FAULTS.into_iter().flat_map(|fault| (1..60).chain([1_000]).map(move |length| (fault, length)))
-    {
-        let mut world = World::new(None);
-        for ticks in [length, 600] {
-            world.toggle(fault);
-            world.run(ticks);
+fn two_owners_need_a_gateway_and_the_loss_of_both_heartbeats_and_arp() {
+    for bits in 0..16 {
+        let paths = [Heartbeats, Raft, Arp, Gateway].into_iter().enumerate();
+        let faults: Vec<_> = paths.filter(|(bit, _)| bits >> bit & 1 == 1).map(|(_, fault)| (fault, 0)).collect();
+        let mut running = after(ordinary(), &faults);
+        let off = after(running.clone(), &[(Power(0), 0), (Power(1), 500)]);
+        let is_split = running.has(Heartbeats) && running.has(Arp) && !running.has(Gateway);
+        running.run(1_000);
+        assert_eq!(running.two_owners > 0, is_split, "{faults:?}");
+        assert_eq!(running.two_owners > SECOND, is_split && running.has(Raft), "{faults:?}");
+        for (first, offset) in (0..2).flat_map(|node| (0..450).step_by(13).map(move |ticks| (node, ticks))) {
+            let booted = after(off.clone(), &[(Power(first), offset), (Power(1 - first), 1_000)]);
+            assert!(booted.two_owners == 0 || is_split, "{faults:?} {first} {offset}");
+            assert!(booted.is_served() || booted.has(Gateway), "{faults:?} {first} {offset}");
         }
-        let limit =
-            if matches!(fault, Fault::Isolation(0) | Fault::Freeze(0) | Fault::Power(0)) { 50 * TICK } else { 0 };
-        assert!(world.outage <= limit, "{fault:?} for {length} ticks: {} ticks of outage", world.outage / TICK);
-        assert!(fault == Fault::Split || !world.two_owners, "{fault:?} for {length} ticks");
-        assert!(fault != Fault::Split || length < 1_000 || (world.two_owners && world.was_split));
     }
 }
 
 #[test]
-fn a_survivor_serves_again_after_a_reboot() {
-    let mut world = World::new(None);
-    for fault in [Fault::Power(0), Fault::Power(1), Fault::Power(1)] {
-        world.toggle(fault);
-        world.run(600);
+fn the_other_named_risks_are_real_and_end_with_an_extension() {
+    let swap_at_the_loss = [(Isolation(1), 9), (Swap, 1_000)];
+    let turns = [
+        (Isolation(0), 100),
+        (Swap, 100),
+        (Swap, 400),
+        (Swap, 20),
+        (Swap, 100),
+        (Swap, 100),
+        (Swap, 100),
+        (Swap, 100),
+        (Swap, 1_000),
+    ];
+    for schedule in [&swap_at_the_loss[..], &turns] {
+        let world = after(ordinary(), schedule);
+        assert!((1..=3 * SECOND).contains(&world.two_owners) && !world.is_unexplained, "{schedule:?}");
     }
+}
+
+#[test]
+fn one_of_two_owners_yields_within_a_second_of_any_contact() {
+    for (path, ticks) in [Heartbeats, Raft, Arp].into_iter().flat_map(|path| (600..660).map(move |it| (path, it))) {
+        let split = after(ordinary(), &[(Heartbeats, 0), (Raft, 0), (Arp, ticks)]);
+        let healed = after(split.clone(), &[(path, 600)]);
+        assert!(healed.two_owners < split.two_owners + SECOND && healed.outage == 0, "{path:?} {ticks}");
+    }
+}
+
+#[test]
+fn a_single_fault_costs_only_a_failover_and_only_on_the_owner() {
+    for fault in FAULTS.into_iter().filter(|fault| *fault != Swap).chain([Disk(0), Disk(1)]) {
+        for length in (1..60).chain([1_000]) {
+            let world = after(ordinary(), &[(fault, length), (fault, 600)]);
+            let limit = match fault {
+                Power(0) if length < 20 => 60,
+                Isolation(0) | Freeze(0) | Power(0) => 15,
+                Disk(0) => 20,
+                _ => 0,
+            };
+            assert!(world.outage <= limit * TICK, "{fault:?} for {length} ticks: {} of outage", world.outage / TICK);
+            assert_eq!(world.two_owners, 0, "{fault:?} for {length} ticks");
+        }
+    }
+}
+
+#[test]
+fn the_wait_is_long_only_if_the_partner_can_have_completed_its_probation() {
+    for (schedule, outage) in [
+        (&[(Power(1), 0), (Gateway, 50), (Gateway, 600)][..], 70..95),
+        (&[(Power(1), 0), (Gateway, 360), (Gateway, 600)], 380..405),
+        (&[(Power(0), 0), (Gateway, 50), (Gateway, 600)], 70..100),
+        (&[(Heartbeats, 0), (Raft, 0), (Gateway, 900), (Gateway, 600)], 920..1_000),
+        (&[(Power(1), 300), (Gateway, 250), (Gateway, 600)], 0..1),
+        (&[(Power(1), 300), (Gateway, 360), (Gateway, 600)], 90..140),
+        (&[(Power(1), 300), (Isolation(0), 400), (Isolation(0), 600)], 430..460),
+        (&[(Power(1), 300), (Freeze(0), 400), (Freeze(0), 600)], 430..460),
+        (&[(Power(1), 300), (Power(1), 30), (Power(0), 600)], 1..16),
+        (&[(Power(1), 300), (Isolation(0), 800), (Isolation(0), 600)], 1_190..1_220),
+        (&[(Power(0), 0), (Power(1), 0), (Power(1), 600)], 390..410),
+    ] {
+        let ticks = after(ordinary(), schedule).outage / TICK;
+        assert!(outage.contains(&ticks), "{schedule:?}: {ticks} ticks");
+    }
+}
+
+#[test]
+fn a_hiccup_of_the_gateway_does_not_slow_down_a_later_failover() {
+    let mut world = ordinary();
+    for _ in 0..110 {
+        world.run(10);
+        assert!(after(world.clone(), &[(Gateway, 40), (Gateway, 200), (Power(0), 200)]).outage <= 15 * TICK);
+    }
+}
+
+#[test]
+fn a_lone_node_that_wakes_up_does_not_disturb_its_successor() {
+    let world = after(ordinary(), &[(Heartbeats, 0), (Raft, 300), (Freeze(0), 1_000)]);
     assert!(world.serves(1));
+    assert_eq!(after(world.clone(), &[(Freeze(0), 600)]).outage, world.outage);
+}
+
+#[test]
+fn the_waits_fit_the_site() {
+    let plain = Site::default();
+    for (site, failover) in [
+        (Site { gateway_delay: 6 * TICK, ..plain }, 30),
+        (Site { gateway_delay: 40 * TICK, ..plain }, 160),
+        (Site { gateway_pause: SECOND, ..plain }, 300),
+        (Site { has_cache: true, ..plain }, 60),
+        (Site { drops_beacons: true, ..plain }, 20),
+    ] {
+        let mut world = World::new(site, None);
+        for _ in 0..120 {
+            world.run(11);
+            assert_eq!(after(world.clone(), &[(Power(1), 800)]).outage, 0, "{site:?}");
+            let outage = after(world.clone(), &[(Power(0), 800)]).outage / TICK;
+            assert!(outage <= failover, "{site:?}: {outage} ticks");
+            let filtered = after(world.clone(), &[(Heartbeats, 0), (Raft, 800)]);
+            assert_eq!((filtered.two_owners, filtered.outage), (0, 0), "{site:?}");
+        }
+        assert!(after(world, &[(Power(0), 0), (Power(1), 0), (Power(1), 1_500)]).is_served(), "{site:?}");
+    }
+}
+
+#[test]
+fn a_confirmation_overrules_a_stranger_and_a_dead_gateway_until_the_partner_returns() {
+    let strange = World::new(Site { has_cache: true, drops_beacons: true, ..Site::default() }, None);
+    for world in [strange, after(ordinary(), &[(Gateway, 0)])] {
+        let mut world = after(world, &[(Power(0), 1_000)]);
+        assert!(!world.is_served());
+        world.confirm(1);
+        world.run(50);
+        let rejoined = after(world.clone(), &[(Power(0), 500)]);
+        assert_eq!(rejoined.outage, world.outage);
+        assert!(!after(rejoined, &[(Isolation(1), 20)]).serves(1));
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 4_000,
+        rng_seed: proptest::test_runner::RngSeed::Fixed(64),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn long_schedules_are_safe_and_end_with_a_node_that_serves(
+        schedule in prop::collection::vec(
+            (prop::sample::select([&FAULTS[..], &[Disk(0), Disk(1)]].concat()), prop_oneof![0..30u32, 0..600u32]),
+            1..12,
+        )
+    ) {
+        let mut world = after(ordinary(), &schedule);
+        world.run(800);
+        prop_assert!(!world.is_unexplained);
+        prop_assert!(world.is_served() || !(world.could_serve(0) || world.could_serve(1)));
+    }
 }

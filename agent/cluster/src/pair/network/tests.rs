@@ -1,186 +1,187 @@
-//! The single transitions of the network tie-breaker. The model tests their combinations.
-//!
-//! The lease and the hold are 50 ms each, and the last acknowledgments pass at 1,000 ms. So the short
-//! wait ends at 1,400 ms, and the long one takes 4,880 ms.
+//! What the model does not cover: declarations, clocks, earlier versions, restarts and waivers.
 
-use super::{watch::Wait, *};
-use crate::pair::{
-    ClientSide,
-    tests::{SERVED, UNSERVED, at_ms},
+use super::*;
+use crate::{
+    ids::{MILLISECOND, VoterId},
+    pair::tests::at_ms,
+    view::PeerView,
 };
 
-const NO_ANSWER: ClientProbe = ClientProbe { client_side: ClientSide::Unreachable, ..UNSERVED };
+const LEASE: Duration = Duration::from_millis(50);
+const LOST_MS: u64 = 20_000;
 
-fn gone(now_ms: u64) -> Situation {
+fn declared(stance: Stance) -> Declaration {
+    Declaration { stance, terms: Terms::default(), may_extend: false, waives: false }
+}
+
+fn paired(ms: u64) -> Situation {
     Situation {
-        now: at_ms(now_ms),
-        lease: Duration::from_millis(50),
-        hold: Duration::from_millis(50),
+        now: at_ms(ms),
+        boot_time: ms * MILLISECOND,
+        clock_gain: Duration::ZERO,
+        lease: LEASE,
+        longest_lease: LEASE,
+        me: VoterId(1),
         other: VoterId(2),
-        partner: Partner::Gone { released: Some(at_ms(1_000)) },
-        acknowledged: at_ms(1_000),
+        partner: Partner::Present,
+        last_seen: ms * MILLISECOND,
+        declaration: Some(declared(Stance::Idle)),
+        acknowledged: ms * MILLISECOND,
         partner_is_alone: false,
+        partner_is_old: false,
+        partner_lacks_target: false,
         is_alone: false,
+        owns_groups: false,
+        is_unfit: false,
+        log: LogAccess::Shared,
+        is_leaving: false,
         has_inherited_lease: false,
     }
 }
 
-fn paired(now_ms: u64) -> Situation {
-    Situation { partner: Partner::Paired, acknowledged: at_ms(now_ms), ..gone(now_ms) }
+fn gone(ms: u64) -> Situation {
+    let partner = Partner::Gone { is_silent: true, assurance: declared(Stance::Serving).assurance(LEASE) };
+    Situation { now: at_ms(ms), boot_time: ms * MILLISECOND, partner, declaration: None, ..paired(LOST_MS) }
 }
 
-/// Returns the watch on a partner that is gone, after clear probes at these times.
-fn waiting(wait: Wait, probes_ms: &[u64]) -> PartnerWatch {
-    let mut watch = PartnerWatch::Gone { since: at_ms(1_050), wait, clear: None };
-    for began in probes_ms {
-        watch.on_probe(at_ms(*began), UNSERVED);
+fn alone(ms: u64) -> Situation {
+    Situation { is_alone: true, owns_groups: true, ..gone(ms) }
+}
+
+fn reply(command: &NetworkCommand) -> Option<NetworkEvent> {
+    match *command {
+        NetworkCommand::AskTargets { at, .. } => Some(NetworkEvent::TargetAnswered { sent: at, by_ping: true }),
+        NetworkCommand::Store(records) => Some(NetworkEvent::Stored(records.partner)),
+        _ => None,
     }
-    watch
 }
 
-/// Answers the probe that must be due in this situation.
-fn probe(node: &mut NetworkTieBreaker, at: &Situation, result: ClientProbe) {
-    let number = node.step(at).probe.unwrap();
-    node.on_probe(number, result);
-    node.step(at);
+/// Steps a node whose targets and disk respond.
+fn step(node: &mut NetworkTieBreaker, at: &Situation) -> Decision {
+    let decision = node.step(at);
+    decision.commands.iter().filter_map(reply).for_each(|event| node.on_event(event));
+    decision
+}
+
+fn with(partner: PartnerRecord) -> NetworkTieBreaker {
+    NetworkTieBreaker::restore(Records { partner, ..Records::default() })
+}
+
+fn usual() -> NetworkTieBreaker {
+    with(PartnerRecord { beacons_arrive: true, ..PartnerRecord::default() })
+}
+
+/// Returns how many milliseconds after the loss the node may take over.
+fn takeover_ms(mut node: NetworkTieBreaker, from_ms: u64, situation: impl Fn(u64) -> Situation) -> Option<u64> {
+    (from_ms..10_000).find(|ms| step(&mut node, &situation(LOST_MS + ms)).may_take_over)
 }
 
 #[test]
-fn the_watch_follows_its_table_of_transitions() {
-    let newly_paired = PartnerWatch::NewlyPaired { since: at_ms(0) };
-    let established = PartnerWatch::Paired { since: at_ms(0) };
-    let heard = Situation { partner: Partner::Heard, ..gone(2_000) };
-    let starting = Situation { partner: Partner::Starting { seen: at_ms(2_000) }, ..heard };
-    for (mut watch, situation, expected) in [
-        (PartnerWatch::Unpaired, paired(0), newly_paired),
-        (PartnerWatch::Unpaired, gone(1_050), waiting(Wait::Long, &[])),
-        (newly_paired, paired(99), newly_paired),
-        (newly_paired, paired(100), established),
-        (newly_paired, gone(1_050), waiting(Wait::Long, &[])),
-        (established, gone(1_050), waiting(Wait::Short, &[])),
-        (established, starting, PartnerWatch::Unpaired),
-        (waiting(Wait::Short, &[1_050]), gone(1_100), waiting(Wait::Short, &[1_050])),
-        (waiting(Wait::Short, &[1_050]), heard, PartnerWatch::Unpaired),
-        (waiting(Wait::Short, &[1_050]), paired(2_000), PartnerWatch::NewlyPaired { since: at_ms(2_000) }),
+fn every_declaration_survives_its_encoding() {
+    assert_eq!(Declaration::decode(0), None);
+    for declaration in (0..1 << 10).filter_map(Declaration::decode) {
+        assert!(declaration.encode() < 1 << 10);
+        assert_eq!(Declaration::decode(declaration.encode()), Some(declaration));
+        let beacon = Beacon { stance: Some(declaration.stance), is_reply: declaration.waives };
+        assert_eq!(Beacon::decode(beacon.encode()), beacon);
+    }
+}
+
+#[test]
+fn a_fast_clock_does_not_shorten_the_wait() {
+    let fast = |ms: u64| {
+        let gain = (ms - LOST_MS) * 226_000;
+        Situation { boot_time: ms * MILLISECOND + gain, clock_gain: Duration::from_nanos(gain), ..gone(ms) }
+    };
+    assert_eq!(takeover_ms(usual(), 66, gone), Some(129));
+    assert_eq!(takeover_ms(usual(), 54, fast), Some(129));
+}
+
+#[test]
+fn a_partner_of_an_earlier_version_gets_its_longer_lease_and_has_no_probation() {
+    let node = with(PartnerRecord { is_old: true, ..PartnerRecord::default() });
+    let partner = Partner::Gone { is_silent: true, assurance: Some(Assurance::of_old_version(LEASE)) };
+    let old = |ms| Situation { partner, ..gone(ms) };
+    assert!((346..400).contains(&takeover_ms(node.clone(), 66, old).unwrap()));
+    assert!(takeover_ms(node, 500, old).unwrap() > 500 + 3_050 * 13 / 10);
+    let terms = Terms::wanted(&paired(0), Duration::from_secs(1), true);
+    assert!(terms.allowance(LEASE) <= Assurance::of_old_version(LEASE).allowance);
+}
+
+#[test]
+fn a_longer_allowance_applies_only_after_the_partner_has_acknowledged_it() {
+    let (mut lease, slow) = (OwnLease::default(), Terms { probe_level: 2, ..Terms::default() });
+    let mut allowance_ms = |ms, terms| {
+        lease.offer(&paired(ms), terms);
+        lease.limit(&paired(ms), Stance::Idle, false).allowance / MILLISECOND
+    };
+    assert_eq!([1_000, 1_001, 1_100].map(|ms| allowance_ms(ms, slow)), [98, 98, 198]);
+    assert_eq!(allowance_ms(1_101, Terms::default()), 98);
+}
+
+#[test]
+fn a_lone_node_keeps_its_lease_through_the_restart_helper_and_the_next_agent() {
+    let mut node = usual();
+    let limit = (66..6_000).map(|ms| step(&mut node, &alone(LOST_MS + ms)).limit).last().unwrap();
+    let peer = PeerView { lease_basis: LOST_MS * MILLISECOND, last_seen: LOST_MS * MILLISECOND, ..PeerView::default() };
+    let mut caretaker = Caretaker::new(VoterId(1), LEASE, limit, node.records);
+    for ms in (26_000..40_000).step_by(10) {
+        let (limit, commands) = caretaker.step(at_ms(ms), ms * MILLISECOND, &peer);
+        commands.iter().filter_map(reply).for_each(|event| caretaker.on_event(event));
+        assert!(limit.until(peer.lease_basis, false) > (ms + 2_000) * MILLISECOND, "{ms}");
+    }
+    let unknown = Partner::Gone { is_silent: true, assurance: None };
+    for (ms, holds_lease) in [(27_000, true), (29_100, false)] {
+        let restarted = Situation { acknowledged: 0, partner: unknown, ..alone(ms) };
+        let limit = NetworkTieBreaker::restore(node.records).step(&restarted).limit;
+        assert_eq!(limit.until(0, false) > restarted.boot_time, holds_lease);
+    }
+}
+
+#[test]
+fn a_waiver_is_on_the_disk_before_it_is_declared_and_prevents_a_takeover() {
+    let leaving = |ms| Situation { is_leaving: true, partner_lacks_target: true, ..paired(ms) };
+    let mut node = usual();
+    assert!(!step(&mut node, &leaving(1_000)).limit.declaration.waives);
+    let waiver = step(&mut node, &leaving(1_001)).limit.declaration;
+    assert_eq!(takeover_ms(with(node.records.partner), 66, gone), None);
+
+    let mut survivor = usual();
+    survivor.step(&Situation { declaration: Some(waiver), is_alone: true, ..paired(LOST_MS) });
+    for ms in (LOST_MS + 66..LOST_MS + 9_000).step_by(50) {
+        assert!(survivor.step(&alone(ms)).limit.until(LOST_MS * MILLISECOND, false) > ms * MILLISECOND);
+    }
+    for rejoined in [&mut node, &mut survivor] {
+        rejoined.step(&paired(40_000));
+        assert!(!rejoined.has_waived() && !rejoined.is_partner_off());
+    }
+}
+
+#[test]
+fn a_node_with_a_hung_disk_withdraws_only_if_that_helps() {
+    for (owns_groups, is_unfit, partner, withdraws) in [
+        (true, false, Stance::Idle, false),
+        (true, true, Stance::Idle, true),
+        (true, true, Stance::Unfit, false),
+        (false, true, Stance::Serving, true),
     ] {
-        watch.observe(&situation, OwnLease::Unbroken);
-        assert_eq!(watch, expected, "{situation:?}");
+        let declaration = Some(declared(partner));
+        let at = Situation { log: LogAccess::DiskHangs, owns_groups, is_unfit, declaration, ..paired(1_000) };
+        let limit = usual().step(&at).limit;
+        assert_eq!(limit.until(at.acknowledged, false) <= at.boot_time, withdraws, "{at:?}");
     }
 }
 
 #[test]
-fn a_lapse_of_the_own_lease_makes_the_wait_long() {
-    let mut watch = waiting(Wait::Short, &[]);
-    watch.observe(&gone(1_200), OwnLease::Lapsed);
-    watch.observe(&gone(1_201), OwnLease::Unbroken);
-    assert_eq!(watch, waiting(Wait::Long, &[]));
-}
-
-#[test]
-fn the_short_wait_needs_a_clear_probe_after_the_expiry_and_has_a_window() {
-    assert_eq!(waiting(Wait::Short, &[]).takeover(&gone(1_400)), Takeover::AwaitsClearProbe);
-    assert_eq!(waiting(Wait::Short, &[1_249]).takeover(&gone(1_400)), Takeover::AwaitsClearProbe);
-    let watch = waiting(Wait::Short, &[1_250]);
-    assert_eq!(watch.takeover(&gone(1_399)), Takeover::AwaitsExpiry);
-    assert_eq!(watch.takeover(&gone(1_400)), Takeover::Allowed { probe_began: at_ms(1_250) });
-    assert_eq!(watch.takeover(&gone(1_500)), Takeover::AwaitsExpiry);
-}
-
-#[test]
-fn no_wait_begins_while_the_partner_may_still_be_acknowledged() {
-    assert_eq!(PartnerWatch::Unpaired.takeover(&paired(1_400)), Takeover::PartnerIsPresent);
-    let unreleased = Situation { partner: Partner::Gone { released: None }, ..gone(1_400) };
-    assert_eq!(waiting(Wait::Short, &[1_250]).takeover(&unreleased), Takeover::AwaitsExpiry);
-}
-
-#[test]
-fn the_long_wait_needs_a_whole_series_of_clear_probes_and_a_recent_one() {
-    let watch = waiting(Wait::Long, &[2_000, 3_500, 5_000, 6_500, 6_880]);
-    assert_eq!(watch.takeover(&gone(6_879)), Takeover::AwaitsExpiry);
-    assert_eq!(watch.takeover(&gone(6_880)), Takeover::Allowed { probe_began: at_ms(6_880) });
-    assert_eq!(watch.takeover(&gone(7_880)), Takeover::AwaitsClearProbe);
-}
-
-#[test]
-fn a_gap_or_an_answering_vip_ends_a_series_but_one_lost_probe_does_not() {
-    assert_eq!(waiting(Wait::Long, &[1_049]), waiting(Wait::Long, &[]), "it began before the partner was gone");
-    assert_eq!(waiting(Wait::Long, &[2_000, 3_501]), waiting(Wait::Long, &[3_501]));
-    let mut watch = waiting(Wait::Long, &[2_000]);
-    watch.on_probe(at_ms(3_000), NO_ANSWER);
-    assert_eq!(watch, waiting(Wait::Long, &[2_000]));
-    watch.on_probe(at_ms(3_200), SERVED);
-    assert_eq!(watch, waiting(Wait::Long, &[]));
-}
-
-#[test]
-fn an_answer_extends_the_lease_until_the_partner_acknowledges_or_takes_over() {
-    let mut node = NetworkTieBreaker::default();
-    probe(&mut node, &gone(1_050), NO_ANSWER);
-    assert_eq!(node.renews_until(&gone(1_050)), at_ms(1_200));
-    probe(&mut node, &gone(1_080), UNSERVED);
-    assert_eq!(node.renews_until(&gone(1_080)), at_ms(4_080));
-    assert_eq!(node.renews_until(&paired(2_000)), at_ms(2_200));
-    assert_eq!(node.renews_until(&Situation { partner_is_alone: true, ..gone(2_000) }), at_ms(1_200));
-}
-
-#[test]
-fn after_a_lapse_only_a_takeover_restores_the_lease() {
-    let mut node = NetworkTieBreaker::default();
-    for now_ms in [2_000, 3_000, 4_000, 5_000, 6_000, 6_880] {
-        probe(&mut node, &gone(now_ms), UNSERVED);
-        assert_eq!(node.renews_until(&gone(now_ms)), at_ms(1_200));
-    }
-    let alone = Situation { is_alone: true, ..gone(6_900) };
-    node.step(&alone);
-    assert_eq!(node.renews_until(&alone), at_ms(9_880));
-}
-
-#[test]
-fn a_lease_that_the_restart_helper_kept_has_not_lapsed() {
-    let mut node = NetworkTieBreaker::default();
-    probe(&mut node, &Situation { has_inherited_lease: true, ..gone(2_000) }, UNSERVED);
-    assert_eq!(node.renews_until(&gone(2_000)), at_ms(5_000));
-}
-
-#[test]
-fn a_starting_partner_extends_only_an_unbroken_lease() {
-    for (now_ms, until_ms) in [(1_199, 1_349), (1_200, 1_200)] {
-        let mut node = NetworkTieBreaker::default();
-        let starting = Situation { partner: Partner::Starting { seen: at_ms(now_ms) }, ..gone(now_ms) };
-        node.step(&starting);
-        assert_eq!(node.renews_until(&starting), at_ms(until_ms));
-    }
-}
-
-#[test]
-fn one_probe_runs_at_a_time_and_its_result_counts_once() {
-    let mut prober = Prober::default();
-    assert_eq!(prober.begin(at_ms(1)), Some(1));
-    assert_eq!(prober.begin(at_ms(2)), None);
-    prober.on_result(7, SERVED);
-    assert_eq!(prober.take_result(), None);
-    prober.on_result(1, UNSERVED);
-    assert_eq!(prober.take_result(), Some((at_ms(1), UNSERVED)));
-    prober.on_result(1, UNSERVED);
-    assert_eq!(prober.take_result(), None);
-    assert_eq!(prober.begin(at_ms(3)), Some(2));
-}
-
-#[test]
-fn probes_are_more_frequent_the_more_depends_on_them() {
-    let long = waiting(Wait::Long, &[]);
-    for (began_ms, result, situation, watch, due_ms) in [
-        (0, SERVED, paired(9_990), PartnerWatch::Unpaired, 10_000),
-        (0, NO_ANSWER, paired(990), PartnerWatch::Unpaired, 1_000),
-        (900, SERVED, gone(1_050), long, 1_050),
-        (1_050, UNSERVED, gone(1_060), long, 2_050),
-        (1_050, UNSERVED, gone(1_060), waiting(Wait::Short, &[]), 1_250),
-        (1_050, NO_ANSWER, gone(1_060), long, 1_080),
-        (2_000, NO_ANSWER, gone(2_010), long, 2_200),
-    ] {
-        let mut prober = Prober::default();
-        prober.begin(at_ms(began_ms));
-        prober.on_result(1, result);
-        assert_eq!(prober.next_due(&situation, at_ms(1_200), &watch), at_ms(due_ms));
-    }
+fn the_node_with_precedence_yields_to_a_rival_that_does_not_hear_it() {
+    let mut node = usual();
+    (66..1_000).for_each(|ms| drop(step(&mut node, &alone(LOST_MS + ms))));
+    let beacon = Beacon { stance: Some(Stance::Alone), is_reply: false };
+    let yields_at = (1_000..3_000).find(|ms| {
+        if ms % 500 == 0 {
+            node.on_event(NetworkEvent::Beacon { beacon, covers_all_networks: true });
+        }
+        step(&mut node, &alone(LOST_MS + ms)).limit.declaration.stance != Stance::Alone
+    });
+    assert_eq!(yields_at, Some(1_500));
 }

@@ -12,7 +12,7 @@ fn host(number: u8) -> IpAddr {
 
 fn pair_probe(vips: Vec<IpAddr>) -> Probe {
     let questions = vec![Question::any(Subject::Target, vec![GATEWAY], 1), Question::any(Subject::Vip, vips, 1)];
-    Probe { questions, pace: Pace::Patient(ms(15)), priority: Priority::Decisive }
+    Probe { questions, pace: Pace::Eager(ms(15)), priority: Priority::Decisive }
 }
 
 /// A port, and the requests that have left it.
@@ -70,13 +70,6 @@ fn alternatives_are_asked_in_turn_until_one_answers() {
     let (answers, _) = port.run(pair_probe((1..=16).map(host).collect()), &[(GATEWAY, 0), (host(2), 0)]);
     assert_eq!(answers.any_of(&[host(2)]), Some(true));
     assert_eq!(port.sent.iter().map(|(_, request)| request.address).collect::<Vec<_>>(), [GATEWAY, host(1), host(2)]);
-}
-
-#[test]
-fn a_vip_gets_more_time_than_a_slow_target_has_needed() {
-    let (answers, took) = Port::default().run(pair_probe(vec![VIP]), &[(GATEWAY, 60), (VIP, 85)]);
-    assert_eq!((answers.any_of(&[GATEWAY]), answers.any_of(&[VIP])), (Some(true), Some(true)));
-    assert!(took <= ms(90), "{took:?}");
 }
 
 #[test]

@@ -65,6 +65,7 @@ fn view(lab: &Lab, id: VoterId) -> View {
         routers: Vec::new(),
         now: lab.now,
         clock_gain: 0,
+        clock_lead: 0,
         disk_hangs: false,
         peers: host.peers.clone(),
         lease_end: host.lease_end,

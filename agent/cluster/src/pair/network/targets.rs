@@ -1,0 +1,150 @@
+//! Schedules the requests to the probe targets, and measures how long their answers take.
+
+use std::time::Duration;
+
+use super::{ANSWER_GAP_MAX, NetworkCommand, SHORT_EXTENSION, Situation, Terms};
+use crate::time::Instant;
+
+const FREQUENT_INTERVAL: Duration = Duration::from_millis(50);
+const RELAXED_INTERVAL: Duration = Duration::from_millis(250);
+/// The time between measurements, and the same while no target answers.
+const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
+const MISSING_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest probe time covers this response time.
+const NEGLIGIBLE: Duration = Duration::from_millis(5);
+/// Switches limit ARP, so a target that ignores pings is asked only as often as short extensions need.
+const ARP_INTERVAL: Duration = Duration::from_millis(190);
+
+const _: () = assert!(ARP_INTERVAL.as_nanos() + 2 * FREQUENT_INTERVAL.as_nanos() < SHORT_EXTENSION.as_nanos());
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Urgency {
+    /// The partner acknowledges, so nothing depends on the targets.
+    Monitor,
+    Relaxed,
+    Frequent,
+    /// The lease is about to lapse, or a takeover only needs an answer.
+    Immediate,
+}
+
+/// A measurement has two parts, because the second shows whether the targets limit their replies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Measurement {
+    /// The latest requests were not sent for a measurement.
+    #[default]
+    Suspended,
+    First,
+    Second {
+        first: Duration,
+    },
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Targets {
+    asked_at: Instant,
+    /// When the oldest request was sent that has had no answer.
+    unanswered_since: Option<Instant>,
+    /// When the newest request was sent that was answered in any way, and by an echo reply.
+    answered: Option<Instant>,
+    pinged: Instant,
+    measurement: Measurement,
+    next_measurement: Instant,
+    /// A result that was much slower than usual, until the next one confirms it.
+    outlier: Option<Duration>,
+    response_time: Duration,
+}
+
+impl Targets {
+    pub fn step(&mut self, at: &Situation, urgency: Urgency) -> Option<NetworkCommand> {
+        if urgency != Urgency::Monitor {
+            self.measurement = Measurement::Suspended;
+        }
+        if at.now < self.due(at, urgency) {
+            return None;
+        }
+        if urgency == Urgency::Monitor && self.unanswered_since.is_none() && self.measurement == Measurement::Suspended
+        {
+            self.measurement = Measurement::First;
+        }
+        let is_ping_enough = self.pinged >= self.asked_at && !self.has_been_silent(at.now);
+        let is_answer_recent = self.answered.is_some_and(|sent| at.now + self.response_time < sent + ARP_INTERVAL);
+        let by_arp = urgency == Urgency::Immediate || !(is_ping_enough || is_answer_recent);
+        self.asked_at = at.now;
+        self.unanswered_since.get_or_insert(at.now);
+        Some(NetworkCommand::AskTargets { at: at.now, by_arp })
+    }
+
+    pub fn due(&self, at: &Situation, urgency: Urgency) -> Instant {
+        let is_long_gone = self.unanswered_since.is_some_and(|since| at.now > since + MONITOR_INTERVAL);
+        let interval = match urgency {
+            Urgency::Immediate => FREQUENT_INTERVAL.min(Terms::default().probe_time(at.lease) / 3),
+            Urgency::Frequent if !is_long_gone => FREQUENT_INTERVAL,
+            Urgency::Frequent | Urgency::Relaxed => RELAXED_INTERVAL,
+            Urgency::Monitor if self.is_missing(at.now) => MISSING_INTERVAL,
+            Urgency::Monitor if self.unanswered_since.is_some() => 2 * FREQUENT_INTERVAL,
+            Urgency::Monitor => return self.next_measurement,
+        };
+        self.asked_at + interval
+    }
+
+    pub fn on_answer(&mut self, now: Instant, sent: Instant, by_ping: bool) {
+        self.assume_answer(sent);
+        if by_ping {
+            self.pinged = self.pinged.max(sent);
+        }
+        // A late answer to a repeated request must not be taken for the answer to the next one.
+        self.next_measurement = self.next_measurement.max(now + RELAXED_INTERVAL + FREQUENT_INTERVAL);
+        let Some(since) = self.unanswered_since.take_if(|since| sent >= *since) else { return };
+        let took = now.since(since);
+        self.measurement = match self.measurement {
+            // That was an outage of the target.
+            _ if took > ANSWER_GAP_MAX => Measurement::Suspended,
+            Measurement::Suspended => Measurement::Suspended,
+            Measurement::First => Measurement::Second { first: took },
+            Measurement::Second { first } => {
+                self.on_measured(now, took.max(first));
+                Measurement::Suspended
+            }
+        };
+    }
+
+    /// A slow result is measured again at once, so that one lost packet does not slow down the next failover.
+    fn on_measured(&mut self, now: Instant, result: Duration) {
+        let confirmed = match self.outlier.take() {
+            Some(outlier) => result.min(outlier),
+            None if result > NEGLIGIBLE.max(2 * self.response_time) => {
+                self.outlier = Some(result);
+                return;
+            }
+            None => result,
+        };
+        self.response_time = confirmed.max(self.response_time / 4);
+        self.next_measurement = now + MONITOR_INTERVAL;
+    }
+
+    pub fn assume_answer(&mut self, sent: Instant) {
+        self.answered = self.answered.max(Some(sent));
+    }
+
+    /// Returns when a request was sent whose answer shows that this node reaches a target now.
+    pub fn fresh_answer(&self, now: Instant) -> Option<Instant> {
+        self.answered.filter(|sent| now <= *sent + SHORT_EXTENSION / 2 + self.response_time)
+    }
+
+    pub fn has_been_silent(&self, now: Instant) -> bool {
+        self.answered.is_none_or(|sent| now > sent + RELAXED_INTERVAL + FREQUENT_INTERVAL + self.response_time)
+    }
+
+    pub fn is_reachable(&self, now: Instant) -> bool {
+        self.answered.is_some_and(|sent| now <= sent + ANSWER_GAP_MAX)
+    }
+
+    /// Whether the targets have ignored so many requests that an operator should know.
+    pub fn is_missing(&self, now: Instant) -> bool {
+        self.unanswered_since.is_some_and(|since| now > since + ANSWER_GAP_MAX)
+    }
+
+    pub const fn response_time(&self) -> Duration {
+        self.response_time
+    }
+}
