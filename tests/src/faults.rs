@@ -14,7 +14,7 @@ use anyhow::{Context, Result};
 
 use crate::{
     netns::NetNs,
-    topology::{Machine, bridge_port},
+    topology::{CLIENT_NETWORK, Lab, Machine, bridge_port},
 };
 
 /// A rule that drops frames from one machine, to one machine, or between two. At least one of
@@ -26,8 +26,8 @@ struct Loss {
     to: Option<String>,
     /// The share of frames to drop at random.
     percent: u8,
-    /// Whether only UDP is dropped.
-    udp_only: bool,
+    /// An nftables expression that selects the frames, or nothing for all.
+    selector: String,
 }
 
 /// The active faults on a lab's networks.
@@ -41,6 +41,8 @@ pub struct NetworkFaults {
 struct Faults {
     losses: BTreeSet<Loss>,
     down: BTreeSet<String>,
+    /// Whether losses are being collected for [`NetworkFaults::replace`].
+    is_collecting: bool,
 }
 
 impl NetworkFaults {
@@ -82,7 +84,32 @@ impl NetworkFaults {
 
     /// Drops the UDP datagrams that a machine sends, like a firewall that allows only TCP.
     pub fn block_udp(&self, machine: &str, networks: &[impl AsRef<str>]) -> Result<()> {
-        self.add_losses(networks.iter().map(|n| Loss { udp_only: true, ..loss(n, Some(machine), None) }))
+        self.add_losses(
+            networks.iter().map(|n| Loss { selector: "meta l4proto udp ".to_owned(), ..loss(n, Some(machine), None) }),
+        )
+    }
+
+    /// Drops all frames between two machines except ARP.
+    pub fn pass_only_arp(&self, one: &str, other: &str, networks: &[impl AsRef<str>]) -> Result<()> {
+        let both_ways =
+            networks.iter().flat_map(|n| [loss(n, Some(one), Some(other)), loss(n, Some(other), Some(one))]);
+        self.add_losses(both_ways.map(|loss| Loss { selector: "ether type != arp ".to_owned(), ..loss }))
+    }
+
+    /// Makes the gateway of [`Lab::add_gateway`] answer nothing. Its machine still observes the wire.
+    pub fn silence_gateway(&self, lab: &Lab) -> Result<()> {
+        let outbound = loss(&CLIENT_NETWORK, Some(&lab.observer.name), None);
+        let replies = ["arp operation reply ", "icmp type echo-reply "];
+        self.add_losses(replies.into_iter().map(|selector| Loss { selector: selector.to_owned(), ..outbound.clone() }))
+    }
+
+    /// Replaces all dropping of frames with what `inject` adds, in one step.
+    pub fn replace(&self, inject: impl FnOnce(&Self) -> Result<()>) -> Result<()> {
+        self.faults().losses.clear();
+        self.faults().is_collecting = true;
+        let injected = inject(self);
+        self.faults().is_collecting = false;
+        injected.and_then(|()| self.apply(&self.faults().losses))
     }
 
     /// Drops a share of the frames to and from a machine, like a bad cable or an overloaded port.
@@ -135,7 +162,7 @@ impl NetworkFaults {
     fn add_losses(&self, losses: impl Iterator<Item = Loss>) -> Result<()> {
         let mut faults = self.faults();
         faults.losses.extend(losses);
-        self.apply(&faults.losses)
+        if faults.is_collecting { Ok(()) } else { self.apply(&faults.losses) }
     }
 
     fn apply(&self, losses: &BTreeSet<Loss>) -> Result<()> {
@@ -145,7 +172,7 @@ impl NetworkFaults {
 
 fn loss(network: &impl AsRef<str>, from: Option<&str>, to: Option<&str>) -> Loss {
     let network = network.as_ref().to_owned();
-    Loss { network, from: from.map(str::to_owned), to: to.map(str::to_owned), percent: 100, udp_only: false }
+    Loss { network, from: from.map(str::to_owned), to: to.map(str::to_owned), percent: 100, selector: String::new() }
 }
 
 /// Returns the complete rule set. It declares the table before deleting it, so that it also works
@@ -155,7 +182,7 @@ fn rules(losses: &BTreeSet<Loss>) -> String {
         "table bridge lab\ndelete table bridge lab\ntable bridge lab {\n chain forward {\n  \
          type filter hook forward priority 0; policy accept;\n",
     );
-    for Loss { network, from, to, percent, udp_only } in losses {
+    for Loss { network, from, to, percent, selector } in losses {
         text.push_str("  ");
         for (keyword, machine) in [("iifname", from), ("oifname", to)] {
             if let Some(machine) = machine {
@@ -163,9 +190,7 @@ fn rules(losses: &BTreeSet<Loss>) -> String {
                 write!(text, "{keyword} \"{}\" ", bridge_port(machine, network)).unwrap_or_default();
             }
         }
-        if *udp_only {
-            text.push_str("meta l4proto udp ");
-        }
+        text.push_str(selector);
         if *percent < 100 {
             write!(text, "numgen random mod 100 < {percent} ").unwrap_or_default();
         }

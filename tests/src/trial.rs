@@ -10,7 +10,7 @@ use rand::{Rng, SeedableRng, rngs::SmallRng};
 
 use crate::{
     scene::{Overlap, Scene},
-    topology::CLIENT_NETWORK,
+    topology::{CLIENT_NETWORK, Lab},
 };
 
 /// A fault of the owner or of the cluster around it.
@@ -86,6 +86,13 @@ impl Fault {
             Self::Partition => Expectation::Serves,
             _ => Expectation::Moves,
         }
+    }
+
+    /// The same in a given lab. Heartbeats on the client network outlive the backplane.
+    pub fn expectation_in(self, lab: &Lab) -> Expectation {
+        let has_client_link = lab.nodes.iter().all(|node| node.backplane.len() > lab.backplanes().len());
+        let is_masked = has_client_link && matches!(self, Self::Backplane | Self::DropInbound | Self::DropOutbound);
+        if is_masked { Expectation::Stays } else { self.expectation() }
     }
 
     /// Injects the fault.
@@ -183,10 +190,7 @@ pub fn run(scene: &mut Scene, fault: Fault, options: TrialOptions) -> Result<Out
     let start = clock::now();
     fault.apply(scene, before).with_context(|| format!("cannot inject `{}`", fault.name()))?;
     let timeout = scene.system.failover_timeout();
-    // Heartbeats on the client network outlive the backplane.
-    let has_client_link = scene.lab.nodes[before].backplane.len() > scene.lab.backplanes().len();
-    let is_masked = has_client_link && matches!(fault, Fault::Backplane | Fault::DropInbound | Fault::DropOutbound);
-    let after = match if is_masked { Expectation::Stays } else { fault.expectation() } {
+    let after = match fault.expectation_in(&scene.lab) {
         Expectation::Moves => scene.wait_for_other_owner(before, SERVED_NS, timeout).ok(),
         Expectation::Stays | Expectation::Serves => {
             thread::sleep(options.linger);

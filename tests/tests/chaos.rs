@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use baton_lab::chaos::{
     cases::kinds,
-    report,
+    pair, report,
     run::{Plan, run},
 };
 
@@ -29,4 +29,10 @@ fn run_every_kind(routed: bool) -> Result<()> {
     }
     ensure!(run.outcomes.len() == kinds().len(), "{} steps ran", run.outcomes.len());
     Ok(())
+}
+
+#[test]
+fn every_kind_of_fault_twice_on_a_network_pair() -> Result<()> {
+    let _lock = baton_lab::lock::Exclusive::take()?;
+    pair::run_chaos(2, 2 * pair::KINDS.len())
 }

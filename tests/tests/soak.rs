@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 use anyhow::{Result, ensure};
 use baton_lab::{
     baton::{Baton, Profile},
-    chaos::commands,
+    chaos::{commands, pair},
     disk::{Disk, FrozenFilesystem},
     lock::Exclusive,
     oracle::{
@@ -46,6 +46,12 @@ fn pair_serves_and_reports_accurately() -> Result<()> {
 #[test]
 fn network_pair_serves_and_reports_accurately() -> Result<()> {
     short_run(Topology::NetworkPair)
+}
+
+#[test]
+fn a_network_pair_is_not_worse_than_keepalived() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    pair::run_differential(1, 1, pair::KINDS.len())
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::{thread, time::Duration};
 
 use anyhow::{Result, anyhow, ensure};
 use baton_lab::{
+    chaos::pair,
     lock::Exclusive,
     sites::exercise,
     soak::{self, Plan, Topology},
@@ -37,11 +38,17 @@ struct Arguments {
     /// How many sites with random traits get the standard exercise afterward
     #[arg(long, default_value_t = 5)]
     sites: u64,
+    /// Instead, compare a network pair with a keepalived pair in this many episodes
+    #[arg(long, value_name = "EPISODES")]
+    differential: Option<usize>,
 }
 
 fn main() -> Result<()> {
-    let Arguments { minutes, topology, seed, from, episodes, longest_fault, sites } = Arguments::parse();
+    let Arguments { minutes, topology, seed, from, episodes, longest_fault, sites, differential } = Arguments::parse();
     let _machine = Exclusive::take()?;
+    if let Some(episodes) = differential {
+        return pair::run_differential(seed, from, episodes);
+    }
     let (time, longest_fault) = (Duration::from_secs(minutes.saturating_mul(60)), Duration::from_secs(longest_fault));
     let run = move |topology| {
         let outcome = soak::run(Plan { topology, seed, from, episodes, time, longest_fault });

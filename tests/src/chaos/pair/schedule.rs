@@ -1,0 +1,154 @@
+//! A seeded schedule of single and double faults for two machines, and the cases in which the manual says that
+//! keepalived serves longer.
+
+use std::{ops::Range, time::Duration};
+
+use rand::{Rng, SeedableRng, rngs::SmallRng, seq::SliceRandom};
+
+/// The longest wait for the other node's lease, with the start of an agent.
+const LONG_WAIT: Duration = Duration::from_secs(5);
+/// How long systemd takes to restart a daemon.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+/// A node, by its role before the episode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    Owner,
+    Standby,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    PowerCut(Role),
+    /// The node's links keep their carrier, but pass nothing.
+    CutOff(Role),
+    /// The node runs no process and passes no packet, as a paused virtual machine.
+    Pause(Role),
+    Crash(Role),
+    Gateway,
+    Backplane,
+    /// Only ARP passes between the nodes.
+    Filter,
+}
+
+pub const KINDS: [Kind; 11] = {
+    use {Kind::*, Role::*};
+    [
+        PowerCut(Owner),
+        PowerCut(Standby),
+        CutOff(Owner),
+        CutOff(Standby),
+        Pause(Owner),
+        Pause(Standby),
+        Crash(Owner),
+        Crash(Standby),
+        Gateway,
+        Backplane,
+        Filter,
+    ]
+};
+
+impl Kind {
+    pub const fn victim(self) -> Option<Role> {
+        match self {
+            Self::PowerCut(role) | Self::CutOff(role) | Self::Pause(role) | Self::Crash(role) => Some(role),
+            Self::Gateway | Self::Backplane | Self::Filter => None,
+        }
+    }
+
+    const fn restarts(self) -> bool {
+        matches!(self, Self::PowerCut(_) | Self::Crash(_))
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault {
+    pub kind: Kind,
+    /// From the beginning of the episode.
+    pub time: Range<Duration>,
+}
+
+/// One fault, or two that overlap.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Episode(pub Vec<Fault>);
+
+/// A case under "Where keepalived serves longer" in docs/how-to/two-plain-machines.md.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NamedCase {
+    pub name: &'static str,
+    /// The most that it may add to the outage.
+    pub cost: Duration,
+}
+
+impl Episode {
+    /// Returns for how long both faults last together.
+    pub fn overlap(&self) -> Duration {
+        let [first, second] = &self.0[..] else { return Duration::ZERO };
+        first.time.end.min(second.time.end).saturating_sub(second.time.start)
+    }
+
+    pub fn named_case(&self) -> Option<NamedCase> {
+        let [first, second] = &self.0[..] else { return None };
+        let has = |kind| first.kind == kind || second.kind == kind;
+        let (returning, lasting) = if first.time.end <= second.time.end { (first, second) } else { (second, first) };
+        let probation = if lasting.kind.victim() == Some(Role::Standby) { 4_000 } else { 1_300 };
+        let waits_long = returning.kind.restarts() || returning.time.end > Duration::from_millis(probation);
+        let wait = if waits_long { LONG_WAIT } else { Duration::ZERO };
+        let (name, cost) = if has(Kind::Backplane) {
+            return None;
+        } else if has(Kind::Gateway) {
+            ("no probe target responds", self.overlap() + wait)
+        } else if has(Kind::Filter) {
+            ("behind a filter", LONG_WAIT)
+        } else if has(Kind::Crash(Role::Owner)) || has(Kind::Crash(Role::Standby)) {
+            ("agent has crashed", RESTART_DELAY + wait)
+        } else if waits_long {
+            ("returns after a long absence", LONG_WAIT)
+        } else {
+            return None;
+        };
+        Some(NamedCase { name, cost })
+    }
+}
+
+/// Returns the endless schedule of a seed. Every kind begins an episode before any repeats.
+pub fn schedule(seed: u64) -> impl Iterator<Item = Episode> {
+    let (mut random, mut remaining) = (SmallRng::seed_from_u64(seed), Vec::new());
+    std::iter::from_fn(move || {
+        if remaining.is_empty() {
+            remaining = KINDS.to_vec();
+            remaining.shuffle(&mut random);
+        }
+        let first = draw(&mut random, remaining.pop()?, Duration::ZERO);
+        let kind = KINDS[random.random_range(0..KINDS.len())];
+        let has_same_victim = kind == first.kind || (kind.victim().is_some() && kind.victim() == first.kind.victim());
+        if has_same_victim {
+            return Some(Episode(vec![first]));
+        }
+        let start = if random.random_ratio(1, 4) { Duration::ZERO } else { first.time.end.mul_f64(random.random()) };
+        Some(Episode(vec![first, draw(&mut random, kind, start)]))
+    })
+}
+
+fn draw(random: &mut SmallRng, kind: Kind, start: Duration) -> Fault {
+    let longest_ms = if random.random_ratio(1, 3) { 1_000 } else { 9_000 };
+    let length = Duration::from_millis(random.random_range(100..longest_ms));
+    Fault { kind, time: start..start + if matches!(kind, Kind::Crash(_)) { RESTART_DELAY } else { length } }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_names_every_excuse_and_no_single_fault_has_one() {
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/how-to/two-plain-machines.md");
+        let manual = std::fs::read_to_string(page).unwrap();
+        let (_, section) = manual.split_once("## Where keepalived serves longer").unwrap();
+        for episode in schedule(1).take(500) {
+            if let Some(case) = episode.named_case() {
+                assert!(section.contains(case.name) && episode.0.len() == 2, "{case:?}");
+            }
+        }
+    }
+}
