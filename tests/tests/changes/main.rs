@@ -8,6 +8,7 @@ mod files;
 mod health_gate;
 mod keys;
 mod members;
+mod network_pair;
 
 use std::{fs, path::PathBuf, process::Command, time::Duration};
 

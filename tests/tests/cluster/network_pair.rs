@@ -1,5 +1,8 @@
 //! Two nodes whose tie-breaker is the network (docs/internals/safety.md, rule 15).
 
+mod lone_node;
+mod partial_contact;
+
 use std::{fs, thread};
 
 use anyhow::{Context, Result, ensure};
@@ -8,10 +11,11 @@ use baton_lab::{
     baton::{Baton, Profile},
     lock::Exclusive,
     safety::Claimants,
-    scene::Scene,
+    scene::{Builder, Scene},
     stall::repeat_if_stalled,
     topology::{CLIENT_NETWORK, Spec},
     trial::Fault,
+    wait,
 };
 
 use super::{
@@ -21,13 +25,36 @@ use super::{
     wait_for_events, wait_for_warning, wait_until_serving,
 };
 
+fn lab() -> Result<Builder> {
+    Scene::builder(Spec { arbiter: false, ..Spec::standard("network-pair") })?.with_gateway()
+}
+
+fn agents() -> Result<Baton> {
+    Ok(Baton::new(Profile::named("default")?).network_pair().with_drain_timeout(1))
+}
+
+/// Makes the switch drop the frames that match, for the rest of the test.
+fn drop_in_switch(scene: &Scene, frames: &str) -> Result<()> {
+    let rules =
+        format!("table bridge pair {{ chain forward {{ type filter hook forward priority 0;\n{frames} drop\n}}\n}}\n");
+    scene.lab.network_faults().switch().run_with_input("nft", &["-f", "-"], &rules)
+}
+
+/// Makes the network one that drops beacons, and waits until a node has noticed.
+fn drop_beacons(scene: &Scene, node: usize) -> Result<()> {
+    drop_in_switch(scene, "arp daddr ip 192.0.0.8")?;
+    wait::until(TIMEOUT, "the beacons to be missed", || Ok(pair_status(scene, node)?["beacons_arrive"] != true))
+}
+
 /// Runs a scenario, which gets the owner, on a new pair.
 fn with_pair(scenario: impl Fn(&mut Scene, usize) -> Result<()>) -> Result<()> {
+    with_agents(|agents| agents, scenario)
+}
+
+fn with_agents(configure: impl Fn(Baton) -> Baton, scenario: impl Fn(&mut Scene, usize) -> Result<()>) -> Result<()> {
     let _lock = Exclusive::take()?;
     repeat_if_stalled(|| {
-        let agents = Baton::new(Profile::named("default")?).network_pair().with_drain_timeout(1);
-        let builder = Scene::builder(Spec { arbiter: false, ..Spec::standard("network-pair") })?;
-        let mut scene = builder.with_gateway()?.start(Box::new(agents))?;
+        let mut scene = lab()?.start(Box::new(configure(agents()?)))?;
         let owner = scene.wait_until_steady(TIMEOUT)?;
         wait_until_paired(&scene)?;
         scenario(&mut scene, owner).with_context(|| scene.system.logs())
@@ -112,7 +139,7 @@ fn the_standby_waits_while_the_vip_answers() -> Result<()> {
         scene.lab.network_faults().cut_off(&standby.name, &scene.lab.backplanes())?;
         scene.lab.network_faults().block_udp(&standby.name, &[CLIENT_NETWORK])?;
         scene.lab.nodes[owner].ns.ip(&format!("route add blackhole {}\n", standby.backplane[2]))?;
-        wait_for_warning(scene, &standby, "another machine answers for a VIP")?;
+        wait_for_warning(scene, &standby, "it still answers for a VIP")?;
         assert_keeps_serving(scene, owner, 2 * QUIET_PERIOD)
     })
 }
