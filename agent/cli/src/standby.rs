@@ -67,6 +67,12 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
              will not be restarted there after a failure; run `baton online {node}` to cancel"
         );
     }
+    if before.pair.as_ref().is_some_and(|pair| pair.lacks_target) {
+        eprintln!(
+            "baton: warning: no probe target answers, so the service stops if {node} is unplugged or powered off while \
+             its agent runs; stop the agent first, or set `probe_targets` in [cluster]"
+        );
+    }
     let mut out = io::stdout().lock();
     if *no_wait {
         writeln!(out, "{message}")?;
