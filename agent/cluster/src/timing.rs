@@ -68,7 +68,11 @@ impl Timing {
 
     /// Returns the time without heartbeats after which a failover begins.
     pub fn takeover_ns(&self, is_network_pair: bool) -> Nanos {
-        if is_network_pair { nanos(takeover_time(Duration::from_nanos(self.lease_ns))) } else { self.hold_ns() }
+        if is_network_pair {
+            nanos(takeover_time(Duration::from_nanos(self.lease_ns))).next_multiple_of(MILLISECOND)
+        } else {
+            self.hold_ns()
+        }
     }
 }
 

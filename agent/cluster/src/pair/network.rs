@@ -129,7 +129,7 @@ impl NetworkTieBreaker {
 
         let stance = self.precedence.declared(self.own_stance(at));
         // A node that gives way because of a beacon still reveals that it was serving.
-        commands.extend(self.beacons.reply(at.now, if claim == Stance::Alone { claim } else { stance }));
+        commands.extend(self.beacons.reply(at, if claim == Stance::Alone { claim } else { stance }));
         commands.extend(self.beacons.step(at, stance));
         commands.extend(self.targets.step(at, self.urgency(at)));
         commands.extend(self.store_records(at));
@@ -297,7 +297,11 @@ impl NetworkTieBreaker {
 
     pub fn status(&self, at: &Situation) -> NetworkStatus {
         let partner_serves = self.precedence.partner_stance(at).is_some_and(|stance| stance >= Stance::Serving);
-        let partner_terms = at.declaration.map(|partner| partner.terms).unwrap_or_default();
+        let allowance = if self.records.partner.is_old {
+            Assurance::of_old_version(at.longest_lease).allowance
+        } else {
+            at.declaration.map(|partner| partner.terms).unwrap_or_default().allowance(at.longest_lease)
+        };
         NetworkStatus {
             lacks_target: self.targets.is_missing(at.now),
             reaches_target: self.lease.is_held(at) || !self.targets.has_been_silent(at.now),
@@ -309,7 +313,7 @@ impl NetworkTieBreaker {
             beacons_arrive: self.records.partner.beacons_arrive,
             has_waived: self.has_waived(),
             is_partner_off: self.is_partner_off(),
-            takeover_time: declaration::with_margin(partner_terms.allowance(at.longest_lease)),
+            takeover_time: declaration::with_margin(allowance),
         }
     }
 }

@@ -105,7 +105,7 @@ declare! {
     REVISION_DISCARDED = Declaration {
         code: "revision_discarded",
         has_own_event: true,
-        examples: &["the cluster has discarded revision 4 of the configuration"],
+        examples: &["the cluster has discarded … that lb2 accepted while it ran alone"],
         manual: "See [After both nodes have run alone](../how-to/two-plain-machines.md#after-both-nodes-have-run-alone).",
         ..Declaration::WARNING
     };

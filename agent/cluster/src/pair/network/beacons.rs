@@ -53,14 +53,21 @@ impl Beacons {
         }
     }
 
-    pub fn reply(&mut self, now: Instant, stance: Stance) -> Option<NetworkCommand> {
-        let request = self.request.take()?;
-        self.replied_at = now;
+    pub fn reply(&mut self, at: &Situation, stance: Stance) -> Option<NetworkCommand> {
+        let request = self.request.take().filter(|request| request.stance.is_none() || !at.is_in_contact())?;
+        self.replied_at = at.now;
         Some(NetworkCommand::Beacon(Beacon { stance: request.stance.and(Some(stance)), is_reply: true }))
     }
 
     pub fn step(&mut self, at: &Situation, stance: Stance) -> Option<NetworkCommand> {
-        let beacon = if at.needs_targets() { self.announce(at, stance) } else { self.test_path(at.now) };
+        let beacon = if !at.needs_targets() {
+            self.test_path(at.now)
+        } else if stance >= Stance::Serving || !at.is_in_contact() {
+            self.announce(at, stance)
+        } else {
+            self.announced = None;
+            None
+        };
         beacon.map(NetworkCommand::Beacon)
     }
 

@@ -88,6 +88,11 @@ impl Situation {
         self.acknowledged == 0 || self.boot_time >= self.acknowledged + nanos(self.hold())
     }
 
+    /// Whether the partner receives this node's stance in its heartbeats.
+    pub fn is_in_contact(&self) -> bool {
+        self.partner.is_present() && self.log == LogAccess::Shared
+    }
+
     pub fn needs_targets(&self) -> bool {
         self.misses_acknowledgments() || !self.partner.is_present()
     }

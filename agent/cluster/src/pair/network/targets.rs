@@ -10,6 +10,8 @@ const RELAXED_INTERVAL: Duration = Duration::from_millis(250);
 /// The time between measurements, and the same while no target answers.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
 const MISSING_INTERVAL: Duration = Duration::from_secs(1);
+/// A late answer to a repeated request must not be taken for the answer to the next measurement.
+const MEASUREMENT_PAUSE: Duration = Duration::from_millis(300);
 /// The shortest probe time covers this response time.
 const NEGLIGIBLE: Duration = Duration::from_millis(5);
 /// Switches limit ARP, so a target that ignores pings is asked only as often as short extensions need.
@@ -92,8 +94,7 @@ impl Targets {
         if by_ping {
             self.pinged = self.pinged.max(sent);
         }
-        // A late answer to a repeated request must not be taken for the answer to the next one.
-        self.next_measurement = self.next_measurement.max(now + RELAXED_INTERVAL + FREQUENT_INTERVAL);
+        self.next_measurement = self.next_measurement.max(now + MEASUREMENT_PAUSE);
         let Some(since) = self.unanswered_since.take_if(|since| sent >= *since) else { return };
         let took = now.since(since);
         self.measurement = match self.measurement {
@@ -102,7 +103,9 @@ impl Targets {
             Measurement::Suspended => Measurement::Suspended,
             Measurement::First => Measurement::Second { first: took },
             Measurement::Second { first } => {
-                self.on_measured(now, took.max(first));
+                // A request right after the first one would have waited for the pause too.
+                let is_limited = took > first + 2 * FREQUENT_INTERVAL;
+                self.on_measured(now, if is_limited { took + MEASUREMENT_PAUSE } else { took.max(first) });
                 Measurement::Suspended
             }
         };
