@@ -102,7 +102,7 @@ fn run_rows(contender: Contender, rows: &[Row], load: Duration, cells: &mut Cell
         let Some(current) = &mut scene else { continue };
         cell.system = contender.labels(current.system.as_ref());
         cell.stall_limit_ns = system::stall_limit_ns(current.system.as_ref());
-        match settle(current, contender).and_then(|()| try_row(current, *row, load)) {
+        match try_row(current, *row, load) {
             Ok(sample) => {
                 eprintln!(
                     "  {row}: downtime {:.1} ms, {} probes lost, split brain {:.1} ms, stall {:.1} ms",
@@ -121,16 +121,6 @@ fn run_rows(contender: Contender, rows: &[Row], load: Duration, cells: &mut Cell
                 scene = None;
             }
         }
-    }
-    Ok(())
-}
-
-/// Waits until a network pair is established. One that has only just formed fails over slowly,
-/// because the owner may still have the extended lease from its start.
-fn settle(scene: &mut Scene, contender: Contender) -> Result<()> {
-    if contender == Contender::BatonPair {
-        scene.wait_until_steady(TrialOptions::default().steady_timeout)?;
-        thread::sleep(Duration::from_secs(1));
     }
     Ok(())
 }
@@ -154,7 +144,7 @@ fn try_row(scene: &mut Scene, row: Row, load: Duration) -> Result<Sample> {
 fn run_fault_trial(scene: &mut Scene, fault: Fault) -> Result<Sample> {
     let outcome = trial::run(scene, fault, TrialOptions::default())?;
     let moved = outcome.after.is_some_and(|after| after != outcome.before);
-    let unexpected = match fault.expectation() {
+    let unexpected = match fault.expectation_in(&scene.lab) {
         Expectation::Moves => !moved,
         Expectation::Stays => outcome.after != Some(outcome.before),
         Expectation::Serves => outcome.after.is_none(),
@@ -166,7 +156,7 @@ fn run_fault_trial(scene: &mut Scene, fault: Fault) -> Result<Sample> {
         failover_ns: failed_over_at.map(|at| at.saturating_sub(outcome.injected_at)),
         lost: outcome.lost,
         overlap_ns: outcome.overlap.ns(),
-        false_failovers: u64::from(fault.expectation() == Expectation::Stays && unexpected),
+        false_failovers: u64::from(fault.expectation_in(&scene.lab) == Expectation::Stays && unexpected),
         stall_ns: outcome.stall_ns,
         unexpected,
     })

@@ -25,6 +25,8 @@ pub enum Contender {
     BatonFast,
     /// Baton with its default timing on two nodes, whose tie-breaker is the network.
     BatonPair,
+    /// The same with the profile `quick`.
+    BatonPairQuick,
     /// keepalived with an advertisement every 10 ms, at real-time priority.
     KeepalivedFastest,
     /// keepalived with an advertisement every 10 ms, at normal priority.
@@ -36,11 +38,12 @@ pub enum Contender {
     Routed(Routing),
 }
 
-const CONTENDERS: [(Contender, &str); 15] = [
+const CONTENDERS: [(Contender, &str); 16] = [
     (Contender::BatonDefault, "baton-default"),
     (Contender::BatonQuick, "baton-quick"),
     (Contender::BatonFast, "baton-fast"),
     (Contender::BatonPair, "baton-pair"),
+    (Contender::BatonPairQuick, "baton-pair-quick"),
     (Contender::KeepalivedFastest, "keepalived-floor"),
     (Contender::KeepalivedFastestNormal, "keepalived-floor-normal"),
     (Contender::KeepalivedDefault, "keepalived-default"),
@@ -72,6 +75,7 @@ impl Contender {
             Self::BatonQuick => baton("quick"),
             Self::BatonFast => baton("fast"),
             Self::BatonPair => Ok(Box::new(Baton::new(Profile::named("default")?).network_pair())),
+            Self::BatonPairQuick => Ok(Box::new(Baton::new(Profile::named("quick")?).network_pair())),
             Self::KeepalivedFastest => Ok(Box::new(Keepalived::fastest_realtime())),
             Self::KeepalivedFastestNormal => Ok(Box::new(Keepalived::fastest())),
             Self::KeepalivedDefault => Ok(Box::new(Keepalived::default_setting())),
@@ -82,14 +86,21 @@ impl Contender {
     pub fn lab(self) -> Result<Builder> {
         let routing = if let Self::Routed(routing) = self { Some(routing) } else { None };
         let builder = Scene::builder(Spec { routing, arbiter: self.has_arbiter(), ..Spec::standard("bench") })?;
-        if self == Self::BatonPair { builder.with_gateway() } else { Ok(builder) }
+        if self.is_network_pair() { builder.with_gateway() } else { Ok(builder) }
     }
 
     /// Returns the names of the system and its setting in the results.
     pub fn labels(self, system: &dyn System) -> (String, String) {
-        let name =
-            if matches!(self, Self::Routed(_) | Self::BatonPair) { self.to_string() } else { system.name().to_owned() };
+        let name = if matches!(self, Self::Routed(_)) || self.is_network_pair() {
+            self.to_string()
+        } else {
+            system.name().to_owned()
+        };
         (name, system.profile().to_owned())
+    }
+
+    fn is_network_pair(self) -> bool {
+        matches!(self, Self::BatonPair | Self::BatonPairQuick)
     }
 
     fn has_arbiter(self) -> bool {
@@ -105,7 +116,7 @@ impl Contender {
             (Self::KeepalivedFastestNormal, row) => row == Row::Load,
             (Self::Routed(_), row) => row == Row::Fault(Fault::CutOff),
             (Self::BatonDefault | Self::BatonFast, row) => matches!(row, Row::Fault(Fault::CutOff) | Row::Load),
-            (Self::KeepalivedDefault | Self::BatonPair, row) => matches!(row, Row::Fault(_)),
+            (Self::KeepalivedDefault | Self::BatonPair | Self::BatonPairQuick, row) => matches!(row, Row::Fault(_)),
             (Self::BatonQuick | Self::KeepalivedFastest, _) => true,
         }
     }

@@ -28,7 +28,7 @@ impl Section {
     }
 }
 
-pub const SECTIONS: [Section; 12] = [
+pub const SECTIONS: [Section; 13] = [
     Section {
         name: "stalls",
         commands: &["stalls --trials 1 --jobs 3 --systems baton,keepalived,keepalived-fast \
@@ -51,13 +51,21 @@ pub const SECTIONS: [Section; 12] = [
         name: "failover",
         commands: &[
             "failover --trials 10 --rows cut-off \
-             --systems baton-default,baton-quick,baton-fast,baton-pair,keepalived-floor",
+             --systems baton-default,baton-quick,baton-fast,keepalived-floor",
             "failover --trials 3 --rows cut-off --systems keepalived-default",
             "failover --trials 3 --rows sigkill,front-down,backplane --systems baton-default,keepalived-floor",
         ],
         packages: &["keepalived"],
         plot: None,
         table: tables::failover,
+    },
+    Section {
+        name: "network-pair",
+        commands: &["failover --trials 20 --rows cut-off,sigkill,front-down,backplane \
+             --systems baton-pair,baton-pair-quick,keepalived-floor"],
+        packages: &["keepalived"],
+        plot: None,
+        table: tables::network_pair,
     },
     Section {
         name: "routed",

@@ -54,7 +54,6 @@ pub fn failover(results: &Results) -> String {
         ("All networks lost", "cut-off", "Baton `default`", "baton-default"),
         ("", "cut-off", "Baton `quick`", "baton-quick"),
         ("", "cut-off", "Baton `fast`", "baton-fast"),
-        ("", "cut-off", "Baton, network pair", "baton-pair"),
         ("", "cut-off", "keepalived 10 ms", "keepalived-floor"),
         ("", "cut-off", "keepalived 1 s", "keepalived-default"),
         ("Daemon killed", "sigkill", "Baton `default`", "baton-default"),
@@ -64,7 +63,29 @@ pub fn failover(results: &Results) -> String {
         ("Backplane lost", "backplane", "Baton `default`", "baton-default"),
         ("", "backplane", "keepalived 10 ms", "keepalived-floor"),
     ];
-    let rows = cases.map(|(event, fault, system, contender)| {
+    downtimes(results, &cases)
+}
+
+pub fn network_pair(results: &Results) -> String {
+    let events = [
+        ("All networks lost", "cut-off"),
+        ("Daemon killed", "sigkill"),
+        ("Client-facing link down", "front-down"),
+        ("Backplane lost", "backplane"),
+    ];
+    let cases = events.map(|(event, fault)| {
+        [
+            (event, fault, "Baton `default`", "baton-pair"),
+            ("", fault, "Baton `quick`", "baton-pair-quick"),
+            ("", fault, "keepalived 10 ms", "keepalived-floor"),
+        ]
+    });
+    downtimes(results, cases.as_flattened())
+}
+
+/// Each case has the label and the name of a fault, and those of a system.
+fn downtimes(results: &Results, cases: &[(&str, &str, &str, &str)]) -> String {
+    let rows = cases.iter().map(|&(event, fault, system, contender)| {
         let row = results.row(&json!({ "fault": fault, "contender": contender }));
         [
             event.to_owned(),
