@@ -217,7 +217,8 @@ impl NetworkTieBreaker {
         if !self.precedence.must_stop_serving() {
             self.lease.on_answer(at, sent, self.is_partner_off());
         }
-        if is_clear {
+        // An answer that has waited in a queue during a pause says nothing about the present.
+        if is_clear && self.targets.fresh_answer(at.now).is_some() {
             let has_just_served = self.lease.has_served_in_series();
             self.watch.on_answer(at, &self.records, has_just_served);
         }

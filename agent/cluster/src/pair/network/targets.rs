@@ -49,6 +49,7 @@ pub(super) struct Targets {
     /// When the newest request was sent that was answered in any way, and by an echo reply.
     answered: Option<Instant>,
     pinged: Instant,
+    last_round_trip: Duration,
     measurement: Measurement,
     next_measurement: Instant,
     /// A result that was much slower than usual, until the next one confirms it.
@@ -93,6 +94,12 @@ impl Targets {
         self.assume_answer(sent);
         if by_ping {
             self.pinged = self.pinged.max(sent);
+            // A node that boots alone makes no measurement. Two slow pings in a row are not a pause of its own.
+            let round_trip = now.since(sent).min(ANSWER_GAP_MAX);
+            let confirmed = round_trip.min(std::mem::replace(&mut self.last_round_trip, round_trip));
+            if confirmed > 2 * FREQUENT_INTERVAL {
+                self.response_time = self.response_time.max(confirmed);
+            }
         }
         self.next_measurement = self.next_measurement.max(now + MEASUREMENT_PAUSE);
         let Some(since) = self.unanswered_since.take_if(|since| sent >= *since) else { return };

@@ -185,3 +185,24 @@ fn the_node_with_precedence_yields_to_a_rival_that_does_not_hear_it() {
     });
     assert_eq!(yields_at, Some(1_500));
 }
+
+#[test]
+fn a_node_that_boots_alone_accepts_a_distant_target() {
+    let (mut node, mut in_flight) = (usual(), Vec::<(u64, NetworkEvent)>::new());
+    let partner = Partner::Gone { is_silent: true, assurance: None };
+    let takes_over = (LOST_MS..LOST_MS + 6_000).any(|ms| {
+        in_flight.extract_if(.., |(due, _)| *due <= ms).for_each(|(_, answer)| node.on_event(answer));
+        let decision = node.step(&Situation { partner, acknowledged: 0, ..gone(ms) });
+        in_flight.extend(decision.commands.iter().filter_map(reply).map(|answer| (ms + 200, answer)));
+        decision.may_take_over
+    });
+    assert!(takes_over);
+}
+
+#[test]
+fn an_answer_from_before_a_pause_begins_no_wait() {
+    let mut node = usual();
+    node.on_event(NetworkEvent::TargetAnswered { sent: at_ms(LOST_MS + 66), by_ping: true });
+    node.step(&gone(LOST_MS + 2_000));
+    assert!(takeover_ms(node, 3_000, gone).unwrap() >= 3_390);
+}
