@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context as _, Result, ensure};
 use baton_lab::{
     baton::{Baton, Profile},
-    chaos::pair::lose_memory,
+    chaos::pair::cut_power_of_both,
     lock::Exclusive,
     safety::Claimants,
     scene::Scene,
@@ -30,7 +30,7 @@ fn with_pair(scenario: impl FnOnce(&mut Scene) -> Result<()>) -> Result<()> {
 
 /// Reboots both nodes, of which only one comes back on the network.
 fn boot_alone(scene: &mut Scene, node: usize) -> Result<()> {
-    (0..2).try_for_each(|node| lose_memory(scene, node))?;
+    cut_power_of_both(scene)?;
     let lab = &scene.lab;
     lab.network_faults().replace(|faults| faults.cut_off(&lab.nodes[1 - node].name, &lab.networks()))?;
     scene.system.start(&scene.lab)?;

@@ -156,6 +156,12 @@ fn advance(scene: &mut Scene, episode: &Episode, owner: usize, instant: Duration
     Ok(())
 }
 
+/// Stops both nodes at the same moment, so that neither takes over from the other.
+pub fn cut_power_of_both(scene: &mut Scene) -> Result<()> {
+    (0..2).try_for_each(|node| scene.system.pause(node))?;
+    (0..2).try_for_each(|node| lose_memory(scene, node))
+}
+
 /// Ends a node's daemon, and removes what a reboot would.
 pub fn lose_memory(scene: &mut Scene, node: usize) -> Result<()> {
     scene.system.kill(node)?;

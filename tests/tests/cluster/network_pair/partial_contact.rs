@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use baton_host::clock;
 use baton_lab::{
     baton::Baton,
-    chaos::pair::lose_memory,
+    chaos::pair::cut_power_of_both,
     disk::{Disk, FrozenFilesystem},
     lock::Exclusive,
     safety::Claimants,
@@ -35,7 +35,7 @@ fn wait_for_any_owner(scene: &Scene) -> Result<usize> {
 #[test]
 fn one_node_serves_when_both_boot_behind_a_filter() -> Result<()> {
     with_pair(|scene, _| {
-        (0..2).try_for_each(|node| lose_memory(scene, node))?;
+        cut_power_of_both(scene)?;
         pass_only_arp(scene)?;
         scene.lab.network_faults().silence_gateway(&scene.lab)?;
         scene.system.start(&scene.lab)?;
@@ -55,7 +55,7 @@ fn one_node_serves_when_both_boot_behind_a_filter() -> Result<()> {
 #[test]
 fn one_node_serves_when_both_boot_and_only_raft_is_blocked() -> Result<()> {
     with_pair(|scene, _| {
-        (0..2).try_for_each(|node| lose_memory(scene, node))?;
+        cut_power_of_both(scene)?;
         super::drop_in_switch(scene, "tcp dport 7420")?;
         scene.system.start(&scene.lab)?;
         thread::sleep(QUIET_PERIOD);
