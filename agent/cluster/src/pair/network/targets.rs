@@ -49,7 +49,9 @@ pub(super) struct Targets {
     /// When the newest request was sent that was answered in any way, and by an echo reply.
     answered: Option<Instant>,
     pinged: Instant,
+    /// The latest sample of the round-trip time, and when its reply arrived.
     last_round_trip: Duration,
+    sampled_at: Instant,
     measurement: Measurement,
     next_measurement: Instant,
     /// A result that was much slower than usual, until the next one confirms it.
@@ -94,12 +96,7 @@ impl Targets {
         self.assume_answer(sent);
         if by_ping {
             self.pinged = self.pinged.max(sent);
-            // A node that boots alone makes no measurement. Two slow pings in a row are not a pause of its own.
-            let round_trip = now.since(sent).min(ANSWER_GAP_MAX);
-            let confirmed = round_trip.min(std::mem::replace(&mut self.last_round_trip, round_trip));
-            if confirmed > 2 * FREQUENT_INTERVAL {
-                self.response_time = self.response_time.max(confirmed);
-            }
+            self.sample_round_trip(now, sent);
         }
         self.next_measurement = self.next_measurement.max(now + MEASUREMENT_PAUSE);
         let Some(since) = self.unanswered_since.take_if(|since| sent >= *since) else { return };
@@ -116,6 +113,21 @@ impl Targets {
                 Measurement::Suspended
             }
         };
+    }
+
+    /// A node that boots alone makes no measurement, so it learns of a slow target from two slow pings in a row.
+    fn sample_round_trip(&mut self, now: Instant, sent: Instant) {
+        // Pings that overlap can share one delay, such as the resolution of the target's address after a link flap.
+        if sent < self.sampled_at {
+            return;
+        }
+        let round_trip = now.since(sent).min(ANSWER_GAP_MAX);
+        let confirmed = round_trip.min(self.last_round_trip);
+        self.last_round_trip = round_trip;
+        self.sampled_at = now;
+        if confirmed > 2 * FREQUENT_INTERVAL {
+            self.response_time = self.response_time.max(confirmed);
+        }
     }
 
     /// A slow result is measured again at once, so that one lost packet does not slow down the next failover.
@@ -156,5 +168,33 @@ impl Targets {
 
     pub const fn response_time(&self) -> Duration {
         self.response_time
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> Instant {
+        Instant::default() + Duration::from_millis(ms)
+    }
+
+    #[test]
+    fn pings_that_waited_in_one_queue_do_not_make_a_target_slow() {
+        let mut targets = Targets::default();
+        for sent in (100..1_100).step_by(100) {
+            targets.on_answer(at(1_100), at(sent), true);
+        }
+        targets.on_answer(at(1_201), at(1_200), true);
+        assert_eq!(targets.response_time(), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_target_that_delays_every_ping_is_slow() {
+        let mut targets = Targets::default();
+        for sent in (100..400).step_by(50) {
+            targets.on_answer(at(sent + 200), at(sent), true);
+        }
+        assert_eq!(targets.response_time(), Duration::from_millis(200));
     }
 }
