@@ -1,8 +1,9 @@
 //! Process handles based on pidfds. An exit is delivered as an event, without polling, and a reused
-//! PID is never mistaken for the original process.
+//! PID is never mistaken for the original process. A kernel without pidfds gets a substitute.
 
 pub mod account;
 mod context;
+mod exit_pipe;
 mod fork;
 mod launch;
 mod run;
@@ -17,12 +18,14 @@ use std::{
 
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
+    io::Errno,
     process::{Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, pidfd_open, pidfd_send_signal, waitid},
 };
 use serde::{Deserialize, Serialize};
 
 pub use account::Account;
 pub use context::own_service;
+pub use exit_pipe::try_pidfd;
 pub use fork::CgroupEntry;
 pub use launch::{Launch, PATH, launch};
 pub use run::{CommandOutput, run, run_with_environment, run_with_input, spawn};
@@ -43,7 +46,9 @@ pub struct Identity {
 pub struct Process {
     pid: u32,
     started: u64,
+    /// Becomes readable when the process exits.
     fd: OwnedFd,
+    is_pidfd: bool,
     /// The kernel reports a child's exit status only once.
     exit_status: OnceLock<ExitReason>,
 }
@@ -102,25 +107,29 @@ impl Process {
     /// # Errors
     /// Returns `NotFound` if the process does not exist or is a zombie.
     pub fn open(pid: u32) -> io::Result<Self> {
-        let raw = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::NotFound)?;
-        let fd = pidfd_open(raw, PidfdFlags::empty()).map_err(|e| match e {
-            rustix::io::Errno::SRCH => io::Error::from(io::ErrorKind::NotFound),
-            e => e.into(),
-        })?;
-        // Read the start time after opening the pidfd. If the process exits in between, the check
-        // below detects it.
-        let stat = stat(pid)?;
-        let process = Self { pid, started: stat.started, fd, exit_status: OnceLock::new() };
-        if process.has_exited() { Err(io::ErrorKind::NotFound.into()) } else { Ok(process) }
+        let process = Self::watch(pid, exit_pipe::of_any_process)?;
+        if process.has_exited() || !is_alive(pid) { Err(io::ErrorKind::NotFound.into()) } else { Ok(process) }
     }
 
     /// Opens a child that may have exited. The child has not been reaped, so its PID is still
     /// valid.
     fn child(pid: u32) -> io::Result<Self> {
-        let raw = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::NotFound)?;
-        let fd = pidfd_open(raw, PidfdFlags::empty())?;
-        let started = parse_stat(&fs::read(format!("/proc/{pid}/stat"))?).map_or(0, |s| s.started);
-        Ok(Self { pid, started, fd, exit_status: OnceLock::new() })
+        Self::watch(pid, exit_pipe::of_child)
+    }
+
+    fn watch(pid: u32, substitute: fn(u32, u64) -> io::Result<OwnedFd>) -> io::Result<Self> {
+        let pidfd = match pidfd_open(to_pid(pid)?, PidfdFlags::empty()) {
+            Ok(fd) => Some(fd),
+            // A seccomp filter may answer either.
+            Err(Errno::NOSYS | Errno::PERM) => None,
+            Err(Errno::SRCH) => return Err(io::ErrorKind::NotFound.into()),
+            Err(error) => return Err(error.into()),
+        };
+        // The start time is read after opening the pidfd, which shows an exit in between.
+        let started = parse_stat(&fs::read(format!("/proc/{pid}/stat"))?).ok_or(io::ErrorKind::InvalidData)?.started;
+        let is_pidfd = pidfd.is_some();
+        let fd = pidfd.map_or_else(|| substitute(pid, started), Ok)?;
+        Ok(Self { pid, started, fd, is_pidfd, exit_status: OnceLock::new() })
     }
 
     /// Opens a previously identified process.
@@ -199,9 +208,12 @@ impl Process {
         stat(self.pid).map(|s| s.parent)
     }
 
-    /// Sends a signal with pidfd_send_signal(2). Fails if the process has exited.
+    /// Sends a signal. Fails if the process has exited.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
-        Ok(pidfd_send_signal(&self.fd, signal)?)
+        if self.is_pidfd {
+            return Ok(pidfd_send_signal(&self.fd, signal)?);
+        }
+        Ok(rustix::process::kill_process(exit_pipe::unless_reused(self.pid, self.started)?, signal)?)
     }
 
     /// Waits for the process to exit, then sends SIGTERM, then SIGKILL, waiting up to `timeout` at
@@ -235,7 +247,12 @@ impl Process {
     /// this process.
     pub fn exit_status(&self) -> Option<ExitReason> {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
-        let Ok(Some(status)) = waitid(WaitId::PidFd(self.fd.as_fd()), options) else {
+        let child = if self.is_pidfd {
+            Ok(WaitId::PidFd(self.fd.as_fd()))
+        } else {
+            exit_pipe::unless_reused(self.pid, self.started).map(WaitId::Pid)
+        };
+        let Ok(Some(status)) = child.and_then(|child| waitid(child, options)) else {
             return self.exit_status.get().copied();
         };
         Some(*self.exit_status.get_or_init(|| match (status.exit_status(), status.terminating_signal()) {
@@ -267,12 +284,15 @@ impl Process {
     /// Call this only for a running process or an unreaped child. Otherwise, the group ID may have
     /// been reused.
     pub fn signal_group(&self, signal: Signal) -> io::Result<()> {
-        let group = i32::try_from(self.pid).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::NotFound)?;
-        match rustix::process::kill_process_group(group, signal) {
-            Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
+        match rustix::process::kill_process_group(to_pid(self.pid)?, signal) {
+            Ok(()) | Err(Errno::SRCH) => Ok(()),
             Err(e) => Err(e.into()),
         }
     }
+}
+
+fn to_pid(pid: u32) -> io::Result<Pid> {
+    Ok(i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::NotFound)?)
 }
 
 /// Decodes a wait(2) status.
@@ -320,7 +340,7 @@ pub fn wait(fds: &[BorrowedFd<'_>], timeout: Option<Duration>) -> io::Result<Vec
     match poll(&mut polled, timeout.as_ref()) {
         Ok(_) => Ok(polled.iter().map(|fd| !fd.revents().is_empty()).collect()),
         // Callers wait in a loop.
-        Err(rustix::io::Errno::INTR) => Ok(vec![false; fds.len()]),
+        Err(Errno::INTR) => Ok(vec![false; fds.len()]),
         Err(e) => Err(e.into()),
     }
 }

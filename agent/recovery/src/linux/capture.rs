@@ -129,7 +129,8 @@ impl Capture {
 
 fn open() -> io::Result<Socket> {
     let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), None)?;
-    packet::enable(&socket, libc::PACKET_IGNORE_OUTGOING)?;
+    // Without this option, as on RHEL 8, `receive` skips the outgoing frames.
+    packet::enable(&socket, libc::PACKET_IGNORE_OUTGOING).ok();
     packet::enable(&socket, libc::PACKET_VNET_HDR)?;
     socket.attach_filter(&filter())?;
     // Without the privilege, the default sizes only lose more packets.
@@ -140,9 +141,14 @@ fn open() -> io::Result<Socket> {
 
 fn receive(socket: &Socket) -> Option<Frame> {
     let mut buffer = [0; FRAME_BYTES];
-    let (received, from) = packet::receive(socket, &mut buffer).ok()?;
-    let (offload, bytes) = received.split_first_chunk()?;
-    Some(Frame { ifindex: from.sll_ifindex as u32, offload: *offload, bytes: bytes.to_vec() })
+    for _ in 0..READS_MAX {
+        let (received, from) = packet::receive(socket, &mut buffer).ok()?;
+        if from.sll_pkttype != libc::PACKET_OUTGOING {
+            let (offload, bytes) = received.split_first_chunk()?;
+            return Some(Frame { ifindex: from.sll_ifindex as u32, offload: *offload, bytes: bytes.to_vec() });
+        }
+    }
+    None
 }
 
 /// Returns a filter that passes ARP, ICMPv6, and SYNs for this node's MAC address. A frame with a
