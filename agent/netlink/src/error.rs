@@ -93,6 +93,7 @@ pub fn remedy(errno: Errno) -> &'static str {
         Errno::NODEV | Errno::NXIO => {
             "check that the interface exists (ip link) and that the configured name is correct"
         }
+        Errno::ROFS => "a container cannot change this, so set it on the host",
         Errno::NETDOWN => "bring the interface up (ip link set INTERFACE up)",
         Errno::EXIST => "it already exists and may be managed by another program",
         Errno::ADDRNOTAVAIL | Errno::SRCH | Errno::NOENT => {

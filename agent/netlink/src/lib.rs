@@ -10,6 +10,7 @@ mod connections;
 pub mod drbd;
 pub mod error;
 mod neighbor;
+pub mod nftables;
 pub mod offload;
 mod rtnl;
 pub mod side;
@@ -20,7 +21,9 @@ mod transport;
 pub use connections::{conntrack, sock_diag, translations};
 pub use error::NetlinkError;
 pub use neighbor::{announce, beacon, claim, frame, listener, membership, packet};
-pub use rtnl::{address, bypass, exported, fdb, guest_ports, link, neighbor_table, route, rule, tc, vrf, watch};
+pub use rtnl::{
+    address, bypass, exported, fdb, guest_ports, link, link_cache, neighbor_table, route, rule, tc, vrf, watch,
+};
 pub use transport::{batch, connection::RequestSocket};
 
 #[cfg(test)]

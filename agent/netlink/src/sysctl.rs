@@ -6,7 +6,13 @@ use std::{fmt, fs, io, path::PathBuf};
 
 use rustix::io::Errno;
 
-use super::error::{NetlinkError, errno_of};
+use super::{
+    error::{NetlinkError, errno_of},
+    link,
+};
+
+/// The settings that netlink can change even in a container, where /proc/sys is read-only.
+const IPV4_OPTIONS: [(&str, u16); 3] = [("/arp_announce", 18), ("/arp_ignore", 19), ("/promote_secondaries", 20)];
 
 /// How an interface's value combines with that of `conf/all` (see the kernel's ip-sysctl.rst).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,6 +111,15 @@ impl Finding {
         self.requirement.path.replace("DEVICE", &self.interface)
     }
 
+    pub fn is_for_ipv6(&self) -> bool {
+        self.requirement.path.starts_with("ipv6")
+    }
+
+    /// Returns whether the setting matters only to services that bind to a VIP.
+    pub fn is_for_services(&self) -> bool {
+        self.requirement.scope == Scope::Namespace
+    }
+
     /// Returns the effective value.
     pub fn current(&self) -> i64 {
         self.current
@@ -117,7 +132,10 @@ impl Finding {
     /// [`NetlinkError::Invalid`] if `conf/all` overrides the value.
     pub fn apply(&self) -> Result<(), NetlinkError> {
         for value in self.requirement.allowed {
-            write(&self.path(), *value)?;
+            match IPV4_OPTIONS.iter().find(|(name, _)| self.requirement.path.ends_with(name)) {
+                Some((_, option)) => link::set_ipv4_option(&self.interface, *option, *value as u32)?,
+                None => write(&self.path(), *value)?,
+            }
             if check_one(self.requirement, &self.interface)?.is_none() {
                 return Ok(());
             }

@@ -139,6 +139,22 @@ impl TcpSockets {
         if found.is_empty() || !confirm() { Ok(0) } else { self.destroy(&found) }
     }
 
+    /// Lists the sockets that are in no state, which is quick even on a busy machine.
+    pub fn try_list(&mut self) -> Result<(), NetlinkError> {
+        let nothing = request(AF_INET, StateFlags::empty(), SocketId::new_v4());
+        self.0.dump(SOCK_DIAG_BY_FAMILY, &nothing, "TCP sockets", |_, _| {}).map(drop)
+    }
+
+    /// Destroys a socket that it opens for this purpose.
+    pub fn try_reset(&mut self) -> Result<(), NetlinkError> {
+        let failed = || crate::error::setup_error("a test socket");
+        let listener = std::net::TcpListener::bind((std::net::Ipv4Addr::LOCALHOST, 0)).map_err(failed())?;
+        let local = listener.local_addr().map_err(failed())?;
+        let id =
+            SocketId { source_port: local.port(), source_address: local.ip(), cookie: [0xff; 8], ..SocketId::new_v4() };
+        self.destroy(&[SocketEntry { family: AF_INET, state: 0, id, local, remote: local }]).map(drop)
+    }
+
     fn destroy(&mut self, found: &[SocketEntry]) -> Result<usize, NetlinkError> {
         let mut reset = 0;
         for some in found.chunks(RESET_MAX) {

@@ -2,6 +2,7 @@
 
 use std::{fmt, io};
 
+use netlink_packet_core::DefaultNla;
 use netlink_packet_route::{
     AddressFamily,
     link::{
@@ -10,7 +11,7 @@ use netlink_packet_route::{
     },
 };
 
-use crate::{NetlinkError, RequestSocket, error::UNDECODABLE};
+use crate::{NetlinkError, RequestSocket, error::UNDECODABLE, transport::wire};
 
 /// A MAC address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,6 +31,8 @@ pub enum Kind {
     Vrf,
     /// A macvlan or ipvlan, which gets only those frames of its lower interface that are for its own address.
     SingleMac,
+    /// A veth, tun or tap, whose other end may belong to a container or a virtual machine.
+    Endpoint,
     #[default]
     Other,
 }
@@ -43,6 +46,7 @@ impl Kind {
             Some(LinkInfo::Kind(InfoKind::Bridge)) => Self::Bridge,
             Some(LinkInfo::Kind(InfoKind::Vrf)) => Self::Vrf,
             Some(LinkInfo::Kind(InfoKind::MacVlan | InfoKind::IpVlan)) if !gets_all_frames => Self::SingleMac,
+            Some(LinkInfo::Kind(InfoKind::Veth | InfoKind::Tun)) => Self::Endpoint,
             _ => Self::Other,
         }
     }
@@ -168,6 +172,27 @@ pub fn by_name(socket: &mut RequestSocket, name: &str) -> Result<Link, NetlinkEr
 /// Looks up an interface by its ifindex. Fails with ENODEV if there is none.
 pub fn by_index(socket: &mut RequestSocket, index: u32) -> Result<Link, NetlinkError> {
     Link::from_message(message_by_index(socket, index)?).ok_or(UNDECODABLE)
+}
+
+/// Sends a change of the loopback interface that changes nothing, which needs CAP_NET_ADMIN.
+pub fn try_change(socket: &mut RequestSocket) -> Result<(), NetlinkError> {
+    let request = socket.handle().link().set(rtnetlink::LinkUnspec::new_with_index(1).build());
+    socket.execute("change", "an interface", &[], request.execute())
+}
+
+/// Sets one of an interface's IPv4 sysctls, by its `IPV4_DEVCONF_*` number (linux/ip.h).
+pub(crate) fn set_ipv4_option(name: &str, option: u16, value: u32) -> Result<(), NetlinkError> {
+    const IFLA_INET_CONF: u16 = 1;
+    let mut nested = value.to_ne_bytes().to_vec();
+    for kind in [option, IFLA_INET_CONF, libc::AF_INET as u16] {
+        let inner = std::mem::take(&mut nested);
+        wire::put(&mut nested, kind, &inner);
+    }
+    let mut socket = RequestSocket::open()?;
+    let mut message = rtnetlink::LinkUnspec::new_with_index(by_name(&mut socket, name)?.index).build();
+    message.attributes.push(LinkAttribute::Other(DefaultNla::new(libc::IFLA_AF_SPEC, nested)));
+    let request = socket.handle().link().set(message);
+    socket.execute("change", &format!("the IPv4 settings of {name}"), &[], request.execute())
 }
 
 /// Sets the MAC address and the MTU of an interface, and brings it up.

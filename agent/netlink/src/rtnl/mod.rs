@@ -6,6 +6,7 @@ pub mod exported;
 pub mod fdb;
 pub mod guest_ports;
 pub mod link;
+pub mod link_cache;
 pub mod neighbor_table;
 pub mod route;
 pub mod rule;

@@ -1,8 +1,47 @@
-//! Lists the filters of a clsact qdisc.
+//! Lists the clsact and ingress qdiscs, and their filters.
 
-use netlink_packet_route::tc::{TcAttribute, TcFilterBpfOption, TcMessage, TcOption};
+use std::collections::BTreeMap;
 
-use crate::{NetlinkError, RequestSocket};
+use netlink_packet_route::tc::{TcAttribute, TcFilterBpfOption, TcHandle, TcMessage, TcOption};
+
+use crate::{
+    NetlinkError, RequestSocket,
+    transport::{NetlinkSocket, wire},
+};
+
+/// The length of `struct tcmsg`.
+const HEADER_LEN: usize = 20;
+
+/// The two qdiscs that hold filters for incoming packets. An interface can have only one of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Qdisc {
+    Clsact,
+    /// The kernel accepts egress filters for this qdisc, but runs them at ingress.
+    Ingress,
+}
+
+/// Returns the indexes of the interfaces that have such a qdisc.
+pub fn qdiscs() -> Result<BTreeMap<u32, Qdisc>, NetlinkError> {
+    let mut found = BTreeMap::new();
+    let mut socket = NetlinkSocket::open(netlink_sys::protocols::NETLINK_ROUTE)?;
+    socket.dump(libc::RTM_GETQDISC, &TcMessage::default(), "qdiscs", |_, payload| {
+        let qdisc = match wire::attribute(payload, HEADER_LEN, libc::TCA_KIND) {
+            Some(b"clsact\0") => Qdisc::Clsact,
+            Some(b"ingress\0") => Qdisc::Ingress,
+            _ => return,
+        };
+        found.extend(wire::u32_at(payload, 4).map(|index| (index, qdisc)));
+    })?;
+    Ok(found)
+}
+
+/// Deletes the clsact qdisc of an interface.
+pub fn delete_clsact(socket: &mut RequestSocket, index: u32) -> Result<(), NetlinkError> {
+    let mut request = socket.handle().qdisc().del(index.cast_signed());
+    request.message_mut().header.parent = TcHandle::CLSACT;
+    request.message_mut().attributes.push(TcAttribute::Kind("clsact".to_owned()));
+    socket.execute("delete", "a clsact qdisc", &[], request.execute())
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {

@@ -107,6 +107,31 @@ impl NetlinkSocket {
         Ok(())
     }
 
+    /// Sends requests in one datagram, and returns the first refusal. nfnetlink does not acknowledge the
+    /// end of a transaction, but has queued all refusals when the call returns.
+    pub(crate) fn send_transaction(&mut self, batch: &mut Batch, object: &str) -> Result<(), NetlinkError> {
+        let first = self.take_sequences(batch.len());
+        self.send(batch.stamp(0, batch.len(), first))?;
+        let mut result = Ok(());
+        loop {
+            let length = match recv(&self.socket, &mut self.buffer[..], RecvFlags::DONTWAIT) {
+                Ok((length, _)) => length,
+                Err(Errno::AGAIN) => return result,
+                Err(errno) => return Err(NetlinkError::Transport { action: "receive", errno }),
+            };
+            for message in wire::messages(&self.buffer[..length]) {
+                let is_ours = (message.sequence_number().wrapping_sub(first) as usize) < batch.len();
+                if is_ours
+                    && result.is_ok()
+                    && let Some(errno) = error_code(&message)
+                {
+                    let detail = error_text(&message);
+                    result = Err(NetlinkError::Refused { action: "change", object: object.to_owned(), errno, detail });
+                }
+            }
+        }
+    }
+
     /// Sends a request and returns the payload of its response. `object` appears in errors.
     pub(crate) fn get(&mut self, kind: u16, body: &impl Emitable, object: &str) -> Result<Vec<u8>, NetlinkError> {
         let mut payload = Vec::new();

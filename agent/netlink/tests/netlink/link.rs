@@ -89,3 +89,14 @@ fn adding_a_local_mac_twice_succeeds() {
         assert!(String::from_utf8_lossy(&entries).contains(&format!("{mac} self permanent")));
     });
 }
+
+#[test]
+fn the_cache_lists_the_interfaces_again_only_after_a_change() {
+    baton_testbed::namespace::Namespace::new().run(|| {
+        let mut cache = baton_netlink::link_cache::LinkCache::open().unwrap();
+        let mut list = || cache.list(&mut RequestSocket::open().unwrap()).unwrap();
+        assert!(std::sync::Arc::ptr_eq(&list(), &list()));
+        lab::ip("link add new type bridge");
+        assert!(list().iter().any(|link| link.name == "new"));
+    });
+}

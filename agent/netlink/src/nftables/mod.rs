@@ -1,0 +1,133 @@
+//! nftables through nfnetlink: atomic changes of a table, and reading it back.
+
+mod rule;
+mod transaction;
+
+use std::collections::BTreeSet;
+
+use netlink_packet_core::NetlinkSerializable as _;
+pub use netlink_packet_netfilter::NetfilterProtoFamily as Family;
+use netlink_packet_netfilter::{
+    NetfilterHeader, NetfilterMessage,
+    nftables::{
+        DataAttribute, GenMessage, ListAttribute, NfTablesMessage, RuleAttribute, RuleMessage, SetElementAttribute,
+        SetElementList, SetElementMessage, TableAttribute, TableMessage,
+    },
+};
+use netlink_sys::protocols::NETLINK_NETFILTER;
+use rustix::io::Errno;
+
+pub use self::{
+    rule::{Field, MetaKey, Rule},
+    transaction::{SetKind, Transaction},
+};
+use crate::{
+    NetlinkError,
+    error::UNDECODABLE,
+    transport::{NetlinkSocket, wire},
+};
+
+const OBJECT: &str = "the nftables ruleset";
+/// The length of `struct nfgenmsg`.
+const HEADER_LEN: usize = 4;
+/// Attributes from linux/netfilter/nf_tables.h.
+const GEN_ID: u16 = 1;
+const SET_ELEM_LIST_ELEMENTS: u16 = 3;
+const SET_ELEM_KEY: u16 = 1;
+const DATA_VALUE: u16 = 1;
+
+/// The key of a set's element.
+pub type Key = Vec<u8>;
+
+#[derive(Clone, Debug)]
+pub struct Table {
+    pub family: Family,
+    pub name: String,
+}
+
+impl Table {
+    fn message(&self, body: NfTablesMessage) -> NetfilterMessage {
+        NetfilterMessage::new(NetfilterHeader::new(self.family, 0, 0), body)
+    }
+
+    fn itself(&self) -> TableMessage {
+        TableMessage { attributes: vec![TableAttribute::Name(self.name.clone())] }
+    }
+
+    fn elements(&self, set: &str, keys: &[Key]) -> SetElementMessage {
+        let element =
+            |key: &Key| ListAttribute::Element(vec![SetElementAttribute::Key(DataAttribute::Value(key.clone()))]);
+        let attributes = vec![
+            SetElementList::Table(self.name.clone()),
+            SetElementList::Set(set.to_owned()),
+            SetElementList::Elements(keys.iter().map(element).collect()),
+        ];
+        SetElementMessage { attributes }
+    }
+}
+
+/// A socket for the ruleset of the network namespace in which it was opened. A change waits while
+/// another program commits one, and a read does not.
+#[derive(Debug)]
+pub struct Nftables(NetlinkSocket);
+
+impl Nftables {
+    pub fn open() -> Result<Self, NetlinkError> {
+        NetlinkSocket::open(NETLINK_NETFILTER).map(Self)
+    }
+
+    /// Applies all changes, or none.
+    pub fn commit(&mut self, transaction: Transaction) -> Result<(), NetlinkError> {
+        self.0.send_transaction(&mut transaction.finish(), OBJECT)
+    }
+
+    /// Lets the kernel prepare the changes, and then discard them.
+    pub fn rehearse(&mut self, transaction: Transaction) -> Result<(), NetlinkError> {
+        self.0.send_transaction(&mut transaction.unfinished(), OBJECT)
+    }
+
+    /// Returns a number that changes with every transaction of any program.
+    pub fn generation(&mut self) -> Result<u32, NetlinkError> {
+        let body = NfTablesMessage::GetGen(GenMessage { attributes: Vec::new() });
+        let response = self.get(&NetfilterMessage::new(NetfilterHeader::new(Family::Unspec, 0, 0), body))?;
+        let response = response.ok_or(UNDECODABLE)?;
+        wire::attribute(&response, HEADER_LEN, GEN_ID).and_then(|id| wire::u32_at(id, 0)).ok_or(UNDECODABLE)
+    }
+
+    /// Returns a table's attributes and rules as opaque bytes, which are empty if it does not exist.
+    pub fn fingerprint(&mut self, table: &Table) -> Result<Vec<u8>, NetlinkError> {
+        let Some(found) = self.get(&table.message(NfTablesMessage::GetTable(table.itself())))? else {
+            return Ok(Vec::new());
+        };
+        // Each header contains the generation.
+        let mut bytes = found.get(HEADER_LEN..).unwrap_or_default().to_vec();
+        let attributes = vec![RuleAttribute::Table(table.name.clone())];
+        let request = table.message(NfTablesMessage::GetRule(RuleMessage { attributes }));
+        self.0.dump(request.message_type(), &request, OBJECT, |_, rule| bytes.extend(rule.iter().skip(HEADER_LEN)))?;
+        Ok(bytes)
+    }
+
+    pub fn keys(&mut self, table: &Table, set: &str) -> Result<BTreeSet<Key>, NetlinkError> {
+        let request = table.message(NfTablesMessage::GetSetElement(table.elements(set, &[])));
+        let mut keys = BTreeSet::new();
+        self.0.dump(request.message_type(), &request, OBJECT, |_, payload| {
+            let list = wire::attribute(payload, HEADER_LEN, SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
+            for (_, element) in wire::attributes(list, 0) {
+                let key = wire::attribute(element, 0, SET_ELEM_KEY).unwrap_or_default();
+                keys.extend(wire::attribute(key, 0, DATA_VALUE).map(<[u8]>::to_vec));
+            }
+        })?;
+        Ok(keys)
+    }
+
+    pub fn contains(&mut self, table: &Table, set: &str, key: Key) -> Result<bool, NetlinkError> {
+        Ok(self.get(&table.message(NfTablesMessage::GetSetElement(table.elements(set, &[key]))))?.is_some())
+    }
+
+    fn get(&mut self, request: &NetfilterMessage) -> Result<Option<Vec<u8>>, NetlinkError> {
+        match self.0.get(request.message_type(), request, OBJECT) {
+            Err(error) if error.errno() == Some(Errno::NOENT) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+}
