@@ -34,6 +34,8 @@ pub struct View {
     pub partly_affected: BTreeMap<GroupId, InterfaceLoss>,
     /// The peers to which packets can be steered over the backplane now, as [`VoterId::bit`]s.
     pub steers: u16,
+    /// Whether packets get past the gate, so that closing it does not end this node's service.
+    pub is_gate_bypassed: bool,
     /// The groups for which this node forwards stateful flows. They move without a drain.
     pub routers: Vec<(GroupId, crate::message::Routing)>,
     /// Whether this machine's configuration digest differs from that of a majority of the reachable

@@ -258,6 +258,11 @@ impl<'a> Context<'a> {
         self.reports.values().any(|r| r.checks.iter().any(|(of, _)| of == group))
     }
 
+    /// Whether a group must have stopped on this node before another node may have it (rule 6).
+    pub(crate) fn stops_first(&self, id: &GroupId) -> bool {
+        self.view.is_gate_bypassed || self.settings.exclusive_stop_timeout(id).is_some()
+    }
+
     /// Whether `id` holds a lease, according to the local map for this machine and to the newest
     /// heartbeat for a peer.
     pub(crate) fn holds_lease(&self, id: VoterId) -> bool {

@@ -39,7 +39,7 @@ pub(super) fn survive_loss(me: VoterId, group: &GroupState) -> bool {
 
 /// Whether this node may serve connections of a group that it has stopped.
 pub(super) fn may_resume(ctx: &Context<'_>, id: &GroupId) -> bool {
-    ctx.settings.may_run(id) && ctx.settings.exclusive_stop_timeout(id).is_none() && !ctx.state.must_stop(id)
+    ctx.settings.may_run(id) && !ctx.stops_first(id) && !ctx.state.must_stop(id)
 }
 
 /// Returns how this node's drain ends. An operator who wants the node idle bounds it.

@@ -170,7 +170,7 @@ impl LocalGroup {
         // The group, if this node owns it and has not decided to release it.
         let want = if kept { owned } else { None };
         let movement = group.and_then(|g| g.movement);
-        let exclusive = ctx.settings.exclusive_stop_timeout(id).is_some();
+        let exclusive = ctx.stops_first(id);
         let is_router = ctx.view.routers.iter().any(|(group, _)| group == id);
         self.divert(ctx, want, movement, !exclusive && !is_router);
 
@@ -329,7 +329,7 @@ impl LocalGroup {
             Stage::Unknown => self.stop(id, 0, actions),
             // An exclusive group moves only after it has stopped.
             Stage::Fencing(e) | Stage::Starting(e) | Stage::Running(e)
-                if self.diverting.is_some() && ctx.settings.exclusive_stop_timeout(id).is_some() =>
+                if self.diverting.is_some() && ctx.stops_first(id) =>
             {
                 self.stop(id, e, actions);
             }

@@ -140,3 +140,17 @@ fn an_owner_is_not_hung_because_it_made_no_progress_while_it_was_paused() {
     bench.pass_ms(250);
     assert!(bench.core.context(bench.now).is_hung(A));
 }
+
+#[test]
+fn a_node_whose_gate_is_bypassed_releases_a_group_only_after_it_has_stopped() {
+    let releases =
+        |commands: &[Command]| proposals(commands).iter().any(|entry| matches!(entry, Entry::Release { .. }));
+    let mut bench = bench(A);
+    bench.view.is_gate_bypassed = true;
+    bench.view.interfaces_up = false;
+    let commands = bench.settle();
+    assert!(commands.contains(&Command::Stop { group: web(), epoch: 1, keeps_connections: false }));
+    assert!(!releases(&commands), "{commands:?}");
+    bench.stopped(1);
+    assert!(releases(&bench.settle()));
+}

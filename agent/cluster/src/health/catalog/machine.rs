@@ -1,7 +1,9 @@
 //! Problems of one machine: its lease, its gate, its disk and its settings.
 
+use std::time::Duration;
+
 use super::{DISK_HUNG, NO_QUORUM, RUNNING_ALONE, WAITING_FOR_PEER};
-use crate::health::{CausedBy, Declaration, ProblemKind};
+use crate::health::{CausedBy, Declaration, Effect, ProblemKind};
 
 declare! {
     NO_LEASE = Declaration {
@@ -33,10 +35,10 @@ declare! {
         code: "lease_not_enforced",
         kind: ProblemKind::Lease,
         can_be_accepted: true,
-        caused_by: &[CausedBy::SameItem],
+        caused_by: &[CausedBy::OnSameNode(&[&GATE_FAILED]), CausedBy::SameItem],
         examples: &["the lease is not enforced in the kernel"],
-        manual: "The node runs without BPF, so a hung agent can cause a split brain. See the log of its start, fix \
-                 BPF, and remove `unenforced_lease`.",
+        manual: "The node runs without BPF, so a hung agent can cause a split brain. Remove `unenforced_lease` and \
+                 restart the agent, which then uses nftables.",
         ..Declaration::WARNING
     };
     FOREIGN_XDP = Declaration {
@@ -49,10 +51,47 @@ declare! {
     };
     GATE_MISSING = Declaration {
         code: "gate_missing",
+        caused_by: &[CausedBy::OnSameNode(&[&GATE_FAILED, &GATE_BYPASSED])],
         examples: &["packets may bypass the gate until it is restored", "the gate does not cover an interface"],
         manual: "Another program displaced the gate, or Baton could not attach it and will retry. Check `bpftool \
                  net` and `tc filter show dev eth0 ingress`.",
         ..Declaration::WARNING
+    };
+    GATE_BYPASSED = Declaration {
+        code: "gate_bypassed",
+        effect: Effect::Release,
+        fallback: Some(Effect::LastChoice),
+        examples: &["incoming packets on eth0 bypass the eBPF gate"],
+        manual: "Another program keeps taking the packets first, so nftables enforces the lease. The node serves \
+                 only if no other can. Find the program with `bpftool net`.",
+        ..Declaration::WARNING
+    };
+    GATE_FAILED = Declaration {
+        code: "gate_failed",
+        effect: Effect::Release,
+        fallback: None,
+        examples: &["the gate does not work"],
+        manual: "Baton cannot repair the gate, so the node serves nothing until it works again. Fix the cause in \
+                 the message.",
+        ..Declaration::CRITICAL
+    };
+    GATE_UNPROVEN = Declaration {
+        code: "gate_unproven",
+        delay: Duration::from_secs(2),
+        can_be_accepted: true,
+        examples: &["cannot test the gate"],
+        manual: "The gate is in place, but another filter drops its [test \
+                 packets](../internals/safety.md#testing-the-gate).",
+        ..Declaration::NOTE
+    };
+    CAPABILITY_MISSING = Declaration {
+        code: "capability_missing",
+        can_be_accepted: true,
+        caused_by: &[CausedBy::SameItem],
+        examples: &["nftables enforces the lease instead of eBPF", "the agent has no real-time priority"],
+        manual: "The agent works without an optional [capability](../reference/support-matrix.md#capabilities). \
+                 `baton doctor` shows the cause and the remedy.",
+        ..Declaration::NOTE
     };
     XDP_UNAVAILABLE = Declaration {
         code: "xdp_unavailable",
@@ -86,6 +125,14 @@ declare! {
         code: "sysctls",
         manual: "Baton cannot set a kernel parameter that the VIPs need. Set it as the message describes.",
         ..Declaration::WARNING
+    };
+    NONLOCAL_BIND = Declaration {
+        code: "nonlocal_bind",
+        can_be_accepted: true,
+        caused_by: &[CausedBy::SameItem],
+        examples: &["net.ipv4.ip_nonlocal_bind is 0 but should be 1"],
+        manual: "A container cannot set this parameter. Set it on the host if a service binds to a VIP.",
+        ..Declaration::NOTE
     };
     VIP_INTERFACE = Declaration {
         code: "vip_interface",

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::KEPT_OFF;
+use super::{GATE_BYPASSED, GATE_FAILED, KEPT_OFF};
 use crate::health::{CausedBy, Declaration, ProblemKind};
 
 declare! {
@@ -128,7 +128,7 @@ declare! {
         delay: Duration::from_secs(1),
         caused_by: &[
             CausedBy::OnSameNode(&[&MEMBER_UNREACHABLE, &AGENT_STOPPED, &AGENT_HUNG]),
-            CausedBy::OnSameNode(&[&INTERFACE_DOWN, &ADDRESS_MISSING]),
+            CausedBy::OnSameNode(&[&INTERFACE_DOWN, &ADDRESS_MISSING, &GATE_BYPASSED, &GATE_FAILED]),
             CausedBy::SameItem,
         ],
         examples: &["backplane links to lb2 down: 1 of 2"],
@@ -139,7 +139,7 @@ declare! {
         code: "backplane_degraded",
         kind: ProblemKind::Backplane,
         delay: Duration::from_secs(1),
-        caused_by: &[CausedBy::OnSameNode(&[&MEMBER_UNREACHABLE, &AGENT_STOPPED, &AGENT_HUNG]), CausedBy::SameItem],
+        caused_by: &[CausedBy::OnSameNode(&[&MEMBER_UNREACHABLE, &AGENT_STOPPED, &AGENT_HUNG, &GATE_BYPASSED, &GATE_FAILED]), CausedBy::SameItem],
         examples: &["backplane link eth1 to lb2 is losing …", "… has a round-trip time of …"],
         manual: "The link is lossy or slow, so the other links are used. Check the cables, the switch and other \
                  traffic on the link.",

@@ -73,6 +73,7 @@ fn view(lab: &Lab, id: VoterId) -> View {
         interfaces_up: host.interfaces_up,
         unaffected_groups: Vec::new(),
         partly_affected: host.partly_affected.clone(),
+        is_gate_bypassed: false,
         steers: u16::MAX,
         wall_clock: WallTime::from_unix_seconds(lab.now / 1_000_000_000),
         configuration_differs: false,
