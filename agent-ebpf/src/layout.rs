@@ -27,6 +27,8 @@ pub const VIP_FILTER_WORDS: usize = 64;
 pub const TENURES_PER_GROUP: usize = 64;
 /// The maximum number of processes that can be watched for early notice of their exit.
 pub const WATCHED_MAX: usize = 1024;
+/// The length of a test frame for the gate. Its last eight bytes are [`Control::challenge`].
+pub const TEST_FRAME_BYTES: u32 = 51;
 /// The floor that rejects every gate index.
 pub const FLOOR_INFINITE: u64 = u64::MAX;
 /// The gate role in which no packet passes.
@@ -67,8 +69,8 @@ pub struct Control {
     pub gate_index: Word,
     /// The interface index of each backplane link, or 0 if the link is unused.
     pub link_ifindex: [Word; LINKS_MAX],
-    /// Padding that starts a new cache line for the lease.
-    pub reserved: Word,
+    /// How many user-space threads are renewing the lease at this moment. The lease starts the next cache line.
+    pub renewals: Word,
     /// When this voter's lease expires, or 0 if it never had one.
     pub lease_end: Word,
     /// When the agent last changed roles, VIPs or flow records. Older entries in the
@@ -78,13 +80,22 @@ pub struct Control {
     pub flows_changed: Word,
     /// One bit for each group's slot. See [`Control::drains_only_tcp`].
     pub only_tcp: [Word; SLOTS / 64],
-    /// Padding to the end of the lease's cache line.
-    pub reserved_lease: [Word; 2],
+    /// The length of the time slices in which nftables counts the lease, or 0 if it has no gate.
+    pub slice_ns: Word,
+    /// The number of groups whose gate is open in nftables.
+    pub open_in_nftables: Word,
     /// For each voter, the newest of this voter's send timestamps that it has acknowledged.
     pub acked: [Word; PEERS],
     /// The second key that is accepted during a key rotation, or zeros if there is none.
     pub other_key: [Word; 2],
-    pub reserved_acked: [Word; 5],
+    /// The number in the agent's current test frame for the gate, or 0 if there is none.
+    pub challenge: Word,
+    /// The last such number that the gate has seen at egress, and at ingress.
+    pub challenge_left: Word,
+    pub challenge_arrived: Word,
+    /// Roughly when this node last accepted a SYN for a VIP.
+    pub last_syn: Word,
+    pub reserved_acked: Word,
     /// One bit for each VIP, at [`crate::vips::vip_bit`]. An address whose bit is clear is not a
     /// VIP.
     pub vip_filter: [Word; VIP_FILTER_WORDS],

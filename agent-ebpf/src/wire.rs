@@ -161,7 +161,7 @@ pub fn tag(key: [u64; 2], words: &Words) -> u64 {
     siphash24(key, &[w0, w1, w2, w3, w4, w5, w6, w7])
 }
 
-/// Timestamps and signs a heartbeat, for senders that have no egress program. `stamp` is the send
+/// Timestamps and signs a heartbeat in user space. `stamp` is the send
 /// time in nanoseconds on the boot clock.
 #[inline(always)]
 pub fn seal(words: &mut Words, key: [u64; 2], stamp: u64) {

@@ -52,7 +52,7 @@ use tokio::{
     },
     task::{JoinSet, LocalSet},
 };
-use tracing::{error, warn};
+use tracing::error;
 
 pub use self::{
     benchmark::{StackTiming, measure_stack},
@@ -158,10 +158,8 @@ impl Executor {
         let (sender, new_groups) = unbounded_channel();
         let thread = std::thread::Builder::new().name("executor".into()).spawn(move || {
             // The threads and processes that resources start do not inherit the priority.
-            if context.realtime
-                && let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY)
-            {
-                warn!(%error, "resource executor is running without real-time priority");
+            if context.realtime {
+                realtime::prioritize(realtime::WORKER_PRIORITY);
             }
             runtime.block_on(LocalSet::new().run_until(run_reconcilers(new_groups, Rc::new(shared))));
             // A blocking call that hangs must not delay the exit.

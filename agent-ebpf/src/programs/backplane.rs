@@ -238,7 +238,7 @@ fn egress(frame: &TcContext, is_tunnel: bool) -> i32 {
     }
 }
 
-/// Timestamps and signs a local heartbeat that has no timestamp yet. Returns `None` if there was
+/// Timestamps and signs a local heartbeat just before it leaves. Returns `None` if there was
 /// nothing to do or the packet is too short. A forwarded packet, such as a client's packet that is
 /// steered to the peer, is never signed, whatever it contains.
 #[inline(always)]
@@ -258,10 +258,14 @@ fn sign(frame: &TcContext, is_tunnel: bool) -> Option<&'static Counters> {
     }
     // SAFETY: the whole value was filled, and any bit pattern is valid.
     let words = unsafe { words.assume_init_mut() };
-    if words[0] as u32 != MAGIC || words[1] as u8 != KIND_HEARTBEAT || words[3] != 0 {
+    if words[0] as u32 != MAGIC || words[1] as u8 != KIND_HEARTBEAT {
         return None;
     }
-    let old_tag = words[8];
+    if words[3] != 0 && words[1] >> 8 & 0xff != control.me.load() {
+        // Another member has signed this one.
+        return None;
+    }
+    let old = [words[3], words[8]];
     // SAFETY: the helper takes no arguments.
     words[3] = unsafe { bpf_ktime_get_boot_ns() };
     let key = [control.key[0].load(), control.key[1].load()];
@@ -269,7 +273,7 @@ fn sign(frame: &TcContext, is_tunnel: bool) -> Option<&'static Counters> {
     if !frame.put(udp.transport + 8 + 24, &words[3]) || !frame.put(udp.transport + 8 + 64, &words[8]) {
         return None;
     }
-    fix_udp_checksum(frame, &udp, u16::from_ne_bytes(udp.header[3]), [0, old_tag], [words[3], words[8]])?;
+    fix_udp_checksum(frame, &udp, u16::from_ne_bytes(udp.header[3]), old, [words[3], words[8]])?;
     COUNTERS.get(link(control, frame.ifindex()) as u32)
 }
 

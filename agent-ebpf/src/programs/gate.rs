@@ -8,14 +8,17 @@
 
 use aya_ebpf::{macros::classifier, programs::TcContext};
 use baton_ebpf::{
-    layout::{GateGroup, ROLE_CLOSED, ROLE_DRAIN, ROLE_OWNER, gate_epoch, gate_peer, gate_role, tenure_row},
+    layout::{
+        Control, GateGroup, ROLE_CLOSED, ROLE_DRAIN, ROLE_OWNER, TEST_FRAME_BYTES, gate_epoch, gate_peer, gate_role,
+        tenure_row,
+    },
     steering::MARK_FROM_PEER,
 };
 
 use super::{
     fast_path::{self, UNDECIDED},
     flow,
-    frame::{Frame, ICMP, ICMPV6, TCP, discard, mark},
+    frame::{Frame, ICMP, ICMPV6, TCP, discard, mark, redirect_ingress},
     maps::{CONTROL, GATE, TENURES},
     origin::only_forwarded,
     policy,
@@ -31,7 +34,7 @@ use super::{
 const REPORTED_DROPS_NS: u64 = 2_000_000_000;
 
 /// Deliveries are recorded only this often, so that the CPUs do not compete for the cache line.
-const DELIVERY_INTERVAL_NS: u64 = 200_000_000;
+pub const DELIVERY_INTERVAL_NS: u64 = 200_000_000;
 
 /// The direction and the kind of interface.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,13 +46,19 @@ enum Side {
 
 #[inline(always)]
 fn gate(frame: &TcContext, side: Side) -> i32 {
-    if cfg!(feature = "disable-gate") {
-        return frame.pass();
-    }
     let ingress = side == Side::ClientIngress;
     let Some(control) = CONTROL.get(0) else {
         return frame.drop();
     };
+    if side != Side::OtherEgress && frame.len() == TEST_FRAME_BYTES {
+        let action = answer_test_frame(frame, control, ingress);
+        if action != UNDECIDED {
+            return action;
+        }
+    }
+    if cfg!(feature = "disable-gate") {
+        return frame.pass();
+    }
     if ingress {
         let action = fast_path::decide(frame, control);
         if action != UNDECIDED {
@@ -96,6 +105,25 @@ fn gate(frame: &TcContext, side: Side) -> i32 {
         return frame.pass();
     }
     policy::ingress(frame, &parsed.opaque(frame), group, control, word, now)
+}
+
+/// Records the agent's test frame. At egress, the frame turns around and arrives on the same interface,
+/// so it tests both directions without leaving the machine.
+#[inline(always)]
+fn answer_test_frame(frame: &TcContext, control: &Control, ingress: bool) -> i32 {
+    let Some(bytes) = frame.get(TEST_FRAME_BYTES - 8) else {
+        return UNDECIDED;
+    };
+    let challenge = u64::from_ne_bytes(bytes);
+    if challenge == 0 || challenge != control.challenge.load() {
+        return UNDECIDED;
+    }
+    if ingress {
+        control.challenge_arrived.store(challenge);
+        return frame.drop();
+    }
+    control.challenge_left.store(challenge);
+    redirect_ingress(frame.ifindex())
 }
 
 /// Handles an outgoing packet while this node has a role and a lease.

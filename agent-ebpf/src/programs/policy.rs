@@ -24,8 +24,8 @@ use super::{
         self, Endpoints, classify, flow_owner, fragment_owner, keep_or_claim, kind, record_flow, record_fragment,
         tcp_flow_owner,
     },
-    frame::{Frame, UDP, is_untagged_unicast, mark},
-    gate::{record_delivery, record_tenure},
+    frame::{Frame, TCP, UDP, is_untagged_unicast, mark},
+    gate::{DELIVERY_INTERVAL_NS, record_delivery, record_tenure},
     hop_limit,
     maps::TENURES,
     socket,
@@ -379,6 +379,9 @@ impl Packet<'_> {
         let (control, verdict) = (self.control, decision.verdict);
         if verdict & ACCEPTED != 0 && self.parsed.tracked != 0 {
             record_tenure(self.parsed.slot(), self.word, false, self.now);
+            if self.parsed.protocol == TCP && self.now > control.last_syn.load() + DELIVERY_INTERVAL_NS {
+                control.last_syn.store(self.now);
+            }
         }
         if decision.from_client {
             record_delivery(self.parsed, self.word, self.now);

@@ -135,6 +135,7 @@ pub fn healthy() -> StatusReport {
             held: true,
             remaining_ns: 1,
             enforced: true,
+            gate: None,
             lapsed: 0,
             disturbed: 0,
             false_alarms: Vec::new(),

@@ -77,8 +77,6 @@ pub enum HeartbeatError {
     /// The eventfd or the thread could not be created.
     #[error("cannot start the heartbeat thread")]
     Start(#[source] io::Error),
-    #[error(transparent)]
-    Realtime(#[from] realtime::RealtimeError),
 }
 
 /// A handle to the heartbeat thread. Dropping it stops the thread.
@@ -104,23 +102,23 @@ impl HeartbeatSender {
         shared.observing_since.store(now, Relaxed);
         shared.hold.fetch_max(config.hold, Relaxed);
         shared.smallest_lead.store(clock_gain::lead(now, raw), Relaxed);
-        let (result_sender, priority) = std::sync::mpsc::channel();
+        let (ready, started) = std::sync::mpsc::channel();
         let thread = std::thread::Builder::new()
             .name("heartbeat".into())
             .spawn({
                 let (shared, wake) = (Arc::clone(&shared), Arc::clone(&wake));
                 move || {
-                    let realtime =
-                        if config.realtime { realtime::become_fifo(realtime::HEARTBEAT_PRIORITY) } else { Ok(()) };
-                    let is_ready = realtime.is_ok();
-                    if result_sender.send(realtime).is_ok() && is_ready {
+                    if config.realtime {
+                        realtime::prioritize(realtime::HEARTBEAT_PRIORITY);
+                    }
+                    if ready.send(()).is_ok() {
                         HeartbeatLoop::new(config, tables, shared, wake).run();
                     }
                 }
             })
             .map_err(HeartbeatError::Start)?;
         let sender = Self { shared, wake, thread: Some(thread) };
-        priority.recv().map_err(|_| HeartbeatError::Start(io::Error::other("the thread exited")))??;
+        started.recv().map_err(|_| HeartbeatError::Start(io::Error::other("the thread exited")))?;
         Ok(sender)
     }
 
@@ -205,6 +203,7 @@ impl HeartbeatLoop {
                 self.renew_alone(now);
                 self.send_heartbeats(now);
             }
+            self.tables.renew_in_nftables();
             self.detect_changes(now, interval, stall);
             // Missed ticks are skipped. The next tick is one interval after the last due time, or
             // after now.

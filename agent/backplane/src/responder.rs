@@ -29,12 +29,11 @@ pub struct Responder {
 
 impl Responder {
     /// Starts the thread on duplicates of the heartbeat sockets, which also makes the originals
-    /// non-blocking. `priority` is a `SCHED_FIFO` priority and requires the corresponding
-    /// privilege.
+    /// non-blocking. `priority` is a `SCHED_FIFO` priority.
     ///
     /// # Errors
     /// Fails if a link index is out of range, a socket cannot be duplicated, or the thread cannot
-    /// be started with that priority.
+    /// be started.
     pub fn start(tables: Arc<Tables>, sockets: &[PeerSocket], priority: Option<i32>) -> io::Result<Self> {
         let mut owned = Vec::with_capacity(sockets.len());
         for PeerSocket { peer, link, address, socket } in sockets {
@@ -53,14 +52,15 @@ impl Responder {
         let (thread_stop, thread_wake) = (Arc::clone(&stop), wake.try_clone()?);
         let (ready, started) = std::sync::mpsc::sync_channel(1);
         let thread = thread::Builder::new().name("responder".into()).spawn(move || {
-            let scheduled = priority.map_or(Ok(()), set_fifo_priority);
-            let is_ready = scheduled.is_ok();
-            if ready.send(scheduled).is_ok() && is_ready {
+            if let Some(priority) = priority {
+                baton_host::realtime::prioritize(priority);
+            }
+            if ready.send(()).is_ok() {
                 serve(&tables, &owned, &thread_stop, &thread_wake);
             }
         })?;
         let responder = Self { stop, wake, thread: Some(thread) };
-        started.recv().map_err(io::Error::other)??;
+        started.recv().map_err(io::Error::other)?;
         Ok(responder)
     }
 }
@@ -76,16 +76,6 @@ impl Drop for Responder {
         {
             tracing::error!("heartbeat responder thread panicked");
         }
-    }
-}
-
-/// Runs the calling thread under SCHED_FIFO.
-fn set_fifo_priority(priority: i32) -> io::Result<()> {
-    let parameters = libc::sched_param { sched_priority: priority };
-    // SAFETY: PID 0 means the calling thread, and `parameters` outlives the call.
-    match unsafe { libc::sched_setscheduler(0, libc::SCHED_FIFO, &parameters) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
     }
 }
 

@@ -6,6 +6,8 @@ mod invitation;
 mod join;
 mod local_files;
 
+pub(super) use self::local_files::unit_of;
+
 use std::{
     io::{self, Write as _},
     path::Path,

@@ -15,6 +15,7 @@ use super::{
 use baton_cluster::health::catalog;
 use baton_config::{self as config, Config, duration};
 use baton_doctor::{self as doctor, Finding, Measurement, Proposal, Source, Verdict};
+use baton_kernel::capabilities::Capabilities;
 
 /// Arguments of `baton doctor`.
 #[derive(Debug, clap::Args)]
@@ -31,6 +32,9 @@ pub(super) struct Args {
     /// Print JSON
     #[arg(long)]
     json: bool,
+    /// Only print the capabilities of this process. `baton doctor` runs this in a transient unit
+    #[arg(long, hide = true)]
+    capabilities: bool,
 }
 
 fn parse_failover_budget(text: &str) -> Result<f64, String> {
@@ -48,7 +52,11 @@ pub(super) fn run(args: &Args, file: Option<&Path>) -> Result<Exit, CliError> {
             None
         }
     };
-    let mut findings = doctor::run_checks(config.as_ref());
+    if args.capabilities {
+        writeln!(io::stdout().lock(), "{}", json!(Capabilities::try_all(config.as_ref())))?;
+        return Ok(Exit::Success);
+    }
+    let mut findings = run_checks(config.as_ref(), &file);
     findings.extend(config.as_ref().map(connectivity_findings).unwrap_or_default());
     if !args.json {
         print(&findings)?;
@@ -74,6 +82,11 @@ pub(super) fn run(args: &Args, file: Option<&Path>) -> Result<Exit, CliError> {
     }
 
     Ok(if bad { Exit::Usage } else { Exit::Success })
+}
+
+pub(super) fn run_checks(config: Option<&Config>, file: &Path) -> Vec<Finding> {
+    let unit = super::cluster::unit_of(file);
+    doctor::run_checks(config, unit.as_deref().map(|unit| doctor::Service { unit, file }))
 }
 
 /// Returns a finding for each connectivity problem that the running agent reports, or nothing if no
@@ -111,8 +124,8 @@ fn connectivity_findings(config: &Config) -> Vec<Finding> {
 }
 
 /// Prints only the findings that need an operator's action, with the first line of their cause.
-pub(super) fn print_problems(config: &Config) -> io::Result<()> {
-    let mut findings = doctor::run_checks(Some(config));
+pub(super) fn print_problems(config: &Config, file: &Path) -> io::Result<()> {
+    let mut findings = run_checks(Some(config), file);
     findings.retain(|f| f.verdict != Verdict::Good && f.remedy != doctor::SET_AT_STARTUP);
     for finding in &mut findings {
         finding.cause.truncate(finding.cause.find('\n').unwrap_or(finding.cause.len()));

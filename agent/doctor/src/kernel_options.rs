@@ -1,4 +1,5 @@
-//! Compares the kernel's build options with those that Baton's features need.
+//! Compares the kernel's build options with those of the features that cannot be tried without side
+//! effects, such as enabling connection tracking.
 
 use std::{fs, io};
 
@@ -7,12 +8,7 @@ use flate2::read::GzDecoder;
 use super::Finding;
 
 /// Each feature with its options. docs/reference/support-matrix.md has the same list.
-const FEATURES: [(&str, &[&str]); 8] = [
-    ("the lease", &["CONFIG_BPF_SYSCALL", "CONFIG_NET_CLS_ACT"]),
-    ("the lease before Linux 6.6", &["CONFIG_NET_CLS_BPF", "CONFIG_NET_SCH_INGRESS"]),
-    ("gratuitous ARP and probes", &["CONFIG_PACKET"]),
-    ("connection draining", &["CONFIG_INET_DIAG", "CONFIG_INET_TCP_DIAG", "CONFIG_INET_UDP_DIAG"]),
-    ("closing a previous owner's sockets", &["CONFIG_INET_DIAG_DESTROY"]),
+const FEATURES: [(&str, &[&str]); 3] = [
     ("tracking connections without polling", &["CONFIG_CGROUP_BPF"]),
     ("draining connections behind NAT", &["CONFIG_NF_CT_NETLINK"]),
     ("routing rules and BIRD", &["CONFIG_IP_MULTIPLE_TABLES", "CONFIG_IPV6_MULTIPLE_TABLES"]),

@@ -58,8 +58,7 @@ pub(super) fn measure(config: &Config, time: Duration) -> Option<Vec<Measurement
     let realtime = config.this.realtime;
     let ticker = thread::Builder::new().name("doctor".into()).spawn(move || {
         if realtime {
-            // If this fails, the agent would fail too, and the scheduler check reports it.
-            drop(realtime::become_fifo(realtime::WORKER_PRIORITY));
+            realtime::prioritize(realtime::WORKER_PRIORITY);
         }
         sample_wakeup_latency(time)
     });

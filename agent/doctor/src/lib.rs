@@ -13,6 +13,7 @@ mod kernel_options;
 mod latency;
 mod network;
 mod redundancy;
+mod service;
 
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ pub use self::{
     budget::{Budget, Proposal, Tail},
     latency::{Measurement, Source},
     redundancy::second_link_advice,
+    service::Service,
 };
 
 /// The remedy for a setting that the agent applies automatically.
@@ -32,10 +34,12 @@ pub const SET_AT_STARTUP: &str = "none needed; the agent sets this at startup";
 
 /// Runs all checks. Without a configuration (which may be invalid), only the checks that do not
 /// depend on one are run.
-pub fn run_checks(config: Option<&Config>) -> Vec<Finding> {
+pub fn run_checks(config: Option<&Config>, service: Option<Service<'_>>) -> Vec<Finding> {
     let is_node = config.and_then(Config::me).is_none_or(|me| me.role == Role::Node);
+    let (capabilities, source) = service::capabilities(config, service);
+    let mut findings = vec![source];
     let bpffs = config.map_or_else(|| "/sys/fs/bpf".into(), |c| c.this.bpffs.clone());
-    let mut findings = host::findings(is_node, &bpffs, config.is_none_or(|c| c.this.realtime));
+    findings.extend(host::findings(&capabilities, &bpffs));
     if is_node {
         findings.extend(kernel_options::findings());
     }

@@ -5,7 +5,7 @@ use super::{Finding, SET_AT_STARTUP};
 use baton_config::Config;
 use baton_host::causes::causes;
 use baton_kernel::interfaces::Interfaces;
-use baton_kernel::{Interface, probe};
+use baton_kernel::{Interface, interfaces::xdp_program};
 use baton_netlink::{
     RequestSocket, address,
     link::{self, Link},
@@ -118,7 +118,7 @@ fn check_qdisc_kind(interface: &str, queueing: &str) -> Option<Finding> {
 
 fn check_xdp(interface: &Interface) -> Finding {
     let subject = format!("XDP on interface {}", interface.name);
-    match probe::xdp_program(interface.ifindex) {
+    match xdp_program(interface.ifindex) {
         // Baton never attaches an XDP program to a client-facing interface.
         Ok(Some(program)) => Finding::doubtful(
             subject,

@@ -27,6 +27,16 @@ pub fn raw() -> Nanos {
     nanos(ClockId::MonotonicRaw)
 }
 
+/// Returns the wall-clock time in nanoseconds, which is the only precise clock of nftables.
+pub fn wall() -> Nanos {
+    nanos(ClockId::Realtime)
+}
+
+/// Returns the length of the kernel's timer tick.
+pub fn tick() -> Nanos {
+    rustix::time::clock_getres(ClockId::MonotonicCoarse).tv_nsec.unsigned_abs()
+}
+
 fn nanos(clock: ClockId) -> Nanos {
     let t = clock_gettime(clock);
     u64::try_from(t.tv_sec).unwrap_or(0) * 1_000_000_000 + u64::try_from(t.tv_nsec).unwrap_or(0)

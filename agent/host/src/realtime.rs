@@ -3,7 +3,7 @@
 
 use std::{io, marker::PhantomData, sync::mpsc, thread, time::Duration};
 
-use thiserror::Error;
+use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munlockall, munmap};
 
 /// The SCHED_FIFO priority of the heartbeat thread, the highest in Baton.
 pub const HEARTBEAT_PRIORITY: i32 = 60;
@@ -26,37 +26,38 @@ pub const STDERR_PRIORITY: i32 = 2;
 #[cfg(target_env = "gnu")]
 const MMAP_THRESHOLD_BYTES: libc::c_int = 512 << 10;
 
-#[derive(Debug, Error)]
-pub enum RealtimeError {
-    #[error(
-        "cannot run thread {thread} with SCHED_FIFO priority {priority}; grant the service CAP_SYS_NICE \
-                 (LimitRTPRIO= in the unit), or set `realtime = false` and accept false failovers under load"
-    )]
-    Scheduler {
-        thread: String,
-        priority: i32,
-        #[source]
-        source: io::Error,
-    },
-    #[error(
-        "cannot lock the agent's memory (mlockall); set LimitMEMLOCK=infinity in the unit, or set \
-                 `realtime = false`"
-    )]
-    Lock(#[source] io::Error),
-}
+/// The nice value of a time-critical thread that cannot have a real-time priority.
+const FALLBACK_NICE: i32 = -20;
+/// The address space that must remain lockable. The limit also counts stacks and arenas that are never touched.
+const LOCKABLE_BYTES: usize = 2 << 30;
 
 /// Gives the calling thread a SCHED_FIFO priority. Threads and processes that it starts do not
 /// inherit it.
-pub fn become_fifo(priority: i32) -> Result<(), RealtimeError> {
+pub fn become_fifo(priority: i32) -> io::Result<()> {
     let parameters = libc::sched_param { sched_priority: priority };
     // SAFETY: PID 0 is the calling thread, and `parameters` outlives the call.
     let result =
         unsafe { libc::sched_setscheduler(0, libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK, &raw const parameters) };
-    if result == 0 {
-        return Ok(());
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Tries the highest priority that Baton uses, and restores that of the calling thread.
+pub fn try_fifo() -> io::Result<()> {
+    let before = current_priority();
+    become_fifo(HEARTBEAT_PRIORITY)?;
+    set_priority(rustix::thread::gettid(), before);
+    Ok(())
+}
+
+/// Gives the calling thread a SCHED_FIFO priority, or else the best nice value. A refusal is not an
+/// error, because the agent reports the result of [`try_fifo`] once.
+pub fn prioritize(priority: i32) {
+    if become_fifo(priority).is_err() {
+        let thread = rustix::thread::gettid();
+        // This keeps children from inheriting the nice value.
+        set_priority(thread, 0);
+        rustix::process::setpriority_process(Some(thread), FALLBACK_NICE).ok();
     }
-    let thread = std::thread::current().name().unwrap_or("?").to_owned();
-    Err(RealtimeError::Scheduler { thread, priority, source: io::Error::last_os_error() })
 }
 
 /// A guard that runs the current thread ahead of all normal threads. Threads that it starts do not
@@ -68,8 +69,9 @@ pub struct PriorityBoost {
 }
 
 impl PriorityBoost {
-    pub fn begin() -> Result<Self, RealtimeError> {
-        become_fifo(START_PRIORITY).map(|()| Self { _not_send: PhantomData })
+    pub fn begin() -> Self {
+        set_priority(rustix::thread::gettid(), START_PRIORITY);
+        Self { _not_send: PhantomData }
     }
 }
 
@@ -125,7 +127,7 @@ pub fn set_priority(thread: rustix::thread::Pid, priority: i32) {
 
 /// Locks current and future mappings as they are touched, so that no page fault waits for a disk
 /// (mlockall(2)).
-pub fn lock_memory() -> Result<(), RealtimeError> {
+pub fn lock_memory() -> io::Result<()> {
     // By default, glibc raises this threshold to the largest block ever freed and retains smaller
     // ones. A Raft log segment read at startup would then stay locked forever.
     #[cfg(target_env = "gnu")]
@@ -136,12 +138,25 @@ pub fn lock_memory() -> Result<(), RealtimeError> {
     // MCL_ONFAULT keeps untouched stacks and arenas out of the resident set.
     // SAFETY: mlockall takes only flags.
     let result = unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) };
-    if result == 0 { Ok(()) } else { Err(RealtimeError::Lock(io::Error::last_os_error())) }
+    if result != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // Under a limit that only suffices now, a later allocation or thread would fail.
+    // SAFETY: The mapping is new, is never accessed, and is removed at once.
+    let reserved = unsafe {
+        mmap_anonymous(std::ptr::null_mut(), LOCKABLE_BYTES, ProtFlags::empty(), MapFlags::PRIVATE)
+            .and_then(|start| munmap(start, LOCKABLE_BYTES))
+    };
+    if reserved == Err(rustix::io::Errno::AGAIN) {
+        munlockall()?;
+        return Err(io::Error::other("the limit for locked memory is too low"));
+    }
+    Ok(())
 }
 
 /// Returns free heap memory to the kernel. Locked pages cannot be released, so memory is unlocked
 /// briefly.
-pub fn trim_locked_memory() -> Result<(), RealtimeError> {
+pub fn trim_locked_memory() -> io::Result<()> {
     #[cfg(target_env = "gnu")]
     // SAFETY: Neither call takes a pointer or modifies memory that is in use.
     unsafe {
@@ -172,7 +187,7 @@ mod tests {
         std::thread::spawn(|| {
             // SAFETY: PID 0 is the calling thread.
             let policy = || unsafe { libc::sched_getscheduler(0) } & !libc::SCHED_RESET_ON_FORK;
-            let boost = PriorityBoost::begin().unwrap();
+            let boost = PriorityBoost::begin();
             assert_eq!(policy(), libc::SCHED_FIFO);
             assert_eq!(std::thread::spawn(policy).join().unwrap(), libc::SCHED_OTHER);
             drop(boost);
@@ -201,10 +216,11 @@ mod tests {
     }
 
     #[test]
-    fn invalid_priority_error_suggests_a_remedy() {
+    fn a_refused_priority_becomes_a_nice_value_that_is_not_inherited() {
         std::thread::spawn(|| {
-            let error = become_fifo(1_000).unwrap_err();
-            assert!(error.to_string().contains("realtime = false"), "{error}");
+            let nice = || rustix::process::getpriority_process(Some(rustix::thread::gettid())).unwrap();
+            prioritize(1_000);
+            assert_eq!((nice(), thread::spawn(nice).join().unwrap()), (FALLBACK_NICE, 0));
         })
         .join()
         .unwrap();

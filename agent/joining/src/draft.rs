@@ -116,8 +116,8 @@ pub struct Draft {
     pub admin_key: bool,
     /// The cluster name.
     pub cluster: String,
-    /// The timing profile.
-    pub profile: String,
+    /// The timing profile, or `None` for a lease that tolerates the delays of normal scheduling.
+    pub profile: Option<String>,
     /// The port for heartbeats and RPC, if it is not the default.
     pub port: Option<u16>,
     pub nodes: Vec<Machine>,
@@ -177,10 +177,14 @@ impl Draft {
     fn cluster_section(&self) -> Section {
         let key = "Relative to this file. The key must be the same on all members and have mode 0600.";
         let profile = "\"default\" is a 10 ms heartbeat and a 50 ms lease. `baton doctor` recommends a profile.";
-        let mut section = Section::default()
-            .with("name", self.cluster.as_str())
-            .with_comment("key_file", "cluster.key", key)
-            .with_comment("profile", self.profile.as_str(), profile);
+        let mut section =
+            Section::default().with("name", self.cluster.as_str()).with_comment("key_file", "cluster.key", key);
+        section = match &self.profile {
+            Some(name) => section.with_comment("profile", name.as_str(), profile),
+            None => section
+                .with_comment("interval", "50ms", "The first member has no real-time priority, so the lease is long.")
+                .with("lease", "300ms"),
+        };
         if self.admin_key {
             section = section.with_comment(
                 "admin_key_file",
@@ -239,7 +243,7 @@ mod tests {
             admin_key: false,
             port: Some(7_500),
             cluster: "lb".into(),
-            profile: "default".into(),
+            profile: Some("default".into()),
             nodes: ["lb1=10.0.0.1,10.1.0.1,interface=eth0", "lb2=10.0.0.2,10.1.0.2"].map(|m| m.parse().unwrap()).into(),
             arbiters: vec!["arb=10.0.0.3,10.1.0.3,front=eth2".parse().unwrap()],
             vips: ["web=192.0.2.10/24", "db=192.0.2.11/24", "web=2001:db8::10/64"].map(|v| v.parse().unwrap()).into(),

@@ -1,28 +1,68 @@
 //! A start that keeps the previous agent's gates open (docs/internals/safety.md, rule 10).
 
-use std::path::Path;
+use std::{fs::File, path::Path, sync::Arc};
 
 use baton_cluster::ids::Incarnation;
 use baton_ebpf::layout::Control;
 
 use crate::{
-    Kernel, KernelConfig, KernelError, Tables,
+    Enforcement, Kernel, KernelConfig, KernelError, Tables,
     attachments::Attachments,
     bpf::{bpffs, object},
     host,
     maps::GateMaps,
-    start::{ethernet_address, start_exit_monitor},
+    nftables::NftablesGate,
+    start::{ethernet_address, outlast_container, start_exit_monitor},
 };
 
-/// Opens a node's pinned tables for the restart helper. They are read-only, except that a node of a
-/// two-node cluster can renew its own lease.
+/// Opens a node's tables for the restart helper: those in `memory`, or else the pinned ones. The pinned
+/// ones are read-only, unless user space takes part in renewing the lease.
 ///
 /// # Errors
 /// Fails if a map is missing or has another layout.
-pub fn open_pinned_tables(bpffs: &Path, cluster: &str, node: &str) -> Result<Tables, KernelError> {
-    let dir = bpffs::version_dir(&bpffs::node_dir(bpffs, cluster, node));
-    let tables = object::pinned_tables(&dir, false)?;
-    if tables.is_alone() { object::pinned_tables(&dir, true) } else { Ok(tables) }
+pub fn open_for_helper(memory: Option<File>, bpffs: &Path, cluster: &str, node: &str) -> Result<Tables, KernelError> {
+    let tables = match memory {
+        Some(file) => Tables::from_memory(file)?,
+        None => {
+            let dir = bpffs::version_dir(&bpffs::node_dir(bpffs, cluster, node));
+            let tables = object::pinned_tables(&dir, false)?;
+            if !tables.is_alone() && tables.in_kernel() && !tables.uses_nftables() {
+                return Ok(tables);
+            }
+            object::pinned_tables(&dir, true)?
+        }
+    };
+    if tables.uses_nftables() {
+        tables.renewer()?;
+    }
+    Ok(tables)
+}
+
+/// Like [`adopt`], for the tables of an agent without BPF. The gate must stay the same.
+pub fn adopt_memory(
+    memory: File,
+    config: &KernelConfig,
+    enforcement: Enforcement,
+    incarnation: Incarnation,
+    keep_slot: impl Fn(u32) -> bool,
+) -> Result<Kernel, KernelError> {
+    config.validate()?;
+    let tables = Tables::from_memory(memory)?;
+    check_adoptable(&tables, config, incarnation).map_err(KernelError::NotAdopted)?;
+    if tables.uses_nftables() != (enforcement == Enforcement::Nftables) {
+        return Err(KernelError::NotAdopted("the kind of gate changed".into()));
+    }
+    take_over(&tables, config, keep_slot);
+    tables.set_links(config);
+    Kernel::without_bpf(tables, config, enforcement)
+}
+
+fn take_over(tables: &Tables, config: &KernelConfig, keep_slot: impl Fn(u32) -> bool) {
+    tables.stop_acknowledging();
+    tables.set_others(config);
+    tables.set_keys(config);
+    tables.gates().close_except(keep_slot);
+    host::wait_for_programs();
 }
 
 /// Like [`crate::attach`], but keeps the gates, lease and gate index of this node's earlier
@@ -52,27 +92,30 @@ pub fn adopt(
     drop(pinned);
 
     let mut ebpf = object::load(Some(&dir), !config.macs.is_empty())?;
-    let tables = object::tables(&ebpf)?;
+    let tables = Arc::new(object::tables(&ebpf)?);
     let mut maps = GateMaps::take(&mut ebpf)?;
     if !maps.contains_macs(&config.macs)? {
         // Neighbors would keep the old MAC address until another node announces the VIP.
         return Err(KernelError::NotAdopted("the groups' MAC addresses changed".into()));
     }
-    tables.stop_acknowledging();
-    tables.set_others(config);
-    tables.set_keys(config);
-    tables.gates().close_except(keep_slot);
-    host::wait_for_programs();
+    take_over(&tables, config, keep_slot);
     if !maps.contains_vips(&tables, &config.vips) {
         maps.set_vips(&tables, &config.vips)?;
     }
     for (number, (interface, mac)) in config.client_interfaces.iter().zip(client_macs).enumerate() {
         tables.steering().set_client_interface(number, interface.ifindex, mac);
     }
-    let attachments = Attachments::attach(&mut ebpf, node, config)?;
+    let nftables = NftablesGate::new(&tables, config);
+    // The restart helper renews the lease in nftables only if its agent did.
+    let mut renewed = None;
+    if tables.uses_nftables() {
+        nftables.install()?;
+        renewed = Some(&nftables);
+    }
+    let attachments = Attachments::attach(&mut ebpf, node, &outlast_container(config, renewed), renewed)?;
     tables.set_links(config);
     let exits = start_exit_monitor(&mut ebpf, config);
-    Ok(Kernel::with_bpf(tables, maps, attachments, exits))
+    Ok(Kernel::with_bpf(tables, nftables, maps, attachments, exits))
 }
 
 /// Checks that the tables were written by an agent with this configuration and incarnation. The
@@ -186,7 +229,7 @@ mod tests {
         tables.gates().set(0, 3, GateRole::Owner { steer: None });
         tables.set_gate_index(9);
         tables.control().lease_end.store(1_000);
-        let kernel = Kernel::without_bpf(tables);
+        let kernel = Kernel::without_bpf(tables, &config(), Enforcement::None).expect("a datapath");
         let tables = kernel.tables();
         let known = || (tables.control().incarnation.load(), tables.lease_end(), tables.gate_index());
         tables.stop_acknowledging();

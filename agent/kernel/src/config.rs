@@ -92,6 +92,11 @@ impl KernelConfig {
         self.links.iter().filter(|link| !link.interface.is_missing())
     }
 
+    /// Returns the client-facing interfaces and those of the backplane links.
+    pub(crate) fn own_interfaces(&self) -> impl Iterator<Item = &Interface> {
+        self.client_interfaces.iter().chain(self.present_links().map(|link| &link.interface))
+    }
+
     pub(crate) fn validate(&self) -> Result<(), KernelError> {
         let invalid = |text: String| Err(KernelError::Config(text));
         if self.incarnation == 0 || self.incarnation > INCARNATION_MAX {

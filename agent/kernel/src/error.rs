@@ -1,4 +1,4 @@
-//! Errors of the BPF datapath.
+//! Errors of the datapath.
 
 use std::{io, path::PathBuf};
 
@@ -27,7 +27,7 @@ pub enum KernelError {
     },
     #[error(
         "{path} is not a BPF file system and cannot be mounted; mount it (mount -t bpf bpf {path}) or \
-                 run as root"
+                 grant CAP_SYS_ADMIN"
     )]
     Bpffs {
         path: PathBuf,
@@ -83,6 +83,15 @@ pub enum KernelError {
     /// The state that an earlier agent left cannot be adopted.
     #[error("cannot preserve the state of the gates: {0}")]
     NotAdopted(String),
+    #[error(
+        "{interface} has an `ingress` qdisc, and this kernel needs `clsact` in its place for eBPF; let the traffic \
+         shaper use `clsact`, which takes the same filters"
+    )]
+    IngressQdisc { interface: String },
+    #[error(transparent)]
+    Netlink(#[from] baton_netlink::NetlinkError),
+    #[error("cannot renew the lease in nftables through 127.0.0.1; check that the loopback interface is up")]
+    Renewal(#[source] io::Error),
     #[error("cannot set up early detection of process exits")]
     Exits(#[source] io::Error),
     #[error("cannot pin {path}")]

@@ -24,7 +24,7 @@ use aya::{
     programs::{RawTracePoint, raw_trace_point::RawTracePointLink},
 };
 use rustix::event::{EventfdFlags, eventfd};
-use tracing::{error, warn};
+use tracing::error;
 
 use crate::{
     bpf::object::{EXITS, PROCESS_EXIT, WATCHED, program_error},
@@ -35,9 +35,6 @@ use baton_host::process::{Process, wait};
 use baton_host::realtime;
 
 const TRACEPOINT: &str = "sched_process_exit";
-/// The target of /proc/self/ns/pid in the initial namespace (PROC_PID_INIT_INO in linux/proc_ns.h).
-/// The program sees the PIDs of that namespace.
-const INITIAL_PID_NAMESPACE: &str = "pid:[4026531836]";
 
 /// Reports when watched processes begin to exit.
 #[derive(Debug)]
@@ -69,10 +66,9 @@ impl ExitMonitor {
     /// # Errors
     /// Fails if the kernel refuses the program, or if the agent runs in another PID namespace.
     pub(crate) fn attach(ebpf: &mut Ebpf, realtime: bool) -> Result<Self, KernelError> {
-        let namespace = std::fs::read_link("/proc/self/ns/pid").map_err(KernelError::Exits)?;
-        if namespace.as_os_str() != INITIAL_PID_NAMESPACE {
-            let reason = format!("the agent runs in a separate PID namespace ({})", namespace.display());
-            return Err(KernelError::Exits(io::Error::other(reason)));
+        // The program sees the PIDs of the initial namespace.
+        if !crate::host::is_initial_pid_namespace() {
+            return Err(KernelError::Exits(io::Error::other("the agent runs in a separate PID namespace")));
         }
         let take = |ebpf: &mut Ebpf, name| ebpf.take_map(name).ok_or(KernelError::Missing(name));
         let map: Map = take(ebpf, WATCHED)?;
@@ -91,8 +87,8 @@ impl ExitMonitor {
             shutdown: shutdown.try_clone().map_err(KernelError::Exits)?,
         };
         let thread = std::thread::Builder::new().name("exits".into()).spawn(move || {
-            if realtime && let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY) {
-                warn!(%error, "process exit monitor is running without real-time priority");
+            if realtime {
+                realtime::prioritize(realtime::WORKER_PRIORITY);
             }
             reader.run();
         });

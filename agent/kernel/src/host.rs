@@ -1,4 +1,4 @@
-//! Checks that the boot clock is not shifted, and waits for running BPF programs to finish.
+//! Examines the agent's namespaces, and waits for running BPF programs to finish.
 
 use std::{fs, thread, time::Duration};
 
@@ -22,6 +22,18 @@ fn boot_offset(offsets: &str) -> Option<String> {
     let line = offsets.lines().find(|line| line.starts_with("boottime"))?;
     let offset: Vec<_> = line.split_whitespace().skip(1).collect();
     offset.iter().any(|part| *part != "0").then(|| offset.join(" s, ") + " ns")
+}
+
+pub(crate) fn is_initial_pid_namespace() -> bool {
+    // This is PROC_PID_INIT_INO in linux/proc_ns.h.
+    fs::read_link("/proc/self/ns/pid").is_ok_and(|namespace| namespace.as_os_str() == "pid:[4026531836]")
+}
+
+/// Returns whether systemd has booted a container that has its own network, which then ends with it.
+pub(crate) fn is_system_container() -> bool {
+    // Only the initial network namespace has this parameter.
+    let has_host_network = fs::exists("/proc/sys/net/core/netdev_max_backlog").unwrap_or(true);
+    !has_host_network && fs::read("/proc/1/comm").is_ok_and(|name| name == b"systemd\n")
 }
 
 /// Waits until all BPF program invocations in progress have returned. The global command of

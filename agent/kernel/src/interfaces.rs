@@ -120,7 +120,7 @@ fn describe_missing(config: &Config, links: &[Interface]) -> Vec<String> {
 
 /// Sets the sysctls that a failover needs on the client-facing interfaces, and logs each change.
 /// Returns those that cannot be set.
-pub fn enforce_sysctls(config: &Config) -> Vec<String> {
+pub fn enforce_sysctls(config: &Config) -> Vec<(sysctl::Finding, NetlinkError)> {
     let Ok(mut socket) = RequestSocket::open() else { return Vec::new() };
     let client_interfaces = config.me().into_iter().flat_map(|me| &me.interfaces);
     // A missing interface is reported elsewhere as being down.
@@ -137,7 +137,7 @@ pub fn enforce_sysctls(config: &Config) -> Vec<String> {
                         "set sysctl"
                     )
                 }
-                Err(error) => problems.push(format!("{finding}; {error}")),
+                Err(error) => problems.push((finding, error)),
             }
         }
     }
@@ -206,7 +206,7 @@ pub(crate) fn query(ifindex: u32) -> io::Result<Link> {
 }
 
 /// Returns the ID of the XDP program on an interface. XDP runs before the gate and can bypass it.
-pub(crate) fn xdp_program(ifindex: u32) -> io::Result<Option<u32>> {
+pub fn xdp_program(ifindex: u32) -> io::Result<Option<u32>> {
     RequestSocket::open().and_then(|mut socket| link::xdp_program(&mut socket, ifindex)).map_err(io_error)
 }
 

@@ -6,14 +6,34 @@ use std::{
 };
 
 use baton_cluster::{
-    command::Electorate,
-    ids::{Incarnation, Nanos},
+    command::{Electorate, GateRole},
+    ids::{Epoch, Incarnation, Nanos},
 };
 
 use crate::{
-    DisplacedProgram, ExitMonitor, Flow, Hook, Interface, KernelError, Tables, VipRow, attachments::Attachments, host,
-    lock, maps::GateMaps,
+    DisplacedProgram, ExitMonitor, Flow, Hook, Interface, KernelConfig, KernelError, Tables, VipRow,
+    attachments::Attachments, host, lock, maps::GateMaps, nftables::NftablesGate,
 };
+
+/// What enforces the lease on a machine's client-facing interfaces.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Enforcement {
+    Bpf,
+    Nftables,
+    #[default]
+    None,
+}
+
+impl Enforcement {
+    /// The value in the status.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Bpf => "ebpf",
+            Self::Nftables => "nftables",
+            Self::None => "none",
+        }
+    }
+}
 
 /// The datapath of a running agent. Dropping it leaves the pinned programs, maps and links in
 /// place.
@@ -24,6 +44,9 @@ use crate::{
 pub struct Kernel {
     tables: Arc<Tables>,
     bpf: Option<Bpf>,
+    pub(crate) nftables: NftablesGate,
+    /// The client-facing interfaces, if nftables alone protects them.
+    nftables_only: Option<Vec<Interface>>,
     exit_monitor: Option<Arc<ExitMonitor>>,
 }
 
@@ -36,25 +59,90 @@ struct Bpf {
 
 impl Kernel {
     pub(crate) fn with_bpf(
-        tables: Tables,
+        tables: Arc<Tables>,
+        nftables: NftablesGate,
         maps: GateMaps,
         attachments: Attachments,
         exit_monitor: Option<Arc<ExitMonitor>>,
     ) -> Self {
-        Self { tables: Arc::new(tables), bpf: Some(Bpf { maps: Mutex::new(maps), attachments }), exit_monitor }
+        Self {
+            tables,
+            nftables,
+            nftables_only: None,
+            bpf: Some(Bpf { maps: Mutex::new(maps), attachments }),
+            exit_monitor,
+        }
     }
 
-    pub(crate) fn without_bpf(tables: Tables) -> Self {
-        Self { tables: Arc::new(tables), bpf: None, exit_monitor: None }
+    /// Installs the gate in nftables, or removes an earlier agent's.
+    pub(crate) fn without_bpf(
+        tables: Tables,
+        config: &KernelConfig,
+        enforcement: Enforcement,
+    ) -> Result<Self, KernelError> {
+        let tables = Arc::new(tables);
+        let nftables = NftablesGate::new(&tables, config);
+        let mut nftables_only = None;
+        if enforcement == Enforcement::Nftables {
+            nftables.install()?;
+            nftables_only = Some(config.client_interfaces.clone());
+        }
+        nftables.remove_leftover()?;
+        Ok(Self { tables, bpf: None, nftables, nftables_only, exit_monitor: None })
     }
 
     pub fn tables(&self) -> Arc<Tables> {
         Arc::clone(&self.tables)
     }
 
-    /// Returns whether BPF programs enforce the gate.
+    pub const fn enforcement(&self) -> Enforcement {
+        match (&self.bpf, &self.nftables_only) {
+            (Some(_), _) => Enforcement::Bpf,
+            (None, Some(_)) => Enforcement::Nftables,
+            (None, None) => Enforcement::None,
+        }
+    }
+
+    /// Returns whether the kernel enforces the gate.
     pub fn enforced(&self) -> bool {
-        self.bpf.is_some()
+        self.enforcement() != Enforcement::None
+    }
+
+    /// Sets a group's role at an epoch. After an error, the gate may still have its former role.
+    pub fn set_gate(&self, slot: u32, epoch: Epoch, role: GateRole) -> Result<(), KernelError> {
+        if !self.tables.gates().set(slot, epoch, role) {
+            return Err(KernelError::Config(format!("slot {slot} does not exist")));
+        }
+        self.nftables.copy_role(slot)
+    }
+
+    pub fn close_gates(&self) {
+        self.tables.gates().close_all();
+        self.shorten_nftables(self.tables.control().lease_ns.load());
+    }
+
+    /// Takes away in nftables what the tables no longer grant. If that fails, its lease runs out.
+    fn shorten_nftables(&self, lease: Nanos) {
+        self.tables.wait_for_renewals(lease);
+        if let Err(error) = self.nftables.rewrite() {
+            tracing::error!(%error, "cannot update the gate in nftables; waiting for its lease to expire");
+            std::thread::sleep(std::time::Duration::from_nanos(lease));
+        }
+    }
+
+    /// Lets nftables enforce the lease in addition to the BPF programs. Returns whether it does.
+    pub fn add_nftables(&self, reason: &str) -> bool {
+        self.nftables.assist(reason)
+    }
+
+    /// Removes what a removed container would leave on its host, unless the machine still has a VIP.
+    pub fn retire(&self) -> Result<(), KernelError> {
+        if self.nftables.retire()?
+            && let Some(attachments) = self.attachments()
+        {
+            attachments.detach_if_transient()?;
+        }
+        Ok(())
     }
 
     /// Returns whether BPF programs acknowledge heartbeats. If not, the agent must do it, even if
@@ -73,16 +161,23 @@ impl Kernel {
     /// Replacing an electorate takes a few milliseconds, because no program may still be using the
     /// old one when this returns.
     pub fn set_electorate(&self, electorate: Electorate) {
+        let lease = self.tables.control().lease_ns.load();
         let replaced = self.tables.set_first_incarnations(&electorate);
         if !replaced.is_empty() {
             // A running invocation may still record an acknowledgment of the old machine (rule 9).
-            host::wait_for_programs();
+            self.wait_for_renewals(lease);
             self.tables.discard_acknowledgments(&replaced);
         }
         if self.tables.set_electorate(electorate) || !(replaced.is_empty() || self.tables.is_alone()) {
-            host::wait_for_programs();
+            self.wait_for_renewals(lease);
             self.tables.recompute_lease();
         }
+        self.shorten_nftables(lease);
+    }
+
+    fn wait_for_renewals(&self, lease: Nanos) {
+        host::wait_for_programs();
+        self.tables.wait_for_renewals(lease);
     }
 
     /// Hands over to the new incarnation after [`crate::adopt`]. The gates must reflect its
@@ -96,17 +191,18 @@ impl Kernel {
     /// without a lease.
     pub fn discard_adopted_state(&self, incarnation: Incarnation) {
         self.tables.quiesce();
-        host::wait_for_programs();
+        self.wait_for_renewals(self.tables.control().lease_ns.load());
         self.tables.clear_lease();
+        self.close_gates();
         self.tables.publish(incarnation);
     }
 
     /// Replaces the VIPs that the gate protects. VIPs that remain are protected throughout.
     pub fn set_vips(&self, vips: &[VipRow]) -> Result<(), KernelError> {
-        match &self.bpf {
-            Some(bpf) => lock(&bpf.maps).set_vips(&self.tables, vips),
-            None => Ok(()),
+        if let Some(bpf) = &self.bpf {
+            lock(&bpf.maps).set_vips(&self.tables, vips)?;
         }
+        self.nftables.set_vips(vips)
     }
 
     /// Returns the connectionless flows that this node serves for a group, which the next owner
@@ -150,7 +246,7 @@ impl Kernel {
 
     /// Returns the client-facing interfaces that have the gate, or `None` if it is not enforced.
     pub fn gated_interfaces(&self) -> Option<Vec<Interface>> {
-        self.attachments().map(Attachments::gated_interfaces)
+        self.attachments().map(Attachments::gated_interfaces).or_else(|| self.nftables_only.clone())
     }
 
     /// Returns the client-facing interfaces that have a foreign XDP program, with the program's ID.
@@ -169,13 +265,13 @@ impl Kernel {
     /// # Errors
     /// After an error, an interface without the gate may serve VIPs regardless of the lease.
     pub fn reattach(&self) -> Result<(), KernelError> {
-        self.attachments().map_or(Ok(()), Attachments::reattach)
+        self.attachments().map_or(Ok(()), |attachments| attachments.reattach(&self.nftables))
     }
 
     /// Extends the gate to `present`, which lists all interfaces except loopback. Returns an error
     /// for each interface that could not be covered. The next call retries those.
     pub fn cover_interfaces(&self, present: &[Interface]) -> Vec<KernelError> {
-        self.attachments().map(|attachments| attachments.cover_interfaces(present)).unwrap_or_default()
+        self.attachments().map(|attachments| attachments.cover_interfaces(present, &self.nftables)).unwrap_or_default()
     }
 
     /// Moves the programs of a backplane link to the Ethernet interface that now has the link's
@@ -184,7 +280,7 @@ impl Kernel {
         let Some(attachments) = self.attachments() else { return Ok(()) };
 
         attachments.replace_link(link, interface);
-        attachments.reattach()?;
+        attachments.reattach(&self.nftables)?;
         // Only now do the programs treat packets on that interface as heartbeats.
         if let Some(word) = self.tables.control().link_ifindex.get(link) {
             word.store(u64::from(interface.ifindex));

@@ -6,11 +6,13 @@ use baton_host::causes::causes;
 use tracing::warn;
 
 use crate::{
-    ExitMonitor, Interface, Kernel, KernelConfig, KernelError, Tables,
+    Chain, Enforcement, ExitMonitor, Interface, Kernel, KernelConfig, KernelError, Tables,
     attachments::{self, Attachments},
     bpf::{bpffs, object},
-    host, interfaces,
+    host,
+    interfaces::{self, Interfaces},
     maps::GateMaps,
+    nftables::NftablesGate,
 };
 
 /// Loads, pins and attaches the programs, reusing an earlier agent's pins, and starts a new
@@ -30,11 +32,12 @@ pub fn attach(config: &KernelConfig) -> Result<Kernel, KernelError> {
     bpffs::create(&dir)?;
 
     let mut ebpf = object::load(Some(&dir), !config.macs.is_empty())?;
-    let tables = object::tables(&ebpf)?;
+    let tables = Arc::new(object::tables(&ebpf)?);
     // An earlier agent's programs may still be running. Disable them, and then wait for the
     // invocations that had already begun.
     tables.quiesce();
     host::wait_for_programs();
+    tables.wait_for_renewals(tables.control().lease_ns.load());
     tables.clear_lease();
     tables.configure(config);
     for (number, (interface, mac)) in config.client_interfaces.iter().zip(client_macs).enumerate() {
@@ -47,23 +50,36 @@ pub fn attach(config: &KernelConfig) -> Result<Kernel, KernelError> {
     maps.set_vips(&tables, &config.vips)?;
     maps.set_macs(&tables, &config.macs)?;
 
-    let attachments = Attachments::attach(&mut ebpf, node, config)?;
+    let nftables = NftablesGate::new(&tables, config);
+    let attachments =
+        Attachments::attach(&mut ebpf, node, &outlast_container(config, Some(&nftables)), Some(&nftables))?;
+    nftables.remove_leftover()?;
     let exits = start_exit_monitor(&mut ebpf, config);
     tables.publish(config.incarnation);
-    Ok(Kernel::with_bpf(tables, maps, attachments, exits))
+    Ok(Kernel::with_bpf(tables, nftables, maps, attachments, exits))
 }
 
-/// Checks that [`attach`] could use these client-facing interfaces, and that the
-/// kernel accepts the programs. Nothing is attached or pinned.
-pub fn validate<'a>(
-    interfaces: impl IntoIterator<Item = &'a Interface>,
-    virtual_macs: bool,
-) -> Result<(), KernelError> {
-    host::refuse_time_namespace()?;
-    for interface in interfaces {
-        ethernet_address(interface)?;
+/// Makes sure that a gate remains if the agent's container is killed, and takes the pins with it. Returns
+/// the configuration for attaching.
+pub(crate) fn outlast_container(config: &KernelConfig, nftables: Option<&NftablesGate>) -> KernelConfig {
+    let is_at_risk = !config.client_interfaces.is_empty() && bpffs::is_transient(&config.bpffs);
+    if is_at_risk && !nftables.is_some_and(|gate| gate.assist("the BPF programs may end with the container")) {
+        // A clsact filter needs no pin.
+        return KernelConfig { chain: Chain::Clsact, ..config.clone() };
     }
-    object::load(None, virtual_macs).map(drop)
+    config.clone()
+}
+
+/// Checks that a gate could protect these client-facing interfaces.
+pub fn validate(client_interfaces: &[Interface]) -> Result<(), KernelError> {
+    client_interfaces.iter().try_for_each(|interface| ethernet_address(interface).map(drop))
+}
+
+/// Checks that the kernel accepts the programs, and could attach them. Nothing is attached or pinned.
+pub(crate) fn rehearse(interfaces: Option<&Interfaces>) -> Result<(), KernelError> {
+    let own = interfaces.iter().flat_map(|found| found.client_interfaces.iter().chain(found.present_links()));
+    attachments::refuse_ingress_qdisc(Chain::Auto, own)?;
+    object::load(None, true).map(drop)
 }
 
 /// Creates the tables without BPF. The agent then handles heartbeats itself, and no gate is
@@ -73,14 +89,26 @@ pub fn validate<'a>(
 /// Fails if an earlier agent's programs cannot be removed, because they would keep acknowledging
 /// heartbeats by their own floors and break this agent's promises.
 pub fn in_memory(config: &KernelConfig) -> Result<Kernel, KernelError> {
+    without_bpf(config, Enforcement::None)
+}
+
+/// Like [`in_memory`], but nftables enforces the gate.
+pub fn with_nftables(config: &KernelConfig) -> Result<Kernel, KernelError> {
+    validate(&config.client_interfaces)?;
+    without_bpf(config, Enforcement::Nftables)
+}
+
+fn without_bpf(config: &KernelConfig, enforcement: Enforcement) -> Result<Kernel, KernelError> {
     config.validate()?;
     host::refuse_time_namespace()?;
-    attachments::remove_leftovers(config)?;
     let tables = Tables::in_memory()?;
     tables.quiesce();
     tables.configure(config);
-    tables.publish(config.incarnation);
-    Ok(Kernel::without_bpf(tables))
+    // The new gate is in place before the old one is removed.
+    let kernel = Kernel::without_bpf(tables, config, enforcement)?;
+    attachments::remove_leftovers(config)?;
+    kernel.publish(config.incarnation);
+    Ok(kernel)
 }
 
 /// Returns the MAC address of an interface. Fails unless it is an Ethernet interface.

@@ -1,13 +1,16 @@
 //! The new agent's connection to the restart helper that its predecessor started.
 
 use std::{
+    fs::File,
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
+    mem::MaybeUninit,
     os::unix::net::UnixStream,
     path::Path,
     time::Duration,
 };
 
-use rustix::net::SendFlags;
+use rustix::io::retry_on_intr;
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendFlags, recvmsg};
 use rustix::process::{Pid, WaitOptions, waitpid};
 use tracing::warn;
 
@@ -26,6 +29,8 @@ const REAP_TRIES: u32 = 200;
 #[derive(Debug)]
 pub struct HelperConnection {
     hello: HelperIdentity,
+    /// The previous agent's tables, unless they are BPF maps.
+    pub memory: Option<File>,
     stream: UnixStream,
     extended: std::cell::Cell<Option<std::time::Instant>>,
 }
@@ -35,7 +40,7 @@ impl HelperConnection {
     pub fn connect(run_dir: &Path) -> Option<Self> {
         let stream = UnixStream::connect(socket_path(run_dir)).ok()?;
         match read_hello(&stream) {
-            Ok(hello) => Some(Self { hello, stream, extended: None.into() }),
+            Ok((hello, memory)) => Some(Self { hello, memory, stream, extended: None.into() }),
             Err(error) => {
                 warn!(%error, "restart helper did not identify itself");
                 None
@@ -84,11 +89,20 @@ impl HelperConnection {
     }
 }
 
-fn read_hello(stream: &UnixStream) -> io::Result<HelperIdentity> {
+fn read_hello(stream: &UnixStream) -> io::Result<(HelperIdentity, Option<File>)> {
     stream.set_read_timeout(Some(HELLO_TIMEOUT))?;
+    // A descriptor arrives with the first byte.
+    let mut first = [0];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    retry_on_intr(|| recvmsg(stream, &mut [io::IoSliceMut::new(&mut first)], &mut control, RecvFlags::CMSG_CLOEXEC))?;
+    let memory = match control.drain().next() {
+        Some(RecvAncillaryMessage::ScmRights(mut descriptors)) => descriptors.next().map(File::from),
+        _ => None,
+    };
     let mut line = String::new();
-    BufReader::new(stream.take(HELLO_BYTES_MAX)).read_line(&mut line)?;
-    Ok(serde_json::from_str(&line)?)
+    BufReader::new(first.chain(stream.take(HELLO_BYTES_MAX))).read_line(&mut line)?;
+    Ok((serde_json::from_str(&line)?, memory))
 }
 
 /// Reaps the helper, which is still the agent's child if the agent restarted through execve(2).

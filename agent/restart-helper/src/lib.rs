@@ -11,7 +11,7 @@
 //!   └──"end"──────────────────────► exits (also on timeout, or on a new incarnation in the maps)
 //! ```
 //!
-//! The helper uses only the pinned maps, and changes no gate and no floor.
+//! The helper uses only the agent's tables, and changes no gate and no floor.
 
 #![forbid(unsafe_code)]
 
@@ -54,6 +54,8 @@ pub struct HelperSettings {
     pub hello: HelperIdentity,
     /// The mount point of bpffs.
     pub bpffs: PathBuf,
+    /// The agent's descriptor in /proc for its tables, unless they are BPF maps.
+    pub memory: Option<PathBuf>,
     pub cluster: String,
     pub node: String,
     pub me: VoterId,

@@ -3,6 +3,7 @@
 use std::{
     fs,
     io::{self, ErrorKind, Read as _, Write as _},
+    mem::MaybeUninit,
     os::{
         fd::AsFd as _,
         unix::{
@@ -15,11 +16,17 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg},
+};
 use tracing::{info, warn};
 
 use super::{BEATING, END, HandoverState, HelperIdentity, HelperSettings, READY, StartTieBreaker};
-use baton_backplane::heartbeat::{self, HeartbeatConfig, HeartbeatSender, HeartbeatState};
+use baton_backplane::{
+    heartbeat::{self, HeartbeatConfig, HeartbeatSender, HeartbeatState},
+    responder::Responder,
+};
 use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
 use baton_host::realtime;
@@ -48,10 +55,13 @@ pub fn run(start_tie_breaker: StartTieBreaker) -> anyhow::Result<()> {
     let settings: HelperSettings =
         serde_json::from_str(&line(&mut input)?).context("cannot parse the restart helper's settings")?;
     let hello = HelperIdentity { pid: std::process::id(), ..settings.hello.clone() };
-    let tables = Arc::new(kernel::open_pinned_tables(&settings.bpffs, &settings.cluster, &settings.node)?);
+    let memory = settings.memory.as_ref().map(|path| fs::File::options().read(true).write(true).open(path));
+    let memory = memory.transpose().context("cannot open the agent's tables")?;
+    let tables = Arc::new(kernel::open_for_helper(memory, &settings.bpffs, &settings.cluster, &settings.node)?);
     let published = || tables.control().incarnation.load();
     ensure!(published() == hello.incarnation, "the BPF maps belong to incarnation {}", published());
-    let listener = Listener::open(&settings.socket)?;
+    let mut listener = Listener::open(&settings.socket)?;
+    listener.memory = tables.memory().map(fs::File::try_clone).transpose()?;
     let config = HeartbeatConfig {
         me: settings.me,
         incarnation: hello.incarnation,
@@ -63,12 +73,17 @@ pub fn run(start_tie_breaker: StartTieBreaker) -> anyhow::Result<()> {
         suspended_ns: clock::suspended_time(),
         realtime: settings.realtime,
     };
+    // These sockets already get a share of the heartbeats that no BPF program takes.
+    let priority = settings.realtime.then_some(realtime::RESPONDER_PRIORITY);
+    let _responder =
+        if tables.in_kernel() { None } else { Some(Responder::start(Arc::clone(&tables), &config.sockets, priority)?) };
     let mut tie_breaker = settings.tie_breaker.as_deref().map(start_tie_breaker).transpose()?;
     if settings.realtime {
-        realtime::lock_memory()?;
+        // The agent has reported it if this is refused.
+        realtime::lock_memory().ok();
         // This thread reports progress in place of the core. The new agent starts at a real-time
         // priority, and would otherwise starve it until the other members consider this node hung.
-        realtime::become_fifo(realtime::CORE_PRIORITY)?;
+        realtime::prioritize(realtime::CORE_PRIORITY);
     }
     write_line(READY)?;
     let last: HandoverState =
@@ -84,7 +99,6 @@ pub fn run(start_tie_breaker: StartTieBreaker) -> anyhow::Result<()> {
     let sender = HeartbeatSender::start(config, Arc::clone(&tables), Arc::clone(&shared))?;
     // The agent may have exited already.
     drop(write_line(BEATING));
-    let mut listener = listener;
     let why = loop {
         shared.progress.fetch_add(1, Relaxed);
         if published() != hello.incarnation {
@@ -130,6 +144,8 @@ pub(super) struct Listener {
     agents: Vec<UnixStream>,
     /// When an agent last asked for more time.
     extended_at: Nanos,
+    /// The tables that each agent gets, unless they are BPF maps.
+    memory: Option<fs::File>,
 }
 
 impl Listener {
@@ -146,7 +162,18 @@ impl Listener {
             Ok(listener)
         };
         let listener = open().with_context(|| format!("cannot listen on {}", path.display()))?;
-        Ok(Self { listener, agents: Vec::new(), extended_at: 0 })
+        Ok(Self { listener, agents: Vec::new(), extended_at: 0, memory: None })
+    }
+
+    fn greet(&self, mut agent: &UnixStream, text: &[u8]) -> io::Result<()> {
+        let memory = self.memory.as_ref().map(|file| [file.as_fd()]);
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut control = SendAncillaryBuffer::new(&mut space);
+        if let Some(memory) = &memory {
+            control.push(SendAncillaryMessage::ScmRights(memory));
+        }
+        let sent = sendmsg(agent, &[io::IoSlice::new(text)], &mut control, SendFlags::NOSIGNAL)?;
+        agent.write_all(&text[sent..])
     }
 
     /// Waits up to `limit` for agents, and sends `hello` to new ones. Returns `true` if an agent
@@ -162,13 +189,13 @@ impl Listener {
             return false;
         }
         drop(sources);
-        if let Ok((mut agent, _)) = self.listener.accept()
+        if let Ok((agent, _)) = self.listener.accept()
             && self.agents.len() < AGENTS_MAX
             && agent.set_nonblocking(true).is_ok()
             && let Ok(mut text) = serde_json::to_vec(hello)
         {
             text.push(b'\n');
-            if agent.write_all(&text).is_ok() {
+            if self.greet(&agent, &text).is_ok() {
                 self.agents.push(agent);
             }
         }

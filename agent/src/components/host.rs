@@ -29,7 +29,7 @@ use crate::{
 use baton_backplane::{channel::Channel, heartbeat::HeartbeatState};
 use baton_cluster::ids::{GroupId, Nanos};
 use baton_host::clock;
-use baton_kernel::Kernel;
+use baton_kernel::{Enforcement, Kernel};
 use baton_node::Input;
 use baton_quorum::Quorum;
 use baton_recovery::Recovery;
@@ -84,7 +84,7 @@ pub struct Components {
 impl Components {
     fn new(sources: Sources) -> Self {
         let (tables, channel) = (sources.kernel.tables(), Arc::clone(&sources.channel));
-        let gate = sources.kernel.enforced().then(|| Arc::clone(&tables));
+        let gate = (sources.kernel.enforcement() == Enforcement::Bpf).then(|| Arc::clone(&tables));
         let traffic = move |slot, epoch| read_traffic(gate.as_ref()?, slot, epoch);
         Self {
             lease_log: LeaseLog::default(),

@@ -230,7 +230,7 @@ impl Fixture {
         let datapath = DatapathState {
             started: now,
             digest,
-            enforced: true,
+            enforcement: baton_kernel::Enforcement::Bpf,
             lease_end: Nanos::MAX,
             peers: peers().map(|id| (id, baton_kernel::PeerView { digest, ..Default::default() })).collect(),
             network: Arc::new(network),

@@ -8,9 +8,18 @@ use std::{
     time::Duration,
 };
 
+use tracing::{info, warn};
+
 use crate::{lifecycle::active_config::ConfigStore, node::NodeHandle};
-use baton_cluster::health::{Condition, Declaration, catalog};
+use baton_cluster::{
+    health::{Condition, Declaration, catalog},
+    ids::Role,
+};
 use baton_config::Config;
+use baton_kernel::{
+    capabilities::{Capabilities, Capability, Description},
+    interfaces::enforce_sysctls,
+};
 use baton_node::Input;
 
 /// The interval between checks.
@@ -55,9 +64,43 @@ impl LocalHealth {
         self.set(what, errors.into_iter().reduce(|all, next| format!("{all}; {next}")));
     }
 
+    /// Logs each missing capability, and publishes those whose absence clients can notice.
+    pub fn report_capabilities(&self, config: &Config, capabilities: &Capabilities) {
+        if let Err(error) = capabilities.publish(config) {
+            warn!(%error, "cannot record the agent's capabilities for `baton doctor`");
+        }
+        let mut conditions = Vec::new();
+        for (capability, cause) in capabilities.missing() {
+            let Description { name, loss, remedy } = capabilities.describe(capability);
+            if remedy.is_empty() {
+                info!(missing = name, cause, "{loss}");
+            } else {
+                warn!(missing = name, cause, remedy, "{loss}");
+            }
+            let is_noticeable = match capability {
+                Capability::Bpf => capabilities.has(Capability::Nftables),
+                Capability::AtomicExchange | Capability::Realtime => true,
+                _ => false,
+            };
+            if is_noticeable && config.me().is_some_and(|me| me.role == Role::Node) {
+                let condition = catalog::CAPABILITY_MISSING.on_machine(&self.name, loss);
+                conditions.push(condition.item(name).next("See `baton doctor`"));
+            }
+        }
+        self.publish(catalog::CAPABILITY_MISSING.code, conditions);
+    }
+
     /// Restores the sysctls that the VIPs need, and checks that each VIP fits its interface.
     pub fn check_network(&self, config: &Config) {
-        self.set_all(&catalog::SYSCTLS, baton_kernel::interfaces::enforce_sysctls(config));
+        let has_ipv6 = config.shared.vip_addresses().any(|vip| vip.is_ipv6());
+        let mut unset = enforce_sysctls(config);
+        unset.retain(|(setting, _)| has_ipv6 || !setting.is_for_ipv6());
+        let conditions = unset.iter().map(|(setting, error)| {
+            // A service that cannot bind reports that itself.
+            let what = if setting.is_for_services() { catalog::NONLOCAL_BIND } else { catalog::SYSCTLS };
+            what.on_machine(&self.name, format!("{setting}; {error}")).item(setting.name())
+        });
+        self.publish(catalog::SYSCTLS.code, conditions);
         let mut misplaced = baton_resources::vip::check_virtual_macs(config);
         misplaced.extend(baton_resources::vip::check_local_addresses(config));
         self.set_all(&catalog::VIP_INTERFACE, misplaced.into_iter().take(NAMED_MAX));

@@ -3,6 +3,7 @@
 //! 10).
 
 use std::{
+    os::fd::AsRawFd as _,
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
@@ -36,6 +37,7 @@ use baton_cluster::{
     pair::FenceAttempt,
 };
 use baton_host::{files, secrets};
+use baton_kernel::{Kernel, Tables};
 use baton_restart_helper::{HelperIdentity, HelperProcess, HelperSettings};
 use baton_telemetry::{
     notice::{Notice, NoticeKind},
@@ -100,6 +102,7 @@ pub struct Reloader {
     /// False if the agent has dropped the capabilities that resources may need.
     pub is_privileged: bool,
     pub node: NodeHandle,
+    pub kernel: Arc<Kernel>,
     pub store: ConfigStore,
     pub reconfigurer: Arc<Reconfigurer>,
     pub recorder: Recorder,
@@ -245,19 +248,14 @@ impl Reloader {
             // A revision keeps this agent from rejoining. Its gates are closed, so there is nothing to keep.
             return Ok((executable, None));
         }
-        if !snapshot.datapath.acknowledges_heartbeats {
-            if snapshot.core.settings().role == Role::Arbiter {
-                // An arbiter has no lease to keep.
-                return Ok(check_state(&snapshot).map(|_| (executable, None))?);
-            }
-            let message = "reload needs BPF, which this member does not use; run `systemctl restart baton` instead, \
-                           which moves its groups first";
-            return Err(message.to_owned().into());
+        if !snapshot.datapath.acknowledges_heartbeats && snapshot.core.settings().role == Role::Arbiter {
+            // An arbiter has no lease to keep.
+            return Ok(check_state(&snapshot).map(|_| (executable, None))?);
         }
         if check_state(&snapshot)? == Handover::SameHelper {
             return Ok((executable, None));
         }
-        let settings = helper_settings(&snapshot, timeout);
+        let settings = helper_settings(&snapshot, &self.kernel.tables(), timeout);
         let spawned =
             spawn_blocking(move || HelperProcess::spawn(&settings)).await.map_err(|error| error.to_string())?;
         Ok((executable, Some(spawned.map_err(|error| format!("{:#}", anyhow!(error)))?)))
@@ -318,12 +316,13 @@ fn check_space(data_dir: &Path) -> Result<(), String> {
     })
 }
 
-fn helper_settings(snapshot: &Snapshot, timeout: Nanos) -> HelperSettings {
+fn helper_settings(snapshot: &Snapshot, tables: &Tables, timeout: Nanos) -> HelperSettings {
     let (config, settings) = (snapshot.config(), snapshot.core.settings());
     let addresses = |member| config.shared.endpoints(member);
     HelperSettings {
         hello: HelperIdentity { incarnation: settings.incarnation, groups: snapshot.active.slots.rows(), pid: 0 },
         bpffs: config.this.bpffs.clone(),
+        memory: tables.memory().map(|file| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()).into()),
         cluster: config.shared.name.clone(),
         node: config.this.name.to_string(),
         me: settings.me,

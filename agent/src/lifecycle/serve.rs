@@ -121,10 +121,11 @@ pub async fn serve(
     sd_notify::stopping(
         Duration::from_nanos(config.this.shutdown_drain_timeout_ns) + limit + notify::stop_limit(&config),
     );
+    let tables = reloader.kernel.tables();
     // A second signal skips the drain.
     tokio::select! {
         result = &mut exit => return next_step(result, Next::Exit),
-        () = shutdown_drain::run(&service) => {}
+        () = shutdown_drain::run(&service, &tables) => {}
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }

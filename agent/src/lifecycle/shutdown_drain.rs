@@ -1,4 +1,4 @@
-//! The first phase of an orderly stop: groups with open connections leave by planned moves, and the
+//! The first phase of an orderly stop: groups with TCP clients leave by planned moves, and the
 //! agent waits for the drain.
 
 use std::{collections::BTreeSet, time::Duration};
@@ -13,28 +13,35 @@ use baton_api::{
     plan_input::{ConfigSource, world},
     status::{GroupStatus, StatusReport},
 };
-use baton_cluster::{ids::GroupId, message::AdminRequest, placement};
+use baton_cluster::{
+    ids::{GroupId, MILLISECOND, Nanos},
+    message::AdminRequest,
+    placement,
+};
+use baton_host::clock;
+use baton_kernel::Tables;
 use baton_netlink::{conntrack, sock_diag::TcpSockets};
 use baton_node::Input;
 use baton_telemetry::recorder::MoveRequest;
 
 /// How long the core may take to respond, and a requested move to appear in the log.
 const TIMEOUT: Duration = Duration::from_secs(2);
+const RECENT: Nanos = 2_000 * MILLISECOND;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns when all connections have drained from this node, or after `shutdown_drain_timeout`.
-pub(super) async fn run(service: &AdminService) {
+pub(super) async fn run(service: &AdminService, tables: &Tables) {
     let limit = Duration::from_nanos(service.config().this.shutdown_drain_timeout_ns);
-    if !limit.is_zero() && timeout(limit, drain(service)).await.is_err() {
+    if !limit.is_zero() && timeout(limit, drain(service, tables)).await.is_err() {
         warn!("`shutdown_drain_timeout` has expired; the remaining connections are reset");
     }
 }
 
-async fn drain(service: &AdminService) -> Option<()> {
+async fn drain(service: &AdminService, tables: &Tables) -> Option<()> {
     service.node.send(Input::StopAcceptingGroups);
     let status = with_quorum(service).await?;
     let mut requested = BTreeSet::new();
-    for (group, request) in moves(service, &status) {
+    for (group, request) in moves(service, tables, &status) {
         let operator = format!("the stopping agent on {}", status.node);
         service.announce_move(MoveRequest { operator, group: Some(group.clone()), standby: None });
         if let Ok(Ok(())) = timeout(TIMEOUT, service.submit_unchecked(None, request)).await {
@@ -64,7 +71,7 @@ async fn with_quorum(service: &AdminService) -> Option<StatusReport> {
 
 /// Returns a move for each group whose open connections or last writes it preserves. The targets are
 /// those that `baton standby` would choose.
-fn moves(service: &AdminService, status: &StatusReport) -> Vec<(GroupId, AdminRequest)> {
+fn moves(service: &AdminService, tables: &Tables, status: &StatusReport) -> Vec<(GroupId, AdminRequest)> {
     let config = service.config();
     let (shared, me) = (&config.shared, config.this.id);
     let vips = shared.vip_addresses().collect();
@@ -74,7 +81,9 @@ fn moves(service: &AdminService, status: &StatusReport) -> Vec<(GroupId, AdminRe
         shared.groups.get(id).is_some_and(|group| {
             let has_database =
                 group.resources.iter().filter_map(|resource| resource.kind.get::<Ocf>()).any(Ocf::may_be_database);
-            has_database || (group.stop_limit().is_none() && group.vips.iter().any(|vip| in_use.contains(&vip.address)))
+            let has_clients = group.addresses().any(|vip| in_use.contains(&vip))
+                || service.store.active().slots.of(id).is_some_and(|slot| expects_connection(tables, slot));
+            has_database || (group.stop_limit().is_none() && has_clients)
         })
     };
     let mut world = world(shared, Some(status), ConfigSource::Running);
@@ -85,4 +94,11 @@ fn moves(service: &AdminService, status: &StatusReport) -> Vec<(GroupId, AdminRe
             Some((step.group.clone(), AdminRequest::Move { group: step.group, to: step.to?, force: false }))
         })
         .collect()
+}
+
+/// A group with short requests often has no connection, but may have the next one when its gate closes.
+fn expects_connection(tables: &Tables, slot: u32) -> bool {
+    let (epoch, _) = tables.gates().state(slot);
+    let last_client = tables.tenures().deliveries(slot, epoch).client_at;
+    clock::now() < last_client.min(tables.control().last_syn.load()) + RECENT
 }

@@ -1,7 +1,9 @@
-//! Keeps the BPF programs attached to every interface.
+//! Keeps the gate on every interface, and tests that it works.
 //!
 //! The kernel does not report when another daemon removes a program or inserts its own first, so
 //! this thread checks periodically. The network monitor notifies it when interfaces change.
+
+mod judge;
 
 use std::{
     io,
@@ -11,25 +13,30 @@ use std::{
         mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel},
     },
     thread,
-    time::{Duration, Instant},
+    time::{self, Duration},
 };
 
 use arc_swap::ArcSwap;
 use tokio::sync::mpsc::Sender;
 use tracing::{error, info, warn};
 
+pub use self::judge::Verdict;
+use self::judge::{Damage, Judge};
 use crate::{
     lifecycle::active_config::ConfigStore,
     node::{NodeHandle, settings},
 };
-use baton_host::{address_book, causes::causes, repeats::Repeats};
-use baton_kernel::{DisplacedProgram, Interface, Kernel, interfaces};
+use baton_cluster::{
+    health::{Condition, catalog},
+    time::Instant,
+};
+use baton_host::{address_book, causes::causes, clock, repeats::Repeats};
+use baton_kernel::{GateFault, GateTest, Interface, Kernel, interfaces};
+use baton_node::Input;
 
 /// The interval between checks. A VIP may be served without a lease for this long after another
 /// process has removed the gate.
 const PERIOD: Duration = Duration::from_millis(250);
-/// The interval between attempts to be first again when another program insists on that position.
-const CONTEST: Duration = Duration::from_secs(10);
 /// The interval between attempts to attach to an interface after a failure.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -38,11 +45,18 @@ const RETRY: Duration = Duration::from_secs(1);
 pub struct GateWatch {
     /// One pending notification is enough, because the thread then reads all interfaces.
     changes: SyncSender<()>,
-    warnings: Arc<ArcSwap<Vec<String>>>,
+    report: Arc<ArcSwap<Report>>,
+}
+
+/// The result of the last check.
+#[derive(Debug, Default)]
+struct Report {
+    verdict: Verdict,
+    warnings: Vec<String>,
 }
 
 impl GateWatch {
-    /// Starts the thread if the gate is enforced. `backplane` has the address and interface of each
+    /// Tests the gate and starts the thread, if there is a gate. `backplane` has the address and interface of each
     /// link, and `moves` receives the links that have moved to another interface.
     pub fn start(
         kernel: Arc<Kernel>,
@@ -52,14 +66,26 @@ impl GateWatch {
         moves: Sender<(usize, Interface)>,
     ) -> io::Result<Self> {
         let (changes, changed) = sync_channel(1);
-        let warnings = Arc::<ArcSwap<Vec<String>>>::default();
+        let report = Arc::default();
         if kernel.enforced() {
-            let published = Arc::clone(&warnings);
-            let (uncovered, contested, contests) = (Vec::new(), None, Repeats::default());
-            let worker = Worker { kernel, backplane, store, node, moves, published, uncovered, contested, contests };
+            let mut worker = Worker {
+                test: GateTest::new(Arc::clone(&kernel)),
+                kernel,
+                backplane,
+                store,
+                node,
+                moves,
+                report: Arc::clone(&report),
+                published: Vec::new(),
+                uncovered: Vec::new(),
+                judge: Judge::default(),
+                contests: Repeats::default(),
+            };
+            // The core must know the result before it takes a group.
+            worker.check().map_err(io::Error::other)?;
             thread::Builder::new().name("gate-watch".into()).spawn(move || worker.run(&changed))?;
         }
-        Ok(Self { changes, warnings })
+        Ok(Self { changes, report })
     }
 
     /// Reports that an interface has appeared, disappeared or been renamed, or that a backplane
@@ -70,7 +96,11 @@ impl GateWatch {
 
     /// The problems that the last check found.
     pub fn warnings(&self) -> Vec<String> {
-        self.warnings.load().to_vec()
+        self.report.load().warnings.clone()
+    }
+
+    pub fn verdict(&self) -> Verdict {
+        self.report.load().verdict
     }
 }
 
@@ -80,11 +110,12 @@ struct Worker {
     store: ConfigStore,
     node: NodeHandle,
     moves: Sender<(usize, Interface)>,
-    published: Arc<ArcSwap<Vec<String>>>,
+    report: Arc<ArcSwap<Report>>,
+    published: Vec<Condition>,
+    test: GateTest,
     /// The errors of the last attempt to attach to new interfaces.
     uncovered: Vec<String>,
-    /// When the gate was last moved in front of another program.
-    contested: Option<Instant>,
+    judge: Judge,
     /// How often in a row another program has taken the first position. Only the first time is
     /// logged.
     contests: Repeats,
@@ -92,7 +123,7 @@ struct Worker {
 
 impl Worker {
     fn run(mut self, changed: &Receiver<()>) {
-        let (mut checked, mut attempted) = (Instant::now(), Instant::now());
+        let (mut checked, mut attempted) = (time::Instant::now(), time::Instant::now());
         loop {
             let notified = match changed.recv_timeout(PERIOD.saturating_sub(checked.elapsed())) {
                 Ok(()) => true,
@@ -101,17 +132,14 @@ impl Worker {
             };
             if notified || (!self.uncovered.is_empty() && attempted.elapsed() >= RETRY) {
                 self.attach_to_new_interfaces();
-                attempted = Instant::now();
+                attempted = time::Instant::now();
             }
             if checked.elapsed() < PERIOD {
                 continue;
             }
-            checked = Instant::now();
-            let displaced = self.kernel.displaced();
-            let bypassed =
-                displaced.iter().map(|program| format!("{program}; packets may bypass the gate until it is restored"));
-            self.published.store(Arc::new(bypassed.chain(self.uncovered.iter().cloned()).collect()));
-            if !self.restore(&displaced) {
+            checked = time::Instant::now();
+            if let Err(error) = self.check() {
+                error!(error, "cannot restore the gate; releasing all groups and exiting");
                 return self.node.stop(settings::stop_timeout(&self.store.config()));
             }
         }
@@ -153,38 +181,82 @@ impl Worker {
         Ok(errors)
     }
 
-    /// Restores displaced programs. Returns false if the gate is missing and cannot be restored.
-    fn restore(&mut self, displaced: &[DisplacedProgram]) -> bool {
-        let gone = displaced.iter().any(|program| program.removed);
-        let is_recent = self.contested.is_some_and(|since| since.elapsed() < CONTEST);
-        if displaced.is_empty()
-            && !is_recent
-            && let Some(attempts) = self.contests.recovered().filter(|attempts| *attempts > 1)
+    /// Tests the gate, repairs it, and publishes the result. Fails if it is missing and cannot be restored.
+    fn check(&mut self) -> Result<(), String> {
+        let now = Instant::from_nanos(clock::now());
+        let nftables = self.test.repair_nftables().map_err(|error| causes(&error));
+        let displaced = self.kernel.displaced();
+        let mut faults = self.test.send_packets();
+        let mut has_nftables = false;
+        let mut restored = Ok(());
+        let damage = Damage::of(&displaced, &faults);
+        self.judge.observe_damage(now, damage);
+        if let Some(damage) = damage {
+            // This is quicker than a repair, and also holds if the damage recurs while the agent hangs.
+            has_nftables = self.kernel.add_nftables("the eBPF gate has failed a test");
+            if !self.judge.is_certain(now, damage) {
+                faults.clear();
+            } else if self.judge.should_repair(now, damage) {
+                self.judge.record_repair(now);
+                let symptoms = displaced.iter().map(ToString::to_string).chain(faults.iter().map(ToString::to_string));
+                restored = self.restore(damage, &symptoms.collect::<Vec<_>>().join(", "));
+                faults = self.test.send_packets();
+            }
+        } else if self.judge.is_settled(now)
+            && let Some(attempts @ 2..) = self.contests.recovered()
         {
             info!(attempts, "gate is no longer displaced by another program");
         }
-        if displaced.is_empty() || (!gone && is_recent) {
-            return true;
+
+        let (found, condition) = diagnose(&self.store.config().this.name, &faults, nftables.err(), has_nftables);
+        self.judge.observe(now, found);
+        let bypassed =
+            displaced.iter().map(|program| format!("{program}; packets may bypass the gate until it is restored"));
+        let warnings = bypassed.chain(self.uncovered.iter().cloned()).collect();
+        self.report.store(Arc::new(Report { verdict: self.judge.verdict(), warnings }));
+        if found == self.judge.verdict() && self.published != condition.as_slice() {
+            self.published = Vec::from_iter(condition);
+            self.node.send(Input::Conditions("gate".to_owned(), self.published.clone()));
         }
-        self.contested = Some(Instant::now());
-        let what = displaced.iter().map(DisplacedProgram::to_string).collect::<Vec<_>>().join(", ");
-        let is_logged = gone || self.contests.failed();
+        restored
+    }
+
+    fn restore(&mut self, damage: Damage, symptoms: &str) -> Result<(), String> {
+        let is_logged = damage == Damage::Removed || self.contests.failed();
         if is_logged {
-            warn!(cause = %what, "restoring the gate; use `tc filter show` or `bpftool net` to find the other program");
+            warn!(cause = %symptoms, "restoring the gate; use `tc filter show` or `bpftool net` to find the other program");
         }
         // An interface that was renamed a moment ago would fail the attempt.
         self.attach_to_new_interfaces();
         match self.kernel.reattach() {
             Ok(()) if is_logged => info!("gate restored"),
-            Err(error) if gone => {
-                error!(error = causes(&error), "cannot restore the gate; releasing all groups and exiting");
-                return false;
-            }
+            Err(error) if damage == Damage::Removed => return Err(causes(&error)),
             Err(error) if is_logged => {
                 warn!(error = causes(&error), "cannot move the gate in front of the other program; will retry")
             }
             _ => {}
         }
-        true
+        Ok(())
+    }
+}
+
+fn diagnose(
+    node: &str,
+    faults: &[GateFault],
+    nftables_error: Option<String>,
+    has_nftables: bool,
+) -> (Verdict, Option<Condition>) {
+    let failed = |cause: String| catalog::GATE_FAILED.on_machine(node, format!("the gate does not work: {cause}"));
+    if let Some(error) = nftables_error {
+        return (Verdict::Failed, Some(failed(error)));
+    }
+    let next = "Find the other program with `bpftool net`";
+    match faults.iter().find(|fault| fault.is_bypass()) {
+        Some(bypass) if has_nftables => {
+            let cause = format!("{bypass}, because another program takes them first");
+            (Verdict::Bypassed, Some(catalog::GATE_BYPASSED.on_machine(node, cause).next(next)))
+        }
+        Some(bypass) => (Verdict::Failed, Some(failed(bypass.to_string()).next(next))),
+        None => (Verdict::Working, faults.first().map(|fault| catalog::GATE_UNPROVEN.on_machine(node, fault))),
     }
 }

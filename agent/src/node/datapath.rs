@@ -14,7 +14,11 @@ use tracing::{debug, info};
 use super::{DatapathState, Parts};
 use crate::{
     lifecycle::active_config::{ActiveConfig, ConfigStore},
-    network::{link_quality::LinkQuality, monitor::Links},
+    network::{
+        gate_watch::{GateWatch, Verdict},
+        link_quality::LinkQuality,
+        monitor::{Links, NetworkMonitor},
+    },
 };
 use baton_backplane::heartbeat::HeartbeatState;
 use baton_cluster::{
@@ -26,7 +30,7 @@ use baton_cluster::{
     view::{PeerView, RaftView, View},
 };
 use baton_config::duration;
-use baton_host::clock;
+use baton_host::{causes::causes, clock};
 use baton_kernel::{Kernel, Tables};
 use baton_node::io::Datapath;
 use baton_recovery::Recovery;
@@ -38,6 +42,7 @@ pub struct KernelDatapath {
     tables: Arc<Tables>,
     heartbeats: Arc<HeartbeatState>,
     links: Rc<RefCell<Links>>,
+    gate_watch: Arc<GateWatch>,
     recovery: Recovery,
     quality: LinkQuality,
     /// The peers to which packets can be steered, as [`VoterId::bit`]s.
@@ -53,7 +58,7 @@ pub struct KernelDatapath {
 impl KernelDatapath {
     pub fn new(
         parts: &Parts,
-        links: Rc<RefCell<Links>>,
+        monitor: &NetworkMonitor,
         recovery: Recovery,
         restart_helper: Option<HelperConnection>,
         started: Nanos,
@@ -64,7 +69,8 @@ impl KernelDatapath {
             kernel: Arc::clone(&parts.kernel),
             tables: parts.kernel.tables(),
             heartbeats: Arc::clone(&parts.heartbeats),
-            links,
+            links: monitor.links(),
+            gate_watch: monitor.gate_watch(),
             recovery,
             quality: LinkQuality::default(),
             steers: 0,
@@ -78,7 +84,7 @@ impl KernelDatapath {
 
     /// Closes all gates and stops the restart helper, for an agent that exits.
     pub fn close(&mut self) {
-        self.tables.gates().close_all();
+        self.kernel.close_gates();
         if let Some(helper) = self.restart_helper.take() {
             helper.stop();
         }
@@ -93,7 +99,7 @@ impl KernelDatapath {
             now: clock::now(),
             started: self.started,
             digest: self.heartbeats.digest.load(Relaxed),
-            enforced: self.kernel.enforced(),
+            enforcement: self.kernel.enforcement(),
             acknowledges_heartbeats: self.kernel.acknowledges_heartbeats(),
             heartbeat_interval: self.heartbeats.interval(self.timing.interval_ns),
             lease_end: self.tables.lease_end(),
@@ -154,6 +160,7 @@ impl Datapath for KernelDatapath {
         self.heartbeats.hold.fetch_max(core.hold_ns(), Relaxed);
         let clock_gain = self.heartbeats.clock_gain(now, raw);
         let (active, links, me) = (self.store.active(), self.links.borrow(), core.settings().me);
+        let is_gate_bypassed = self.gate_watch.verdict() != Verdict::Working;
         View {
             now,
             clock_gain,
@@ -164,7 +171,8 @@ impl Datapath for KernelDatapath {
             interfaces_up: links.network.all_interfaces_up(),
             unaffected_groups: links.network.unaffected_groups(&active.config),
             partly_affected: links.network.partly_affected_groups(&active.config),
-            steers: self.steers,
+            steers: if is_gate_bypassed { 0 } else { self.steers },
+            is_gate_bypassed,
             configuration_differs: self.configuration_differs(now),
             withholds_disputed_vips: active.vips_confirmed,
             wall_clock: clock::unix_time(),
@@ -204,10 +212,9 @@ impl Datapath for KernelDatapath {
         if role == GateRole::Closed && matches!(self.tables.gates().state(slot).1, GateRole::Owner { .. }) {
             self.recovery.gate_closing(slot);
         }
-        if !self.tables.gates().set(slot, epoch, role) {
-            return Err(format!("cannot set the gate of group {group}: slot {slot} does not exist"));
-        }
-        Ok(())
+        self.kernel
+            .set_gate(slot, epoch, role)
+            .map_err(|error| format!("cannot set the gate of group {group}: {}", causes(&error)))
     }
 
     fn set_electorate(&mut self, electorate: Electorate) {

@@ -59,8 +59,8 @@ impl RaftLog {
             snapshot_entries: None,
             propose_deadline: PROPOSE_DEADLINE,
             on_log_thread: Some(Box::new(move || {
-                if realtime && let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY) {
-                    warn!(%error, "cannot set real-time priority for the Raft log thread");
+                if realtime {
+                    realtime::prioritize(realtime::WORKER_PRIORITY);
                 }
             })),
         };

@@ -110,7 +110,7 @@ pub struct Parts {
 pub fn spawn(parts: Parts, inbox: Inbox, exit: oneshot::Sender<anyhow::Result<Exit>>) -> io::Result<JoinHandle<()>> {
     let thread = move || {
         if parts.store.config().this.realtime {
-            realtime::become_fifo(realtime::CORE_PRIORITY)?;
+            realtime::prioritize(realtime::CORE_PRIORITY);
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let result = LocalSet::new().block_on(&runtime, start_and_run(parts, inbox));
@@ -150,7 +150,7 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
     }
     let heartbeat_thread = heartbeats::start(&parts, config)?;
     let heartbeat_event = descriptors::readable(heartbeat_thread.wake_fd().try_clone_to_owned()?)?;
-    let mut datapath = KernelDatapath::new(&parts, monitor.links(), recovery.clone(), restart_helper, started_at);
+    let mut datapath = KernelDatapath::new(&parts, &monitor, recovery.clone(), restart_helper, started_at);
     let (transport, messages) = ChannelTransport::start(&parts, config)?;
     let may_fence = FencePermission::open(&config.this.run_dir, *incarnation).is_ok_and(|file| file.is_granted());
     info!("connecting to the other members");

@@ -25,8 +25,7 @@ pub struct DatapathState {
     pub started: Nanos,
     /// The configuration digest in this member's heartbeats.
     pub digest: u32,
-    /// Whether BPF programs enforce the lease.
-    pub enforced: bool,
+    pub enforcement: baton_kernel::Enforcement,
     /// Whether BPF programs acknowledge heartbeats, which a restart requires.
     pub acknowledges_heartbeats: bool,
     pub heartbeat_interval: Nanos,

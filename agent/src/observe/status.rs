@@ -7,6 +7,7 @@ use crate::{
     components::{Components, Context, Sources},
     fencing::pair_status,
     health::findings,
+    network::gate_watch::Verdict,
     node::Snapshot,
 };
 use baton_api::status::{InterfaceStatus, LeaseStatus, LinkStatus, Liveness, StatusReport, VoterStatus};
@@ -46,7 +47,8 @@ pub fn report(components: &Components, context: &Context<'_>) -> StatusReport {
         lease: LeaseStatus {
             held: snapshot.holds_lease(),
             remaining_ns: datapath.lease_end.saturating_sub(snapshot.now()),
-            enforced: datapath.enforced,
+            enforced: sources.kernel.enforced() && sources.gate_watch.verdict() != Verdict::Failed,
+            gate: Some(datapath.enforcement.name().to_owned()),
             lapsed: sources.heartbeats.lease_expiries.load(Relaxed),
             disturbed: components.lease_log.disturbances(),
             false_alarms: components.absences.false_alarms(snapshot),

@@ -28,13 +28,7 @@ use baton_cluster::{
 use baton_config::OnConflict;
 use baton_host::{clock, descriptors};
 use baton_kernel::Tables;
-use baton_netlink::{
-    RequestSocket,
-    claim::Claim,
-    frame::Frame,
-    link::{self, Mac},
-    sysctl,
-};
+use baton_netlink::{RequestSocket, claim::Claim, frame::Frame, link::Mac, link_cache, sysctl};
 
 /// DEFEND_INTERVAL (RFC 5227, 1.1). A second claim within this time makes a conflict persistent.
 const DEFEND_INTERVAL: Nanos = 10_000 * MILLISECOND;
@@ -229,7 +223,7 @@ impl Worker {
     }
 
     fn refresh_interfaces(&mut self, now: Nanos) {
-        let Ok(links) = RequestSocket::open().and_then(|mut requests| link::list(&mut requests)) else { return };
+        let Ok(links) = RequestSocket::open().and_then(|mut requests| link_cache::list(&mut requests)) else { return };
         for interface in &mut self.interfaces {
             let found = links.iter().find(|link| link.index == interface.index).and_then(|link| link.mac);
             interface.mac = found.unwrap_or(interface.mac);

@@ -8,7 +8,7 @@ use baton_cluster::{
     reachability::host::{Confirmation, HeartbeatPath, Heartbeats, Host, MacAddress, Peer, RoutingFault, Run, Traffic},
     time::Instant,
 };
-use baton_kernel::Tables;
+use baton_kernel::{Enforcement, Tables};
 use baton_resources::bgp::check_exports;
 use baton_telemetry::run::{BgpSession, GroupRun, RunState};
 
@@ -153,8 +153,8 @@ impl Host for Readings<'_> {
         let configured = group.vips.iter().find(|configured| configured.address == vip)?;
         datapath.network.find(configured.interface.get(&self.snapshot.me())?)?;
         match group.virtual_mac {
-            // Only the gate writes the virtual MAC address into frames.
-            Some(mac) if datapath.enforced => Some(vec![mac]),
+            // Only a BPF program writes the virtual MAC address into frames.
+            Some(mac) if datapath.enforcement == Enforcement::Bpf => Some(vec![mac]),
             // A bond with ARP load balancing gives each client the address of a different member.
             _ => Some(datapath.network.macs().map(|mac| mac.0).collect()),
         }

@@ -22,6 +22,7 @@ use baton_netlink::{
     beacon::{BeaconFrame, Payload},
     frame::Frame,
     link::{self, Link},
+    link_cache,
     listener::{Family, Listener},
     neighbor_table::{self, Neighbor},
     packet::PacketSocket,
@@ -128,7 +129,7 @@ impl Segment {
         }
         let why = "the interface has no MAC address";
         let mac = link.mac.ok_or_else(|| NetlinkError::NoEthernet { device: link.name.clone(), why })?;
-        let own_macs: Vec<_> = link::list(socket)?.into_iter().filter_map(|link| link.mac).collect();
+        let own_macs: Vec<_> = link_cache::list(socket)?.iter().filter_map(|link| link.mac).collect();
         let sender = PacketSocket::open(link.index)?;
         let listeners = [Listener::open(link.index, Family::Arp)?, Listener::open(link.index, Family::Advertisements)?];
         let mut prober = Prober::new(link.index, probe);

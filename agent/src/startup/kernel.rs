@@ -1,24 +1,28 @@
-//! Sets up the BPF programs and maps at startup.
+//! Sets up the best gate that the machine allows.
 
 use anyhow::anyhow;
 use baton_ebpf::layout::SLOTS;
 use tracing::{info, warn};
 
 use crate::{lifecycle::vip_history, network::slots::GateSlots, stacks};
-use baton_cluster::ids::{GroupId, Incarnation, Role};
+use baton_cluster::ids::{GroupId, Incarnation};
 use baton_config::{Config, Hook};
 use baton_kernel::interfaces::Interfaces;
-use baton_kernel::{self as kernel, Chain, Kernel, KernelConfig, LinkConfig, LinkHook};
+use baton_kernel::{
+    self as kernel, Chain, Enforcement, Kernel, KernelConfig, LinkConfig, LinkHook,
+    capabilities::{Capabilities, Capability},
+};
 use baton_restart_helper::HelperConnection;
 
 /// Adopts the programs and maps that a restart helper has kept, or attaches new ones. Falls back to
-/// in-memory tables if that is allowed. Also returns the helper and the gate slots.
+/// nftables, or to no gate if that is allowed. Also returns the helper and the gate slots.
 pub(super) fn attach_or_adopt(
     config: &Config,
     incarnation: Incarnation,
     interfaces: &Interfaces,
     withheld: &vip_history::Withheld,
     rows: &[GroupId],
+    capabilities: &mut Capabilities,
 ) -> anyhow::Result<(Kernel, Option<HelperConnection>, GateSlots)> {
     let me = config.me().ok_or_else(|| anyhow!("this machine is not listed in a [[voter]] section"))?;
     let links = interfaces.links.iter().zip(&me.links).map(|(interface, link)| LinkConfig {
@@ -57,11 +61,21 @@ pub(super) fn attach_or_adopt(
         chain: Chain::Auto,
         realtime: config.this.realtime,
     };
-    interfaces.accept_macs(&kernel_config.macs);
-    if let Some(restart_helper) = restart_helper {
+    if capabilities.has(Capability::Bpf) {
+        interfaces.accept_macs(&kernel_config.macs);
+    }
+    if let Some(mut restart_helper) = restart_helper {
+        let memory = restart_helper.memory.take();
         let hello = restart_helper.hello();
         let is_kept = |row| hello.groups.get(row as usize).is_some_and(|group| slots.of(group) == Some(row));
-        match kernel::adopt(&kernel_config, hello.incarnation, is_kept) {
+        let adopted = match memory {
+            Some(memory) => {
+                inherit_lack_of_bpf(config, capabilities);
+                kernel::adopt_memory(memory, &kernel_config, capabilities.enforcement(), hello.incarnation, is_kept)
+            }
+            None => kernel::adopt(&kernel_config, hello.incarnation, is_kept),
+        };
+        match adopted {
             Ok(kernel) => {
                 info!(
                     previous_incarnation = hello.incarnation,
@@ -82,24 +96,33 @@ pub(super) fn attach_or_adopt(
         }
         restart_helper.stop();
     }
-    match kernel::attach(&kernel_config) {
-        Ok(kernel) => {
-            clear_reassigned_rows(&kernel);
-            Ok((kernel, None, slots))
+    let kernel = start(&kernel_config, capabilities)?;
+    clear_reassigned_rows(&kernel);
+    Ok((kernel, None, slots))
+}
+
+/// A reload keeps the kind of gate, even if BPF would work now.
+fn inherit_lack_of_bpf(config: &Config, capabilities: &mut Capabilities) {
+    if capabilities.has(Capability::Bpf) {
+        let previous = Capabilities::published(config).unwrap_or_default();
+        let cause = previous.cause(Capability::Bpf).unwrap_or("it was unavailable before the last reload");
+        capabilities.record(Capability::Bpf, Err::<(), _>(std::io::Error::other(cause)));
+    }
+}
+
+fn start(config: &KernelConfig, capabilities: &mut Capabilities) -> anyhow::Result<Kernel> {
+    if capabilities.has(Capability::Bpf) {
+        match kernel::attach(config) {
+            Ok(kernel) => return Ok(kernel),
+            failed => capabilities.record(Capability::Bpf, failed),
         }
-        Err(error) if me.role == Role::Arbiter || config.this.unenforced_lease => {
-            warn!(
-                error = %anyhow::Error::new(error),
-                "BPF is unavailable; answering heartbeats in user space, without lease enforcement"
-            );
-            if !kernel_config.macs.is_empty() {
-                warn!("`virtual_mac` has no effect without BPF; groups use this machine's own MAC address");
-            }
-            Ok((kernel::in_memory(&kernel_config)?, None, slots))
-        }
-        Err(error) => Err(anyhow::Error::new(error).context(
-            "cannot enforce the lease without BPF (set `unenforced_lease = true` under [this] to run \
-                     without it, at the risk of two owners while an agent is paused)",
-        )),
+    }
+    capabilities.ensure_sufficient().map_err(anyhow::Error::msg)?;
+    if !config.macs.is_empty() {
+        warn!("`virtual_mac` has no effect without BPF; groups use this machine's own MAC address");
+    }
+    match capabilities.enforcement() {
+        Enforcement::Nftables => Ok(kernel::with_nftables(config)?),
+        _ => Ok(kernel::in_memory(config)?),
     }
 }

@@ -49,7 +49,11 @@ use baton_host::{
     clock, early_reload, rcu,
     realtime::{self, PriorityBoost},
 };
-use baton_kernel::{Kernel, interfaces::Interfaces};
+use baton_kernel::{
+    Kernel,
+    capabilities::{Capabilities, Capability},
+    interfaces::Interfaces,
+};
 use baton_quorum::{Formation, incarnation};
 use baton_resources::{
     fencing::{
@@ -75,12 +79,11 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     let names = || config.shared.voters.values().map(|voter| (voter.id, Arc::clone(&voter.name)));
     baton_cluster::names::register(names());
     let executable = Executable::of_this_process()?;
-    if config.this.realtime {
-        realtime::lock_memory()?;
-    }
     // Until the start is complete, at most a restart helper sends this member's heartbeats, so a
     // busy machine must not delay it.
-    let boost = config.this.realtime.then(PriorityBoost::begin).transpose()?;
+    let boost = config.this.realtime.then(PriorityBoost::begin);
+    let mut capabilities = Capabilities::try_quickly(Some(&config));
+    capabilities.ensure_sufficient().map_err(anyhow::Error::msg)?;
     panics::abort_on_panic();
     let is_privileged = !privileges::drop_unneeded(&config);
     log::start_writer_thread(config.this.realtime).context("cannot start the logging thread")?;
@@ -92,6 +95,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         return Err(executable.execute());
     }
     rcu::clean_up();
+    baton_netlink::link_cache::enable()?;
     let own_links = OwnLinks::open(&config);
     let interfaces = Interfaces::find(&config)?;
     for problem in interfaces.missing_links(&config) {
@@ -110,10 +114,11 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         warn!(%error, "cannot install the Pacemaker helper commands; OCF agents that call them will fail");
     }
     let (kernel, restart_helper, slots) =
-        kernel::attach_or_adopt(&config, incarnation, &interfaces, &withheld, vip_history.rows())?;
-    if config.this.realtime {
+        kernel::attach_or_adopt(&config, incarnation, &interfaces, &withheld, vip_history.rows(), &mut capabilities)?;
+    health.report_capabilities(&config, &capabilities);
+    if capabilities.has(Capability::LockedMemory) {
         // The loader has read several megabytes of BTF.
-        realtime::trim_locked_memory()?;
+        realtime::trim_locked_memory().context("cannot lock the memory again")?;
     }
     vip_history.update(&config, slots.rows(), &withheld, false)();
     early_reload::listen().context("cannot listen for SIGHUP")?;
@@ -154,7 +159,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         store: store.clone(),
         incarnation,
         interfaces,
-        kernel,
+        kernel: Arc::clone(&kernel),
         restart_helper,
         heartbeats: heartbeat_state,
         power: power.clone(),
@@ -208,6 +213,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         rollouts: Arc::clone(&rollouts),
     });
     let reloader = Reloader {
+        kernel,
         next: std::sync::OnceLock::new(),
         executable,
         source: (file.to_owned(), name.map(str::to_owned)),
@@ -245,6 +251,11 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     if let Some(again) = next.as_ref().err().filter(|error| error.is::<node::StartAgain>()) {
         info!("{again}");
         return Err(reloader.executable.execute());
+    }
+    if let Ok(Next::Exit) = next
+        && let Err(error) = reloader.kernel.retire()
+    {
+        warn!(%error, "cannot remove the gate; it keeps blocking the VIPs on this machine");
     }
     match next? {
         Next::Execute(_) => Err(reloader.next.get().unwrap_or(&reloader.executable).execute()),

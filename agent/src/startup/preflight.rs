@@ -14,8 +14,11 @@ use baton_backplane::heartbeat;
 
 use baton_cluster::ids::{Role, VoterId};
 use baton_config::{Config, Fence};
-use baton_host::{causes::causes, process::account, realtime::PriorityBoost};
-use baton_kernel::interfaces::Interfaces;
+use baton_host::{causes::causes, process::account};
+use baton_kernel::{
+    capabilities::{Capabilities, Capability},
+    interfaces::Interfaces,
+};
 
 /// The environment variable in which a running agent passes its [`Identity`] to the check.
 pub const RUNNING_AGENT: &str = "BATON_RUNNING_AGENT";
@@ -129,18 +132,26 @@ fn running_agent() -> Option<Identity> {
 /// The checks that need the agent's privileges.
 fn check_kernel(config: &Config, interfaces: &Interfaces) -> Vec<String> {
     let mut errors = Vec::new();
-    if config.this.realtime {
-        errors.extend(PriorityBoost::begin().err().map(|error| causes(&error)));
-    }
     let links = config.me().iter().flat_map(|me| &me.links).map(|link| link.address).collect::<Vec<_>>();
     for ip in links {
         errors.extend(heartbeat::bind(SocketAddr::new(ip, config.shared.port)).err().map(|error| causes(&error)));
     }
-    let needs_bpf = config.me().is_some_and(|me| me.role == Role::Node) && !config.this.unenforced_lease;
-    if needs_bpf {
-        let virtual_macs = config.shared.groups.values().any(|group| group.virtual_mac.is_some());
-        let validated = baton_kernel::validate(&interfaces.client_interfaces, virtual_macs);
-        errors.extend(validated.err().map(|error| causes(&error)));
+    let needs_gate = config.me().is_some_and(|me| me.role == Role::Node) && !config.this.unenforced_lease;
+    let capabilities =
+        if needs_gate { Capabilities::try_all(Some(config)) } else { Capabilities::try_quickly(Some(config)) };
+    errors.extend(capabilities.ensure_sufficient().err());
+    if needs_gate {
+        errors.extend(baton_kernel::validate(&interfaces.client_interfaces).err().map(|error| causes(&error)));
+        // A running node that has published no table has an earlier version, which needs BPF.
+        let has_bpf = Capabilities::published(config).is_none_or(|it| it.has(Capability::Bpf));
+        if has_bpf
+            && config.socket().exists()
+            && let Some(cause) = capabilities.cause(Capability::Bpf)
+        {
+            errors.push(format!(
+                "{cause}; a reload cannot change from eBPF to nftables, so fix this or restart the agent"
+            ));
+        }
     }
     errors
 }

@@ -72,8 +72,8 @@ pub fn init() {
 /// Fails if the thread cannot be started.
 pub fn start_writer_thread(is_realtime: bool) -> io::Result<()> {
     let queue = LogQueue::start(move || {
-        if is_realtime && let Err(error) = realtime::become_fifo(STDERR_PRIORITY) {
-            tracing::warn!(%error, "log writer has no real-time priority; log lines may be delayed under load");
+        if is_realtime {
+            realtime::prioritize(STDERR_PRIORITY);
         }
         io::stderr()
     })?;

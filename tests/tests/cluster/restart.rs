@@ -167,7 +167,7 @@ fn longest_wait_on(cpu: usize, is_done: &AtomicBool) -> Result<u64> {
 fn occupy(cpu: usize) -> Result<()> {
     let busy = thread::spawn(move || {
         move_to_cpu(cpu)?;
-        let (_boost, until) = (PriorityBoost::begin()?, clock::now() + 800 * MILLISECOND);
+        let (_boost, until) = (PriorityBoost::begin(), clock::now() + 800 * MILLISECOND);
         while clock::now() < until {
             std::hint::spin_loop();
         }

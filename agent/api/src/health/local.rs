@@ -41,7 +41,7 @@ fn lease(status: &StatusReport) -> Vec<Condition> {
     let mut found = Vec::new();
     if status.role == Role::Node && !status.lease.enforced {
         let cause = format!("the lease is not enforced in the kernel, so {node} keeps serving if its agent hangs");
-        let next = format!("Check `journalctl -u baton` on {node} for the reason why eBPF is unavailable");
+        let next = format!("Run `baton doctor` on {node}. Without `unenforced_lease`, nftables can replace eBPF");
         found.push(member_problem(node, &catalog::LEASE_NOT_ENFORCED, cause).next(next));
     }
     if status.lease.disturbed > 0 {

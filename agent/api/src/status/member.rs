@@ -168,6 +168,9 @@ pub struct LeaseStatus {
     pub remaining_ns: Nanos,
     /// Whether the gate enforces the lease in the kernel.
     pub enforced: bool,
+    /// What the gate is made of: `ebpf`, `nftables` or `none`. Version 0.3 and earlier omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gate: Option<String>,
     /// The number of times that the lease has expired since the agent started.
     pub lapsed: u64,
     /// The number of those expiries during which a majority was reachable. They indicate a local

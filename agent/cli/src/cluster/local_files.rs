@@ -160,7 +160,7 @@ pub(super) fn report_problems(file: &Path) -> Result<(), CliError> {
         eprint!("{}", warnings.render(stderr_has_color()));
     }
     check::report_local_problems(file, &loaded.config);
-    doctor::print_problems(&loaded.config)?;
+    doctor::print_problems(&loaded.config, file)?;
     Ok(())
 }
 
@@ -176,7 +176,7 @@ pub(super) fn offer_changes(file: &Path) -> Result<(), CliError> {
 }
 
 /// Returns the shipped systemd unit that runs an agent with this file, if there is one.
-pub(super) fn unit_of(file: &Path) -> Option<String> {
+pub(crate) fn unit_of(file: &Path) -> Option<String> {
     let (file, default) = (std::path::absolute(file).ok()?, Path::new(config::CONFIG_FILE));
     if file == default {
         return Some("baton".to_owned());
@@ -189,6 +189,10 @@ pub(super) fn unit_of(file: &Path) -> Option<String> {
 
 /// Returns the shell command that starts the agent.
 pub(super) fn start_command(file: &Path) -> String {
+    // Baton's image sets this variable.
+    if std::env::var_os("BATON_CONTAINER").is_some() {
+        return "docker compose up --detach (or start the container in another way)".to_owned();
+    }
     if let Some(unit) = unit_of(file) {
         return format!("systemctl enable --now {unit}");
     }

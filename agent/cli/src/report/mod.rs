@@ -18,7 +18,6 @@ use super::{
     exit::{CliError, Exit},
 };
 use baton_config as config;
-use baton_doctor as doctor;
 use baton_host::clock;
 use baton_telemetry::timestamp;
 
@@ -78,7 +77,7 @@ pub(super) fn run(args: &Args, file: Option<&Path>, client: Result<Client, CliEr
 /// Returns the findings of `baton doctor` as JSON, without the latency measurement.
 fn doctor_findings(source: &Path) -> String {
     let config = config::load(source, None, baton_resources::parsers()).ok().map(|loaded| loaded.config);
-    let findings = doctor::run_checks(config.as_ref());
+    let findings = super::doctor::run_checks(config.as_ref(), source);
     serde_json::to_string_pretty(&findings).unwrap_or_else(|error| error.to_string())
 }
 

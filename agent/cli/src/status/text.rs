@@ -261,7 +261,11 @@ impl View<'_> {
     fn internals(&self) -> String {
         let StatusReport { id, incarnation, term, applied, gate_index, lease, .. } = self.status;
         let leader = self.status.live_leader().unwrap_or("none");
-        let enforced = if lease.enforced { "eBPF" } else { "not enforced" };
+        let enforced = match lease.gate.as_deref() {
+            _ if !lease.enforced => "not enforced",
+            None | Some("ebpf") => "eBPF",
+            Some(other) => other,
+        };
         let mut lines = vec![
             format!("Agent: Baton {}, up {}", self.status.full_version(), age(self.status.uptime_ns)),
             format!("Member: ID {id}, incarnation {incarnation}"),

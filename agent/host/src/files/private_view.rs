@@ -30,14 +30,19 @@ pub fn detach<'p>(paths: impl IntoIterator<Item = &'p PathBuf>) -> io::Result<()
         let (dir, name) = top.ok_or(io::ErrorKind::InvalidFilename)?;
         hidden.entry(dir).or_default().insert(name.to_owned());
     }
-    // SAFETY: only CLONE_FILES could invalidate the descriptors of other threads, and it is not set.
-    unsafe { unshare_unsafe(UnshareFlags::NEWNS) }?;
-    // Unmounts must still arrive, or this namespace would keep a group's storage busy.
-    mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
+    unshare_mounts()?;
     let working_dir = env::current_dir();
     // The map has parents before their children.
     hidden.iter().try_for_each(|(dir, names)| replace_with_copy(dir, names))?;
     working_dir.map_or(Ok(()), env::set_current_dir)
+}
+
+/// Makes the calling thread's future mounts invisible to everyone else.
+pub fn unshare_mounts() -> io::Result<()> {
+    // SAFETY: only CLONE_FILES could invalidate the descriptors of other threads, and it is not set.
+    unsafe { unshare_unsafe(UnshareFlags::NEWNS) }?;
+    // Unmounts must still arrive, or this namespace would keep a group's storage busy.
+    Ok(mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?)
 }
 
 /// Mounts a tmpfs on a directory, and binds the former entries into it.

@@ -7,10 +7,10 @@ use aya::programs::{
 };
 use baton_netlink::{
     NetlinkError, RequestSocket,
-    tc::{self, Filter},
+    tc::{self, Filter, Qdisc},
 };
 
-use crate::{Interface, KernelConfig, bpf::object};
+use crate::{Chain, Hook, Interface, KernelConfig, KernelError, Mechanism, bpf::object, interfaces};
 
 /// The upper half of the handles of Baton's filters. Other software counts from 1 or lets the kernel
 /// choose, and a request for a handle that is in use may replace its program.
@@ -51,22 +51,57 @@ pub(crate) fn detach(filter: &Filter, interface: &Interface, direction: TcAttach
     SchedClassifierLink::attached(&interface.name, direction, filter.priority, filter.handle.into(), None)?.detach()
 }
 
-/// Removes those of this voter's filters whose program name matches.
-pub(crate) fn remove(
-    interface: &Interface,
-    direction: TcAttachType,
-    voter: FilterOwner,
-    matches_name: impl Fn(&str) -> bool,
-) {
-    let found = list(interface, direction).unwrap_or_else(|error| {
-        tracing::debug!(interface = interface.name, %error, "filters cannot be listed");
-        Vec::new()
-    });
-    for filter in found.iter().filter(|filter| matches_name(&filter.name) && belongs_to(filter, voter)) {
-        if let Err(error) = detach(filter, interface, direction) {
-            tracing::warn!(interface = %interface.name, program = %filter.name, %error, "cannot remove tc filter");
+/// Fails if one of these interfaces needs clsact filters and cannot have them.
+pub(crate) fn refuse_ingress_qdisc<'a>(
+    chain: Chain,
+    interfaces: impl Iterator<Item = &'a Interface>,
+) -> Result<(), KernelError> {
+    if chain.uses_tcx() {
+        return Ok(());
+    }
+    let qdiscs = tc::qdiscs()?;
+    for interface in interfaces {
+        if qdiscs.get(&interface.ifindex) == Some(&Qdisc::Ingress) {
+            return Err(KernelError::IngressQdisc { interface: interface.name.clone() });
         }
     }
+    Ok(())
+}
+
+/// Removes this voter's filters from all interfaces, except those in `kept`.
+pub(crate) fn remove_except(voter: FilterOwner, kept: &[Hook]) {
+    // A kernel that cannot list qdiscs has none.
+    for (ifindex, qdisc) in tc::qdiscs().unwrap_or_default() {
+        let Ok(link) = interfaces::query(ifindex) else { continue };
+        let interface = Interface { ifindex, name: link.name };
+        if let Err(error) = clean(&interface, qdisc, voter, kept) {
+            tracing::warn!(interface = interface.name, %error, "cannot remove tc filter");
+        }
+    }
+}
+
+/// Also deletes a clsact qdisc that has lost its last filter, to make room for an ingress qdisc.
+fn clean(interface: &Interface, qdisc: Qdisc, voter: FilterOwner, kept: &[Hook]) -> anyhow::Result<()> {
+    let is_kept = |filter: &Filter| {
+        let mut filters = kept.iter().filter(|hook| hook.mechanism == Mechanism::Clsact);
+        filters.any(|hook| hook.interface.ifindex == interface.ifindex && hook.program == filter.name)
+    };
+    let mut has_removed = false;
+    let mut is_in_use = qdisc == Qdisc::Ingress;
+    for direction in [TcAttachType::Ingress, TcAttachType::Egress] {
+        for filter in list(interface, direction)? {
+            if is_kept(&filter) || !belongs_to(&filter, voter) {
+                is_in_use = true;
+            } else {
+                detach(&filter, interface, direction)?;
+                has_removed = true;
+            }
+        }
+    }
+    if has_removed && !is_in_use {
+        tc::delete_clsact(&mut RequestSocket::open()?, interface.ifindex)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

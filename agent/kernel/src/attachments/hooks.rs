@@ -1,5 +1,5 @@
-//! Attaches programs to interfaces: through TCX on Linux 6.6 and later, through clsact on older
-//! kernels, and through native XDP on request.
+//! Attaches programs to interfaces: through TCX if the kernel has it, otherwise through
+//! clsact, and through native XDP on request.
 //!
 //! TCX and XDP links are pinned, so they outlive the agent and the next agent can swap in its
 //! programs without a gap. A clsact filter persists without a pin. The next agent inserts its own
@@ -17,7 +17,6 @@ use aya::{
         links::{FdLink, LinkError, PinnedLink},
         tc::{self, NlOptions, TcAttachOptions},
     },
-    util::KernelVersion,
 };
 
 use super::clsact::{self, FilterOwner};
@@ -33,7 +32,7 @@ use crate::{
 /// How tc programs are attached to an interface.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Chain {
-    /// TCX if the kernel supports it (Linux 6.6), otherwise clsact.
+    /// TCX if the kernel supports it, otherwise clsact.
     #[default]
     Auto,
     /// Always clsact.
@@ -41,8 +40,8 @@ pub enum Chain {
 }
 
 impl Chain {
-    fn uses_tcx(self) -> bool {
-        self == Self::Auto && KernelVersion::current().is_ok_and(|version| version >= KernelVersion::new(6, 6, 0))
+    pub(crate) fn uses_tcx(self) -> bool {
+        self == Self::Auto && crate::Features::detect().tcx
     }
 }
 
@@ -79,6 +78,10 @@ pub(crate) struct Attacher<'a> {
 }
 
 impl Attacher<'_> {
+    pub(crate) fn has(&self, program: &str, interface: &Interface) -> bool {
+        self.hooks.iter().any(|hook| hook.interface.ifindex == interface.ifindex && hook.program == program)
+    }
+
     /// Attaches a tc program first in its chain, or swaps it into its pinned link.
     pub(crate) fn tc(
         &mut self,
@@ -109,14 +112,6 @@ impl Attacher<'_> {
             fallback,
         });
         Ok(())
-    }
-
-    /// Removes a clsact filter that an earlier agent may have left. Pinned links are removed by
-    /// [`Self::remove_stale`] instead.
-    pub(crate) fn detach_filter(&self, program: &'static str, interface: &Interface, direction: TcAttachType) {
-        if !self.chain.uses_tcx() {
-            clsact::remove(interface, direction, self.voter, |name| name == program);
-        }
     }
 
     /// Attaches the XDP program in native mode, or swaps it into its pinned link.
@@ -150,10 +145,14 @@ impl Attacher<'_> {
         Ok(())
     }
 
-    /// Removes the pinned links of interfaces and programs that are no longer configured.
+    /// Removes the pinned links of interfaces and programs that are no longer wanted.
     pub(crate) fn remove_stale(&self) -> Result<(), KernelError> {
-        let wanted: std::collections::BTreeSet<_> =
-            self.hooks.iter().map(|hook| link_name(hook.program, &hook.interface)).collect();
+        let wanted: std::collections::BTreeSet<_> = self
+            .hooks
+            .iter()
+            .filter(|hook| hook.mechanism != Mechanism::Clsact)
+            .map(|hook| link_name(hook.program, &hook.interface))
+            .collect();
         for name in bpffs::list_dir(self.dir)? {
             if name.starts_with(LINK_PREFIX) && !wanted.contains(&name) {
                 bpffs::remove(&self.dir.join(name))?;
@@ -234,13 +233,6 @@ fn foreign_programs_before(
     Ok(ours.map(|ours| chain[..ours].iter().filter(|(_, ours)| !ours).count()))
 }
 
-/// Removes all of this voter's clsact filters from an interface.
-pub(crate) fn remove_filters(interface: &Interface, voter: FilterOwner) {
-    for direction in [TcAttachType::Ingress, TcAttachType::Egress] {
-        clsact::remove(interface, direction, voter, |_| true);
-    }
-}
-
 /// Returns the priority of a clsact filter. Heartbeats are handled after steering and the gate.
 fn priority(program: &str) -> u16 {
     match program {
@@ -308,12 +300,5 @@ impl Hook {
     pub(crate) fn programs_before(&self) -> Result<Option<usize>, ProgramError> {
         let Some(direction) = self.direction else { return Ok(None) };
         foreign_programs_before(&self.interface, direction, self.mechanism, self.program_id)
-    }
-
-    /// Removes a clsact filter. TCX and XDP links are removed with their pins.
-    pub(crate) fn remove_filter(&self, voter: FilterOwner) {
-        if let (Mechanism::Clsact, Some(direction)) = (self.mechanism, self.direction) {
-            clsact::remove(&self.interface, direction, voter, |name| name == self.program);
-        }
     }
 }

@@ -4,6 +4,7 @@
 //! Everything in this module must run in the agent's network namespace.
 
 mod clsact;
+mod coverage;
 mod former_name;
 mod hooks;
 mod order;
@@ -11,11 +12,16 @@ mod order;
 use std::{
     fmt, io,
     path::PathBuf,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
+pub(crate) use self::clsact::refuse_ingress_qdisc;
 pub use self::hooks::{Chain, Hook, Mechanism};
 use self::{
+    coverage::{ATTACHED_MAX, Coverage, Survey},
     hooks::Attacher,
     order::{attach_other, attach_programs},
 };
@@ -28,6 +34,7 @@ use crate::{
     host,
     interfaces::{self, LOOPBACK},
     lock,
+    nftables::NftablesGate,
 };
 
 /// The programs of a running agent and the interfaces that they are attached to.
@@ -39,14 +46,22 @@ pub(crate) struct Attachments {
     /// The current interfaces, without the keys. While the agent runs, only the thread that
     /// maintains the attachments takes this lock.
     config: Mutex<KernelConfig>,
+    /// The number of searches for displaced programs.
+    searches: AtomicUsize,
 }
 
 impl Attachments {
-    /// Attaches the programs of a loaded object, and pins them under `node_dir`.
-    pub(crate) fn attach(ebpf: &mut aya::Ebpf, node_dir: PathBuf, config: &KernelConfig) -> Result<Self, KernelError> {
-        let hooks = attach_programs(ebpf, &bpffs::version_dir(&node_dir), &node_dir, config)?;
+    /// Attaches the programs of a loaded object, and pins them under `node_dir`. With `nftables`, that
+    /// gate may cover some interfaces.
+    pub(crate) fn attach(
+        ebpf: &mut aya::Ebpf,
+        node_dir: PathBuf,
+        config: &KernelConfig,
+        nftables: Option<&NftablesGate>,
+    ) -> Result<Self, KernelError> {
+        let hooks = attach_programs(ebpf, &bpffs::version_dir(&node_dir), &node_dir, config, &plan(config, nftables)?)?;
         let config = Mutex::new(KernelConfig { key: [0; 2], other_key: None, ..config.clone() });
-        Ok(Self { hooks: Mutex::new(hooks.into()), node_dir, config })
+        Ok(Self { hooks: Mutex::new(hooks.into()), node_dir, config, searches: AtomicUsize::new(0) })
     }
 
     pub(crate) fn hooks(&self) -> Arc<[Hook]> {
@@ -60,7 +75,7 @@ impl Attachments {
 
     /// Makes the gate cover exactly these interfaces, which are all that exist except loopback.
     /// Returns an error for each interface that could not be covered. The next call retries those.
-    pub(crate) fn cover_interfaces(&self, present: &[Interface]) -> Vec<KernelError> {
+    pub(crate) fn cover_interfaces(&self, present: &[Interface], nftables: &NftablesGate) -> Vec<KernelError> {
         let mut config = lock(&self.config);
         let current = |known: &Interface| present.iter().find(|interface| interface.ifindex == known.ifindex).cloned();
         let config = &mut *config;
@@ -68,25 +83,32 @@ impl Attachments {
         {
             *known = current(known).unwrap_or_else(|| known.clone());
         }
-        config.others = config.others.iter().filter_map(current).collect();
+        config.others = present.iter().filter(|it| config.own_interfaces().all(|own| own != *it)).cloned().collect();
+        let coverage = match plan(config, Some(nftables)) {
+            Ok(coverage) => coverage,
+            Err(error) => return vec![error],
+        };
         let renamed = |hook: &Hook| match hook.interface.ifindex {
             LOOPBACK => Some(hook.clone()),
             _ => Some(Hook { interface: current(&hook.interface)?, ..hook.clone() }),
         };
-        let hooks = self.hooks().iter().filter_map(renamed).collect();
+        let is_wanted = |hook: &Hook| match hook.program {
+            _ if !config.others.contains(&hook.interface) => true,
+            GATE_OTHER | TUNNEL_EGRESS => coverage.gated.contains(&hook.interface),
+            _ => coverage.has_programs(&hook.interface),
+        };
+        let (hooks, unwanted): (Vec<_>, Vec<_>) = self.hooks().iter().filter_map(renamed).partition(is_wanted);
 
         let dir = bpffs::version_dir(&self.node_dir);
         let voter = clsact::voter(config);
         let mut attacher = Attacher { ebpf: None, dir: &dir, chain: config.chain, voter, hooks };
         let mut errors = Vec::new();
-        for interface in present {
-            if attacher.hooks.iter().any(|hook| hook.interface.ifindex == interface.ifindex) {
-                continue;
-            }
-            match attach_other(&mut attacher, interface) {
-                Ok(()) => config.others.push(interface.clone()),
-                Err(error) => errors.push(error),
-            }
+        for interface in coverage.gated.iter().chain(&coverage.marked) {
+            errors.extend(attach_other(&mut attacher, interface, &coverage).err());
+        }
+        errors.extend(coverage.open.into_iter().map(|open| KernelError::IngressQdisc { interface: open.name }));
+        if !unwanted.is_empty() {
+            clsact::remove_except(voter, &attacher.hooks);
         }
         errors.extend(attacher.remove_stale().err());
         *lock(&self.hooks) = Arc::from(attacher.hooks);
@@ -107,11 +129,15 @@ impl Attachments {
     }
 
     /// Returns the gate programs that were removed or no longer run first. Interfaces that no
-    /// longer exist are ignored.
+    /// longer exist are ignored. If there are many other interfaces, each call checks some of them.
     pub(crate) fn displaced(&self) -> Vec<DisplacedProgram> {
-        let gate = [GATE_INGRESS, GATE_EGRESS, GATE_OTHER, TUNNEL_EGRESS];
         let hooks = self.hooks();
-        let found = hooks.iter().filter(|hook| gate.contains(&hook.program)).filter_map(|hook| {
+        let others: Vec<&Hook> =
+            hooks.iter().filter(|hook| [GATE_OTHER, TUNNEL_EGRESS].contains(&hook.program)).collect();
+        let mut turns = others.chunks(ATTACHED_MAX + baton_ebpf::wire::LINKS_MAX);
+        let others = turns.nth(self.searches.fetch_add(1, Relaxed) % turns.len().max(1)).unwrap_or_default();
+        let clients = hooks.iter().filter(|hook| [GATE_INGRESS, GATE_EGRESS].contains(&hook.program));
+        let found = clients.chain(others.iter().copied()).filter_map(|hook| {
             let before = hook.programs_before().ok()?;
             let removed = before.is_none();
             // A removed interface has empty chains.
@@ -124,8 +150,7 @@ impl Attachments {
     }
 
     /// Attaches all programs again at the head of their chains, as at startup, and keeps the maps.
-    /// This takes about 10 ms.
-    pub(crate) fn reattach(&self) -> Result<(), KernelError> {
+    pub(crate) fn reattach(&self, nftables: &NftablesGate) -> Result<(), KernelError> {
         let exists = |interface: &Interface| interfaces::query(interface.ifindex).is_ok();
         let mut config = lock(&self.config).clone();
         config.client_interfaces.retain(exists);
@@ -133,7 +158,7 @@ impl Attachments {
         config.links.retain(|link| exists(&link.interface));
         let dir = bpffs::version_dir(&self.node_dir);
         let mut ebpf = object::load(Some(&dir), !config.macs.is_empty())?;
-        let hooks = attach_programs(&mut ebpf, &dir, &self.node_dir, &config)?;
+        let hooks = attach_programs(&mut ebpf, &dir, &self.node_dir, &config, &plan(&config, Some(nftables))?)?;
         *lock(&self.hooks) = Arc::from(hooks);
         Ok(())
     }
@@ -156,12 +181,25 @@ impl Attachments {
         Ok(found)
     }
 
+    /// Removes everything if the pins may end with the agent's container, but its filters would not.
+    pub(crate) fn detach_if_transient(&self) -> Result<(), KernelError> {
+        let has_filters = self.hooks().iter().any(|hook| hook.mechanism == Mechanism::Clsact);
+        if has_filters && bpffs::is_transient(&self.node_dir) { self.detach() } else { Ok(()) }
+    }
+
     /// Removes all filters and pins.
-    pub(crate) fn detach(self) -> Result<(), KernelError> {
-        let voter = clsact::voter(&lock(&self.config));
-        self.hooks().iter().for_each(|hook| hook.remove_filter(voter));
+    pub(crate) fn detach(&self) -> Result<(), KernelError> {
+        *lock(&self.hooks) = Arc::default();
+        clsact::remove_except(clsact::voter(&lock(&self.config)), &[]);
         bpffs::remove(&self.node_dir)
     }
+}
+
+/// Installs the gate in nftables if it should cover the other interfaces, and returns what is left to do.
+fn plan(config: &KernelConfig, nftables: Option<&NftablesGate>) -> Result<Coverage, KernelError> {
+    let survey = Survey::take(config)?;
+    let has_nftables = nftables.zip(survey.reason_for_nftables()).is_some_and(|(gate, reason)| gate.assist(reason));
+    Ok(survey.coverage(has_nftables))
 }
 
 /// Removes the programs of an earlier agent or of a failed attempt to attach. They would intercept
@@ -173,11 +211,7 @@ pub(crate) fn remove_leftovers(config: &KernelConfig) -> Result<(), KernelError>
         bpffs::remove(&node)?;
     }
     let had_leftovers = present || former;
-    let links = config.present_links().map(|link| &link.interface);
-    for interface in config.client_interfaces.iter().chain(&config.others).chain(links).chain([&interfaces::loopback()])
-    {
-        hooks::remove_filters(interface, clsact::voter(config));
-    }
+    clsact::remove_except(clsact::voter(config), &[]);
     if had_leftovers {
         host::wait_for_programs();
     }

@@ -6,7 +6,9 @@ use aya::programs::TcAttachType;
 use baton_host::causes::causes;
 
 use super::{
-    clsact, former_name,
+    clsact,
+    coverage::Coverage,
+    former_name,
     hooks::{Attacher, Hook},
 };
 use crate::{
@@ -23,17 +25,20 @@ use crate::{
 
 /// Attaches the programs to all interfaces, and removes an earlier agent's attachments that are no
 /// longer needed.
-pub(crate) fn attach_programs(
+pub(super) fn attach_programs(
     ebpf: &mut aya::Ebpf,
     dir: &Path,
     node: &Path,
     config: &KernelConfig,
+    coverage: &Coverage,
 ) -> Result<Vec<Hook>, KernelError> {
+    clsact::refuse_ingress_qdisc(config.chain, config.own_interfaces())?;
     let voter = clsact::voter(config);
     let mut attacher = Attacher { ebpf: Some(ebpf), dir, chain: config.chain, voter, hooks: Vec::new() };
-    attach_all(&mut attacher, config)?;
+    attach_all(&mut attacher, config, coverage)?;
     attacher.remove_stale()?;
     let hooks = attacher.hooks;
+    clsact::remove_except(voter, &hooks);
     for program in object::loaded(!config.macs.is_empty()) {
         object::pin_program(ebpf, program, dir)?;
     }
@@ -41,17 +46,28 @@ pub(crate) fn attach_programs(
     Ok(hooks)
 }
 
-/// Attaches the gate to an interface that is not client-facing. An interface that has just been
-/// removed needs no gate.
-pub(crate) fn attach_other(attacher: &mut Attacher<'_>, other: &Interface) -> Result<(), KernelError> {
+/// Attaches the programs that an interface that is not client-facing still lacks. An interface that has
+/// just been removed needs none.
+pub(super) fn attach_other(
+    attacher: &mut Attacher<'_>,
+    other: &Interface,
+    coverage: &Coverage,
+) -> Result<(), KernelError> {
+    if attacher.has(GATE_OTHER, other) || attacher.has(TUNNEL_EGRESS, other) {
+        return Ok(());
+    }
     let before = attacher.hooks.len();
     let info = interfaces::query(other.ifindex)
         .map_err(|source| KernelError::Interface { interface: other.name.clone(), source });
     let attached = info.and_then(|info| {
         let (egress, ingress) =
             if info.mac.is_some() { (GATE_OTHER, ORIGIN_INGRESS) } else { (TUNNEL_EGRESS, TUNNEL_INGRESS) };
-        attacher.tc(egress, other, TcAttachType::Egress, None)?;
-        attacher.tc(ingress, other, TcAttachType::Ingress, None)?;
+        if !coverage.marked.contains(other) {
+            attacher.tc(egress, other, TcAttachType::Egress, None)?;
+        }
+        if !attacher.has(ingress, other) {
+            attacher.tc(ingress, other, TcAttachType::Ingress, None)?;
+        }
         let (cluster, _) = attacher.voter;
         if other.name == interfaces::tunnel_name(cluster as u32) {
             attacher.tc(STEER_INGRESS, other, TcAttachType::Ingress, None)?;
@@ -65,19 +81,16 @@ pub(crate) fn attach_other(attacher: &mut Attacher<'_>, other: &Interface) -> Re
     })
 }
 
-fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig) -> Result<(), KernelError> {
+fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig, coverage: &Coverage) -> Result<(), KernelError> {
     // Attach the gate first, so that no traffic is served without it.
     for interface in &config.client_interfaces {
         attacher.tc(GATE_INGRESS, interface, TcAttachType::Ingress, None)?;
         attacher.tc(GATE_EGRESS, interface, TcAttachType::Egress, None)?;
-        for (program, direction) in [(MAC_INGRESS, TcAttachType::Ingress), (MAC_EGRESS, TcAttachType::Egress)] {
-            if config.macs.is_empty() {
-                attacher.detach_filter(program, interface, direction);
-            } else {
-                // Attaching after the gate puts this program before it in the chain. The gate
-                // steers only frames addressed to this machine.
-                attacher.tc(program, interface, direction, None)?;
-            }
+        if !config.macs.is_empty() {
+            // Attaching after the gate puts these programs before it in the chain. The gate steers
+            // only frames addressed to this machine.
+            attacher.tc(MAC_INGRESS, interface, TcAttachType::Ingress, None)?;
+            attacher.tc(MAC_EGRESS, interface, TcAttachType::Egress, None)?;
         }
         // This program must run before the gate, which may redirect the packet.
         attacher.tc(ORIGIN_INGRESS, interface, TcAttachType::Ingress, None)?;
@@ -88,8 +101,8 @@ fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig) -> Result<(), 
     // A route may lead over the backplane, and another machine may forward what leaves through it.
     let links =
         config.present_links().map(|link| &link.interface).filter(|device| !config.client_interfaces.contains(device));
-    for other in config.others.iter().chain(links) {
-        attach_other(attacher, other)?;
+    for other in coverage.gated.iter().chain(&coverage.marked).chain(links) {
+        attach_other(attacher, other, coverage)?;
     }
     // Do this after attaching the gate, so that the client-facing interfaces are never ungated, and
     // before attaching XDP, because an interface can have only one XDP program.
@@ -125,7 +138,7 @@ fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig) -> Result<(), 
         }
     }
     if features.atomic_exchange {
-        attach_to_other_cards(attacher, config);
+        attach_to_other_cards(attacher, config, coverage);
     }
     Ok(())
 }
@@ -134,7 +147,6 @@ fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig) -> Result<(), 
 fn attach_steering(attacher: &mut Attacher<'_>, config: &KernelConfig, link: &Interface) -> Result<(), KernelError> {
     if config.client_interfaces.is_empty() {
         // An arbiter has no VIPs, so it can only be routing these packets.
-        attacher.detach_filter(STEER_INGRESS, link, TcAttachType::Ingress);
         return Ok(());
     }
     if !config.client_interfaces.contains(link) {
@@ -146,10 +158,10 @@ fn attach_steering(attacher: &mut Attacher<'_>, config: &KernelConfig, link: &In
 
 /// Handles heartbeats on the cards that are not links. Linux answers ARP for a link's address on every
 /// card of the same switch, and may send through any card of the same subnet.
-fn attach_to_other_cards(attacher: &mut Attacher<'_>, config: &KernelConfig) {
+fn attach_to_other_cards(attacher: &mut Attacher<'_>, config: &KernelConfig, coverage: &Coverage) {
     let links: Vec<u32> = config.present_links().map(|link| link.interface.ifindex).collect();
     for card in interfaces::other_cards(&links) {
-        if !config.others.contains(&card.interface) && !config.client_interfaces.contains(&card.interface) {
+        if !coverage.has_programs(&card.interface) && !config.client_interfaces.contains(&card.interface) {
             continue;
         }
         let mut attached = attacher.tc(HEARTBEAT_INGRESS, &card.interface, TcAttachType::Ingress, None);

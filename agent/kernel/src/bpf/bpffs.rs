@@ -4,15 +4,17 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
+    thread,
 };
 
 use baton_ebpf::layout::LAYOUT_VERSION;
+use baton_host::files::private_view;
 use rustix::{
-    fs::statfs,
+    fs::{Access, access, major, minor, stat, statfs},
     mount::{MountFlags, mount},
 };
 
-use crate::KernelError;
+use crate::{KernelError, host};
 
 /// From linux/magic.h.
 const BPF_FS_MAGIC: u64 = 0xcafe_4a11;
@@ -43,7 +45,32 @@ pub(crate) fn ensure_mounted(path: &Path) -> Result<(), KernelError> {
         .map_err(|errno| error(errno.into()))
 }
 
-pub(crate) fn is_bpffs(path: &Path) -> io::Result<bool> {
+/// Checks that programs could be pinned at `path`, without changing anything.
+pub(crate) fn try_mount(path: &Path) -> Result<(), KernelError> {
+    let mount_privately = || {
+        private_view::unshare_mounts()?;
+        let existing = path.ancestors().find(|dir| dir.exists()).unwrap_or(path);
+        Ok(mount("bpf", existing, "bpf", MountFlags::empty(), None)?)
+    };
+    if is_bpffs(path).unwrap_or(false) {
+        return access(path, Access::WRITE_OK).map_err(|errno| pin_error(path, "written")(errno.into()));
+    }
+    let mounted = thread::scope(|scope| scope.spawn(mount_privately).join());
+    let mounted = mounted.unwrap_or_else(|_| Err(io::Error::other("the test panicked")));
+    mounted.map_err(|source| KernelError::Bpffs { path: path.to_owned(), source })
+}
+
+/// Returns whether the pins may vanish with the agent's container, while its addresses remain on the host.
+pub(crate) fn is_transient(path: &Path) -> bool {
+    if !host::is_initial_pid_namespace() && !host::is_system_container() {
+        return true;
+    }
+    let (Ok(own), Ok(mounts)) = (stat(path), fs::read_to_string("/proc/1/mountinfo")) else { return true };
+    let device = format!("{}:{}", major(own.st_dev), minor(own.st_dev));
+    !mounts.lines().any(|mount| mount.split(' ').nth(2) == Some(&device))
+}
+
+fn is_bpffs(path: &Path) -> io::Result<bool> {
     Ok(statfs(path)?.f_type as u64 & 0xffff_ffff == BPF_FS_MAGIC)
 }
 

@@ -3,5 +3,4 @@
 pub(crate) mod bpffs;
 pub(crate) mod features;
 pub(crate) mod object;
-pub mod probe;
 pub mod test_run;

@@ -177,14 +177,15 @@ pub(crate) fn tables(ebpf: &Ebpf) -> Result<Tables, KernelError> {
     Tables::new(rows, Features::detect().atomic_exchange)
 }
 
-/// Maps pinned tables into memory. They are read-only, except for the control table if the caller
-/// renews the lease.
+/// Maps pinned tables into memory. They are read-only, except for what a caller needs that renews
+/// the lease or acknowledges heartbeats.
 pub(crate) fn pinned_tables(dir: &Path, renews_lease: bool) -> Result<Tables, KernelError> {
+    let acknowledges = renews_lease && !Features::detect().atomic_exchange;
     let open = |name| MapData::from_pin(dir.join(name)).map_err(map_error(name));
     let rows = Regions {
         control: region(&open(CONTROL)?, CONTROL, 1, renews_lease)?,
-        peers: region(&open(PEER)?, PEER, PEERS, false)?,
-        counters: region(&open(COUNTERS)?, COUNTERS, LINKS_MAX, false)?,
+        peers: region(&open(PEER)?, PEER, PEERS, acknowledges)?,
+        counters: region(&open(COUNTERS)?, COUNTERS, LINKS_MAX, acknowledges)?,
         gate: region(&open(GATE)?, GATE, SLOTS, false)?,
         steer: region(&open(STEER)?, STEER, 1, false)?,
         cells: region(&open(CELLS)?, CELLS, VIP_CELLS, false)?,
@@ -212,7 +213,7 @@ fn region<T: Row>(map: &MapData, name: &'static str, rows: usize, writable: bool
     if found != expected || info.max_entries() as usize != rows {
         return Err(KernelError::Shape { map: name, found, expected });
     }
-    Region::from_map(map.fd().as_fd(), rows, writable).map_err(|source| KernelError::Memory { table: name, source })
+    Region::map(map.fd().as_fd(), 0, rows, writable).map_err(|source| KernelError::Memory { table: name, source })
 }
 
 /// Pins a program under its name, replacing an earlier agent's pin. The pin is used for inspection

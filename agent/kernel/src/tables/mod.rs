@@ -6,24 +6,32 @@
 
 mod gates;
 pub mod inspect;
+mod memory;
 pub(crate) mod region;
+mod renewals;
 mod steering;
 mod tenures;
 mod view;
 
-use std::sync::atomic::{Ordering, fence};
+use std::{
+    fs::File,
+    sync::{
+        OnceLock,
+        atomic::{Ordering, fence},
+    },
+};
 
 use baton_cluster::{
     command::Electorate,
     ids::{Incarnation, Index, Nanos, VoterId},
 };
 use baton_ebpf::{
-    layout::{self, Control, Counters, FLOOR_INFINITE, GateGroup, PEERS, Peer, SLOTS, TENURES_PER_GROUP, TenureRow},
+    layout::{self, Control, Counters, FLOOR_INFINITE, GateGroup, PEERS, Peer, TenureRow},
     lease,
     receive::{self, Verdict},
     steering::Steer,
-    vips::{VIP_CELLS, VipCell},
-    wire::{self, Heartbeat, LINKS_MAX, Words},
+    vips::VipCell,
+    wire::{self, Heartbeat, Words},
 };
 use baton_host::clock;
 
@@ -34,13 +42,16 @@ pub use self::{
     tenures::{Deliveries, Tenures},
     view::{Buckets, CountersView, LinkView, PeerView},
 };
-use crate::{KernelConfig, KernelError};
+use crate::{KernelConfig, KernelError, nftables::Renewer};
 
 /// The shared tables of one node.
 #[derive(Debug)]
 pub struct Tables {
     rows: Regions,
     in_kernel: bool,
+    /// The file behind the rows, unless they are BPF maps.
+    memory: Option<File>,
+    renewer: OnceLock<Renewer>,
 }
 
 /// The memory behind the tables.
@@ -81,22 +92,7 @@ impl Tables {
         if rows.control.rows().is_empty() || rows.peers.rows().len() != PEERS || rows.steer.rows().is_empty() {
             return Err(KernelError::Missing("the control table entry"));
         }
-        Ok(Self { rows, in_kernel })
-    }
-
-    /// Creates tables in anonymous memory. Without BPF, the agent does the work of the programs.
-    pub(crate) fn in_memory() -> Result<Self, KernelError> {
-        let error = |table| move |source| KernelError::Memory { table, source };
-        let rows = Regions {
-            control: Region::anonymous(1).map_err(error("control"))?,
-            peers: Region::anonymous(PEERS).map_err(error("peer"))?,
-            counters: Region::anonymous(LINKS_MAX).map_err(error("counters"))?,
-            gate: Region::anonymous(SLOTS).map_err(error("gate"))?,
-            steer: Region::anonymous(1).map_err(error("steering"))?,
-            cells: Region::anonymous(VIP_CELLS).map_err(error("VIP"))?,
-            tenures: Region::anonymous(SLOTS * TENURES_PER_GROUP).map_err(error("tenure"))?,
-        };
-        Self::new(rows, false)
+        Ok(Self { rows, in_kernel, memory: None, renewer: OnceLock::new() })
     }
 
     /// Returns whether BPF programs timestamp, verify and acknowledge heartbeats. Otherwise, the
@@ -184,8 +180,8 @@ impl Tables {
         self.counters(link).map(CountersView::of)
     }
 
-    /// Builds a heartbeat datagram. With BPF, the egress program timestamps and signs it.
-    /// Otherwise, this function does.
+    /// Builds a heartbeat datagram. The egress program gives it a more precise timestamp, but it is also
+    /// valid if another program has taken that one's place.
     pub fn heartbeat(&self, to: VoterId, link: u8, sequence: u64, fields: &HeartbeatFields) -> [u8; wire::BYTES] {
         let control = self.control();
         let mut words = Heartbeat {
@@ -206,9 +202,7 @@ impl Tables {
             log_index: fields.log_index,
         }
         .words();
-        if !self.in_kernel {
-            wire::seal(&mut words, self.key(), clock::now());
-        }
+        wire::seal(&mut words, self.key(), clock::now());
         wire::to_bytes(&words)
     }
 
@@ -221,24 +215,19 @@ impl Tables {
             return None;
         };
         let peers = self.peers();
+        let _renewal = self.begin_renewal();
+        let lease_end = self.lease_end();
         let verdict =
             receive::receive(self.control(), counters, link, 0, |node| peers.get(node), &mut words, clock::now());
+        if self.lease_end() != lease_end {
+            self.renew_in_nftables();
+        }
         (verdict == Verdict::Acknowledge).then(|| wire::to_bytes(&words))
     }
 
     /// Returns whether this machine's lease needs no acknowledgments.
     pub(crate) fn is_alone(&self) -> bool {
         self.control().electorate.load() == layout::electorate(0, 1)
-    }
-
-    /// Renews the lease if this voter is its own majority, and otherwise does nothing. The
-    /// heartbeat thread calls this.
-    pub fn renew_alone(&self, now: Nanos, limit: Nanos) {
-        // A restart helper from a three-member cluster has a read-only mapping, and may see its
-        // successor become one of two nodes.
-        if self.rows.control.is_writable() {
-            lease::renew_alone(self.control(), now, limit);
-        }
     }
 
     fn key(&self) -> [u64; 2] {
@@ -260,6 +249,7 @@ impl Tables {
         self.stop_acknowledging();
         self.gates().close_all();
         self.control().incarnation.store(0);
+        self.control().slice_ns.store(0);
         self.clear_lease();
     }
 

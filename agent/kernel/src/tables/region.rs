@@ -1,4 +1,4 @@
-//! A table of atomic words, mapped from a BPF array map or, without BPF, from anonymous memory.
+//! A table of atomic words, mapped from a BPF array map or, without BPF, from an anonymous file.
 
 use std::{io, marker::PhantomData, os::fd::BorrowedFd, ptr::NonNull};
 
@@ -7,7 +7,7 @@ use baton_ebpf::{
     steering::Steer,
     vips::VipCell,
 };
-use rustix::mm::{MapFlags, ProtFlags, mmap, mmap_anonymous, munmap};
+use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 
 /// A row that can live in memory shared with the kernel.
 ///
@@ -47,25 +47,12 @@ unsafe impl<T: Row> Send for Region<T> {}
 unsafe impl<T: Row> Sync for Region<T> {}
 
 impl<T: Row> Region<T> {
-    /// Maps a BPF array map (`BPF_F_MMAPABLE`) of `rows` rows.
-    pub(crate) fn from_map(map: BorrowedFd<'_>, rows: usize, writable: bool) -> io::Result<Self> {
+    /// Maps `rows` rows of a BPF array map (`BPF_F_MMAPABLE`) or a file.
+    pub(crate) fn map(map: BorrowedFd<'_>, offset: u64, rows: usize, writable: bool) -> io::Result<Self> {
         let access = if writable { ProtFlags::READ | ProtFlags::WRITE } else { ProtFlags::READ };
         let bytes = Self::bytes(rows);
         // SAFETY: This creates a new mapping at an address that the kernel chooses.
-        let start = unsafe { mmap(std::ptr::null_mut(), bytes, access, MapFlags::SHARED, map, 0) }?;
-        Self::new(start, rows, bytes, writable)
-    }
-
-    /// Maps zeroed anonymous memory for `rows` rows.
-    pub(crate) fn anonymous(rows: usize) -> io::Result<Self> {
-        let bytes = Self::bytes(rows);
-        let access = ProtFlags::READ | ProtFlags::WRITE;
-        // SAFETY: This creates a new mapping at an address that the kernel chooses.
-        let start = unsafe { mmap_anonymous(std::ptr::null_mut(), bytes, access, MapFlags::PRIVATE) }?;
-        Self::new(start, rows, bytes, true)
-    }
-
-    fn new(start: *mut std::ffi::c_void, rows: usize, bytes: usize, writable: bool) -> io::Result<Self> {
+        let start = unsafe { mmap(std::ptr::null_mut(), bytes, access, MapFlags::SHARED, map, offset) }?;
         let start = NonNull::new(start.cast()).ok_or_else(|| io::Error::other("mapped at address 0"))?;
         Ok(Self { start, rows, bytes, writable, rows_type: PhantomData })
     }

@@ -1,22 +1,19 @@
 //! Tests that the gate coexists with foreign tc programs, and that its displacement is detected.
 
-use std::process::Command;
+use std::{process::Command, sync::Arc};
 
 use aya::programs::{
     LinkOrder, SchedClassifier, TcAttachType,
     tc::{NlOptions, SchedClassifierLink, TcAttachOptions, TcHandle},
 };
 
-use crate::{
-    foreign_program,
-    support::{
-        config,
-        namespace::{BpfMount, Namespace},
-    },
+use crate::support::{
+    config, foreign_program,
+    namespace::{BpfMount, Namespace, wait_until},
 };
 use baton_cluster::ids::VoterId;
 use baton_host::clock;
-use baton_kernel::{self as kernel, Chain, Hook, Interface, Kernel, KernelConfig, Mechanism};
+use baton_kernel::{self as kernel, Chain, GateFault, GateTest, Hook, Interface, Kernel, KernelConfig, Mechanism};
 
 /// A machine with one client-facing interface, connected to another namespace.
 struct Machine {
@@ -156,4 +153,20 @@ fn displaced_gate_is_detected_and_reattached() {
         });
         assert_eq!(tables.lease_end(), lease, "the maps stay as they are");
     }
+}
+
+#[test]
+fn test_packets_show_in_which_direction_the_gate_is_bypassed() {
+    let machine = Machine::new();
+    let mut test = GateTest::new(Arc::new(machine.attach(machine.config(Chain::Clsact))));
+    let mut foreign = foreign_program::load(machine.mount.path());
+    machine.namespace.run(move || {
+        for (direction, is_incoming) in [(TcAttachType::Ingress, true), (TcAttachType::Egress, false)] {
+            let link = foreign.attach_with_options("front", direction, default_filter_options()).unwrap();
+            let expected = [GateFault::Bypassed { interface: "front".into(), is_incoming }];
+            wait_until("a bypass, once the interface is running", || test.send_packets() == expected);
+            foreign.detach(link).unwrap();
+            assert_eq!(test.send_packets(), []);
+        }
+    });
 }

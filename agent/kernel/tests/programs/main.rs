@@ -5,12 +5,12 @@
 
 mod displaced;
 mod exits;
-mod foreign_program;
 mod forwarded;
 mod gate;
 mod heartbeats;
 mod mac;
 mod move_back;
+mod nftables;
 mod races;
 mod speed;
 mod steer;

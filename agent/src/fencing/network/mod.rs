@@ -11,7 +11,6 @@ mod survey;
 use std::{collections::BTreeSet, io};
 
 use tokio::{runtime, sync::mpsc};
-use tracing::warn;
 
 pub use self::{caretaker::start_caretaker, plan::Plan, survey::find_missing_target};
 use self::{
@@ -39,10 +38,8 @@ impl NetworkDriver {
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let (jobs, queue) = mpsc::channel(JOBS_MAX);
         std::thread::Builder::new().name("tie-breaker".into()).spawn(move || {
-            if plan.is_realtime
-                && let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY)
-            {
-                warn!(%error, "cannot set real-time priority for the probes");
+            if plan.is_realtime {
+                realtime::prioritize(realtime::WORKER_PRIORITY);
             }
             runtime.block_on(NetworkProber::new(plan, Box::new(report)).run(queue));
         })?;

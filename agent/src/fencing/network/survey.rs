@@ -11,10 +11,7 @@ use baton_cluster::reachability::{
     prober::{Pace, Probe, Question, Subject},
 };
 use baton_config::Config;
-use baton_netlink::{
-    RequestSocket,
-    link::{self, Mac},
-};
+use baton_netlink::{RequestSocket, link::Mac, link_cache};
 
 /// Three rounds outlast the pause of a gateway that answers once per second.
 const TEST_ROUND: Duration = Duration::from_millis(600);
@@ -69,8 +66,8 @@ impl Survey {
         for network in &mut networks {
             network.carries_beacons = ports.insert(network.segment.port()) || !network.targets.is_empty();
         }
-        let links = RequestSocket::open().and_then(|mut socket| link::list(&mut socket)).unwrap_or_default();
-        Self { networks, own_macs: links.into_iter().filter_map(|link| link.mac).collect() }
+        let links = RequestSocket::open().and_then(|mut socket| link_cache::list(&mut socket)).unwrap_or_default();
+        Self { networks, own_macs: links.iter().filter_map(|link| link.mac).collect() }
     }
 }
 

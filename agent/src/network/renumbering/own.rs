@@ -14,7 +14,7 @@ use baton_host::{
     address_book::{self, AddressBook},
     files::AtomicFile,
 };
-use baton_netlink::{NetlinkError, RequestSocket, address, link};
+use baton_netlink::{NetlinkError, RequestSocket, address, link_cache};
 
 /// The file in `data_dir`.
 const FILE: &str = "links.json";
@@ -96,7 +96,7 @@ impl OwnLinks {
 
 fn assigned(config: &Config) -> Result<Vec<Assigned>, NetlinkError> {
     let mut socket = RequestSocket::open()?;
-    let links = link::list(&mut socket)?;
+    let links = link_cache::list(&mut socket)?;
     let card = |index| {
         let link = links.iter().find(|link| link.index == index)?;
         Some(Card { name: link.name.clone(), mac: link.mac?.0 })

@@ -465,6 +465,7 @@ pub fn report() -> StatusReport {
             held: true,
             remaining_ns: 45_000_000,
             enforced: false,
+            gate: None,
             lapsed: 0,
             disturbed: 0,
             false_alarms: Vec::new(),

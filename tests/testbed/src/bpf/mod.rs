@@ -1,6 +1,7 @@
 //! Shared test fixtures: a configuration, heartbeats, and frames that carry them.
 
 pub mod echo;
+pub mod foreign_program;
 pub mod packets;
 pub mod steered;
 

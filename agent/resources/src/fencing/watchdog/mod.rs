@@ -153,9 +153,7 @@ impl Watchdog {
     fn start_feeding(&self) -> io::Result<()> {
         let watchdog = self.clone();
         let feed = move || {
-            if let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY) {
-                warn!(%error, "watchdog thread is running without real-time priority");
-            }
+            realtime::prioritize(realtime::WORKER_PRIORITY);
             let mut failing = false;
             while let Some((pause, fed)) = watchdog.feed() {
                 // The previous agent may still have the device open.

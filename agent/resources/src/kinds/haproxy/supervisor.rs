@@ -71,10 +71,8 @@ impl Supervisor {
             warning: None,
         };
         let thread = std::thread::Builder::new().name("haproxy".into()).spawn(move || {
-            if work.setup.realtime
-                && let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY)
-            {
-                warn!(%error, "HAProxy supervisor is running without real-time priority");
+            if work.setup.realtime {
+                realtime::prioritize(realtime::WORKER_PRIORITY);
             }
             work.run();
         })?;

@@ -7,6 +7,7 @@ use baton_netlink::{
     NetlinkError, RequestSocket,
     address::{self, AssignedAddress, host_prefix, share_network},
     link::{self, Kind, Link},
+    link_cache,
 };
 
 /// LOOPBACK_IFINDEX (include/net/flow.h).
@@ -24,7 +25,7 @@ pub fn check_local_addresses(config: &Config) -> Vec<String> {
 }
 
 fn find_problems(config: &Config, socket: &mut RequestSocket) -> Result<Vec<String>, NetlinkError> {
-    let links = link::list(socket)?;
+    let links = link_cache::list(socket)?;
     let present = address::list(socket, 0)?;
     let mut warnings = Vec::new();
     let is_me = |ip: IpAddr| present.iter().any(|found| found.ip == ip);

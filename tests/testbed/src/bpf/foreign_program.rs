@@ -54,5 +54,7 @@ pub fn load(mount: &Path) -> SchedClassifier {
     let path = mount.join("stranger");
     let name = std::ffi::CString::new(path.to_str().expect("plain")).expect("no NUL");
     bpf(BPF_OBJ_PIN, &ObjPinAttr { path: name.as_ptr() as u64, fd: fd as u32, flags: 0 });
+    // SAFETY: The descriptor is open, and is not used again.
+    unsafe { libc::close(fd) };
     SchedClassifier::from_pin(path).expect("open the pin")
 }
