@@ -6,7 +6,7 @@
 use std::{
     ffi::CString,
     fs::{self, File},
-    io,
+    io::{self, Read as _},
     os::{
         fd::{AsFd, AsRawFd},
         unix::{fs::MetadataExt, process::CommandExt},
@@ -28,6 +28,7 @@ use rustix::{
 pub struct NetNs {
     file: Arc<File>,
     path: PathBuf,
+    owner: Option<Arc<File>>,
     /// The source and the target of a mount that only the commands in this namespace see.
     private_mount: Arc<OnceLock<[CString; 2]>>,
 }
@@ -48,8 +49,30 @@ impl NetNs {
             mount_bind("/proc/thread-self/ns/net", &target)
                 .with_context(|| format!("cannot bind a namespace to {}", target.display()))
         })??;
+        Self::open(path)
+    }
+
+    /// Like [`Self::new`], but the namespace belongs to a new user namespace.
+    pub fn unprivileged(path: PathBuf) -> Result<Self> {
+        let mut command = Command::new("unshare");
+        command.args(["--net", "--map-root-user", "sh", "-c", "echo; cat"]);
+        let mut creator = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        creator.stdout.take().context("no pipe")?.read_exact(&mut [0]).context("cannot create a user namespace")?;
+        let owner = File::open(format!("/proc/{}/ns/user", creator.id()))?;
+        File::create(&path)?;
+        mount_bind(format!("/proc/{}/ns/net", creator.id()), &path)?;
+        creator.wait()?;
+        Ok(Self { owner: Some(Arc::new(owner)), ..Self::open(path)? })
+    }
+
+    /// Returns the path of the user namespace of [`Self::unprivileged`].
+    pub fn owner(&self) -> Option<String> {
+        self.owner.as_ref().map(|file| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()))
+    }
+
+    fn open(path: PathBuf) -> Result<Self> {
         let file = File::open(&path).with_context(|| format!("cannot open {}", path.display()))?;
-        let ns = Self { file: Arc::new(file), path, private_mount: Arc::default() };
+        let ns = Self { file: Arc::new(file), path, owner: None, private_mount: Arc::default() };
         ns.ip("link set lo up")?;
         Ok(ns)
     }

@@ -264,7 +264,9 @@ struct MachineBuilder<'a> {
 impl MachineBuilder<'_> {
     /// Creates a machine. `host` is the last byte of its client network addresses, or 0 for none.
     fn machine(&self, name: String, id: u8, host: u8, backplane: bool) -> Result<Machine> {
-        let ns = NetNs::new(self.lab_dir.path().join(format!("{name}.net")))?;
+        let path = self.lab_dir.path().join(format!("{name}.net"));
+        let is_contained = id != 0 && self.spec.traits.contains(&Trait::UnprivilegedLxc);
+        let ns = if is_contained { NetNs::unprivileged(path)? } else { NetNs::new(path)? };
         // Disable duplicate address detection, so that IPv6 works immediately.
         for conf in ["all", "default"] {
             ns.sysctl(&format!("net/ipv6/conf/{conf}/accept_dad"), "0")?;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use super::{Baton, CLUSTER, GROUP, configuration_file};
 use crate::{
     process::Proc,
-    sites::Trait,
+    sites::{Trait, hosts},
     topology::{Lab, Machine},
     wait,
 };
@@ -19,7 +19,10 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) fn form_cluster(lab: &Lab, profile: &str, vips: &[IpAddr], is_network_pair: bool) -> Result<()> {
     let machines: Vec<&Machine> = lab.voters().collect();
     let (first, others) = machines.split_first().context("the lab has no voters")?;
-    let mut command = cluster_command(lab, first, &["init", "--name", CLUSTER, "--profile", profile])?;
+    let mut command = cluster_command(lab, first, &["init", "--name", CLUSTER])?;
+    if profile != "default" {
+        command.args(["--profile", profile]);
+    }
     command.args(["--accept-changes", "--admin-key"]);
     if is_network_pair {
         command.args(["--tie-breaker", "network"]);
@@ -56,7 +59,7 @@ pub(super) fn form_cluster(lab: &Lab, profile: &str, vips: &[IpAddr], is_network
 /// Builds a `baton cluster` command. It overrides the directories, because all machines of a lab
 /// share one filesystem.
 fn cluster_command(lab: &Lab, machine: &Machine, arguments: &[&str]) -> Result<Command> {
-    let mut command = Command::new(Baton::binary()?);
+    let mut command = hosts::command(lab, machine, Baton::binary()?)?;
     command.arg("--config").arg(configuration_file(lab, machine)).arg("cluster").args(arguments);
     for (key, dir) in [("data_dir", "data"), ("run_dir", "run"), ("bpffs", "bpf")] {
         command.arg("--set").arg(format!("{key}={}", Baton::dir(lab, machine).join(dir).display()));

@@ -1,12 +1,14 @@
 //! The [`System`] implementation for Baton.
 
-use std::{process::Command, time::Duration};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::{Baton, GROUP, configuration_file, control::group, is_converged, newest_epoch, newest_owner};
-use crate::{freeze::FrozenThreads, gates, overlap::Tenure, power, process::Proc, system::System, topology::Lab};
+use crate::{
+    freeze::FrozenThreads, gates, overlap::Tenure, power, process::Proc, sites::hosts, system::System, topology::Lab,
+};
 
 /// Threads whose name contains this string keep running when the rest of an agent is frozen.
 const HEARTBEAT_THREAD: &str = "heartbeat";
@@ -45,7 +47,7 @@ impl System for Baton {
                 continue;
             }
             *member = None;
-            let mut command = Command::new(Self::binary_link(lab, machine));
+            let mut command = hosts::command(lab, machine, Self::binary_link(lab, machine))?;
             command.arg("--config").arg(configuration_file(lab, machine)).args(["agent", "--name", &machine.name]);
             // Starting the agent of a fenced machine implies powering it on.
             power::power_on(lab, machine)?;
@@ -110,7 +112,7 @@ impl System for Baton {
     fn tenures(&mut self, lab: &Lab) -> Result<Option<Vec<Tenure>>> {
         // The maps of another version cannot be read, and a node without BPF has none.
         let has_bare_node = lab.nodes.iter().any(|node| self.no_bpffs.contains(&node.name));
-        if self.initial_binary.is_some() || has_bare_node {
+        if self.initial_binary.is_some() || has_bare_node || !lab.has_bpf() {
             return Ok(None);
         }
         gates::tenures(lab).map(Some)

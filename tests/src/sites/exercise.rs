@@ -75,6 +75,10 @@ fn run(traits: &[Trait], product: Product, guests: Option<Software<'_>>) -> Resu
         exercise.step("the move", Exercise::move_group)?;
     }
     exercise.step("the pause", Exercise::pause_owner)?;
+    // A frozen keepalived leaves its address, and both nodes answer.
+    if product != Product::Keepalived && guests.is_none() {
+        exercise.step("the frozen agent", Exercise::freeze_agent)?;
+    }
     exercise.step("the power cut", Exercise::cut_power)?;
     if product != Product::Keepalived {
         exercise.step("the move to the rebooted node", Exercise::move_group)?;
@@ -195,9 +199,10 @@ impl Exercise {
 
     /// Moves the group while every client has a connection that is in use.
     pub fn move_group(&mut self, owner: usize) -> Result<()> {
-        let mut open = self.connect(owner, |_| true)?;
+        let mut open = self.connect(owner, |_| self.keeps_connections())?;
         let target = self.scene.lab.nodes[1 - owner].name.clone();
-        self.command(owner, &["move", GROUP, &target, "--no-wait"])?;
+        let force: &[&str] = if self.keeps_connections() { &[] } else { &["--force"] };
+        self.command(owner, &[&["move", GROUP, &target, "--no-wait"], force].concat())?;
         // The old owner may serve its own programs until the drain ends.
         let new = self.eventually(|this| match open.iter_mut().try_for_each(Connection::exchange) {
             Ok(()) => this.connect(1 - owner, |host| host != Some(owner)).map(Ok),
@@ -212,7 +217,7 @@ impl Exercise {
     }
 
     fn pause_owner(&mut self, owner: usize) -> Result<()> {
-        let mut open = self.connect(owner, |host| host != Some(owner))?;
+        let mut open = self.connect(owner, |host| host != Some(owner) && self.keeps_connections())?;
         if self.scene.lab.spec.guests {
             self.scene.pause(owner)?;
             open.iter_mut().try_for_each(Connection::send)?;
@@ -227,6 +232,24 @@ impl Exercise {
         }
         open.iter_mut().try_for_each(Connection::receive)?;
         open.iter_mut().try_for_each(Connection::exchange)
+    }
+
+    fn keeps_connections(&self) -> bool {
+        self.product == Product::Keepalived || self.scene.lab.can_drain()
+    }
+
+    /// Stops only the owner's agent, so that its kernel and its service could still answer.
+    pub fn freeze_agent(&mut self, owner: usize) -> Result<()> {
+        self.scene.system.pause(owner)?;
+        self.ensure_replaced(owner)?;
+        self.scene.system.resume(owner)
+    }
+
+    /// Checks that the other node serves, and that a client that still knows the old owner gets no answer from it.
+    pub fn ensure_replaced(&mut self, owner: usize) -> Result<()> {
+        self.eventually(|this| this.connect(1 - owner, |host| host.is_none()))?;
+        self.site.ensure_silent(&self.scene.lab, owner)?;
+        self.scene.check_safety()
     }
 
     /// Cuts the owner's power, and reboots it once the other node serves.

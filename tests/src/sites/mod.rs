@@ -1,8 +1,9 @@
-//! Sites: networks that differ from the ideal one in a few traits (docs/internals/sites.md).
+//! Sites: networks and machines that differ from the ideal one in a few traits (docs/internals/sites.md).
 
 pub mod exercise;
 mod gateway;
 pub mod guests;
+pub mod hosts;
 mod machines;
 pub mod service;
 mod switch;
@@ -10,9 +11,14 @@ mod switch;
 use std::net::IpAddr;
 
 use anyhow::{Context as _, Result};
+use baton_netlink::link::Mac;
 use rand::{Rng, seq::IndexedRandom as _};
 
-use self::{Trait::*, gateway::Gateway, service::Server};
+use self::{
+    Trait::*,
+    gateway::Gateway,
+    service::{Connection, Server},
+};
 use crate::{
     netns::NetNs,
     scene::{Builder, Scene},
@@ -49,6 +55,21 @@ pub enum Trait {
     ConflictDetection,
     /// The nodes' addresses are leased, and a node gets another one when it reboots.
     Dhcp,
+    /// The agents are root of a user namespace.
+    UnprivilegedLxc,
+    /// The agents have Docker's default capabilities and NET_ADMIN, and cannot write to /proc/sys.
+    DockerCapabilities,
+    /// The kernel calls itself 5.14 and has TCX, where a program like Cilium's accepts every packet.
+    BackportedTcx,
+    NoTcx,
+    /// The kernel refuses BPF programs with compare-and-exchange, as on arm64 before Linux 5.18.
+    NoAtomicExchange,
+    NoPidfd,
+    NoRealtime,
+    /// The nodes' client interfaces have an `ingress` qdisc.
+    IngressQdisc,
+    /// Each node has 400 further interfaces.
+    ManyInterfaces,
     /// A backplane VLAN on the port of the untagged client network. This and the rest need guests.
     Vlan,
     /// An active-backup bond with `miimon=100`, which loses its active port.
@@ -60,8 +81,8 @@ pub enum Trait {
     Vmxnet3,
 }
 
-/// The traits that namespaces can have. Those in one row exclude each other.
-const DIMENSIONS: [&[Trait]; 10] = [
+/// The traits that namespaces can have. A random site has at most one of each row.
+const DIMENSIONS: [&[Trait]; 13] = [
     &[OneInterface, CardsOnOneSwitch, CardsInOneSubnet, Ipv6Only],
     &[BridgeWithGuests, Macvlan],
     &[Docker],
@@ -72,6 +93,9 @@ const DIMENSIONS: [&[Trait]; 10] = [
     &[SlowGateway, RateLimitedGateway],
     &[ConflictDetection],
     &[Dhcp],
+    &[UnprivilegedLxc, DockerCapabilities, BackportedTcx, NoTcx, NoAtomicExchange, NoPidfd, NoRealtime],
+    &[IngressQdisc],
+    &[ManyInterfaces],
 ];
 
 /// Draws a combination of the traits that need no guests.
@@ -146,12 +170,23 @@ impl Site {
         for member in lab.voters().filter(|member| !lab.is_guest(member)) {
             let service = machines::set_up(lab, member, &mut clients)?;
             if let Some(node) = lab.node(&member.name) {
+                hosts::set_up(lab, member)?;
                 servers.push(Server::start(&service, node as u8)?);
             }
         }
         switch::set_up(lab)?;
         let vip = if lab.has(Ipv6Only) { VIP6.into() } else { VIP4.into() };
         Ok((Self { vip, clients, _gateway: gateway, _servers: servers }, builder))
+    }
+
+    /// Checks that a node accepts no connection from a neighbor that sends the VIP's packets to it.
+    pub fn ensure_silent(&self, lab: &Lab, node: usize) -> Result<()> {
+        let neighbor = &self.clients[0];
+        let mac = Mac(lab.nodes[node].client_mac);
+        neighbor.ns.ip(&format!("neighbour replace {} lladdr {mac} dev front0 nud permanent", self.vip))?;
+        let is_served = Connection::open(neighbor, self.vip).is_ok_and(|connection| connection.node == node);
+        crate::ensure_safe!(!is_served, "{} serves the VIP although it has lost it", lab.nodes[node].name);
+        neighbor.ns.ip(&format!("neighbour del {} dev front0", self.vip))
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod forwarding;
+mod machines;
 mod neighbors;
 
 use std::path::Path;
@@ -46,6 +47,15 @@ sites! { in_namespaces:
     fabric = [ArpSuppression];
     ipv6_only = [Ipv6Only];
     filtered_ipv6 = [Ipv6Only, SourceFilter, HostFirewall];
+    unprivileged_lxc = [UnprivilegedLxc, OneInterface, HostFirewall];
+    unprivileged_lxc_with_ipv6 = [UnprivilegedLxc, Ipv6Only];
+    docker_with_net_admin = [DockerCapabilities, Docker];
+    rhel_8 = [NoTcx, NoPidfd, NoRealtime];
+    rhel_9_with_cilium = [BackportedTcx];
+    arm64_before_5_18 = [NoTcx, NoAtomicExchange];
+    policed_uplink = [NoTcx, IngressQdisc];
+    hypervisor_without_tcx = [NoTcx, BridgeWithGuests];
+    crowded_docker_host = [ManyInterfaces, Docker];
 }
 
 sites! { in_guests:
