@@ -16,6 +16,7 @@ mod demo;
 mod features;
 mod fuzz;
 mod haproxy;
+mod image;
 mod lint;
 mod package;
 mod release;
@@ -70,8 +71,10 @@ enum Task {
     Fuzz(fuzz::Arguments),
     /// Run tests in QEMU virtual machines, including on other kernels.
     Vm(vm::Arguments),
-    /// Build the .deb and .rpm packages.
+    /// Build the .deb and .rpm packages, and the container image.
     Package(package::Arguments),
+    /// Build the container image from an existing binary.
+    Image(image::Arguments),
     /// Check the dependencies for advisories and forbidden licenses.
     Audit,
     /// Build the packages of a clean, tagged commit, with checksums.
@@ -108,6 +111,7 @@ fn run(task: Task) -> anyhow::Result<()> {
         Task::Fuzz(arguments) => fuzz::execute(&arguments),
         Task::Vm(arguments) => vm::execute(&arguments),
         Task::Package(arguments) => package::execute(&arguments).map(drop),
+        Task::Image(arguments) => image::build(&arguments.binary).map(drop),
         Task::Audit => release::audit(),
         Task::Release(arguments) => release::execute(&arguments),
     }

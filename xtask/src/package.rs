@@ -1,5 +1,5 @@
 //! `package`: builds a .deb and an .rpm for distributions whose glibc is at least as new as that of
-//! RHEL 8.
+//! RHEL 8, and the container image.
 //!
 //! `agent/Cargo.toml` lists their contents, and `config/package/` has their scripts.
 
@@ -13,6 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
 
 use crate::{
+    image,
     run::{cargo, cargo_tool, first_line, run, target_dir},
     setup,
 };
@@ -35,8 +36,8 @@ pub struct Arguments {
     /// Target CPU architecture
     #[arg(long, value_enum, default_value_t)]
     arch: Arch,
-    /// Also test installation, upgrade, removal and purge in a small cluster with systemd (takes
-    /// several minutes)
+    /// Also test installation, upgrade, removal and purge in a small cluster with systemd, under
+    /// SELinux and AppArmor, and the image with Podman (takes about half an hour)
     #[arg(long)]
     test: bool,
 }
@@ -79,7 +80,7 @@ impl Arch {
 }
 
 /// Builds the packages, and tests them on request.
-pub fn execute(arguments: &Arguments) -> Result<[PathBuf; 2]> {
+pub fn execute(arguments: &Arguments) -> Result<Vec<PathBuf>> {
     let (arch, target) = (arguments.arch, arguments.arch.target());
     ensure!(
         !arguments.test || arguments.arch == Arch::default(),
@@ -106,10 +107,18 @@ pub fn execute(arguments: &Arguments) -> Result<[PathBuf; 2]> {
     fs::create_dir_all(package_dir()).with_context(|| format!("cannot create {}", package_dir().display()))?;
     let first = [deb(arch, "1")?, rpm(arch, "1")?];
     println!("{}\n{}", first[0].display(), first[1].display());
+    if arch != Arch::default() {
+        eprintln!("no container image was built, because it takes its C library from the build machine");
+        return Ok(first.into());
+    }
+    let image = image::build(&built.join("baton"))?;
     if arguments.test {
+        let mut deploy = cargo("test");
+        deploy.args(["--workspace", "--test", "deployments", "--", "--ignored", "--test-threads=1"]);
+        run(deploy.env("BATON_DEB", &first[0]).env("BATON_RPM", &first[1]).env("BATON_IMAGE", &image))?;
         test(&first, &[deb(arch, "2")?, rpm(arch, "2")?])?;
     }
-    Ok(first)
+    Ok(first.into_iter().chain([image]).collect())
 }
 
 fn package_dir() -> PathBuf {

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::{
     package::{self, Arguments, VERSION},
-    run::{cargo_tool, root, run, target_dir},
+    run::{cargo_tool, output, root, run, target_dir},
     setup,
 };
 
@@ -33,10 +33,4 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
     }
     println!("the release is in {}", dir.display());
     Ok(())
-}
-
-fn output(command: &mut Command) -> Result<String> {
-    let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
-    ensure!(output.status.success(), "{command:?} failed: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(String::from_utf8(output.stdout)?)
 }

@@ -144,3 +144,10 @@ fn format_command(command: &Command) -> String {
     let arguments = std::iter::once(command.get_program()).chain(command.get_args());
     arguments.map(OsStr::to_string_lossy).collect::<Vec<_>>().join(" ")
 }
+
+/// Runs a command that must succeed, and returns its standard output.
+pub fn output(command: &mut Command) -> Result<String> {
+    let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
+    anyhow::ensure!(output.status.success(), "{command:?} failed: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
+}

@@ -64,7 +64,19 @@ const IPMI: &[Dependency] = &[
 /// The dependencies for building packages, apart from the cargo subcommands.
 const FOR_PACKAGES: &[Dependency] = &[("python3", "python3"), ("pip3", "python3-pip")];
 /// The additional dependencies of the package tests.
-const FOR_PACKAGE_TESTS: &[Dependency] = &[("debootstrap", "debootstrap")];
+const FOR_PACKAGE_TESTS: &[Dependency] = &[
+    ("debootstrap", "debootstrap"),
+    ("mmdebstrap", "mmdebstrap"),
+    ("podman", "podman"),
+    ("runc", "runc"),
+    ("catatonit", "catatonit"),
+    ("qemu-system-x86_64", "qemu-system-x86"),
+    ("mkfs.ext4", "e2fsprogs"),
+    ("ssh", "openssh-client"),
+    ("curl", "curl"),
+];
+const FOR_IMAGE: &[Dependency] =
+    &[("busybox", "busybox-static"), ("/usr/share/doc/ca-certificates/copyright", "ca-certificates")];
 
 /// The additional dependencies of the tests: services, storage and guests. Debian's keyring
 /// verifies the guests' kernels.
@@ -153,6 +165,7 @@ const TESTS: Requirements = Requirements {
     programs: &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER, IPMI, ROUTERS, CLOUDS, ANSIBLE, LINTERS, FOR_TESTS],
 };
 const PACKAGES: Requirements = Requirements { bpf: false, programs: &[FOR_BUILDING, FOR_PACKAGES] };
+const IMAGE: Requirements = Requirements { bpf: false, programs: &[FOR_IMAGE] };
 const PACKAGE_TESTS: Requirements =
     Requirements { bpf: false, programs: &[FOR_BUILDING, FOR_PACKAGES, FOR_DEMO, FOR_PACKAGE_TESTS] };
 const BPF_PROGRAMS: Requirements = Requirements { bpf: true, programs: &[FOR_BUILDING] };
@@ -322,6 +335,10 @@ pub fn ensure_cargo_tool(program: &str, version: &str) -> Result<()> {
 /// Installs the dependencies for building packages.
 pub fn ensure_for_packages() -> Result<()> {
     set_up(false, Toolchain::Auto, PACKAGES)
+}
+
+pub fn ensure_for_image() -> Result<()> {
+    set_up(false, Toolchain::Auto, IMAGE)
 }
 
 /// Installs the dependencies for testing packages.

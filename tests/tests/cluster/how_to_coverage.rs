@@ -10,7 +10,9 @@ use anyhow::{Context, Result, ensure};
 use super::page;
 
 /// The sources that run the shell blocks of the pages that they include.
-const RUNNERS: [&str; 6] = [
+const RUNNERS: [&str; 8] = [
+    include_str!("../deployments/confined.rs"),
+    include_str!("../deployments/image.rs"),
     include_str!("how_to.rs"),
     include_str!("how_to_setups.rs"),
     include_str!("../announce/routed.rs"),

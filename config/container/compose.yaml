@@ -1,0 +1,23 @@
+# A Baton member in a container. docs/how-to/containers.md explains the settings.
+services:
+  baton:
+    image: localhost/baton:0.3.0
+    network_mode: host
+    cap_add:
+      - NET_ADMIN
+      - NET_RAW
+      # Without this capability, nftables replaces eBPF, and a move breaks open connections.
+      - SYS_ADMIN
+      - SYS_NICE
+      - IPC_LOCK
+    # The default profiles forbid mounting the BPF filesystem and loading programs.
+    security_opt:
+      - apparmor=unconfined
+      - label=disable
+    volumes:
+      - ./config:/etc/baton
+      - ./data:/var/lib/baton
+    init: true
+    restart: unless-stopped
+    # The agent drains connections for up to `shutdown_drain_timeout`.
+    stop_grace_period: 30s
