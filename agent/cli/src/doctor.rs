@@ -32,9 +32,9 @@ pub(super) struct Args {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Only print the capabilities of this process. `baton doctor` runs this in a transient unit
+    /// Only write the capabilities of this process to a file. `baton doctor` runs this in a transient unit
     #[arg(long, hide = true)]
-    capabilities: bool,
+    capabilities: Option<PathBuf>,
 }
 
 fn parse_failover_budget(text: &str) -> Result<f64, String> {
@@ -52,8 +52,8 @@ pub(super) fn run(args: &Args, file: Option<&Path>) -> Result<Exit, CliError> {
             None
         }
     };
-    if args.capabilities {
-        writeln!(io::stdout().lock(), "{}", json!(Capabilities::try_all(config.as_ref())))?;
+    if let Some(result) = &args.capabilities {
+        std::fs::write(result, json!(Capabilities::try_all(config.as_ref())).to_string())?;
         return Ok(Exit::Success);
     }
     let mut findings = run_checks(config.as_ref(), &file);

@@ -1,6 +1,7 @@
 //! Finds the capabilities of the service, which may differ from those of the operator's shell.
 
 use std::{
+    io,
     os::unix::net::UnixStream,
     path::Path,
     process::{Command, Stdio},
@@ -69,15 +70,15 @@ pub(super) fn capabilities(config: Option<&Config>, service: Option<Service<'_>>
 }
 
 /// Runs this program in a transient unit with the service's settings.
-fn try_in_unit(file: &Path, unit_text: &str) -> Result<Capabilities, String> {
+fn try_in_unit(file: &Path, unit_text: &str) -> io::Result<Capabilities> {
+    // SELinux does not let a pipe pass through D-Bus.
+    let result = tempfile::Builder::new().prefix("baton-doctor").tempfile_in("/run")?;
     let mut command = Command::new("systemd-run");
-    command.args(["--quiet", "--wait", "--pipe", "--collect", "--no-ask-password", "--property=RuntimeMaxSec=120"]);
+    command.args(["--quiet", "--wait", "--collect", "--no-ask-password", "--property=RuntimeMaxSec=120"]);
     command.args(settings(unit_text).iter().map(|setting| format!("--property={setting}")));
-    command.arg(std::env::current_exe().map_err(|error| error.to_string())?);
-    command
-        .args(["doctor", "--capabilities", "--config"])
-        .arg(std::path::absolute(file).map_err(|error| error.to_string())?);
-    serde_json::from_str(&output(&mut command)?).map_err(|error| error.to_string())
+    command.arg(std::env::current_exe()?).arg("--config").arg(std::path::absolute(file)?);
+    output(command.args(["doctor", "--capabilities"]).arg(result.path()))?;
+    Ok(serde_json::from_reader(result)?)
 }
 
 /// Returns the settings of the `[Service]` sections that determine what a process may do.
@@ -98,10 +99,10 @@ fn settings(unit_text: &str) -> Vec<String> {
     found
 }
 
-fn output(command: &mut Command) -> Result<String, String> {
-    let output = command.stdin(Stdio::null()).output().map_err(|error| error.to_string())?;
+fn output(command: &mut Command) -> io::Result<String> {
+    let output = command.stdin(Stdio::null()).output()?;
     if !output.status.success() {
-        return Err(format!("{} {}", output.status, String::from_utf8_lossy(&output.stderr).trim()));
+        return Err(io::Error::other(format!("{} {}", output.status, String::from_utf8_lossy(&output.stderr).trim())));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -18,11 +18,19 @@ const TIMEOUT: Duration = Duration::from_secs(400);
 const SELINUX: u8 = 1;
 const APPARMOR: u8 = 2;
 
-/// Debian's RPM database is empty, so this package stands for the base system of RHEL.
+/// Debian's RPM database is empty, so a package stands for the base system of RHEL. Debian's policy has
+/// no domain for RPM's scripts, so they run in that of dnf.
 const INSTALL_RPM: &str = r"cat >baton.rpm
 printf 'Name: glibc\nVersion: 2.28\nRelease: 1\nSummary: x\nLicense: x\nProvides: /bin/sh\n%%description\n%%files\n' >base.spec
+echo '%__transaction_selinux %{nil}' >.rpmmacros
 rpmbuild --quiet -bb base.spec
 dnf --releasever=9 --assumeyes install rpmbuild/RPMS/*/glibc*.rpm ./baton.rpm";
+
+const DOCTOR_WITH_LIMITS: &str = r"mkdir /etc/systemd/system/baton.service.d
+printf '[Service]\nRestrictRealtime=yes\n' >/etc/systemd/system/baton.service.d/limits.conf
+systemctl daemon-reload
+baton doctor --seconds 0
+systemctl revert baton";
 
 const CONFIGURE: &str = r#"cat >>/etc/haproxy/haproxy.cfg <<END
 peers mesh
@@ -119,6 +127,8 @@ fn an_haproxy_pair_works_under_selinux_and_apparmor() -> Result<()> {
     let mut init = Proc::spawn(&guests.dir, &guests.network.ns, "init", guests.ssh(SELINUX, init))?;
     guests.run(APPARMOR, &format!("baton cluster join {}", token(&init)?))?;
     wait::until(TIMEOUT, "`init` to end", || Ok(!init.is_running()))?;
+    let report = guests.run(APPARMOR, DOCTOR_WITH_LIMITS)?;
+    ensure!(report.contains("no real-time priority"), "`doctor` ignores the service's limits: {report}");
     for id in [SELINUX, APPARMOR] {
         let report = guests.run(id, "baton doctor --seconds 0")?;
         ensure!(report.contains("settings of baton.service") && report.contains("BPF programs load"), "{report}");
