@@ -28,6 +28,8 @@ const FIRST: i32 = -450;
 const LAST: i32 = 450;
 /// A rule's size is limited.
 const SLICES_PER_RULE: u32 = 8;
+// Most kernels refuse an offset above 255.
+const _: () = assert!(ARP_BYTES as usize + 8 * slices::COUNT <= 255);
 /// The usual lengths of a TCP header, without and with timestamps.
 const TCP_HEADER_WORDS: [u8; 2] = [5, 8];
 const FIN: u8 = 0x01;

@@ -5,9 +5,9 @@ use baton_cluster::ids::Nanos;
 use baton_host::clock;
 
 /// The number of slices in a renewal, which always covers the whole lease.
-pub(super) const COUNT: usize = 32;
+pub(super) const COUNT: usize = 24;
 
-/// Returns the length of a slice: a power of two, and at most a sixteenth of the lease.
+/// Returns the length of a slice: a power of two, and at most a twelfth of the lease.
 pub(super) fn length(lease: Nanos) -> Nanos {
     lease.div_ceil(COUNT as u64).next_power_of_two()
 }
@@ -46,8 +46,8 @@ mod tests {
     }
 
     #[test]
-    fn slices_never_outlast_the_lease_and_waste_at_most_a_sixteenth_of_it() {
-        for lease in [32, 33, 50, 64, 100, 257] {
+    fn slices_never_outlast_the_lease_and_waste_at_most_a_twelfth_of_it() {
+        for lease in [24, 25, 48, 49, 100, 257] {
             let length = length(lease);
             for wall in 1_000..1_000 + 2 * length {
                 for remaining in 0..=lease {
@@ -55,7 +55,7 @@ mod tests {
                     for time in wall..wall + 2 * lease {
                         let passes = slices.is_some_and(|slices| slices.contains(&(time & !(length - 1))));
                         assert!(!passes || time < wall + remaining, "{lease} {wall} {remaining} {time}");
-                        assert!(passes || time + lease / 16 >= wall + remaining, "{lease} {wall} {remaining} {time}");
+                        assert!(passes || time + lease / 12 >= wall + remaining, "{lease} {wall} {remaining} {time}");
                     }
                 }
             }
