@@ -17,7 +17,7 @@ use baton_cluster::{
 };
 use baton_config::Voter;
 use baton_host::version;
-use baton_kernel::{Hook, Mechanism};
+use baton_kernel::{Enforcement, Hook, Mechanism};
 use baton_telemetry::histogram::Log2Histogram;
 
 /// The connections to a member are closed within this time after its heartbeats have stopped.
@@ -175,6 +175,9 @@ fn client_interfaces(sources: &Sources, snapshot: &Snapshot) -> Vec<InterfaceSta
     let (hooks, network) = (sources.kernel.hooks(), &snapshot.datapath.network);
     let gate = |name: &str| {
         let index = network.find(name).map(|link| link.index);
+        if snapshot.datapath.enforcement == Enforcement::Nftables {
+            return Enforcement::Nftables.name().to_owned();
+        }
         mechanism(hooks.iter().find(|hook| Some(hook.interface.ifindex) == index && hook.program == "gate_ingress"))
     };
     network

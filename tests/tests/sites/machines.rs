@@ -41,6 +41,7 @@ fn a_container_is_healthy_says_what_it_lacks_and_falls_silent_when_its_agent_is_
         let lease = status(exercise, owner)?["lease"].take();
         ensure!(lease["enforced"] == true && lease["gate"] == "nftables", "{lease}");
         ensure!(status(exercise, owner)?["lease_ns"] == 300_000_000, "the lease is not that for normal priority");
+        ensure!(exercise.command(owner, &["status", "--verbose"])?.contains("up (gate: nftables)"));
         let dir = exercise.scene.lab.dir().path();
         let mut outputs =
             vec![fs::read_to_string(dir.join("init.log"))?, fs::read_to_string(dir.join("join-lb2.log"))?];
