@@ -1,11 +1,11 @@
-//! Unaligned loads and stores of packet data.
+//! Unaligned loads of packet data.
 //!
 //! The compiler would assemble each unaligned word from single bytes. Kernels for x86-64 and arm64
 //! allow unaligned access, but only to packet data, so these functions use inline assembly.
 
-/// Defines the load and the store for one integer width.
+/// Defines the load for one integer width.
 macro_rules! width {
-    ($load:ident, $store:ident, $word:ty, $instruction:literal) => {
+    ($load:ident, $word:ty, $instruction:literal) => {
         /// # Safety
         /// The bytes must be readable packet data.
         #[inline(always)]
@@ -28,32 +28,12 @@ macro_rules! width {
                 from.cast::<$word>().read_unaligned()
             }
         }
-
-        /// # Safety
-        /// The bytes must be writable packet data.
-        #[allow(dead_code, reason = "not every width is written")]
-        #[inline(always)]
-        unsafe fn $store(to: *mut u8, word: $word) {
-            #[cfg(target_arch = "bpf")]
-            // SAFETY: the caller guarantees that the bytes are writable packet data.
-            unsafe {
-                core::arch::asm!(
-                    concat!("*(", $instruction, " *)({to} + 0) = {word}"),
-                    word = in(reg) u64::from(word), to = in(reg) to, options(nostack)
-                );
-            }
-            #[cfg(not(target_arch = "bpf"))]
-            // SAFETY: the caller guarantees that the bytes are writable.
-            unsafe {
-                to.cast::<$word>().write_unaligned(word);
-            }
-        }
     };
 }
 
-width!(load16, store16, u16, "u16");
-width!(load32, store32, u32, "u32");
-width!(load64, store64, u64, "u64");
+width!(load16, u16, "u16");
+width!(load32, u32, "u32");
+width!(load64, u64, "u64");
 
 /// Reads two bytes at offset `AT`, without converting the byte order.
 #[inline(always)]
@@ -91,14 +71,10 @@ pub fn macs(head: &[u8; 12]) -> [u64; 2] {
     [low << 16 >> 16, low >> 48 | (high as u64) << 16]
 }
 
-/// Writes the destination and source MAC addresses of a frame.
+/// Returns the first 12 bytes of a frame with these destination and source MAC addresses.
 #[inline(always)]
-pub fn set_macs(head: &mut [u8; 12], [to, from]: [u64; 2]) {
-    // SAFETY: both writes are within the 12 bytes of `head`.
-    unsafe {
-        store64(head.as_mut_ptr(), to << 16 >> 16 | from << 48);
-        store32(head.as_mut_ptr().add(8), (from >> 16) as u32);
-    }
+pub const fn encode_macs([to, from]: [u64; 2]) -> [u32; 3] {
+    [to as u32, (to >> 32) as u16 as u32 | (from as u32) << 16, (from >> 16) as u32]
 }
 
 #[cfg(test)]
@@ -115,10 +91,10 @@ mod tests {
     }
 
     #[test]
-    fn set_macs_round_trips() {
+    fn encoded_macs_round_trip() {
         let (to, from) = ([1, 2, 3, 4, 5, 6], [7, 8, 9, 10, 11, 12]);
-        let mut head = [0xff; 12];
-        set_macs(&mut head, [mac_number(to), mac_number(from)]);
+        let words = encode_macs([mac_number(to), mac_number(from)]).map(u32::to_ne_bytes);
+        let head: [u8; 12] = words.as_flattened().try_into().unwrap();
         assert_eq!((&head[..6], &head[6..]), (&to[..], &from[..]));
         assert_eq!(macs(&head), [mac_number(to), mac_number(from)]);
     }

@@ -14,7 +14,7 @@ use aya_ebpf::{
 };
 use baton_ebpf::wire::PRIORITY;
 
-use baton_ebpf::packet::{macs, set_macs};
+use baton_ebpf::packet::{encode_macs, macs};
 
 /// `TC_ACT_UNSPEC`, which is also `TCX_NEXT`: the next program decides.
 pub const TC_NEXT: i32 = -1;
@@ -225,18 +225,14 @@ impl Frame for XdpContext {
 
 /// Changes the MAC addresses in place. Returns false if the packet is too short.
 ///
-/// No helper call is needed, because the kernel makes shared packet data writable before such a
-/// program runs.
+/// The write uses a helper, because a program that writes packets directly makes the kernel copy the headers
+/// of every shared packet first, including all those that the program leaves unchanged.
 #[inline(always)]
 pub fn rewrite_macs(frame: &TcContext, change: impl FnOnce([u64; 2]) -> [u64; 2]) -> bool {
-    let (start, end) = (frame.data(), frame.data_end());
-    if start + 12 > end {
+    let Some(head) = frame.linear::<12>() else {
         return false;
-    }
-    // SAFETY: the bounds were checked just now, and nothing else refers to the packet meanwhile.
-    let head = unsafe { &mut *(start as *mut [u8; 12]) };
-    set_macs(head, change(macs(head)));
-    true
+    };
+    frame.put(0, &encode_macs(change(macs(head))))
 }
 
 #[inline(always)]

@@ -20,7 +20,7 @@ use super::{
     flow,
     frame::{Frame, ICMP, ICMPV6, TCP, discard, mark, redirect_ingress},
     maps::{CONTROL, GATE, TENURES},
-    origin::only_forwarded,
+    origin::{mark_origin, only_forwarded},
     policy,
     snapshot::GateSnapshot,
     tcp_close::is_bare_fin_or_rst,
@@ -60,6 +60,7 @@ fn gate(frame: &TcContext, side: Side) -> i32 {
         return frame.pass();
     }
     if ingress {
+        mark_origin(frame, control);
         let action = fast_path::decide(frame, control);
         if action != UNDECIDED {
             return action;

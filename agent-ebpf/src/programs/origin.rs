@@ -10,7 +10,7 @@
 //! it is 0 in every packet that this machine or one of its containers creates.
 
 use aya_ebpf::{macros::classifier, programs::TcContext};
-use baton_ebpf::steering::vip_number;
+use baton_ebpf::{layout::Control, steering::vip_number};
 
 use super::{
     frame::{Frame, is_forwarded},
@@ -19,10 +19,7 @@ use super::{
 };
 
 #[inline(always)]
-fn mark_origin(frame: &TcContext) {
-    let Some(control) = CONTROL.get(0) else {
-        return;
-    };
+pub fn mark_origin(frame: &TcContext, control: &Control) {
     mark_source_vip(frame, find(frame, control, false).vip);
 }
 
@@ -44,9 +41,11 @@ pub fn only_forwarded(frame: &TcContext, parsed: &VipPacket) -> bool {
     marked != 0 && marked == u32::from(vip_number(parsed.vip)) && is_forwarded(frame)
 }
 
-/// tc ingress of every interface that has the gate. This program runs before the gate.
+/// tc ingress of the interfaces that are not client-facing. On the others, `gate_ingress` does this.
 #[classifier]
 pub fn origin_ingress(ctx: TcContext) -> i32 {
-    mark_origin(&ctx);
+    if let Some(control) = CONTROL.get(0) {
+        mark_origin(&ctx, control);
+    }
     ctx.pass()
 }

@@ -295,6 +295,14 @@ impl Hook {
         self.direction.map(|_| matches!(self.programs_before(), Ok(Some(0))))
     }
 
+    /// Whether a quick look shows that only programs of `own` run before this one.
+    pub(crate) fn is_certainly_first(&self, own: &[Self]) -> bool {
+        let (Mechanism::Tcx, Some(direction)) = (self.mechanism, self.direction) else { return false };
+        let chain = crate::bpf::tcx::chain(self.interface.ifindex, direction).unwrap_or_default();
+        let is_own = |id: &u32| own.iter().any(|hook| hook.program_id == *id);
+        chain.into_iter().take_while(is_own).any(|id| id == self.program_id)
+    }
+
     /// Returns the number of foreign programs that run before this one, or `None` if it is not
     /// attached or is an XDP program.
     pub(crate) fn programs_before(&self) -> Result<Option<usize>, ProgramError> {

@@ -137,7 +137,8 @@ impl Attachments {
         let mut turns = others.chunks(ATTACHED_MAX + baton_ebpf::wire::LINKS_MAX);
         let others = turns.nth(self.searches.fetch_add(1, Relaxed) % turns.len().max(1)).unwrap_or_default();
         let clients = hooks.iter().filter(|hook| [GATE_INGRESS, GATE_EGRESS].contains(&hook.program));
-        let found = clients.chain(others.iter().copied()).filter_map(|hook| {
+        let doubtful = clients.chain(others.iter().copied()).filter(|hook| !hook.is_certainly_first(&hooks));
+        let found = doubtful.filter_map(|hook| {
             let before = hook.programs_before().ok()?;
             let removed = before.is_none();
             // A removed interface has empty chains.

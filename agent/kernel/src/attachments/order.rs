@@ -92,8 +92,6 @@ fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig, coverage: &Cov
             attacher.tc(MAC_INGRESS, interface, TcAttachType::Ingress, None)?;
             attacher.tc(MAC_EGRESS, interface, TcAttachType::Egress, None)?;
         }
-        // This program must run before the gate, which may redirect the packet.
-        attacher.tc(ORIGIN_INGRESS, interface, TcAttachType::Ingress, None)?;
     }
     if !config.client_interfaces.is_empty() {
         attacher.tc(STEER_LOCAL, &interfaces::loopback(), TcAttachType::Egress, None)?;

@@ -3,4 +3,5 @@
 pub(crate) mod bpffs;
 pub(crate) mod features;
 pub(crate) mod object;
+pub(crate) mod tcx;
 pub mod test_run;

@@ -38,7 +38,7 @@ pub const GATE_INGRESS: &str = "gate_ingress";
 pub const GATE_EGRESS: &str = "gate_egress";
 /// Runs at tc egress of every other interface, including backplane links.
 pub const GATE_OTHER: &str = "gate_other";
-/// Runs at tc ingress of every gated interface, and marks packets that are only forwarded.
+/// Runs at tc ingress of the interfaces that are not client-facing, and marks packets that are only forwarded.
 pub const ORIGIN_INGRESS: &str = "origin_ingress";
 
 /// Runs at tc ingress of an interface without an Ethernet header.
