@@ -60,14 +60,21 @@ fn packets_are_accepted_before_all_addresses_are_added() {
 fn planned_move_adds_to_loopback_before_removing_from_the_interface() {
     lab::run(|_| {
         let mut vip = many();
-        run_batched(vip.receive(&context()), || assert_eq!(count_on("lo"), 0));
-        run_batched(vip.start(&context()), || assert_eq!((count_on("lo"), local_routes().len()), (COUNT, 0)));
+        let is_local = || lab::ip("route get 198.18.1.99").starts_with("local");
+        run_batched(vip.receive(&context()), || assert!(is_local()));
+        run_batched(vip.start(&context()), || assert_eq!((count_on("lo"), local_routes().len()), (0, 4)));
         assert_eq!(count_on("front"), COUNT);
         run_batched(vip.stop(&context()), || ());
-        assert_eq!((count_on("lo"), count_on("front")), (0, 0));
+        assert_eq!((local_routes().len(), count_on("front")), (0, 0));
 
         run_batched(vip.start(&context()), || assert!(!local_routes().is_empty()));
-        run_batched(vip.drain(&context()), || assert_eq!((count_on("lo"), count_on("front")), (0, COUNT)));
-        assert_eq!((count_on("lo"), count_on("front")), (COUNT, 0));
+        run_batched(vip.drain(&context()), || assert_eq!((local_routes().len(), count_on("front")), (4, COUNT)));
+        assert_eq!((is_local(), count_on("front")), (true, 0));
+
+        // The next agent finds the routes of one that crashed during a drain.
+        let mut next = many();
+        assert!(matches!(done(next.probe()), Ok(Health::Failed(_))));
+        run_batched(next.stop(&context()), || ());
+        assert_eq!((done(next.probe()), local_routes().len()), (Ok(Health::Stopped), 0));
     });
 }

@@ -2,6 +2,9 @@
 //! the peer forwards, and are not announced. IPv4 addresses have host scope and IPv6 addresses are
 //! deprecated, so that the kernel never selects them as a source. In a VRF, the VRF's own interface
 //! takes the place of loopback.
+//!
+//! The kernel needs quadratic time for a long list of addresses, so many IPv4 VIPs become local routes
+//! instead. A few remain addresses, for services that open a socket for each address that they find.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,17 +19,21 @@ use super::{
 use baton_netlink::{
     NetlinkError, RequestSocket,
     address::{self, Address, AddressSet, Scope},
-    vrf,
+    route, vrf,
 };
 
 /// Loopback is the first interface of every network namespace (LOOPBACK_IFINDEX,
 /// include/net/flow.h).
 const INDEX: u32 = 1;
+/// A group with more IPv4 VIPs uses local routes for them.
+const IPV4_ADDRESSES_MAX: usize = 8;
 
 /// The prepared requests for the VIPs on the loopback interface.
 #[derive(Debug)]
 pub(super) struct Loopback {
     set: AddressSet,
+    /// The number of VIPs at the beginning of the set that are local routes.
+    routed: usize,
     state: Presence,
     /// The remaining work, and whether the kernel has refused part of the current operation.
     backlog: Option<Backlog>,
@@ -60,8 +67,11 @@ impl Loopback {
                 preferred: false,
             }
         };
+        let (ipv4, ipv6): (Vec<_>, Vec<_>) = specs.map(address).partition(|address| address.ip.is_ipv4());
+        let uses_routes = ipv4.len() > IPV4_ADDRESSES_MAX && ipv4.iter().all(|address| address.index == INDEX);
         Ok(Self {
-            set: AddressSet::new(specs.map(address).collect())?,
+            routed: if uses_routes { ipv4.len() } else { 0 },
+            set: AddressSet::new([ipv4, ipv6].concat())?,
             state: Presence::Some,
             backlog: None,
             failed: false,
@@ -71,7 +81,10 @@ impl Loopback {
     /// Adds all addresses and keeps existing ones. A large set goes to the backlog.
     pub(super) fn add(&mut self, requests: &mut RequestSocket, errors: &mut ErrorList) {
         self.state = Presence::Some;
-        self.begin(Backlog::Add(0..self.set.addresses().len()), requests, errors);
+        let has_routes =
+            self.routed > 0 && self.set.add_ipv4_routes(requests).is_ok_and(|outcome| outcome.failures.is_empty());
+        let first = if has_routes { self.routed } else { 0 };
+        self.begin(Backlog::Add(first..self.set.addresses().len()), requests, errors);
     }
 
     /// Removes all addresses. A large set goes to the backlog.
@@ -126,6 +139,15 @@ impl Loopback {
     pub(super) fn count(&self, requests: &mut RequestSocket) -> Result<usize, NetlinkError> {
         let ours: BTreeSet<IpAddr> = self.set.addresses().iter().map(|address| address.ip).collect();
         let devices: BTreeSet<u32> = self.set.addresses().iter().map(|address| address.index).collect();
-        devices.into_iter().map(|index| Ok(address::find(requests, index, &ours)?.len())).sum()
+        let mut count = 0;
+        for index in devices {
+            count += address::find(requests, index, &ours)?.len();
+        }
+        // One system call adds or deletes all routes, so the first one stands for the others.
+        let first = self.set.addresses().first().filter(|_| self.routed > 0);
+        if first.and_then(|first| route::next_hop(requests, first.ip, None)).is_some_and(|hop| hop.index == INDEX) {
+            count += self.routed;
+        }
+        Ok(count.min(ours.len()))
     }
 }
