@@ -1,6 +1,6 @@
 //! The identifiers and time units of the cluster.
 
-use std::{fmt, sync::Arc};
+use std::{cmp::Ordering, fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -36,13 +36,49 @@ impl fmt::Display for VoterId {
 
 /// A group's name. Groups are identified by name instead of position, so that editing the
 /// configuration never changes a group's identity.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct GroupId(pub Arc<str>);
+///
+/// Every step looks up every group in several maps. The second field holds the beginning of the name as
+/// a number, which decides most comparisons.
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(from = "Arc<str>", into = "Arc<str>")]
+pub struct GroupId(pub Arc<str>, u64);
 
 impl GroupId {
     pub fn new(name: &str) -> Self {
-        Self(Arc::from(name))
+        Self::from(Arc::from(name))
+    }
+}
+
+impl From<Arc<str>> for GroupId {
+    fn from(name: Arc<str>) -> Self {
+        let prefix = std::array::from_fn(|at| name.as_bytes().get(at).copied().unwrap_or(0));
+        Self(name, u64::from_be_bytes(prefix))
+    }
+}
+
+impl From<GroupId> for Arc<str> {
+    fn from(id: GroupId) -> Self {
+        id.0
+    }
+}
+
+/// The order is that of the names.
+impl Ord for GroupId {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.1.cmp(&other.1).then_with(|| self.0.cmp(&other.0))
+    }
+}
+
+impl PartialOrd for GroupId {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl fmt::Debug for GroupId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("GroupId").field(&self.0).finish()
     }
 }
 
@@ -82,3 +118,18 @@ pub enum Role {
 /// Identifies an operator's command across retries. The client chooses it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CommandId(pub Arc<str>);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn group_ids_are_ordered_and_stored_as_their_names() {
+        let names = ["", "a", "a-", "b", "customer", "customer-10", "customer-2", "customes", "ü"];
+        for a in names {
+            assert!(names.iter().all(|b| GroupId::new(a).cmp(&GroupId::new(b)) == a.cmp(b)), "{a}");
+            let json = serde_json::to_string(&GroupId::new(a)).unwrap();
+            assert_eq!((serde_json::from_str(&json).ok(), json), (Some(GroupId::new(a)), format!("{a:?}")));
+        }
+    }
+}
