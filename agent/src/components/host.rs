@@ -175,6 +175,7 @@ impl Host {
                 }
             };
             let previous = last.replace(Arc::clone(&snapshot));
+            let is_new = previous.as_ref().is_none_or(|previous| !Arc::ptr_eq(previous, &snapshot));
             if previous.is_none_or(|previous| !Arc::ptr_eq(&previous.active.config, &snapshot.active.config)) {
                 self.handle(&snapshot, snapshot.now(), Event::ConfigChanged);
             }
@@ -187,7 +188,9 @@ impl Host {
             for (call, _permit) in calls {
                 self.with_context(&snapshot, clock::now(), call);
             }
-            subscribers.send_replace(Some(snapshot));
+            if is_new {
+                subscribers.send_replace(Some(snapshot));
+            }
         }
     }
 
