@@ -32,6 +32,9 @@ pub struct Arguments {
     /// Replace machines under their member ID, while the old ones keep acknowledging.
     #[arg(long)]
     replacements: bool,
+    /// Let the lease adapt, and give a group a failover delay.
+    #[arg(long)]
+    adaptive: bool,
 }
 
 pub fn execute(arguments: &Arguments) -> Result<()> {
@@ -47,6 +50,9 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
         command.args(["--without", without]);
     }
     exec(
-        command.args(arguments.lasting.then_some("--lasting")).args(arguments.replacements.then_some("--replacements")),
+        command
+            .args(arguments.lasting.then_some("--lasting"))
+            .args(arguments.replacements.then_some("--replacements"))
+            .args(arguments.adaptive.then_some("--adaptive")),
     )
 }

@@ -29,6 +29,7 @@ pub fn group(name: &str) -> Group {
         drain_timeout_ns: 1,
         reset_connections: true,
         connection_grace_ns: None,
+        failover_delay_ns: None,
         announce_interval_ns: 0,
         announce: baton_config::Announce::default(),
         providers: Vec::new(),
@@ -132,6 +133,7 @@ pub fn healthy() -> StatusReport {
         applied: 1,
         gate_index: 1,
         lease: LeaseStatus {
+            failover: None,
             held: true,
             remaining_ns: 1,
             enforced: true,

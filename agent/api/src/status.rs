@@ -16,7 +16,9 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     fence_device::FenceDeviceStatus,
     group::{CheckStatus, FenceStatus, GroupStatus, MoveStage, MoveStatus, NodeRun, ReachabilityStatus},
-    member::{FalseAlarm, InterfaceStatus, LeaseMargin, LeaseStatus, LinkStatus, Liveness, VoterStatus},
+    member::{
+        FailoverTiming, FalseAlarm, InterfaceStatus, LeaseMargin, LeaseStatus, LinkStatus, Liveness, VoterStatus,
+    },
     pair::{PairBlocker, PairStatus, VipAnswer},
     vip::{AddressConflict, ProbeStatus, VipStatus},
 };

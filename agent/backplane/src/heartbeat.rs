@@ -29,8 +29,10 @@ use thiserror::Error;
 use self::clock_gain::MinLeadWindow;
 pub use self::state::HeartbeatState;
 use baton_cluster::{
+    adaptation::{Contact, Meter},
     ids::{Incarnation, MILLISECOND, Nanos, VoterId},
     pair::LeaseLimit,
+    timing::Timing,
 };
 use baton_ebpf::wire;
 use baton_host::{clock, realtime};
@@ -52,8 +54,10 @@ pub struct HeartbeatConfig {
     /// The digest of the shared configuration.
     pub digest: u32,
     pub interval: Nanos,
-    /// A link is down if no heartbeat has arrived for this long.
+    /// The initial value of [`HeartbeatState::set_hold`].
     pub hold: Nanos,
+    /// The configured timing, if the lease adapts and the thread must measure delays.
+    pub adaptive: Option<Timing>,
     /// The sockets, grouped by peer (see [`open_sockets`]).
     pub sockets: Vec<PeerSocket>,
     /// The total suspend time of the machine when the agent started ([`clock::suspended_time`]).
@@ -100,7 +104,7 @@ impl HeartbeatSender {
         shared.digest.store(config.digest, Relaxed);
         shared.last_tick.store(now, Relaxed);
         shared.observing_since.store(now, Relaxed);
-        shared.hold.fetch_max(config.hold, Relaxed);
+        shared.set_hold(config.hold);
         shared.smallest_lead.store(clock_gain::lead(now, raw), Relaxed);
         let (ready, started) = std::sync::mpsc::channel();
         let thread = std::thread::Builder::new()
@@ -111,6 +115,7 @@ impl HeartbeatSender {
                     if config.realtime {
                         realtime::prioritize(realtime::HEARTBEAT_PRIORITY);
                     }
+                    shared.has_priority.store(realtime::current_priority() > 0, Relaxed);
                     if ready.send(()).is_ok() {
                         HeartbeatLoop::new(config, tables, shared, wake).run();
                     }
@@ -160,12 +165,23 @@ struct HeartbeatLoop {
     arrivals: Vec<Arrival>,
     fingerprints: [u64; VoterId::MAX as usize + 1],
     held_lease: bool,
+    meter: Option<Meter>,
 }
 
 impl HeartbeatLoop {
     fn new(config: HeartbeatConfig, tables: Arc<Tables>, shared: Arc<HeartbeatState>, wake: Arc<OwnedFd>) -> Self {
         let arrivals = vec![Arrival::default(); config.sockets.len()];
-        Self { config, tables, shared, wake, arrivals, fingerprints: [0; VoterId::MAX as usize + 1], held_lease: false }
+        let meter = config.adaptive.map(|timing| Meter::new(timing, clock::now()));
+        Self {
+            config,
+            tables,
+            shared,
+            wake,
+            arrivals,
+            meter,
+            fingerprints: [0; VoterId::MAX as usize + 1],
+            held_lease: false,
+        }
     }
 
     fn run(&mut self) {
@@ -185,7 +201,7 @@ impl HeartbeatLoop {
                 self.shared.stall_ns.store(stall + interval, Relaxed);
                 self.shared.stalled.fetch_add(stall, Release);
             }
-            let hold = self.shared.hold.load(Relaxed);
+            let hold = self.shared.longest_hold.load(Relaxed);
             if hold > smallest.window {
                 // The clock's history does not cover the longer hold, so all holds restart.
                 smallest = MinLeadWindow::new(hold, now, raw);
@@ -199,6 +215,7 @@ impl HeartbeatLoop {
             {
                 self.config.sockets = sockets;
             }
+            self.measure_delays(now);
             if !self.shared.paused.load(Acquire) {
                 self.renew_alone(now);
                 self.send_heartbeats(now);
@@ -213,6 +230,33 @@ impl HeartbeatLoop {
                 std::thread::sleep(std::time::Duration::from_nanos(interval));
             }
         }
+    }
+
+    fn measure_delays(&mut self, now: Nanos) {
+        let Some(meter) = &mut self.meter else { return };
+        let mut contacts = [Contact::default(); VoterId::MAX as usize];
+        let mut count = 0;
+        for (contact, sockets) in contacts.iter_mut().zip(self.config.sockets.chunk_by(|a, b| a.peer == b.peer)) {
+            let row = self.tables.peer(sockets[0].peer);
+            *contact = Contact {
+                acknowledged: self.tables.lease_basis(sockets[0].peer),
+                last_seen: row.last_seen.load(),
+                incarnation: row.incarnation.load(),
+                knows_leader: row.leader.load() != 0,
+            };
+            count += 1;
+        }
+        let before = meter.result();
+        meter.observe(now, &contacts[..count]);
+        if meter.result() != before {
+            self.shared.set_measurement(meter.result());
+            self.wake_core();
+        }
+    }
+
+    fn wake_core(&self) {
+        // The write fails only if the counter is full, and then a wake-up is already pending.
+        rustix::io::write(&*self.wake, &1u64.to_ne_bytes()).ok();
     }
 
     /// Renews the lease of a node that runs alone in a two-node cluster. After a suspend this is
@@ -267,28 +311,34 @@ impl HeartbeatLoop {
     fn detect_changes(&mut self, now: Nanos, interval: Nanos, stall: Nanos) {
         // The core postpones its timeouts during a stall, and recomputes them afterwards.
         let mut changed = stall > 0;
+        let hold = self.shared.hold.load(Relaxed);
+        let sent = wire::sequence_number(self.config.incarnation, self.shared.sequence.load(Relaxed));
         let mut last_answer = Nanos::MAX;
         let stalled = self.shared.stalled.load(Relaxed);
         let mut arrivals = self.arrivals.iter_mut();
         for sockets in self.config.sockets.chunk_by(|a, b| a.peer == b.peer) {
             let peer = &sockets[0].peer;
             let mut links = 0;
+            let mut unacknowledged = 0;
             for (socket, arrival) in sockets.iter().zip(&mut arrivals) {
-                let at = self.tables.peer(*peer).links.get(socket.link).map_or(0, |row| row.last_seen.load());
+                let Some(row) = self.tables.peer(*peer).links.get(socket.link) else { continue };
+                // A link that works in only one direction matters for the reachability of the VIPs.
+                unacknowledged |= u64::from(row.acked.load() + hold / interval < sent) << socket.link;
+                let at = row.last_seen.load();
                 if at != arrival.at {
                     *arrival = Arrival { at, stalled: stalled - stall.min(now.saturating_sub(at)) };
                 }
                 // A link is down when nothing has arrived for a hold, not counting this machine's
                 // stalls.
                 let silence = now.saturating_sub(at).saturating_sub(stalled - arrival.stalled);
-                links |= u32::from(at != 0 && silence <= self.config.hold) << socket.link;
+                links |= u32::from(at != 0 && silence <= hold) << socket.link;
             }
             if let Some(value) = self.shared.links.get(usize::from(peer.0)) {
                 value.store(links, Relaxed);
             }
             let view = self.tables.peer_view(*peer);
             last_answer = last_answer.min(view.last_acknowledged).min(view.last_seen);
-            let value = fingerprint(&view) ^ u64::from(links);
+            let value = fingerprint(&view) ^ u64::from(links) ^ unacknowledged << wire::LINKS_MAX;
             if let Some(seen) = self.fingerprints.get_mut(peer.0 as usize)
                 && *seen != value
             {
@@ -297,8 +347,7 @@ impl HeartbeatLoop {
             }
         }
         let lease_end = self.tables.lease_end();
-        let steady =
-            !expiry::is_imminent(now, interval, [last_answer.saturating_add(self.config.hold), lease_end].into_iter());
+        let steady = !expiry::is_imminent(now, interval, [last_answer.saturating_add(hold), lease_end].into_iter());
         changed |= self.shared.steady.swap(steady, Release) && !steady;
         let holds = lease_end > now;
         if holds != self.held_lease {
@@ -309,8 +358,7 @@ impl HeartbeatLoop {
             changed = true;
         }
         if changed {
-            // The write fails only if the counter is full, and then a wake-up is already pending.
-            rustix::io::write(&*self.wake, &1u64.to_ne_bytes()).ok();
+            self.wake_core();
         }
     }
 }

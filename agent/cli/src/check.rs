@@ -12,6 +12,7 @@ use super::{
     leftovers,
 };
 use baton_cluster::ids::Role;
+use baton_cluster::timing::Timing;
 use baton_config::{self as config, Config};
 use baton_host::process::own_service;
 use baton_kernel::interfaces::Interfaces;
@@ -57,7 +58,7 @@ pub(super) fn run(args: &Args, default: &Path, agent: Agent) -> Result<Exit, Cli
     let uses_network = config.shared.pair_fencing.uses_network;
     if config.shared.two_nodes
         && !uses_network
-        && config.shared.timing != baton_cluster::timing::Timing::DEFAULT
+        && ![Timing::DEFAULT, Timing::ADAPTIVE].contains(&config.shared.timing)
         && lease < tolerance
     {
         let (lease, tolerance) = (config::duration::show(lease), config::duration::show(tolerance));
@@ -69,6 +70,9 @@ pub(super) fn run(args: &Args, default: &Path, agent: Agent) -> Result<Exit, Cli
     }
     for text in link_warnings(config) {
         eprintln!("{}: warning: {text}", file.display());
+    }
+    if let Some(text) = failover_delay_advice(config) {
+        eprintln!("{}: note: {text}", file.display());
     }
     let vips: usize = config.shared.groups.values().map(|g| g.vips.len()).sum();
     writeln!(
@@ -83,6 +87,30 @@ pub(super) fn run(args: &Args, default: &Path, agent: Agent) -> Result<Exit, Cli
         config.digest
     )?;
     Ok(Exit::Success)
+}
+
+/// Names the groups that a brief pause of their owner would cost an expensive failover.
+fn failover_delay_advice(config: &Config) -> Option<String> {
+    let shared = &config.shared;
+    let tolerated = if shared.two_nodes { shared.pair_fencing.stall_tolerance_ns } else { shared.timing.hold_ns() };
+    if tolerated >= config::DEFAULT_CONNECTION_GRACE {
+        return None;
+    }
+    let stateful = || shared.groups.values().filter(|group| group.is_stateful());
+    let pause = config::duration::brief(tolerated);
+    if shared.two_nodes && stateful().any(|group| group.failover_delay_ns > Some(tolerated)) {
+        return Some(format!("`stall_tolerance` ({pause}) overrides the longer failover delay; remove one of the two"));
+    }
+    let undelayed = stateful().filter(|group| group.failover_delay_ns.is_none());
+    let names: Vec<String> = undelayed.map(|group| group.id.to_string()).collect();
+    if names.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "a pause of {pause} causes a failover of {}, which ends all sessions; set `stateful_failover_delay = \"3s\"` \
+         in [cluster] to wait for the owner, or `failover_delay = \"0s\"` in a group that should not wait",
+        names.join(", ")
+    ))
 }
 
 /// Describes what keeps the heartbeats from using two networks.

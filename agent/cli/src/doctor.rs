@@ -171,7 +171,9 @@ fn format_recommendation(config: &Config, measured: &[Measurement], proposal: &P
         None => format!("interval = \"{}\" and lease = \"{}\"", duration::show(*interval), duration::show(*lease)),
     };
     let timing = config.shared.timing;
+    let adapts_enough = timing.is_adaptive && *stall <= baton_cluster::adaptation::Limits::QUORUM.longest_delay();
     let assessment = match timing.lease_ns - timing.interval_ns.min(timing.lease_ns) {
+        _ if adapts_enough => "The lease adapts by itself, so set this only if you need a fixed failover time",
         tolerated_stall if tolerated_stall < *stall => "The configured lease is too short",
         _ if (timing.interval_ns, timing.lease_ns) == (*interval, *lease) => "This matches the configuration",
         _ if timing.lease_ns <= *lease => "The configured lease is long enough",

@@ -262,6 +262,8 @@ pub enum ClusterEvent {
     Directive(Directive),
     /// A step of a change to the membership or the lease duration has been applied.
     Voters(VotersEntry),
+    /// The cluster has changed its lease by itself. Without a reason, the lease is the shortest again.
+    LeaseAdapted { lease_ns: Nanos, failover_ns: Nanos, reason: Option<crate::adaptation::Delay> },
     /// One node of a two-node cluster is now alone, or the two are a pair again.
     TieBreaker(TieBreakerEntry),
     /// This node and the given one were both alone, and served at the same time (rule 15).

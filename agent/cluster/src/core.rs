@@ -48,6 +48,7 @@ use shutdown::Shutdown;
 pub use self::conditions::FailingCheck;
 pub use super::{
     admin::queue::COMMAND_TIMEOUT,
+    failover::crash::CrashEvidence,
     mutations::Mutations,
     pair::PairStatus,
     settings::{FAILURE_EXPIRES, GroupSettings, RequestRefused, Settings},
@@ -60,6 +61,7 @@ mod pair_events;
 mod shutdown;
 #[cfg(test)]
 mod tests;
+mod timing;
 
 /// The maximum number of commands that are queued between two steps. Further ones are dropped. They
 /// only record events, so no decision depends on them.
@@ -143,9 +145,14 @@ impl Core {
         self.now = now;
         self.view.clone_from(view);
         let hold_ns = self.context(now).hold_ns();
-        let longest_timeout = hold_ns.max(self.settings.timing.hang_timeout_ns).max(reporting::OVERDUE);
+        let hang_timeout_ns = self.context(now).hang_timeout_ns();
+        let longest_timeout = hold_ns.max(hang_timeout_ns).max(reporting::OVERDUE);
         self.detector.stalls.observe(now, view.stalls, longest_timeout);
         self.detector.observe(now, view, &self.state, &self.reports, hold_ns);
+        self.detector.observe_absences(now, view, hold_ns, hang_timeout_ns);
+        if let Some(partner) = self.settings.pair.and_then(|pair| view.peers.get(&pair.other)) {
+            self.detector.agreed_lease.observe(now, &self.state, partner);
+        }
         let mut commands = std::mem::take(&mut self.outbox);
         if let Some(why) = self.context(now).contradiction() {
             (self.wake, self.expiry) = (None, None);
@@ -199,6 +206,7 @@ impl Core {
             ..report
         };
         let report = self.reporter.step(&ctx, report, &mut out);
+        detector.delays.observe(now, settings.me, &report);
         reports.insert(settings.me, report);
 
         let ctx = Context { now, settings, state, view, reports, detector };
@@ -344,6 +352,9 @@ impl Core {
             Message::Report(report) => {
                 self.detector.record_report(now, from);
                 reporting::keep_newest(&mut self.reports, from, report);
+                if let Some(newest) = self.reports.get(&from) {
+                    self.detector.delays.observe(now, from, newest);
+                }
             }
             Message::RequestPromise { node, last } => self.promises.request(from, node, last),
             Message::Promise { node, last, incarnation } => {
@@ -406,11 +417,6 @@ impl Core {
     /// Returns the `now` of the last step. Events are evaluated against the view of that step.
     pub fn stepped_at(&self) -> Nanos {
         self.now
-    }
-
-    /// Returns the current length of this machine's holds.
-    pub fn hold_ns(&self) -> Nanos {
-        self.context(self.now).hold_ns()
     }
 
     /// Explains the placement of a group from this machine's view. Returns `None` for an unknown
@@ -634,6 +640,14 @@ impl Core {
                 self.leader_duties.record_owner_change(now, group, reason);
             }
             _ => {}
+        }
+        if let Effect::Voters(VotersEntry::Lease(lease_ns)) = effect {
+            self.detector.delays.lease_changed_at = now;
+            if is_new && self.adapts_lease() {
+                let failover_ns = self.failover_time();
+                let event = ClusterEvent::LeaseAdapted { lease_ns, failover_ns, reason: self.state.lease_reason };
+                return self.enqueue(Command::Record(event));
+            }
         }
         if (is_new || matches!(effect, Effect::Concluded { .. }))
             && let Some(event) = events::for_effect(&self.state, effect)

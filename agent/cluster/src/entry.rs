@@ -155,6 +155,9 @@ pub enum Entry {
         /// The index of the last such step, or 0 if there was none.
         last: Index,
         what: VotersEntry,
+        /// The delay for which an adaptive lease is long.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        reason: Option<crate::adaptation::Delay>,
     },
     /// An attribute that an OCF agent stores in the cluster state.
     Attribute(Attribute),
@@ -259,6 +262,9 @@ pub enum Verdict {
         /// The groups whose connections on the node may continue if it returns (rule 13).
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         grace: Vec<GroupId>,
+        /// The groups that the node keeps, because they wait for it (rule 17). `moves` omits them.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        kept: Vec<GroupId>,
     },
 }
 

@@ -21,6 +21,7 @@ pub mod refusal;
 pub mod state;
 
 // The components that the core steps.
+pub mod adaptation;
 mod admin;
 mod failover;
 pub mod health;

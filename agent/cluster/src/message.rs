@@ -160,6 +160,12 @@ pub struct Report {
     /// See [`crate::pair::TieBreakerView::rejects_log`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rejects_log: bool,
+    /// Set if the sender's configuration lets the lease adapt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delays: Option<crate::adaptation::Delays>,
+    /// See [`crate::view::View::separate_links`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub separate_links: u8,
 }
 
 /// Why a health check keeps a group off a node. If there are several vetoes, the greatest is
@@ -191,8 +197,8 @@ fn is_nobody(mask: &u16) -> bool {
     *mask == 0
 }
 
-fn is_zero(time: &Nanos) -> bool {
-    *time == 0
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 impl Report {

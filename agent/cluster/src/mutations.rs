@@ -71,6 +71,10 @@ mutations! {
     SkipChangeConclusion = "skip_change_conclusion",
     /// Rule 9: a shorter lease applies to holds immediately.
     ShortenAtOnce = "shorten_at_once",
+    /// Rule 15: a node of a network pair uses a longer lease that its partner may not have applied.
+    LengthenUnagreed = "lengthen_unagreed",
+    /// Rule 17: a conclusion that leaves some groups with their owner does not raise its floor.
+    KeepFloor = "keep_floor",
     /// Rule 9: an owner counts the acknowledgments of a machine that was replaced.
     CountReplaced = "count_replaced",
     /// Rule 9: a new machine starts while an owner may still count the one that it replaces.

@@ -32,6 +32,7 @@ use crate::{
     time::Instant,
 };
 
+pub(crate) mod agreed_lease;
 mod contact;
 mod duty;
 mod fence;

@@ -33,8 +33,10 @@ impl Protocol {
     pub const OPERATIONS: Self = Self(7);
     /// Adds [`crate::entry::Entry::ResourceCommand`].
     pub const RESOURCE_COMMANDS: Self = Self(8);
+    /// Adds conclusions that leave some groups with their owner.
+    pub const FAILOVER_DELAY: Self = Self(9);
     /// The version of this build.
-    pub const CURRENT: Self = Self::RESOURCE_COMMANDS;
+    pub const CURRENT: Self = Self::FAILOVER_DELAY;
 }
 
 /// The fields that represent the version in a report.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
+    adaptation::Delays,
     command::Command,
     failover::promises::Promises,
     health::{assessment::Assessments, table::Table},
@@ -109,9 +110,14 @@ pub(super) fn own_report(
         changes: ctx.own_changes(),
         rejects_log: ctx.view.tie_breaker.rejects_log,
         stopped: stopped_mask(ctx),
+        separate_links: ctx.view.separate_links,
         withholds_disputed_vips: ctx.view.configuration_differs && ctx.view.withholds_disputed_vips,
         ..Report::default()
     };
+    if ctx.settings.timing.is_adaptive {
+        // No client depends on an arbiter's lease.
+        report.delays = Some(if is_node { ctx.view.delays } else { Delays::default() });
+    }
     add_assessments(&mut report, ctx, assessments);
     report
 }

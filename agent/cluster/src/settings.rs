@@ -119,6 +119,9 @@ pub struct GroupSettings {
     pub refused_for: Nanos,
     /// How long the owner waits for a previous owner that has connections and is away (rule 13).
     pub connection_grace: Nanos,
+    pub is_grace_explicit: bool,
+    /// How long the group waits for an owner that cannot serve (rule 17).
+    pub failover_delay: Nanos,
     /// How long a cloud provider may take to point an address at the target of a planned move.
     pub assignment_timeout: Nanos,
 }
@@ -142,6 +145,8 @@ impl GroupSettings {
             constraints: Constraints::default(),
             refused_for: FAILURE_EXPIRES,
             connection_grace: 0,
+            is_grace_explicit: false,
+            failover_delay: 0,
             assignment_timeout: 0,
         }
     }

@@ -49,7 +49,7 @@ pub use replacement::REPLACEMENT_STEP;
 pub use revisions::Revisions;
 pub use storage::Storage;
 pub use tie_breaker::{Alone, Changes, TieBreakerState};
-pub use voters::{Change, MembershipPhase, OpenChange, VOTERS_MIN, VoterState};
+pub use voters::{Change, EarlierFloors, MembershipPhase, OpenChange, VOTERS_MIN, VoterState};
 
 /// The result of applying the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +62,12 @@ pub struct State {
     pub retired: BTreeMap<GroupId, Epoch>,
     /// The lease duration that owners use. See [`State::longest_lease_ns`].
     pub lease_ns: Nanos,
+    /// The delay for which an adaptive lease is long.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_reason: Option<crate::adaptation::Delay>,
+    /// See [`State::floor`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_floors: Option<EarlierFloors>,
     /// The index of the newest applied entry.
     pub applied: Index,
     /// The admin flags that are set.
@@ -133,6 +139,16 @@ impl State {
     /// Returns the index of the last conclusion about `voter`, or `None` for an unknown voter.
     pub fn concluded(&self, voter: VoterId) -> Option<Index> {
         self.voters.get(&voter).map(|v| v.concluded)
+    }
+
+    /// Returns the gate index from which `voter` is acknowledged (rule 1). This is the last conclusion
+    /// about it that was not a change of the lease duration.
+    pub fn floor(&self, voter: VoterId) -> Option<Index> {
+        let concluded = self.concluded(voter)?;
+        match &self.earlier_floors {
+            Some(earlier) if earlier.change == concluded => Some(*earlier.floors.get(&voter).unwrap_or(&concluded)),
+            _ => Some(concluded),
+        }
     }
 
     /// Returns the incarnation on record, or `None` for an unknown voter.

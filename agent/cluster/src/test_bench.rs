@@ -43,8 +43,16 @@ impl Bench {
     }
 
     pub(super) fn with(me: VoterId, mutations: Mutations) -> Self {
-        let mut bench = Self::unstarted(me, mutations);
-        for entry in formation() {
+        Self::formed(Self::unstarted(me, mutations).core.settings().clone())
+    }
+
+    /// Like [`Bench::new`], with other settings.
+    pub(super) fn formed(settings: Settings) -> Self {
+        let mut entries = formation();
+        let groups = settings.groups.iter().map(|group| group.id.clone()).collect();
+        entries[0] = Entry::Configure { voters: settings.voters.clone(), groups, lease_ns: settings.timing.lease_ns };
+        let mut bench = Self::of(settings);
+        for entry in entries {
             bench.apply(&entry);
         }
         bench.pass_ms(100);
@@ -183,6 +191,7 @@ impl Bench {
             for (id, peer) in &mut self.view.peers {
                 if self.sending.contains(id) {
                     peer.last_seen = now;
+                    peer.last_seen_on_link = [now, now, 0, 0];
                     if !self.hung.contains(id) {
                         peer.progress_changed_at = now;
                     }

@@ -24,11 +24,17 @@ pub struct Timing {
     /// An agent counts as hung if its progress counter is unchanged for this long.
     #[serde(rename = "wedge_ns")]
     pub hang_timeout_ns: Nanos,
+    /// Whether the cluster may lengthen the lease. Earlier versions read the same files, so this is not
+    /// in the configuration's digest.
+    #[serde(skip)]
+    pub is_adaptive: bool,
 }
 
 impl Timing {
     /// For virtual machines: 10 ms heartbeats and a 50 ms lease.
     pub const DEFAULT: Self = Self::of(10 * MILLISECOND, 50 * MILLISECOND);
+    /// For a configuration that sets no timing.
+    pub const ADAPTIVE: Self = Self { is_adaptive: true, ..Self::DEFAULT };
     /// For stable hardware: 4 ms heartbeats and a 16 ms lease.
     pub const QUICK: Self = Self::of(4 * MILLISECOND, 16 * MILLISECOND);
     /// For isolated real-time hardware: 1 ms heartbeats and a 4 ms lease.
@@ -38,7 +44,12 @@ impl Timing {
     pub const fn of(interval_ns: Nanos, lease_ns: Nanos) -> Self {
         let by_lease = 8 * lease_ns;
         let floor = 200 * MILLISECOND;
-        Self { interval_ns, lease_ns, hang_timeout_ns: if by_lease > floor { by_lease } else { floor } }
+        Self {
+            interval_ns,
+            lease_ns,
+            hang_timeout_ns: if by_lease > floor { by_lease } else { floor },
+            is_adaptive: false,
+        }
     }
 
     /// Returns a timing whose lease outlasts a stall. A fifth of the lease is the interval since the last

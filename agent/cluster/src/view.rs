@@ -10,6 +10,9 @@ use super::{
     time::WallTime,
 };
 
+/// The maximum number of backplane links.
+pub const LINKS_MAX: usize = 4;
+
 /// The snapshot for one step. All times are on this machine's `CLOCK_BOOTTIME`.
 #[derive(Clone, Debug, Default)]
 pub struct View {
@@ -26,6 +29,10 @@ pub struct View {
     pub lease_end: Nanos,
     /// This machine's own stalls, which extend all timeouts (rule 2).
     pub stalls: Stalls,
+    pub delays: crate::adaptation::Delays,
+    /// The backplane links that have physical ports of their own, with one bit for each. A machine that
+    /// can be paused has none (rule 17).
+    pub separate_links: u8,
     /// Whether all client-facing interfaces of this node are up.
     pub interfaces_up: bool,
     /// If some interfaces are down, the groups that need none of them.
@@ -94,6 +101,11 @@ pub struct PeerView {
     pub floor: Index,
     /// When a valid heartbeat of the peer last arrived on any link, or 0 for never.
     pub last_seen: Nanos,
+    pub last_seen_on_link: [Nanos; LINKS_MAX],
+    /// When the peer last closed a connection of the channel, or 0 for never.
+    pub hung_up_at: Nanos,
+    /// When the peer last reported a kernel panic, or 0 for never.
+    pub panicked_at: Nanos,
     /// The incarnation in the newest heartbeat.
     pub incarnation: Incarnation,
     /// Whether the newest heartbeat reported a lease.

@@ -231,6 +231,7 @@ fn validate(
     let me = voters::identify_local_member(&raw.this, name, &voters, &mut m);
     let mut groups = group::check_groups(&cluster.name, &raw.groups, &voters, &mut m);
     group::announce::complete(&raw, me, &mut groups, &mut m);
+    group::failover_delay::complete(&raw, &mut groups, &mut m);
     let fence_devices = fence_device::check(&raw.fence_devices, &voters, &mut m);
     let mut pair_fencing = pair_fencing::check(&raw.cluster, &voters, &groups, &mut m);
     match raw.cluster.two_nodes.as_ref().filter(|two| two.value) {
@@ -284,6 +285,8 @@ fn validate(
         metrics: this.metrics,
         unenforced_lease: this.unenforced_lease,
         realtime: this.realtime,
+        silence_means_crash: raw.this.silence_means_crash.as_ref().map(|it| it.value),
+        netconsole_port: raw.this.netconsole_port.as_ref().and_then(|it| u16::try_from(it.value).ok()),
         max_concurrent_starts: this.max_concurrent_starts,
         watchdog: this.watchdog,
         watchdog_timeout_ns: this.watchdog_timeout_ns,

@@ -57,7 +57,7 @@ fn the_example_is_accepted_without_a_warning() {
     let loaded = load(&file, None, KINDS).unwrap();
     let config = loaded.config;
     assert!(loaded.warnings.is_none() && config.warnings.is_empty(), "{:?}", config.warnings);
-    assert_eq!(config.shared.timing, Timing::DEFAULT);
+    assert_eq!(config.shared.timing, Timing::ADAPTIVE);
     assert_eq!(config.this.id, VoterId(1));
     assert_eq!(config.me().unwrap().interfaces, ["eth0"]);
     assert_eq!(config.shared.roles()[2], (VoterId(3), Role::Arbiter));
@@ -79,10 +79,10 @@ fn digest_covers_only_cluster_wide_settings() {
     let first = digest(&text, None);
     assert_eq!(digest(&text, Some("lb2")), first, "the member's identity does not count");
     assert_eq!(digest(&text.replace("/var/lib/baton", "/srv/baton"), None), first, "[this] does not count");
-    assert_eq!(digest(&text.replace("profile = \"default\"", "interval = \"10ms\"\nlease = \"50ms\""), None), first);
+    assert_eq!(digest(&text.replace("port = 7420", "interval = \"10ms\"\nlease = \"50ms\""), None), first);
     for (from, to) in [
         ("192.0.2.10", "192.0.2.11"),
-        ("profile = \"default\"", "profile = \"quick\""),
+        ("port = 7420", "profile = \"quick\""),
         ("10.1.0.3", "10.1.0.4"),
         ("lb1 = 100", "lb1 = 99"),
     ] {
@@ -129,7 +129,7 @@ fn syntax_error_does_not_hide_other_errors() {
 #[test]
 fn all_errors_are_reported_in_file_order() {
     let text = EXAMPLE
-        .replace("profile = \"default\"", "profile = \"quik\"")
+        .replace("port = 7420", "profile = \"quik\"")
         .replace("role = \"arbiter\"", "role = \"arbitre\"")
         .replace("192.0.2.10/24", "10.0.0.1/24")
         .replace("lb1 = 100", "lbl = 100");

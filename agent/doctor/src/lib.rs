@@ -46,7 +46,7 @@ pub fn run_checks(config: Option<&Config>, service: Option<Service<'_>>) -> Vec<
     if let Some(config) = config {
         findings.extend(disk::findings(config));
         findings.extend(network::findings(config));
-        findings.extend(grace::findings(config, grace::is_virtual_machine()));
+        findings.extend(grace::findings(config));
         findings.extend(baton_resources::diagnose_all(config));
     }
     findings

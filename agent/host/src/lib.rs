@@ -6,6 +6,7 @@ pub mod clock;
 pub mod descriptors;
 pub mod early_reload;
 pub mod files;
+pub mod hardware;
 pub mod process;
 pub mod rcu;
 pub mod realtime;

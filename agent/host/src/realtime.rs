@@ -108,7 +108,7 @@ pub fn share_cpu_for<T>(limit: Duration, work: impl FnOnce() -> T) -> T {
 }
 
 /// Returns the SCHED_FIFO priority of the calling thread, or 0 if it has normal priority.
-fn current_priority() -> i32 {
+pub fn current_priority() -> i32 {
     let mut parameters = libc::sched_param { sched_priority: 0 };
     // SAFETY: PID 0 is the calling thread, and `parameters` outlives the call.
     unsafe { libc::sched_getparam(0, &raw mut parameters) };

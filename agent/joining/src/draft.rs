@@ -116,7 +116,7 @@ pub struct Draft {
     pub admin_key: bool,
     /// The cluster name.
     pub cluster: String,
-    /// The timing profile, or `None` for a lease that tolerates the delays of normal scheduling.
+    /// The timing profile, or `None` for a lease that adapts.
     pub profile: Option<String>,
     /// The port for heartbeats and RPC, if it is not the default.
     pub port: Option<u16>,
@@ -176,15 +176,12 @@ impl Draft {
 
     fn cluster_section(&self) -> Section {
         let key = "Relative to this file. The key must be the same on all members and have mode 0600.";
-        let profile = "\"default\" is a 10 ms heartbeat and a 50 ms lease. `baton doctor` recommends a profile.";
         let mut section =
             Section::default().with("name", self.cluster.as_str()).with_comment("key_file", "cluster.key", key);
-        section = match &self.profile {
-            Some(name) => section.with_comment("profile", name.as_str(), profile),
-            None => section
-                .with_comment("interval", "50ms", "The first member has no real-time priority, so the lease is long.")
-                .with("lease", "300ms"),
-        };
+        if let Some(name) = &self.profile {
+            section = section.with_comment("profile", name.as_str(), "Without this key, the lease adapts.");
+        }
+        section = with_failover_delay(section);
         if self.admin_key {
             section = section.with_comment(
                 "admin_key_file",
@@ -229,6 +226,13 @@ fn voter_section(id: i64, invitee: &Invitee) -> Section {
             section.with_comment("probe_interface", interface.as_str(), comment)
         }
     }
+}
+
+/// Adds the failover delay of new clusters to `[cluster]`. A file without this key has no delay, so that
+/// an upgrade does not slow its failovers down.
+pub fn with_failover_delay(cluster: Section) -> Section {
+    let comment = "Groups with storage or a replicated database wait this long for a silent owner.";
+    cluster.with_comment("stateful_failover_delay", "3s", comment)
 }
 
 #[cfg(test)]

@@ -45,8 +45,11 @@ pub trait Datapath {
     /// Reads the clock and then the heartbeat maps. The view must reflect every floor that was set.
     fn view(&mut self, core: &Core) -> View;
 
-    /// Sets what the next heartbeats report, and increases their progress counter.
+    /// Sets what the next heartbeats report.
     fn advertise(&mut self, core: &Core, raft: RaftView);
+
+    /// Increases the progress counter in the heartbeats.
+    fn show_progress(&mut self);
 
     /// Sets the configuration digest that the heartbeats carry.
     fn set_digest(&mut self, digest: u32);

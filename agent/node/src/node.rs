@@ -28,6 +28,11 @@ const STEPS_MAX: usize = 64;
 const BATCH_MAX: usize = 1_024;
 /// If the core's view is older than this, the core is stepped before it gets an input.
 const FRESH_VIEW: Nanos = MILLISECOND;
+/// A member on which nothing has happened for this long is idle.
+const IDLE_AFTER: Nanos = 2_000 * MILLISECOND;
+/// The longest time between two steps of an idle member. After 250 ms or more without a snapshot, the
+/// downtime accounting may assume that the member was paused.
+const IDLE_STEP: Nanos = 240 * MILLISECOND;
 
 /// The result of [`Node::turn`].
 #[derive(Debug, PartialEq, Eq)]
@@ -74,6 +79,8 @@ pub struct Node {
     pace: Pace,
     woke_at: Nanos,
     inputs_from: Nanos,
+    /// When the core last did more than send a message, or the heartbeats last showed a change.
+    active_at: Nanos,
     #[cfg(feature = "mutations")]
     accepts_stale_view: bool,
 }
@@ -95,6 +102,7 @@ impl Node {
             pace: Pace::default(),
             woke_at: now,
             inputs_from: 0,
+            active_at: now,
             #[cfg(feature = "mutations")]
             accepts_stale_view: false,
         }
@@ -148,16 +156,47 @@ impl Node {
         turn.unwrap_or_else(|reason| Turn::Exit(Exit::Failed(reason)))
     }
 
+    /// Records that the datapath has ended the wait.
+    pub fn on_heartbeat_change(&mut self, now: Nanos) {
+        self.active_at = now;
+    }
+
+    /// May be called at [`Wait::deadline`] in place of [`Self::turn`]. If the member is idle and only needs to
+    /// show progress, this does so without a step, and returns the next deadline.
+    pub fn keep_waiting(&self, io: &mut Io<impl Platform>) -> Option<Nanos> {
+        let now = io.clock.now();
+        if !self.is_idle(now) || !io.datapath.wakes_before_expiry() {
+            return None;
+        }
+        let hangs = self.view.peers.values().map(|peer| peer.progress_changed_at + self.core.hang_timeout_ns());
+        let deadlines = hangs.chain(self.core.next_deadline_except_expiries()).chain(self.lifecycle.deadline());
+        let step_at = deadlines.fold(self.view.now + IDLE_STEP, Nanos::min);
+        if now >= step_at {
+            return None;
+        }
+        io.datapath.show_progress();
+        Some(step_at.min(now + self.progress_interval()))
+    }
+
+    fn is_idle(&self, now: Nanos) -> bool {
+        now >= self.active_at + IDLE_AFTER
+    }
+
+    /// The progress counter must increase well before the other members consider the agent hung.
+    fn progress_interval(&self) -> Nanos {
+        self.core.settings().timing.hang_timeout_ns / 4
+    }
+
     fn wake(&mut self, io: &mut Io<impl Platform>) -> Result<(), String> {
         self.woke_at = io.clock.now();
         if self.woke_at >= self.inputs_from
             && let Some(input) = io.components.next_input(&self.core)
         {
             self.pace.took_inputs();
-            if self.is_view_stale(self.woke_at) {
-                self.deferred = Some(input);
-            } else {
+            if !self.is_view_stale(self.woke_at) {
                 self.take_batch(io, input)?;
+            } else if !(self.is_idle(self.woke_at) && matches!(input, Input::Wake)) {
+                self.deferred = Some(input);
             }
         }
         self.refresh(io)
@@ -286,6 +325,7 @@ impl Node {
         let View { raft, disk_hangs, .. } = self.view;
         let leader = raft.leader.filter(|leader| *leader != self.core.settings().me || !disk_hangs);
         io.datapath.advertise(&self.core, RaftView { leader, ..raft });
+        io.datapath.show_progress();
         io.components.stepped(&self.core);
         if commands.is_empty() {
             return self.settle(io);
@@ -295,6 +335,9 @@ impl Node {
     }
 
     fn execute(&mut self, io: &mut Io<impl Platform>, command: Command) -> Result<(), String> {
+        if !matches!(command, Command::Send { .. }) {
+            self.active_at = self.woke_at;
+        }
         match command {
             Command::SetFloor { peer, floor } => io.datapath.set_floor(peer, floor),
             Command::SetGate { ref group, epoch, role } => {
@@ -389,8 +432,7 @@ impl Node {
         self.inputs_from = now + self.pace.pause(now, self.core.hold_ns() / 4);
         let core =
             if woken_before_expiry { self.core.next_deadline_except_expiries() } else { self.core.next_deadline() };
-        // The progress counter must increase well before the other members consider the agent hung.
-        let progress = now + self.core.settings().timing.hang_timeout_ns / 4;
+        let progress = now + self.progress_interval();
         let deadline = [core, self.lifecycle.deadline()].into_iter().flatten().fold(progress, Nanos::min);
         Wait { deadline, inputs_from: self.inputs_from }
     }

@@ -107,7 +107,7 @@ fn is_on_own_storage(config: &Config, need: &Requirement) -> bool {
 fn watchdog_problems(device: &Path) -> impl Iterator<Item = String> {
     let shown = device.display();
     let file_contains = |path: &str, word: &str| fs::read_to_string(path).is_ok_and(|text| text.contains(word));
-    let is_virtual = file_contains("/proc/cpuinfo", " hypervisor").then(|| {
+    let is_virtual = baton_host::hardware::Hardware::default().is_virtual().then(|| {
         "this is a virtual machine, and its watchdog stops while the VM is \
          paused; use `fence = [\"device\"]` instead"
             .to_owned()

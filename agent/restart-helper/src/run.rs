@@ -69,6 +69,7 @@ pub fn run(start_tie_breaker: StartTieBreaker) -> anyhow::Result<()> {
         digest: settings.digest,
         interval: settings.interval,
         hold: settings.hold,
+        adaptive: None,
         sockets: heartbeat::open_sockets(&settings.links, &settings.peers)?,
         suspended_ns: clock::suspended_time(),
         realtime: settings.realtime,

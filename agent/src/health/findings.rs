@@ -8,7 +8,7 @@ use crate::{
     components::{Components, Sources},
     network::{renumbering, steering::Forwarding},
     node::Snapshot,
-    observe::{lease_log, replication},
+    observe::{lease_log, replication, timing},
 };
 use baton_api::health::local;
 use baton_cluster::{
@@ -49,6 +49,7 @@ pub fn collect(components: &Components, snapshot: &Snapshot) -> Vec<Condition> {
     found.extend(renumbering::findings(snapshot));
     found.extend(forwarding(snapshot));
     found.extend(replication::findings(snapshot));
+    found.extend(timing::findings(snapshot));
     for text in components.recovery.advisories() {
         found.push(catalog::CONNECTION_TRACKING.on_machine(node, text));
     }

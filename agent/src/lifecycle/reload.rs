@@ -329,7 +329,7 @@ fn helper_settings(snapshot: &Snapshot, tables: &Tables, timeout: Nanos) -> Help
         is_node: settings.role == Role::Node,
         digest: snapshot.digest(),
         interval: snapshot.datapath.heartbeat_interval,
-        hold: config.shared.timing.hold_ns(),
+        hold: snapshot.core.hold_ns(),
         links: config.me().map(addresses).unwrap_or_default(),
         peers: config.peers().map(|peer| (peer.id, addresses(peer))).collect(),
         realtime: config.this.realtime,

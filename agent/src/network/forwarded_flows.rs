@@ -69,8 +69,9 @@ impl Sampler {
     pub async fn run(self: Arc<Self>) {
         while let Some(interfaces @ 1..) = self.store.config().me().map(|me| me.interfaces.len()) {
             let (began, entries) = (Instant::now(), tracked_flows());
-            self.refresh().await;
-            let for_sockets = if may_proxy() { began.elapsed() * PAUSE_FACTOR } else { Duration::ZERO };
+            let may_proxy = may_proxy();
+            self.refresh_with(may_proxy).await;
+            let for_sockets = if may_proxy { began.elapsed() * PAUSE_FACTOR } else { Duration::ZERO };
             let due = Instant::now() + INTERVAL + for_sockets.max(INTERVAL_PER_ENTRY * entries);
             let may_become_router = interfaces > 1 && forwards() && self.state.lock().await.seen.is_empty();
             let watches = may_become_router && INTERVAL_PER_ENTRY * entries < GROWTH_INTERVAL;
@@ -86,8 +87,12 @@ impl Sampler {
 
     /// Takes a sample now.
     pub async fn refresh(&self) {
+        self.refresh_with(may_proxy()).await;
+    }
+
+    async fn refresh_with(&self, may_proxy: bool) {
         let mut state = self.state.lock().await;
-        if !forwards() && !may_proxy() && state.seen.is_empty() {
+        if !forwards() && !may_proxy && state.seen.is_empty() {
             return;
         }
         let (config, mut sampled) = (self.store.config(), state.clone());

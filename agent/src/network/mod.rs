@@ -5,6 +5,8 @@ mod forwarding;
 pub mod gate_watch;
 pub mod link_quality;
 pub mod monitor;
+pub mod netconsole;
+pub mod ports;
 pub mod renumbering;
 pub mod route_guard;
 pub mod slots;

@@ -22,6 +22,7 @@ use crate::{
 };
 use baton_backplane::heartbeat::HeartbeatState;
 use baton_cluster::{
+    adaptation::{Delay, DelayKind, Delays, SCHEDULING_DELAY},
     command::{Electorate, GateRole},
     core::Core,
     ids::{Epoch, GroupId, Incarnation, Index, MILLISECOND, Nanos, VoterId},
@@ -110,7 +111,7 @@ impl KernelDatapath {
                 .map(|(group, slot)| (group.clone(), self.tables.gates().state(slot).1))
                 .collect(),
             peers: peers().map(|peer| (peer, self.tables.peer_view(peer))).collect(),
-            stall_ended: self.heartbeats.stall_ended(self.timing.lease_ns),
+            stall_ended: self.heartbeats.stall_ended(self.timing.lease_ns.max(self.tables.control().lease_ns.load())),
             send_errno: self.heartbeats.send_errno.load(Relaxed),
             network: Arc::clone(&links.network),
             backplane: links.backplane.clone(),
@@ -124,12 +125,19 @@ impl KernelDatapath {
         (active, state)
     }
 
+    fn delays(&self, me: VoterId) -> Delays {
+        let mut delays = Delays { known: None, measured: self.heartbeats.measurement() };
+        if !self.heartbeats.has_priority.load(Relaxed) {
+            delays.known = Some(Delay { kind: DelayKind::Scheduling, node: me, length: SCHEDULING_DELAY });
+        }
+        delays
+    }
+
     /// Returns whether most members whose heartbeats arrive have another configuration.
-    fn configuration_differs(&self, now: Nanos) -> bool {
+    fn configuration_differs(&self, now: Nanos, hold: Nanos) -> bool {
         let (digest, rows) =
             (self.heartbeats.digest.load(Relaxed), self.peers.iter().map(|peer| self.tables.peer_view(*peer)));
-        let reachable =
-            rows.filter(|row| row.last_seen != 0 && now.saturating_sub(row.last_seen) <= self.timing.hold_ns());
+        let reachable = rows.filter(|row| row.last_seen != 0 && now.saturating_sub(row.last_seen) <= hold);
         reachable.fold(1, |agreeing, row| if row.digest == digest { agreeing + 1 } else { agreeing - 1 }) < 0
     }
 }
@@ -157,7 +165,7 @@ impl Datapath for KernelDatapath {
         // The clocks are read first and in this order, so that a pause can only delay a promise.
         let raw = clock::raw();
         let now = clock::now();
-        self.heartbeats.hold.fetch_max(core.hold_ns(), Relaxed);
+        self.heartbeats.set_hold(core.hold_ns());
         let clock_gain = self.heartbeats.clock_gain(now, raw);
         let (active, links, me) = (self.store.active(), self.links.borrow(), core.settings().me);
         let is_gate_bypassed = self.gate_watch.verdict() != Verdict::Working;
@@ -173,7 +181,8 @@ impl Datapath for KernelDatapath {
             partly_affected: links.network.partly_affected_groups(&active.config),
             steers: if is_gate_bypassed { 0 } else { self.steers },
             is_gate_bypassed,
-            configuration_differs: self.configuration_differs(now),
+            configuration_differs: self.configuration_differs(now, core.hold_ns()),
+            delays: self.delays(me),
             withholds_disputed_vips: active.vips_confirmed,
             wall_clock: clock::unix_time(),
             ..View::default()
@@ -182,7 +191,6 @@ impl Datapath for KernelDatapath {
 
     fn advertise(&mut self, core: &Core, raft: RaftView) {
         let heartbeats = &self.heartbeats;
-        heartbeats.progress.fetch_add(1, Relaxed);
         heartbeats.leader.store(raft.leader.map_or(0, |leader| u32::from(leader.0)), Relaxed);
         heartbeats.term.store(raft.term, Relaxed);
         heartbeats.set_lease_limit(core.lease_limit());
@@ -190,6 +198,10 @@ impl Datapath for KernelDatapath {
         heartbeats.interval_max.store(self.timing.interval_for(core.state().lease_ns), Relaxed);
         // In a heartbeat, a voter's bit is its ID minus one.
         heartbeats.unreachable.store(u32::from(core.unreachable_mask() >> 1), Relaxed);
+    }
+
+    fn show_progress(&mut self) {
+        self.heartbeats.progress.fetch_add(1, Relaxed);
     }
 
     fn set_digest(&mut self, digest: u32) {
@@ -279,5 +291,7 @@ pub fn peer_view(tables: &Tables, peer: VoterId, me: VoterId) -> PeerView {
         declaration: Declaration::decode(row.declaration),
         // In a heartbeat, a voter's bit is its ID minus one.
         cannot_reach_me: u16::from(row.unreachable) << 1 & me.bit() != 0,
+        last_seen_on_link: tables.peer(peer).links.each_ref().map(|link| link.last_seen.load()),
+        ..PeerView::default()
     }
 }

@@ -2,7 +2,7 @@
 //! the groups or to the fencer, and snapshots and events go to the components' thread.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -15,6 +15,7 @@ use crate::{
     components::{Event, Update},
     fencing::pair::PairFencer,
     groups::{Groups, Translation},
+    network::ports::Ports,
 };
 use baton_backplane::channel::Channel;
 use baton_cluster::{
@@ -38,6 +39,8 @@ use baton_telemetry::{mark::Mark, recorder::Recorder};
 const SNAPSHOT_SHARE: Nanos = 10;
 /// The longest delay of a snapshot.
 const SNAPSHOT_DELAY_MAX: Nanos = 20 * MILLISECOND;
+/// Snapshots pause for this long when a member becomes unreachable, which leaves the CPU to the failover.
+const FAILOVER_HEAD_START: Nanos = 5 * MILLISECOND;
 /// The most events that wait while the components' thread is blocked. Further events are dropped.
 const EVENTS_MAX: usize = 65_536;
 /// How long a stopping agent waits for the components to record the last snapshot.
@@ -54,6 +57,9 @@ pub struct Dispatcher {
     power: PowerControl,
     watchdog: Watchdog,
     routers: Vec<(GroupId, Routing)>,
+    ports: Ports,
+    /// When each member last reported a kernel panic.
+    panics: BTreeMap<VoterId, Nanos>,
     /// The restart helper that takes over the heartbeats when the loop exits.
     successor: Option<HelperProcess>,
     recorder: Recorder,
@@ -82,6 +88,8 @@ impl Dispatcher {
             power: parts.power.clone(),
             watchdog: parts.watchdog.clone(),
             routers: Vec::new(),
+            ports: Ports::default(),
+            panics: BTreeMap::new(),
             successor: None,
             recorder: parts.recorder.clone(),
             tables: parts.kernel.tables(),
@@ -93,9 +101,14 @@ impl Dispatcher {
 
     /// Waits until [`Components::next_input`] has something to return. This is cancel safe.
     pub async fn input_ready(&mut self) {
-        if self.inputs.is_empty() && self.received.is_none() {
-            // The fencer and the groups hold senders, so the queue is never closed.
-            self.received = self.inbox.receiver.recv().await;
+        while self.inputs.is_empty() && self.received.is_none() {
+            match self.inbox.receiver.recv().await {
+                // The message of a component needs neither a step nor a snapshot.
+                Some(Envelope::Send(to, bytes)) => drop(self.channel.send(to, &bytes)),
+                Some(envelope) => self.received = Some(envelope),
+                // The fencer and the groups hold senders, so the queue is never closed.
+                None => return,
+            }
         }
     }
 
@@ -168,6 +181,10 @@ impl Dispatcher {
                 });
             }
             Envelope::Routers(routers) => self.routers = routers,
+            Envelope::Ports(ports) => self.ports = ports,
+            Envelope::Panic(member, at) => {
+                self.panics.insert(member, at);
+            }
             Envelope::Restart(helper) => {
                 self.successor = helper;
                 self.inputs.push_back(Input::Restart);
@@ -182,6 +199,8 @@ impl Dispatcher {
     fn record(&mut self, event: ClusterEvent) {
         if let ClusterEvent::Unreachable(node) = event {
             self.recorder.mark(self.tables.peer_view(node).last_seen, Mark::LastHeartbeat { node });
+            self.publisher.next_at = clock::now() + FAILOVER_HEAD_START;
+            self.publisher.overdue_at = self.publisher.next_at;
         }
         self.recorder.fact(clock::now(), event.clone());
         self.publisher.push(Event::Cluster(event));
@@ -203,6 +222,11 @@ impl Components for Dispatcher {
         view.tie_breaker.may_fence = self.fencer.may_fence();
         view.cannot_fence = self.power.unusable.load(Relaxed);
         view.kept_off = self.power.kept_off.mask();
+        self.ports.add_to(view);
+        for (id, peer) in &mut view.peers {
+            peer.hung_up_at = self.channel.hung_up_at(*id);
+            peer.panicked_at = self.panics.get(id).copied().unwrap_or(0);
+        }
     }
 
     fn execute(&mut self, core: &Core, command: Command) {

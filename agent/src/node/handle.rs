@@ -15,6 +15,7 @@ use crate::{
     components::{Call, Components, Context, Event},
     executor::{Job, Report},
     groups::GroupUpdate,
+    network::ports::Ports,
     peer_message::PeerMessage,
     rollout::exchange::MemberCalls,
 };
@@ -53,6 +54,9 @@ pub(super) enum Envelope {
     Propose(Entry, oneshot::Sender<Result<Index, String>>),
     /// The groups for which this node forwards stateful flows.
     Routers(Vec<(GroupId, Routing)>),
+    Ports(Ports),
+    /// A member's kernel has reported a panic at this time.
+    Panic(VoterId, Nanos),
     /// Begins a restart. The new helper is missing if the previous one is still running.
     Restart(Option<HelperProcess>),
     /// An event for the components, which get it with the next snapshot.
@@ -163,6 +167,14 @@ impl NodeHandle {
 
     pub fn set_routers(&self, routers: Vec<(GroupId, Routing)>) {
         self.enqueue(Envelope::Routers(routers));
+    }
+
+    pub fn set_ports(&self, ports: Ports) {
+        self.enqueue(Envelope::Ports(ports));
+    }
+
+    pub fn report_panic(&self, member: VoterId, at: Nanos) {
+        self.enqueue(Envelope::Panic(member, at));
     }
 
     pub fn restart(&self, helper: Option<HelperProcess>) {

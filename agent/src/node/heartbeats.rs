@@ -47,6 +47,7 @@ pub(super) fn start(parts: &Parts, config: &Config) -> anyhow::Result<HeartbeatS
         digest: config.digest as u32,
         interval: timing.interval_ns,
         hold: timing.hold_ns(),
+        adaptive: timing.is_adaptive.then_some(timing),
         sockets,
         suspended_ns: clock::suspended_time(),
         realtime,

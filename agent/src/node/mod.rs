@@ -257,8 +257,16 @@ async fn run(node: &mut Node, io: &mut Io<Linux>, heartbeat_event: AsyncFd<Owned
             tokio::select! {
                 biased;
                 () = idle, if publish_at.is_some() => publish_at = None,
-                fired = timer.fired() => break fired?,
-                woken = timer::drain(&heartbeat_event) => break woken?,
+                fired = timer.fired() => {
+                    fired?;
+                    let Some(deadline) = node.keep_waiting(io) else { break };
+                    timer.arm(Some(deadline))?;
+                    continue;
+                }
+                woken = timer::drain(&heartbeat_event) => {
+                    node.on_heartbeat_change(clock::now());
+                    break woken?;
+                }
                 () = input => break,
             }
             io.components.publish(|| Snapshot::capture(node, io.datapath.state()));

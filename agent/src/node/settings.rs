@@ -71,6 +71,8 @@ pub fn groups(config: &Config, has_gate: bool) -> Vec<GroupSettings> {
         constraints: g.constraints.clone(),
         assignment_timeout: g.providers.iter().map(|provider| provider.timeout_ns).max().unwrap_or(0),
         connection_grace: g.connection_grace(&config.shared.timing),
+        is_grace_explicit: g.connection_grace_ns.is_some(),
+        failover_delay: g.failover_delay_ns.unwrap_or(0),
         refused_for: if g.resources.is_empty() { FAILURE_EXPIRES } else { g.failure_timeout_ns },
     });
     groups.collect()

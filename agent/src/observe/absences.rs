@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
+use tracing::info;
 
 use crate::{
     components::{Action, Component, Context, Event},
@@ -77,13 +78,18 @@ impl Absences {
         let (core, now) = (&context.snapshot.core, context.now);
         let (since, lost_epoch) = match cause {
             Cause::InterfaceDown => (now, epoch),
-            Cause::Hung => (now.saturating_sub(core.settings().timing.hang_timeout_ns), epoch - 1),
+            Cause::Hung => (now.saturating_sub(core.hang_timeout_ns()), epoch - 1),
             Cause::Unreachable | Cause::NoLease | Cause::Restart => {
                 // The decision takes a hold, even if the heartbeats have resumed since.
                 (context.snapshot.peer(node).last_seen.min(now.saturating_sub(core.hold_ns())), epoch - 1)
             }
             Cause::Initial | Cause::Request | Cause::Standby | Cause::Shutdown | Cause::Resource => return,
         };
+        if !self.away.contains_key(&node)
+            && let Some(evidence) = core.crash_evidence(node)
+        {
+            info!(node = %node.name(), evidence = evidence.describe(), "the previous owner appears to have crashed");
+        }
         let away = self.away.entry(node).or_insert_with(|| Away {
             since: since.max(context.snapshot.datapath.started),
             cause,

@@ -105,7 +105,7 @@ impl Component for LeaseLog {
 /// Returns why the lease has ended, in the first snapshot without it.
 fn cause(snapshot: &Snapshot) -> Loss {
     let last_seen: Vec<_> = snapshot.peers().map(|peer| (snapshot.name(peer), snapshot.peer(peer).last_seen)).collect();
-    classify(snapshot.now(), snapshot.config().shared.timing.lease_ns, snapshot.datapath.stall_ended, &last_seen)
+    classify(snapshot.now(), snapshot.core.lease_ns(), snapshot.datapath.stall_ended, &last_seen)
 }
 
 /// Returns why the kernel does not send this member's heartbeats, if it does not.

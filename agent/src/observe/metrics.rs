@@ -39,6 +39,9 @@ pub fn collect(components: &Components, context: &Context<'_>, status: &StatusRe
         applied: status.applied,
         gate_index: status.gate_index,
         lease: LeaseMetrics {
+            duration_ns: status.lease_ns,
+            failover_ns: snapshot.core.failover_time(),
+            failover_reason: super::timing::report(snapshot).reason,
             margin_ns: (lease_end != 0).then(|| lease_end.cast_signed() - snapshot.now().cast_signed()),
             expiries: status.lease.lapsed,
             false_alarms: status.lease.false_alarms.len(),

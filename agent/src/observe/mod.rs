@@ -17,3 +17,4 @@ pub mod rejected_traffic;
 pub mod replication;
 pub mod start_events;
 pub mod status;
+pub mod timing;

@@ -38,7 +38,7 @@ pub fn report(components: &Components, context: &Context<'_>) -> StatusReport {
         incarnation: snapshot.core.settings().incarnation,
         uptime_ns: snapshot.now().saturating_sub(datapath.started),
         interval_ns: config.shared.timing.interval_ns,
-        lease_ns: if state.lease_ns > 0 { state.lease_ns } else { config.shared.timing.lease_ns },
+        lease_ns: snapshot.core.lease_ns(),
         quorum: snapshot.core.quorum().is_held(),
         leader: raft.leader.map(|leader| snapshot.name(leader)),
         term: raft.term,
@@ -52,6 +52,7 @@ pub fn report(components: &Components, context: &Context<'_>) -> StatusReport {
             lapsed: sources.heartbeats.lease_expiries.load(Relaxed),
             disturbed: components.lease_log.disturbances(),
             false_alarms: components.absences.false_alarms(snapshot),
+            failover: Some(super::timing::report(snapshot)),
         },
         voters,
         changing: state.change.open.is_some(),
@@ -102,7 +103,7 @@ fn member(components: &Components, snapshot: &Snapshot, voter: &Voter) -> VoterS
             () if me => Liveness::Alive,
             () if !seen => Liveness::NeverSeen,
             () if age(row.last_seen) > heartbeat_timeout(snapshot) => Liveness::Unreachable,
-            () if age(row.progress_changed_at) > snapshot.config().shared.timing.hang_timeout_ns => Liveness::Hung,
+            () if age(row.progress_changed_at) > core.hang_timeout_ns() => Liveness::Hung,
             () => Liveness::Alive,
         },
         last_seen_ns: seen.then(|| age(row.last_seen)),
@@ -124,8 +125,7 @@ fn member(components: &Components, snapshot: &Snapshot, voter: &Voter) -> VoterS
 
 /// The time without heartbeats after which the status shows a member or a link as down.
 fn heartbeat_timeout(snapshot: &Snapshot) -> Nanos {
-    let timing = &snapshot.config().shared.timing;
-    timing.hold_ns().max(5 * timing.interval_ns)
+    snapshot.core.hold_ns().max(5 * snapshot.config().shared.timing.interval_ns)
 }
 
 /// Describes what blocks a member's connections or its heartbeats.

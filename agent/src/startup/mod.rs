@@ -30,6 +30,7 @@ use crate::{
     },
     network::{
         forwarded_flows::Sampler,
+        netconsole, ports,
         renumbering::{self, OwnLinks},
         route_guard,
     },
@@ -230,6 +231,8 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     runtime.spawn(route_guard::run(store.clone(), node.clone(), Arc::clone(&health)));
     runtime.spawn(local::monitor(health, store.clone()));
     runtime.spawn(findings::publish(Arc::clone(&service)));
+    runtime.spawn(ports::watch(node.clone()));
+    runtime.spawn(netconsole::listen(Arc::clone(&config), node.clone()));
     runtime.spawn(weighted_checks::run(store, node));
     runtime.spawn(routers.run());
     runtime.spawn(exchange::serve(Arc::clone(&rollouts), rollout_messages));

@@ -142,6 +142,14 @@ impl Scrape {
             Some(Unit::Seconds),
             margin,
         )?;
+        let duration = [(&NO_LABELS[..], seconds(lease.duration_ns))];
+        out.gauges("lease_duration", "Duration of the lease that is in effect", Some(Unit::Seconds), duration)?;
+        out.gauges(
+            "failover_time",
+            "Time from the last heartbeat of an owner until its failover begins, with the reason for that time",
+            Some(Unit::Seconds),
+            [([("reason", &*lease.failover_reason)], seconds(lease.failover_ns))],
+        )?;
         let help = "Number of failovers in the last 24 hours whose old owner was only paused or disconnected";
         out.gauge("false_alarms", help, lease.false_alarms as f64)?;
         out.counter("lease_lapses", "Number of times the lease of this member expired", lease.expiries)

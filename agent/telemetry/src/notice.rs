@@ -203,6 +203,15 @@ impl Notice {
         Some(Self { node, ..Self::new(NoticeKind::MembersChanged, text) })
     }
 
+    /// Returns the notice for a lease that the cluster has chosen. `reason` describes the delay that it covers.
+    pub(super) fn lease_adapted(lease: Nanos, failover: Nanos, reason: Option<String>) -> Self {
+        let reason = reason.as_deref().unwrap_or("heartbeats are on time");
+        let failover = duration::brief(failover);
+        let text =
+            format!("a failover now begins after {failover} (lease {}), because {reason}", duration::show(lease));
+        Self::new(NoticeKind::LeaseAdapted, text)
+    }
+
     /// For how long clients were not served, if the event is about that.
     pub fn downtime(&self) -> Option<Downtime> {
         downtime::from_fields(self.downtime_ns, self.downtime_bounds)
@@ -286,6 +295,7 @@ impl Notice {
             NoticeKind::ReloadFailed => "reload failed",
             NoticeKind::ConfigChanged => "configuration changed",
             NoticeKind::MembersChanged => "cluster settings changed",
+            NoticeKind::LeaseAdapted => "lease adapted",
             NoticeKind::Command => "command accepted",
             NoticeKind::OutageEnded => "service restored",
             NoticeKind::ConnectionsReset => "lost connections handled",
@@ -340,7 +350,10 @@ impl Notice {
             | NoticeKind::AgentReloaded
             | NoticeKind::ReloadFailed
             | NoticeKind::ConfigChanged => format!("{title} on {recorder}"),
-            NoticeKind::OwnerReturned | NoticeKind::OwnerLost | NoticeKind::MembersChanged => title.to_owned(),
+            NoticeKind::OwnerReturned
+            | NoticeKind::OwnerLost
+            | NoticeKind::MembersChanged
+            | NoticeKind::LeaseAdapted => title.to_owned(),
             NoticeKind::Command => {
                 format!("command from {} on {recorder}", self.operator.as_deref().unwrap_or("a user"))
             }

@@ -189,6 +189,10 @@ impl RecorderThread {
                     self.record_notice(at, notice);
                 }
             }
+            Input::Fact(ClusterEvent::LeaseAdapted { lease_ns, failover_ns, reason }) => {
+                let reason = reason.map(|delay| delay.describe(&member_name(names, delay.node)));
+                self.record_notice(at, Notice::lease_adapted(*lease_ns, *failover_ns, reason));
+            }
             Input::Service(group, change) => {
                 self.history.count_downtime(Instant::from_nanos(at), group.clone(), change);
                 self.outages.observe(Instant::from_nanos(at), group, change.clone());

@@ -153,6 +153,25 @@ fn shipped_examples_are_valid() {
 }
 
 #[test]
+fn check_advises_a_failover_delay_until_the_operator_has_chosen_one() {
+    let dir = key_dir();
+    let example = fs::read_to_string(shipped("replicated-postgresql.toml")).unwrap();
+    let example = example.replace("/etc/baton", dir.path().to_str().unwrap());
+    let file = dir.path().join("baton.toml");
+    let advises = |cluster: &str, group: &str| {
+        let content = example.replace("failover_delay = \"3s\"", group);
+        fs::write(&file, content.replace("[cluster]\n", &format!("[cluster]\n{cluster}\n"))).unwrap();
+        let out = baton(&["check", file.to_str().unwrap(), "--name", "db1"]);
+        assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
+        text(&out.stderr).contains("stateful_failover_delay")
+    };
+    assert!(advises("", ""));
+    assert!(!advises("", "failover_delay = \"0s\""));
+    assert!(!advises("stateful_failover_delay = \"3s\"", ""));
+    assert!(!advises("interval = \"1s\"\nlease = \"5s\"", ""));
+}
+
+#[test]
 fn even_number_of_members_is_only_a_warning() {
     let dir = key_dir();
     let key = dir.path().join("cluster.key");

@@ -63,6 +63,8 @@ pub struct Process {
     pub summary: PeerSummary,
     /// Whether no hold or lease can expire before the heartbeat thread runs again.
     pub steady: bool,
+    /// The heartbeat thread's measurement of delays, if the lease adapts.
+    pub meter: Option<baton_cluster::adaptation::Meter>,
     /// The proposals with an unknown outcome, and their local deadlines.
     proposals: Vec<(Entry, Nanos)>,
     /// Raft's leader, term and last index in the loop's last view.
@@ -118,6 +120,7 @@ impl Process {
             heartbeat_due,
             summary: PeerSummary::default(),
             steady: false,
+            meter: None,
             proposals: Vec::new(),
             raft_seen: (None, 0, 0),
             responses: mpsc::channel(),

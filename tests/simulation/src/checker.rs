@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use baton_cluster::{
     command::GateRole,
-    entry::Entry,
+    entry::{Entry, Verdict},
     ids::{GroupId, Index, VoterId},
     state::State,
 };
@@ -61,6 +61,10 @@ pub struct Statistics {
     pub shrunk_to_pair: u64,
     /// Machines that were replaced under their ID.
     pub replacements: u64,
+    /// Leases that the cluster has lengthened by itself.
+    pub adaptations: u64,
+    /// Conclusions that left a group with its owner.
+    pub partial_conclusions: u64,
     pub failed_starts: u64,
     /// Groups that the client reached again on another node after their owner's link fell silent.
     pub silent_owners_left: u64,
@@ -163,6 +167,13 @@ impl Checker {
 
     fn first_applied(&mut self, now: Instant, index: Index, entry: Option<&Entry>, state: &State) {
         self.statistics.entries += 1;
+        match entry {
+            Some(Entry::Voters { reason: Some(_), .. }) => self.statistics.adaptations += 1,
+            Some(Entry::Conclude { verdict: Verdict::Lost { kept, .. }, .. }) if !kept.is_empty() => {
+                self.statistics.partial_conclusions += 1;
+            }
+            _ => {}
+        }
         if let Some(((_, before), entry)) = self.states.back().zip(entry)
             && let Err(description) = self.commands.check_entry(before, index, entry)
         {

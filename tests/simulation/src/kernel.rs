@@ -342,6 +342,7 @@ impl Kernel {
                     last_acknowledged: row.acknowledged,
                     floor: row.floor,
                     last_seen: row.seen,
+                    last_seen_on_link: [row.seen; baton_cluster::view::LINKS_MAX],
                     lease_basis: row.stamp,
                     progress_changed_at: row.progress_changed_at,
                     ..view

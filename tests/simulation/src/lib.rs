@@ -85,17 +85,24 @@ pub struct Options {
     pub lasting: bool,
     /// Whether machines are replaced under their ID, instead of other changes of the membership.
     pub replacements: bool,
+    /// Whether the lease adapts, a group has a failover delay, and every silence is taken for a crash on one node.
+    pub adaptive: bool,
 }
 
 impl Options {
     /// Returns the default options, without a mutation.
     pub const fn new(voters: u8) -> Self {
-        Self { voters, faults_ns: None, mutation: None, lasting: false, replacements: false }
+        Self { voters, faults_ns: None, mutation: None, lasting: false, replacements: false, adaptive: false }
     }
 
     /// Disables a safety rule.
     pub fn without(self, mutation: Mutation) -> Self {
-        Self { mutation: Some(mutation), replacements: self.replacements || mutation.concerns_replacements(), ..self }
+        Self {
+            mutation: Some(mutation),
+            replacements: self.replacements || mutation.concerns_replacements(),
+            adaptive: self.adaptive || mutation.concerns_delays(),
+            ..self
+        }
     }
 }
 

@@ -29,10 +29,13 @@ struct Arguments {
     /// Replace machines under their member ID, while the old ones keep acknowledging.
     #[arg(long)]
     replacements: bool,
+    /// Let the lease adapt, and give a group a failover delay.
+    #[arg(long)]
+    adaptive: bool,
 }
 
 fn main() -> Result<ExitCode> {
-    let Arguments { seeds, from, voters, without, lasting, replacements } = Arguments::parse();
+    let Arguments { seeds, from, voters, without, lasting, replacements, adaptive } = Arguments::parse();
     let mutation = match &without {
         Some(name) => Some(Mutation::named(name).with_context(|| format!("no mutation is named {name}"))?),
         None => None,
@@ -41,6 +44,7 @@ fn main() -> Result<ExitCode> {
         mutation,
         lasting,
         replacements: replacements || mutation.is_some_and(Mutation::concerns_replacements),
+        adaptive: adaptive || mutation.is_some_and(Mutation::concerns_delays),
         ..Options::new(voters.parse()?)
     };
     let passed = baton_simulation::main_loop(seeds, from, &options)?;

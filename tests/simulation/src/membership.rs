@@ -47,7 +47,7 @@ impl World {
         } else {
             VotersEntry::Admit { voter, role }
         };
-        let entry = Entry::Voters { last: state.change.index, what };
+        let entry = Entry::Voters { last: state.change.index, what, reason: None };
         let at = random.index(self.machines.len());
         let next = self.now + random.spread(hold / 32, 4 * hold);
         self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Propose(entry))));
@@ -69,7 +69,7 @@ impl World {
         if state.voters.len() != self.voters.len() {
             return Some(format!("only {:?} vote", state.voters.keys()));
         }
-        (state.change.open.is_some() || state.lease_ns != self.timing.lease_ns)
+        (state.change.open.is_some() || (state.lease_ns != self.timing.lease_ns && state.lease_reason.is_none()))
             .then(|| format!("the lease is {} ns, {:?}", state.lease_ns, state.change))
     }
 }

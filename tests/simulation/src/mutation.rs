@@ -97,6 +97,11 @@ impl Mutation {
         matches!(self, Self::KeepReplacedLease | Self::Core("count_replaced" | "start_while_retiring"))
     }
 
+    /// Returns whether the rule concerns groups that wait for their owner (rule 17).
+    pub fn concerns_delays(self) -> bool {
+        self == Self::Core("keep_floor")
+    }
+
     /// Returns whether the rule concerns adding a third member to a pair (rule 12).
     pub fn concerns_third_member(self) -> bool {
         self == Self::Core("keep_own_lease")

@@ -46,7 +46,11 @@ impl World {
                     delay = replacements.random.range(10 * hold, 40 * hold);
                 }
                 None => {
-                    let entry = Entry::Voters { last: state.change.index, what: VotersEntry::Replace(machine.id) };
+                    let entry = Entry::Voters {
+                        last: state.change.index,
+                        what: VotersEntry::Replace(machine.id),
+                        reason: None,
+                    };
                     self.queue.push(self.now, Event::Deliver(position, Box::new(Stimulus::Propose(entry))));
                 }
             }

@@ -102,6 +102,8 @@ impl Summary {
         sum.silent_owners_left += one.silent_owners_left;
         sum.failed_starts += one.failed_starts;
         sum.replacements += one.replacements;
+        sum.adaptations += one.adaptations;
+        sum.partial_conclusions += one.partial_conclusions;
         sum.recovery_ns = sum.recovery_ns.max(one.recovery_ns);
         sum.settled_ns = sum.settled_ns.max(one.settled_ns);
     }
@@ -163,7 +165,11 @@ fn command(seed: u64, options: &Options) -> String {
     let without = options.mutation.and_then(Mutation::name).map_or(String::new(), |name| format!(" --without {name}"));
     let lasting = if options.lasting { " --lasting" } else { "" };
     let replacements = if options.replacements { " --replacements" } else { "" };
-    format!("cargo xtask simulate --seeds 1 --from {seed} --voters {}{without}{lasting}{replacements}", options.voters)
+    let adaptive = if options.adaptive { " --adaptive" } else { "" };
+    format!(
+        "cargo xtask simulate --seeds 1 --from {seed} --voters {}{without}{lasting}{replacements}{adaptive}",
+        options.voters
+    )
 }
 
 #[cfg(test)]

@@ -12,8 +12,10 @@ pub mod rollout;
 use std::fmt;
 
 use baton_cluster::{
+    entry::{Entry, VotersEntry},
     ids::{MILLISECOND, VoterId},
     message::AdminRequest,
+    timing::Timing,
 };
 
 pub use self::{cluster::Cluster, faults::Traffic, member::Member};
@@ -129,6 +131,27 @@ impl Script {
         let position = World::position(id);
         self.world.trace_line(Some(position), || format!("! operator: {request:?}"));
         self.world.queue.push(self.world.now, Event::Deliver(position, Box::new(Stimulus::Request(request))));
+    }
+
+    /// Lets the lease adapt. Like [`Self::disable_rule`], this must precede the first wait.
+    pub fn adapt_lease(&mut self) {
+        self.world.timing = Timing::ADAPTIVE;
+    }
+
+    pub fn disable_rule(&mut self, name: &str) {
+        self.world.mutation = crate::Mutation::named(name);
+    }
+
+    /// Makes a member propose a lease duration.
+    pub fn propose_lease(&mut self, id: VoterId, lease_ns: u64) {
+        let last = self.world.checker.newest().map_or(0, |state| state.change.index);
+        let entry = Entry::Voters { last, what: VotersEntry::Lease(lease_ns), reason: None };
+        self.world.queue.push(self.world.now, Event::Deliver(World::position(id), Box::new(Stimulus::Propose(entry))));
+    }
+
+    /// Returns how often a group has gone from one node to another.
+    pub fn takeovers(&self) -> u64 {
+        self.world.checker.statistics.takeovers
     }
 
     /// Boots the third machine of [`Cluster::GrowingPair`]. The other agents learn of it when they

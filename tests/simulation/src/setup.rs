@@ -42,6 +42,7 @@ impl World {
     pub fn new(seed: u64, options: &Options, trace: bool) -> Self {
         let mut random = Random::new(seed, 1);
         let timing = match random.below(10) {
+            _ if options.adaptive => Timing::ADAPTIVE,
             _ if options.lasting => Timing::DEFAULT,
             0..=3 => Timing::DEFAULT,
             4..=8 => Timing::QUICK,
@@ -60,6 +61,10 @@ impl World {
             // Every node is eligible for every group, so the oracle needs no placement logic of its
             // own.
             groups = groups.iter().map(|group| GroupSettings::anywhere(&group.id.0)).collect();
+        }
+        if options.adaptive {
+            // Some faults are shorter than this, and some are longer.
+            groups[0].failover_delay = 400 * MILLION;
         }
         let storage = if pair.is_some() || options.lasting || options.replacements {
             None

@@ -72,6 +72,17 @@ fn replaced_machines_that_keep_acknowledging_cause_no_second_owner() {
 }
 
 #[test]
+fn adaptive_leases_and_failover_delays_cause_no_second_owner() {
+    for (voters, seeds) in [(3, (seeds(0) / 10).max(150)), (5, (seeds(0) / 50).max(20))] {
+        let options = Options { adaptive: true, ..Options::new(voters) };
+        let summary = first_failing(first(), seeds, &options, threads(), |_| ());
+        assert_eq!(summary.failure.map(|report| (report.seed, report.violation)), None, "{voters} voters");
+        let sum = summary.statistics;
+        assert!(sum.adaptations > seeds / 4 && sum.partial_conclusions > 0, "{sum:?}");
+    }
+}
+
+#[test]
 fn two_machines_never_both_serve_and_recover() {
     let summary = first_failing(first(), (seeds(0) / 10).max(100), &Options::new(2), threads(), |_| ());
     assert_eq!(summary.failure.map(|report| (report.seed, report.violation)), None);
@@ -151,7 +162,8 @@ macro_rules! mutations {
 
         #[test]
         fn every_mutation_has_its_test() {
-            let tested = [$(stringify!($name)),*];
+            // `regressions::timing` has a scenario for the first.
+            let tested = ["lengthen_unagreed", $(stringify!($name)),*];
             for name in Mutations::NAMES.iter().chain(Mutation::KERNEL.iter().map(|(name, _)| name)) {
                 assert!(tested.contains(name), "{name} has no test");
             }
@@ -208,4 +220,5 @@ mutations! {
     stay_cut_off: 3 voters, 50 seeds from 1;
     leave_uncompared: 3 voters, 500 seeds from 1;
     resume_as_owner: 3 voters, 300 seeds from 1;
+    keep_floor: 3 voters, 2000 seeds from 1;
 }

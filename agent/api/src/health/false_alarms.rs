@@ -1,7 +1,8 @@
 //! Names repeated false alarms, and the timing that would have avoided them.
 
-use crate::status::FalseAlarm;
+use crate::status::{FalseAlarm, LeaseStatus};
 use baton_cluster::{
+    adaptation::Limits,
     health::{Condition, Subject, catalog},
     timing::Timing,
 };
@@ -15,7 +16,8 @@ const THRESHOLD: usize = 3;
 const LISTED_MAX: usize = 5;
 
 /// The problem is only a note, because the cluster is healthy between the pauses.
-pub(super) fn problem(alarms: &[FalseAlarm], is_network_pair: bool) -> Option<Condition> {
+pub(super) fn problem(lease: &LeaseStatus, is_network_pair: bool) -> Option<Condition> {
+    let alarms = &lease.false_alarms;
     if alarms.len() < THRESHOLD {
         return None;
     }
@@ -29,7 +31,16 @@ pub(super) fn problem(alarms: &[FalseAlarm], is_network_pair: bool) -> Option<Co
     let longest = alarms.iter().map(|alarm| alarm.away_ns).max()?;
     let timing = Timing::tolerating(longest.min(60 * LEASE_RANGE.1));
     let mut next = "Check for snapshots, backups and live migrations".to_owned();
-    if timing.lease_ns <= LEASE_RANGE.1 {
+    let limits = if is_network_pair { Limits::NETWORK_PAIR } else { Limits::QUORUM };
+    if let Some(failover) = &lease.failover
+        && longest <= limits.longest_delay()
+    {
+        next += if failover.adaptive {
+            "; the lease adapts to such pauses while they are frequent"
+        } else {
+            "; remove `profile`, `interval` and `lease` from [cluster] to let the lease adapt"
+        };
+    } else if timing.lease_ns <= LEASE_RANGE.1 {
         let (lease, hold) = (show(timing.lease_ns), brief(timing.takeover_ns(is_network_pair)));
         next += &format!("; `lease = \"{lease}\"` would ride them out, but a real failover would then take {hold}");
     }

@@ -180,6 +180,23 @@ pub struct LeaseStatus {
     /// The false alarms in the whole cluster that this agent has seen in the last 24 hours, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub false_alarms: Vec<FalseAlarm>,
+    /// Version 0.3 and earlier omit this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failover: Option<FailoverTiming>,
+}
+
+/// The failover time that is in effect.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailoverTiming {
+    /// The time from an owner's last heartbeat until its failover begins.
+    pub time_ns: Nanos,
+    /// Whether the cluster adapts its lease.
+    pub adaptive: bool,
+    /// The code of the reason for that time, and its description.
+    pub reason: String,
+    pub detail: String,
+    /// The groups that wait longer, each with its `failover_delay`.
+    pub delays_ns: std::collections::BTreeMap<String, Nanos>,
 }
 
 /// A failover whose old owner was only paused or disconnected, and returned without a restart.

@@ -34,6 +34,17 @@ pub(super) enum DisconnectReason {
     Replaced,
 }
 
+impl DisconnectReason {
+    /// Whether the peer has ended the connection, as its kernel does when the agent exits.
+    pub(super) fn is_hang_up(&self) -> bool {
+        match self {
+            Self::Closed => true,
+            Self::Io(error) => matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe),
+            Self::Ciphertext | Self::Message | Self::Stuck | Self::Replaced => false,
+        }
+    }
+}
+
 /// An established, authenticated connection.
 pub(super) struct Link {
     stream: TcpStream,

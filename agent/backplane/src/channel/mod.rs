@@ -221,6 +221,11 @@ impl Channel {
         if peer.connected().contains(&true) { None } else { peer.connect_failures.persistent_cause() }
     }
 
+    /// Returns when a peer last closed or reset a connection, in nanoseconds on the boot clock, or 0.
+    pub fn hung_up_at(&self, peer: VoterId) -> u64 {
+        self.inner.peers.get(&peer).map_or(0, |peer| peer.hung_up_at.load(Relaxed))
+    }
+
     /// Returns the newest known incarnation of a peer, or 0 if none is known.
     pub fn incarnation(&self, peer: VoterId) -> Incarnation {
         self.inner.peers.get(&peer).map_or(0, |peer| peer.incarnation())

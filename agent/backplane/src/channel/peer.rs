@@ -32,6 +32,8 @@ pub(super) struct Peer {
     /// A newer incarnation of this voter that the peer knows, or 0.
     pub superseding_incarnation: AtomicU64,
     pub connect_failures: ConnectFailures,
+    /// When the peer last closed or reset a connection, or 0.
+    pub hung_up_at: AtomicU64,
     /// Notified when heartbeats resume, one per link.
     link_up: Vec<Notify>,
     state: Mutex<PeerState>,
@@ -72,6 +74,7 @@ impl Peer {
             requests_in_flight: AtomicUsize::new(0),
             superseding_incarnation: AtomicU64::new(0),
             connect_failures: ConnectFailures::default(),
+            hung_up_at: AtomicU64::new(0),
             link_up,
             state: Mutex::new(PeerState {
                 incarnation: 0,

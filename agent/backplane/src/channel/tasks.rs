@@ -242,6 +242,9 @@ async fn run_connection(
     let end = link.run(received, |message| receive(inner, peer, incarnation, &link, message)).await;
     peer.remove_connection(index, &link);
     increment(&inner.counters.disconnections);
+    if end.is_hang_up() {
+        peer.hung_up_at.store(baton_host::clock::now(), Relaxed);
+    }
     match &end {
         DisconnectReason::Ciphertext | DisconnectReason::Message => increment(&inner.counters.bad_frames),
         DisconnectReason::Stuck => increment(&inner.counters.stuck),

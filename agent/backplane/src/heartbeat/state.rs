@@ -7,6 +7,7 @@ use std::sync::atomic::{
 
 use super::clock_gain;
 use baton_cluster::{
+    adaptation::Measurement,
     ids::{Nanos, VoterId},
     pair::{Declaration, LeaseLimit},
     stalls::Stalls,
@@ -43,7 +44,15 @@ pub struct HeartbeatState {
     pub(super) observing_since: AtomicU64,
     /// The longest hold in use, in nanoseconds. The thread observes the clock for at least this
     /// long; see [`Self::clock_gain`].
-    pub hold: AtomicU64,
+    pub(super) longest_hold: AtomicU64,
+    /// The current hold.
+    pub(super) hold: AtomicU64,
+    /// Whether the thread has real-time priority.
+    pub has_priority: AtomicBool,
+    /// The fields of a [`Measurement`].
+    round_trip: AtomicU64,
+    interruptions: AtomicU64,
+    last_interruption: AtomicU64,
     /// The window over which the thread currently observes the clock, in nanoseconds.
     pub(super) observed_window: AtomicU64,
     /// The smallest lead of `CLOCK_BOOTTIME` over `CLOCK_MONOTONIC_RAW` within that window.
@@ -78,6 +87,27 @@ pub struct HeartbeatState {
 }
 
 impl HeartbeatState {
+    /// Sets for how long a link may be silent before it is down.
+    pub fn set_hold(&self, hold: Nanos) {
+        self.hold.store(hold, Relaxed);
+        self.longest_hold.fetch_max(hold, Relaxed);
+    }
+
+    pub(super) fn set_measurement(&self, measurement: Measurement) {
+        self.round_trip.store(measurement.round_trip, Relaxed);
+        self.last_interruption.store(measurement.last_interruption, Relaxed);
+        // A reader that sees the new count also sees its length.
+        self.interruptions.store(measurement.interruptions, Release);
+    }
+
+    pub fn measurement(&self) -> Measurement {
+        Measurement {
+            interruptions: self.interruptions.load(Acquire),
+            last_interruption: self.last_interruption.load(Relaxed),
+            round_trip: self.round_trip.load(Relaxed),
+        }
+    }
+
     pub fn set_lease_limit(&self, limit: Option<LeaseLimit>) {
         let Some(LeaseLimit { partner, allowance, extended_since, extended_until, is_alone, declaration }) = limit
         else {
@@ -143,7 +173,7 @@ impl HeartbeatState {
     pub fn stalls(&self, now: Nanos, interval: Nanos) -> Stalls {
         // The loads are in the reverse order of the stores, so a stall is never missed.
         let last_tick = self.last_tick.load(Acquire);
-        let unobserved = self.observed_window.load(Acquire) < self.hold.load(Relaxed);
+        let unobserved = self.observed_window.load(Acquire) < self.longest_hold.load(Relaxed);
         let total = self.stalled.load(Acquire);
         Stalls {
             observing_since: if unobserved { now } else { self.observing_since.load(Relaxed) },

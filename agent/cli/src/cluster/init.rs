@@ -22,7 +22,7 @@ use super::{
 };
 use baton_cluster::ids::Role;
 use baton_config::{self as config, ClusterKey, Config, duration, with_local_section};
-use baton_host::{realtime, signal_guard::SignalGuard};
+use baton_host::signal_guard::SignalGuard;
 use baton_joining::{
     draft::{Draft, Fence, Machine, Vip},
     files,
@@ -71,8 +71,7 @@ pub(crate) struct Args {
     /// Cluster name [default: baton]
     #[arg(long, value_name = "CLUSTER")]
     name: Option<String>,
-    /// Timing profile: default, quick or fast [default: default, or a 300 ms lease without real-time
-    /// priority]
+    /// Fix the timing to a profile: default, quick or fast [default: the lease adapts]
     #[arg(long)]
     profile: Option<String>,
     /// Port for heartbeats and RPC; each cluster on a machine needs its own [default: 7420]
@@ -115,7 +114,7 @@ impl Args {
             port: self.cluster_port,
             admin_key: self.admin_key,
             cluster: self.name.clone().unwrap_or_else(|| "baton".to_owned()),
-            profile: self.profile.clone().or_else(default_profile),
+            profile: self.profile.clone(),
             nodes: self.nodes.clone(),
             arbiters: self.arbiters.clone(),
             vips: self.vips.clone(),
@@ -123,11 +122,6 @@ impl Args {
             network_tie_breaker: self.tie_breaker.is_some(),
         }
     }
-}
-
-/// Without real-time priority, a busy machine would keep missing the default lease.
-fn default_profile() -> Option<String> {
-    if realtime::try_fifo().is_ok() { Some("default".to_owned()) } else { None }
 }
 
 /// Prints the join token and waits until all members have joined.

@@ -18,6 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of VIPs per group that are shown without `--verbose`.
 const VIPS_MAX: usize = 6;
+/// The number of groups with the same failover delay that are named.
+const DELAYED_MAX: usize = 4;
 /// The number of consequences per problem that are shown without `--verbose`.
 pub(crate) const CONSEQUENCES_MAX: usize = 4;
 
@@ -26,7 +28,8 @@ pub(crate) fn render(status: &StatusReport, verbose: bool, terminal: Terminal) -
     let health = Health::evaluate(status);
     let view = View { status, verbose, terminal };
     let (causes, others): (Vec<_>, Vec<_>) = health.problems.iter().partition(|p| p.severity == Severity::Critical);
-    let mut sections = vec![view.header(&health), view.problems(&causes), view.groups(&health), view.bgp_sessions()];
+    let mut sections =
+        vec![view.header(&health), view.problems(&causes), view.groups(&health), view.failover(), view.bgp_sessions()];
     if verbose {
         sections.extend([view.resources(), view.members(), view.reachability(), view.links(), view.internals()]);
         sections.push(view.accepted(&health));
@@ -64,6 +67,20 @@ impl View<'_> {
         let fields = wrap::fill(fields.iter().map(String::as_str), self.terminal.width, 0);
         let text = format!("{fields}\n{}", self.terminal.wrap(&health.summary, 0));
         self.highlight(&text, health.level().as_str(), health.level())
+    }
+
+    fn failover(&self) -> String {
+        let Some(timing) = &self.status.lease.failover else { return String::new() };
+        let mut text = format!("Failover: after {} ({})", duration::brief(timing.time_ns), timing.detail);
+        let mut by_delay: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
+        for (group, delay) in &timing.delays_ns {
+            by_delay.entry(*delay).or_default().push(group);
+        }
+        for (delay, groups) in by_delay {
+            let names = if groups.len() > DELAYED_MAX { format!("{} groups", groups.len()) } else { groups.join(", ") };
+            text += &format!("; {names} after {}", duration::brief(delay));
+        }
+        self.wrap(&text)
     }
 
     /// Colors the first occurrence of a word. This comes last, because escape sequences have no

@@ -6,17 +6,22 @@
 
 use std::collections::BTreeMap;
 
-use super::hold::Hold;
+use super::{crash::BRIEF_SILENCE, delay::Absence, hold::Hold};
 use crate::{
-    ids::{Index, Nanos, VoterId},
+    adaptation::History,
+    ids::{Incarnation, Index, MILLISECOND, Nanos, VoterId},
     message::Report,
+    pair::agreed_lease::AgreedLease,
     stalls::StallHistory,
     state::State,
     view::{PeerView, View},
 };
 
+/// A member without a lease for this long is cut off from the majority.
+const OUTAGE: Nanos = 1_000 * MILLISECOND;
+
 /// What this machine remembers about its peers between steps.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Detector {
     /// When this core started.
     pub(crate) start: Nanos,
@@ -27,6 +32,12 @@ pub(crate) struct Detector {
     /// The members that have ever reported a path for steering, as [`VoterId::bit`]s. A current
     /// report may lack the path because of the very fault that is being handled.
     pub(crate) can_steer: u16,
+    pub(crate) delays: History,
+    pub(crate) agreed_lease: AgreedLease,
+    /// When this machine was last without a lease.
+    pub(crate) lacked_lease_at: Nanos,
+    /// When it had last been without one for [`OUTAGE`].
+    pub(crate) outage_ended_at: Nanos,
     peers: BTreeMap<VoterId, PeerHistory>,
 }
 
@@ -48,15 +59,25 @@ pub(crate) struct PeerHistory {
     pub(crate) unknown_incarnation_since: Option<Nanos>,
     /// When the peer's last report arrived, or when its heartbeats were last missing.
     pub(crate) reported_at: Nanos,
-    /// Whether the peer's heartbeats were missing at the last step.
-    was_unreachable: bool,
+    /// Set if the peer's heartbeats were missing at the last step.
+    silence: Option<Silence>,
     /// When they first resumed after the last change of the peer's progress counter.
     pub(crate) resumed_at: Nanos,
+    /// When the peer last returned from a brief silence without having restarted.
+    pub(crate) briefly_silent_at: Option<Nanos>,
+    pub(crate) absence: Absence,
+}
+
+/// The last heartbeat before a silence.
+#[derive(Clone, Copy, Debug)]
+struct Silence {
+    since: Nanos,
+    incarnation: Incarnation,
 }
 
 impl Detector {
     pub(crate) fn new(start: Nanos) -> Self {
-        Self { start, barrier_at: None, stalls: StallHistory::default(), can_steer: 0, peers: BTreeMap::new() }
+        Self { start, ..Self::default() }
     }
 
     pub(crate) fn history(&self, peer: VoterId) -> PeerHistory {
@@ -101,7 +122,7 @@ impl Detector {
             let is_reachable = is_reachable(now, peer, hold_ns);
             let can_obtain_lease = is_reachable
                 && peer.incarnation == on_record.incarnation
-                && peer.gate_index >= on_record.concluded
+                && Some(peer.gate_index) >= state.floor(id)
                 && !promised_about(id, on_record.concluded, state, reports);
             let has_unknown_incarnation = is_reachable && peer.incarnation > on_record.incarnation;
 
@@ -111,24 +132,50 @@ impl Detector {
                 history.record_heartbeat(now, peer);
             } else {
                 history.reported_at = now;
-                history.was_unreachable = true;
+                history.silence = Some(Silence { since: peer.last_seen, incarnation: peer.incarnation });
             }
             track_since(&mut history.lease_possible_since, can_obtain_lease, now);
             track_since(&mut history.no_lease_since, can_obtain_lease && !peer.holds_lease, now);
             track_since(&mut history.unknown_incarnation_since, has_unknown_incarnation, now);
         }
     }
+
+    /// Updates for how long each member has been unable to serve.
+    pub(crate) fn observe_absences(&mut self, now: Nanos, view: &View, hold_ns: Nanos, hang_timeout_ns: Nanos) {
+        if now >= view.lease_end {
+            self.lacked_lease_at = now;
+        }
+        if now >= view.lease_end.saturating_add(OUTAGE) {
+            self.outage_ended_at = now;
+        }
+        for (id, peer) in &view.peers {
+            let Some(history) = self.peers.get_mut(id) else { continue };
+            let served_until = if now >= peer.last_acknowledged + hold_ns {
+                Some(peer.last_acknowledged.max(self.start))
+            } else if now >= peer.progress_changed_at + hang_timeout_ns {
+                Some(peer.progress_changed_at.max(self.start))
+            } else if !peer.holds_lease {
+                Some(now)
+            } else {
+                None
+            };
+            history.absence.observe(now, served_until);
+        }
+    }
 }
 
 impl PeerHistory {
     fn record_heartbeat(&mut self, now: Nanos, peer: &PeerView) {
+        self.held_lease |= peer.holds_lease;
+        let Some(silence) = self.silence.take() else { return };
         // A paused machine can make no progress. Only one pause is excused, so that a hung agent on
         // a lossy network is still detected.
-        if self.was_unreachable && self.resumed_at <= peer.progress_changed_at {
+        if self.resumed_at <= peer.progress_changed_at {
             self.resumed_at = now;
         }
-        self.was_unreachable = false;
-        self.held_lease |= peer.holds_lease;
+        if silence.incarnation == peer.incarnation && now < silence.since + BRIEF_SILENCE {
+            self.briefly_silent_at = Some(now);
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The grace period, which decides whether a previous owner's connections are lost
 //! (docs/internals/safety.md, rule 13). It never decides who accepts new connections.
 
+use super::crash::{self, CrashEvidence};
 use crate::{
     entry::Entry,
     ids::{Epoch, GroupId, MILLISECOND, Nanos, VoterId},
@@ -14,16 +15,26 @@ mod tests;
 
 /// The extra time in which a node whose heartbeats arrive again must reconnect, catch up with the
 /// log and regain its lease.
-const REJOIN_TIMEOUT: Nanos = 3_000 * MILLISECOND;
+pub(super) const REJOIN_TIMEOUT: Nanos = 3_000 * MILLISECOND;
 
 /// Whether the connections of a group on `node` could continue under another owner. A router's
 /// cannot, because only one direction of a forwarded flow is steered.
 pub(crate) fn is_possible(ctx: &Context<'_>, id: &GroupId, node: VoterId) -> bool {
     let mut reports = ctx.state.voters.keys().filter_map(|member| ctx.reports.get(member));
     ctx.settings.connection_grace(id) > 0
+        && !are_connections_lost(ctx, id, node)
         && ctx.detector.can_steer & node.bit() != 0
         && ctx.reports.get(&node).is_some_and(|report| report.routers.iter().all(|(group, _)| group != id))
         && reports.all(|report| report.protocol >= Protocol::GRACE)
+}
+
+/// A grace period that the configuration sets explicitly is not shortened by an inference.
+fn are_connections_lost(ctx: &Context<'_>, id: &GroupId, node: VoterId) -> bool {
+    match crash::evidence(ctx, node) {
+        None => false,
+        Some(CrashEvidence::AllLinksSilent) => ctx.settings.group(id).is_some_and(|group| !group.is_grace_explicit),
+        Some(CrashEvidence::PoweredOff | CrashEvidence::Shutdown | CrashEvidence::KernelPanic) => true,
+    }
 }
 
 /// Returns the groups for which a conclusion about `node` grants a grace period.
@@ -51,8 +62,7 @@ fn presence(ctx: &Context<'_>, id: &GroupId, group: &GroupState, node: VoterId) 
     if is_failover && ctx.settings.connection_grace(id) == 0 {
         Presence::Gone
     } else if ctx.now >= ctx.heartbeat_timeout_at(node) {
-        let is_powered_off = ctx.reports.values().any(|report| report.kept_off & node.bit() != 0);
-        if is_powered_off { Presence::Gone } else { Presence::Away }
+        if are_connections_lost(ctx, id, node) { Presence::Gone } else { Presence::Away }
     } else if is_failover && (ctx.is_hung(node) || ctx.report(node).is_some_and(|report| report.is_impaired(id))) {
         Presence::Away
     } else if !ctx.holds_lease(node) || ctx.view.steers & node.bit() == 0 {

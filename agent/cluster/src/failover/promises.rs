@@ -126,7 +126,7 @@ impl Promises {
 
     /// Returns the floor that should be in force for `node`.
     fn floor(&self, ctx: &Context<'_>, node: VoterId) -> Index {
-        let Some(concluded) = ctx.state.concluded(node) else {
+        let Some(floor) = ctx.state.floor(node) else {
             return Index::MAX;
         };
         if !ctx.started() {
@@ -135,7 +135,7 @@ impl Promises {
         if (self.is_promising(node) || self.withheld == Some(node)) && !ctx.mutated(Mutation::SkipFloorRaise) {
             return Index::MAX;
         }
-        if ctx.mutated(Mutation::SkipConclusionFloor) { 0 } else { concluded }
+        if ctx.mutated(Mutation::SkipConclusionFloor) { 0 } else { floor }
     }
 }
 

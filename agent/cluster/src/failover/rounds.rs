@@ -3,7 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use super::promises::{self, Promises};
+use super::{
+    delay,
+    promises::{self, Promises},
+};
 use crate::{
     command::{ClusterEvent, Command},
     entry::{Cause, Entry, Verdict},
@@ -94,6 +97,7 @@ impl Rounds {
         for &node in ctx.state.voters.keys() {
             if !self.open.contains_key(&node)
                 && let Some(cause) = failure_cause(ctx, node, out)
+                && !all_groups_wait(ctx, node, out)
                 && let Some(last) = ctx.state.concluded(node)
             {
                 let round = Round { last, cause, began: ctx.now, resend_at: ctx.now, promised: BTreeMap::new() };
@@ -154,8 +158,11 @@ impl Round {
 
     /// Builds the conclusion. It names the new owners, so that no second entry is needed.
     fn conclusion(&self, ctx: &Context<'_>, node: VoterId) -> Entry {
-        // Groups that the node does not own are left unchanged.
-        let others = |_: &GroupId, g: &GroupState| (g.owner != Some(node)).then_some(PinReason::Round);
+        // Groups that the node does not own, or that wait for it, are left unchanged.
+        let waiting = delay::waiting_groups(ctx, node);
+        let others = |id: &GroupId, g: &GroupState| {
+            (g.owner != Some(node) || waiting.contains_key(id)).then_some(PinReason::Round)
+        };
         let plan = placement::plan(&placement::plan_input(ctx, Some(node), others, |_| Failback::Off));
         let mut given: BTreeMap<GroupId, VoterId> = BTreeMap::new();
         for step in plan.steps.into_iter().filter(|s| s.from.is_none()) {
@@ -169,14 +176,27 @@ impl Round {
             }
         }
         let mut moves = Vec::new();
-        for (id, group) in ctx.state.groups_involving(node) {
+        for (id, group) in ctx.state.groups_involving(node).filter(|(id, _)| !waiting.contains_key(*id)) {
             let to = if group.owner == Some(node) { given.get(id).copied() } else { group.owner };
             moves.push((id.clone(), group.epoch, to));
         }
         let promised = self.promised.iter().map(|(v, i)| (*v, *i)).collect();
         let grace = super::grace::groups_of(ctx, node);
-        Entry::Conclude { node, last: self.last, promised, verdict: Verdict::Lost { moves, cause: self.cause, grace } }
+        let verdict = if moves.is_empty() {
+            // The wait has been extended since the round began.
+            Verdict::Alive
+        } else {
+            Verdict::Lost { moves, cause: self.cause, grace, kept: waiting.into_keys().collect() }
+        };
+        Entry::Conclude { node, last: self.last, promised, verdict }
     }
+}
+
+/// Whether a round about a failed node would move none of its groups yet.
+fn all_groups_wait(ctx: &Context<'_>, node: VoterId, out: &mut StepOutput<'_>) -> bool {
+    let waiting = delay::waiting_groups(ctx, node);
+    waiting.values().for_each(|until| out.wake_at(*until));
+    waiting.len() == ctx.state.owned(node)
 }
 
 /// Returns the reason to begin a round about `node`, if there is one. A round begins only if a
@@ -211,7 +231,7 @@ fn failure_cause(ctx: &Context<'_>, node: VoterId, out: &mut StepOutput<'_>) -> 
         return Some(Cause::NoLease);
     }
     if let Some(since) = history.unknown_incarnation_since
-        && out.wait_until(since + ctx.settings.timing.hang_timeout_ns)
+        && out.wait_until(since + ctx.hang_timeout_ns())
     {
         return Some(Cause::Restart);
     }
@@ -238,7 +258,7 @@ fn is_takeover_blocked_by_disk(ctx: &Context<'_>, node: VoterId) -> bool {
 /// duration to do so.
 pub(crate) fn no_lease_at(ctx: &Context<'_>, node: VoterId) -> Option<Nanos> {
     let history = ctx.detector.history(node);
-    let lease_ns = ctx.settings.timing.lease_ns;
+    let lease_ns = ctx.settings.timing.lease_ns.max(ctx.state.lease_ns);
     let two_heartbeats = 2 * ctx.interval_ns();
     let reported_long_enough = ctx.deadline(history.no_lease_since?, (lease_ns / 2).max(two_heartbeats));
     let time_to_obtain = if history.held_lease { 0 } else { lease_ns };

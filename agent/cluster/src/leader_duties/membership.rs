@@ -1,12 +1,13 @@
 //! The leader's part in changes of the membership and the lease duration (docs/internals/safety.md,
 //! rule 9).
 //!
-//! The lease duration follows the configuration once all voters have the same one. Voters join and
-//! leave at an operator's request.
+//! The lease duration adapts, or follows the configuration once all voters have the same one. Voters
+//! join and leave at an operator's request.
 
 use std::collections::BTreeSet;
 
 use crate::{
+    adaptation::{self, Limits},
     admin::entries::NextEntry,
     entry::{Entry, VotersEntry},
     ids::{Index, VoterId},
@@ -26,7 +27,7 @@ const LAG_MAX: Index = 64;
 
 /// Advances the open change. An admitted voter begins to count once it acknowledges heartbeats, and
 /// a change is settled once every owner has applied it. If no change is open, this proposes the
-/// configured lease duration.
+/// lease duration that the cluster should have.
 pub(crate) fn advance_change(ctx: &Context<'_>, out: &mut StepOutput<'_>) {
     let change = ctx.state.change;
     if change.open.is_some() {
@@ -47,6 +48,14 @@ pub(crate) fn advance_change(ctx: &Context<'_>, out: &mut StepOutput<'_>) {
             Some((_, MembershipPhase::Vacating)) => {
                 (ctx.view.tie_breaker.third == ThirdVote::TieBreaker, VotersEntry::Settled)
             }
+            // Either node may take over without applying another entry (rule 15).
+            None if ctx.is_network_pair() => {
+                if ctx.state.alone.is_some() {
+                    return;
+                }
+                let mut nodes = ctx.state.voters.keys();
+                (nodes.all(|node| has_applied_to_gate(ctx, *node, change.index)), VotersEntry::Settled)
+            }
             _ => (owners(ctx).all(|node| has_applied_to_gate(ctx, node, change.index)), VotersEntry::Settled),
         };
         if due || (ctx.mutated(Mutation::SkipSettled) && what == VotersEntry::Settled) {
@@ -56,6 +65,24 @@ pub(crate) fn advance_change(ctx: &Context<'_>, out: &mut StepOutput<'_>) {
         }
         return;
     }
+    match ctx.adaptation() {
+        Some(limits) => adapt_lease(ctx, limits, out),
+        None => follow_configured_lease(ctx, out),
+    }
+}
+
+fn adapt_lease(ctx: &Context<'_>, limits: Limits, out: &mut StepOutput<'_>) {
+    let Some(choice) = adaptation::proposal(ctx, limits) else { return };
+    // A change restarts every hold, so it would delay the failover of a dead owner.
+    let is_running = |node: VoterId| ctx.is_reachable(node) && !ctx.is_hung(node);
+    let has_reported = |member: &VoterId| !ctx.is_reachable(*member) || ctx.reports.contains_key(member);
+    if owners(ctx).all(is_running) && ctx.state.voters.keys().all(has_reported) && ctx.state.alone.is_none() {
+        let what = VotersEntry::Lease(choice.lease_ns);
+        out.propose(Entry::Voters { last: ctx.state.change.index, what, reason: choice.reason });
+    }
+}
+
+fn follow_configured_lease(ctx: &Context<'_>, out: &mut StepOutput<'_>) {
     let wanted = ctx.settings.timing.lease_ns;
     let healthy = |v: &VoterId| {
         let report =
@@ -118,7 +145,7 @@ fn all_owners_know_leader(ctx: &Context<'_>) -> bool {
 }
 
 fn change_entry(ctx: &Context<'_>, what: VotersEntry) -> Entry {
-    Entry::Voters { last: ctx.state.change.index, what }
+    Entry::Voters { last: ctx.state.change.index, what, reason: None }
 }
 
 /// Returns the entry that admits or removes a voter, if that is possible now.
@@ -251,7 +278,8 @@ fn keeps_quorum(ctx: &Context<'_>, leaves: VoterId) -> bool {
     let mut state = ctx.state.clone();
     let reachable: Vec<VoterId> = state.voters.keys().copied().filter(|v| ctx.is_reachable(*v)).collect();
     let mut after = |index, last, what| {
-        state.apply(index, &Entry::Voters { last, what }).is_ok() && state.count_votes(&reachable) >= state.majority()
+        state.apply(index, &Entry::Voters { last, what, reason: None }).is_ok()
+            && state.count_votes(&reachable) >= state.majority()
     };
     let index = ctx.state.applied + 1;
     after(index, ctx.state.change.index, VotersEntry::Remove(leaves)) && after(index + 1, index, VotersEntry::Settled)

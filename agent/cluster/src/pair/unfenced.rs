@@ -40,6 +40,10 @@ impl TwoNode {
             out.wake_at(situation.boot_time_of(wake_at));
         }
         out.wake_at_expiry(ctx.heartbeat_timeout_at(other));
+        if ctx.own_lease_ns() < ctx.state.lease_ns && ctx.is_reachable(other) {
+            // No event announces the acknowledgment that lets this node use the longer lease.
+            out.wake_at(ctx.now + ctx.interval_ns());
+        }
         for command in decision.commands {
             // The channel may still work where heartbeats and ARP do not.
             if let NetworkCommand::Beacon(beacon) = command

@@ -88,7 +88,7 @@ impl Observation<'_> {
     fn is_responsive(&self, member: VoterId) -> bool {
         let without_progress = self.view.now.saturating_sub(self.peer(member).progress_changed_at);
         self.is_reachable(member)
-            && without_progress <= self.core.settings().timing.hang_timeout_ns
+            && without_progress <= self.core.hang_timeout_ns()
             && self.core.disconnected_mask() & member.bit() == 0
     }
 

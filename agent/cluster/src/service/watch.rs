@@ -160,7 +160,7 @@ impl Watch {
     /// Whether the last observation is too long before `now`. A healthy event loop runs more often than
     /// the timeout after which it counts as hung.
     fn was_paused(&self, seen: &Observation<'_>, now: Instant) -> bool {
-        let limit = Duration::from_nanos(seen.core.settings().timing.hang_timeout_ns).max(seen.precision());
+        let limit = Duration::from_nanos(seen.core.hang_timeout_ns()).max(seen.precision());
         self.last.is_some_and(|last| now.since(last.at) > limit)
     }
 

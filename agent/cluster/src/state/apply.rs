@@ -7,7 +7,7 @@ use super::{
     ownership, storage, tie_breaker, voters,
 };
 use crate::{
-    entry::Entry,
+    entry::{Entry, VotersEntry},
     ids::{GroupId, Incarnation, Index, Nanos, Role, VoterId},
     mutations::{Mutation, Mutations},
     refusal::Refusal,
@@ -71,8 +71,11 @@ pub(super) fn apply(
         Entry::Attribute(what) => attributes::apply(state, what),
         Entry::Revision(what) => state.revisions.apply(what),
         Entry::Storage { group, what } => storage::apply(state, index, group, what, mutations),
-        Entry::Voters { last, what } => {
+        Entry::Voters { last, what, reason } => {
             let effects = voters::apply(state, index, *last, *what, mutations)?;
+            if let VotersEntry::Lease(_) = what {
+                state.lease_reason = *reason;
+            }
             state.revisions.joining.retain(|member| !state.voters.contains_key(member));
             Ok(effects)
         }

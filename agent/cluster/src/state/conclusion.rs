@@ -25,9 +25,12 @@ pub(super) fn apply(
     }
     let effects = match verdict {
         Verdict::Alive => vec![Effect::Concluded { node, lost: false }],
-        Verdict::Lost { moves, cause, grace } => {
+        Verdict::Lost { moves, cause, grace, kept } => {
             check_promises(state, node, promised, mutations)?;
-            let successors = check_moves(state, node, moves)?;
+            let successors = check_moves(state, node, moves, kept)?;
+            if !kept.is_empty() && mutations.has(Mutation::KeepFloor) {
+                return Ok(revoke_groups(state, index, node, successors, *cause, grace));
+            }
             revoke_groups(state, index, node, successors, *cause, grace)
         }
     };
@@ -37,7 +40,7 @@ pub(super) fn apply(
     Ok(effects)
 }
 
-/// Takes all groups, moves and drains from a lost node. It keeps the connections of the groups in
+/// Takes the listed groups, and all moves and drains, from a lost node. It keeps the connections of the groups in
 /// `grace`.
 fn revoke_groups(
     state: &mut State,
@@ -111,14 +114,16 @@ fn check_promises(
 }
 
 /// Checks that the entry lists exactly the groups that the node owns or is moving, each with
-/// its current epoch and a valid new owner.
+/// its current epoch and a valid new owner. Only a group that is not moving can be kept instead.
 fn check_moves<'a>(
     state: &State,
     node: VoterId,
     moves: &'a [(GroupId, Epoch, Option<VoterId>)],
+    kept: &[GroupId],
 ) -> Result<BTreeMap<&'a GroupId, Option<VoterId>>, Refusal> {
     let named: BTreeMap<&GroupId, Option<VoterId>> = moves.iter().map(|(g, _, to)| (g, *to)).collect();
-    if named.len() != moves.len() || !state.groups_involving(node).map(|(id, _)| id).eq(named.keys().copied()) {
+    let taken = state.groups_involving(node).filter(|(id, group)| group.movement.is_some() || !kept.contains(id));
+    if named.len() != moves.len() || !taken.map(|(id, _)| id).eq(named.keys().copied()) {
         return Err(Refusal::OtherGroups(node));
     }
     for (id, epoch, to) in moves {

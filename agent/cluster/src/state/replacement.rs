@@ -80,7 +80,7 @@ mod tests {
     }
 
     fn step(state: &mut State, what: VotersEntry) -> Result<(), Refusal> {
-        state.apply(state.applied + 1, &Entry::Voters { last: state.change.index, what }).map(drop)
+        state.apply(state.applied + 1, &Entry::Voters { last: state.change.index, what, reason: None }).map(drop)
     }
 
     #[test]

@@ -78,7 +78,7 @@ fn abandon(epoch: Epoch, movement: Index) -> Entry {
 
 fn lost(node: VoterId, last: Index, promised: &[(VoterId, u64)], moves: &[(u64, Option<VoterId>)]) -> Entry {
     let moves = moves.iter().map(|(epoch, to)| (web(), *epoch, *to)).collect();
-    let verdict = Verdict::Lost { moves, cause: Cause::Unreachable, grace: Vec::new() };
+    let verdict = Verdict::Lost { moves, cause: Cause::Unreachable, grace: Vec::new(), kept: Vec::new() };
     Entry::Conclude { node, last, promised: promised.to_vec(), verdict }
 }
 

@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn alone_does_not_survive_adding_and_removing_a_third_voter() {
-        let (voter, step) = (VoterId(3), |last, what| Entry::Voters { last, what });
+        let (voter, step) = (VoterId(3), |last, what| Entry::Voters { last, what, reason: None });
         let there_and_back = vec![
             alone(B, A, 1),
             step(0, VotersEntry::Admit { voter, role: Role::Arbiter }),

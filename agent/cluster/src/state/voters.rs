@@ -1,6 +1,8 @@
 //! Changes of the membership and the lease duration. Each changes one voter or one duration, in the
 //! phases old, both and new (docs/internals/safety.md, rule 9).
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Effect, State, replacement};
@@ -22,11 +24,19 @@ pub struct VoterState {
     pub incarnation: Incarnation,
     /// The index of the voter's last barrier.
     pub barrier: Index,
-    /// The index of the last conclusion about the voter, or 0 if there is none. This is every other
-    /// voter's floor for it (rule 1).
+    /// The index of the last conclusion about the voter, or 0 if there is none. See
+    /// [`State::floor`].
     pub concluded: Index,
     /// Whether the voter is in standby mode, and should own nothing.
     pub standby: bool,
+}
+
+/// The floors from before the last change of the lease duration, which remain in force.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlierFloors {
+    /// The index of that change.
+    pub change: Index,
+    pub floors: BTreeMap<VoterId, Index>,
 }
 
 /// The last change of the membership or the lease duration.
@@ -144,9 +154,10 @@ pub(super) fn apply(
             }
             let before = std::mem::replace(&mut state.lease_ns, lease_ns);
             if !mutations.has(Mutation::SkipChangeConclusion) {
-                // This counts as an `alive` conclusion about every voter. It voids promises
-                // that were made for a shorter lease, and a node that has not applied the
-                // change is no longer acknowledged by the voters that have.
+                // This voids promises that were made for a shorter lease. The floors stay, because an
+                // owner on a slow link or disk would otherwise lose its lease to the change itself.
+                let floors = state.voters.keys().filter_map(|id| Some((*id, state.floor(*id)?))).collect();
+                state.earlier_floors = Some(EarlierFloors { change: index, floors });
                 state.voters.values_mut().for_each(|v| v.concluded = index);
             }
             Some(OpenChange { lease_ns: before, changing_voter: None })

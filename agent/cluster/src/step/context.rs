@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
+    adaptation::Limits,
     command::Electorate,
     failover::{
         detector::{Detector, is_reachable, promised_about},
@@ -113,7 +114,7 @@ impl<'a> Context<'a> {
         let own =
             self.state.keeps_own_lease() || (self.mutated(Mutation::KeepOwnLease) && self.settings.pair.is_some());
         let voters = if own { voters & self.me().bit() } else { voters };
-        let mut electorate = Electorate::new(voters, self.state.lease_ns);
+        let mut electorate = Electorate::new(voters, self.own_lease_ns());
         if self.mutated(Mutation::CountReplaced) {
             return electorate;
         }
@@ -140,6 +141,40 @@ impl<'a> Context<'a> {
         let skips = self.mutated(Mutation::ShortenAtOnce);
         let longest = if skips { self.state.lease_ns } else { self.state.longest_lease_ns() };
         hold::hold_ns(&self.settings.timing, longest)
+    }
+
+    /// Returns after how long without progress an agent is hung. A pause that the lease outlasts must not
+    /// count, so this time grows with the hold.
+    pub(crate) fn hang_timeout_ns(&self) -> Nanos {
+        self.settings.timing.hang_timeout_ns + self.hold_ns() - self.settings.timing.hold_ns()
+    }
+
+    /// Returns the duration of this machine's own lease.
+    pub(crate) fn own_lease_ns(&self) -> Nanos {
+        if self.is_network_pair() && !self.mutated(Mutation::LengthenUnagreed) {
+            self.state.lease_ns.min(self.settings.timing.lease_ns.max(self.detector.agreed_lease.limit()))
+        } else {
+            self.state.lease_ns
+        }
+    }
+
+    pub(crate) fn is_network_pair(&self) -> bool {
+        self.pair().is_some_and(|pair| pair.uses_network())
+    }
+
+    /// Returns the limits within which the lease adapts, or `None` if it is fixed. One member with an
+    /// explicit timing or an earlier version fixes it.
+    pub(crate) fn adaptation(&self) -> Option<Limits> {
+        let mut reports = self.state.voters.keys().filter_map(|member| self.reports.get(member));
+        if !self.settings.timing.is_adaptive || reports.any(|report| report.delays.is_none()) {
+            return None;
+        }
+        match self.pair() {
+            None => Some(Limits::QUORUM),
+            Some(pair) if pair.uses_network() => Some(Limits::NETWORK_PAIR),
+            // A pair with fence devices waits for `stall_tolerance`, whatever its lease.
+            Some(_) => None,
+        }
     }
 
     pub(crate) fn interval_ns(&self) -> Nanos {
@@ -193,7 +228,7 @@ impl<'a> Context<'a> {
     /// Returns when the progress counter of `id` will have been unchanged for too long.
     pub(crate) fn hung_at(&self, id: VoterId) -> Option<Nanos> {
         let since = self.peer(id)?.progress_changed_at.max(self.detector.history(id).resumed_at);
-        Some(self.deadline(since.max(self.detector.start), self.settings.timing.hang_timeout_ns))
+        Some(self.deadline(since.max(self.detector.start), self.hang_timeout_ns()))
     }
 
     /// Whether `id` sends heartbeats although its agent makes no progress.

@@ -65,7 +65,7 @@ impl Subject {
             Entry::Conclude { node, verdict, .. } => {
                 Self::Conclude { node: *node, lost: matches!(verdict, Verdict::Lost { .. }) }
             }
-            Entry::Voters { last, what } => Self::Voters(*last, *what),
+            Entry::Voters { last, what, .. } => Self::Voters(*last, *what),
             Entry::TieBreaker(_) => Self::TieBreaker,
             Entry::Revision(_) => Self::Revision,
             Entry::ResourceCommand { .. } => Self::ResourceCommand,

@@ -42,7 +42,12 @@ fn group_commands(commands: Vec<Command>) -> Vec<Command> {
 }
 
 fn lost(node: VoterId, last: Index, by: &[VoterId], epoch: Epoch, to: VoterId) -> Entry {
-    let verdict = Verdict::Lost { moves: vec![(web(), epoch, Some(to))], cause: Cause::Unreachable, grace: Vec::new() };
+    let verdict = Verdict::Lost {
+        moves: vec![(web(), epoch, Some(to))],
+        cause: Cause::Unreachable,
+        grace: Vec::new(),
+        kept: Vec::new(),
+    };
     Entry::Conclude { node, last, promised: by.iter().map(|v| (*v, 1)).collect(), verdict }
 }
 

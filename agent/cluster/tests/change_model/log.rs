@@ -17,6 +17,8 @@ pub(super) struct LogState {
     pub owner: Id,
     /// The index of the last conclusion about each node.
     pub concluded: [u8; NODES],
+    /// The gate index from which each node is acknowledged.
+    pub floor: [u8; NODES],
     /// The voters as a bit mask.
     pub voters: u8,
     pub changing_voter: Option<(Id, MembershipPhase)>,
@@ -94,6 +96,7 @@ impl LogState {
                     pair: true,
                     changing_voter: Some((LEAVING, MembershipPhase::Leaves)),
                     concluded: [index; NODES],
+                    floor: [index; NODES],
                     ..next
                 };
             }
@@ -102,6 +105,9 @@ impl LogState {
                     return None;
                 }
                 next.lease = lease;
+                if off == Some(Rule::LeaseKeepsFloors) {
+                    next.floor = [0; NODES];
+                }
                 if off != Some(Rule::LeaseConcludes) {
                     next.concluded = [index; NODES];
                 }
@@ -121,6 +127,7 @@ impl LogState {
                 }
                 next = Self { owner: B, ..*self };
                 next.concluded[A] = index;
+                next.floor[A] = index;
             }
         }
         Some(next)

@@ -45,6 +45,8 @@ enum Rule {
     /// A new lease duration counts as a conclusion about every voter. Disabled: earlier promises
     /// still count.
     LeaseConcludes,
+    /// A new lease duration leaves the floors as they were. Disabled: it forgets them.
+    LeaseKeepsFloors,
     /// Holds use the longer lease until the change is settled. Disabled: they use the new one
     /// immediately.
     LongerHold,
@@ -217,7 +219,7 @@ impl State {
         let raised = node == A && self.raised & 1 << voter != 0;
         // A machine that has applied its own removal acknowledges no node.
         let earns = self.gates[node].open || (bounds.early && node == B);
-        earns && view.has(voter) && !raised && self.gates[node].index >= view.concluded[node]
+        earns && view.has(voter) && !raised && self.gates[node].index >= view.floor[node]
     }
 
     fn set_gate(&mut self, node: Id, off: Option<Rule>) {
@@ -456,6 +458,11 @@ fn two_without_setting_the_electorate_first() {
 #[test]
 fn two_without_a_conclusion_by_another_lease() {
     break_without(Rule::LeaseConcludes, LONGER);
+}
+
+#[test]
+fn two_without_the_floors_from_before_another_lease() {
+    break_without(Rule::LeaseKeepsFloors, LONGER);
 }
 
 #[test]

@@ -87,3 +87,7 @@ pub const MOVES_AND_RESTARTS: Bounds =
 
 /// A failover in each direction, with grace periods and a restart: rules 4, 5 and 13.
 pub const GRACE: Bounds = Bounds { name: "grace", entries: 3, lost: 2, restarts: 1, grace: true, ..COARSE };
+
+/// A group that stays with its owner through two conclusions about other groups, and then fails over, with
+/// a restart: rules 4, 5 and 17.
+pub const DELAY: Bounds = Bounds { name: "failover delay", entries: 4, lost: 1, alive: 2, restarts: 1, ..COARSE };

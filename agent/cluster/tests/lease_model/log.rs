@@ -52,7 +52,8 @@ pub enum Entry {
     Barrier { voter: Id, incarnation: u8 },
     /// `node` has lost its lease, and its group goes to `successor` or to no node.
     Lost { node: Id, last: u8, promised: [Option<(Id, u8)>; MAJORITY], epoch: u8, successor: Option<Id>, grace: bool },
-    /// The round about `node` ends without a change.
+    /// The round about `node` ends without a change of this group, either because the node is alive or
+    /// because only its other groups move (rule 17).
     Alive { node: Id, last: u8 },
     /// The owner releases the group.
     Release { node: Id, epoch: u8, incarnation: u8 },

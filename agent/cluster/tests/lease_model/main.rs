@@ -22,7 +22,7 @@ use std::time::Instant;
 
 use stateright::{Checker, Model};
 
-use bounds::{Bounds, GRACE, MOVES, MOVES_AND_RESTARTS, RELEASES, RESTARTS, ROUNDS};
+use bounds::{Bounds, DELAY, GRACE, MOVES, MOVES_AND_RESTARTS, RELEASES, RESTARTS, ROUNDS};
 use model::{Lease, NEVER_TWO, OUTLIVES_THE_LOG, RETURNED, TAKEN_OVER};
 use rules::Rule;
 
@@ -85,7 +85,7 @@ fn peak_mib() -> u64 {
 #[test]
 fn never_two_with_all_rules() {
     let start = Instant::now();
-    let all = [ROUNDS, RESTARTS, RELEASES, MOVES, MOVES_AND_RESTARTS, GRACE];
+    let all = [ROUNDS, RESTARTS, RELEASES, MOVES, MOVES_AND_RESTARTS, GRACE, DELAY];
     let states: usize = all.into_iter().map(explore).sum();
     println!("in all             {states:>9} states, {:.1} s", start.elapsed().as_secs_f64());
     assert!(states >= STATES_MIN, "only {states} states");
@@ -127,4 +127,5 @@ two_without! {
     two_without_close_before_diverted: CloseBeforeDiverted in MOVES,
     two_without_diverted_incarnation: DivertedIncarnation in MOVES_AND_RESTARTS,
     two_without_grace_only_drains: GraceOnlyDrains in GRACE,
+    two_without_new_promises_after_a_delay: PromiseIndex in DELAY,
 }

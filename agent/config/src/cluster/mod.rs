@@ -115,7 +115,7 @@ fn check_timing(raw: &RawCluster, m: &mut Diagnostics<'_>) -> Timing {
         _ => (),
     }
     let (Some(Some(interval)), Some(Some(lease))) = (interval, lease) else {
-        return Timing::DEFAULT;
+        return Timing::ADAPTIVE;
     };
     if lease < MIN_INTERVALS_PER_LEASE * interval
         && let Some(setting) = &raw.lease

@@ -59,6 +59,11 @@ pub(crate) fn check(
     {
         fencing.delay_ns = delay;
     }
+    if raw.two_nodes.as_ref().is_some_and(|two| two.value) {
+        // A fence ends all groups of a node, so it waits for the most patient one.
+        let delays = groups.values().filter_map(|group| group.failover_delay_ns);
+        fencing.stall_tolerance_ns = delays.fold(fencing.stall_tolerance_ns, Nanos::max);
+    }
     if let Some(given) = &raw.stall_tolerance
         && let Some(tolerance) = check_duration(given, "stall_tolerance", (10 * MILLISECOND, 60 * SECOND), m)
     {

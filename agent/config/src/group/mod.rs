@@ -4,6 +4,7 @@
 pub(crate) mod announce;
 pub(crate) mod constraints;
 pub(crate) mod exclusive;
+pub(crate) mod failover_delay;
 pub(crate) mod fence;
 pub(crate) mod grace;
 pub(crate) mod haproxy;
@@ -172,6 +173,7 @@ fn check_group(
         reset_connections: r.reset_connections.as_ref().is_none_or(|given| given.value),
         // The caller checks this against the resources.
         connection_grace_ns: None,
+        failover_delay_ns: None,
         announce_interval_ns: r
             .announce_interval
             .as_ref()

@@ -25,6 +25,10 @@ pub struct LocalConfig {
     pub unenforced_lease: bool,
     /// Whether to request SCHED_FIFO and locked memory.
     pub realtime: bool,
+    /// Overrides what the agent detects: that this machine never pauses, and has separate links.
+    pub silence_means_crash: Option<bool>,
+    /// The UDP port on which the kernels of the other nodes report a panic.
+    pub netconsole_port: Option<u16>,
     /// The number of groups with resources that may start concurrently.
     pub max_concurrent_starts: usize,
     /// The watchdog device that resets this machine, for groups with "watchdog" fencing.

@@ -171,6 +171,9 @@ pub struct Group {
     /// The configured grace period in nanoseconds. See [`Self::connection_grace`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connection_grace_ns: Option<Nanos>,
+    /// How long the group waits for an owner that cannot serve, if the configuration sets that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failover_delay_ns: Option<Nanos>,
     /// The interval at which the owner announces the VIPs again, in nanoseconds; 0 for never.
     #[serde(skip_serializing_if = "is_default_announce")]
     pub announce_interval_ns: Nanos,
@@ -293,6 +296,7 @@ impl Group {
             drain_timeout_ns: _,
             reset_connections: _,
             connection_grace_ns: _,
+            failover_delay_ns: _,
             announce_interval_ns: _,
             migration_threshold: _,
             failure_timeout_ns: _,

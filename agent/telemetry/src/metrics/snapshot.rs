@@ -72,8 +72,12 @@ impl HealthLevel {
 }
 
 /// The lease of this member.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct LeaseMetrics {
+    pub duration_ns: u64,
+    /// The failover time in effect, and the code of its reason.
+    pub failover_ns: u64,
+    pub failover_reason: String,
     /// The time until the lease expires, which is negative after its expiry; `None` if the member
     /// has never held one.
     pub margin_ns: Option<i64>,

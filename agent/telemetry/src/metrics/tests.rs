@@ -67,7 +67,7 @@ fn full_snapshot() -> (MetricsSnapshot, Stats) {
         health: HealthLevel::Degraded,
         quorum: true,
         leader: Some("lb2".into()),
-        lease: LeaseMetrics { margin_ns: Some(45_000_000), expiries: 0, false_alarms: 0, enforced: true },
+        lease: LeaseMetrics { margin_ns: Some(45_000_000), enforced: true, ..LeaseMetrics::default() },
         peers: vec![peer("lb2"), peer("arbiter")],
         groups: vec![group],
         connections: ConnectionMetrics {

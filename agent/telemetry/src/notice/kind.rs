@@ -70,6 +70,8 @@ pub enum NoticeKind {
     ConfigChanged,
     /// A member was added or removed, or the lease was changed.
     MembersChanged,
+    /// The cluster has lengthened or shortened its lease by itself.
+    LeaseAdapted,
     /// The agent accepted a command from an operator.
     Command,
     /// A group is served again after an outage that no failover record reports.
@@ -90,7 +92,7 @@ pub enum NoticeKind {
 
 impl NoticeKind {
     /// All kinds of notices.
-    pub const ALL: [Self; 40] = [
+    pub const ALL: [Self; 41] = [
         Self::ResourceFailed,
         Self::ResourceRestarted,
         Self::ResourceUnhealthy,
@@ -123,6 +125,7 @@ impl NoticeKind {
         Self::ReloadFailed,
         Self::ConfigChanged,
         Self::MembersChanged,
+        Self::LeaseAdapted,
         Self::Command,
         Self::OutageEnded,
         Self::ConnectionsReset,
@@ -171,6 +174,7 @@ impl NoticeKind {
             Self::ReloadFailed => "reload_failed",
             Self::ConfigChanged => "config_changed",
             Self::MembersChanged => "members_changed",
+            Self::LeaseAdapted => "lease_adapted",
             Self::Command => "command",
             Self::OutageEnded => "outage_ended",
             Self::ConnectionsReset => "connections_reset",
@@ -215,6 +219,7 @@ impl NoticeKind {
                 | Self::ClusterStopped
                 | Self::ClusterStarted
                 | Self::MembersChanged
+                | Self::LeaseAdapted
                 | Self::OutageEnded
                 | Self::OwnerReturned
                 | Self::OwnerLost

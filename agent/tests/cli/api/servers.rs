@@ -377,6 +377,7 @@ fn shared() -> ClusterConfig {
         drain_timeout_ns: 300_000_000_000,
         reset_connections: true,
         connection_grace_ns: None,
+        failover_delay_ns: None,
         announce_interval_ns: 0,
         announce: baton_config::Announce::default(),
         providers: Vec::new(),
@@ -462,6 +463,7 @@ pub fn report() -> StatusReport {
         applied: 42,
         gate_index: 42,
         lease: LeaseStatus {
+            failover: None,
             held: true,
             remaining_ns: 45_000_000,
             enforced: false,

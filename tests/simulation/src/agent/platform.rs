@@ -3,6 +3,7 @@
 use std::{cell::RefCell, fmt::Debug, rc::Rc};
 
 use baton_cluster::{
+    adaptation::{Delays, Meter},
     command::{Command, Electorate, GateRole},
     core::Core,
     entry::{Entry, StorageEntry},
@@ -94,6 +95,12 @@ impl Datapath for Simulated<'_, '_> {
             peers: kernel.view(),
             lease_end: kernel.control.lease_end,
             stalls: kernel.control.stalls,
+            delays: Delays {
+                known: None,
+                measured: host.process.meter.as_ref().map(Meter::result).unwrap_or_default(),
+            },
+            // This claim is false, so safety is shown not to depend on the evidence of a crash.
+            separate_links: if host.world.timing.is_adaptive && machine.id == VoterId(2) { u8::MAX } else { 0 },
             interfaces_up: machine.client_link_up,
             steers: machine.steers,
             wall_clock: WallTime::from_unix_seconds(now / 1_000_000_000),
@@ -103,13 +110,16 @@ impl Datapath for Simulated<'_, '_> {
 
     fn advertise(&mut self, core: &Core, raft: RaftView) {
         self.0.borrow_mut().kernel(|Kernel { control, .. }| {
-            control.token += 1;
             control.limit = core.lease_limit();
             control.unreachable = core.unreachable_mask();
             control.leader = raft.leader.map_or(0, |leader| leader.0);
             (control.term, control.log_index) = (raft.term, raft.log_index);
             control.applied = core.state().applied;
         });
+    }
+
+    fn show_progress(&mut self) {
+        self.0.borrow_mut().kernel(|kernel| kernel.control.token += 1);
     }
 
     /// Simulated heartbeats carry no digest, so safety is shown not to depend on it.

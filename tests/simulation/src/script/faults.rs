@@ -81,6 +81,12 @@ impl Script {
         self.world.client_network.black_hole = Some(id);
     }
 
+    /// Makes every packet on the backplane take this many nanoseconds.
+    pub fn set_latency(&mut self, latency: u64) {
+        self.world.network.conditions.delay_min = latency;
+        self.world.network.conditions.delay_max = latency + 1;
+    }
+
     /// Ends the loss of traffic.
     pub fn reconnect(&mut self) {
         self.faults.dropped.clear();

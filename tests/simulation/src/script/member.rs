@@ -2,7 +2,7 @@
 
 use baton_cluster::{
     command::GateRole,
-    ids::{Index, VoterId},
+    ids::{Index, MILLISECOND, VoterId},
     pair::ThirdVote,
 };
 
@@ -28,6 +28,8 @@ pub struct Member {
     /// The last entry on its disk.
     pub durable_index: Index,
     pub applied_index: Index,
+    /// The lease duration, according to the applied entries.
+    pub lease_ms: u64,
     /// The owner of the group, according to the applied entries.
     pub owner: Option<VoterId>,
     /// The node that is alone, according to the applied entries.
@@ -61,6 +63,7 @@ impl Script {
             leads: raft.leading() == Some(false),
             log_index: raft.status().2,
             applied_index: state.applied,
+            lease_ms: state.lease_ns / MILLISECOND,
             owner: state.groups.values().next().and_then(|group| group.owner),
             alone: state.alone.map(|alone| alone.node),
             alone_in_log: raft.record().and_then(|record| record.alone()),

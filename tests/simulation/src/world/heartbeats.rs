@@ -1,10 +1,14 @@
 //! Carries heartbeats and their acknowledgments between the heartbeat threads, the BPF programs and
 //! the network.
 
-use baton_cluster::{command::GateRole, ids::VoterId};
+use baton_cluster::{
+    adaptation::{Contact, Meter},
+    command::GateRole,
+    ids::{Nanos, VoterId},
+};
 
 use super::{Event, World};
-use crate::kernel::{Heartbeat, InFlight};
+use crate::kernel::{Heartbeat, InFlight, Kernel};
 
 impl World {
     pub(super) fn kernel_event(&mut self, event: Event) {
@@ -99,9 +103,12 @@ impl World {
         // Missed heartbeats are skipped.
         agent.process.heartbeat_due = (agent.process.heartbeat_due + interval).max(now + interval / 2);
         let next = machine.clock.instant(agent.process.heartbeat_due);
+        let hold = agent.node.core().hold_ns();
+        let has_new_delay = self.timing.is_adaptive
+            && measure(agent.process.meter.get_or_insert_with(|| Meter::new(self.timing, now)), kernel, now);
         let regained = kernel.renew_alone(now);
-        let summary = kernel.summary(now, self.timing.hold_ns());
-        let steady = kernel.next_expiry(self.timing.hold_ns()) > now + interval + interval / 2;
+        let summary = kernel.summary(now, hold);
+        let steady = kernel.next_expiry(hold) > now + interval + interval / 2;
         let expiry_is_near = std::mem::replace(&mut agent.process.steady, steady) && !steady;
         let wakes = std::mem::replace(&mut agent.process.summary, summary) != summary || stalled || expiry_is_near;
         if regained {
@@ -109,7 +116,7 @@ impl World {
         }
         self.send_heartbeats(position);
         self.queue.push(next, Event::HeartbeatTimer(position, generation));
-        if wakes {
+        if wakes || has_new_delay {
             crate::agent::wake(self, position);
         }
     }
@@ -141,4 +148,17 @@ impl World {
             }
         }
     }
+}
+
+/// Returns whether the measurement has changed.
+fn measure(meter: &mut Meter, kernel: &Kernel, now: Nanos) -> bool {
+    let contacts = kernel.view().into_values().map(|peer| Contact {
+        acknowledged: peer.lease_basis,
+        last_seen: peer.last_seen,
+        incarnation: peer.incarnation,
+        knows_leader: peer.leader.is_some(),
+    });
+    let before = meter.result();
+    meter.observe(now, &Vec::from_iter(contacts));
+    meter.result() != before
 }

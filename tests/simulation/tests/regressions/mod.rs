@@ -7,6 +7,7 @@ mod growth;
 mod network;
 mod pair;
 mod rollout;
+mod timing;
 mod watchdog;
 
 use baton_cluster::{ids::VoterId, message::AdminRequest};

@@ -66,7 +66,12 @@ fn needs_fence(epoch: Epoch, on: bool) -> Entry {
 
 fn lost(node: VoterId, last: Index, epoch: Epoch, to: VoterId) -> Entry {
     let promised = [A, B, ARBITER].into_iter().filter(|v| *v != node).map(|v| (v, 1)).collect();
-    let verdict = Verdict::Lost { moves: vec![(web(), epoch, Some(to))], cause: Cause::Unreachable, grace: Vec::new() };
+    let verdict = Verdict::Lost {
+        moves: vec![(web(), epoch, Some(to))],
+        cause: Cause::Unreachable,
+        grace: Vec::new(),
+        kept: Vec::new(),
+    };
     Entry::Conclude { node, last, promised, verdict }
 }
 
@@ -404,7 +409,8 @@ fn an_unfenced_owner_does_not_report_caught_up_replicas() {
     let by = Tenure { node: A, incarnation: 1, epoch: 1 };
     let since = bench.apply(&storage_entry(StorageEntry::Outdate { by, replica: B, number: 1 }));
     bench.core.on_caught_up(bench.now, &web(), B, since);
-    let to_nobody = Verdict::Lost { moves: vec![(web(), 1, None)], cause: Cause::Unreachable, grace: Vec::new() };
+    let to_nobody =
+        Verdict::Lost { moves: vec![(web(), 1, None)], cause: Cause::Unreachable, grace: Vec::new(), kept: Vec::new() };
     bench.apply(&Entry::Conclude { node: A, last: 0, promised: vec![(B, 1), (ARBITER, 1)], verdict: to_nobody });
     bench.apply(&Entry::Assign { group: web(), epoch: 2, to: A, cause: Cause::Unreachable });
     assert_eq!(bench.core.state().unfenced(&web()), Some(LOST));

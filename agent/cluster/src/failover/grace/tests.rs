@@ -25,7 +25,12 @@ fn bench(me: VoterId) -> Bench {
 }
 
 fn a_is_lost() -> Entry {
-    let verdict = Verdict::Lost { moves: vec![(web(), 1, Some(B))], cause: Cause::Unreachable, grace: vec![web()] };
+    let verdict = Verdict::Lost {
+        moves: vec![(web(), 1, Some(B))],
+        cause: Cause::Unreachable,
+        grace: vec![web()],
+        kept: Vec::new(),
+    };
     Entry::Conclude { node: A, last: 0, promised: vec![(B, 1), (ARBITER, 1)], verdict }
 }
 

@@ -122,7 +122,12 @@ fn a_promise_lasts_until_the_conclusion_sets_the_new_floor() {
     bench.pass_ms(1_000);
     assert_eq!(bench.peer(A).floor, Index::MAX);
     let promised = vec![(B, 1), (ARBITER, 1)];
-    let verdict = Verdict::Lost { moves: vec![(web(), 1, Some(B))], cause: Cause::Unreachable, grace: Vec::new() };
+    let verdict = Verdict::Lost {
+        moves: vec![(web(), 1, Some(B))],
+        cause: Cause::Unreachable,
+        grace: Vec::new(),
+        kept: Vec::new(),
+    };
     let index = bench.apply(&Entry::Conclude { node: A, last: 0, promised, verdict });
     bench.settle();
     assert_eq!(bench.peer(A).floor, index);

@@ -13,7 +13,7 @@ fn promise_requests(commands: &[Command]) -> Vec<VoterId> {
 }
 
 fn lost_nothing() -> Verdict {
-    Verdict::Lost { moves: vec![], cause: Cause::Unreachable, grace: Vec::new() }
+    Verdict::Lost { moves: vec![], cause: Cause::Unreachable, grace: Vec::new(), kept: Vec::new() }
 }
 
 /// Makes A unreachable for the leader and the arbiter, and returns the leader's commands.
@@ -63,7 +63,12 @@ fn a_majority_of_promises_concludes_at_once() {
     let mut bench = Bench::new(B);
     make_owner_unreachable(&mut bench);
     let entries = proposals(&promise(&mut bench, 0, 1));
-    let verdict = Verdict::Lost { moves: vec![(web(), 1, Some(B))], cause: Cause::Unreachable, grace: Vec::new() };
+    let verdict = Verdict::Lost {
+        moves: vec![(web(), 1, Some(B))],
+        cause: Cause::Unreachable,
+        grace: Vec::new(),
+        kept: Vec::new(),
+    };
     assert_eq!(entries, [Entry::Conclude { node: A, last: 0, promised: vec![(B, 1), (ARBITER, 1)], verdict }]);
     assert_eq!(proposals(&bench.pass_ms(20)), [], "one is in flight");
     // The entry is proposed again while its outcome is unknown, and no longer once it is applied.

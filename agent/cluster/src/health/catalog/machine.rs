@@ -31,6 +31,13 @@ declare! {
         manual: "Owners were paused or briefly disconnected. See [BatonFalseAlarms](alerts.md#batonfalsealarms).",
         ..Declaration::NOTE
     };
+    FAILOVER_DELAYED = Declaration {
+        code: "failover_delayed",
+        examples: &["… waits up to … for … to return before it fails over"],
+        manual: "The owner may only be paused. See \
+                 [`failover_delay`](../operations/tune-timing.md#let-expensive-groups-wait).",
+        ..Declaration::NOTE
+    };
     LEASE_NOT_ENFORCED = Declaration {
         code: "lease_not_enforced",
         kind: ProblemKind::Lease,

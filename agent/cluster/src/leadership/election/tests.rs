@@ -181,7 +181,7 @@ fn a_removed_voter_campaigns_last() {
     let fourth = VotersEntry::Admit { voter: VoterId(4), role: Role::Node };
     for what in [fourth, VotersEntry::Both, VotersEntry::Settled, VotersEntry::Remove(ARBITER), VotersEntry::Settled] {
         let last = bench.core.state().change.index;
-        bench.apply(&Entry::Voters { last, what });
+        bench.apply(&Entry::Voters { last, what, reason: None });
     }
     assert!(!bench.core.state().voters.contains_key(&ARBITER));
     leader_dies(&mut bench, A);

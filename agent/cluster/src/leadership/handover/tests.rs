@@ -204,7 +204,7 @@ fn a_non_voting_leader_resumes_replication_between_handover_attempts() {
     let fourth = VotersEntry::Admit { voter: VoterId(4), role: Role::Arbiter };
     for what in [fourth, VotersEntry::Both, VotersEntry::Settled, VotersEntry::Remove(ARBITER), VotersEntry::Settled] {
         let last = bench.core.state().change.index;
-        bench.apply(&Entry::Voters { last, what });
+        bench.apply(&Entry::Voters { last, what, reason: None });
     }
     assert!(!bench.core.state().voters.contains_key(&ARBITER));
     let (mut spoke_at, mut pauses) = (None, Vec::new());

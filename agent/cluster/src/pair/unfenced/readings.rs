@@ -3,6 +3,7 @@
 use std::{cmp::Reverse, time::Duration};
 
 use crate::{
+    adaptation::Limits,
     health::eligibility::{Ineligibility, obstacles},
     ids::{Index, MILLISECOND, Nanos, VoterId},
     pair::{
@@ -25,7 +26,10 @@ impl TwoNode {
     pub(super) fn situation(&self, ctx: &Context<'_>, other: VoterId, local: LocalStatus) -> Situation {
         let peer = ctx.peer(other).copied().unwrap_or_default();
         let configured = ctx.settings.timing.lease_ns;
-        let longest_lease = Duration::from_nanos(configured.max(ctx.state.longest_lease_ns()));
+        // Before its barrier, this node may not have applied a lease that its previous agent agreed to.
+        let may_have_adapted = ctx.settings.timing.is_adaptive && !ctx.started();
+        let assumed = if may_have_adapted { Limits::NETWORK_PAIR.ceiling } else { configured };
+        let longest_lease = Duration::from_nanos(assumed.max(ctx.state.longest_lease_ns()));
         let has_inherited_lease = !ctx.started() && ctx.holds_lease(ctx.me());
         let owns_groups =
             if has_inherited_lease { !ctx.settings.adopted.is_empty() } else { ctx.state.owns_any(ctx.me()) };
@@ -34,7 +38,7 @@ impl TwoNode {
             now: Instant::from_nanos(ctx.now.saturating_add_signed(-ctx.view.clock_lead)),
             boot_time: ctx.now,
             clock_gain: Duration::from_nanos(ctx.view.clock_gain),
-            lease: Duration::from_nanos(if ctx.started() { ctx.state.lease_ns } else { configured }),
+            lease: Duration::from_nanos(if ctx.started() { ctx.own_lease_ns() } else { configured }),
             longest_lease,
             me: ctx.me(),
             other,

@@ -30,7 +30,7 @@ fn blocking_flags() -> [AdminFlag; 5] {
 
 fn lost(last: Index, to: Option<VoterId>) -> Entry {
     let moves = vec![(web(), 1, to)];
-    let verdict = Verdict::Lost { moves, cause: Cause::Unreachable, grace: Vec::new() };
+    let verdict = Verdict::Lost { moves, cause: Cause::Unreachable, grace: Vec::new(), kept: Vec::new() };
     Entry::Conclude { node: A, last, promised: vec![(B, 1), (ARBITER, 1)], verdict }
 }
 

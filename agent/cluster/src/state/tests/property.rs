@@ -30,7 +30,7 @@ fn any_entry() -> impl Strategy<Value = Entry> {
     let verdict = prop_oneof![
         1 => Just(Verdict::Alive),
         3 => (moves, proptest::collection::vec(group(), 0..=2))
-            .prop_map(|(moves, grace)| Verdict::Lost { moves, cause: Cause::Unreachable, grace }),
+            .prop_map(|(moves, grace)| Verdict::Lost { moves, cause: Cause::Unreachable, grace, kept: Vec::new() }),
     ];
     prop_oneof![
         names().prop_map(|groups| Entry::Configure { voters: voters(), groups, lease_ns: 50 }),
@@ -71,7 +71,11 @@ fn any_entry() -> impl Strategy<Value = Entry> {
         (voter(), any::<bool>()).prop_map(|(node, on)| Entry::Standby { node, on }),
         (flag, proptest::bool::weighted(0.3)).prop_map(|(what, on)| Entry::AdminFlag { what, on }),
         (group(), any_of_storage()).prop_map(|(group, what)| Entry::Storage { group, what }),
-        (prop_oneof![Just(0), index()], any_of_voters()).prop_map(|(last, what)| Entry::Voters { last, what }),
+        (prop_oneof![Just(0), index()], any_of_voters()).prop_map(|(last, what)| Entry::Voters {
+            last,
+            what,
+            reason: None
+        }),
     ]
 }
 

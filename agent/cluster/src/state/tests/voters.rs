@@ -10,7 +10,7 @@ use crate::{
 const FOURTH: VoterId = VoterId(4);
 
 fn step(last: Index, what: VotersEntry) -> Entry {
-    Entry::Voters { last, what }
+    Entry::Voters { last, what, reason: None }
 }
 
 fn admit(last: Index) -> Entry {

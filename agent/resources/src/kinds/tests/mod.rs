@@ -252,7 +252,8 @@ fn digests_of_the_shipped_examples_match_released_versions() {
     let digests = |name: &str| {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../config/{name}.toml"));
         let mut text = fs::read_to_string(&file).unwrap();
-        // The released examples have no disk check, and no link on the client network.
+        // The released examples have no failover delay, no disk check, and no link on the client network.
+        text = text.replace("stateful_failover_delay = \"3s\"", "");
         text.truncate(text.find("# A full or hung disk").unwrap_or(text.len()));
         for host in 101..=103 {
             for network in ["192.0.2", "198.51.100"] {

@@ -63,6 +63,8 @@ fn view(lab: &Lab, id: VoterId) -> View {
     let host = &lab.hosts[&id];
     View {
         routers: Vec::new(),
+        delays: Default::default(),
+        separate_links: 0,
         now: lab.now,
         clock_gain: 0,
         clock_lead: 0,

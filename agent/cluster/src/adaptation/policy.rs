@@ -1,0 +1,91 @@
+//! Chooses the lease duration. It grows as soon as a delay repeats, and shrinks slowly.
+
+use super::{Delay, DelayKind, history::MEMORY};
+use crate::{
+    ids::{MILLISECOND, Nanos},
+    step::context::Context,
+};
+
+/// The lease shrinks by a quarter at most this often.
+const SHRINK_INTERVAL: Nanos = 60_000 * MILLISECOND;
+const GRANULARITY: Nanos = 10 * MILLISECOND;
+
+/// How a kind of cluster may adapt its lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// The longest lease with which a failover takes less than a second.
+    pub ceiling: Nanos,
+    /// For how many lease durations a node serves without an acknowledgment.
+    leases_tolerated: u64,
+}
+
+impl Limits {
+    pub const QUORUM: Self = Self { ceiling: 700 * MILLISECOND, leases_tolerated: 1 };
+    /// The allowance of rule 15 is about twice the lease.
+    pub const NETWORK_PAIR: Self = Self { ceiling: 330 * MILLISECOND, leases_tolerated: 2 };
+
+    /// Returns the longest delay that the ceiling covers.
+    pub const fn longest_delay(self) -> Nanos {
+        self.ceiling * self.leases_tolerated
+    }
+
+    fn lease_for(self, delay: Delay) -> Nanos {
+        let length = delay.length.min(self.longest_delay());
+        // A queue that has begun to fill usually keeps growing.
+        let margin = if delay.kind == DelayKind::RoundTrip { length } else { length / 2 };
+        ((length + margin) / self.leases_tolerated).next_multiple_of(GRANULARITY).min(self.ceiling)
+    }
+}
+
+/// A lease duration, and the delay for which it is longer than the configured one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Choice {
+    pub(crate) lease_ns: Nanos,
+    pub(crate) reason: Option<Delay>,
+}
+
+/// Returns the lease that the cluster should change to, or `None` if the current one fits.
+pub(crate) fn proposal(ctx: &Context<'_>, limits: Limits) -> Option<Choice> {
+    let history = &ctx.detector.delays;
+    let current = ctx.state.lease_ns;
+    let shortest = ctx.settings.timing.lease_ns;
+    // A longer pause is left to the grace period, because no permitted lease would outlast it.
+    let interruptions = history.interruptions(ctx.now, limits.longest_delay());
+
+    // The longest interruption may be an exception, so it takes two to lengthen the lease.
+    let needed = covering(ctx, limits, interruptions.get(1).copied());
+    let is_from_configuration = ctx.state.lease_reason.is_none() || current > limits.ceiling;
+    let is_too_short = needed.lease_ns >= (current + current / 8).min(limits.ceiling);
+    if needed.lease_ns == current {
+        return None;
+    }
+    if is_from_configuration || is_too_short {
+        return Some(needed);
+    }
+
+    // A member that has started recently has not seen the delays for which the lease is long.
+    let has_full_history = ctx.now >= ctx.detector.start + MEMORY;
+    if !has_full_history || ctx.now < history.lease_changed_at + SHRINK_INTERVAL {
+        return None;
+    }
+    let still_needed = covering(ctx, limits, interruptions.first().copied());
+    let shorter = (current * 3 / 4 / GRANULARITY * GRANULARITY).max(shortest);
+    if shorter < still_needed.lease_ns {
+        return None;
+    }
+    let reason = if shorter == shortest { None } else { still_needed.reason.or(ctx.state.lease_reason) };
+    Some(Choice { lease_ns: shorter, reason })
+}
+
+/// Returns the shortest lease that covers an interruption, the round trips and the known delays.
+fn covering(ctx: &Context<'_>, limits: Limits, interruption: Option<Delay>) -> Choice {
+    let known = ctx.state.voters.keys().filter_map(|member| ctx.reports.get(member)?.delays?.known);
+    let mut choice = Choice { lease_ns: ctx.settings.timing.lease_ns, reason: None };
+    for delay in known.chain(ctx.detector.delays.longest_round_trip(ctx.now)).chain(interruption) {
+        let lease_ns = limits.lease_for(delay);
+        if lease_ns > choice.lease_ns {
+            choice = Choice { lease_ns, reason: Some(delay) };
+        }
+    }
+    choice
+}

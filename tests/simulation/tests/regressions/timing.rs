@@ -1,0 +1,96 @@
+//! The adaptive lease. Times are in holds of 65 ms.
+
+use baton_cluster::{
+    ids::{MILLISECOND, VoterId},
+    message::AdminRequest,
+};
+use baton_simulation::script::{self, Cluster, Failure, Roles, Script};
+
+use super::assert_passes;
+
+const NODES: [VoterId; 2] = [VoterId(1), VoterId(2)];
+
+fn start(script: &mut Script) -> Result<Roles, Failure> {
+    script.adapt_lease();
+    script.run_for_holds(50)?;
+    script.settle()
+}
+
+fn interrupt(script: &mut Script, member: VoterId, holds: u64) -> Result<(), Failure> {
+    script.isolate(member);
+    script.run_for_holds(holds)?;
+    script.reconnect();
+    script.run_for_holds(40)
+}
+
+#[test]
+fn repeated_interruptions_cause_two_failovers_and_a_crash_still_takes_less_than_a_second() {
+    assert_passes(Cluster::Plain, |script| {
+        start(script)?;
+        for _ in 0..6 {
+            let owner = script.settle()?.owner;
+            interrupt(script, owner, 3)?;
+        }
+        script.require("there were at most two failovers", |s| s.takeovers() <= 2)?;
+        let owner = script.settle()?.owner;
+        script.crash(owner);
+        script.run_for_holds(15)?;
+        script.require("the other node serves", |s| NODES.iter().any(|node| s.member(*node).serves))
+    });
+}
+
+#[test]
+fn one_pause_long_pauses_and_pauses_of_the_arbiter_change_nothing() {
+    assert_passes(Cluster::Plain, |script| {
+        let owner = start(script)?.owner;
+        for (member, holds) in [(owner, 5), (owner, 30), (owner, 30), (script::THIRD, 3), (script::THIRD, 3)] {
+            interrupt(script, member, holds)?;
+        }
+        script.require("the lease is the shortest", |s| s.member(owner).lease_ms == 50)
+    });
+}
+
+#[test]
+fn a_growing_queue_costs_the_owner_neither_its_group_nor_its_lease() {
+    for cluster in [Cluster::Plain, Cluster::NetworkPair] {
+        assert_passes(cluster, |script| {
+            let owner = start(script)?.owner;
+            for latency_ms in 1..=60 {
+                script.set_latency(latency_ms * MILLISECOND);
+                script.run_for_holds(2)?;
+                script.require("the owner serves", |s| s.member(owner).serves)?;
+            }
+            script.require("the lease is longer", |s| s.member(owner).lease_ms > 50 && s.takeovers() == 0)
+        });
+    }
+}
+
+/// The owner is cut off after it has applied a longer lease, and before its partner has.
+fn cut_off_during_a_change(script: &mut Script) -> Result<(), Failure> {
+    let Roles { owner, leader } = start(script)?;
+    script.set_latency(5 * MILLISECOND);
+    // A group that has just moved is on the leader, which applies each entry first.
+    script.request(leader, AdminRequest::Standby { node: owner, on: true });
+    script.run_until("the leader serves", |s| s.member(leader).serves)?;
+    script.propose_lease(leader, 330 * MILLISECOND);
+    script.run_until("the leader has applied the lease", |s| s.member(leader).lease_ms == 330)?;
+    script.isolate(leader);
+    script.set_silent(leader, true);
+    script.run_until("the partner is alone", |s| s.member(owner).alone == Some(owner))?;
+    script.request(owner, AdminRequest::Standby { node: owner, on: false });
+    script.run_until("the partner serves", |s| s.member(owner).serves)
+}
+
+#[test]
+fn a_network_pair_uses_a_longer_lease_only_once_both_nodes_have_applied_it() {
+    assert_passes(Cluster::NetworkPair, cut_off_during_a_change);
+    let has_two_owners = |seed| {
+        let outcome = script::run(seed, Cluster::NetworkPair, |script| {
+            script.disable_rule("lengthen_unagreed");
+            cut_off_during_a_change(script)
+        });
+        outcome
+            .is_err_and(|run| matches!(run.failure, Failure::Violation(it) if it.description.starts_with("two owners")))
+    };
+    assert!((1..=20).any(has_two_owners));
+}
