@@ -123,6 +123,15 @@ impl NetworkFaults {
         self.add_losses([Loss { percent, ..loss(&network, Some(machine), None) }].into_iter())
     }
 
+    /// Limits the rate toward a machine with a queue of 1,000 packets, until the lab ends.
+    pub fn limit_rate(&self, machine: &str, network: &str, megabits: u32) -> Result<()> {
+        let qdisc = format!(
+            "qdisc add dev {} root tbf rate {megabits}mbit burst 64k limit 1514000\n",
+            bridge_port(machine, network)
+        );
+        self.ns.run_with_input("tc", &["-batch", "-"], &qdisc)
+    }
+
     /// Takes a machine's link down, so that its interface loses the carrier.
     pub fn link_down(&self, machine: &str, network: &str) -> Result<()> {
         let mut faults = self.faults();

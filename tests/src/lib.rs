@@ -23,6 +23,7 @@ pub mod freeze;
 pub mod garbage;
 pub mod gates;
 pub mod haproxy;
+pub mod hardware;
 pub mod http;
 pub mod interruption;
 pub mod ipmi;

@@ -13,7 +13,7 @@ use std::{
     },
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, PoisonError},
     thread,
 };
 
@@ -30,7 +30,7 @@ pub struct NetNs {
     path: PathBuf,
     owner: Option<Arc<File>>,
     /// The source and the target of a mount that only the commands in this namespace see.
-    private_mount: Arc<OnceLock<[CString; 2]>>,
+    private_mounts: Arc<Mutex<Vec<[CString; 2]>>>,
 }
 
 impl NetNs {
@@ -72,7 +72,7 @@ impl NetNs {
 
     fn open(path: PathBuf) -> Result<Self> {
         let file = File::open(&path).with_context(|| format!("cannot open {}", path.display()))?;
-        let ns = Self { file: Arc::new(file), path, owner: None, private_mount: Arc::default() };
+        let ns = Self { file: Arc::new(file), path, owner: None, private_mounts: Arc::default() };
         ns.ip("link set lo up")?;
         Ok(ns)
     }
@@ -116,23 +116,27 @@ impl NetNs {
     /// Makes later commands see `source` at `target`, so that each machine has its own files there.
     pub fn mount_privately(&self, source: &Path, target: &Path) -> Result<()> {
         let [source, target] = [source, target].map(|path| CString::new(path.as_os_str().as_encoded_bytes()));
-        self.private_mount.set([source?, target?]).map_err(|_| anyhow!("the machine already has a private mount"))
+        self.private_mounts.lock().unwrap_or_else(PoisonError::into_inner).push([source?, target?]);
+        Ok(())
     }
 
     /// Makes `command` start inside the namespace.
     pub fn enter_before_exec(&self, command: &mut Command) {
-        let (file, private_mount) = (self.file.clone(), self.private_mount.get().cloned());
+        let file = self.file.clone();
+        let private_mounts = self.private_mounts.lock().unwrap_or_else(PoisonError::into_inner).clone();
         // SAFETY: The closure only makes system calls, and neither allocates nor locks.
         unsafe {
             command.pre_exec(move || {
                 if libc::setns(file.as_raw_fd(), libc::CLONE_NEWNET) != 0 {
                     return Err(io::Error::last_os_error());
                 }
-                if let Some([source, target]) = &private_mount {
+                if !private_mounts.is_empty() {
                     if libc::unshare(libc::CLONE_NEWNS) != 0 {
                         return Err(io::Error::last_os_error());
                     }
                     mount_change(c"/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
+                }
+                for [source, target] in &private_mounts {
                     mount_bind(source.as_c_str(), target.as_c_str())?;
                 }
                 Ok(())

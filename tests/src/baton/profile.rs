@@ -28,6 +28,12 @@ impl Profile {
         Ok(Self { name: name.to_owned(), interval, lease, line: format!("profile = \"{name}\"\n") })
     }
 
+    /// Returns the timing of a file that sets none. Its lease starts at that of `default`.
+    pub fn adaptive() -> Self {
+        let (interval, lease) = (Duration::from_millis(10), Duration::from_millis(50));
+        Self { name: "default".to_owned(), interval, lease, line: String::new() }
+    }
+
     pub fn custom(interval: Duration, lease: Duration) -> Self {
         let (i, l) = (interval.as_millis(), lease.as_millis());
         let line = format!("interval = \"{i}ms\"\nlease = \"{l}ms\"\n");

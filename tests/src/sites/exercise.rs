@@ -96,7 +96,7 @@ pub struct Exercise {
 impl Exercise {
     /// Starts a product. In namespaces, the README's commands create Baton's cluster.
     pub fn start(site: Site, builder: Builder, product: Product, guests: Option<Software<'_>>) -> Result<Self> {
-        let profile = if guests.is_some() { cluster::profile() } else { Profile::named("default")? };
+        let profile = if guests.is_some() { cluster::profile() } else { Profile::adaptive() };
         let mut baton = Baton::new(profile).with_vips(vec![site.vip]);
         if product == Product::NetworkPair {
             baton = baton.network_pair();

@@ -24,6 +24,7 @@ mod reloads;
 mod router;
 mod stale_neighbor;
 mod systemd;
+mod timing;
 mod transfers;
 
 use std::time::Duration;

@@ -58,6 +58,17 @@ fn postgresql_survives_each_fault() -> Result<()> {
 }
 
 #[test]
+fn the_example_keeps_its_primary_through_a_partition_that_outlasts_the_lease() -> Result<()> {
+    scenario(Engine::PostgreSql, |site, primary| {
+        site.inject(Fault::Partition, primary)?;
+        wait_for_status(site, 1 - primary, "to return before it fails over")?;
+        site.restore(primary)?;
+        ensure!(site.wait_for_redundancy()? == primary);
+        Ok(())
+    })
+}
+
+#[test]
 fn mariadb_survives_each_fault() -> Result<()> {
     scenario(Engine::MariaDb, |site, _| survive(site, &FAULTS))
 }

@@ -99,6 +99,7 @@ const PREFIXES: &[(Shard, &[&str])] = &[
             "moves::recovery::",
             "moves::router::",
             "moves::stale_neighbor::",
+            "moves::timing::",
             "moves::transfers::",
         ],
     ),
