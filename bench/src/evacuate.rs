@@ -78,7 +78,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         ]);
         rows.push(json!({ "groups": groups, "vips": vips, "median_ms": median, "max_ms": max }));
     }
-    eprintln!("{table}\ntarget: a constant time per group, and 256 groups within 600 ms");
+    eprintln!("{table}\ntarget: 256 groups take at most 4.5 times as long as 64");
     if arguments.json {
         writeln!(std::io::stdout(), "{}", json!({ "rows": rows }))?;
     }

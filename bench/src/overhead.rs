@@ -5,15 +5,21 @@
 //! all others share a second one.
 
 use std::{
+    ffi::OsStr,
     fs,
     io::Write as _,
     net::Ipv4Addr,
+    path::Path,
     process::{self, Command},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
+use aya::{
+    programs::ProgramInfo,
+    sys::{Stats, enable_stats},
+};
 use baton_lab::{
     baton::{Baton, Profile},
     load::proxy::{self, PORT},
@@ -38,6 +44,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const SETTLE: Duration = Duration::from_millis(2_200);
 /// The duration of one measurement. wrk notices its end only every 100 ms.
 const SLICE: Duration = Duration::from_millis(180);
+/// The duration of the measurement of the BPF programs.
+const PROGRAMS_TIME: Duration = Duration::from_secs(3);
 /// The values of the `Connection` header.
 const MODES: [&str; 2] = ["keep-alive", "close"];
 /// The fewest trials that give a 95% confidence interval.
@@ -135,11 +143,39 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         })
     };
     let trials = (0..arguments.trials).map(trial).collect::<Result<Vec<_>>>()?;
+    // The kernel's statistics slow every program down, so they are enabled only now.
+    let _statistics = enable_stats(Stats::RunTime)?;
+    pin_machine(&lab.nodes[owner], dedicated_cpu)?;
+    let mut program_shares = Vec::new();
+    for mode in MODES {
+        let before = time_in_programs(&Baton::bpffs(lab, &lab.nodes[owner]))?;
+        let began = Instant::now();
+        wrk::run(&client, &format!("http://{VIP4}:{PORT}/"), mode, PROGRAMS_TIME)?;
+        let spent = time_in_programs(&Baton::bpffs(lab, &lab.nodes[owner]))? - before;
+        program_shares.push(100.0 * spent.div_duration_f64(began.elapsed()));
+    }
     ensure!(scene.system.failover_count(&scene.lab)? == failovers, "the group has moved; repeat the benchmark");
-    print(&trials, arguments)
+    print(&trials, &program_shares, arguments)
 }
 
-fn print(trials: &[Trial], arguments: &Arguments) -> Result<()> {
+/// Returns the total run time of the programs that are pinned below a directory.
+fn time_in_programs(directory: &Path) -> Result<Duration> {
+    let mut total = Duration::ZERO;
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            total += time_in_programs(&path)?;
+        } else if let Ok(program) = ProgramInfo::from_pin(&path)
+            // Maps and links are pinned here too, and a program's pin has its name.
+            && program.name_as_str().map(OsStr::new) == path.file_name()
+        {
+            total += program.run_time();
+        }
+    }
+    Ok(total)
+}
+
+fn print(trials: &[Trial], program_shares: &[f64], arguments: &Arguments) -> Result<()> {
     let (mut table, mut rows) = (Table::new(), Vec::new());
     table.load_preset(UTF8_FULL_CONDENSED);
     table.set_header(["connection", "metric", "without Baton", "with Baton", "change, %", "95% interval"]);
@@ -160,9 +196,11 @@ fn print(trials: &[Trial], arguments: &Arguments) -> Result<()> {
             ]);
             rows.push(json!({ "mode": mode, "metric": name, "without": without, "with": with, "percent": change }));
         }
+        table.add_row([mode, "BPF programs, % of the CPU", "", &format!("{:.2}", program_shares[index])]);
+        rows.push(json!({ "mode": mode, "metric": "programs_percent", "with": program_shares[index] }));
     }
 
-    eprintln!("{table}\ntarget: every change within 3%. More trials narrow the interval.");
+    eprintln!("{table}\ntarget: every change within 2.5%, and 1% for the programs. More trials narrow the interval.");
     if arguments.json {
         writeln!(std::io::stdout(), "{}", json!({ "rows": rows, "trials": trials }))?;
     }

@@ -10,6 +10,7 @@ use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, Profile},
+    hardware::{self, Wiring},
     keepalived::Keepalived,
     load::{
         self, Proxied, at_vips, proxy,
@@ -72,6 +73,8 @@ pub struct Arguments {
 enum Row {
     /// Baton with its default timing; the owner is cut off.
     Baton,
+    /// The same on nodes that imitate physical machines with two network cards.
+    BatonPhysical,
     /// The same with `connection_grace = "0s"`.
     BatonNoGrace,
     /// Baton; HAProxy is killed on the owner.
@@ -134,11 +137,11 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 }
 
 pub fn baton() -> Result<Baton> {
-    Ok(Baton::new(Profile::named("default")?))
+    Ok(Baton::new(Profile::adaptive()))
 }
 
 fn trial(row: Row, arguments: &Arguments, samples: &mut Samples) -> Result<()> {
-    let is_baton = matches!(row, Row::Baton | Row::BatonNoGrace | Row::BatonHaproxyKilled | Row::NoFailure);
+    let is_baton = !matches!(row, Row::Keepalived | Row::Pacemaker);
     let system: Box<dyn System> = match row {
         Row::Keepalived => Box::new(Keepalived::fastest_realtime()),
         Row::Pacemaker => Box::new(Pacemaker::new(Method::Move).with_portblock(proxy::PORT)),
@@ -146,6 +149,9 @@ fn trial(row: Row, arguments: &Arguments, samples: &mut Samples) -> Result<()> {
         _ => Box::new(baton()?.with_haproxy("")),
     };
     let builder = Scene::builder(Spec { arbiter: is_baton, clients: 2, ..Spec::standard("bench-recovery") })?;
+    if row == Row::BatonPhysical {
+        hardware::imitate(&builder.lab, Wiring::TwoCards)?;
+    }
     let clients = &builder.lab.clients;
     let paths = [("direct", clients[0].ns.clone()), ("NAT", host_behind_nat(&builder.lab, &clients[1])?)];
     let proxied = if is_baton { Proxied::BySystem } else { Proxied::ByLab };

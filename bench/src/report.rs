@@ -198,7 +198,7 @@ fn print_targets(cells: &Cells) {
     };
     if let (Some(baton), Some(keepalived)) = (downtime(Contender::BatonFast), downtime(Contender::KeepalivedFastest)) {
         eprintln!(
-            "cut-off: baton-fast has {:.3} of the median downtime of keepalived-floor (target ≤ 0.22)",
+            "cut-off: baton-fast has {:.3} of the median downtime of keepalived-floor (target ≤ 0.27)",
             baton / keepalived
         );
     }

@@ -51,7 +51,7 @@ const LINES: [Line; 9] = [
         label: "Time until 99% of the TCP clients work again after a crash",
         section: "recovery",
         cell: recovery,
-        baton: &[("", "baton"), ("without a grace period: ", "baton-no-grace")],
+        baton: &[("", "baton"), ("imitated physical machines: ", "baton-physical")],
         others: &[("Tuned keepalived: ", "keepalived"), ("Pacemaker: ", "pacemaker")],
     },
     Line {

@@ -40,7 +40,7 @@ pub const SECTIONS: [Section; 13] = [
     Section {
         name: "recovery",
         commands: &[
-            "recovery --trials 1 --rows baton,baton-no-grace,baton-haproxy-killed,no-failure",
+            "recovery --trials 3 --rows baton,baton-physical,baton-no-grace,baton-haproxy-killed,no-failure",
             "recovery --trials 1 --rows keepalived,pacemaker",
         ],
         packages: &["haproxy", "keepalived", "pacemaker"],

@@ -29,6 +29,7 @@ pub fn stalls(results: &Results) -> String {
 pub fn recovery(results: &Results) -> String {
     let cases = [
         ("Baton, owner cut off", "baton"),
+        ("The same on imitated physical machines", "baton-physical"),
         ("The same with `connection_grace = \"0s\"`", "baton-no-grace"),
         ("Baton, HAProxy killed", "baton-haproxy-killed"),
         ("keepalived 10 ms, owner cut off", "keepalived"),
@@ -243,6 +244,8 @@ pub fn overhead(results: &Results) -> String {
             let [without, with] = ["without", "with"].map(|side| number(&row[side], decimals));
             rows.push([connections.to_owned(), label.to_owned(), without, with, change(&row["percent"])]);
         }
+        let share = number(&results.row(&json!({ "mode": mode, "metric": "programs_percent" }))["with"], 1);
+        rows.push([connections, "BPF programs, % of the CPU", "", &share, ""].map(str::to_owned));
     }
     table(2, ["Connections", "Measurement", "Without Baton", "With Baton", "Change (95% interval)"], rows)
 }
