@@ -179,7 +179,7 @@ mutations! {
     skip_reread: 3 voters, 2500 seeds from 600;
     floor_zero_after_restart: 3 voters, 100 seeds from 1;
     skip_barrier: 3 voters, 150 seeds from 1;
-    skip_hold_after_barrier: 3 voters, 100 seeds from 1;
+    skip_hold_after_barrier: 3 voters, 500 seeds from 1;
     skip_owner_barrier: 3 voters, 200 seeds from 1;
     skip_promise_index_check: 3 voters, 8000 seeds from 700;
     skip_conclusion_floor: 3 voters, 100 seeds from 1;
