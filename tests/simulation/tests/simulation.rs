@@ -83,6 +83,14 @@ fn adaptive_leases_and_failover_delays_cause_no_second_owner() {
 }
 
 #[test]
+fn downtime_is_true_after_a_recomputed_lease_and_after_a_missed_start() {
+    for (voters, seed) in [(2, 5_400_335), (3, 5_400_062)] {
+        let summary = first_failing(seed, 1, &Options::new(voters), 1, |_| ());
+        assert_eq!(summary.failure.and_then(|report| report.violation), None);
+    }
+}
+
+#[test]
 fn two_machines_never_both_serve_and_recover() {
     let summary = first_failing(first(), (seeds(0) / 10).max(100), &Options::new(2), threads(), |_| ());
     assert_eq!(summary.failure.map(|report| (report.seed, report.violation)), None);

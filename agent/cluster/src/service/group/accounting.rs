@@ -61,6 +61,12 @@ impl GroupWatch {
         if may_have_missed_service || next.epoch > self.tenure.epoch + 1 {
             self.ledger.withdraw_presumption();
         }
+        let has_missed_tenure = next.epoch > self.tenure.epoch + u64::from(next.owner.is_some());
+        let has_missed_start = is_owned_elsewhere && next != self.tenure && self.evidence == Evidence::Nothing;
+        if matches!(self.ledger, Ledger::Off) && (has_missed_tenure || has_missed_start) {
+            // The group may have been served in the meantime, and its next start then ends an outage.
+            self.ledger = Ledger::default();
+        }
         if next != self.tenure
             && let Some(owner) = self.tenure.owner
             && let Some(group) = seen.core.state().groups.get(&self.id)
@@ -72,8 +78,11 @@ impl GroupWatch {
     }
 
     fn extend_own_service(&mut self, seen: &Observation<'_>, elapsed: &Elapsed) {
+        // The lease was valid at the last observation. If it seems to have ended before, a change of the
+        // membership has only just recomputed it.
+        let lease_end = if seen.lease_end < elapsed.since { seen.now } else { seen.lease_end };
         if let Some(lapse) = &elapsed.lease_lapse {
-            let began = lapse.start.min(seen.lease_end);
+            let began = lapse.start.min(lease_end);
             // If the agent also hung, the lease may have expired for another reason before.
             if began.since(elapsed.since) <= seen.precision() {
                 self.ledger.fail(self.tenure.epoch, began);
@@ -82,7 +91,7 @@ impl GroupWatch {
             self.ledger.explain(&format!("{} was paused", seen.me().name()));
         } else if !seen.holds_lease() {
             self.ledger.extend_service(seen.lease_end);
-            self.ledger.count_down(seen.lease_end, seen.now, Certainty::Presumed);
+            self.ledger.count_down(lease_end, seen.now, Certainty::Presumed);
         } else if !elapsed.is_behind {
             self.ledger.extend_service(seen.now);
         }
