@@ -40,7 +40,7 @@ fn a_container_is_healthy_says_what_it_lacks_and_falls_silent_when_its_agent_is_
     on_site(&[UnprivilegedLxc], NetworkPair, |exercise, owner| {
         let lease = status(exercise, owner)?["lease"].take();
         ensure!(lease["enforced"] == true && lease["gate"] == "nftables", "{lease}");
-        ensure!(status(exercise, owner)?["lease_ns"] == 300_000_000, "the lease is not that for normal priority");
+        ensure!(lease["failover"]["time_ns"].as_u64() > Some(300_000_000), "too short for normal priority: {lease}");
         ensure!(exercise.command(owner, &["status", "--verbose"])?.contains("up (gate: nftables)"));
         let dir = exercise.scene.lab.dir().path();
         let mut outputs =
