@@ -393,7 +393,7 @@ fn shared_interface_gets_all_hooks_and_detached_hooks_are_not_first() {
     let first = |kernel: &Kernel| kernel.hooks().iter().map(Hook::is_first).collect::<Vec<_>>();
     node.namespace.run(move || {
         let kernel = kernel::attach(&config).expect("attach");
-        assert_eq!(first(&kernel), [Some(true); 7]);
+        assert_eq!(first(&kernel), [Some(true); 6]);
         kernel.unpin_all().expect("unpin");
         // A detached hook no longer counts as first.
         let kernel = kernel::attach(&foreign).expect("attach");
