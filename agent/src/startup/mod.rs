@@ -286,7 +286,10 @@ fn heartbeats(config: &Config, incarnation: Incarnation, kernel: &Kernel) -> Hea
 fn power_control(config: &Config, state: &Arc<HeartbeatState>, heartbeats: &Heartbeats) -> PowerControl {
     let state = Arc::clone(state);
     let power = PowerControl::new(config, Arc::new(move |node| state.is_unreachable(node)), Arc::clone(heartbeats));
-    power.kept_off.refresh();
+    // Without fence devices, nothing would remove an old marker when its node runs again.
+    if !config.shared.fence_devices.is_empty() {
+        power.kept_off.refresh();
+    }
     power
 }
 

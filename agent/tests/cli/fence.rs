@@ -30,6 +30,7 @@ key_file = "cluster.key"
 [this]
 name = "lb1"
 run_dir = "RUN_DIR"
+data_dir = "RUN_DIR/data"
 
 [[voter]]
 id = 1

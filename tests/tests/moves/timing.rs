@@ -1,7 +1,7 @@
 //! Tests the adaptive lease, the failover delay, and the evidence of a crash. The delays outlast every
 //! timeout, so no result depends on the machine's speed.
 
-use std::{net::UdpSocket, thread, time::Duration};
+use std::{fs, net::UdpSocket, thread, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
@@ -41,6 +41,10 @@ fn patient() -> Baton {
 
 fn start(name: &str, agents: Baton, wiring: Option<Wiring>) -> Result<Scene> {
     let builder = Scene::builder(Spec::standard(name))?.with_load(Proxied::BySystem);
+    // A marker from a time when the cluster had fence devices is no evidence of a crash.
+    let data_dir = Baton::data_dir(&builder.lab, &builder.lab.nodes[1]);
+    fs::create_dir_all(&data_dir)?;
+    fs::write(data_dir.join("kept-off-1"), "")?;
     if let Some(wiring) = wiring {
         hardware::imitate(&builder.lab, wiring)?;
     }
