@@ -203,6 +203,13 @@ impl Process {
         Ok(fs::read_to_string(format!("/proc/{}/comm", self.pid))?.trim_end().to_owned())
     }
 
+    /// Returns whether the process has mapped an executable or library that has since been replaced.
+    pub fn uses_deleted_code(&self) -> bool {
+        let maps = fs::read_to_string(format!("/proc/{}/maps", self.pid())).unwrap_or_default();
+        let is_code = |line: &str| line.split(' ').nth(1).is_some_and(|permissions| permissions == "r-xp");
+        maps.lines().any(|line| line.ends_with(" (deleted)") && is_code(line) && !line.contains("/memfd:"))
+    }
+
     /// Returns the parent's PID.
     pub fn parent(&self) -> io::Result<u32> {
         stat(self.pid).map(|s| s.parent)
@@ -288,6 +295,15 @@ impl Process {
             Ok(()) | Err(Errno::SRCH) => Ok(()),
             Err(e) => Err(e.into()),
         }
+    }
+}
+
+/// Reaps a child from before a restart in place, if it has exited.
+pub fn reap(identity: &Identity) {
+    if let Ok(child) = Process::child(identity.pid)
+        && child.identity().is_ok_and(|found| found == *identity)
+    {
+        child.exit_status();
     }
 }
 

@@ -35,13 +35,6 @@ pub fn changed_file(setup: &Setup, running: &Running) -> Option<PathBuf> {
     invocation.files().into_iter().chain(certificates).take(FILES_MAX).find(is_newer)
 }
 
-/// Returns whether a process has mapped an executable or library that has since been replaced.
-pub fn uses_deleted_code(process: &Process) -> bool {
-    let maps = fs::read_to_string(format!("/proc/{}/maps", process.pid())).unwrap_or_default();
-    let is_code = |line: &str| line.split(' ').nth(1).is_some_and(|permissions| permissions == "r-xp");
-    maps.lines().any(|line| line.ends_with(" (deleted)") && is_code(line) && !line.contains("/memfd:"))
-}
-
 /// Returns whether HAProxy was started with this configuration file, or `None` if its command line
 /// does not show that.
 pub fn loads(master: &Process, file: &Path) -> Option<bool> {

@@ -180,7 +180,7 @@ impl SupervisorLoop {
     /// Reloads an HAProxy that Baton started if its executable or libraries were updated, unless
     /// that would also load a changed file.
     fn load_updated_libraries(&self, running: &Running) {
-        let due = running.unit.is_none() && outdated::uses_deleted_code(&running.master);
+        let due = running.unit.is_none() && running.master.uses_deleted_code();
         if due && outdated::changed_file(&self.setup, running).is_none() {
             info!(resource = self.setup.name, "reloading HAProxy because its binary or a library was updated");
             match reload::soft_stop(&self.setup, running) {
