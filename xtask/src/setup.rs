@@ -103,6 +103,7 @@ const FOR_TESTS: &[Dependency] = &[
     ("conntrackd", "conntrackd"),
     ("conntrack", "conntrack"),
     ("mariadbd-safe", "mariadb-server"),
+    ("mariadb-backup", "mariadb-backup"),
     ("redis-server", "redis-server"),
     ("/usr/lib/ocf/resource.d/heartbeat/pgsqlms", "resource-agents-paf"),
     ("nginx", "nginx"),

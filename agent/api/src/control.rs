@@ -254,6 +254,7 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, access: Acces
                     // These requests are limited by the timeouts of the resource or of the validation.
                     Request::RestartResource { .. }
                     | Request::ReloadResource { .. }
+                    | Request::Replica { .. }
                     | Request::Reconfigure {}
                     | Request::Member { .. } => Duration::MAX,
                     _ if request.is_read_only() => RESPONSE_TIMEOUT,
@@ -419,7 +420,12 @@ async fn execute<B: Backend>(backend: &B, request: Request, id: Option<CommandId
         }
         Request::RestartResource { group, resource } => {
             let (group, resource) = resolve_resource(backend, &group, &resource)?;
-            resource::restart(backend, id, group, resource).await
+            resource::run(backend, id, ResourceRequest::Restart { group, resource }).await
+        }
+        Request::Replica { group, resource, node, operation } => {
+            let (group, resource) = resolve_resource(backend, &group, &resource)?;
+            let node = resolve_voter(backend, &node)?;
+            resource::run(backend, id, ResourceRequest::Replica { group, resource, node, operation }).await
         }
         Request::ReloadResource { group, resource } => {
             let (group, resource) = resolve_resource(backend, &group, &resource)?;

@@ -149,6 +149,7 @@ pub fn healthy() -> StatusReport {
             since_ns: None,
             fence: None,
             outdated: Vec::new(),
+            replicated: Vec::new(),
             name: "web".into(),
             owner: Some("v1".into()),
             epoch: 1,

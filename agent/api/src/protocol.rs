@@ -13,7 +13,7 @@ use baton_cluster::{
     entry::RevisionEntry,
     ids::{CommandId, Nanos, VoterId},
 };
-use baton_resources::ocf::peers::Peers;
+use baton_resources::{ReplicaOperation, ocf::peers::Peers};
 use baton_rollout::protocol::{MemberReply, MemberRequest, Record};
 use baton_telemetry::event::Event;
 
@@ -122,6 +122,8 @@ pub enum Request {
     /// Reloads a resource on every node where it runs. The response is sent once all nodes have
     /// reloaded.
     ReloadResource { group: String, resource: String },
+    /// Restarts the replica on a node, or begins to rebuild it.
+    Replica { group: String, resource: String, node: String, operation: ReplicaOperation },
     /// Clears the failures of a group on all of its nodes.
     Cleanup {
         group: String,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use baton_cluster::ids::{CommandId, GroupId, Index, VoterId};
-use baton_resources::ReloadStep;
+use baton_resources::{ReloadStep, ReplicaOperation};
 
 /// Lets a node recognize that a request belongs to a command that it has already executed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +21,8 @@ pub enum ResourceRequest {
     Restart { group: GroupId, resource: String },
     /// Performs one step of a reload. Sent to `node`.
     Reload { group: GroupId, resource: String, node: VoterId, step: ReloadStep },
+    /// Restarts or rebuilds a replica. Sent to `node`.
+    Replica { group: GroupId, resource: String, node: VoterId, operation: ReplicaOperation },
     /// Clears failures, immediately retries failed stops, and makes the node accept the group
     /// again. Sent to every node of the group.
     Cleanup {
@@ -33,7 +35,10 @@ pub enum ResourceRequest {
 impl ResourceRequest {
     pub const fn group(&self) -> &GroupId {
         match self {
-            Self::Restart { group, .. } | Self::Reload { group, .. } | Self::Cleanup { group, .. } => group,
+            Self::Restart { group, .. }
+            | Self::Reload { group, .. }
+            | Self::Replica { group, .. }
+            | Self::Cleanup { group, .. } => group,
         }
     }
 }

@@ -161,7 +161,7 @@ enum Command {
     Unban(ban::UnbanArgs),
     /// List, start and stop resource groups; clear failures
     Group(group::Args),
-    /// Restart, reload or unmanage a single resource
+    /// Restart, reload, rebuild or unmanage a single resource
     Resource(resource::Args),
     /// Move all groups off a node and keep them off
     ///
@@ -301,7 +301,7 @@ fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, CliError> {
         Command::Member(args) => member::run(args, cli.config.as_deref(), client),
         Command::Group(args) => group::run(args, client()?),
         Command::Fence(args) => fence::run(args, cli.config.as_deref(), client),
-        Command::Resource(args) => resource::run(args, client),
+        Command::Resource(args) => resource::run(args, file, client),
         Command::Maintenance(args) => maintenance::run(args, client()?),
         Command::Reload(args) => reload::run(args, client),
         Command::Restart(args) => reload::restart(args, client),

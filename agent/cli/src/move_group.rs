@@ -15,9 +15,9 @@ use super::{
 };
 use baton_api::{
     protocol::Request,
-    status::{GroupStatus, MoveStage, MoveStatus},
+    status::{GroupStatus, MoveStage, MoveStatus, StatusReport},
 };
-use baton_cluster::{ids::Nanos, reachability::Finding};
+use baton_cluster::{health::catalog, ids::Nanos, reachability::Finding};
 use baton_config::duration;
 use baton_telemetry::timestamp;
 
@@ -48,6 +48,22 @@ pub(super) struct Args {
     duration_ns: Option<Nanos>,
 }
 
+impl Args {
+    /// Returns the arguments of a plain move to the best standby.
+    pub(super) fn to_best_standby(group: &str, timeout: Nanos) -> Self {
+        Self {
+            group: group.to_owned(),
+            node: None,
+            no_wait: false,
+            no_drain: false,
+            dry_run: false,
+            force: false,
+            timeout,
+            duration_ns: None,
+        }
+    }
+}
+
 /// How long to wait until the cluster state shows that the move has begun.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -62,7 +78,9 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
         Some(node) => node.clone(),
         None => target::choose(&mut client, file, group)?,
     };
-    let present = client.status()?.groups.into_iter().find(|g| g.name == *group);
+    let status = client.status()?;
+    print_side_effects(&status, group)?;
+    let present = status.groups.into_iter().find(|g| g.name == *group);
     let is_on_target = present.as_ref().is_some_and(|g| g.owner.as_ref() == Some(node) && g.moving_to.is_none());
     let previous_move = present.and_then(|g| g.last_move);
     let previous_move_ns = previous_move.map_or(0, |m| m.began_ns);
@@ -174,6 +192,17 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
         }
         client.wait_for_change()?;
     }
+}
+
+/// Names the state of a database that a move does not carry over.
+fn print_side_effects(status: &StatusReport, group: &str) -> io::Result<()> {
+    for problem in &status.conditions {
+        let is_accepted = status.accepted_risks.contains(&*problem.code);
+        if problem.is(&catalog::FAILOVER_SIDE_EFFECT) && problem.subject.group() == Some(group) && !is_accepted {
+            writeln!(io::stderr().lock(), "baton: warning: {}", problem.condition)?;
+        }
+    }
+    Ok(())
 }
 
 /// Explains why a move did not happen. The cause usually persists, so a dry run describes it in

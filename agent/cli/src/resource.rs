@@ -1,12 +1,21 @@
-//! `baton resource`: restarts, reloads, unmanages or manages one resource of a group.
+//! `baton resource`: restarts, reloads, rebuilds, unmanages or manages one resource of a group.
 
-use std::io::{self, Write as _};
+mod replicas;
 
+use std::{
+    io::{self, Write as _},
+    path::Path,
+};
+
+use self::replicas::Replicated;
 use super::{
     client::Client,
     exit::{CliError, Exit},
 };
 use baton_api::protocol::Request;
+use baton_cluster::ids::Nanos;
+use baton_config::duration;
+use baton_resources::ReplicaOperation;
 
 /// Arguments of `baton resource`.
 #[derive(Debug, clap::Args)]
@@ -17,10 +26,39 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Action {
-    /// Restart a resource and its dependents on the group's owner
+    /// Restart a resource and its dependents
     ///
-    /// Waits for the result.
-    Restart(ResourceArgs),
+    /// Restarts the resource on the group's owner, and waits for the result. For a replicated database,
+    /// restarts each replica, moves the group to one of them, and then restarts the old primary.
+    Restart {
+        #[command(flatten)]
+        named: ResourceArgs,
+        /// Restart only the database server on this node; a primary hands over first
+        #[arg(long)]
+        node: Option<String>,
+        /// Restart only the primary, without moving the group; clients wait meanwhile
+        #[arg(long, conflicts_with = "node")]
+        in_place: bool,
+        /// How long to wait for each replica to catch up
+        #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_positive)]
+        timeout: Nanos,
+    },
+    /// Replace the data of a database replica with a copy of the primary's
+    ///
+    /// Sets the previous data aside, and waits until the replica is in sync. The primary keeps serving.
+    Rebuild {
+        #[command(flatten)]
+        named: ResourceArgs,
+        /// Node that has the replica
+        #[arg(long)]
+        node: String,
+        /// Delete the previous data first, if the disk cannot hold both
+        #[arg(long)]
+        discard: bool,
+        /// How long to wait; the rebuild continues after a timeout
+        #[arg(long, value_name = "TIME", default_value = "24h", value_parser = duration::parse_positive)]
+        timeout: Nanos,
+    },
     /// Reload a resource's configuration or certificates
     ///
     /// Validates the configuration on every node that runs the resource, then reloads the standbys
@@ -54,13 +92,34 @@ impl ResourceArgs {
 }
 
 /// Sends the request and prints the result.
-pub(super) fn run(args: &Args, client: impl FnOnce() -> Result<Client, CliError>) -> Result<Exit, CliError> {
-    let (Action::Restart(named) | Action::Reload(named) | Action::Manage(named) | Action::Unmanage(named)) =
-        &args.action;
+pub(super) fn run(
+    args: &Args,
+    file: &Path,
+    client: impl FnOnce() -> Result<Client, CliError>,
+) -> Result<Exit, CliError> {
+    let (Action::Restart { named, .. }
+    | Action::Rebuild { named, .. }
+    | Action::Reload(named)
+    | Action::Manage(named)
+    | Action::Unmanage(named)) = &args.action;
     let (group, resource) = named.names()?;
     let mut client = client()?;
-    let on = match args.action {
-        Action::Restart(_) => return execute_and_wait(&Request::RestartResource { group, resource }, &mut client),
+    let on = match &args.action {
+        Action::Restart { node, in_place, timeout, .. } => {
+            let is_replicated =
+                client.status()?.group(&group).is_some_and(|found| found.replicated.contains(&resource));
+            if is_replicated && !in_place {
+                return Replicated { client, group, resource, timeout: *timeout }.restart(node.as_deref(), file);
+            }
+            if node.is_some() {
+                return Err(CliError::Usage(format!("{group}/{resource} is not a replicated database; omit --node")));
+            }
+            return execute_and_wait(&Request::RestartResource { group, resource }, &mut client);
+        }
+        Action::Rebuild { node, discard, timeout, .. } => {
+            let operation = if *discard { ReplicaOperation::DiscardAndRebuild } else { ReplicaOperation::Rebuild };
+            return Replicated { client, group, resource, timeout: *timeout }.operate(node, operation);
+        }
         Action::Reload(_) => return execute_and_wait(&Request::ReloadResource { group, resource }, &mut client),
         Action::Manage(_) => false,
         Action::Unmanage(_) => true,

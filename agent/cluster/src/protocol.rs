@@ -35,8 +35,10 @@ impl Protocol {
     pub const RESOURCE_COMMANDS: Self = Self(8);
     /// Adds conclusions that leave some groups with their owner.
     pub const FAILOVER_DELAY: Self = Self(9);
+    /// Adds the requests that restart, rebuild and copy a database server.
+    pub const DATABASE_COPIES: Self = Self(10);
     /// The version of this build.
-    pub const CURRENT: Self = Self::FAILOVER_DELAY;
+    pub const CURRENT: Self = Self::DATABASE_COPIES;
 }
 
 /// The fields that represent the version in a report.

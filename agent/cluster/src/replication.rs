@@ -6,6 +6,7 @@
 //! [`watch`] follows the replicas afterward.
 
 pub(crate) mod claims;
+pub mod copy;
 pub mod promotion;
 #[cfg(test)]
 mod simulation;
@@ -53,6 +54,13 @@ impl ReplicaSet {
     #[must_use]
     pub fn promoting(&self, node: VoterId, mode: Mode) -> Self {
         Self { version: self.version, primary: Some(node), mode, ..Self::initial([node]) }
+    }
+
+    /// Whether the promotion of `node` proves that it has every write that the last primary confirmed.
+    /// An approval proves nothing, because an operator may have given it.
+    pub fn is_lossless_failover(&self, node: VoterId) -> bool {
+        let replaces_another = self.primary.is_some_and(|primary| primary != node);
+        replaces_another && self.mode == Mode::Synchronous && self.approved != Some(node)
     }
 
     /// Returns the set with which `node` gives up the group, in favor of `to` if that is given.
@@ -108,6 +116,14 @@ pub struct Instance {
     /// Whether the process has started since the server last caught up with a primary or was promoted.
     pub has_restarted: bool,
     pub durability: Durability,
+    /// Whether the server has data, if its position cannot show that.
+    pub has_user_data: bool,
+    /// Whether a replica receives writes without acknowledging them.
+    pub is_not_acknowledging: bool,
+    /// The branches of which this server has every confirmed write, although it may lack their ends.
+    pub superseded: BTreeSet<String>,
+    /// The settings that a failover should not change.
+    pub settings: BTreeMap<String, String>,
 }
 
 /// Which confirmed writes survive a crash of the server.
@@ -127,12 +143,40 @@ impl Instance {
         other.tips.iter().all(|(branch, position)| self.history.get(branch).is_some_and(|own| own >= position))
     }
 
+    /// Whether the writes that only the other server has were never confirmed, and can be discarded.
+    pub fn supersedes(&self, other: &Self) -> bool {
+        !other.tips.is_empty() && other.tips.keys().all(|branch| self.superseded.contains(branch))
+    }
+
     /// Whether the server still has everything that it has confirmed.
     pub fn is_intact(&self, was_primary: bool) -> bool {
         !self.has_restarted
             || self.durability == Durability::Always
             || (self.durability == Durability::AsPrimary && was_primary)
     }
+}
+
+/// What a node reports about its server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Observation {
+    /// `None` if the server has not responded.
+    pub instance: Option<Instance>,
+    /// See [`Presence::Leaving`].
+    pub is_leaving: bool,
+    /// Whether the data directory holds no database.
+    pub is_empty: bool,
+}
+
+/// Whether commits should wait for a replica that stops responding.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Presence {
+    #[default]
+    Expected,
+    /// An operator works on the node, so its replica is current only for as long as it follows.
+    Optional,
+    /// The node is about to stop its server, and asks to be removed from the set first.
+    Leaving,
 }
 
 /// Another node of the group, as the owner sees it.
@@ -143,6 +187,7 @@ pub struct Peer {
     pub is_ready: bool,
     /// Whether the group could fail over to the node.
     pub is_eligible: bool,
+    pub presence: Presence,
     /// The response of its server, if there was one.
     pub instance: Option<Instance>,
 }

@@ -216,6 +216,11 @@ pub trait Reloadable: Send {
 
 /// A resource that a stop and a start would not restart, because its stop leaves it running.
 pub trait Restartable: Send {
+    /// Refuses a restart on the owner before anything has stopped.
+    fn check_restart(&mut self) -> Work<'_, ()> {
+        Work::ok(())
+    }
+
     /// Restarts the resource without stopping its dependents. If this returns `None`, the caller
     /// uses [`Self::restart_at_next_start`], a stop and a start instead.
     fn restart_in_place(&mut self) -> Option<Work<'_, ()>> {
@@ -223,6 +228,22 @@ pub trait Restartable: Send {
     }
 
     fn restart_at_next_start(&mut self) {}
+
+    /// Works on the replica of a node that does not own the group. Returns `None` if there is none.
+    fn operate_replica(&mut self, _operation: ReplicaOperation) -> Option<Work<'_, ()>> {
+        None
+    }
+}
+
+/// What an operator can ask of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicaOperation {
+    Restart,
+    /// Begin to copy the primary. The previous data is set aside afterward.
+    Rebuild,
+    /// The same, but delete the previous data first.
+    DiscardAndRebuild,
 }
 
 /// A resource that serves clients on both nodes of a planned move.

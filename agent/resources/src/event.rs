@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use super::{check::CheckState, ocf::peers::AttributeStore};
 use crate::replica_set::ReplicaLog;
 use baton_cluster::{
+    health::Condition,
     ids::GroupId,
     storage_requests::{StorageRequest, StorageRequestRefused},
 };
@@ -42,6 +43,8 @@ pub enum HealthEvent {
     Recovered,
     /// Something needs an operator's attention until this is reported with `None`.
     Warning(Option<String>),
+    /// These problems replace those that the resource has reported on the same topic.
+    Conditions { topic: &'static str, conditions: Vec<Condition> },
     /// The state of a health check has changed.
     Checked(CheckState),
     /// An announcement of the VIPs was confirmed, or is no longer.

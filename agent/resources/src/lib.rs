@@ -25,7 +25,8 @@ mod resource;
 
 pub use capabilities::{
     Announced, Capabilities, Departure, Drainable, EXPORT_BYTES_MAX, Migratable, Milestones, NetworkAware, Promotable,
-    ReloadStep, Reloadable, Replica, Replicated, Restartable, Standby, StandbyMode, Stateful, Switchover,
+    ReloadStep, Reloadable, Replica, ReplicaOperation, Replicated, Restartable, Standby, StandbyMode, Stateful,
+    Switchover,
 };
 pub use common::{PeerNode, PeerNodes, ResourceInfo};
 pub use error::{Operation, ResourceError};

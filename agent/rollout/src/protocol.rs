@@ -9,7 +9,15 @@ use crate::{
     effects::Effect,
     store::{Object, Store},
 };
-use baton_cluster::{entry::Revision, ids::GroupId, ids::VoterId, replication::Instance};
+use baton_cluster::{
+    entry::Revision,
+    ids::GroupId,
+    ids::VoterId,
+    replication::{
+        Instance, Observation,
+        copy::{CopyReply, CopyRequest},
+    },
+};
 pub use baton_config::SecretText as Secret;
 
 /// The part of the cluster state that the commands need, as the local agent has applied it.
@@ -78,8 +86,10 @@ pub enum MemberRequest {
     /// Then checks that a reload would succeed. The reply is [`MemberReply::Valid`].
     Validate { bundle: String, previous: String },
     /// Queries the member's database server. With `detach`, the server first stops following the sender.
-    /// The reply is [`MemberReply::Instance`].
+    /// The reply is [`MemberReply::Observation`], or [`MemberReply::Instance`] for an older agent.
     Observe { group: GroupId, resource: String, detach: bool },
+    /// Reads from the member's database server for a rebuild. The reply is [`MemberReply::Copy`].
+    Copy { group: GroupId, resource: String, request: CopyRequest },
     /// Adds a new key to the key file, unless it has one.
     GenerateKey,
     /// Reads the cluster key with this fingerprint. The reply is [`MemberReply::Key`].
@@ -112,6 +122,8 @@ pub enum MemberReply {
     Key(Secret),
     Valid(Validation),
     Instance(Instance),
+    Observation(Observation),
+    Copy(CopyReply),
     Sealed(String),
 }
 

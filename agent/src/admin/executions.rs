@@ -113,6 +113,6 @@ fn may_have_run_unseen(snapshot: &Snapshot, command: &CommandIdentity, request: 
     // A restart goes to whichever node owns the group. A reload names each node.
     match request {
         ResourceRequest::Restart { group, .. } => state.groups.get(group).is_some_and(|group| group.since > begun),
-        ResourceRequest::Reload { .. } | ResourceRequest::Cleanup { .. } => false,
+        ResourceRequest::Reload { .. } | ResourceRequest::Replica { .. } | ResourceRequest::Cleanup { .. } => false,
     }
 }

@@ -16,6 +16,7 @@ use baton_api::resource_request::{CommandIdentity, ResourceRequest};
 use baton_cluster::{
     exchange::{Exchange, Request},
     ids::{GroupId, Nanos, VoterId},
+    protocol::Protocol,
     time::Instant,
 };
 use baton_config::ClusterConfig;
@@ -39,7 +40,7 @@ fn timeout(cluster: &ClusterConfig, request: &ResourceRequest) -> Duration {
     match request {
         ResourceRequest::Cleanup { .. } => CLEANUP_TIMEOUT,
         ResourceRequest::Reload { step: ReloadStep::Validate, .. } => BUILT_IN_TIMEOUT,
-        ResourceRequest::Reload { .. } | ResourceRequest::Restart { .. } => {
+        ResourceRequest::Reload { .. } | ResourceRequest::Restart { .. } | ResourceRequest::Replica { .. } => {
             Duration::from_nanos(restart_all) + 2 * BUILT_IN_TIMEOUT
         }
     }
@@ -97,6 +98,9 @@ impl ResourceRequests {
         let (group, resource, action) = match request.clone() {
             ResourceRequest::Restart { group, resource } => (group, resource, executor::Action::Restart),
             ResourceRequest::Reload { group, resource, step, .. } => (group, resource, executor::Action::Reload(step)),
+            ResourceRequest::Replica { group, resource, operation, .. } => {
+                (group, resource, executor::Action::Replica(operation))
+            }
             ResourceRequest::Cleanup { group, resource } => {
                 let done = clean_up(group, resource, context);
                 return self.answer(ticket, Ok(done), context);
@@ -202,7 +206,12 @@ fn recipients(snapshot: &Snapshot, request: &ResourceRequest) -> Result<BTreeSet
             Some(owner) => Ok(BTreeSet::from([owner])),
             None => Err(format!("group {group} is not running on any node; see `baton explain {group}`")),
         },
-        ResourceRequest::Reload { node, .. } => Ok(BTreeSet::from([*node])),
+        ResourceRequest::Replica { node, .. }
+            if *node != snapshot.me() && !snapshot.supports(*node, Protocol::DATABASE_COPIES) =>
+        {
+            Err(format!("{} is unreachable, or runs an older version of Baton", snapshot.name(*node)))
+        }
+        ResourceRequest::Reload { node, .. } | ResourceRequest::Replica { node, .. } => Ok(BTreeSet::from([*node])),
         ResourceRequest::Cleanup { .. } => Ok(configured.nodes.iter().copied().collect()),
     }
 }
@@ -222,6 +231,8 @@ fn check_operation(
         Err(format!("this node's configuration does not allow it to run {group}"))
     } else if action == executor::Action::Restart && !owns {
         Err(format!("this node no longer owns {group}; run the command again"))
+    } else if matches!(action, executor::Action::Replica(_)) && owns {
+        Err(format!("this node has the primary; run `baton move {group}` first"))
     } else if owns && !core.is_running(group) && !runs_anyway {
         Err(format!("{group} is starting or stopping; try again when it has finished"))
     } else if core.state().unmanaged(group).contains(resource) {

@@ -11,7 +11,7 @@ use super::{
     slot::Condition,
     starting,
 };
-use baton_resources::{Operation, ReloadStep, ResourceError, StandbyMode, Work, common};
+use baton_resources::{Operation, ReloadStep, ReplicaOperation, ResourceError, StandbyMode, Work, common};
 
 /// Applies the admin flags to the resources, and saves the unmanaged ones for the next agent. That
 /// agent stops leftover resources before it knows the Raft log.
@@ -92,13 +92,15 @@ pub(super) async fn operate(
         let outcome = match action {
             Action::Restart => restart(group, inbox, at).await?,
             Action::Reload(step) => reload(group, inbox, at, step).await?,
+            Action::Replica(operation) => operate_replica(group, inbox, at, operation).await?,
         };
         if let Err(why) = outcome {
             return Some(Err(why));
         }
     }
     Some(Ok(match action {
-        Action::Restart => format!("restarted {name}"),
+        Action::Restart | Action::Replica(ReplicaOperation::Restart) => format!("restarted {name}"),
+        Action::Replica(_) => format!("rebuilding {name}"),
         Action::Reload(ReloadStep::Validate) => format!("{name} can be reloaded"),
         Action::Reload(ReloadStep::Apply) => format!("reloaded {name}"),
     }))
@@ -113,6 +115,29 @@ async fn reload(group: &mut LocalGroup, inbox: &mut Inbox, at: usize, step: Relo
     let work = slot.run(Operation::Reload, |r| r.reloadable().map_or(Work::Done(Err(unsupported)), |r| r.reload(step)));
     // A takeover does not wait for a reload.
     Some(inbox.run_cancellable(CancelOn::NewStage, work).await?.map_err(|error| error.to_string()))
+}
+
+async fn operate_replica(
+    group: &mut LocalGroup,
+    inbox: &mut Inbox,
+    at: usize,
+    operation: ReplicaOperation,
+) -> Option<Result<(), String>> {
+    if !group.state.at_rest {
+        return None;
+    }
+    if group.mode.maintenance {
+        return Some(Err("the group or the node is in maintenance; end that first".to_owned()));
+    }
+    let slot = &mut group.stack.slots[at];
+    let limit = slot.resource.timeouts().of(Operation::Restart);
+    let Some(work) = slot.resource.restartable().and_then(|resource| resource.operate_replica(operation)) else {
+        return Some(Err(format!("{} is not an OCF resource with replicas", slot.name)));
+    };
+    // A takeover does not wait.
+    let result = inbox.run_cancellable(CancelOn::NewStage, work.within(limit, &slot.name, Operation::Restart)).await?;
+    slot.monitor_due = 0;
+    Some(result.map_err(|error| error.to_string()))
 }
 
 async fn restart(group: &mut LocalGroup, inbox: &mut Inbox, at: usize) -> Option<Result<(), String>> {
@@ -134,6 +159,10 @@ async fn restart(group: &mut LocalGroup, inbox: &mut Inbox, at: usize) -> Option
         return Some(Err(format!("{name} was not restarted, because another resource requires it: {why}")));
     }
     if let Some(resource) = group.stack.slots[at].resource.restartable() {
+        let check = resource.check_restart().within(limit, &name, Operation::Restart);
+        if let Err(refusal) = inbox.run_cancellable(CancelOn::Stop, check).await? {
+            return Some(Err(refusal.to_string()));
+        }
         resource.restart_at_next_start();
     }
     let restarted = starting::restart_with_dependents(group, inbox, at, epoch, WHY).await?;

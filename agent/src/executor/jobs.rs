@@ -58,6 +58,8 @@ pub enum Action {
     Restart,
     /// Perform one step of a reload.
     Reload(ReloadStep),
+    /// Work on the replica of a node that does not own the group.
+    Replica(baton_resources::ReplicaOperation),
 }
 
 /// Identifies an operator's request.

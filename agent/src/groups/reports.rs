@@ -155,6 +155,10 @@ impl ReportTranslator {
                     warning.map(|it| it.on(&*config.this.name).item(&resource)),
                 );
             }
+            HealthEvent::Conditions { topic, conditions } => {
+                out.inputs.push(Input::Conditions(format!("{topic} of {resource}"), conditions));
+                return jobs;
+            }
             // The job below makes the reconciler report its state.
             HealthEvent::AnnouncementChanged => {}
             HealthEvent::Checked(state) => jobs.extend(self.on_check(core, &group, name, state, out)),

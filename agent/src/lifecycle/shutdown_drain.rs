@@ -7,7 +7,10 @@ use baton_resources::ocf::config::Ocf;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-use crate::admin::AdminService;
+use crate::{
+    admin::AdminService,
+    groups::replica_log::{finish_archiving, leave_replica_sets},
+};
 use baton_api::{
     Backend as _,
     plan_input::{ConfigSource, world},
@@ -35,6 +38,8 @@ pub(super) async fn run(service: &AdminService, tables: &Tables) {
     if !limit.is_zero() && timeout(limit, drain(service, tables)).await.is_err() {
         warn!("`shutdown_drain_timeout` has expired; the remaining connections are reset");
     }
+    // The absence lasts until the agent has exited.
+    std::mem::forget(leave_replica_sets(&service.node).await);
 }
 
 async fn drain(service: &AdminService, tables: &Tables) -> Option<()> {
@@ -58,6 +63,7 @@ async fn drain(service: &AdminService, tables: &Tables) -> Option<()> {
             leaves || group.draining_on.as_ref() == me
         };
         if !status.groups.iter().any(is_pending) {
+            finish_archiving(&service.config()).await;
             return Some(());
         }
         sleep(POLL_INTERVAL).await;

@@ -64,6 +64,7 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
         why: String::new(),
         fence: fence(snapshot, id),
         outdated: super::replication::outdated(snapshot, id).map(name).collect(),
+        replicated: super::replication::resources(snapshot, id),
         stopped: cluster.stopped(id),
         maintenance: cluster.admin_flags.contains(&AdminFlag::Maintenance(Scope::Group(id.clone()))),
         bans: bans.map(|(node, until)| (name(*node), *until)).collect(),

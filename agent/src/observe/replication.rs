@@ -4,7 +4,7 @@ use baton_cluster::{
     health::{Condition, Subject, catalog},
     ids::{GroupId, VoterId},
     names,
-    replication::Mode,
+    replication::{EXTERNAL, Mode},
 };
 
 use crate::node::Snapshot;
@@ -14,6 +14,12 @@ pub(super) fn outdated<'a>(snapshot: &'a Snapshot, id: &'a GroupId) -> impl Iter
     let state = snapshot.core.state();
     let nodes = snapshot.config().shared.groups.get(id).into_iter().flat_map(|group| &group.nodes);
     nodes.copied().filter(move |node| state.outdated(id, *node) || state.is_unproven(id, *node))
+}
+
+/// Returns the names of a group's resources that have a replica set.
+pub(super) fn resources(snapshot: &Snapshot, id: &GroupId) -> Vec<String> {
+    let sets = snapshot.core.state().replication.get(id).into_iter().flatten();
+    sets.map(|(name, _)| name.clone()).filter(|name| name != EXTERNAL).collect()
 }
 
 pub fn findings(snapshot: &Snapshot) -> Vec<Condition> {

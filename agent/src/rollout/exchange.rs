@@ -1,6 +1,10 @@
 //! Carries [`MemberRequest`]s and their replies between agents.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
@@ -44,15 +48,23 @@ pub enum RolloutMessage {
 #[derive(Debug)]
 pub struct MemberCalls {
     calls: PeerCalls<Answer>,
+    /// The service that has the admin key, once it runs.
+    rollouts: OnceLock<Weak<Rollouts>>,
 }
 
 impl Default for MemberCalls {
     fn default() -> Self {
-        Self { calls: PeerCalls::new(PENDING_MAX) }
+        Self { calls: PeerCalls::new(PENDING_MAX), rollouts: OnceLock::new() }
     }
 }
 
 impl MemberCalls {
+    /// Sends a request that needs the admin key, if the cluster has one.
+    pub async fn call_privileged(&self, peer: VoterId, request: MemberRequest) -> Result<MemberReply> {
+        let Some(rollouts) = self.rollouts.get().and_then(Weak::upgrade) else { bail!("the agent is starting") };
+        rollouts.call(peer, request).await
+    }
+
     pub async fn call(&self, node: &NodeHandle, peer: VoterId, request: MemberRequest) -> Result<MemberReply> {
         // Every request can be repeated, so one that a restart in place has swallowed is sent again.
         for _ in 0..ATTEMPTS {
@@ -108,6 +120,7 @@ async fn wait_for_connection(node: &NodeHandle, peer: VoterId) -> Result<Arc<Sna
 
 /// Executes the requests of other members, and delivers their replies.
 pub async fn serve(rollouts: Arc<Rollouts>, mut inbox: mpsc::Receiver<(VoterId, RolloutMessage)>) {
+    rollouts.node.exchange.rollouts.get_or_init(|| Arc::downgrade(&rollouts));
     let slots = Arc::new(Semaphore::new(INBOX_MAX));
     while let Some((from, message)) = inbox.recv().await {
         match message {

@@ -7,7 +7,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 use tokio::time::timeout;
 
 use super::{Rollouts, is_node, is_ready};
-use crate::lifecycle::blocked_threads::write_in_time;
+use crate::{groups::replica_log::LocalServer, lifecycle::blocked_threads::write_in_time};
 use baton_cluster::{ids::VoterId, protocol::Protocol};
 use baton_rollout::{
     bundle::{Bundle, FileEntry, FileVersion},
@@ -64,7 +64,7 @@ impl Rollouts {
 
     async fn execute(self: &Arc<Self>, from: VoterId, request: MemberRequest) -> Result<MemberReply> {
         let config = self.store.config();
-        if !matches!(request, MemberRequest::Inspect | MemberRequest::Observe { .. })
+        if !matches!(request, MemberRequest::Inspect | MemberRequest::Observe { .. } | MemberRequest::Copy { .. })
             && let Some(refusal) = config.this.refusal_of_changes()
         {
             bail!(refusal);
@@ -78,9 +78,11 @@ impl Rollouts {
                 self.blocking(|this| Ok(MemberReply::State(this.inspect()))).await
             }
             MemberRequest::Observe { group, resource, detach } => {
-                crate::groups::replica_log::answer(&config, from, (&group, &resource), detach)
-                    .await
-                    .map(MemberReply::Instance)
+                let is_current = self.node.latest().is_some_and(|last| last.supports(from, Protocol::DATABASE_COPIES));
+                LocalServer::find(&config, from, &group, &resource)?.describe(detach, is_current).await
+            }
+            MemberRequest::Copy { group, resource, request } => {
+                LocalServer::find(&config, from, &group, &resource)?.copy(request).await
             }
             MemberRequest::Capture { like } => self.capture(like).await.map(MemberReply::Bundle),
             MemberRequest::Fetch { bundle } => self.fetch_bundle(&bundle).await.map(|_| MemberReply::Done),

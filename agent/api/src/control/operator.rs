@@ -72,6 +72,10 @@ pub(super) fn describe(request: &Request) -> Option<Notice> {
             (Some(group), format!("resource {} {group} {resource}", either(on, "unmanage", "manage")))
         }
         Request::RestartResource { group, resource } => (Some(group), format!("resource restart {group} {resource}")),
+        Request::Replica { group, resource, node, operation } => {
+            let verb = if *operation == baton_resources::ReplicaOperation::Restart { "restart" } else { "rebuild" };
+            (Some(group), format!("resource {verb} {group} {resource} --node {node}"))
+        }
         Request::ReloadResource { group, resource } => (Some(group), format!("resource reload {group} {resource}")),
         Request::Cleanup { group, resource } => {
             let resource = resource.as_ref().map_or_else(String::new, |resource| format!(" {resource}"));

@@ -1,4 +1,4 @@
-//! `baton resource restart` and `baton resource reload`.
+//! `baton resource restart`, `rebuild` and `reload`.
 
 use crate::{
     Backend, RequestError,
@@ -9,15 +9,14 @@ use baton_cluster::ids::{CommandId, GroupId, VoterId};
 use baton_config::{ClusterConfig, Group};
 use baton_resources::ReloadStep;
 
-/// Restarts a resource on the group's owner.
-pub(super) async fn restart<B: Backend>(
+/// Executes a request that concerns one node.
+pub(super) async fn run<B: Backend>(
     backend: &B,
     id: Option<CommandId>,
-    group: GroupId,
-    resource: String,
+    request: ResourceRequest,
 ) -> Result<String, RequestError> {
     let command = begin(backend, id).await?;
-    let done = backend.resource_command(command.clone(), ResourceRequest::Restart { group, resource }).await?;
+    let done = backend.resource_command(command.clone(), request).await?;
     finish(backend, command).await;
     Ok(done)
 }

@@ -50,6 +50,9 @@ pub struct GroupStatus {
     /// The nodes whose storage replica is missing writes.
     #[serde(default)]
     pub outdated: Vec<String>,
+    /// The resources that have a primary on the owner, and a replica on each other node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replicated: Vec<String>,
     /// Whether an operator stopped the group.
     #[serde(default)]
     pub stopped: bool,
@@ -147,7 +150,7 @@ impl GroupStatus {
         found
     }
 
-    pub(crate) fn has_obstacle(&self, node: &str, obstacle: Ineligibility) -> bool {
+    pub fn has_obstacle(&self, node: &str, obstacle: Ineligibility) -> bool {
         self.obstacles.get(node).is_some_and(|obstacles| obstacles.contains(&obstacle))
     }
 

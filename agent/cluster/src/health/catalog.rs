@@ -12,19 +12,21 @@ macro_rules! declare {
 }
 
 mod checks;
+mod databases;
 mod groups;
 mod machine;
 mod members;
 mod operator;
 mod redundancy;
 
-pub use self::{checks::*, groups::*, machine::*, members::*, operator::*, redundancy::*};
+pub use self::{checks::*, databases::*, groups::*, machine::*, members::*, operator::*, redundancy::*};
 
 /// The declarations, by their heading in the manual.
-pub const SECTIONS: [(&str, &[&Declaration]); 5] = [
+pub const SECTIONS: [(&str, &[&Declaration]); 6] = [
     ("Quorum, members and links", members::DECLARED),
     ("Redundancy", redundancy::DECLARED),
     ("Groups, resources and VIPs", groups::DECLARED),
+    ("Replicated databases", databases::DECLARED),
     ("The lease, the gate and the machine", machine::DECLARED),
     ("Operator actions and configuration changes", operator::DECLARED),
 ];

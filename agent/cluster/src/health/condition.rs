@@ -11,7 +11,7 @@ use crate::ids::{GroupId, Nanos};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// The verdict is not affected, and the other members are not told.
+    /// The verdict is not affected, and the other members are told only with [`Declaration::is_shared`].
     Info,
     /// The verdict is at least DEGRADED.
     Warning,

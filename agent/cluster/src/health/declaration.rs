@@ -27,6 +27,8 @@ pub struct Declaration {
     pub has_own_event: bool,
     /// Whether the health gate ignores the condition, because it asks the source for a fresh result.
     pub is_retested_by_gate: bool,
+    /// Whether the other members show the problem even if it is only a note.
+    pub is_shared: bool,
     /// Whether `accepted_risks` may name the code.
     pub can_be_accepted: bool,
     /// Typical messages, for the manual.
@@ -63,6 +65,7 @@ impl Declaration {
         is_obstacle: false,
         has_own_event: false,
         is_retested_by_gate: false,
+        is_shared: false,
         can_be_accepted: false,
         examples: &[],
         manual: "",

@@ -72,8 +72,11 @@ impl Table {
                 None => self.of_node.push(Arc::clone(condition)),
             }
         }
-        let serious = self.all.iter().filter(|held| held.condition.severity > Severity::Info);
-        self.reported = Arc::new(serious.take(REPORTED_MAX).cloned().collect());
+        let shared = self
+            .all
+            .iter()
+            .filter(|held| held.condition.severity > Severity::Info || held.condition.declaration().is_shared);
+        self.reported = Arc::new(shared.take(REPORTED_MAX).cloned().collect());
     }
 
     pub(crate) fn all(&self) -> &[Held] {

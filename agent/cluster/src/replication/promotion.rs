@@ -35,7 +35,8 @@ pub fn decide(me: VoterId, own: &Instance, set: &ReplicaSet, peers: &BTreeMap<Vo
     let mut ahead = Vec::new();
     for (&node, peer) in peers {
         let Some(other) = &peer.instance else { continue };
-        if other.received <= own.received {
+        let wins_tie = other.received == own.received && servers.wins_tie(node, other);
+        if other.received <= own.received && !wins_tie {
             continue;
         }
         let is_current = set.current.contains(&node);
@@ -111,6 +112,16 @@ impl Servers<'_> {
             has_current_replica |= is_current;
         }
         has_current_replica
+    }
+
+    /// Whether another server at the owner's position may still have more data.
+    fn wins_tie(&self, node: VoterId, other: &Instance) -> bool {
+        if self.set.primary.is_none() {
+            // Data from before the replication was set up has no position.
+            return other.has_user_data && !self.own.has_user_data;
+        }
+        // Redis forgets its position when it loads an append-only file.
+        self.was_primary(node) && !self.is_intact(self.me) && !self.own.contains(other)
     }
 
     fn was_primary(&self, node: VoterId) -> bool {

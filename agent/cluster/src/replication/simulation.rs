@@ -35,6 +35,7 @@ struct Server {
     is_cut_off: bool,
     has_restarted: bool,
     is_following: bool,
+    presence: Presence,
 }
 
 struct World {
@@ -111,19 +112,23 @@ impl World {
             is_following: server.is_following,
             received: server.writes.len() as u64,
             applied: server.writes.len() as u64,
-            oldest: 0,
             tips: history.clone(),
             history,
             mode: Mode::Synchronous,
             waits_for_replica: self.waits,
             has_restarted: server.has_restarted && !self.omits(Omission::RestartCheck),
             durability: self.durability,
+            ..Instance::default()
         })
     }
 
     fn peers(&self, me: VoterId) -> BTreeMap<VoterId, Peer> {
         let others = self.servers.keys().copied().filter(|node| *node != me);
-        others.map(|node| (node, Peer { instance: self.observe(node), ..Peer::default() })).collect()
+        others
+            .map(|node| {
+                (node, Peer { instance: self.observe(node), presence: self.servers[&node].presence, ..Peer::default() })
+            })
+            .collect()
     }
 
     /// Gives a group without a primary to this node, if the log allows that.
@@ -215,13 +220,17 @@ impl World {
         for _ in 0..600 {
             let node = nodes[self.below(nodes.len())];
             self.now += 300 * MILLISECOND;
-            match self.below(40) {
+            match self.below(42) {
                 0..8 => self.write(),
                 8..18 => self.replicate(node),
                 18..26 => self.track(),
                 26..32 => self.assign(node),
                 32..36 => self.repair(node),
                 kind @ 36..38 => self.fail(node, kind == 36),
+                38..40 => {
+                    let choices = [Presence::Expected, Presence::Expected, Presence::Optional, Presence::Leaving];
+                    self.servers.get_mut(&node).unwrap().presence = choices[self.below(choices.len())];
+                }
                 _ => {
                     if let Some((by, set)) = self.delayed.pop() {
                         self.commit(by, set);
@@ -247,7 +256,7 @@ fn every_primary_has_every_confirmed_write() {
         assert!(world.run(), "seed {seed}: {:?}", world.set());
         promotions += world.promotions;
     }
-    assert!(promotions > 20_000, "{promotions}");
+    assert!(promotions > 15_000, "{promotions}");
 }
 
 #[test]
@@ -274,4 +283,44 @@ fn an_asynchronous_replica_is_outdated_only_by_writes_older_than_the_limit() {
     };
     assert!(is_current(0, 5, Some(5)) && is_current(100, 5, None));
     assert!(is_current(101, 6, None) && is_current(110, 7, None) && !is_current(111, 7, None));
+}
+
+#[test]
+fn commits_wait_only_for_a_replica_whose_absence_is_unexpected() {
+    let server =
+        Instance { is_following: true, mode: Mode::Synchronous, waits_for_replica: true, ..Instance::default() };
+    let waits = |presence, instance: Option<&Instance>| {
+        let peers = [(VoterId(2), Peer { presence, instance: instance.cloned(), ..Peer::default() })].into();
+        let found = ReplicaWatch::new(MAX_LAG).assess(0, &server, &[VoterId(2)].into(), &peers);
+        assert_eq!(found.should_wait, !found.current.is_empty());
+        found.should_wait
+    };
+    assert!(waits(Presence::Expected, None) && waits(Presence::Optional, Some(&server)));
+    assert!(!waits(Presence::Optional, None) && !waits(Presence::Leaving, Some(&server)));
+    assert!(!waits(Presence::Expected, Some(&Instance { is_not_acknowledging: true, ..server.clone() })));
+}
+
+#[test]
+fn a_tie_goes_to_the_server_with_data_or_to_the_last_primary() {
+    let [me, other] = [VoterId(1), VoterId(2)];
+    let decision = |primary, own: &Instance, theirs: &Instance| {
+        let set = ReplicaSet { primary, ..ReplicaSet::initial([me, other]) };
+        decide(me, own, &set, &[(other, Peer { instance: Some(theirs.clone()), ..Peer::default() })].into())
+    };
+    let filled = Instance { has_user_data: true, ..Instance::default() };
+    assert_eq!(decision(None, &Instance::default(), &filled), Decision::YieldTo(other));
+    assert_eq!(decision(None, &filled, &filled), Decision::Promote);
+
+    let restarted =
+        |id: &str| Instance { has_restarted: true, tips: [(id.to_owned(), 0)].into(), ..Instance::default() };
+    assert_eq!(decision(Some(other), &restarted("a"), &restarted("b")), Decision::YieldTo(other));
+    assert_eq!(decision(Some(me), &restarted("a"), &restarted("b")), Decision::Promote);
+}
+
+#[test]
+fn only_a_synchronous_failover_without_an_approval_is_lossless() {
+    let set = ReplicaSet { primary: Some(VoterId(2)), mode: Mode::Synchronous, ..ReplicaSet::default() };
+    assert!(set.is_lossless_failover(VoterId(1)) && !set.is_lossless_failover(VoterId(2)));
+    assert!(!ReplicaSet { approved: Some(VoterId(1)), ..set.clone() }.is_lossless_failover(VoterId(1)));
+    assert!(!ReplicaSet { mode: Mode::Asynchronous, ..set }.is_lossless_failover(VoterId(1)));
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{Instance, Mode, Peer};
+use super::{Instance, Mode, Peer, Presence};
 use crate::ids::{MILLISECOND, Nanos, VoterId};
 
 /// How long commits wait for a synchronous replica that makes no progress.
@@ -55,6 +55,9 @@ impl ReplicaWatch {
         let mut result = Assessment { current: BTreeSet::new(), should_wait: false };
         for (&node, peer) in peers {
             let position = self.observe_replica(now, node, peer, primary);
+            if is_excused(peer, primary.mode) {
+                continue;
+            }
             let is_close = match &peer.instance {
                 Some(server) if is_replica_of(server, primary) => self.follows_closely(now, server),
                 // The server is another primary or has diverged, so it leaves the set immediately.
@@ -63,8 +66,10 @@ impl ReplicaWatch {
                 None => false,
             };
             let stays = listed.contains(&node) && self.keeps_up(now, position, primary.mode);
+            // Even an asynchronous primary can have sessions that ask for synchronous commits.
+            result.should_wait |= is_close;
             let is_current = if primary.mode == Mode::Synchronous {
-                result.should_wait |= is_close || stays;
+                result.should_wait |= stays;
                 match self.synchronous_from {
                     Some(from) => stays || (is_close && position.received >= from),
                     // Commits do not wait yet, so any replica may lack a confirmed write.
@@ -132,6 +137,20 @@ impl ReplicaWatch {
             Some(first_missing) => now - first_missing.since,
             None => 0,
         }
+    }
+}
+
+/// Whether a replica leaves the set without the usual patience, which would only stall the commits.
+fn is_excused(peer: &Peer, mode: Mode) -> bool {
+    if peer.presence == Presence::Leaving {
+        return true;
+    }
+    if mode != Mode::Synchronous {
+        return false;
+    }
+    match &peer.instance {
+        Some(server) if server.is_following => server.is_not_acknowledging,
+        _ => peer.presence == Presence::Optional,
     }
 }
 

@@ -1,48 +1,92 @@
 //! What Baton needs to know about a database beyond its resource agent: which writes a server has,
-//! how to stop its writes, and how to make it a replica again. Each database uses its own tools.
+//! how to change its role, and how to make it a replica again. Each database uses its own tools.
 
+pub(crate) mod audit;
+pub(crate) mod copies;
+pub(crate) mod data_dir;
 mod mariadb;
 mod postgresql;
 mod redis;
-mod tools;
+mod server;
+pub(crate) mod session;
+pub(crate) mod tools;
+pub(crate) mod transfer;
 
-use std::{fmt, fs, ops::Deref, path::PathBuf, sync::Arc};
+use std::{fmt, path::PathBuf};
 
 use async_trait::async_trait;
 use baton_cluster::replication::Instance;
-use baton_host::process::{Identity, Process};
 use rustix::process::Signal;
 
-use crate::{
-    ResourceInfo,
-    common::save_state,
-    ocf::{config::Ocf, peers::Peers},
-};
+pub use self::server::{Absence, Server};
+use self::{audit::Audit, data_dir::Layout, session::QueryError, transfer::Source};
 
 /// The error is a cause for operators.
 pub type Outcome<T = ()> = Result<T, String>;
 
+/// How a server's process is found and stopped.
+pub struct Daemon {
+    pub pid_file: PathBuf,
+    /// The names that the process may have.
+    pub names: &'static [&'static str],
+    /// The signal for a clean shutdown that does not wait for clients.
+    pub stop_signal: Signal,
+}
+
+/// What remains to be done to start a server as a replica.
+pub enum Start {
+    /// The resource agent must start it, with these parameters instead of the configured ones.
+    ByAgent(Vec<(&'static str, String)>),
+    Done,
+}
+
 /// The local server of a database. No call has a timeout, and dropping it kills its tool.
 #[async_trait]
 pub trait Database: fmt::Debug + Send + Sync {
-    /// Returns the server's PID file, and the names that its process may have.
-    fn pid_file(&self) -> (PathBuf, &'static [&'static str]);
+    fn daemon(&self) -> Daemon;
+
+    async fn layout(&self) -> Layout;
 
     async fn query(&self) -> Outcome<Instance>;
 
+    /// Opens a new connection. An established one would not show that the server accepts no others.
+    async fn check_login(&self) -> Result<(), QueryError>;
+
+    /// Returns what an operator should do if the server denies the login.
+    fn login_advice(&self) -> &'static str;
+
+    /// Checks the assumptions that are quick to query.
+    async fn audit_settings(&self, own: &Instance) -> Outcome<Audit>;
+
+    /// Checks what needs further connections, or takes longer in a large database.
+    async fn audit_contents(&self, _own: &Instance) -> Outcome<Audit> {
+        Ok(Audit::default())
+    }
+
     /// Describes the data of a stopped server, if it may be too far diverged to start.
-    async fn inspect_stopped(&self) -> Outcome<Option<Instance>> {
+    async fn inspect_stopped(&self, _primary: &Instance) -> Outcome<Option<Instance>> {
         Ok(None)
     }
 
-    /// Removes what keeps the resource agent from starting a stopped server.
-    async fn prepare_start(&self) -> Outcome {
+    async fn begin_start(&self) -> Outcome<Start>;
+
+    /// Completes a start, unless that has been done.
+    async fn finish_start(&self) -> Outcome {
         Ok(())
     }
 
-    /// Whether the resource agent must start the server without a role, because it would discard
-    /// the data of a replica.
-    fn starts_without_role(&self) -> bool {
+    /// Fails if a restart in this role would lose data, or would not apply the configuration.
+    async fn check_restart(&self, _is_primary: bool) -> Outcome {
+        Ok(())
+    }
+
+    /// Stops a primary that will be promoted again, so that it keeps all its data.
+    async fn stop_for_restart(&self, server: &Server) -> Outcome {
+        server.stop().await
+    }
+
+    /// Whether a replica discards its data by itself if its primary returns with other data.
+    fn overwrites_replicas(&self) -> bool {
         false
     }
 
@@ -51,27 +95,22 @@ pub trait Database: fmt::Debug + Send + Sync {
         false
     }
 
-    /// Returns why no replica may be promoted, according to the resource agent's attributes.
-    fn objection(&self, _attributes: &Peers) -> Option<&'static str> {
-        None
+    /// Accepts writes. This succeeds on a primary too.
+    async fn promote(&self) -> Outcome;
+
+    /// Whether Baton decides if commits wait for a replica.
+    fn manages_waiting(&self, _own: &Instance) -> bool {
+        false
     }
 
-    async fn finish_promotion(&self) -> Outcome {
-        Ok(())
-    }
-
-    /// False if the operator has configured commits to wait however long it takes.
-    fn can_stop_waiting(&self) -> bool {
-        true
-    }
-
-    /// Sets whether the commits of a synchronous primary wait for a replica.
+    /// Sets whether the commits of a primary wait for a replica.
     async fn set_waiting(&self, _waits: bool) -> Outcome {
         Ok(())
     }
 
-    /// Does in advance what would make [`Self::freeze`] slow.
-    async fn prepare_freeze(&self) -> Outcome {
+    /// Writes changed data to the disk. Afterward, a shutdown is quick, and all processes of the server
+    /// have applied [`Self::set_waiting`].
+    async fn checkpoint(&self) -> Outcome {
         Ok(())
     }
 
@@ -79,11 +118,16 @@ pub trait Database: fmt::Debug + Send + Sync {
     /// that they must reach.
     async fn freeze(&self) -> Outcome<u64>;
 
-    /// Leaves the primary role, without following another server yet.
-    async fn step_down(&self) -> Outcome;
+    /// Whether a process that is still running has completed its shutdown, apart from archiving its log.
+    async fn has_shut_down(&self) -> bool {
+        false
+    }
 
-    /// Stops following a node whose server is about to restart, if that could discard data here.
-    async fn detach_from(&self, _node: &str) -> Outcome {
+    /// Leaves the primary role, without following another server yet.
+    async fn step_down(&self, server: &Server) -> Outcome;
+
+    /// Stops following a node with one of these names or addresses. See [`Self::overwrites_replicas`].
+    async fn detach_from(&self, _hosts: &[String]) -> Outcome {
         Ok(())
     }
 
@@ -92,76 +136,35 @@ pub trait Database: fmt::Debug + Send + Sync {
         Ok(primary.contains(own) && own.received >= primary.oldest)
     }
 
-    /// Replicates from this node, unless the server is already configured to.
-    async fn follow(&self, _node: &str) -> Outcome {
+    /// Replicates from this host, unless the server is already configured to.
+    async fn follow(&self, _host: &str) -> Outcome {
         Ok(())
     }
 
-    /// Replaces the data with a copy from this node, and returns where the previous data is now. An
+    /// Returns why a replica is not replicating, if that is known.
+    async fn replication_error(&self) -> Option<String>;
+
+    /// Discards the writes that the primary lacks. Returns false if the server is not set up for that.
+    async fn rewind(&self, _server: &Server) -> Outcome<bool> {
+        Ok(false)
+    }
+
+    /// Whether an interrupted rewind has left the data unusable.
+    async fn is_damaged(&self) -> bool {
+        false
+    }
+
+    /// Replaces the data with a copy, and returns where the previous data is now, if there was any. An
     /// interrupted call loses nothing.
-    async fn rebuild(&self, node: &str) -> Outcome<PathBuf>;
-}
+    async fn rebuild(&self, server: &Server, source: &Source) -> Outcome<Option<PathBuf>>;
 
-/// A [`Database`] together with its process.
-#[derive(Clone, Debug)]
-pub struct Server {
-    database: Arc<dyn Database>,
-    /// The file that names the last process that caught up with a primary or was promoted.
-    synchronized: PathBuf,
-}
-
-impl Deref for Server {
-    type Target = dyn Database;
-
-    fn deref(&self) -> &Self::Target {
-        &*self.database
-    }
-}
-
-impl Server {
-    /// Returns `None` unless the resource replicates a database that Baton knows.
-    pub fn of(info: &ResourceInfo, spec: &Ocf) -> Option<Self> {
-        let database: Arc<dyn Database> = match spec.agent.as_str() {
-            _ if !spec.may_be_database() => return None,
-            "mysql" => Arc::new(mariadb::MariaDb::of(spec)?),
-            "redis" => Arc::new(redis::Redis::of(spec)?),
-            _ => Arc::new(postgresql::PostgreSql::of(info, spec)),
-        };
-        Some(Self { database, synchronized: info.file("synchronized") })
+    /// Starts a physical backup of this primary, for a replica that cannot fetch one by itself.
+    async fn start_backup(&self) -> Outcome<tools::Stream> {
+        Err("this database sends its own copies".to_owned())
     }
 
-    /// Returns the running process. The PID file may be on a disk that hangs, so it is read on
-    /// another thread.
-    pub async fn process(&self) -> Option<Process> {
-        let (file, names) = self.pid_file();
-        let pid = tokio::fs::read_to_string(file).await.ok()?.lines().next()?.trim().parse().ok()?;
-        Process::open(pid)
-            .ok()
-            .filter(|found| !found.has_exited() && found.name().is_ok_and(|name| names.contains(&name.as_str())))
-    }
-
-    pub async fn observe(&self) -> Outcome<Instance> {
-        let process = self.process().await.ok_or("the server is not running")?;
-        let mut instance = self.query().await?;
-        let known = fs::read(&self.synchronized).ok().and_then(|bytes| serde_json::from_slice::<Identity>(&bytes).ok());
-        instance.has_restarted = known.is_none() || known != process.identity().ok();
-        Ok(instance)
-    }
-
-    pub(crate) fn mark_synchronized(&self, process: &Process) -> Outcome {
-        let saved = process.identity().and_then(|identity| save_state(&self.synchronized, &identity));
-        saved.map_err(|error| format!("cannot write {}: {error}", self.synchronized.display()))
-    }
-
-    /// Kills the server and its children. They accept no further write, even if a hung disk keeps
-    /// them from exiting.
-    pub(crate) async fn kill(&self) -> Outcome {
-        let Some(process) = self.process().await else { return Ok(()) };
-        // A stopped process cannot create further children.
-        process.signal(Signal::STOP).ok();
-        for child in process.children().into_iter().flatten().filter_map(|pid| Process::open(pid).ok()) {
-            child.signal(Signal::KILL).ok();
-        }
-        process.signal(Signal::KILL).map_err(|error| format!("cannot kill process {}: {error}", process.pid()))
+    /// Whether clients wait for a lock that a backup holds.
+    async fn is_blocked_by_backup(&self) -> bool {
+        false
     }
 }

@@ -1,66 +1,91 @@
-//! Redis under `ocf:heartbeat:redis`.
+//! Redis or Valkey, with the parameters of `ocf:heartbeat:redis`. That resource agent misreads a quoted
+//! password, and starts the server in whatever role its file names, so Baton starts the server itself.
+
+mod audit;
+mod client;
+mod configuration;
 
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use async_trait::async_trait;
 use baton_cluster::replication::{Instance, Mode};
-
-use super::{
-    Database, Outcome,
-    tools::{self, Fields},
+use baton_host::files::parent_dir;
+use rustix::process::Signal;
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep},
 };
-use crate::ocf::config::Ocf;
 
-/// The primary of a replica that follows none. Redis cannot connect to port 0, and needs no DNS.
-const NOBODY: [&str; 3] = ["REPLICAOF", "127.0.0.1", "0"];
+use self::{client::quote, configuration::Configuration};
+use super::{
+    Daemon, Database, Outcome, Server, Start,
+    audit::Audit,
+    copies,
+    data_dir::Layout,
+    session::{Login as _, QueryError, Sessions},
+    tools::{Fields, Tool},
+    transfer::Source,
+};
+use crate::{ResourceInfo, ocf::config::Ocf};
+
+/// Makes a server the replica of none. Redis cannot connect to port 0, and needs no DNS.
+const FOLLOW_NONE: &str = "REPLICAOF 127.0.0.1 0";
 /// A pause outlasts every handover, and ends by itself if the agent dies.
-const PAUSE_MILLISECONDS: &str = "60000";
+const PAUSE: &str = "CLIENT PAUSE 60000 WRITE";
+/// The server writes its PID file before it loads its data.
+const PID_FILE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
-pub struct Redis(Ocf);
+pub struct Redis {
+    spec: Ocf,
+    sessions: Sessions,
+    /// The number of other nodes.
+    replicas: usize,
+}
 
 impl Redis {
     /// Returns `None` if the resource agent tunnels the replication, or must choose the primary.
-    pub fn of(spec: &Ocf) -> Option<Self> {
-        let waits = spec.parameter("wait_last_known_master", "false").to_lowercase();
-        let is_plain =
-            spec.parameter("tunnel_port_map", "").is_empty() && ["false", "no", "off", "0"].contains(&waits.as_str());
-        is_plain.then(|| Self(spec.clone()))
-    }
-
-    fn run_file(&self, parameter: &str, default: &str) -> String {
-        format!("{}/{}", self.0.parameter("rundir", "/var/run/redis"), self.0.parameter(parameter, default))
-    }
-
-    async fn call(&self, words: &[&str]) -> Outcome<String> {
-        let read = |default| tokio::fs::read_to_string(self.0.parameter("config", default));
-        let settings = match read("/etc/redis.conf").await {
-            Ok(settings) => settings,
-            Err(_) => read("/etc/redis/redis.conf").await.unwrap_or_default(),
-        };
-        let password = settings.lines().rev().find_map(|line| line.trim().strip_prefix("requirepass"));
-        let password = password.unwrap_or_default().trim().trim_matches('"');
-        let socket = self.run_file("socket_name", "redis.sock");
-        let client = [self.0.parameter("client_bin", "/usr/bin/redis-cli"), "-s", &socket];
-        let output = tools::run("root", &[&client, words].concat(), &[("REDISCLI_AUTH", password)]).await?;
-        // The exit code does not reflect the server's errors.
-        match output.split_once(' ') {
-            Some(("ERR" | "NOAUTH" | "NOPERM" | "LOADING" | "BUSY" | "MISCONF", _)) => {
-                Err(format!("Redis responded with {}", baton_host::secrets::quote_output(output.trim())))
-            }
-            _ => Ok(output),
+    pub(super) fn of(info: &ResourceInfo, spec: &Ocf, sessions: Sessions) -> Option<Self> {
+        if !spec.parameter("tunnel_port_map", "").is_empty() || spec.is_enabled("wait_last_known_master") {
+            return None;
         }
+        Some(Self { spec: spec.clone(), sessions, replicas: info.peers.0.len() })
+    }
+
+    fn run_dir(&self) -> &str {
+        self.spec.parameter("rundir", "/var/run/redis")
+    }
+
+    fn socket(&self) -> String {
+        format!("{}/{}", self.run_dir(), self.spec.parameter("socket_name", "redis.sock"))
+    }
+
+    async fn configuration(&self) -> Configuration {
+        let spec = self.spec.clone();
+        let dir = PathBuf::from(self.run_dir());
+        let read = move || {
+            let default =
+                if Path::new("/etc/redis.conf").is_file() { "/etc/redis.conf" } else { "/etc/redis/redis.conf" };
+            Configuration::read(spec.parameter("config", default), dir)
+        };
+        spawn_blocking(read).await.unwrap_or_default()
+    }
+
+    async fn call(&self, command: &str) -> Outcome<String> {
+        Ok(self.sessions.control.execute(self, command).await?)
     }
 
     async fn info(&self) -> Outcome<Fields> {
-        Ok(Fields::parse(&self.call(&["INFO"]).await?))
+        Ok(Fields::parse(&self.call("INFO").await?))
     }
 
     /// Before Redis 6.2, writes cannot be paused, and end only when the gate closes.
-    async fn pause(&self, command: &[&str]) -> Outcome {
+    async fn pause(&self, command: &str) -> Outcome {
         match self.call(command).await {
             Err(error)
                 if self.info().await?.text("redis_version").split('.').flat_map(str::parse::<u32>).ge([6, 2]) =>
@@ -71,8 +96,29 @@ impl Redis {
         }
     }
 
-    async fn setting(&self, name: &str) -> Outcome<String> {
-        Ok(self.call(&["CONFIG", "GET", name]).await?.lines().nth(1).unwrap_or_default().to_owned())
+    /// Writes a snapshot, which can take longer than the session allows.
+    async fn save(&self) -> Outcome {
+        while self.info().await?.text("rdb_bgsave_in_progress") == "1" {
+            sleep(POLL_INTERVAL).await;
+        }
+        let saved = self.log_in().await?.execute("SAVE").await;
+        saved.map(drop).map_err(|error| format!("cannot save the data ({error}); see the server's log"))
+    }
+
+    fn follow_command(&self, host: &str) -> String {
+        format!("REPLICAOF {} {}", quote(host.as_bytes()), quote(self.spec.parameter("port", "6379").as_bytes()))
+    }
+
+    /// Moves the files of a stopped server into a new directory.
+    async fn move_files(&self, aside: &Path) -> Outcome {
+        let configuration = self.configuration().await;
+        let script =
+            r#"cd "$1"; to=$2; shift 2; mkdir "$to"; for file; do [ ! -e "$file" ] || mv -- "$file" "$to"; done"#;
+        let dirs = [parent_dir(aside), aside].map(Path::to_string_lossy);
+        let files =
+            [("dbfilename", "dump.rdb"), ("appenddirname", "appendonlydir"), ("appendfilename", "appendonly.aof")]
+                .map(|(name, default)| configuration.value(name, default));
+        Tool::script(self.spec.database_user(), script, &[]).args(&dirs).args(&files).run().await.map(drop)
     }
 }
 
@@ -106,63 +152,149 @@ fn parse(output: &str) -> Outcome<Instance> {
 
 #[async_trait]
 impl Database for Redis {
-    fn pid_file(&self) -> (PathBuf, &'static [&'static str]) {
-        (self.run_file("pidfile_name", "redis-server.pid").into(), &["redis-server", "valkey-server", "keydb-server"])
+    fn daemon(&self) -> Daemon {
+        let pid_file = Path::new(self.run_dir()).join(self.spec.parameter("pidfile_name", "redis-server.pid"));
+        Daemon { pid_file, names: &["redis-server", "valkey-server", "keydb-server"], stop_signal: Signal::TERM }
+    }
+
+    async fn layout(&self) -> Layout {
+        let configuration = self.configuration().await;
+        let path = configuration.dir.join(configuration.value("dbfilename", "dump.rdb"));
+        Layout { path, user: self.spec.database_user().to_owned(), essential: None, workspace: "", logs: "" }
     }
 
     async fn query(&self) -> Outcome<Instance> {
-        parse(&self.call(&["INFO"]).await?)
+        parse(&self.call("INFO").await?)
     }
 
-    fn starts_without_role(&self) -> bool {
-        true
+    async fn check_login(&self) -> Result<(), QueryError> {
+        self.log_in().await.map(drop)
     }
 
-    async fn finish_promotion(&self) -> Outcome {
-        self.pause(&["CLIENT", "UNPAUSE"]).await
+    fn login_advice(&self) -> &'static str {
+        "Check `maxclients`, and run `CONFIG REWRITE` if the configuration file lacks the current password"
     }
 
-    async fn freeze(&self) -> Outcome<u64> {
-        self.pause(&["CLIENT", "PAUSE", PAUSE_MILLISECONDS, "WRITE"]).await?;
-        Ok(self.query().await?.received)
+    async fn audit_settings(&self, own: &Instance) -> Outcome<Audit> {
+        audit::settings(self, own).await
     }
 
-    async fn step_down(&self) -> Outcome {
-        self.call(&NOBODY).await?;
-        self.call(&["CLIENT", "KILL", "TYPE", "normal"]).await?;
-        self.pause(&["CLIENT", "UNPAUSE"]).await
+    async fn begin_start(&self) -> Outcome<Start> {
+        let user = self.spec.database_user();
+        let create = r#"mkdir -p "$2"; chown -h "$1" "$2"; ! command -v restorecon || restorecon -R "$2""#;
+        Tool::script("root", create, &[user, self.run_dir()]).run().await?;
+        let program = self.spec.parameter("bin", "/usr/bin/redis-server");
+        Tool::script(
+            user,
+            r#"cd "$1"; shift; exec "$@""#,
+            &[self.run_dir(), program, &self.configuration().await.file],
+        )
+        .args(&["--daemonize", "yes", "--unixsocket", &self.socket()])
+        .args(&["--pidfile", &self.daemon().pid_file.to_string_lossy(), "--replicaof", "127.0.0.1", "0"])
+        .run()
+        .await
+        // The server quotes the line that it rejects, which may have a password.
+        .map_err(|error| format!("cannot start {program}: {}", baton_host::secrets::redact_text(&error)))?;
+        let until = Instant::now() + PID_FILE_TIMEOUT;
+        while self.daemon().process().await.is_none() && Instant::now() < until {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(Start::Done)
     }
 
-    async fn detach_from(&self, node: &str) -> Outcome {
-        if self.info().await?.text("master_host") == node {
-            self.call(&NOBODY).await?;
+    async fn check_restart(&self, is_primary: bool) -> Outcome {
+        if !is_primary {
+            return Ok(());
+        }
+        let will_load_log = self.configuration().await.value("appendonly", "no").eq_ignore_ascii_case("yes");
+        if will_load_log && self.info().await?.text("aof_enabled") != "1" {
+            return Err("the server would start without its data; run `CONFIG SET appendonly yes` first".to_owned());
+        }
+        let running = Fields::from_alternating(self.call("CONFIG GET d*").await?.lines());
+        let configuration = self.configuration().await;
+        let has_same_dir =
+            tokio::fs::canonicalize(&configuration.dir).await.is_ok_and(|dir| dir == Path::new(running.text("dir")));
+        if !has_same_dir || running.text("dbfilename") != configuration.value("dbfilename", "dump.rdb") {
+            return Err("the server would start without its data, because `dir` or `dbfilename` has changed".to_owned());
         }
         Ok(())
     }
 
-    async fn follow(&self, node: &str) -> Outcome {
-        if self.info().await?.text("master_host") == node {
-            return Ok(());
-        }
-        self.call(&["REPLICAOF", node, self.0.parameter("port", "6379")]).await.map(drop)
+    async fn stop_for_restart(&self, server: &Server) -> Outcome {
+        self.save().await?;
+        server.stop().await
     }
 
-    /// Redis replaces its snapshot by renaming, so a hard link keeps the previous one.
-    async fn rebuild(&self, node: &str) -> Outcome<PathBuf> {
-        let dir = self.setting("dir").await?;
-        let snapshot = Path::new(&dir).join(self.setting("dbfilename").await?);
-        let aside = tools::aside(&snapshot);
-        tools::require_space(Path::new(&dir), 2 * self.info().await?.number("used_memory_dataset")?).await?;
-        if self.call(&["SAVE"]).await?.trim() != "OK" {
-            return Err("Redis cannot save its data; see its log".to_owned());
+    fn overwrites_replicas(&self) -> bool {
+        true
+    }
+
+    async fn promote(&self) -> Outcome {
+        self.call("REPLICAOF NO ONE").await?;
+        self.pause("CLIENT UNPAUSE").await
+    }
+
+    async fn freeze(&self) -> Outcome<u64> {
+        self.pause(PAUSE).await?;
+        Ok(self.query().await?.received)
+    }
+
+    async fn step_down(&self, _server: &Server) -> Outcome {
+        self.call(FOLLOW_NONE).await?;
+        self.call("CLIENT KILL TYPE normal").await?;
+        self.pause("CLIENT UNPAUSE").await
+    }
+
+    async fn detach_from(&self, hosts: &[String]) -> Outcome {
+        if hosts.contains(&self.info().await?.text("master_host").to_owned()) {
+            self.call(FOLLOW_NONE).await?;
         }
-        tools::run(
-            self.0.parameter("user", "redis"),
-            &["/bin/ln", "--", &snapshot.to_string_lossy(), &aside.to_string_lossy()],
-            &[],
-        )
-        .await?;
-        self.follow(node).await.map(|()| aside)
+        Ok(())
+    }
+
+    async fn follow(&self, host: &str) -> Outcome {
+        if self.info().await?.text("master_host") == host {
+            return Ok(());
+        }
+        self.call(&self.follow_command(host)).await.map(drop)
+    }
+
+    async fn replication_error(&self) -> Option<String> {
+        let info = self.info().await.ok()?;
+        if info.text("master_sync_in_progress") == "1" {
+            return Some("it is receiving a full copy".to_owned());
+        }
+        Some(format!("it has no link to {} port {}", info.text("master_host"), info.text("master_port")))
+    }
+
+    async fn rebuild(&self, server: &Server, source: &Source) -> Outcome<Option<PathBuf>> {
+        let layout = self.layout().await;
+        let aside = spawn_blocking({
+            let layout = layout.clone();
+            move || copies::aside(&layout.stem())
+        });
+        let aside = aside.await.map_err(|error| error.to_string())?;
+        if source.discards_data {
+            server.kill().await?;
+            self.move_files(&aside).await?;
+            return copies::delete(&aside).await.map(|()| None);
+        }
+        if server.process().await.is_none() {
+            return self.move_files(&aside).await.map(|()| Some(aside));
+        }
+        let own_bytes = self.info().await?.number("used_memory_dataset")?;
+        source.make_room(&layout, own_bytes + own_bytes.max(source.bytes)).await?;
+        self.save().await?;
+        // Redis replaces its snapshot by renaming, so a hard link keeps the previous one.
+        Tool::new(&layout.user, &["/bin/ln", "--", &layout.path.to_string_lossy(), &aside.to_string_lossy()])
+            .run()
+            .await?;
+        // A promotion changes the replication ID, which forces a full copy.
+        let mut connection = self.log_in().await?;
+        for command in ["MULTI", "REPLICAOF NO ONE", &self.follow_command(&source.host), "EXEC"] {
+            connection.execute(command).await?;
+        }
+        Ok(Some(aside))
     }
 }
 

@@ -4,30 +4,176 @@
 use std::{
     collections::BTreeMap,
     fs::File,
+    hash::{BuildHasher as _, RandomState},
     io::{self, Read as _, Seek as _},
+    os::fd::OwnedFd,
     path::{Path, PathBuf},
 };
 
 use baton_host::{
-    clock,
-    process::{Account, ExitReason, Launch, Process, launch},
+    process::{Account, ExitReason, Identity, Launch, Process, launch},
     secrets,
 };
 use rustix::{
     fs::{MemfdFlags, memfd_create},
     process::Signal,
 };
-use tokio::task::spawn_blocking;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    net::UnixStream,
+    task::spawn_blocking,
+};
 
-use super::Outcome;
+use super::{
+    Outcome, Server,
+    session::{QueryError, is_denial},
+};
 use crate::command_runner::{account_environment, summarize};
 
-const OUTPUT_BYTES_MAX: u64 = 4 << 20;
-/// The space that must stay free after data has been copied.
-const RESERVE_BYTES: u64 = 256 << 20;
+pub const OUTPUT_BYTES_MAX: u64 = 4 << 20;
+
+/// A command line with its user and environment.
+#[derive(Clone)]
+pub struct Tool {
+    user: String,
+    argv: Vec<String>,
+    environment: Vec<(String, String)>,
+    /// The values that must not appear in an error.
+    secrets: Vec<String>,
+}
+
+impl Tool {
+    pub fn new(user: &str, argv: &[&str]) -> Self {
+        let tool = Self { user: user.to_owned(), argv: Vec::new(), environment: Vec::new(), secrets: Vec::new() };
+        tool.args(argv).env("LC_ALL", "C")
+    }
+
+    /// Returns a shell script with positional parameters.
+    pub fn script(user: &str, script: &str, arguments: &[&str]) -> Self {
+        Self::new(user, &["/bin/sh", "-ec", script, "sh"]).args(arguments)
+    }
+
+    pub fn args(mut self, arguments: &[impl AsRef<str>]) -> Self {
+        self.argv.extend(arguments.iter().map(|word| word.as_ref().to_owned()));
+        self
+    }
+
+    /// Sets a variable, unless the value is empty.
+    pub fn env(mut self, name: &str, value: &str) -> Self {
+        if !value.is_empty() {
+            self.environment.push((name.to_owned(), value.to_owned()));
+        }
+        self
+    }
+
+    pub fn password(mut self, variable: &str, value: &str) -> Self {
+        if !value.is_empty() {
+            self.secrets.push(value.to_owned());
+        }
+        self.env(variable, value)
+    }
+
+    /// Returns the output of a tool that succeeds.
+    pub async fn run(self) -> Outcome<String> {
+        Ok(self.run_client().await?)
+    }
+
+    /// The same, with an error that shows whether a server has denied the tool's login.
+    pub async fn run_client(self) -> Result<String, QueryError> {
+        let finished = async {
+            let mut output = File::from(memfd_create("output", MemfdFlags::CLOEXEC)?);
+            let has_succeeded = self.clone().spawn(output.try_clone()?).await?.succeeds().await;
+            let mut bytes = Vec::new();
+            output.rewind()?;
+            output.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes)?;
+            io::Result::Ok((has_succeeded, bytes))
+        };
+        match finished
+            .await
+            .map_err(|error| QueryError::Disconnected(format!("cannot run {}: {error}", self.program())))?
+        {
+            (true, bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+            (false, bytes) => Err(self.failure(&bytes)),
+        }
+    }
+
+    /// Runs a tool that writes data files, as the database's user. It never overlaps with another one.
+    pub async fn run_exclusively(self, server: &Server) -> Outcome {
+        let program = self.program().to_owned();
+        let copier = &server.shared.copier;
+        match copier.call(self.argv, self.environment).await {
+            Ok(result) if result.ended == ExitReason::Code(0) => Ok(()),
+            Ok(result) => Err(format!("{program} {} (see {})", result.describe(), copier.output().display())),
+            Err(error) => Err(format!("cannot run {program}: {error}")),
+        }
+    }
+
+    /// Connects the tool's input and output to a socket. Errors go to `log`, or else to the socket too.
+    pub async fn stream(self, log: Option<PathBuf>) -> io::Result<Stream> {
+        let mut shell = match &log {
+            Some(log) => {
+                Self::script(&self.user, r#"umask 077; exec "$@" <&1 2>"$LOG""#, &[]).env("LOG", &log.to_string_lossy())
+            }
+            None => Self::script(&self.user, r#"exec "$@" <&1"#, &[]),
+        };
+        shell.environment.extend(self.environment.clone());
+        let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+        ours.set_nonblocking(true)?;
+        let process = shell.args(&self.argv).spawn(OwnedFd::from(theirs).into()).await?;
+        Ok(Stream { socket: BufReader::new(UnixStream::from_std(ours)?), process, tool: self, log })
+    }
+
+    async fn spawn(mut self, output: File) -> io::Result<Running> {
+        spawn_blocking(move || {
+            let account = Account::find(&self.user, None)?;
+            self.environment.extend(account_environment(&account));
+            let process = launch(Launch {
+                argv: &self.argv,
+                environment: &self.environment,
+                directory: Path::new("/"),
+                account: if account.uid == 0 { None } else { Some(&account) },
+                session: false,
+                cgroups: &[],
+                output,
+            })?;
+            Ok(Running(Some(process)))
+        })
+        .await?
+    }
+
+    fn program(&self) -> &str {
+        self.argv.first().and_then(|path| path.rsplit('/').next()).unwrap_or_default()
+    }
+
+    fn failure(&self, output: &[u8]) -> QueryError {
+        // A denial never quotes a password, and the redaction would hide the words that follow "password".
+        if let Some(denial) = String::from_utf8_lossy(output).lines().find(|line| is_denial(line)) {
+            return QueryError::Denied(secrets::quote_output(denial.trim()));
+        }
+        let output = secrets::redact_values(&self.secrets, &summarize(output));
+        QueryError::Disconnected(format!("{} failed, output {}", self.program(), secrets::quote_output(&output)))
+    }
+}
+
+impl std::fmt::Debug for Tool {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.program())
+    }
+}
 
 /// A tool that is killed if its caller gives up.
+#[derive(Debug)]
 struct Running(Option<Process>);
+
+impl Running {
+    async fn succeeds(&mut self) -> bool {
+        let Some(process) = &self.0 else { return false };
+        if process.exited().await.is_err() {
+            return false;
+        }
+        self.0.take().and_then(|process| process.exit_status()) == Some(ExitReason::Code(0))
+    }
+}
 
 impl Drop for Running {
     fn drop(&mut self) {
@@ -38,49 +184,69 @@ impl Drop for Running {
     }
 }
 
-/// Runs a tool as `user`, and returns its output. `private` are environment variables whose values
-/// must not appear in an error.
-pub async fn run(user: &str, argv: &[&str], private: &[(&str, &str)]) -> Outcome<String> {
-    let (user, owned): (_, Vec<String>) = (user.to_owned(), argv.iter().map(|word| (*word).to_owned()).collect());
-    let variables = private.iter().chain(&[("LC_ALL", "C")]).filter(|(_, value)| !value.is_empty());
-    let mut environment: Vec<_> = variables.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    let start = move || -> io::Result<_> {
-        let account = Account::find(&user, None)?;
-        let output = File::from(memfd_create("output", MemfdFlags::CLOEXEC)?);
-        environment.extend(account_environment(&account));
-        let process = launch(Launch {
-            argv: &owned,
-            environment: &environment,
-            directory: Path::new("/"),
-            account: Some(&account).filter(|account| account.uid != 0),
-            session: false,
-            cgroups: &[],
-            output: output.try_clone()?,
-        })?;
-        Ok((Running(Some(process)), output))
-    };
-    let finished = async {
-        let (mut running, mut output) = spawn_blocking(start).await??;
-        let mut bytes = Vec::new();
-        if let Some(process) = &running.0 {
-            process.exited().await?;
+/// A running tool, with a socket for its input and output.
+#[derive(Debug)]
+pub struct Stream {
+    pub socket: BufReader<UnixStream>,
+    process: Running,
+    tool: Tool,
+    log: Option<PathBuf>,
+}
+
+impl Stream {
+    pub fn identity(&self) -> Option<Identity> {
+        self.process.0.as_ref()?.identity().ok()
+    }
+
+    /// Sends input to an interactive client, and returns its output up to the line that `is_last` accepts.
+    pub async fn converse(&mut self, input: &str, is_last: impl Fn(&str) -> bool) -> Result<String, QueryError> {
+        // If the client has exited, its output has the reason.
+        self.socket.write_all(input.as_bytes()).await.ok();
+        let mut output = Vec::new();
+        let mut limited = (&mut self.socket).take(OUTPUT_BYTES_MAX);
+        loop {
+            let start = output.len();
+            if limited.read_until(b'\n', &mut output).await.unwrap_or(0) == 0 {
+                return Err(self.tool.failure(&output));
+            }
+            if is_last(String::from_utf8_lossy(&output[start..]).trim()) {
+                return Ok(String::from_utf8_lossy(&output).into_owned());
+            }
         }
-        let ended = running.0.take().and_then(|process| process.exit_status());
-        output.rewind()?;
-        output.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes)?;
-        io::Result::Ok((ended, bytes))
-    };
-    let program = argv.first().copied().unwrap_or_default();
-    match finished.await.map_err(|error| format!("cannot run {program}: {error}"))? {
-        (Some(ExitReason::Code(0)), bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
-        (_, bytes) => {
-            let known: Vec<String> =
-                private.iter().filter(|(_, value)| !value.is_empty()).map(|(_, value)| (*value).to_owned()).collect();
-            Err(format!(
-                "{program} failed, output {}",
-                secrets::quote_output(&secrets::redact_values(&known, &summarize(&bytes)))
-            ))
+    }
+
+    /// Ends the input, and waits until the tool has succeeded.
+    pub async fn finish(&mut self) -> Outcome {
+        // The exit status decides, and the output only explains it.
+        self.socket.shutdown().await.ok();
+        let mut output = Vec::new();
+        (&mut self.socket).take(OUTPUT_BYTES_MAX).read_to_end(&mut output).await.ok();
+        if self.process.succeeds().await {
+            return Ok(());
         }
+        if let Some(log) = &self.log {
+            output = tokio::fs::read(log).await.unwrap_or_default();
+        }
+        Err(self.tool.failure(&output).into())
+    }
+}
+
+/// Returns a number that neither a table name nor an earlier agent can have used.
+pub fn unique_number() -> u64 {
+    RandomState::new().hash_one(0)
+}
+
+pub async fn exists(path: impl AsRef<Path>) -> bool {
+    tokio::fs::try_exists(path).await.unwrap_or(false)
+}
+
+/// Removes a file, if it exists.
+pub async fn remove(file: &Path) -> Outcome {
+    match tokio::fs::remove_file(file).await {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(format!("cannot remove {}: {error}", file.display()))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -93,6 +259,15 @@ impl Fields {
         Self(pairs.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect())
     }
 
+    /// Parses output in which the lines alternate between names and values.
+    pub fn from_alternating<'a>(mut lines: impl Iterator<Item = &'a str>) -> Self {
+        let mut fields = BTreeMap::new();
+        while let Some(name) = lines.next() {
+            fields.insert(name.to_owned(), lines.next().unwrap_or_default().to_owned());
+        }
+        Self(fields)
+    }
+
     /// Returns an empty text for a missing field.
     pub fn text(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
@@ -101,26 +276,4 @@ impl Fields {
     pub fn number(&self, name: &str) -> Outcome<u64> {
         self.text(name).parse().map_err(|_| format!("the server did not report `{name}`"))
     }
-}
-
-/// Returns the path next to `original` at which its contents are set aside.
-pub fn aside(original: &Path) -> PathBuf {
-    original.with_added_extension(format!("diverged-{}", clock::unix_time().as_unix_seconds()))
-}
-
-/// Fails unless the filesystem of `dir` can take this many more bytes.
-pub async fn require_space(dir: &Path, bytes: u64) -> Outcome {
-    let path = dir.to_owned();
-    let needed = bytes.saturating_add(RESERVE_BYTES);
-    let space = spawn_blocking(move || rustix::fs::statvfs(path)).await.map_err(|error| error.to_string())?;
-    let space = space.map_err(|error| format!("cannot read {}: {error}", dir.display()))?;
-    if space.f_bavail.saturating_mul(space.f_frsize) < needed {
-        return Err(format!("{} needs {} MiB of free space to keep the previous data", dir.display(), needed >> 20));
-    }
-    Ok(())
-}
-
-pub async fn disk_usage(dir: &str) -> Outcome<u64> {
-    let output = run("root", &["/usr/bin/du", "-sxB1", "--", dir], &[]).await?;
-    output.split_whitespace().next().and_then(|bytes| bytes.parse().ok()).ok_or_else(|| format!("cannot measure {dir}"))
 }

@@ -1,105 +1,180 @@
-//! Makes the server on a standby a replica of the primary, and rebuilds it if it has diverged.
+//! Makes the server on a standby a replica of the primary, and decides when it must be rebuilt.
 
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
-use baton_cluster::{ids::VoterId, replication::Instance};
+use baton_cluster::{
+    health::catalog,
+    ids::VoterId,
+    replication::{Instance, Mode},
+};
 use futures::future::join_all;
-use tokio::{time::Instant, time::sleep};
+use tokio::{
+    net::lookup_host,
+    time::{Instant, sleep, timeout},
+};
 use tracing::{info, warn};
 
-use super::{Replicas, Task};
+use super::{CATCH_UP_INTERVAL, Published, QUERY_TIMEOUT, Replicas, Task, rebuilding::Method};
 use crate::{
     HealthEvent,
-    databases::{Outcome, Server},
+    databases::{Absence, Outcome, Server, audit::Finding},
 };
 
-/// The pause after a rebuild that has failed.
+/// The shortest pause after a rebuild that has failed. A longer attempt gets a longer one, because it
+/// loads the primary.
 const RETRY_DELAY: Duration = Duration::from_secs(15);
-
 /// How long one check waits for a server to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the primary may take to continue without this node.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a command waits for a rebuild that is running.
+const SHORT_REBUILD: Duration = Duration::from_secs(5);
+const FAILED: &str = "the last rebuild has failed";
 
 #[derive(Debug, Default)]
 pub(crate) struct Follower {
     rebuild: Rebuild,
     /// The primary's position when a restarted server was first seen to follow it.
     goal: Option<u64>,
+    /// Where the other nodes are reached. The choice is kept, so that a DNS failure changes nothing.
+    hosts: BTreeMap<VoterId, String>,
 }
 
 #[derive(Debug, Default)]
 enum Rebuild {
     #[default]
     Idle,
-    /// The data is being copied from this node, which can outlast any timeout.
-    Running(VoterId, Task<Outcome<PathBuf>>),
-    /// The server has not replicated since its rebuild. Further copies would only fill the disk.
-    Done(VoterId),
-    Failed(Instant, String),
+    /// The data is being copied, which can outlast any timeout.
+    Running {
+        source: VoterId,
+        began: Instant,
+        task: Task<Outcome<Method>>,
+    },
+    /// The server has not replicated since its rebuild. Repeating that would only fill the disk.
+    Done {
+        source: VoterId,
+        method: Method,
+    },
+    Failed {
+        retry_at: Instant,
+        _warning: Box<Published>,
+    },
 }
 
 impl Follower {
-    /// Collects the result of a rebuild. Returns the reason to leave the server alone, if there is one.
-    pub async fn poll(&mut self, replicas: &Replicas) -> Option<String> {
-        let Rebuild::Running(source, task) = &mut self.rebuild else { return None };
-        let (source, name) = (*source, replicas.name_of(*source));
+    /// Collects the result of a rebuild, and begins one that was requested. Returns the reason to leave
+    /// the server alone, if there is one.
+    pub async fn poll(&mut self, replicas: &Replicas, server: &Server) -> Outcome<Option<String>> {
+        let Rebuild::Running { source, began, task } = &mut self.rebuild else {
+            if replicas.is_rebuild_requested().await
+                && let Some((source, _)) = replicas.primary().await?
+            {
+                return self.begin(replicas, server, source, Method::Copy).await.map(Some);
+            }
+            return Ok(None);
+        };
+        let name = replicas.name_of(*source);
         if !task.0.is_finished() {
-            return Some(format!("the replica is being rebuilt from {name}"));
+            return Ok(Some(format!("the replica is being rebuilt from {name}")));
         }
         self.rebuild = match (&mut task.0).await.unwrap_or_else(|error| Err(error.to_string())) {
-            Ok(aside) => {
-                let text = format!("the replica was rebuilt from {name}; its previous data is in {}", aside.display());
-                replicas.report(HealthEvent::Degraded(text));
-                Rebuild::Done(source)
-            }
+            Ok(method) => Rebuild::Done { source: *source, method },
             Err(error) => {
                 warn!(resource = replicas.info.name(), error, "cannot rebuild the replica");
-                Rebuild::Failed(
-                    Instant::now() + RETRY_DELAY,
-                    format!("the replica cannot be rebuilt from {name}: {error}"),
-                )
+                let mut warning = replicas.publisher("rebuild");
+                let cause = format!("the replica cannot be rebuilt from {name}: {error}");
+                let next = format!("Fix the cause, then run `{}`", replicas.rebuild_command());
+                warning.set(&[Finding::new(&catalog::REBUILD_FAILED, "rebuild", cause, next)]);
+                Rebuild::Failed {
+                    retry_at: Instant::now() + RETRY_DELAY.max(began.elapsed()),
+                    _warning: Box::new(warning),
+                }
             }
         };
-        None
+        Ok(None)
+    }
+
+    /// Lets a short rebuild finish, and fails if one is still running.
+    pub async fn require_no_rebuild(&mut self, replicas: &Replicas, server: &Server) -> Outcome {
+        let until = Instant::now() + SHORT_REBUILD;
+        while let Some(obstacle) = self.poll(replicas, server).await? {
+            if Instant::now() >= until {
+                return Err(obstacle);
+            }
+            sleep(CATCH_UP_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Begins a rebuild for an operator.
+    pub async fn request_rebuild(&mut self, replicas: &Replicas, server: &Server, discards_data: bool) -> Outcome {
+        self.require_no_rebuild(replicas, server).await?;
+        let (source, _) = replicas.primary().await?.ok_or("no other node has a primary to copy from")?;
+        let method = if discards_data { Method::Discard } else { Method::Copy };
+        let _absence = replicas.leave(server).await?;
+        replicas.remember_rebuild().await?;
+        self.begin(replicas, server, source, method).await.map(drop)
+    }
+
+    /// Falls back to a full copy if a server that was rewound does not start.
+    pub async fn on_failed_start(&self, replicas: &Replicas, server: &Server) -> Outcome {
+        if matches!(self.rebuild, Rebuild::Done { method: Method::Rewind, .. }) && server.process().await.is_none() {
+            replicas.remember_rebuild().await?;
+        }
+        Ok(())
     }
 
     /// Returns the reason not to start a stopped server.
     pub async fn check_stopped(&mut self, replicas: &Replicas, server: &Server) -> Outcome<Option<String>> {
         self.goal = None;
-        let Some(own) = server.inspect_stopped().await? else { return Ok(None) };
-        let Some((node, primary)) = replicas.primary().await? else { return Ok(None) };
-        if primary.contains(&own) {
-            return Ok(None);
+        let is_usable = server.check_data().await?;
+        let Some((node, primary)) = replicas.primary().await? else {
+            return Ok(if is_usable { None } else { Some("the node has no data, and waits for a primary".to_owned()) });
+        };
+        if !is_usable {
+            return self.rebuild(replicas, server, node, Method::Copy).await.map(Some);
         }
-        // The local data has writes that the primary does not have.
-        self.rebuild(replicas, server, node).await.map(Some)
+        match server.inspect_stopped(&primary).await? {
+            Some(own) if !primary.contains(&own) => {
+                self.rebuild(replicas, server, node, Method::choose(&own, &primary)).await.map(Some)
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Connects a running server to the primary. Returns the reason why it is not replicating.
     pub async fn follow(&mut self, replicas: &Replicas, server: &Server, own: &Instance) -> Outcome<Option<String>> {
         // Without a primary, the promotion decides which data is good.
         let Some((node, primary)) = replicas.primary().await? else { return Ok(None) };
+        let name = replicas.name_of(node);
+        let command = replicas.rebuild_command();
         if !server.can_follow(own, &primary).await? {
             // A replica that still works is worth more than the copy that would replace it.
             if own.is_following {
-                return Ok(Some(format!(
-                    "the server has writes that {} lacks; stop its replication to have it rebuilt",
-                    replicas.name_of(node)
-                )));
+                return Ok(Some(format!("the server has writes that {name} lacks; run `{command}`")));
             }
-            return self.rebuild(replicas, server, node).await.map(Some);
+            return self.rebuild(replicas, server, node, Method::choose(own, &primary)).await.map(Some);
         }
-        server.follow(&replicas.host_of(node)).await?;
+        server.follow(&self.host_of(replicas, node).await).await?;
         // The server may have just connected, and has caught up if it reaches the primary's position.
         let process = server.process().await.ok_or("the server is not running")?;
         let until = Instant::now() + CONNECT_TIMEOUT;
         let mut own = own.clone();
         let is_behind = |own: &Instance| own.has_restarted && own.received < primary.received;
         while (!own.is_following || is_behind(&own)) && Instant::now() < until {
-            sleep(CONNECT_TIMEOUT / 4).await;
+            sleep(CONNECT_TIMEOUT / 10).await;
             own = server.observe().await?;
         }
         if !own.is_following {
-            return Ok(Some(format!("the server is not replicating from {}; see its log", replicas.name_of(node))));
+            let reason = server.replication_error().await.unwrap_or_else(|| "see its log".to_owned());
+            return Ok(Some(format!(
+                "the server is not replicating from {name} ({reason}); if its data is damaged, run `{command}`"
+            )));
+        }
+        if own.is_not_acknowledging && primary.mode == Mode::Synchronous {
+            return Ok(Some(
+                "the server does not acknowledge commits; correct its settings, and restart it".to_owned(),
+            ));
         }
         if own.has_restarted {
             // A replica that always lags would never reach the newest position.
@@ -110,56 +185,98 @@ impl Follower {
             server.mark_synchronized(&process)?;
         }
         self.goal = None;
-        if matches!(std::mem::take(&mut self.rebuild), Rebuild::Done(_)) {
-            replicas.report(HealthEvent::Recovered);
+        match &self.rebuild {
+            // An operator may still be waiting for the result.
+            Rebuild::Failed { retry_at, .. } if Instant::now() < *retry_at => return Ok(Some(FAILED.to_owned())),
+            Rebuild::Done { .. } => replicas.report(HealthEvent::Recovered),
+            _ => {}
         }
+        self.rebuild = Rebuild::Idle;
         Ok(None)
     }
 
-    async fn rebuild(&mut self, replicas: &Replicas, server: &Server, source: VoterId) -> Outcome<String> {
+    async fn rebuild(
+        &mut self,
+        replicas: &Replicas,
+        server: &Server,
+        from: VoterId,
+        method: Method,
+    ) -> Outcome<String> {
+        match self.rebuild {
+            Rebuild::Failed { retry_at, .. } if Instant::now() < retry_at => Ok(FAILED.to_owned()),
+            Rebuild::Done { method: Method::Rewind, .. } => self.begin(replicas, server, from, Method::Copy).await,
+            Rebuild::Done { source, .. } if source == from => Ok(format!(
+                "the rebuilt server is not replicating from {} yet; if that lasts, run `{}`",
+                replicas.name_of(from),
+                replicas.rebuild_command()
+            )),
+            _ => self.begin(replicas, server, from, method).await,
+        }
+    }
+
+    async fn begin(
+        &mut self,
+        replicas: &Replicas,
+        server: &Server,
+        source: VoterId,
+        method: Method,
+    ) -> Outcome<String> {
+        // A node that could still be promoted keeps its data.
+        let absence = replicas.leave(server).await?;
         let name = replicas.name_of(source);
-        let view = replicas.view().await?;
-        Ok(match &self.rebuild {
-            Rebuild::Failed(retry_at, error) if Instant::now() < *retry_at => error.clone(),
-            Rebuild::Done(node) if *node == source => format!("the rebuilt server is not replicating from {name} yet"),
-            // A node that could still be promoted keeps its data.
-            _ if view.set.current.contains(&view.me) => format!("the server cannot follow {name}"),
-            _ => {
-                info!(
-                    resource = replicas.info.name(),
-                    primary = name,
-                    "the replica cannot follow the primary; rebuilding it"
-                );
-                let server = server.clone();
-                let primary = replicas.host_of(source);
-                self.rebuild =
-                    Rebuild::Running(source, Task(tokio::spawn(async move { server.rebuild(&primary).await })));
-                format!("the replica is being rebuilt from {name}")
-            }
-        })
+        info!(resource = replicas.info.name(), primary = name, "rebuilding the replica");
+        let host = self.host_of(replicas, source).await;
+        let work = replicas.clone().rebuild(server.clone(), source, host, method);
+        let task = Task(tokio::spawn(async move {
+            let _absence = absence;
+            work.await
+        }));
+        self.rebuild = Rebuild::Running { source, began: Instant::now(), task };
+        Ok(format!("the replica is being rebuilt from {name}"))
+    }
+
+    async fn host_of(&mut self, replicas: &Replicas, node: VoterId) -> String {
+        if let Some(address) = replicas.chosen_address(node).await {
+            return address;
+        }
+        if let Some(host) = self.hosts.get(&node) {
+            return host.clone();
+        }
+        let name = replicas.name_of(node);
+        let resolves = matches!(timeout(QUERY_TIMEOUT, lookup_host((name, 0))).await, Ok(Ok(_)));
+        let host = match replicas.info.peers.0.get(&node).and_then(|peer| peer.addresses.first()) {
+            Some(address) if !resolves => address.to_string(),
+            _ => name.to_owned(),
+        };
+        self.hosts.insert(node, host.clone());
+        host
     }
 }
 
 impl Replicas {
-    /// Returns the host at which replicas reach a primary. The `mysql` agent publishes its own choice.
-    fn host_of(&self, primary: VoterId) -> String {
-        let published =
-            self.notifier.memory().and_then(|store| store.latest(&format!("{}_REPL_INFO", self.info.file_stem())));
-        published
-            .as_deref()
-            .and_then(|text| text.split_once('|'))
-            .map_or(self.name_of(primary), |(host, _)| host)
-            .to_owned()
+    /// Waits until the primary continues without this node, which it does until the result is dropped.
+    pub async fn leave(&self, server: &Server) -> Outcome<Absence> {
+        let absence = server.announce_absence();
+        let until = Instant::now() + LEAVE_TIMEOUT;
+        loop {
+            let view = self.view().await?;
+            if !view.set.current.contains(&view.me) {
+                return Ok(absence);
+            }
+            if Instant::now() >= until {
+                return Err("the primary still counts on this replica".to_owned());
+            }
+            sleep(CATCH_UP_INTERVAL).await;
+        }
     }
 
     /// Returns the primary on another node, once its promotion is complete.
-    async fn primary(&self) -> Outcome<Option<(VoterId, Instance)>> {
+    pub async fn primary(&self) -> Outcome<Option<(VoterId, Instance)>> {
         let view = self.view().await?;
         let Some(node) = view.set.primary.filter(|node| view.peers.get(node).is_some_and(|peer| peer.is_online)) else {
             return Ok(None);
         };
-        let attributes =
-            self.notifier.memory().ok_or("the cluster state is not available")?.view().await.unwrap_or_default();
+        let attributes = self.attributes().await.unwrap_or_default();
         if attributes.running(&self.info.file_stem()).get(self.name_of(node)) != Some(&true) {
             return Ok(None);
         }

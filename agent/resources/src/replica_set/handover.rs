@@ -21,7 +21,8 @@ const FROZEN_TIMEOUT: Duration = Duration::from_secs(5);
 impl Replicas {
     /// Waits until the target keeps up with the primary.
     pub async fn check_target(&self, server: &Server, to: VoterId) -> Outcome {
-        within(LAG_TIMEOUT, server.prepare_freeze()).await?;
+        // The checkpoint only shortens the pause, and fails if the clients have used up all connections.
+        within(LAG_TIMEOUT, async { server.checkpoint().await.or(Ok(())) }).await?;
         let until = Instant::now() + LAG_TIMEOUT;
         loop {
             let position = within(2 * QUERY_TIMEOUT, server.observe()).await?.received;

@@ -1,16 +1,23 @@
 //! Applies rule 14 to one replicated resource on this node. [`baton_cluster::replication`] makes
 //! the decisions, and this module gathers their evidence and records them in the Raft log.
 
+mod agent_attributes;
 mod following;
 mod handover;
+mod inspection;
 mod promotion;
+mod rebuilding;
 mod tracking;
 
-use std::{collections::BTreeMap, fmt, sync::Arc, sync::atomic::AtomicU64, time::Duration};
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use baton_cluster::{
+    health::Condition,
     ids::{Epoch, Nanos, VoterId},
-    replication::{Durability, Instance, Mode, Peer, ReplicaSet},
+    replication::{
+        Durability, Instance, Mode, Observation, Peer, Presence, ReplicaSet,
+        copy::{CopyReply, CopyRequest},
+    },
 };
 use futures::future::{BoxFuture, join_all};
 use tokio::{task::JoinHandle, time::timeout};
@@ -18,11 +25,14 @@ use tokio::{task::JoinHandle, time::timeout};
 pub(crate) use self::following::Follower;
 use crate::{
     HealthEvent, Notifier, ResourceInfo,
-    databases::{Outcome, Server},
+    databases::{Outcome, Server, audit::Finding},
+    ocf::config::{KEEP_COPIES, MAX_LAG, Ocf},
 };
 
 /// How long a server may take to describe itself.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for a node that an operator may switch off while commits wait for it.
+const OPTIONAL_QUERY_TIMEOUT: Duration = Duration::from_millis(300);
 /// The interval between queries while clients wait for a replica to catch up. No database notifies
 /// another process of that.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
@@ -39,12 +49,14 @@ pub trait ReplicaLog: fmt::Debug + Send + Sync {
     fn write<'a>(&'a self, resource: &'a ResourceInfo, epoch: Epoch, set: ReplicaSet) -> BoxFuture<'a, Outcome>;
 
     /// With `detach`, the server first stops following this node.
-    fn observe<'a>(
+    fn observe<'a>(&'a self, resource: &'a ResourceInfo, node: VoterId, detach: bool) -> BoxFuture<'a, Observation>;
+
+    fn copy<'a>(
         &'a self,
         resource: &'a ResourceInfo,
         node: VoterId,
-        detach: bool,
-    ) -> BoxFuture<'a, Option<Instance>>;
+        request: CopyRequest,
+    ) -> BoxFuture<'a, Outcome<CopyReply>>;
 }
 
 #[derive(Clone, Debug)]
@@ -66,6 +78,31 @@ impl<T> Drop for Task<T> {
     }
 }
 
+/// The findings that one task shows in the status. They are withdrawn when it ends.
+#[derive(Debug)]
+pub(crate) struct Published {
+    replicas: Replicas,
+    topic: &'static str,
+    shown: Vec<Condition>,
+}
+
+impl Published {
+    pub fn set(&mut self, findings: &[Finding]) {
+        let conditions: Vec<Condition> =
+            findings.iter().map(|finding| finding.condition(&self.replicas.info)).collect();
+        if conditions != self.shown {
+            self.shown.clone_from(&conditions);
+            self.replicas.report(HealthEvent::Conditions { topic: self.topic, conditions });
+        }
+    }
+}
+
+impl Drop for Published {
+    fn drop(&mut self) {
+        self.set(&[]);
+    }
+}
+
 /// The instances of one resource, as this node reaches them.
 #[derive(Clone, Debug)]
 pub(crate) struct Replicas {
@@ -73,22 +110,24 @@ pub(crate) struct Replicas {
     log: Arc<dyn ReplicaLog>,
     notifier: Notifier,
     max_lag: Nanos,
+    keep_copies: usize,
+    /// Whether the resource agent would record which replica is synchronous.
+    has_data_status: bool,
     /// `None` if only the resource agent knows the state of the data.
     pub server: Option<Server>,
-    /// When the local primary last answered the tracker.
-    answered_at: Arc<AtomicU64>,
 }
 
 impl Replicas {
     /// Returns `None` for a resource outside a cluster.
-    pub fn new(info: &ResourceInfo, notifier: &Notifier, server: Option<Server>, max_lag: Nanos) -> Option<Self> {
+    pub fn new(info: &ResourceInfo, notifier: &Notifier, spec: &Ocf) -> Option<Self> {
         Some(Self {
             info: info.clone(),
             log: notifier.replica_log()?,
             notifier: notifier.clone(),
-            max_lag,
-            server,
-            answered_at: Arc::default(),
+            max_lag: spec.max_lag_ns.unwrap_or(MAX_LAG),
+            keep_copies: spec.keep_copies.unwrap_or(KEEP_COPIES),
+            has_data_status: spec.parameter("rep_mode", "") == "sync",
+            server: Server::of(info, spec),
         })
     }
 
@@ -136,25 +175,32 @@ impl Replicas {
     }
 
     async fn observe(&self, node: VoterId, detach: bool) -> Option<Instance> {
-        timeout(QUERY_TIMEOUT, self.log.observe(&self.info, node, detach)).await.ok().flatten()
+        timeout(QUERY_TIMEOUT, self.log.observe(&self.info, node, detach)).await.ok()?.instance
     }
 
-    /// Queries the servers of the online peers.
-    async fn observe_all(&self, peers: &mut BTreeMap<VoterId, Peer>, except: Option<VoterId>) {
-        let asked: Vec<VoterId> = peers
-            .iter()
-            .filter(|(node, peer)| peer.is_online && Some(**node) != except)
-            .map(|(node, _)| *node)
-            .collect();
-        for (instance, node) in
-            join_all(asked.iter().map(|node| self.observe(*node, false))).await.into_iter().zip(asked)
-        {
-            peers.entry(node).or_default().instance = instance;
+    /// Queries the servers of the online peers. `limit` returns the timeout for each, or `None` to skip it.
+    async fn observe_all(&self, view: &mut ReplicaView, limit: impl Fn(VoterId, &Peer) -> Option<Duration>) {
+        let is_first_start = view.set.primary.is_none();
+        let mut queries = Vec::new();
+        for (&node, peer) in view.peers.iter_mut().filter(|(_, peer)| peer.is_online) {
+            let Some(limit) = limit(node, peer) else { continue };
+            queries.push(async move {
+                let found = timeout(limit, self.log.observe(&self.info, node, false)).await.unwrap_or_default();
+                peer.instance = found.instance;
+                // Later, an empty directory may be the mount point of a disk that has confirmed writes.
+                if found.is_empty && is_first_start {
+                    peer.instance = Some(Instance::default());
+                }
+                if found.is_leaving {
+                    peer.presence = Presence::Leaving;
+                }
+            });
         }
+        join_all(queries).await;
     }
 
-    async fn objection(&self) -> Option<&'static str> {
-        self.server.as_ref()?.objection(&self.notifier.memory()?.view().await?)
+    pub fn publisher(&self, topic: &'static str) -> Published {
+        Published { replicas: self.clone(), topic, shown: Vec::new() }
     }
 
     fn name_of(&self, node: VoterId) -> &str {

@@ -1,6 +1,6 @@
 //! Obtains the log's permission to promote the local instance.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use baton_cluster::{
     ids::{Epoch, VoterId},
@@ -12,7 +12,7 @@ use baton_cluster::{
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use super::{CATCH_UP_INTERVAL, ReplicaView, Replicas};
+use super::{CATCH_UP_INTERVAL, QUERY_TIMEOUT, ReplicaView, Replicas};
 use crate::{
     HealthEvent, ResourceInfo,
     databases::{Outcome, Server},
@@ -68,6 +68,7 @@ impl Replicas {
             };
             match step {
                 Step::Promote(mode) => {
+                    self.record_superseded(&view).await?;
                     self.write(epoch, set_after_promotion(&view, mode)).await?;
                     return Ok(view.set);
                 }
@@ -97,6 +98,32 @@ impl Replicas {
         }
     }
 
+    /// Records whether the old primary may discard the writes that this server lacks (rule 14).
+    async fn record_superseded(&self, view: &ReplicaView) -> Outcome {
+        let Some(server) = &self.server else { return Ok(()) };
+        let mut branches = BTreeSet::new();
+        if view.set.is_lossless_failover(view.me) && !server.shared.audit.borrow().has_risk() {
+            branches.extend(server.query().await?.tips.into_keys());
+        }
+        server.mark_superseded(&branches)
+    }
+
+    /// Leaves the first start to another node, because this one has no data. The stop cancels this call.
+    pub async fn yield_first_start(&self, epoch: Epoch) -> Outcome {
+        let ReplicaView { me, set, .. } = self.view().await?;
+        if set.primary.is_none() && set.current.len() > 1 {
+            self.write(epoch, set.yielding(me, None)).await?;
+            sleep(PATIENCE).await;
+        }
+        Ok(())
+    }
+
+    /// Lets a primary that has stopped with all its data be promoted again without a comparison.
+    pub async fn approve_restart(&self, epoch: Epoch) -> Outcome {
+        let ReplicaView { me, set, .. } = self.view().await?;
+        self.write(epoch, ReplicaSet { approved: Some(me), ..set }).await
+    }
+
     fn with_remedy(&self, reason: &str) -> String {
         let ResourceInfo { group, node, .. } = &self.info;
         format!("{reason}; to give up those writes, run `baton group accept-loss {group} {node}`")
@@ -114,14 +141,12 @@ impl Replicas {
         let is_approved = view.set.approved == Some(view.me);
         if !is_approved {
             let replaces_another_primary = view.set.primary.is_some_and(|primary| primary != view.me);
-            if let Some(reason) = self.objection().await
-                && replaces_another_primary
-            {
-                return Ok(Step::Yield(None, reason.to_owned()));
+            if replaces_another_primary && self.has_agent_stopped_waiting().await {
+                return Ok(Step::Yield(None, "the primary has continued without a synchronous replica".to_owned()));
             }
             // The failed primary may hang, so the first attempt tries to decide without it.
             let skipped = if attempt.is_first { dispensable_primary(view) } else { None };
-            self.observe_all(&mut view.peers, skipped).await;
+            self.observe_all(view, |node, _| if Some(node) == skipped { None } else { Some(QUERY_TIMEOUT) }).await;
         }
         let own = server.observe().await?;
         let decision = match replica_to_await(view, &own) {
@@ -198,7 +223,7 @@ mod tests {
     const OTHER: VoterId = VoterId(2);
 
     fn view(primary: VoterId, is_online: bool) -> ReplicaView {
-        let peer = Peer { is_online, is_ready: is_online, is_eligible: is_online, instance: None };
+        let peer = Peer { is_online, is_ready: is_online, is_eligible: is_online, ..Peer::default() };
         let set = ReplicaSet { primary: Some(primary), ..ReplicaSet::initial([ME, OTHER]) };
         ReplicaView { me: ME, is_supported: true, set, peers: [(OTHER, peer)].into() }
     }

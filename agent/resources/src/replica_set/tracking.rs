@@ -2,37 +2,90 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::atomic::Ordering,
     time::Duration,
 };
 
 use baton_cluster::{
+    health::catalog,
     ids::{Epoch, VoterId},
-    replication::{Mode, ReplicaSet, watch::ReplicaWatch},
+    replication::{Instance, Mode, Peer, Presence, ReplicaSet, watch::ReplicaWatch},
     time::Instant,
 };
 use baton_host::{clock, repeats::Repeats};
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::{ReplicaView, Replicas, Task, within};
+use super::{OPTIONAL_QUERY_TIMEOUT, Published, QUERY_TIMEOUT, ReplicaView, Replicas, Task, within};
 use crate::{
     HealthEvent,
-    databases::{Outcome, Server},
+    databases::{Outcome, Server, audit::Finding},
 };
 
-const INTERVAL: Duration = Duration::from_secs(1);
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The interval while commits wait for a node that an operator may switch off.
+const ALERT_INTERVAL: Duration = Duration::from_millis(100);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A primary that has answered within this time is not hung.
-const RESPONSIVE_FOR: Duration = Duration::from_secs(4);
+/// Whether the primary's commits wait for a replica.
+enum Waiting {
+    No,
+    /// The server reports the setting, but some of its processes may not have applied it.
+    Spreading(Task<Outcome>),
+    Yes,
+}
 
-impl Replicas {
-    /// Whether the local primary has just answered a query.
-    pub fn is_responsive(&self) -> bool {
-        Duration::from_nanos(clock::now().saturating_sub(self.answered_at.load(Ordering::Relaxed))) < RESPONSIVE_FOR
+/// What the rounds of one primary remember.
+struct Tracking {
+    watch: ReplicaWatch,
+    /// `None` before the first round.
+    waiting: Option<Waiting>,
+    interval: Duration,
+    problem: Published,
+}
+
+impl Tracking {
+    async fn observe_waiting(&mut self, server: &Server, own: &Instance, has_replica: bool) {
+        let next = match self.waiting.take() {
+            _ if !own.waits_for_replica => Waiting::No,
+            // The previous agent has verified it before it listed the replica.
+            None if has_replica => Waiting::Yes,
+            None | Some(Waiting::No) => Waiting::spreading(server),
+            Some(Waiting::Spreading(mut task)) if task.0.is_finished() => match (&mut task.0).await {
+                Ok(Ok(())) => Waiting::Yes,
+                _ => Waiting::No,
+            },
+            Some(unchanged) => unchanged,
+        };
+        self.waiting = Some(next);
     }
 
+    async fn set_waiting(&mut self, server: &Server, waits: bool) -> Outcome {
+        self.waiting = Some(Waiting::No);
+        if let Err(error) = server.set_waiting(waits).await {
+            let cause = format!("Baton cannot change whether commits wait for a replica: {error}");
+            self.problem.set(&[Finding::new(
+                &catalog::DATABASE_ACCESS,
+                "commits",
+                cause,
+                "See the log of the database",
+            )]);
+            return Err(error);
+        }
+        if waits {
+            self.waiting = Some(Waiting::spreading(server));
+        }
+        Ok(())
+    }
+}
+
+impl Waiting {
+    fn spreading(server: &Server) -> Self {
+        let server = server.clone();
+        Self::Spreading(Task(tokio::spawn(async move { server.checkpoint().await })))
+    }
+}
+
+impl Replicas {
     /// Tracks the replicas, and reports the exit of the primary's process immediately.
     pub async fn track(&self, epoch: Epoch) -> Outcome<Task<()>> {
         let this = self.clone();
@@ -58,14 +111,19 @@ impl Replicas {
     }
 
     async fn run_rounds(&self, epoch: Epoch) {
-        let mut watch = ReplicaWatch::new(self.max_lag);
+        let mut tracking = Tracking {
+            watch: ReplicaWatch::new(self.max_lag),
+            waiting: None,
+            interval: INTERVAL,
+            problem: self.publisher("tracking"),
+        };
         let mut ready_at = BTreeMap::new();
         let mut failures = Repeats::default();
         loop {
             let round = async {
                 match (self.view().await?, &self.server) {
                     (view, _) if !view.is_supported => Ok(()),
-                    (view, Some(server)) => self.track_positions(epoch, view, server, &mut watch).await,
+                    (view, Some(server)) => self.track_positions(epoch, view, server, &mut tracking).await,
                     (view, None) => self.track_readiness(epoch, view, &mut ready_at).await,
                 }
             };
@@ -76,42 +134,57 @@ impl Replicas {
                 }
                 Err(_) => {}
             }
-            sleep(INTERVAL).await;
+            sleep(tracking.interval).await;
         }
     }
 
     async fn track_positions(
         &self,
         epoch: Epoch,
-        view: ReplicaView,
+        mut view: ReplicaView,
         server: &Server,
-        watch: &mut ReplicaWatch,
+        tracking: &mut Tracking,
     ) -> Outcome {
-        let ReplicaView { me, set, mut peers, .. } = view;
-        self.observe_all(&mut peers, None).await;
+        self.withdraw_agent_host().await?;
+        let set = view.set.clone();
+        let may_stall = |node: VoterId, peer: &Peer| {
+            set.mode == Mode::Synchronous && peer.presence == Presence::Optional && set.current.contains(&node)
+        };
+        let is_alert = view.peers.iter().any(|(node, peer)| may_stall(*node, peer));
+        tracking.interval = if is_alert { ALERT_INTERVAL } else { INTERVAL };
+        self.observe_all(&mut view, |node, peer| {
+            Some(if may_stall(node, peer) { OPTIONAL_QUERY_TIMEOUT } else { QUERY_TIMEOUT })
+        })
+        .await;
         let own = server.observe().await?;
         if !own.is_primary || !own.is_intact(true) {
             return Err("the server was restarted or demoted outside Baton".to_owned());
         }
 
-        self.answered_at.store(clock::now(), Ordering::Relaxed);
         // Before the first promotion, the set lists nodes that nothing has verified.
-        let listed = if set.primary.is_some() { set.current.clone() } else { BTreeSet::new() };
-        let found = watch.assess(clock::now(), &own, &listed, &peers);
-        let mut next = set.promoting(me, own.mode);
-        if self.objection().await.is_none() {
-            next.current.extend(found.current);
+        let has_agent_stopped_waiting = self.has_agent_stopped_waiting().await;
+        let is_verified = set.primary.is_some() && !has_agent_stopped_waiting;
+        let listed = if is_verified { set.current.clone() } else { BTreeSet::new() };
+        tracking.observe_waiting(server, &own, listed.len() > 1).await;
+        let certain = Instance { waits_for_replica: matches!(tracking.waiting, Some(Waiting::Yes)), ..own.clone() };
+        let found = tracking.watch.assess(clock::now(), &certain, &listed, &view.peers);
+        if has_agent_stopped_waiting && let Some(replica) = found.current.first() {
+            // The resource agent may have changed the setting without a reload.
+            server.set_waiting(true).await?;
+            self.overrule_agent(*replica).await?;
         }
-        let changes_waiting = own.mode == Mode::Synchronous && found.should_wait != own.waits_for_replica;
-        let stops_waiting = changes_waiting && !found.should_wait && server.can_stop_waiting();
+        let mut next = set.promoting(view.me, own.mode);
+        next.current.extend(found.current);
+        let changes_waiting = server.manages_waiting(&own) && found.should_wait != own.waits_for_replica;
         // The log must know before the primary confirms writes that no replica has. Even an unchanged
         // set is written then, which rejects an older entry that would add a replica.
-        if next != set || stops_waiting {
+        if next != set || (changes_waiting && !found.should_wait) {
             self.write(epoch, next).await?;
         }
         if changes_waiting {
-            server.set_waiting(found.should_wait).await?;
+            tracking.set_waiting(server, found.should_wait).await?;
         }
+        tracking.problem.set(&[]);
         Ok(())
     }
 

@@ -49,6 +49,7 @@ impl Lab {
             role: OcfRole::Started,
             replicas: false,
             max_lag_ns: None,
+            keep_copies: None,
             given: ExplicitTimes { start: true, stop: true, monitor: true, interval: true },
         }
     }

@@ -122,7 +122,9 @@ impl Backend for FakeBackend {
                 Err(RequestError { kind: ErrorKind::Refused, code: ErrorKind::Refused.code(), message })
             }
             ResourceRequest::Restart { resource, .. } => Ok(format!("lb1: restarted {resource}")),
-            ResourceRequest::Reload { .. } => Err("it cannot be reloaded".to_owned().into()),
+            ResourceRequest::Reload { .. } | ResourceRequest::Replica { .. } => {
+                Err("it cannot be reloaded".to_owned().into())
+            }
             ResourceRequest::Cleanup { resource, .. } => {
                 Ok(format!("lb1: {} forgotten", resource.as_deref().unwrap_or("all")))
             }
@@ -479,6 +481,7 @@ pub fn report() -> StatusReport {
             since_ns: None,
             fence: None,
             outdated: Vec::new(),
+            replicated: Vec::new(),
             name: "web".into(),
             owner: Some("lb1".into()),
             epoch: 3,

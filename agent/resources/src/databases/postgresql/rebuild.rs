@@ -1,118 +1,111 @@
-//! Replaces a data directory with a base backup. `pg_rewind` would overwrite the diverged data, and
-//! saving that first would also take a full copy.
+//! Makes a diverged server a copy of the primary again, with `pg_rewind` or with a base backup.
 
 use std::{
-    fs, io,
+    fs,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
-use baton_host::files::{parent_dir, sync_dir};
-use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tokio::task::spawn_blocking;
+use tracing::info;
 
-use super::PostgreSql;
-use crate::databases::{Outcome, tools};
+use super::{PostgreSql, cluster_state, has_crashed_as_primary};
+use crate::databases::{
+    Database as _, Outcome, Server, copies,
+    tools::{self, Tool},
+    transfer::Source,
+};
 
-/// Keeps this node's own settings and certificates.
-const KEEP_SETTINGS: &str = r#"for file in "$1"/*.conf "$1"/*.crt "$1"/*.key; do
-    [ ! -e "$file" ] || cp -a -- "$file" "$2"; done; touch "$2/standby.signal"; sync -f "$2""#;
+/// Copies a node's own settings and certificates, which both tools replace with the primary's.
+const COPY_SETTINGS: &str = r#"for file in "$1"/*.conf "$1"/*.crt "$1"/*.key; do
+    [ ! -e "$file" ] || cp -a --remove-destination -- "$file" "$2"; done"#;
+const CAN_REWIND: &str =
+    "SELECT bool_and(has_function_privilege(name, 'EXECUTE')) AND NOT pg_is_in_recovery() FROM unnest(ARRAY[
+    'pg_ls_dir(text, boolean, boolean)', 'pg_stat_file(text, boolean)', 'pg_read_binary_file(text)',
+    'pg_read_binary_file(text, bigint, bigint, boolean)']) AS name";
 
-#[expect(clippy::disallowed_methods, reason = "this exchanges directories")]
-pub async fn run(server: &PostgreSql) -> Outcome<PathBuf> {
-    let configured = server.data_dir.clone();
-    let dir = blocking(server, move || replaceable_dir(Path::new(&configured))).await?;
-    let incoming = dir.with_added_extension("incoming");
-    let aside = tools::aside(&dir);
-    let [old, new] = [&dir, &incoming].map(|path| path.to_string_lossy().into_owned());
-    tools::run(&server.user, &["/bin/rm", "-rf", "--", &new], &[]).await?;
-    tools::require_space(parent_dir(&dir), tools::disk_usage(&old).await?).await?;
-    let (source, password) = without_password(&connection(server).await?);
-    // Under the node's name, the copy would count as a synchronous replica.
-    let source =
-        format!("connect_timeout=5 keepalives_idle=5 keepalives_interval=2 {source} application_name=pg_basebackup");
-    let backup = [&server.program("pg_basebackup"), "-w", "-d", &source, "-D", &new, "--checkpoint=fast"];
-    tools::run(&server.user, &backup, &[("PGPASSWORD", &password)]).await?;
-    tools::run(&server.user, &["/bin/sh", "-ec", KEEP_SETTINGS, "sh", &old, &new], &[]).await?;
-    if server.sql("SELECT 1").await.is_ok() {
-        server.shut_down().await?;
+impl PostgreSql {
+    /// This directory exists from the start of a rewind until the data is usable again.
+    pub(super) fn saved_settings(&self) -> PathBuf {
+        self.info.data_dir.join(format!("{}.rewinding", self.info.file_stem()))
     }
-    blocking(server, move || {
-        // In this order, the previous data never has the name that the next attempt deletes.
-        renameat_with(CWD, &incoming, CWD, &aside, RenameFlags::NOREPLACE)?;
-        renameat_with(CWD, &aside, CWD, &dir, RenameFlags::EXCHANGE)?;
-        sync_dir(parent_dir(&dir)).map(|()| aside)
-    })
-    .await
-}
 
-async fn blocking(
-    server: &PostgreSql,
-    work: impl FnOnce() -> io::Result<PathBuf> + Send + 'static,
-) -> Outcome<PathBuf> {
-    let done = spawn_blocking(work).await.unwrap_or_else(|error| Err(error.into()));
-    done.map_err(|error| format!("cannot replace {}: {error}", server.data_dir))
-}
-
-fn replaceable_dir(configured: &Path) -> io::Result<PathBuf> {
-    let dir = configured.canonicalize()?;
-    let device = fs::metadata(parent_dir(&dir))?.dev();
-    let wal = fs::symlink_metadata(dir.join("pg_wal"))?;
-    if wal.dev() != device || wal.is_symlink() || fs::read_dir(dir.join("pg_tblspc"))?.next().is_some() {
-        return Err(io::Error::other(
-            "it is a mount point, or has WAL or tablespaces elsewhere; run pg_basebackup manually",
-        ));
-    }
-    Ok(dir)
-}
-
-/// Returns the connection string with which this node replicates.
-async fn connection(server: &PostgreSql) -> Outcome<String> {
-    let parameter = |name, default| server.spec.parameter(name, default);
-    if server.is_paf {
-        let mut arguments = vec!["-C", "primary_conninfo", "-D", parameter("pgdata", &server.data_dir)];
-        arguments.extend(parameter("start_opts", "").split_whitespace());
-        return server.run("postgres", &arguments).await;
-    }
-    let host = parameter("master_ip", "");
-    let port = parameter("pgport", "5432");
-    let user = parameter("repuser", "postgres");
-    // The resource agent puts the options between single quotes.
-    Ok(format!("host={host} port={port} user={user} {}", parameter("primary_conninfo_opt", "").replace("''", "'")))
-}
-
-/// Splits the password off a connection string, which becomes part of a command line.
-fn without_password(connection: &str) -> (String, String) {
-    let mut rest = connection;
-    let mut others = Vec::new();
-    let mut password = String::new();
-    while let Some((name, tail)) = rest.split_once('=') {
-        let tail = tail.trim_start();
-        let is_quoted = tail.starts_with('\'');
-        let mut value = String::new();
-        let mut letters = tail[usize::from(is_quoted)..].chars();
-        while let Some(letter) =
-            letters.next().filter(|letter| if is_quoted { *letter != '\'' } else { !letter.is_whitespace() })
+    /// Fails with the reason why `pg_rewind` would not work.
+    pub(super) async fn check_rewind(&self) -> Outcome {
+        let control = self.control_data().await?;
+        if control.text("wal_log_hints setting") != "on" && control.text("Data page checksum version") == "0" {
+            return Err("`wal_log_hints` is off".to_owned());
+        }
+        if copies::list(&self.layout().await).await.iter().any(|copy| copy.iter().any(|part| part == super::WORKSPACE))
         {
-            value.extend(if letter == '\\' { letters.next() } else { Some(letter) });
+            return Err("it would delete the copies in the data directory".to_owned());
         }
-        rest = letters.as_str();
-        match name.trim() {
-            "password" => password = value,
-            name => others.push(format!("{name}={}", tail[..tail.len() - rest.len()].trim_end())),
+        let psql = self.remote_tool("psql", "-d", "dbname=postgres").await?;
+        if psql.args(&["-XAtw", "-c", CAN_REWIND]).run().await?.trim() != "t" {
+            return Err("the replication user may not read the primary's files".to_owned());
         }
+        Ok(())
     }
-    (others.join(" "), password)
+
+    pub(super) async fn run_rewind(&self, server: &Server) -> Outcome<bool> {
+        if let Err(reason) = self.check_rewind().await {
+            info!(resource = self.info.name(), reason, "cannot use pg_rewind");
+            return Ok(false);
+        }
+        let rewind = self.remote_tool("pg_rewind", "--source-server", "dbname=postgres").await?;
+        server.stop_within(self.info.timeouts.stop).await?;
+        let control = self.control_data().await?;
+        if has_crashed_as_primary(&control) {
+            self.run_alone(server).await?;
+        } else if !cluster_state(&control).starts_with("shut down") {
+            return Ok(false);
+        }
+        let save = format!(r#"mkdir -p "$2"; {COPY_SETTINGS}; sync -f "$2"; mv -T "$2" "$3"; sync "$3/..""#);
+        let saved = self.saved_settings().to_string_lossy().into_owned();
+        Tool::script("root", &save, &[&self.data_dir, &format!("{saved}.new"), &saved]).run().await?;
+        rewind.args(&["-D", &self.data_dir]).run_exclusively(server).await?;
+        self.make_standby(&self.data_dir).await?;
+        copies::delete(&self.saved_settings()).await?;
+        Ok(true)
+    }
+
+    pub(super) async fn run_base_backup(&self, server: &Server, source: &Source) -> Outcome<Option<PathBuf>> {
+        let dir = PathBuf::from(&self.data_dir);
+        if spawn_blocking(move || has_external_parts(&dir)).await.unwrap_or(true) {
+            return Err("it has WAL or tablespaces outside its data directory; run pg_basebackup manually".to_owned());
+        }
+        self.check_replication_login().await?;
+        let backup = self.remote_tool("pg_basebackup", "-d", "").await?;
+        let fetch = |dir: PathBuf| async move {
+            let dir = dir.to_string_lossy();
+            backup.args(&["-w", "-D", &dir, "--checkpoint=fast"]).run_exclusively(server).await?;
+            self.make_standby(&dir).await
+        };
+        let previous = self.layout().await.replace(server, source, fetch).await?;
+        // PostgreSQL refuses a directory that an operator has created with the default mode.
+        self.script(r#"chmod g-w,o= -- "$1""#, &[&self.data_dir]).await?;
+        copies::delete(&self.saved_settings()).await?;
+        Ok(previous)
+    }
+
+    /// Gives a copy of the primary's directory the settings of this node.
+    async fn make_standby(&self, dir: &str) -> Outcome {
+        let saved = self.saved_settings();
+        if tools::exists(&saved).await {
+            Tool::script("root", COPY_SETTINGS, &[&saved.to_string_lossy(), dir]).run().await?;
+        } else {
+            self.script(COPY_SETTINGS, &[&self.data_dir, dir]).await?;
+        }
+        self.script(r#"touch "$1/standby.signal"; sync -f "$1""#, &[dir]).await
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_password_leaves_the_connection_string() {
-        let split = without_password("host=a password = 'x \\' user=y' options='-c a=b'\n");
-        assert_eq!(split, ("host=a options='-c a=b'".to_owned(), "x ' user=y".to_owned()));
-        assert_eq!(without_password("password=é"), (String::new(), "é".to_owned()));
+fn has_external_parts(dir: &Path) -> bool {
+    if fs::read_dir(dir.join("pg_tblspc")).is_ok_and(|mut tablespaces| tablespaces.next().is_some()) {
+        return true;
+    }
+    match (fs::metadata(dir), fs::symlink_metadata(dir.join("pg_wal"))) {
+        (Ok(data), Ok(wal)) => wal.is_symlink() || wal.dev() != data.dev(),
+        _ => false,
     }
 }

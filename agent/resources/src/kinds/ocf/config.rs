@@ -16,9 +16,11 @@ use baton_config::{
 
 /// The default of `ocf_root`.
 pub const OCF_ROOT: &str = "/usr/lib/ocf";
-/// The default of `max_lag`, and its range. The replicas are checked once per second.
+/// The default of `max_lag`, and its range. The replicas are checked twice per second.
 pub const MAX_LAG: Nanos = 10_000 * MILLISECOND;
 const MAX_LAG_RANGE: (Nanos, Nanos) = (1_000 * MILLISECOND, 86_400_000 * MILLISECOND);
+/// The default of `keep_copies`.
+pub const KEEP_COPIES: usize = 2;
 
 /// Agents for storage that only one node may write to at a time. Each entry has the agent, a phrase
 /// for messages, and the parameter that names the storage.
@@ -58,6 +60,9 @@ pub struct Ocf {
     /// For how long a replica may lack writes and still be promoted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_lag_ns: Option<Nanos>,
+    /// How many copies of replaced data a node keeps.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_copies: Option<usize>,
     /// The times that the configuration sets. The others come from the agent's metadata.
     pub given: ExplicitTimes,
 }
@@ -99,6 +104,20 @@ impl Ocf {
     /// Returns a parameter, or the resource agent's default if it is missing or empty.
     pub(crate) fn parameter<'a>(&'a self, name: &str, default: &'a str) -> &'a str {
         self.parameters.get(name).filter(|value| !value.is_empty()).map_or(default, String::as_str)
+    }
+
+    /// Returns a Boolean parameter whose default is false.
+    pub(crate) fn is_enabled(&self, name: &str) -> bool {
+        !["false", "no", "off", "0"].contains(&self.parameter(name, "false").to_lowercase().as_str())
+    }
+
+    /// Returns the system user that runs a replicated database.
+    pub(crate) fn database_user(&self) -> &str {
+        match self.agent.as_str() {
+            "pgsql" => self.parameter("pgdba", "postgres"),
+            "pgsqlms" => self.parameter("system_user", "postgres"),
+            agent => self.parameter("user", agent),
+        }
     }
 
     /// Whether this is a stock agent for a replicated database. See [`crate::databases`].
@@ -155,6 +174,13 @@ impl KindConfig for Ocf {
             m.error(&setting.span, "`max_lag` requires `replicas = true`", "remove `max_lag`");
         }
         let max_lag_ns = max_lag.and_then(|given| values::check_duration(&given, "max_lag", MAX_LAG_RANGE, m));
+        let keep_copies = t.integer(m, "keep_copies", 1, 100);
+        if let Some(setting) = &keep_copies
+            && !replicas
+        {
+            m.error(&setting.span, "`keep_copies` requires `replicas = true`", "remove `keep_copies`");
+        }
+        let keep_copies = keep_copies.and_then(|given| usize::try_from(given.value).ok());
         let given = ExplicitTimes {
             start: t.any("start_timeout").is_some(),
             stop: t.any("stop_timeout").is_some(),
@@ -174,7 +200,7 @@ impl KindConfig for Ocf {
             m.error(&written.span, message, help);
         }
         let ocf_root = root.map_or_else(|| PathBuf::from(OCF_ROOT), |r| PathBuf::from(r.value));
-        Some(Self { provider, agent, ocf_root, parameters, role, replicas, max_lag_ns, given })
+        Some(Self { provider, agent, ocf_root, parameters, role, replicas, max_lag_ns, keep_copies, given })
     }
 
     fn properties(&self) -> Properties {

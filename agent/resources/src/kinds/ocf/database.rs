@@ -1,16 +1,20 @@
-//! The roles of an instance whose database Baton knows. The resource agent starts, monitors and
-//! promotes the server, and [`crate::replica_set`] takes the place of its scores and notifications.
+//! The roles of an instance whose database Baton knows. The resource agent only starts the server. Its
+//! other actions need new connections, and misjudge a server that refuses them.
 
 use std::time::Duration;
 
-use baton_cluster::{ids::VoterId, replication::Instance};
-use tokio::time::{Instant, sleep, timeout};
+use baton_cluster::{
+    health::catalog,
+    ids::{Epoch, VoterId},
+    replication::Instance,
+};
+use tokio::time::{Instant, sleep, timeout_at};
 use tracing::warn;
 
-use super::{Ocf, codes::Code, instances, roles};
+use super::{Ocf, roles};
 use crate::{
-    Departure, Operation, ResourceError, Switchover, Work,
-    databases::Server,
+    Departure, Health, Operation, ResourceError, Switchover, Work,
+    databases::{Outcome, Server, Start, audit::Finding, session::QueryError},
     replica_set::{Replicas, within},
 };
 
@@ -18,11 +22,12 @@ use crate::{
 /// loses nothing that a failover would keep.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const MONITOR_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The server of an instance, and its connection to the others.
 pub(super) struct Managed {
-    replicas: Replicas,
-    server: Server,
+    pub replicas: Replicas,
+    pub server: Server,
 }
 
 impl Ocf {
@@ -38,54 +43,114 @@ impl Ocf {
 }
 
 impl Managed {
-    pub fn starts_without_role(&self) -> bool {
-        self.server.starts_without_role()
+    pub async fn start_on_owner(&self, ocf: &mut Ocf, epoch: Epoch, until: Instant) -> Result<(), ResourceError> {
+        let Self { replicas, server } = self;
+        let prepare = async {
+            // Clients are waiting, and the next primary on this node archives the rest of the log.
+            if server.has_shut_down().await {
+                server.kill().await?;
+            }
+            if server.process().await.is_none() && !server.check_data().await? {
+                replicas.yield_first_start(epoch).await?;
+                return Err(format!("{} has no usable database", server.layout().await.path.display()));
+            }
+            Ok(())
+        };
+        prepare.await.map_err(|cause| ocf.database_error(Operation::Start, cause))?;
+        self.start(ocf, Operation::Start, until).await.map(drop)
     }
 
     /// Starts the server unless it is running, and waits until it responds.
-    pub async fn start(&self, ocf: &mut Ocf, operation: Operation, until: Instant) -> Result<Instance, ResourceError> {
+    async fn start(&self, ocf: &mut Ocf, operation: Operation, until: Instant) -> Result<Instance, ResourceError> {
+        let Self { replicas, server } = self;
         roles::join(ocf, operation).await?;
-        let failed = |cause| ocf.database_error(operation, cause);
+        ocf.inspector.get_or_insert_with(|| replicas.inspect(server));
         let mut has_started = false;
         loop {
-            if !has_started && self.server.process().await.is_none() {
+            if server.process().await.is_none() {
+                if has_started {
+                    return Err(self.start_error(ocf, operation, "the server has exited during its start".to_owned()));
+                }
                 has_started = true;
-                self.server.prepare_start().await.map_err(failed)?;
-                if self.starts_without_role() {
-                    self.replicas.detach_followers().await.map_err(failed)?;
-                }
-                ocf.require_success(operation, "start", until).await?;
-                if self.starts_without_role() {
-                    self.server.step_down().await.map_err(failed)?;
-                }
+                self.launch(ocf, operation, until).await?;
             }
+            let observe = async {
+                server.finish_start().await?;
+                server.observe().await
+            };
             // A server that recovers or loads its data must not be interrupted. A standby asks again later.
-            match within(ocf.common.timeouts.monitor, self.server.observe()).await {
-                Err(_) if operation == Operation::Start && Instant::now() + RETRY_INTERVAL < until => {
-                    sleep(RETRY_INTERVAL).await
-                }
-                found => return found.map_err(failed),
+            let is_patient = operation == Operation::Start || has_started;
+            match within(ocf.common.timeouts.monitor, observe).await {
+                Err(_) if is_patient && Instant::now() + RETRY_INTERVAL < until => sleep(RETRY_INTERVAL).await,
+                found => return found.map_err(|cause| ocf.database_error(operation, cause)),
             }
         }
+    }
+
+    async fn launch(&self, ocf: &mut Ocf, operation: Operation, until: Instant) -> Result<(), ResourceError> {
+        if self.server.overwrites_replicas() {
+            self.replicas.detach_followers().await.map_err(|cause| ocf.database_error(operation, cause))?;
+        }
+        let start = self.server.begin_start().await.map_err(|cause| self.start_error(ocf, operation, cause))?;
+        let Start::ByAgent(parameters) = start else { return Ok(()) };
+        ocf.start_parameters = parameters;
+        tokio::select! {
+            result = ocf.require_success(operation, "start", until) => result,
+            // The `pgsql` agent would wait for a dead server until the timeout.
+            () = self.exited_early() => Ok(()),
+        }
+    }
+
+    async fn exited_early(&self) {
+        loop {
+            if let Some(process) = self.server.process().await
+                && process.exited().await.is_ok()
+            {
+                return;
+            }
+            sleep(RETRY_INTERVAL / 5).await;
+        }
+    }
+
+    fn start_error(&self, ocf: &Ocf, operation: Operation, cause: String) -> ResourceError {
+        let remedy =
+            format!("see the log of the database; if its data is damaged, run `{}`", self.replicas.rebuild_command());
+        ocf.failed(operation, cause, remedy)
+    }
+
+    /// Returns the reason not to start or query the server on a standby now.
+    async fn obstacle(&self, ocf: &mut Ocf) -> Outcome<Option<String>> {
+        let Self { replicas, server } = self;
+        if let Some(obstacle) = ocf.follower.poll(replicas, server).await? {
+            return Ok(Some(obstacle));
+        }
+        if server.process().await.is_none() {
+            return ocf.follower.check_stopped(replicas, server).await;
+        }
+        if server.has_shut_down().await {
+            return Ok(Some(
+                "the old primary is still archiving its log; if that lasts, check `archive_command`".to_owned(),
+            ));
+        }
+        Ok(None)
     }
 
     /// Keeps the server running as a replica. Returns the reason why it is not replicating.
     pub async fn replicate(&self, ocf: &mut Ocf, until: Instant) -> Result<Option<String>, ResourceError> {
         let operation = Operation::StartStandby;
         let Self { replicas, server } = self;
-        let mut obstacle = ocf.follower.poll(replicas).await;
-        if obstacle.is_none() && server.process().await.is_none() {
-            obstacle = ocf
-                .follower
-                .check_stopped(replicas, server)
+        if let Some(obstacle) = self.obstacle(ocf).await.map_err(|cause| self.start_error(ocf, operation, cause))? {
+            return Ok(Some(obstacle));
+        }
+        ocf.is_replica = true;
+        let started = self.start(ocf, operation, until).await;
+        if started.is_err() {
+            ocf.follower
+                .on_failed_start(replicas, server)
                 .await
                 .map_err(|cause| ocf.database_error(operation, cause))?;
         }
-        if obstacle.is_some() {
-            return Ok(obstacle);
-        }
-        ocf.is_replica = true;
-        let own = self.start(ocf, operation, until).await?;
+        let own = started?;
         ocf.is_replica = !own.is_primary;
         if own.is_primary {
             warn!(
@@ -109,16 +174,12 @@ impl Managed {
         ocf.is_replica = false;
         if !is_adopted {
             roles::permit_promotion(ocf, until).await?;
-            if !own.is_primary {
-                instances::notify_before(ocf, promote, "promote").await;
-            }
-            ocf.require_success(promote, "promote", until).await?;
         }
         let finish = async {
-            if !is_adopted && own.waits_for_replica {
+            if !is_adopted && own.waits_for_replica && server.manages_waiting(&own) {
                 server.set_waiting(false).await?;
             }
-            server.finish_promotion().await?;
+            server.promote().await?;
             if server.query().await?.is_primary { Ok(()) } else { Err(roles::PASSIVE.to_owned()) }
         };
         finish.await.map_err(|cause| ocf.database_error(promote, cause))
@@ -127,14 +188,18 @@ impl Managed {
     pub async fn demote(&self, ocf: &mut Ocf) -> Result<(), ResourceError> {
         let handed_to = ocf.handed_to.take();
         let Self { replicas, server } = self;
-        let Some(process) = server.process().await else { return Ok(()) };
+        ocf.login_warning = None;
+        if server.process().await.is_none() || server.has_shut_down().await {
+            return Ok(());
+        }
         let failed = |cause| ocf.database_error(Operation::Demote, cause);
         if let Some(to) = handed_to
             && let Err(error) = replicas.confirm_handover(server, ocf.epoch, to).await
         {
             warn!(resource = ocf.label, error, "cannot check the target of the move again");
         }
-        let step_down = async { if server.query().await?.is_primary { server.step_down().await } else { Ok(()) } };
+        let step_down =
+            async { if server.query().await?.is_primary { server.step_down(server).await } else { Ok(()) } };
         // A replica that is still recovering does not answer either, and keeps running.
         if let Err(error) = within(STEP_DOWN_TIMEOUT, step_down).await
             && !ocf.is_replica
@@ -142,21 +207,56 @@ impl Managed {
         {
             warn!(resource = ocf.label, error, "the primary did not step down; killing it");
             server.kill().await.map_err(failed)?;
-            timeout(STEP_DOWN_TIMEOUT / 5, process.exited()).await.ok();
         }
         Ok(())
     }
 
-    /// Corrects the result of the resource agent's monitor, which may not notice a restart.
-    pub async fn problem(&self, code: Code) -> Option<String> {
-        if !code.is_promoted() {
-            return None;
+    /// Finds a primary that a previous agent has left. A server that does not respond is left to
+    /// [`Self::replicate`].
+    pub async fn probe(&self) -> Health {
+        match within(STEP_DOWN_TIMEOUT, self.server.observe()).await {
+            Ok(own) if own.is_primary => Health::Running,
+            _ => Health::Stopped,
         }
-        let own = self.server.observe().await.ok()?;
-        if own.is_intact(true) {
-            return None;
+    }
+
+    /// Checks the primary. It has failed only if it neither admits nor denies a login before the deadline.
+    pub async fn monitor(&self, ocf: &mut Ocf, until: Instant) -> Health {
+        let mut cause = format!("the server did not respond within {:?}", ocf.common.timeouts.monitor);
+        let attempts = async {
+            loop {
+                match self.check_primary(ocf).await {
+                    Ok(health) => return health,
+                    Err(error) => cause = error,
+                }
+                sleep(MONITOR_RETRY_INTERVAL).await;
+            }
+        };
+        timeout_at(until, attempts).await.unwrap_or(Health::Failed(cause))
+    }
+
+    async fn check_primary(&self, ocf: &mut Ocf) -> Outcome<Health> {
+        let Self { replicas, server } = self;
+        if server.process().await.is_none() {
+            return Ok(Health::Stopped);
         }
-        Some("the server was restarted outside Baton, and may have lost writes".to_owned())
+        match server.check_login().await {
+            Ok(()) => ocf.login_warning = None,
+            Err(QueryError::Denied(reason)) => {
+                let cause = format!("the server refuses new connections: {reason}");
+                let finding = Finding::new(&catalog::DATABASE_ACCESS, "login", cause, server.login_advice());
+                ocf.login_warning.get_or_insert_with(|| replicas.publisher("login")).set(&[finding]);
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(match server.observe().await {
+            Ok(own) if !own.is_primary => Health::Failed(roles::PASSIVE.to_owned()),
+            Ok(own) if !own.is_intact(true) => {
+                Health::Failed("the server was restarted outside Baton, and may have lost writes".to_owned())
+            }
+            // The inspection reports a server that works, but that Baton cannot query.
+            _ => Health::Running,
+        })
     }
 }
 

@@ -68,6 +68,12 @@ pub(super) async fn join(ocf: &mut Ocf, operation: Operation) -> Result<(), Reso
     if ocf.joined || !notifies(ocf) {
         return Ok(());
     }
+    // A busy agent can miss the timeout of its first view, which must not count as a failed start.
+    let until = Instant::now() + DELAY_MAX;
+    while ocf.peers.nodes.is_empty() && Instant::now() < until {
+        sleep(VIEW_TIMEOUT / 4).await;
+        refresh_peers(ocf).await;
+    }
     let Some(memory) = &ocf.attributes else { return Ok(()) };
     let boot = process::boot().unwrap_or_default();
     let stored = match ocf.peers.nodes.get(&ocf.peers.here) {
@@ -127,9 +133,9 @@ pub(super) async fn notify_changes(ocf: &mut Ocf, operation: Operation, until: I
 
 /// Notifies the local instance that its own role is about to change.
 pub(super) async fn notify_before(ocf: &Ocf, operation: Operation, action: &'static str) {
-    // Of the databases, only PAF needs this, and its promotion fails unless the notification completes.
+    // The promotion of PAF fails unless the notification completes.
     let is_paf = ocf.spec.agent == "pgsqlms";
-    if notifies(ocf) && (is_paf || ocf.database().is_none()) {
+    if notifies(ocf) {
         let notification = Notification { when: "pre", action, node: &ocf.common.node };
         let limit = if is_paf { ocf.common.timeouts.of(operation) / 2 } else { DELAY_MAX };
         notify(ocf, operation, notification, Instant::now() + limit).await;

@@ -12,6 +12,7 @@ pub mod instances;
 pub mod metadata;
 pub mod parameters;
 pub mod peers;
+mod restart;
 mod roles;
 pub mod tools;
 
@@ -30,10 +31,9 @@ use self::{
 };
 use crate::{
     Capabilities, Context, Health, Notifier, Operation, Promotable, Readiness, ReloadStep, Reloadable, Resource,
-    ResourceError, ResourceInfo, Standby, StandbyMode, Switchover, Timeouts, Work,
+    ResourceError, ResourceInfo, Restartable, Standby, StandbyMode, Switchover, Timeouts, Work,
     command_runner::{CommandResult, CommandRunner},
-    databases::Server,
-    replica_set::{Follower, Replicas, Task},
+    replica_set::{Follower, Published, Replicas, Task},
 };
 use baton_cluster::{
     ids::Epoch,
@@ -79,6 +79,14 @@ pub struct Ocf {
     /// Runs while the instance is the primary.
     tracker: Option<Task<()>>,
     follower: Follower,
+    /// Audits a database from its first start on.
+    inspector: Option<Task<()>>,
+    /// Shows that the primary refuses new connections.
+    login_warning: Option<Published>,
+    /// The parameters that replace the configured ones in the `start` action.
+    start_parameters: Vec<(&'static str, String)>,
+    /// Whether the next start on the owner must stop the instance first.
+    is_restart_due: bool,
     /// The replica set before a promotion that has not completed.
     before_promotion: Option<ReplicaSet>,
     /// The target of the planned move for which the primary has stopped its writes.
@@ -91,9 +99,7 @@ pub struct Ocf {
 impl Ocf {
     /// Creates the resource without running the agent.
     pub fn new(common: &ResourceInfo, spec: &config::Ocf, notifier: &Notifier) -> Self {
-        let max_lag = spec.max_lag_ns.unwrap_or(config::MAX_LAG);
-        let replicas =
-            if spec.replicas { Replicas::new(common, notifier, Server::of(common, spec), max_lag) } else { None };
+        let replicas = if spec.replicas { Replicas::new(common, notifier, spec) } else { None };
         Self {
             common: common.clone(),
             label: common.name(),
@@ -111,6 +117,10 @@ impl Ocf {
             replicas,
             tracker: None,
             follower: Follower::default(),
+            inspector: None,
+            login_warning: None,
+            start_parameters: Vec::new(),
+            is_restart_due: false,
             before_promotion: None,
             handed_to: None,
             is_replica: false,
@@ -193,8 +203,10 @@ impl Ocf {
         if notify {
             environment.extend(instances::notify_variables(self, action, notification));
         }
-        if action == "start" && self.database().is_some_and(|database| database.starts_without_role()) {
-            environment.retain(|(name, _)| !name.ends_with("_meta_promotable") && !name.ends_with("_meta_master_max"));
+        if action == "start" {
+            environment.extend(
+                self.start_parameters.iter().map(|(name, value)| (format!("OCF_RESKEY_{name}"), value.clone())),
+            );
         }
         let called = timeout_at(until, self.caller.call(vec![path, action.to_owned()], environment)).await;
         match called {
@@ -244,7 +256,7 @@ impl Ocf {
         self.run_action(operation, "monitor", interval, until).await
     }
 
-    async fn start_resource(&mut self) -> Result<(), ResourceError> {
+    async fn start_resource(&mut self, epoch: Epoch) -> Result<(), ResourceError> {
         let start = Operation::Start;
         let meta = match self.load_metadata().await {
             Ok(meta) => meta,
@@ -266,8 +278,9 @@ impl Ocf {
         drop(tokio::fs::create_dir_all(RSCTMP_DIR).await);
         self.started = true;
         self.follower = Follower::default();
+        self.stop_if_restart_is_due(epoch, until).await?;
         if let Some(database) = self.database() {
-            return database.start(self, start, until).await.map(drop);
+            return database.start_on_owner(self, epoch, until).await;
         }
         if self.promoted() {
             return roles::run_in_any_role(self, start, until).await;
@@ -343,25 +356,18 @@ impl Ocf {
             warn!(resource = self.label, %error, "cannot read OCF agent metadata");
         }
         let until = action_deadline(self.common.timeouts.of(operation));
-        let result = self.run_action(operation, "monitor", interval, until).await;
-        // On an overloaded machine, the agent's many processes are much slower than the database.
-        let is_slow = operation == Operation::Monitor && result.is_err() && Instant::now() >= until;
-        if is_slow && self.replicas.as_ref().is_some_and(|replicas| replicas.is_responsive()) {
-            warn!(resource = self.label, "the monitor action timed out, but the database responds");
-            return Ok(Health::Running);
-        }
-        let (code, outcome) = result?;
-        // A resource that is not installed counts as stopped.
-        if operation == Operation::Probe && code.is_absent() {
-            return Ok(Health::Stopped);
-        }
-        if operation == Operation::Monitor
-            && let Some(database) = self.database()
-            && let Some(problem) = database.problem(code).await
-        {
-            return Ok(Health::Failed(problem));
-        }
-        let health = self.health(code, &outcome);
+        let (health, is_promoted) = match self.database() {
+            Some(database) if operation == Operation::Probe => (database.probe().await, true),
+            Some(database) => (database.monitor(self, until).await, true),
+            None => {
+                let (code, outcome) = self.run_action(operation, "monitor", interval, until).await?;
+                // A resource that is not installed counts as stopped.
+                if operation == Operation::Probe && code.is_absent() {
+                    return Ok(Health::Stopped);
+                }
+                (self.health(code, &outcome), code.is_promoted())
+            }
+        };
         self.started |= health != Health::Stopped;
         if operation == Operation::Monitor && instances::notifies(self) {
             instances::refresh_peers(self).await;
@@ -371,7 +377,7 @@ impl Ocf {
             instances::notify_changes(self, operation, until).await;
         }
         // An unpromoted replica does not mean that the group is running on this node.
-        let passive = operation == Operation::Probe && self.spec.replicas && !code.is_promoted();
+        let passive = operation == Operation::Probe && self.spec.replicas && !is_promoted;
         Ok(if passive { Health::Stopped } else { health })
     }
 
@@ -444,8 +450,8 @@ impl Resource for Ocf {
         Work::pending(self.check_health(Operation::Probe, Duration::ZERO))
     }
 
-    fn start(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.start_resource())
+    fn start(&mut self, context: &Context) -> Work<'_, ()> {
+        Work::pending(self.start_resource(context.epoch))
     }
 
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
@@ -473,6 +479,10 @@ impl Capabilities for Ocf {
 
     fn switchover(&mut self) -> Option<&mut dyn Switchover> {
         if self.spec.may_be_database() { Some(self) } else { None }
+    }
+
+    fn restartable(&mut self) -> Option<&mut dyn Restartable> {
+        if self.spec.replicas { Some(self) } else { None }
     }
 
     fn reloadable(&mut self) -> Option<&mut dyn Reloadable> {
@@ -509,7 +519,7 @@ impl Standby for Ocf {
         if !self.spec.replicas {
             return Work::ok(());
         }
-        Work::pending(self.require_success(Operation::Stop, "stop", action_deadline(self.common.timeouts.stop)))
+        Work::pending(self.stop_replica(Operation::Stop))
     }
 }
 

@@ -94,6 +94,7 @@ mod tests {
             role: OcfRole::Started,
             replicas: false,
             max_lag_ns: None,
+            keep_copies: None,
             given: ExplicitTimes::default(),
         };
         assert_eq!(validate(&spec(&[("ip", "x"), ("count", "-3"), ("flag", "Yes"), ("mode", "b")]), &meta), [""; 0]);
