@@ -3,13 +3,14 @@
 
 mod engine;
 mod peers;
+mod samples;
 mod writer;
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-pub use self::{engine::Engine, writer::Writer};
+pub use self::{engine::Engine, peers::PeerTiming, writer::Writer};
 use crate::{
     baton::{Baton, GROUP, Profile},
     booted::Booted,
@@ -43,6 +44,15 @@ pub enum Fault {
     ReplicaLost,
 }
 
+/// How a site differs from the manual.
+#[derive(Default)]
+pub struct Variation<'a> {
+    /// Shell commands that follow the manual's on each node.
+    pub commands: &'a str,
+    /// Further parameters of the resource agent, in TOML.
+    pub parameters: &'a str,
+}
+
 /// A database on two nodes, with a third machine for the quorum.
 pub struct DatabaseSite {
     pub writer: Writer,
@@ -55,10 +65,17 @@ pub struct DatabaseSite {
 impl DatabaseSite {
     /// Runs the shipped example of a database.
     pub fn with_baton(engine: Engine, profile: Profile) -> Result<Self> {
-        let agents = Managed::new(example::with_group(&engine.example()?, Baton::new(profile).accepting_changes())?)
+        Self::with_variation(engine, profile, &Variation::default())
+    }
+
+    pub fn with_variation(engine: Engine, profile: Profile, variation: &Variation<'_>) -> Result<Self> {
+        const TABLE: &str = "[group.resource.parameters]";
+        let group = engine.example()?.replace(TABLE, &format!("{TABLE}\n{}", variation.parameters));
+        let agents = Managed::new(example::with_group(&group, Baton::new(profile).accepting_changes())?)
+            .with_additions(&engine::additions()?)
             .with_file("/etc/hosts", HOSTS)
             .with_file("/etc/systemd/system/baton.service.d/off.conf", "[Service]\nRestart=no\n")
-            .with_file("/root/prepare.sh", &engine.preparation()?)
+            .with_file("/root/prepare.sh", &format!("{}\n{}", engine.preparation()?, variation.commands))
             .with_file("/etc/systemd/system/prepare.service", PREPARE_UNIT)
             .with_enabled("prepare");
         let scene = Scene::builder(Spec::standard("database"))?.without_probe().start(Box::new(agents))?;
@@ -71,6 +88,21 @@ impl DatabaseSite {
         Booted::of(&self.scene.lab, &self.scene.lab.nodes[node])?.run(&["sh", "-ec", script])
     }
 
+    /// Executes statements as the administrator of a node's server.
+    pub fn sql(&self, node: usize, statements: &str) -> Result<String> {
+        Ok(self.run(node, &self.engine.as_administrator(statements))?.trim().to_owned())
+    }
+
+    /// Waits until the replica has exactly the rows that the primary has now.
+    pub fn compare_servers(&self, primary: usize) -> Result<()> {
+        let read = |node: usize| self.writer.read(self.scene.lab.nodes[node].client_addresses.context("no address")?.0);
+        wait::until(TIMEOUT, "equal contents on both servers", || {
+            let expected = read(primary)?;
+            std::thread::sleep(POLL_INTERVAL);
+            Ok(read(1 - primary)?.range(..=expected.last().context("the primary is empty")?).eq(&expected))
+        })
+    }
+
     /// Runs a command of Baton on the arbiter.
     pub fn baton(&self, arguments: &[&str]) -> Result<String> {
         Baton::command(&self.scene.lab, self.scene.lab.arbiter.as_ref().context("the lab has no arbiter")?, arguments)
@@ -79,8 +111,8 @@ impl DatabaseSite {
     /// Adds the logs to an error.
     pub fn with_logs<T>(&mut self, result: Result<T>) -> Result<T> {
         result.with_context(|| {
-            let tail = "tail -n 15 /run/baton/web@*.log /var/log/postgresql/* /var/log/mysql/* /var/log/redis/* 2>/dev/null; \
-                journalctl -o cat -n 50 -u baton -u 'peer*' || true";
+            let tail = "tail -n 15 /run/baton/web@*.log /var/log/postgresql/* /var/log/mysql/* /var/log/redis/* 2>/dev/null || true; \
+                journalctl -o cat -n 50 -u 'peer*' || true";
             [self.run(0, tail), self.run(1, tail), self.baton(&["status"])].map(Result::unwrap_or_default).join("\n---\n")
         })
     }
@@ -112,7 +144,7 @@ impl DatabaseSite {
                 self.inject(Fault::Partition, primary)?;
                 let script = format!(
                     "systemctl kill -s KILL 'baton*' 'peer*'; pkill -KILL -x {server} || true; \
-                    rm -f /run/baton/web@* /run/redis/* /run/mysqld/*"
+                    while systemctl -q is-active baton peer; do sleep 0.05; done; rm -rf /run/baton/web@* /run/redis/* /run/mysqld/*"
                 );
                 self.run(primary, &script).map(drop)
             }

@@ -1,4 +1,4 @@
-//! Patroni and Redis Sentinel with their default timing, for comparison. They have no VIP, so the
+//! Patroni and Redis Sentinel, for comparison. They have no VIP, so the
 //! client tries both nodes.
 
 use std::path::Path;
@@ -10,9 +10,16 @@ use crate::{booted::Booted, manual::Manual, scene::Scene, topology::Spec, wait};
 
 const ETCD: &str = "/usr/bin/etcd --data-dir /var/lib/peer --listen-client-urls http://10.77.0.3:2379 --advertise-client-urls http://10.77.0.3:2379";
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerTiming {
+    Default,
+    /// The shortest timeouts that tolerate a pause of 3 s, as Baton's examples do.
+    Tuned,
+}
+
 impl DatabaseSite {
     /// Runs Redis under Sentinel, or PostgreSQL under Patroni in synchronous mode.
-    pub fn with_peer(engine: Engine) -> Result<Self> {
+    pub fn with_peer(engine: Engine, timing: PeerTiming) -> Result<Self> {
         let scene = Scene::builder(Spec::standard("database-peer"))?
             .without_probe()
             .start(Box::new(Manual { lease: TIMEOUT }))?;
@@ -21,8 +28,11 @@ impl DatabaseSite {
             let (process, booted) = Booted::boot(&scene.lab, machine, Path::new("/"), "")?;
             peer_machines.push(process);
             booted.write("/etc/hosts", 0o644, HOSTS)?;
-            let commands =
-                if engine == Engine::Redis { sentinel(&booted, position)? } else { patroni(&booted, position)? };
+            let commands = if engine == Engine::Redis {
+                sentinel(&booted, position, timing)?
+            } else {
+                patroni(&booted, position, timing)?
+            };
             for (unit, command) in ["peer", "peer-server"].into_iter().zip(commands) {
                 booted.write(
                     &format!("/etc/systemd/system/{unit}.service"),
@@ -35,18 +45,20 @@ impl DatabaseSite {
         let hosts = scene.lab.nodes.iter().filter_map(|node| Some(node.client_addresses?.0)).collect();
         let site = Self { writer: Writer::start(scene.client()?, engine, hosts), peer_machines, scene, engine };
         let create =
-            "psql -U postgres 'host=lb1,lb2 target_session_attrs=read-write' -c 'CREATE TABLE ledger (n bigint)'";
-        wait::until(TIMEOUT, "the first primary", || Ok(engine == Engine::Redis || site.run(0, create).is_ok()))?;
+            format!("psql -U postgres 'host=lb1,lb2 target_session_attrs=read-write' -c '{}'", engine.schema());
+        wait::until(TIMEOUT, "the first primary", || Ok(engine == Engine::Redis || site.run(0, &create).is_ok()))?;
         Ok(site)
     }
 }
 
-fn patroni(machine: &Booted, position: usize) -> Result<[&'static str; 2]> {
+fn patroni(machine: &Booted, position: usize, timing: PeerTiming) -> Result<[&'static str; 2]> {
     let name = format!("lb{}", position + 1);
+    // A pause can begin a whole `loop_wait` after the last renewal.
+    let times = if timing == PeerTiming::Tuned { "ttl: 4, loop_wait: 1, retry_timeout: 1, " } else { "" };
     let settings = format!(
         "scope: lab\nname: {name}\nrestapi: {{listen: '0.0.0.0:8008', connect_address: '{name}:8008'}}\n\
         etcd3: {{host: '10.77.0.3:2379'}}\nwatchdog: {{mode: 'off'}}\n\
-        bootstrap: {{dcs: {{synchronous_mode: true, postgresql: {{use_pg_rewind: true}}}}}}\n\
+        bootstrap: {{dcs: {{{times}synchronous_mode: true, postgresql: {{use_pg_rewind: true}}}}}}\n\
         postgresql:\n  listen: '0.0.0.0:5432'\n  connect_address: '{name}:5432'\n  data_dir: /var/lib/postgresql/peer\n  \
         bin_dir: /usr/lib/postgresql/15/bin\n  parameters: {{unix_socket_directories: ''}}\n  \
         remove_data_directory_on_rewind_failure: true\n  remove_data_directory_on_diverged_timelines: true\n  \
@@ -57,14 +69,19 @@ fn patroni(machine: &Booted, position: usize) -> Result<[&'static str; 2]> {
     Ok([if position < 2 { "/usr/bin/patroni /etc/peer.yml\nUser=postgres" } else { ETCD }, "/bin/true"])
 }
 
-fn sentinel(machine: &Booted, position: usize) -> Result<[&'static str; 2]> {
+fn sentinel(machine: &Booted, position: usize, timing: PeerTiming) -> Result<[&'static str; 2]> {
     let role = if position == 0 { "" } else { "echo replicaof 10.77.0.1 6379 >>/etc/redis/redis.conf" };
     let link = "ln -s /usr/bin/redis-server /usr/local/bin/redis-sentinel";
     machine.run(&["sh", "-ec", &[&Engine::Redis.preparation()?, role, link].join("\n")])?;
+    let times = if timing == PeerTiming::Tuned {
+        "sentinel down-after-milliseconds lab 3000\nsentinel failover-timeout lab 10000\n"
+    } else {
+        ""
+    };
     machine.write(
         "/etc/peer.conf",
         0o644,
-        format!("sentinel monitor lab 10.77.0.1 6379 2\nsentinel auth-pass lab {PASSWORD}\n"),
+        format!("sentinel monitor lab 10.77.0.1 6379 2\nsentinel auth-pass lab {PASSWORD}\n{times}"),
     )?;
     let server = if position < 2 { "/usr/bin/redis-server /etc/redis/redis.conf --daemonize no" } else { "/bin/true" };
     Ok(["/usr/local/bin/redis-sentinel /etc/peer.conf", server])

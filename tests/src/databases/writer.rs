@@ -16,7 +16,7 @@ use anyhow::{Context, Result, ensure};
 use super::{Engine, engine::PASSWORD};
 use crate::{netns::NetNs, wait};
 
-const WRITE_INTERVAL: Duration = Duration::from_millis(5);
+const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of writes that count as progress.
@@ -86,16 +86,20 @@ impl Writer {
             .unwrap_or_default()
     }
 
-    /// Returns how many confirmed writes the primary lacks, and forgets them.
-    pub fn take_lost(&self) -> Result<usize> {
-        let (mut lost, engine) = (self.shared.record().confirmed.clone(), self.shared.1);
-        let client = engine.client(self.shared.record().host.context("no write was accepted")?);
-        let query = if engine == Engine::Redis { "SMEMBERS ledger" } else { "SELECT n FROM ledger" };
-        let output = self.ns.command("sh").args(["-c", &format!("echo {query} | timeout 60 {client}")]).output()?;
+    /// Returns the numbers whose rows a server has, with the values that were written.
+    pub(super) fn read(&self, host: Ipv4Addr) -> Result<BTreeSet<u64>> {
+        let engine = self.shared.1;
+        let script = format!("echo \"$0\" | timeout 60 {}", engine.client(host));
+        let output = self.ns.command("sh").args(["-c", &script, &engine.intact_numbers()]).output()?;
         ensure!(output.status.success(), "cannot read the writes: {output:?}");
-        for number in String::from_utf8_lossy(&output.stdout).split_whitespace() {
-            lost.remove(&number.parse()?);
-        }
+        String::from_utf8_lossy(&output.stdout).lines().map(|line| line.parse().context(line.to_owned())).collect()
+    }
+
+    /// Returns how many confirmed writes the primary lacks or has changed, and forgets them.
+    pub fn take_lost(&self) -> Result<usize> {
+        let confirmed = self.shared.record().confirmed.clone();
+        let host = self.shared.record().host.context("no write was accepted")?;
+        let lost = &confirmed - &self.read(host)?;
         self.shared.record().confirmed.retain(|number| !lost.contains(number));
         Ok(lost.len())
     }
@@ -149,13 +153,11 @@ impl Shared {
             self.record().last += 1;
             let number = self.record().last;
             let is_confirmed = if self.1 == Engine::Redis {
-                ensure!(ask(&format!("SADD ledger {number}"))? == ":1");
+                ensure!(ask(&self.1.insertion(number))? == ":1");
                 ask("WAIT 1 20")? == ":1"
             } else {
                 // The client exits if the commit fails.
-                ensure!(
-                    ask(&format!("INSERT INTO ledger VALUES ({number});\nSELECT {number};"))? == number.to_string()
-                );
+                ensure!(ask(&format!("{}\nSELECT {number};", self.1.insertion(number)))? == number.to_string());
                 true
             };
             let mut record = self.record();

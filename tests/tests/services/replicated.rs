@@ -1,11 +1,16 @@
 //! The replicated databases of docs/how-to/replicated-databases.md lose no confirmed write.
 
+mod access;
+mod assumptions;
+mod copies;
+mod routine;
+
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use baton_lab::{
     baton::{GROUP, Profile},
-    databases::{DatabaseSite, Engine, Fault, TIMEOUT},
+    databases::{DatabaseSite, Engine, Fault, TIMEOUT, Variation},
     ensure_safe,
     lock::Exclusive,
     wait,
@@ -13,18 +18,49 @@ use baton_lab::{
 
 /// Runs a scenario with the first primary, and then requires a complete pair without lost writes.
 fn scenario(engine: Engine, steps: impl FnOnce(&mut DatabaseSite, usize) -> Result<()>) -> Result<()> {
+    varied(engine, &Variation::default(), steps)
+}
+
+fn varied(
+    engine: Engine,
+    variation: &Variation<'_>,
+    steps: impl FnOnce(&mut DatabaseSite, usize) -> Result<()>,
+) -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut site =
-        DatabaseSite::with_baton(engine, Profile::custom(Duration::from_millis(50), Duration::from_millis(1_500)))?;
+    let profile = Profile::custom(Duration::from_millis(50), Duration::from_millis(1_500));
+    let mut site = DatabaseSite::with_variation(engine, profile, variation)?;
     let result =
         site.wait_for_redundancy().and_then(|primary| steps(&mut site, primary)).and_then(|()| audit(&mut site));
     site.with_logs(result)
 }
 
 fn audit(site: &mut DatabaseSite) -> Result<()> {
-    site.wait_for_redundancy()?;
+    let primary = site.wait_for_redundancy()?;
     let lost = site.writer.take_lost()?;
     ensure_safe!(lost == 0, "{lost} confirmed writes are lost");
+    site.compare_servers(primary)
+}
+
+/// Runs `baton resource ACTION` for the database, and returns the output or the error.
+fn operate(site: &DatabaseSite, action: &str, options: &str) -> Result<String> {
+    let name = match site.engine {
+        Engine::PostgreSql | Engine::Paf => "postgresql",
+        Engine::MariaDb => "mariadb",
+        Engine::Redis => "redis",
+    };
+    site.run(0, &format!("baton resource {action} {GROUP} {name} --timeout 2m {options}"))
+}
+
+fn on(node: usize) -> String {
+    format!("--node lb{}", node + 1)
+}
+
+fn server_pid(site: &DatabaseSite, node: usize) -> Result<String> {
+    site.run(node, &format!("pgrep -ox {}", site.engine.process_name()))
+}
+
+fn expect_refusal(result: Result<String>, text: &str) -> Result<()> {
+    ensure!(result.is_err() && format!("{result:?}").contains(text), "expected {text:?}, got {result:?}");
     Ok(())
 }
 
@@ -54,7 +90,12 @@ const FAULTS: [Fault; 5] = [Fault::Move, Fault::Crash, Fault::Freeze, Fault::Pow
 
 #[test]
 fn postgresql_survives_each_fault() -> Result<()> {
-    scenario(Engine::PostgreSql, |site, _| survive(site, &FAULTS))
+    scenario(Engine::PostgreSql, |site, primary| {
+        site.take_diverged(1 - primary)?;
+        survive(site, &FAULTS)?;
+        ensure!((site.take_diverged(0)? + &site.take_diverged(1)?).is_empty(), "a failover has ended in a full copy");
+        Ok(())
+    })
 }
 
 #[test]
@@ -101,19 +142,6 @@ fn an_outdated_replica_waits_for_the_primary() -> Result<()> {
 }
 
 #[test]
-fn an_accepted_loss_sets_the_newer_data_aside() -> Result<()> {
-    scenario(Engine::MariaDb, |site, primary| {
-        lose_the_only_copy(site, primary)?;
-        site.baton(&["group", "accept-loss", GROUP, &site.scene.lab.nodes[1 - primary].name])?;
-        site.writer.wait_for_writes(TIMEOUT)?;
-        site.restore(primary)?;
-        ensure!(site.wait_for_redundancy()? != primary && site.writer.take_lost()? > 0);
-        site.run(primary, "grep -q 'INSERT INTO `ledger`' /var/lib/mysql.diverged-*.sql")?;
-        survive(site, &[Fault::Move])
-    })
-}
-
-#[test]
 fn a_restarted_redis_waits_for_the_replica_that_has_its_writes() -> Result<()> {
     scenario(Engine::Redis, |site, primary| {
         site.inject(Fault::Partition, 1 - primary)?;
@@ -147,12 +175,12 @@ fn a_move_to_a_lagging_or_stopped_replica_is_refused() -> Result<()> {
 #[test]
 fn a_reload_a_short_freeze_and_a_hung_shutdown_leave_the_primary_in_place() -> Result<()> {
     scenario(Engine::PostgreSql, |site, primary| {
-        let server = |site: &DatabaseSite| site.run(primary, "pgrep -ox postgres");
-        let before = server(site)?;
+        let before = server_pid(site, primary)?;
         site.run(primary, "cp /usr/bin/baton /usr/bin/new; mv /usr/bin/new /usr/bin/baton; baton reload")?;
         audit(site)?;
+        site.run(primary, "! pgrep --runstates Z --older 1 psql")?;
         site.run(primary, "pkill -STOP -x postgres; sleep 3; pkill -CONT -x postgres")?;
-        ensure!(site.wait_for_redundancy()? == primary && server(site)? == before);
+        ensure!(site.wait_for_redundancy()? == primary && server_pid(site, primary)? == before);
         site.run(primary, "pkill -STOP -f '^postgres.*autovacuum launcher'")?;
         ensure!(site.inject(Fault::Move, primary).is_err() && site.wait_for_redundancy()? == primary);
         Ok(())

@@ -128,7 +128,7 @@ impl Site {
         let lab = &self.scene.lab;
         lab.network_faults().cut_off(&lab.nodes[node].name, &lab.networks())?;
         self.node(node)?.run(&["systemctl", "kill", "--signal=KILL", "baton"])?;
-        self.node(node)?.run(&["pkill", "-KILL", "--exact", program]).map(drop)
+        self.node(node)?.run(&["sh", "-c", "pkill -KILL --exact $0 || true", program]).map(drop)
     }
 
     /// Kills the owner's agent and returns the next owner. The resources keep running until systemd

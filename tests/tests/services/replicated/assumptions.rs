@@ -1,0 +1,88 @@
+//! The status names every setting with which a failover can lose writes, and the state that stays behind.
+
+use super::*;
+
+/// Breaks an assumption on a running server, and repairs it once another node has reported it.
+fn expect_warning(site: &mut DatabaseSite, node: usize, [change, undo]: [&str; 2], reason: &str) -> Result<()> {
+    site.sql(node, change)?;
+    wait_for_status(site, 1 - node, &format!("a failover can lose writes, because {reason}"))?;
+    site.run(1 - node, "baton status | grep 'Health: DEGRADED'")?;
+    site.sql(node, undo)?;
+    site.wait_for_redundancy().map(drop)
+}
+
+#[test]
+fn postgresql_reports_unsafe_settings_and_unreplicated_state() -> Result<()> {
+    scenario(Engine::PostgreSql, |site, primary| {
+        let reset = "ALTER SYSTEM RESET ALL; SELECT pg_reload_conf()";
+        for (node, name, value) in [(1 - primary, "fsync", "off"), (primary, "synchronous_commit", "local")] {
+            let change = format!("ALTER SYSTEM SET {name} = {value}; SELECT pg_reload_conf()");
+            expect_warning(site, node, [&change, reset], &format!("`{name}` is {value}"))?;
+        }
+        let role = ["CREATE ROLE batch; ALTER ROLE batch SET synchronous_commit = off", "DROP ROLE batch"];
+        expect_warning(site, primary, role, "`synchronous_commit` is off or local for batch")?;
+
+        site.sql(primary, "SELECT pg_create_physical_replication_slot('backup'); CREATE DATABASE shop;\n\\c shop\nCREATE UNLOGGED TABLE carts ()")?;
+        wait_for_status(site, 1 - primary, "public.carts in shop")?;
+        wait_for_status(site, 1 - primary, "slots behind: backup")?;
+        site.run(1 - primary, &format!("baton move {GROUP} --dry-run 2>&1 | grep 'empties the unlogged tables'"))
+            .map(drop)
+    })
+}
+
+#[test]
+fn mariadb_reports_unsafe_settings_and_a_foreign_replica() -> Result<()> {
+    scenario(Engine::MariaDb, |site, primary| {
+        for (node, name, values) in
+            [(primary, "rpl_semi_sync_master_timeout", [1_000, 86_400_000]), (1 - primary, "sync_binlog", [0, 1])]
+        {
+            let [change, undo] = values.map(|value| format!("SET GLOBAL {name} = {value}"));
+            expect_warning(site, node, [&change, &undo], &format!("`{name}`"))?;
+        }
+        let third = format!(
+            "mariadb-install-db --user=mysql --datadir=/srv/third --skip-log-bin
+            systemd-run --unit third mariadbd --user=mysql --datadir=/srv/third --port=3307 --socket=/srv/third/s \
+                --pid-file=/srv/third/p --server-id=3
+            timeout 60 sh -c 'until mariadb-admin -S /srv/third/s status; do sleep 0.3; done'
+            mariadb -S /srv/third/s -e \"CHANGE MASTER TO master_host = 'lb{}', master_user = 'replicator', \
+                master_password = 'CHANGE-ME'; START SLAVE IO_THREAD\"",
+            primary + 1
+        );
+        site.run(1 - primary, &third)?;
+        wait_for_status(site, 1 - primary, "a server outside the group acknowledges commits")?;
+        site.run(1 - primary, "systemctl stop third").map(drop)
+    })
+}
+
+#[test]
+fn mariadb_runs_events_only_on_the_primary() -> Result<()> {
+    let commands = "echo event_scheduler = ON >>/etc/mysql/mariadb.conf.d/90-baton.cnf";
+    varied(Engine::MariaDb, &Variation { commands, ..Variation::default() }, |site, primary| {
+        site.sql(
+            primary,
+            "CREATE TABLE ticks (n int); CREATE EVENT tick ON SCHEDULE EVERY 1 SECOND DO INSERT INTO ticks VALUES (1)",
+        )?;
+        wait_for_status(site, 1 - primary, "stops the scheduled events: app.tick")?;
+        survive(site, &[Fault::Move])?;
+        let scheduler = "SELECT @@event_scheduler";
+        ensure!(site.sql(primary, scheduler)? == "OFF" && site.sql(1 - primary, scheduler)? == "ON");
+        wait_for_status(site, primary, "has stopped the scheduled events: app.tick")
+    })
+}
+
+#[test]
+fn redis_keeps_its_writes_when_both_servers_die_and_reports_a_setting_that_would_not() -> Result<()> {
+    scenario(Engine::Redis, |site, primary| {
+        expect_warning(
+            site,
+            1 - primary,
+            ["CONFIG SET appendfsync everysec", "CONFIG SET appendfsync always"],
+            "`appendfsync`",
+        )?;
+        site.inject(Fault::PowerCut, primary)?;
+        site.inject(Fault::ReplicaLost, primary)?;
+        site.restore(1 - primary)?;
+        wait_for_status(site, 1 - primary, "may have newer writes")?;
+        site.restore(primary)
+    })
+}

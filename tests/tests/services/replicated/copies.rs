@@ -1,0 +1,109 @@
+//! Rebuilds are exact, keep the previous data, and do not fill the disk.
+
+use super::*;
+
+/// Makes the data directory a small filesystem of its own.
+const SMALL_DISK: &str = r#"cp -a "$data" /root/data; mount -t tmpfs -o size=900M none "$data"; cp -a /root/data/. "$data"; rm -r /root/data"#;
+
+fn rebuild_repeatedly(site: &mut DatabaseSite, primary: usize) -> Result<()> {
+    expect_refusal(operate(site, "rebuild", &on(primary)), "has the primary")?;
+    for _ in 0..3 {
+        operate(site, "rebuild", &on(1 - primary))?;
+    }
+    wait_for_status(site, primary, " MiB) and /var/lib/")?;
+    ensure!(site.take_diverged(1 - primary)?.lines().count() == 2);
+    operate(site, "rebuild", &format!("{} --discard", on(1 - primary)))?;
+    ensure!(site.take_diverged(1 - primary)?.is_empty());
+    survive(site, &[Fault::Move])
+}
+
+#[test]
+fn postgresql_is_rebuilt_exactly_and_keeps_two_copies() -> Result<()> {
+    scenario(Engine::PostgreSql, rebuild_repeatedly)
+}
+
+#[test]
+fn mariadb_is_rebuilt_exactly_and_keeps_two_copies() -> Result<()> {
+    scenario(Engine::MariaDb, rebuild_repeatedly)
+}
+
+#[test]
+fn redis_is_rebuilt_exactly_and_keeps_two_copies() -> Result<()> {
+    scenario(Engine::Redis, rebuild_repeatedly)
+}
+
+/// The old primary has confirmed writes that exist nowhere else, so it must not be rewound.
+fn accept_a_loss(site: &mut DatabaseSite, primary: usize) -> Result<()> {
+    lose_the_only_copy(site, primary)?;
+    site.run(primary, "for dir in /var/lib/mysql /var/lib/postgresql/*/main; do touch $dir/original; done")?;
+    site.baton(&["group", "accept-loss", GROUP, &site.scene.lab.nodes[1 - primary].name])?;
+    site.writer.wait_for_writes(TIMEOUT)?;
+    site.restore(primary)?;
+    ensure!(site.wait_for_redundancy()? != primary && site.writer.take_lost()? > 0);
+    site.run(primary, "find /var/lib/mysql* /var/lib/postgresql -path '*.diverged-*/original' | grep .")?;
+    survive(site, &[Fault::Move])
+}
+
+#[test]
+fn postgresql_sets_the_data_of_an_accepted_loss_aside() -> Result<()> {
+    scenario(Engine::PostgreSql, accept_a_loss)
+}
+
+#[test]
+fn mariadb_sets_the_data_of_an_accepted_loss_aside() -> Result<()> {
+    scenario(Engine::MariaDb, accept_a_loss)
+}
+
+fn use_a_small_disk(engine: Engine, data: &str) -> Result<()> {
+    // The first start finds data only on the second node.
+    let commands =
+        format!("data=$(echo {data}); {SMALL_DISK}; [ $(hostname) = lb2 ] || find $data -mindepth 1 -delete");
+    varied(engine, &Variation { commands: &commands, ..Variation::default() }, |site, primary| {
+        ensure!(primary == 1);
+        let fill = format!("cd {data}; fallocate -l $(($(df -m --output=avail . | tail -n 1) - 200))M filler");
+        let before = server_pid(site, 0)?;
+        site.run(0, &fill)?;
+        expect_refusal(operate(site, "rebuild", &on(0)), "of free space")?;
+        ensure!(server_pid(site, 0)? == before);
+        site.run(0, &format!("rm {data}/filler"))?;
+        operate(site, "rebuild", &on(0))?;
+        survive(site, &[Fault::Move])?;
+
+        // The primary's kept data is not copied to a replica whose disk was replaced.
+        site.inject(Fault::ReplicaLost, 0)?;
+        site.run(1, &format!("find {data} -mindepth 1 -delete"))?;
+        site.writer.wait_for_writes(TIMEOUT)?;
+        site.restore(1)?;
+        audit(site)?;
+        let copies = format!("find {data} -maxdepth 2 -name '*.diverged-*'");
+        ensure!(site.run(1, &copies)?.is_empty() && !site.run(0, &copies)?.is_empty());
+        site.run(0, &fill)?;
+        wait::until(TIMEOUT, "the copy to make way", || Ok(site.run(0, &copies)?.is_empty()))
+    })
+}
+
+#[test]
+fn postgresql_is_rebuilt_on_a_small_disk_of_its_own() -> Result<()> {
+    use_a_small_disk(Engine::PostgreSql, "/var/lib/postgresql/*/main")
+}
+
+#[test]
+fn mariadb_is_rebuilt_on_a_small_disk_of_its_own() -> Result<()> {
+    use_a_small_disk(Engine::MariaDb, "/var/lib/mysql")
+}
+
+#[test]
+fn a_rewind_that_fails_is_followed_by_a_full_copy() -> Result<()> {
+    scenario(Engine::PostgreSql, |site, primary| {
+        // The checkpoint reaches no replica, and pg_rewind cannot delete the directory.
+        site.inject(Fault::Partition, primary)?;
+        site.sql(primary, "CHECKPOINT")?;
+        site.inject(Fault::PowerCut, primary)?;
+        site.run(primary, "cd /var/lib/postgresql/*/main; mkdir -p of/root")?;
+        site.writer.wait_for_writes(TIMEOUT)?;
+        site.restore(primary)?;
+        audit(site)?;
+        site.run(primary, "journalctl -u baton | grep 'cannot rewind'")?;
+        survive(site, &[Fault::Move])
+    })
+}
