@@ -5,7 +5,7 @@ use std::{io::Write as _, time::Duration};
 use anyhow::{Result, ensure};
 use baton_lab::{
     baton::Profile,
-    databases::{DatabaseSite, Engine, Fault},
+    databases::{DatabaseSite, Engine, Fault, PeerTiming},
     lock::Exclusive,
 };
 use comfy_table::{Table, presets::UTF8_FULL_CONDENSED};
@@ -19,7 +19,7 @@ pub struct Arguments {
     /// Number of faults of each kind under Baton.
     #[arg(long, default_value_t = 5)]
     trials: usize,
-    /// Number of faults of each kind under Patroni and Sentinel.
+    /// Number of faults of each kind under Patroni and Sentinel, both with their defaults and tuned.
     #[arg(long, default_value_t = 1)]
     peer_trials: usize,
     #[arg(long, value_delimiter = ',', default_value = "postgresql,mariadb,redis")]
@@ -40,7 +40,10 @@ struct Row {
     manager: &'static str,
     fault: String,
     confirmed: usize,
+    /// The confirmed writes that are missing, or whose values have changed.
     lost: usize,
+    /// The number of trials that ended in a full copy.
+    copies: usize,
     /// The longest time without a write in each trial, in ascending order. It is infinite if the
     /// writes resumed only after the repair.
     gaps_s: Vec<f64>,
@@ -49,13 +52,19 @@ struct Row {
 fn measure(site: &mut DatabaseSite, manager: &'static str, fault: Fault, trials: usize) -> Result<Row> {
     let (database, before) = (format!("{:?}", site.engine), site.writer.confirmed());
     let (mut lost, mut gaps_s) = (0, Vec::new());
+    let mut copies = 0;
+    // The first start copies the primary too.
+    site.wait_for_redundancy()?;
+    take_copies(site)?;
     for _ in 0..trials {
         let gap = site.trial(fault, LIMIT)?.map_or(f64::INFINITY, |gap| gap.as_secs_f64());
         lost += site.writer.take_lost()?;
         eprintln!("{database} under {manager}, {fault:?}: {gap:.2} s without writes, {lost} lost so far");
         gaps_s.push(gap);
-        (0..2).try_for_each(|node| site.take_diverged(node).map(drop))?;
+        copies += take_copies(site)?;
     }
+    let primary = site.wait_for_redundancy()?;
+    site.compare_servers(primary)?;
     gaps_s.sort_by(f64::total_cmp);
     Ok(Row {
         database,
@@ -63,25 +72,31 @@ fn measure(site: &mut DatabaseSite, manager: &'static str, fault: Fault, trials:
         fault: format!("{fault:?}"),
         confirmed: site.writer.confirmed() + lost - before,
         lost,
+        copies,
         gaps_s,
     })
+}
+
+fn take_copies(site: &DatabaseSite) -> Result<usize> {
+    Ok(site.take_diverged(0)?.lines().count() + site.take_diverged(1)?.lines().count())
 }
 
 /// Runs the benchmark, and fails if Baton has lost a confirmed write.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let (_lock, mut rows) = (Exclusive::take()?, Vec::new());
     for &engine in &arguments.databases {
-        let peer = match engine {
-            Engine::PostgreSql => Some(("Patroni", arguments.peer_trials)),
-            Engine::Redis => Some(("Sentinel", arguments.peer_trials)),
-            Engine::Paf | Engine::MariaDb => None,
+        let peers: &[&str] = match engine {
+            Engine::PostgreSql => &["Patroni", "tuned Patroni"],
+            Engine::Redis => &["Sentinel", "tuned Sentinel"],
+            Engine::Paf | Engine::MariaDb => &[],
         };
-        for (manager, trials) in [("Baton", arguments.trials)].into_iter().chain(peer).filter(|(_, trials)| *trials > 0)
-        {
-            let mut site = if manager == "Baton" {
-                DatabaseSite::with_baton(engine, Profile::named(&arguments.profile)?)?
-            } else {
-                DatabaseSite::with_peer(engine)?
+        let peers = peers.iter().copied().zip([Some(PeerTiming::Default), Some(PeerTiming::Tuned)]);
+        for (manager, timing) in [("Baton", None)].into_iter().chain(peers) {
+            let trials = if timing.is_some() { arguments.peer_trials } else { arguments.trials };
+            let mut site = match timing {
+                _ if trials == 0 => continue,
+                Some(timing) => DatabaseSite::with_peer(engine, timing)?,
+                None => DatabaseSite::with_baton(engine, Profile::named(&arguments.profile)?)?,
             };
             for &fault in &arguments.faults {
                 let row = measure(&mut site, manager, fault, trials);
@@ -95,12 +110,21 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         "manager",
         "fault",
         "lost writes",
+        "full copies",
         "median gap, s",
         "worst gap, s",
     ]);
-    for Row { database, manager, fault, confirmed, lost, gaps_s } in &rows {
+    for Row { database, manager, fault, confirmed, lost, copies, gaps_s } in &rows {
         let [median, worst] = [gaps_s.len() / 2, gaps_s.len() - 1].map(|at| format!("{:.2}", gaps_s[at]));
-        table.add_row([database, *manager, fault, &format!("{lost} of {confirmed}"), &median, &worst]);
+        table.add_row([
+            database,
+            *manager,
+            fault,
+            &format!("{lost} of {confirmed}"),
+            &copies.to_string(),
+            &median,
+            &worst,
+        ]);
     }
     eprintln!("{table}");
     if arguments.json {

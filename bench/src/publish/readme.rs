@@ -76,14 +76,14 @@ const LINES: [Line; 9] = [
         section: "databases",
         cell: |results, manager| database(results, manager, "PostgreSql"),
         baton: &[("", "Baton")],
-        others: &[("Patroni: ", "Patroni")],
+        others: &[("Patroni: ", "Patroni"), ("Tuned: ", "tuned Patroni")],
     },
     Line {
         label: "Time without writes in Redis",
         section: "databases",
         cell: |results, manager| database(results, manager, "Redis"),
         baton: &[("", "Baton")],
-        others: &[("Sentinel: ", "Sentinel")],
+        others: &[("Sentinel: ", "Sentinel"), ("Tuned: ", "tuned Sentinel")],
     },
 ];
 

@@ -109,10 +109,9 @@ pub const SECTIONS: [Section; 13] = [
     Section {
         name: "databases",
         commands: &[
-            "database --databases postgresql --faults move,power-cut --trials 1 --peer-trials 0",
-            "database --databases postgresql --faults move,power-cut --trials 0 --peer-trials 1",
-            "database --databases mariadb --faults move,power-cut --trials 1 --peer-trials 0",
-            "database --databases redis --faults move,power-cut --trials 1 --peer-trials 1",
+            "database --databases postgresql --faults move,power-cut --trials 5 --peer-trials 3",
+            "database --databases mariadb --faults move,power-cut --trials 5",
+            "database --databases redis --faults move,power-cut --trials 5 --peer-trials 3",
         ],
         packages: &["postgresql-15", "patroni", "mariadb-server", "redis-server"],
         plot: None,

@@ -201,9 +201,11 @@ pub fn databases(results: &Results) -> String {
     let cases = [
         ("PostgreSQL", "PostgreSql", "Baton"),
         ("PostgreSQL", "PostgreSql", "Patroni"),
+        ("PostgreSQL", "PostgreSql", "tuned Patroni"),
         ("MariaDB", "MariaDb", "Baton"),
         ("Redis", "Redis", "Baton"),
         ("Redis", "Redis", "Sentinel"),
+        ("Redis", "Redis", "tuned Sentinel"),
     ];
     let rows = cases.map(|(label, database, manager)| {
         let faults = ["Move", "PowerCut"]
