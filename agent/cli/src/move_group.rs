@@ -31,7 +31,7 @@ pub(super) struct Args {
     /// Return as soon as the request is accepted
     #[arg(long)]
     no_wait: bool,
-    /// Do not wait for open connections on the old owner to drain
+    /// Do not wait for open connections on the old owner to drain, or for its database to rejoin
     #[arg(long)]
     no_drain: bool,
     /// Show what would happen without moving the group
@@ -49,13 +49,13 @@ pub(super) struct Args {
 }
 
 impl Args {
-    /// Returns the arguments of a plain move to the best standby.
+    /// Returns the arguments of a move to the best standby that does not wait for the old owner.
     pub(super) fn to_best_standby(group: &str, timeout: Nanos) -> Self {
         Self {
             group: group.to_owned(),
             node: None,
             no_wait: false,
-            no_drain: false,
+            no_drain: true,
             dry_run: false,
             force: false,
             timeout,
@@ -69,6 +69,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to wait for the cluster to undo a move after which clients cannot reach the target.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long to wait for the old primary of a database to become a replica.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Requests the move, then waits until the group runs on the target and the old owner has drained.
 /// Ctrl-C does not cancel the move.
@@ -173,7 +176,11 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
             && current.reachability.get(node).is_none_or(|found| found.finding != Finding::Confirming);
         if owned && group_progress::is_up(&current) && is_confirmed {
             if !drains || *no_drain {
-                return print_result(group, &current);
+                let exit = print_result(group, &current)?;
+                if !current.replicated.is_empty() && !no_drain {
+                    wait_for_replica(&mut client, group)?;
+                }
+                return Ok(exit);
             }
         } else if let Some(reason) = group_progress::blocked_reason(&current) {
             return Err(CliError::Timeout(reason));
@@ -192,6 +199,20 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
         }
         client.wait_for_change()?;
     }
+}
+
+/// After a promotion, a database has no current replica for a moment. An operator who went on
+/// immediately could not move it back.
+fn wait_for_replica(client: &mut Client, group: &str) -> Result<(), CliError> {
+    let has_replica = |status: &StatusReport| {
+        status.group(group).is_some_and(|found| found.candidates.iter().any(|node| Some(node) != found.owner.as_ref()))
+    };
+    match client.wait(REJOIN_TIMEOUT, "no replica is in sync", has_replica) {
+        Ok(_) => writeln!(io::stdout().lock(), "a replica is in sync again")?,
+        // The move itself has succeeded.
+        Err(_) => writeln!(io::stdout().lock(), "no replica can take over yet; see `baton status`")?,
+    }
+    Ok(())
 }
 
 /// Names the state of a database that a move does not carry over.

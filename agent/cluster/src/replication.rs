@@ -122,6 +122,8 @@ pub struct Instance {
     pub is_not_acknowledging: bool,
     /// The branches of which this server has every confirmed write, although it may lack their ends.
     pub superseded: BTreeSet<String>,
+    /// Whether an audit has found that all assumptions of rule 14 hold on this server.
+    pub meets_assumptions: bool,
     /// The settings that a failover should not change.
     pub settings: BTreeMap<String, String>,
 }

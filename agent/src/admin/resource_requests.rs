@@ -201,16 +201,27 @@ fn recipients(snapshot: &Snapshot, request: &ResourceRequest) -> Result<BTreeSet
     else {
         return Err(format!("group {group} is not in the cluster state yet; see `baton status`"));
     };
+    let involved = match request {
+        ResourceRequest::Replica { node, .. } => [Some(*node), state.owner],
+        // An older agent would report a restart without making one.
+        ResourceRequest::Restart { resource, .. } if snapshot.core.state().replica_set(group, resource).is_some() => {
+            [state.owner, None]
+        }
+        _ => [None, None],
+    };
+    for node in involved.into_iter().flatten() {
+        if node != snapshot.me() && !snapshot.supports(node, Protocol::DATABASE_COPIES) {
+            return Err(format!(
+                "{} is unreachable, or runs an older version of Baton; see `baton status`",
+                snapshot.name(node)
+            ));
+        }
+    }
     match request {
         ResourceRequest::Restart { .. } => match state.owner {
             Some(owner) => Ok(BTreeSet::from([owner])),
             None => Err(format!("group {group} is not running on any node; see `baton explain {group}`")),
         },
-        ResourceRequest::Replica { node, .. }
-            if *node != snapshot.me() && !snapshot.supports(*node, Protocol::DATABASE_COPIES) =>
-        {
-            Err(format!("{} is unreachable, or runs an older version of Baton", snapshot.name(*node)))
-        }
         ResourceRequest::Reload { node, .. } | ResourceRequest::Replica { node, .. } => Ok(BTreeSet::from([*node])),
         ResourceRequest::Cleanup { .. } => Ok(configured.nodes.iter().copied().collect()),
     }

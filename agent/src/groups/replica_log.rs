@@ -185,15 +185,12 @@ pub async fn leave_replica_sets(node: &NodeHandle) -> Vec<Absence> {
     absences
 }
 
-/// Waits for old primaries that still archive their logs. A shutdown would leave a gap in the archive.
+/// Waits for old primaries that still archive their logs.
 pub async fn finish_archiving(config: &Config) {
     for (id, group) in &config.shared.groups {
         for resource in &group.resources {
-            if let Ok(LocalServer { server, .. }) = LocalServer::find(config, config.this.id, id, &resource.name)
-                && let Some(process) = server.process().await
-                && server.has_shut_down().await
-            {
-                process.exited().await.ok();
+            if let Ok(LocalServer { server, .. }) = LocalServer::find(config, config.this.id, id, &resource.name) {
+                server.finish_archiving().await;
             }
         }
     }

@@ -21,6 +21,7 @@ const PAF_PARAMETERS: &str = r#"[group.resource.parameters]
 bindir = "/usr/lib/postgresql/15/bin"
 pgdata = "/etc/postgresql/15/main"
 datadir = "/var/lib/postgresql/15/main"
+pghost = "/run/postgresql"
 "#;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

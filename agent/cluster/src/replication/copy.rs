@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CopyRequest {
-    /// Asks for a checkpoint, without which `pg_rewind` would not see a promotion, and for the size.
-    Prepare,
+    /// Asks whether a copy is possible, and for its size. `pg_rewind` needs a checkpoint to see a promotion.
+    Prepare { checkpoint: bool },
     /// Reads from the backup with this number, which the first request starts.
     Read { backup: u64, offset: u64 },
 }

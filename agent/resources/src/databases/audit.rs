@@ -48,8 +48,10 @@ impl Audit {
         self.add(&catalog::WRITES_AT_RISK, item, format!("a failover can lose writes, because {reason}"), next);
     }
 
-    pub fn has_risk(&self) -> bool {
-        self.findings.iter().any(|finding| finding.kind.code == catalog::WRITES_AT_RISK.code)
+    /// An audit that has not run has no settings, and proves nothing.
+    pub fn meets_assumptions(&self) -> bool {
+        !self.settings.is_empty()
+            && self.findings.iter().all(|finding| finding.kind.code != catalog::WRITES_AT_RISK.code)
     }
 
     /// Checks that a setting has one of the safe values, of which the first is recommended.

@@ -25,6 +25,11 @@ pub fn aside(original: &Path) -> PathBuf {
     original.with_added_extension(format!("diverged-{time}"))
 }
 
+/// Returns the path of a server's next copy.
+pub async fn next(layout: Layout) -> Outcome<PathBuf> {
+    spawn_blocking(move || aside(&layout.stem())).await.map_err(|error| error.to_string())
+}
+
 /// Returns the time and path of each copy. One that an operator has renamed is not among them.
 fn copies_of(original: &Path) -> Vec<(u64, PathBuf)> {
     let prefix = format!("{}.diverged-", original.display());

@@ -26,10 +26,15 @@ use tokio::{task::spawn_blocking, time::sleep};
 use super::{
     Outcome, Server,
     copies::{self, Space},
+    tools::Tool,
     transfer::Source,
 };
 use crate::output::summarize;
 
+/// Deletes the data, but not the node's settings and keys. The essential entry goes first, so that the rest
+/// never passes for a database.
+const DISCARD: &str = r#"cd "$1"; rm -rf -- "$2"; sync .; for entry in *; do case $entry in
+    "$3" | lost+found | *.conf | *.crt | *.key | *.pem | *.flag | *_upgrade_info) ;; *) rm -rf -- "$entry" ;; esac; done"#;
 const COPY_TIMEOUT: Duration = Duration::from_secs(3_600);
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -77,13 +82,11 @@ impl Layout {
         source: &Source,
         fetch: impl FnOnce(PathBuf) -> F,
     ) -> Outcome<Option<PathBuf>> {
-        let mut incoming = self.blocking(Self::create_incoming).await?;
+        let incoming = self.blocking(Self::create_incoming).await?;
         if source.discards_data {
             server.stop_within(source.stop_timeout).await?;
-            if let Some(previous) = self.blocking(Self::install).await? {
-                copies::delete(&previous).await?;
-            }
-            incoming = self.blocking(Self::create_incoming).await?;
+            let arguments = [&self.path.to_string_lossy(), self.essential.unwrap_or_default(), self.workspace];
+            Tool::script(&self.user, DISCARD, &arguments).run().await?;
         }
         let fetched = async {
             source.make_room(self, source.bytes).await?;
@@ -98,7 +101,10 @@ impl Layout {
             return Err(error);
         }
         server.stop_within(source.stop_timeout).await?;
-        self.blocking(Self::install).await
+        match self.blocking(Self::install).await? {
+            Some(rest) if source.discards_data => copies::delete(&rest).await.map(|()| None),
+            previous => Ok(previous),
+        }
     }
 
     /// Completes an installation that was interrupted, and deletes an incomplete copy.

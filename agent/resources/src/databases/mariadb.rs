@@ -36,6 +36,8 @@ const STATUS: &str = "SHOW SLAVE STATUS; SELECT @@read_only AS is_read_only, @@s
 const POSITION_NOT_FOUND: &str = "1236";
 /// The file in which the server keeps its connection to the primary.
 const SOURCE_FILE: &str = "master.info";
+const TIMEOUT: &str = "rpl_semi_sync_master_timeout";
+const TIMEOUT_MS: &str = "86400000";
 const WORKSPACE: &str = "baton.copies";
 
 #[derive(Debug)]
@@ -268,6 +270,8 @@ impl Database for MariaDb {
     }
 
     async fn set_waiting(&self, waits: bool) -> Outcome {
+        // Only Baton may end the wait, after it has recorded that the replica is outdated (rule 14).
+        self.sql(&format!("SET GLOBAL {TIMEOUT} = GREATEST(@@{TIMEOUT}, {TIMEOUT_MS})")).await?;
         self.sql(&format!("SET GLOBAL rpl_semi_sync_master_enabled = {waits}")).await.map(drop)
     }
 
@@ -337,6 +341,10 @@ impl Database for MariaDb {
 
     async fn rebuild(&self, server: &Server, source: &Source) -> Outcome<Option<PathBuf>> {
         self.restore(server, source).await
+    }
+
+    async fn check_backup(&self) -> Outcome {
+        self.require_backup_tool().await
     }
 
     async fn start_backup(&self) -> Outcome<Stream> {

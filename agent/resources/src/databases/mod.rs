@@ -144,9 +144,13 @@ pub trait Database: fmt::Debug + Send + Sync {
     /// Returns why a replica is not replicating, if that is known.
     async fn replication_error(&self) -> Option<String>;
 
-    /// Discards the writes that the primary lacks. Returns false if the server is not set up for that.
-    async fn rewind(&self, _server: &Server) -> Outcome<bool> {
-        Ok(false)
+    fn can_rewind(&self) -> bool {
+        false
+    }
+
+    /// Discards the writes that the primary lacks. Returns where the unarchived part of the log is, if any.
+    async fn rewind(&self, _server: &Server) -> Outcome<Option<PathBuf>> {
+        Err("the database has no tool for that".to_owned())
     }
 
     /// Whether an interrupted rewind has left the data unusable.
@@ -157,6 +161,11 @@ pub trait Database: fmt::Debug + Send + Sync {
     /// Replaces the data with a copy, and returns where the previous data is now, if there was any. An
     /// interrupted call loses nothing.
     async fn rebuild(&self, server: &Server, source: &Source) -> Outcome<Option<PathBuf>>;
+
+    /// Fails if this primary cannot be copied.
+    async fn check_backup(&self) -> Outcome {
+        Ok(())
+    }
 
     /// Starts a physical backup of this primary, for a replica that cannot fetch one by itself.
     async fn start_backup(&self) -> Outcome<tools::Stream> {

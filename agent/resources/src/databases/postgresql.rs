@@ -339,7 +339,11 @@ impl Database for PostgreSql {
         self.check_replication_login().await.err().map(String::from)
     }
 
-    async fn rewind(&self, server: &Server) -> Outcome<bool> {
+    fn can_rewind(&self) -> bool {
+        true
+    }
+
+    async fn rewind(&self, server: &Server) -> Outcome<Option<PathBuf>> {
         self.run_rewind(server).await
     }
 

@@ -20,7 +20,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use self::{client::quote, configuration::Configuration};
+use self::{
+    client::quote,
+    configuration::{Configuration, DATA_FILES},
+};
 use super::{
     Daemon, Database, Outcome, Server, Start,
     audit::Audit,
@@ -109,15 +112,26 @@ impl Redis {
         format!("REPLICAOF {} {}", quote(host.as_bytes()), quote(self.spec.parameter("port", "6379").as_bytes()))
     }
 
+    /// With `appendonly`, the server would ignore a snapshot that is its only data, and start empty. A
+    /// snapshot is also a valid append-only file.
+    async fn seed_append_only_file(&self) -> Outcome {
+        let configuration = self.configuration().await;
+        if !configuration.is_append_only() {
+            return Ok(());
+        }
+        let script = r#"cd "$1"; if [ -s "$2" ] && [ ! -e "$4" ] && [ ! -e "$3/$4.manifest" ]; then
+            cp -- "$2" "$4.new"; sync -- "$4.new"; mv -- "$4.new" "$4"; fi"#;
+        let tool = Tool::script(self.spec.database_user(), script, &[&configuration.dir.to_string_lossy()]);
+        tool.args(&configuration.data_files()).run().await.map(drop)
+    }
+
     /// Moves the files of a stopped server into a new directory.
     async fn move_files(&self, aside: &Path) -> Outcome {
         let configuration = self.configuration().await;
         let script =
             r#"cd "$1"; to=$2; shift 2; mkdir "$to"; for file; do [ ! -e "$file" ] || mv -- "$file" "$to"; done"#;
         let dirs = [parent_dir(aside), aside].map(Path::to_string_lossy);
-        let files =
-            [("dbfilename", "dump.rdb"), ("appenddirname", "appendonlydir"), ("appendfilename", "appendonly.aof")]
-                .map(|(name, default)| configuration.value(name, default));
+        let files = configuration.data_files();
         Tool::script(self.spec.database_user(), script, &[]).args(&dirs).args(&files).run().await.map(drop)
     }
 }
@@ -183,6 +197,7 @@ impl Database for Redis {
         let user = self.spec.database_user();
         let create = r#"mkdir -p "$2"; chown -h "$1" "$2"; ! command -v restorecon || restorecon -R "$2""#;
         Tool::script("root", create, &[user, self.run_dir()]).run().await?;
+        self.seed_append_only_file().await?;
         let program = self.spec.parameter("bin", "/usr/bin/redis-server");
         Tool::script(
             user,
@@ -192,9 +207,7 @@ impl Database for Redis {
         .args(&["--daemonize", "yes", "--unixsocket", &self.socket()])
         .args(&["--pidfile", &self.daemon().pid_file.to_string_lossy(), "--replicaof", "127.0.0.1", "0"])
         .run()
-        .await
-        // The server quotes the line that it rejects, which may have a password.
-        .map_err(|error| format!("cannot start {program}: {}", baton_host::secrets::redact_text(&error)))?;
+        .await?;
         let until = Instant::now() + PID_FILE_TIMEOUT;
         while self.daemon().process().await.is_none() && Instant::now() < until {
             sleep(POLL_INTERVAL).await;
@@ -206,16 +219,18 @@ impl Database for Redis {
         if !is_primary {
             return Ok(());
         }
-        let will_load_log = self.configuration().await.value("appendonly", "no").eq_ignore_ascii_case("yes");
+        let will_load_log = self.configuration().await.is_append_only();
         if will_load_log && self.info().await?.text("aof_enabled") != "1" {
             return Err("the server would start without its data; run `CONFIG SET appendonly yes` first".to_owned());
         }
-        let running = Fields::from_alternating(self.call("CONFIG GET d*").await?.lines());
         let configuration = self.configuration().await;
-        let has_same_dir =
-            tokio::fs::canonicalize(&configuration.dir).await.is_ok_and(|dir| dir == Path::new(running.text("dir")));
-        if !has_same_dir || running.text("dbfilename") != configuration.value("dbfilename", "dump.rdb") {
-            return Err("the server would start without its data, because `dir` or `dbfilename` has changed".to_owned());
+        let dir = tokio::fs::canonicalize(&configuration.dir).await.unwrap_or_default();
+        let files = DATA_FILES.map(|(name, default)| (name, configuration.value(name, default)));
+        for (name, configured) in files.into_iter().chain([("dir", dir.to_string_lossy().into_owned())]) {
+            let reply = self.call(&format!("CONFIG GET {name}")).await?;
+            if reply.split_once('\n').is_some_and(|(_, running)| running != configured) {
+                return Err(format!("the server could start without its data, because `{name}` has changed"));
+            }
         }
         Ok(())
     }
@@ -269,11 +284,7 @@ impl Database for Redis {
 
     async fn rebuild(&self, server: &Server, source: &Source) -> Outcome<Option<PathBuf>> {
         let layout = self.layout().await;
-        let aside = spawn_blocking({
-            let layout = layout.clone();
-            move || copies::aside(&layout.stem())
-        });
-        let aside = aside.await.map_err(|error| error.to_string())?;
+        let aside = copies::next(layout.clone()).await?;
         if source.discards_data {
             server.kill().await?;
             self.move_files(&aside).await?;

@@ -135,7 +135,9 @@ impl Server {
         let known = self.load::<Identity>(SYNCHRONIZED);
         instance.has_restarted = known.is_none() || known != process.identity().ok();
         instance.superseded = self.load(SUPERSEDED).unwrap_or_default();
-        instance.settings.clone_from(&self.shared.audit.borrow().settings);
+        let audit = self.shared.audit.borrow();
+        instance.settings.clone_from(&audit.settings);
+        instance.meets_assumptions = audit.meets_assumptions();
         Ok(instance)
     }
 
@@ -181,6 +183,15 @@ impl Server {
 
     fn load<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
         serde_json::from_slice(&fs::read(self.info.file(name)).ok()?).ok()
+    }
+
+    /// Waits for an old primary that still archives its log. Ending it would leave a gap in the archive.
+    pub async fn finish_archiving(&self) {
+        if let Some(process) = self.process().await
+            && self.has_shut_down().await
+        {
+            process.exited().await.ok();
+        }
     }
 
     /// Shuts the server down cleanly, and waits until it has exited.

@@ -146,11 +146,14 @@ impl Tool {
     }
 
     fn failure(&self, output: &[u8]) -> QueryError {
+        let text = String::from_utf8_lossy(output);
+        // Redis marks the configuration line that it rejects, which may have a password.
+        let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with(">>>")).collect();
         // A denial never quotes a password, and the redaction would hide the words that follow "password".
-        if let Some(denial) = String::from_utf8_lossy(output).lines().find(|line| is_denial(line)) {
+        if let Some(denial) = lines.iter().find(|line| is_denial(line)) {
             return QueryError::Denied(secrets::quote_output(denial.trim()));
         }
-        let output = secrets::redact_values(&self.secrets, &summarize(output));
+        let output = secrets::redact_values(&self.secrets, &summarize(lines.join("\n").as_bytes()));
         QueryError::Disconnected(format!("{} failed, output {}", self.program(), secrets::quote_output(&output)))
     }
 }

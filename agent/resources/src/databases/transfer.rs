@@ -104,10 +104,20 @@ struct Read {
 impl Server {
     /// Answers a node that rebuilds its replica.
     pub async fn serve_copy(&self, to: VoterId, request: CopyRequest) -> Outcome<CopyReply> {
-        let CopyRequest::Read { backup: number, offset } = request else {
-            self.checkpoint().await?;
-            return self.layout().await.size().await.map(CopyReply::Size);
-        };
+        match request {
+            CopyRequest::Prepare { checkpoint } => {
+                self.check_backup().await?;
+                if checkpoint {
+                    self.checkpoint().await?;
+                }
+                // Redis may have no snapshot.
+                Ok(CopyReply::Size(self.layout().await.size().await.unwrap_or(0)))
+            }
+            CopyRequest::Read { backup, offset } => self.read_backup(to, backup, offset).await,
+        }
+    }
+
+    async fn read_backup(&self, to: VoterId, number: u64, offset: u64) -> Outcome<CopyReply> {
         let mut backups = self.shared.outgoing.0.lock().await;
         let reads = match backups.get(&to) {
             Some(backup) if backup.number == number => backup.reads.clone(),

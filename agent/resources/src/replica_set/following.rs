@@ -1,6 +1,6 @@
 //! Makes the server on a standby a replica of the primary, and decides when it must be rebuilt.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use baton_cluster::{
     health::catalog,
@@ -20,9 +20,9 @@ use crate::{
     databases::{Absence, Outcome, Server, audit::Finding},
 };
 
-/// The shortest pause after a rebuild that has failed. A longer attempt gets a longer one, because it
-/// loads the primary.
-const RETRY_DELAY: Duration = Duration::from_secs(15);
+/// The pause after a rebuild that has failed. It grows, because each attempt loads the primary.
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(10);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(120);
 /// How long one check waits for a server to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the primary may take to continue without this node.
@@ -34,6 +34,7 @@ const FAILED: &str = "the last rebuild has failed";
 #[derive(Debug, Default)]
 pub(crate) struct Follower {
     rebuild: Rebuild,
+    retry_delay: Duration,
     /// The primary's position when a restarted server was first seen to follow it.
     goal: Option<u64>,
     /// Where the other nodes are reached. The choice is kept, so that a DNS failure changes nothing.
@@ -81,12 +82,13 @@ impl Follower {
             Ok(method) => Rebuild::Done { source: *source, method },
             Err(error) => {
                 warn!(resource = replicas.info.name(), error, "cannot rebuild the replica");
+                self.retry_delay = (self.retry_delay * 2).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
                 let mut warning = replicas.publisher("rebuild");
                 let cause = format!("the replica cannot be rebuilt from {name}: {error}");
                 let next = format!("Fix the cause, then run `{}`", replicas.rebuild_command());
                 warning.set(&[Finding::new(&catalog::REBUILD_FAILED, "rebuild", cause, next)]);
                 Rebuild::Failed {
-                    retry_at: Instant::now() + RETRY_DELAY.max(began.elapsed()),
+                    retry_at: Instant::now() + self.retry_delay.max(began.elapsed()),
                     _warning: Box::new(warning),
                 }
             }
@@ -153,7 +155,11 @@ impl Follower {
             if own.is_following {
                 return Ok(Some(format!("the server has writes that {name} lacks; run `{command}`")));
             }
-            return self.rebuild(replicas, server, node, Method::choose(own, &primary)).await.map(Some);
+            if !server.overwrites_replicas() || !replicas.has_followed(&primary).await {
+                return self.rebuild(replicas, server, node, Method::choose(own, &primary)).await.map(Some);
+            }
+            // The server has only forgotten its position, so it has no data that is worth keeping.
+            replicas.leave(server).await?;
         }
         server.follow(&self.host_of(replicas, node).await).await?;
         // The server may have just connected, and has caught up if it reaches the primary's position.
@@ -166,6 +172,8 @@ impl Follower {
             own = server.observe().await?;
         }
         if !own.is_following {
+            // The name may resolve by now.
+            self.hosts.retain(|_, host| host == name);
             let reason = server.replication_error().await.unwrap_or_else(|| "see its log".to_owned());
             return Ok(Some(format!(
                 "the server is not replicating from {name} ({reason}); if its data is damaged, run `{command}`"
@@ -185,6 +193,9 @@ impl Follower {
             server.mark_synchronized(&process)?;
         }
         self.goal = None;
+        if server.overwrites_replicas() {
+            replicas.remember_followed(&primary).await;
+        }
         match &self.rebuild {
             // An operator may still be waiting for the result.
             Rebuild::Failed { retry_at, .. } if Instant::now() < *retry_at => return Ok(Some(FAILED.to_owned())),
@@ -192,6 +203,7 @@ impl Follower {
             _ => {}
         }
         self.rebuild = Rebuild::Idle;
+        self.retry_delay = Duration::ZERO;
         Ok(None)
     }
 
@@ -281,7 +293,10 @@ impl Replicas {
             return Ok(None);
         }
         match self.observe(node, false).await {
-            Some(found) if found.is_primary && found.is_intact(true) => Ok(Some((node, found))),
+            Some(found) if found.is_primary && found.is_intact(true) => {
+                self.was_primary_safe.store(found.meets_assumptions, Ordering::Relaxed);
+                Ok(Some((node, found)))
+            }
             _ => Ok(None),
         }
     }

@@ -40,7 +40,9 @@ impl Replicas {
         let mut published = self.publisher("settings");
         loop {
             published.set(&self.audit_server(server).await.findings);
-            sleep(INTERVAL).await;
+            // A server that has just started should be audited before it can be promoted.
+            let is_first = server.shared.audit.borrow().settings.is_empty();
+            sleep(if is_first { INTERVAL / 4 } else { INTERVAL }).await;
         }
     }
 

@@ -9,7 +9,12 @@ mod promotion;
 mod rebuilding;
 mod tracking;
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use baton_cluster::{
     health::Condition,
@@ -115,6 +120,8 @@ pub(crate) struct Replicas {
     has_data_status: bool,
     /// `None` if only the resource agent knows the state of the data.
     pub server: Option<Server>,
+    /// Whether the primary on another node met all assumptions when it was last seen.
+    was_primary_safe: Arc<AtomicBool>,
 }
 
 impl Replicas {
@@ -128,6 +135,7 @@ impl Replicas {
             keep_copies: spec.keep_copies.unwrap_or(KEEP_COPIES),
             has_data_status: spec.parameter("rep_mode", "") == "sync",
             server: Server::of(info, spec),
+            was_primary_safe: Arc::default(),
         })
     }
 

@@ -1,6 +1,6 @@
 //! Obtains the log's permission to promote the local instance.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
 use baton_cluster::{
     ids::{Epoch, VoterId},
@@ -102,8 +102,11 @@ impl Replicas {
     async fn record_superseded(&self, view: &ReplicaView) -> Outcome {
         let Some(server) = &self.server else { return Ok(()) };
         let mut branches = BTreeSet::new();
-        if view.set.is_lossless_failover(view.me) && !server.shared.audit.borrow().has_risk() {
-            branches.extend(server.query().await?.tips.into_keys());
+        if view.set.is_lossless_failover(view.me) && self.was_primary_safe.load(Ordering::Relaxed) {
+            let own = server.observe().await?;
+            if own.meets_assumptions {
+                branches.extend(own.tips.into_keys());
+            }
         }
         server.mark_superseded(&branches)
     }

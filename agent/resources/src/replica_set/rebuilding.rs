@@ -54,58 +54,74 @@ impl Replicas {
         tools::exists(self.request_file()).await
     }
 
+    /// This file names the branches of the primary that the server has followed last. Every promotion and
+    /// restart of Redis changes them.
+    fn followed_file(&self) -> PathBuf {
+        self.info.data_dir.join(format!("{}.followed", self.info.file_stem()))
+    }
+
+    pub(super) async fn has_followed(&self, primary: &Instance) -> bool {
+        tokio::fs::read_to_string(self.followed_file()).await.is_ok_and(|known| known == branches(primary))
+    }
+
+    pub(super) async fn remember_followed(&self, primary: &Instance) {
+        if !self.has_followed(primary).await {
+            // Without the file, the next start only sets its data aside needlessly.
+            tokio::fs::write(self.followed_file(), branches(primary)).await.ok();
+        }
+    }
+
     pub async fn request_copy(&self, node: VoterId, request: CopyRequest) -> Outcome<CopyReply> {
         self.log.copy(&self.info, node, request).await
     }
 
     /// Returns the method that has succeeded.
     pub(super) async fn rebuild(self, server: Server, node: VoterId, host: String, method: Method) -> Outcome<Method> {
-        let size = match self.request_copy(node, CopyRequest::Prepare).await {
-            Ok(CopyReply::Size(bytes)) => Some(bytes),
-            _ => None,
-        };
-        if method == Method::Rewind && size.is_some() && self.try_rewind(&server, node).await {
-            return Ok(method);
+        let result = self.replace_data(&server, node, host, method).await;
+        tools::remove(&self.request_file()).await?;
+        if result.is_ok() {
+            for copy in copies::list(&server.layout().await).await.iter().rev().skip(self.keep_copies) {
+                self.delete_copy(copy, &format!("`keep_copies` is {}", self.keep_copies)).await?;
+            }
         }
-        let bytes = match size {
-            Some(bytes) => bytes,
+        result
+    }
+
+    async fn replace_data(&self, server: &Server, node: VoterId, host: String, method: Method) -> Outcome<Method> {
+        let name = self.name_of(node);
+        let bytes = match self.request_copy(node, CopyRequest::Prepare { checkpoint: method == Method::Rewind }).await {
+            Ok(CopyReply::Size(bytes)) => bytes,
+            Err(error) if method != Method::Copy => return Err(error),
             // The primary's agent may be too old to answer. The copy still ends before the disk is full.
-            None => server.layout().await.size().await.unwrap_or(0),
+            _ => server.layout().await.size().await.unwrap_or(0),
         };
+        server.stop_copying().await?;
+        if method == Method::Rewind && server.can_rewind() {
+            match server.rewind(server).await {
+                Ok(unarchived) => {
+                    let text =
+                        format!("the replica was rewound to follow {name}, which has undone only unconfirmed writes");
+                    self.report_rebuild(text, "the WAL that it had not archived", unarchived);
+                    return Ok(method);
+                }
+                Err(error) => {
+                    warn!(resource = self.info.name(), error, "cannot rewind the replica; copying the primary instead")
+                }
+            }
+        }
         let discards_data = method == Method::Discard;
         let source =
             Source { replicas: self.clone(), node, host, bytes, discards_data, stop_timeout: self.info.timeouts.stop };
-        let copied = self.copy(&server, &source).await;
-        tools::remove(&self.request_file()).await?;
-        copied.map(|()| Method::Copy)
+        let previous = server.rebuild(server, &source).await?;
+        self.report_rebuild(format!("the replica was rebuilt from {name}"), "its previous data", previous);
+        Ok(Method::Copy)
     }
 
-    async fn try_rewind(&self, server: &Server, node: VoterId) -> bool {
-        let is_rewound = server.rewind(server).await.unwrap_or_else(|error| {
-            warn!(resource = self.info.name(), error, "cannot rewind the replica; copying the primary instead");
-            false
-        });
-        if is_rewound {
-            let text = format!(
-                "the replica was rewound to follow {}, which has undone only unconfirmed writes",
-                self.name_of(node)
-            );
-            self.report(HealthEvent::Degraded(text));
-        }
-        is_rewound
-    }
-
-    async fn copy(&self, server: &Server, source: &Source) -> Outcome {
-        server.stop_copying().await?;
-        let mut text = format!("the replica was rebuilt from {}", self.name_of(source.node));
-        if let Some(previous) = server.rebuild(server, source).await? {
-            text += &format!("; its previous data is in {}", previous.display());
+    fn report_rebuild(&self, mut text: String, what: &str, kept: Option<PathBuf>) {
+        if let Some(path) = kept {
+            text += &format!("; {what} is in {}", path.display());
         }
         self.report(HealthEvent::Degraded(text));
-        for copy in copies::list(&server.layout().await).await.iter().rev().skip(self.keep_copies) {
-            self.delete_copy(copy, &format!("`keep_copies` is {}", self.keep_copies)).await?;
-        }
-        Ok(())
     }
 
     pub async fn delete_copy(&self, copy: &Path, reason: &str) -> Outcome {
@@ -114,6 +130,10 @@ impl Replicas {
         self.report(HealthEvent::Degraded(format!("{} was deleted, because {reason}", copy.display())));
         Ok(())
     }
+}
+
+fn branches(server: &Instance) -> String {
+    server.history.keys().map(String::as_str).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

@@ -28,6 +28,8 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether the primary's commits wait for a replica.
 enum Waiting {
+    /// A change has failed, and may still take effect at the server's next reload.
+    Uncertain,
     No,
     /// The server reports the setting, but some of its processes may not have applied it.
     Spreading(Task<Outcome>),
@@ -46,6 +48,7 @@ struct Tracking {
 impl Tracking {
     async fn observe_waiting(&mut self, server: &Server, own: &Instance, has_replica: bool) {
         let next = match self.waiting.take() {
+            Some(Waiting::Uncertain) if server.manages_waiting(own) => Waiting::Uncertain,
             _ if !own.waits_for_replica => Waiting::No,
             // The previous agent has verified it before it listed the replica.
             None if has_replica => Waiting::Yes,
@@ -60,7 +63,7 @@ impl Tracking {
     }
 
     async fn set_waiting(&mut self, server: &Server, waits: bool) -> Outcome {
-        self.waiting = Some(Waiting::No);
+        self.waiting = Some(Waiting::Uncertain);
         if let Err(error) = server.set_waiting(waits).await {
             let cause = format!("Baton cannot change whether commits wait for a replica: {error}");
             self.problem.set(&[Finding::new(
@@ -71,9 +74,7 @@ impl Tracking {
             )]);
             return Err(error);
         }
-        if waits {
-            self.waiting = Some(Waiting::spreading(server));
-        }
+        self.waiting = Some(if waits { Waiting::spreading(server) } else { Waiting::No });
         Ok(())
     }
 }
@@ -175,7 +176,9 @@ impl Replicas {
         }
         let mut next = set.promoting(view.me, own.mode);
         next.current.extend(found.current);
-        let changes_waiting = server.manages_waiting(&own) && found.should_wait != own.waits_for_replica;
+        let is_uncertain = matches!(tracking.waiting, Some(Waiting::Uncertain));
+        let changes_waiting =
+            server.manages_waiting(&own) && (is_uncertain || found.should_wait != own.waits_for_replica);
         // The log must know before the primary confirms writes that no replica has. Even an unchanged
         // set is written then, which rejects an older entry that would add a replica.
         if next != set || (changes_waiting && !found.should_wait) {

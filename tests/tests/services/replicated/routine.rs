@@ -34,8 +34,10 @@ fn restart_with_a_new_setting(site: &mut DatabaseSite, primary: usize) -> Result
     }
     operate(site, "restart", "--in-place")?;
     ensure!(site.wait_for_redundancy()? == primary && site.sql(primary, query)?.ends_with("77"));
+    site.take_diverged(replica)?;
     operate(site, "restart", &on(replica))?;
     ensure!(site.sql(replica, query)?.ends_with("77"));
+    ensure!(site.take_diverged(replica)?.is_empty());
     Ok(())
 }
 
@@ -77,6 +79,36 @@ fn a_move_neither_waits_for_the_archive_nor_leaves_a_gap_in_it() -> Result<()> {
         wait_for_status(site, 1 - primary, "still archiving")?;
         site.run(primary, "rm /run/stuck")?;
         ensure!(site.wait_for_redundancy()? != primary && site.take_diverged(primary)?.is_empty());
-        site.run(primary, "! ls /var/lib/postgresql/*/main/pg_wal/archive_status/*.ready").map(drop)
+        site.run(primary, "! ls /var/lib/postgresql/*/main/pg_wal/archive_status/*.ready")?;
+
+        // After a crash, the rewind keeps what the archive lacks.
+        let primary = 1 - primary;
+        site.run(primary, "touch /run/stuck")?;
+        site.inject(Fault::Partition, primary)?;
+        site.sql(primary, "CHECKPOINT; SELECT pg_switch_wal()")?;
+        site.inject(Fault::PowerCut, primary)?;
+        site.writer.wait_for_writes(TIMEOUT)?;
+        site.restore(primary)?;
+        site.wait_for_redundancy()?;
+        site.run(primary, "ls /var/lib/postgresql/*/main.diverged-*/unarchived_wal/0*").map(drop)
+    })
+}
+
+#[test]
+fn redis_is_restored_from_a_snapshot_and_hides_a_rejected_password() -> Result<()> {
+    scenario(Engine::Redis, |site, primary| {
+        site.run(1 - primary, "systemctl stop baton")?;
+        site.run(primary, "systemctl stop baton")?;
+        for (node, files) in [(1 - primary, "*"), (primary, "appendonlydir")] {
+            site.sql(node, "SHUTDOWN SAVE")?;
+            site.run(node, &format!("rm -r /var/lib/redis/{files}"))?;
+        }
+        (0..2).try_for_each(|node| site.restore(node))?;
+        audit(site)?;
+
+        configure(site, "$a masterauth hunter2 # comment")?;
+        let error = format!("{:?}", operate(site, "restart", ""));
+        ensure!(error.contains("wrong number of arguments") && !error.contains("hunter2"), "{error}");
+        configure(site, "$d")
     })
 }

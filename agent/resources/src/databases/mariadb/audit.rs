@@ -5,7 +5,7 @@ use baton_cluster::{
     replication::{Instance, Mode},
 };
 
-use super::{MariaDb, backup};
+use super::{MariaDb, TIMEOUT, TIMEOUT_MS, backup};
 use crate::databases::{
     Outcome,
     audit::Audit,
@@ -40,7 +40,6 @@ const COMPARED: [&str; 7] = [
     "character_set_server",
     "version",
 ];
-const TIMEOUT: &str = "rpl_semi_sync_master_timeout";
 /// A primary must outwait any time during which Baton cannot record that its replica is outdated.
 const TIMEOUT_MIN_MS: u64 = 3_600_000;
 const ACKNOWLEDGERS: &str = "Rpl_semi_sync_master_clients";
@@ -98,7 +97,15 @@ fn judge(settings: &Fields, own: &Instance, replicas: usize) -> Audit {
         audit.require(settings, name, safe);
     }
     if settings.number(TIMEOUT).unwrap_or(0) < TIMEOUT_MIN_MS {
-        audit.require(settings, TIMEOUT, &["86400000"]);
+        if own.waits_for_replica {
+            audit.require(settings, TIMEOUT, &[TIMEOUT_MS]);
+        } else {
+            let cause = format!(
+                "a failover can lose writes if `{TIMEOUT}` is {}, so Baton raises it on the primary",
+                settings.text(TIMEOUT)
+            );
+            audit.add(&catalog::FAILOVER_SIDE_EFFECT, TIMEOUT, cause, format!("Set it to {TIMEOUT_MS} on all nodes"));
+        }
     }
     let acknowledgers = settings.number(ACKNOWLEDGERS).unwrap_or(0);
     if own.is_primary && acknowledgers > replicas as u64 {
@@ -143,7 +150,8 @@ mod tests {
         let mut safe: String =
             REQUIRED.iter().chain(&REQUIRED_IF_SYNCHRONOUS).map(|(name, safe)| row(name, safe[0])).collect();
         safe += &(row(TIMEOUT, "86400000") + &row(ACKNOWLEDGERS, "1"));
-        let primary = Instance { is_primary: true, mode: Mode::Synchronous, ..Instance::default() };
+        let primary =
+            Instance { is_primary: true, waits_for_replica: true, mode: Mode::Synchronous, ..Instance::default() };
         let audit = |change: &str| judge(&parse(&format!("{safe}{change}")), &primary, 1);
         assert!(audit("").findings.is_empty());
         for (name, value) in [(TIMEOUT, "10000"), (ACKNOWLEDGERS, "2"), ("sync_binlog", "0"), ("replicate_do_db", "a")]

@@ -24,7 +24,11 @@ impl PostgreSql {
     }
 
     fn psql(&self, database: &str, password: &str) -> Tool {
-        self.tool("psql", &["-XAxqw", "-F:"])
+        self.local_tool("psql", database, password).args(&["-XAxqw", "-F:"])
+    }
+
+    fn local_tool(&self, name: &str, database: &str, password: &str) -> Tool {
+        self.tool(name, &[])
             .env("PGHOST", self.spec.parameter("pghost", self.spec.parameter("socketdir", "")))
             .env("PGPORT", self.spec.parameter("pgport", "5432"))
             .env("PGDATABASE", database)
@@ -45,14 +49,27 @@ impl PostgreSql {
 
     async fn connect_with(&self, database: &str, password: &str) -> Result<Client, QueryError> {
         let mut client = Client(self.psql(database, password).env("PGOPTIONS", SESSION_OPTIONS).stream(None).await?);
-        client.execute(SETUP).await.map_err(QueryError::at_login)?;
-        Ok(client)
+        match client.execute(SETUP).await {
+            Ok(_) => Ok(client),
+            Err(QueryError::Disconnected(text)) if self.denies_in_another_language().await => {
+                Err(QueryError::Denied(text))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// A translated message cannot be recognized, so any refusal by a server that is ready counts as a denial.
+    async fn denies_in_another_language(&self) -> bool {
+        let is_english = |locale: String| ["C", "POSIX", "en"].iter().any(|prefix| locale.starts_with(prefix));
+        self.local_tool("pg_isready", self.database(), "").run().await.is_ok()
+            && self.configured("lc_messages").await.map(is_english) == Ok(false)
     }
 
     pub(super) async fn run_monitor_sql(&self) -> Result<(), QueryError> {
         let statement = self.spec.parameter("monitor_sql", "");
+        self.log_in().await?;
         if statement.is_empty() {
-            return self.log_in().await.map(drop);
+            return Ok(());
         }
         let psql = self.psql(self.spec.parameter("pgdb", "template1"), self.spec.parameter("monitor_password", ""));
         psql.env("PGUSER", self.spec.parameter("monitor_user", ""))

@@ -7,7 +7,6 @@ use std::{
 };
 
 use tokio::task::spawn_blocking;
-use tracing::info;
 
 use super::{PostgreSql, cluster_state, has_crashed_as_primary};
 use crate::databases::{
@@ -19,6 +18,8 @@ use crate::databases::{
 /// Copies a node's own settings and certificates, which both tools replace with the primary's.
 const COPY_SETTINGS: &str = r#"for file in "$1"/*.conf "$1"/*.crt "$1"/*.key; do
     [ ! -e "$file" ] || cp -a --remove-destination -- "$file" "$2"; done"#;
+const COPY_UNARCHIVED: &str = r#"cd "$1/pg_wal/archive_status"; for mark in *.ready; do file="../${mark%.ready}"
+    [ ! -e "$file" ] || install -D -m 600 -t "$2/unarchived_wal" "$file"; done"#;
 const CAN_REWIND: &str =
     "SELECT bool_and(has_function_privilege(name, 'EXECUTE')) AND NOT pg_is_in_recovery() FROM unnest(ARRAY[
     'pg_ls_dir(text, boolean, boolean)', 'pg_stat_file(text, boolean)', 'pg_read_binary_file(text)',
@@ -47,18 +48,16 @@ impl PostgreSql {
         Ok(())
     }
 
-    pub(super) async fn run_rewind(&self, server: &Server) -> Outcome<bool> {
-        if let Err(reason) = self.check_rewind().await {
-            info!(resource = self.info.name(), reason, "cannot use pg_rewind");
-            return Ok(false);
-        }
+    pub(super) async fn run_rewind(&self, server: &Server) -> Outcome<Option<PathBuf>> {
+        self.check_rewind().await?;
         let rewind = self.remote_tool("pg_rewind", "--source-server", "dbname=postgres").await?;
         server.stop_within(self.info.timeouts.stop).await?;
+        let unarchived = self.keep_unarchived_wal().await?;
         let control = self.control_data().await?;
         if has_crashed_as_primary(&control) {
             self.run_alone(server).await?;
         } else if !cluster_state(&control).starts_with("shut down") {
-            return Ok(false);
+            return Err("the server has crashed as a standby".to_owned());
         }
         let save = format!(r#"mkdir -p "$2"; {COPY_SETTINGS}; sync -f "$2"; mv -T "$2" "$3"; sync "$3/..""#);
         let saved = self.saved_settings().to_string_lossy().into_owned();
@@ -66,13 +65,31 @@ impl PostgreSql {
         rewind.args(&["-D", &self.data_dir]).run_exclusively(server).await?;
         self.make_standby(&self.data_dir).await?;
         copies::delete(&self.saved_settings()).await?;
-        Ok(true)
+        Ok(unarchived)
+    }
+
+    /// The new primary does not archive these segments, and the rewind would delete them.
+    async fn keep_unarchived_wal(&self) -> Outcome<Option<PathBuf>> {
+        if self.configured("archive_mode").await? == "off" {
+            return Ok(None);
+        }
+        let aside = copies::next(self.layout().await).await?;
+        self.script(COPY_UNARCHIVED, &[&self.data_dir, &aside.to_string_lossy()]).await?;
+        if !tools::exists(&aside).await {
+            return Ok(None);
+        }
+        // In a mount point, the copy is in the way of the rewind.
+        self.check_rewind().await?;
+        Ok(Some(aside))
     }
 
     pub(super) async fn run_base_backup(&self, server: &Server, source: &Source) -> Outcome<Option<PathBuf>> {
         let dir = PathBuf::from(&self.data_dir);
         if spawn_blocking(move || has_external_parts(&dir)).await.unwrap_or(true) {
-            return Err("it has WAL or tablespaces outside its data directory; run pg_basebackup manually".to_owned());
+            return Err(format!(
+                "it has WAL or tablespaces outside its data directory; run pg_basebackup manually, and delete {} if it exists",
+                self.saved_settings().display()
+            ));
         }
         self.check_replication_login().await?;
         let backup = self.remote_tool("pg_basebackup", "-d", "").await?;

@@ -10,6 +10,9 @@ use crate::databases::tools::OUTPUT_BYTES_MAX;
 
 /// Ends a cycle of includes.
 const FILES_MAX: usize = 64;
+/// The settings that name the data, with their defaults.
+pub const DATA_FILES: [(&str, &str); 3] =
+    [("dbfilename", "dump.rdb"), ("appenddirname", "appendonlydir"), ("appendfilename", "appendonly.aof")];
 
 type Word = Vec<u8>;
 
@@ -66,6 +69,14 @@ impl Configuration {
 
     pub fn value(&self, name: &str, default: &str) -> String {
         self.last(name).map_or(default.to_owned(), |value| String::from_utf8_lossy(&value).into_owned())
+    }
+
+    pub fn data_files(&self) -> [String; 3] {
+        DATA_FILES.map(|(name, default)| self.value(name, default))
+    }
+
+    pub fn is_append_only(&self) -> bool {
+        self.value("appendonly", "no").eq_ignore_ascii_case("yes")
     }
 
     /// Returns the arguments of `AUTH` that may log in an administrator, the most likely first.

@@ -2,7 +2,7 @@
 //! demotes the instance.
 
 use baton_cluster::{ids::Epoch, replication::Durability};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{Ocf, action_deadline, database::Managed, roles};
 use crate::{Operation, ReplicaOperation, ResourceError, Restartable, Work, replica_set::within};
@@ -43,6 +43,11 @@ impl Ocf {
         let mut absence = None;
         if let Some(Managed { replicas, server }) = self.database() {
             self.follower.require_no_rebuild(&replicas, &server).await.map_err(|cause| self.refusal(cause))?;
+            if timeout(self.common.timeouts.stop / 2, server.finish_archiving()).await.is_err() {
+                return Err(
+                    self.refusal("the old primary is still archiving its log, and restarts afterward".to_owned())
+                );
+            }
             server.check_restart(false).await.map_err(|cause| self.refusal(cause))?;
             if replicas.primary().await.map_err(|cause| self.refusal(cause))?.is_none() {
                 return Err(
