@@ -270,7 +270,7 @@ mod tests {
                 fs::create_dir_all(root.path().join(dir)).unwrap();
                 fs::write(root.path().join(dir).join(name), text).unwrap();
             }
-            let user = baton_host::process::user_name(rustix::process::getuid().as_raw());
+            let user = baton_host::process::account::user_name(rustix::process::getuid().as_raw());
             let layout = Layout { path: root.path().join("db"), user, essential: None, workspace: "w", logs: "" };
             let aside = layout.finish_installation().unwrap().unwrap();
             for name in ["a", "b"] {
