@@ -5,7 +5,7 @@ use std::{io::Write as _, time::Duration};
 use anyhow::{Result, ensure};
 use baton_lab::{
     baton::Profile,
-    databases::{DatabaseSite, Engine, Fault, PeerTiming},
+    databases::{DatabaseSite, Engine, Fault, PeerTiming, patient_profile},
     lock::Exclusive,
 };
 use comfy_table::{Table, presets::UTF8_FULL_CONDENSED};
@@ -26,9 +26,9 @@ pub struct Arguments {
     databases: Vec<Engine>,
     #[arg(long, value_delimiter = ',', default_value = "move,crash,freeze,power-cut,partition,replica-lost")]
     faults: Vec<Fault>,
-    /// Baton's timing profile.
-    #[arg(long, default_value = "default")]
-    profile: String,
+    /// Baton's timing profile, or `patient` for a busy machine [default: the adaptive lease, as in the examples].
+    #[arg(long)]
+    profile: Option<String>,
     /// Print one JSON object on standard output.
     #[arg(long)]
     json: bool,
@@ -84,6 +84,11 @@ fn take_copies(site: &DatabaseSite) -> Result<usize> {
 /// Runs the benchmark, and fails if Baton has lost a confirmed write.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let (_lock, mut rows) = (Exclusive::take()?, Vec::new());
+    let profile = match arguments.profile.as_deref() {
+        None => Profile::adaptive(),
+        Some("patient") => patient_profile(),
+        Some(name) => Profile::named(name)?,
+    };
     for &engine in &arguments.databases {
         let peers: &[&str] = match engine {
             Engine::PostgreSql => &["Patroni", "tuned Patroni"],
@@ -96,7 +101,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             let mut site = match timing {
                 _ if trials == 0 => continue,
                 Some(timing) => DatabaseSite::with_peer(engine, timing)?,
-                None => DatabaseSite::with_baton(engine, Profile::named(&arguments.profile)?)?,
+                None => DatabaseSite::with_baton(engine, profile.clone())?,
             };
             for &fault in &arguments.faults {
                 let row = measure(&mut site, manager, fault, trials);

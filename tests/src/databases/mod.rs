@@ -26,7 +26,12 @@ pub const TIMEOUT: Duration = Duration::from_secs(120);
 const HOSTS: &str = "127.0.0.1 localhost\n10.77.0.1 lb1\n10.77.0.2 lb2\n10.77.0.3 lb3\n";
 const PREPARE_UNIT: &str = "[Service]\nType=oneshot\nExecStart=/bin/sh -e /root/prepare.sh\n";
 /// Asking the servers takes CPU time that they need.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Returns a timing that holds while several databases share two CPUs.
+pub fn patient_profile() -> Profile {
+    Profile::custom(Duration::from_millis(100), Duration::from_millis(1_500))
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Fault {
@@ -124,9 +129,12 @@ impl DatabaseSite {
             if !self.peer_machines.is_empty() {
                 return Ok(peers::redundant_primary(self));
             }
+            // One cheap query comes first, because most of the time it shows that the pair is not ready.
+            if !self.baton(&["status"]).is_ok_and(|status| status.contains("Health: OK")) {
+                return Ok(None);
+            }
             let Scene { system, lab, .. } = &mut self.scene;
-            let owner = if system.ready(lab)? { system.owner(lab)? } else { None };
-            Ok(owner.filter(|node| self.run(*node, "baton status").is_ok_and(|status| status.contains("Health: OK"))))
+            if system.ready(lab)? { system.owner(lab) } else { Ok(None) }
         })?;
         self.writer.wait_for_confirmations(TIMEOUT).map(|()| primary)
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use baton_lab::{
-    baton::{GROUP, Profile},
-    databases::{DatabaseSite, Engine, Fault, TIMEOUT, Variation},
+    baton::GROUP,
+    databases::{DatabaseSite, Engine, Fault, TIMEOUT, Variation, patient_profile},
     ensure_safe,
     lock::Exclusive,
     wait,
@@ -27,8 +27,7 @@ fn varied(
     steps: impl FnOnce(&mut DatabaseSite, usize) -> Result<()>,
 ) -> Result<()> {
     let _lock = Exclusive::take()?;
-    let profile = Profile::custom(Duration::from_millis(50), Duration::from_millis(1_500));
-    let mut site = DatabaseSite::with_variation(engine, profile, variation)?;
+    let mut site = DatabaseSite::with_variation(engine, patient_profile(), variation)?;
     let result =
         site.wait_for_redundancy().and_then(|primary| steps(&mut site, primary)).and_then(|()| audit(&mut site));
     site.with_logs(result)
