@@ -70,7 +70,7 @@ impl Audit {
     /// Records what a failover does to the listed objects, if there are any.
     pub fn side_effect(&mut self, item: &str, effect: &str, list: &str, next: &str) {
         if !list.is_empty() {
-            let cause = format!("a move or failover {effect}: {}", shorten(list));
+            let cause = format!("{effect}: {}", shorten(list));
             self.add(&catalog::FAILOVER_SIDE_EFFECT, item, cause, next);
         }
     }
@@ -93,7 +93,12 @@ impl Audit {
                 changes.push(format!("`{name}` from {theirs:?} to {own:?}"));
             }
         }
-        self.side_effect("settings", "changes settings", &changes.join(", "), "Configure all nodes alike");
+        self.side_effect(
+            "settings",
+            "a move or failover changes settings",
+            &changes.join(", "),
+            "Configure all nodes alike",
+        );
     }
 
     #[cfg(test)]

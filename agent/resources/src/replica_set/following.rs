@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use baton_cluster::{
+    backoff::Backoff,
     health::catalog,
     ids::VoterId,
     replication::{Instance, Mode},
@@ -21,8 +22,7 @@ use crate::{
 };
 
 /// The pause after a rebuild that has failed. It grows, because each attempt loads the primary.
-const RETRY_DELAY_MIN: Duration = Duration::from_secs(10);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(120);
+const RETRY_DELAY: Backoff<Duration> = Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(120) };
 /// How long one check waits for a server to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the primary may take to continue without this node.
@@ -82,7 +82,7 @@ impl Follower {
             Ok(method) => Rebuild::Done { source: *source, method },
             Err(error) => {
                 warn!(resource = replicas.info.name(), error, "cannot rebuild the replica");
-                self.retry_delay = (self.retry_delay * 2).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
+                self.retry_delay = RETRY_DELAY.after(self.retry_delay);
                 let mut warning = replicas.publisher("rebuild");
                 let cause = format!("the replica cannot be rebuilt from {name}: {error}");
                 let next = format!("Fix the cause, then run `{}`", replicas.rebuild_command());

@@ -121,16 +121,21 @@ pub(super) async fn contents(server: &MariaDb, own: &Instance) -> Outcome<Audit>
         let mut client = server.connect().await?;
         let found = Fields::parse(&client.execute(&format!("SET group_concat_max_len = 1000; {CONTENTS}")).await?);
         let convert = "Convert them to InnoDB";
-        audit.side_effect("memory", "can empty the MEMORY tables", found.text("memory"), convert);
+        audit.side_effect("memory", "a move or failover can empty the MEMORY tables", found.text("memory"), convert);
         audit.side_effect(
             "engines",
-            "can leave partial writes in the tables without transactions",
+            "a move or failover can leave partial writes in the tables without transactions",
             found.text("fragile"),
             convert,
         );
         let enable = "Run `ALTER EVENT NAME ENABLE` on the new primary";
-        audit.side_effect("events", "stops the scheduled events", found.text("enabled"), enable);
-        audit.side_effect("stopped_events", "has stopped the scheduled events", found.text("inherited"), enable);
+        audit.side_effect("events", "a move or failover stops the scheduled events", found.text("enabled"), enable);
+        audit.side_effect(
+            "stopped_events",
+            "a move or failover has stopped the scheduled events",
+            found.text("inherited"),
+            enable,
+        );
     } else if own.is_following {
         let status = server.status().await?;
         if let Err(QueryError::Denied(reason)) = server.check_replication_login(status.text("Master_Host")).await {

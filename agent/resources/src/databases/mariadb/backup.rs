@@ -27,7 +27,7 @@ impl MariaDb {
         if tools::exists(self.program(PROGRAM)).await {
             return Ok(());
         }
-        Err(format!("{PROGRAM} is not installed on {}", self.info.node))
+        Err(format!("mariadb-backup is not installed on {}", self.info.node))
     }
 
     pub(super) async fn backup(&self) -> Outcome<Stream> {

@@ -76,10 +76,15 @@ fn judge(found: &Fields, own: &Instance, has_managed_commits: bool) -> Audit {
     }
     if own.is_primary {
         let next = "Create them again on the new primary, unless PostgreSQL synchronizes them";
-        audit.side_effect("slots", "leaves replication slots behind", found.text("slots"), next);
+        audit.side_effect("slots", "a move or failover leaves replication slots behind", found.text("slots"), next);
     } else if !found.text("slots").is_empty() {
         let next = "Drop those that are unused, because they keep WAL";
-        audit.side_effect("slots", "may have left replication slots on this replica", found.text("slots"), next);
+        audit.side_effect(
+            "slots",
+            "a move or failover may have left replication slots on this replica",
+            found.text("slots"),
+            next,
+        );
     }
     audit
 }
@@ -90,7 +95,7 @@ pub(super) async fn contents(server: &PostgreSql, own: &Instance) -> Outcome<Aud
         let tables = unlogged_tables(server).await?;
         audit.side_effect(
             "unlogged",
-            "empties the unlogged tables",
+            "a move or failover empties the unlogged tables",
             &tables,
             "Use `ALTER TABLE NAME SET LOGGED` to keep them",
         );

@@ -56,7 +56,7 @@ fn judge(settings: &Fields, info: &Fields, own: &Instance, replicas: u64) -> Aud
     if settings.number("min-replicas-to-write").is_ok_and(|needed| needed >= replicas.max(1)) {
         audit.side_effect(
             "min-replicas",
-            "stops writes until the old primary replicates",
+            "a move or failover stops writes until the old primary replicates",
             "`min-replicas-to-write` is set",
             "",
         );
@@ -64,7 +64,7 @@ fn judge(settings: &Fields, info: &Fields, own: &Instance, replicas: u64) -> Aud
     if info.number("number_of_cached_scripts").unwrap_or(0) > 0 {
         audit.side_effect(
             "scripts",
-            "empties the script cache",
+            "a move or failover empties the script cache",
             "EVALSHA fails until clients load their scripts again",
             "",
         );
