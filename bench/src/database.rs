@@ -42,7 +42,7 @@ struct Row {
     confirmed: usize,
     /// The confirmed writes that are missing, or whose values have changed.
     lost: usize,
-    /// The number of trials that ended in a full copy.
+    /// How often a rebuild has set data aside.
     copies: usize,
     /// The longest time without a write in each trial, in ascending order. It is infinite if the
     /// writes resumed only after the repair.
@@ -115,7 +115,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         "manager",
         "fault",
         "lost writes",
-        "full copies",
+        "copies set aside",
         "median gap, s",
         "worst gap, s",
     ]);

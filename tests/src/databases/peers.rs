@@ -53,8 +53,8 @@ impl DatabaseSite {
 
 fn patroni(machine: &Booted, position: usize, timing: PeerTiming) -> Result<[&'static str; 2]> {
     let name = format!("lb{}", position + 1);
-    // A pause can begin a whole `loop_wait` after the last renewal.
-    let times = if timing == PeerTiming::Tuned { "ttl: 4, loop_wait: 1, retry_timeout: 1, " } else { "" };
+    // Patroni cannot take its lock with a shorter `retry_timeout`, and `ttl` must cover two of them and a loop.
+    let times = if timing == PeerTiming::Tuned { "ttl: 5, loop_wait: 1, retry_timeout: 2, " } else { "" };
     let settings = format!(
         "scope: lab\nname: {name}\nrestapi: {{listen: '0.0.0.0:8008', connect_address: '{name}:8008'}}\n\
         etcd3: {{host: '10.77.0.3:2379'}}\nwatchdog: {{mode: 'off'}}\n\
