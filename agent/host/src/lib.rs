@@ -7,6 +7,7 @@ pub mod descriptors;
 pub mod early_reload;
 pub mod files;
 pub mod hardware;
+pub mod pause;
 pub mod process;
 pub mod rcu;
 pub mod realtime;
