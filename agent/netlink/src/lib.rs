@@ -22,7 +22,8 @@ pub use connections::{conntrack, sock_diag, translations};
 pub use error::NetlinkError;
 pub use neighbor::{announce, beacon, claim, frame, listener, membership, packet};
 pub use rtnl::{
-    address, bypass, exported, fdb, guest_ports, link, link_cache, neighbor_table, route, rule, tc, vrf, watch,
+    address, bypass, exported, fdb, guest_ports, inherited, link, link_cache, neighbor_table, route, rule, tc, vrf,
+    watch,
 };
 pub use transport::{batch, connection::RequestSocket};
 

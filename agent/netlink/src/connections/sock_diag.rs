@@ -183,12 +183,23 @@ impl TcpSockets {
     }
 
     /// Calls `visit` for each live socket.
-    fn for_each(&mut self, mut visit: impl FnMut(SocketEntry)) -> Result<(), NetlinkError> {
+    /// Returns the addresses on which sockets listen.
+    pub fn listeners(&mut self) -> Result<BTreeSet<SocketAddr>, NetlinkError> {
+        let mut found = BTreeSet::new();
+        self.for_each_in(StateFlags::LISTEN, |socket| found.extend([socket.local]))?;
+        Ok(found)
+    }
+
+    fn for_each(&mut self, visit: impl FnMut(SocketEntry)) -> Result<(), NetlinkError> {
+        self.for_each_in(LIVE, visit)
+    }
+
+    fn for_each_in(&mut self, states: StateFlags, mut visit: impl FnMut(SocketEntry)) -> Result<(), NetlinkError> {
         for family in [AF_INET, AF_INET6] {
             // An interrupted dump is acceptable, because callers poll again.
             self.0.dump(
                 SOCK_DIAG_BY_FAMILY,
-                &request(family, LIVE, SocketId::new_v4()),
+                &request(family, states.clone(), SocketId::new_v4()),
                 "TCP sockets",
                 |_, payload| {
                     parse(payload).into_iter().for_each(&mut visit);

@@ -38,6 +38,11 @@ pub fn restore(socket: &mut RequestSocket, routes: &[Route]) -> Result<usize, Ne
     apply(socket, routes, RTM_NEWROUTE, NLM_F_CREATE | NLM_F_EXCL)
 }
 
+/// Deletes the routes that exist, and returns their number.
+pub fn delete(socket: &mut RequestSocket, routes: &[Route]) -> Result<usize, NetlinkError> {
+    apply(socket, routes, RTM_DELROUTE, 0)
+}
+
 /// Deletes the routes of the VIPs that have this metric.
 pub fn remove_with_metric(
     socket: &mut RequestSocket,
@@ -46,7 +51,7 @@ pub fn remove_with_metric(
     metric: Option<u32>,
 ) -> Result<usize, NetlinkError> {
     let routes: Vec<_> = vips.iter().map(|vip| Route { table, metric, ..Route::to(*vip, host_prefix(*vip)) }).collect();
-    apply(socket, &routes, RTM_DELROUTE, 0)
+    delete(socket, &routes)
 }
 
 /// Deletes all exported routes of the VIPs, and returns their number.
@@ -65,7 +70,7 @@ pub fn remove(socket: &mut RequestSocket, table: u32, vips: &[IpAddr]) -> Result
 /// Returns the number of changes.
 pub fn set_local(socket: &mut RequestSocket, vips: &[IpAddr], present: bool) -> Result<usize, NetlinkError> {
     let routes: Vec<_> = vips.iter().map(|vip| Route::local(*vip, LOOPBACK_INDEX)).collect();
-    if present { restore(socket, &routes) } else { apply(socket, &routes, RTM_DELROUTE, 0) }
+    if present { restore(socket, &routes) } else { delete(socket, &routes) }
 }
 
 /// Sends one request per route, and returns the number of those that changed something.

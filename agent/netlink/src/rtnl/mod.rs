@@ -5,6 +5,7 @@ pub mod bypass;
 pub mod exported;
 pub mod fdb;
 pub mod guest_ports;
+pub mod inherited;
 pub mod link;
 pub mod link_cache;
 pub mod neighbor_table;
