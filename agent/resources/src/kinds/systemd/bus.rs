@@ -16,6 +16,9 @@ pub const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between checks that the bus still responds while a job runs.
 const LIVENESS_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The operation, the symbolic link and its target.
+type LinkChange = (String, String, String);
+
 #[proxy(
     interface = "org.freedesktop.systemd1.Manager",
     default_service = "org.freedesktop.systemd1",
@@ -28,6 +31,9 @@ trait Manager {
     fn stop_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
     fn reload_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
     fn reset_failed_unit(&self, name: &str) -> zbus::Result<()>;
+    fn enable_unit_files(&self, names: &[&str], runtime: bool, force: bool) -> zbus::Result<(bool, Vec<LinkChange>)>;
+    fn disable_unit_files(&self, names: &[&str], runtime: bool) -> zbus::Result<Vec<LinkChange>>;
+    fn reload(&self) -> zbus::Result<()>;
     #[zbus(signal)]
     fn job_removed(&self, id: u32, job: ObjectPath<'_>, unit: &str, result: &str) -> zbus::Result<()>;
 }
@@ -46,6 +52,8 @@ trait Unit {
     fn invocation_id(&self) -> zbus::Result<Vec<u8>>;
     #[zbus(property)]
     fn can_reload(&self) -> zbus::Result<bool>;
+    #[zbus(property)]
+    fn bound_by(&self) -> zbus::Result<Vec<String>>;
     /// The ID and path of the pending job. The ID is 0 if there is none.
     #[zbus(property)]
     fn job(&self) -> zbus::Result<(u32, OwnedObjectPath)>;
@@ -139,6 +147,8 @@ impl UnitState {
 #[derive(Clone, Copy, Debug)]
 enum JobType {
     Start,
+    /// A start that neither starts nor waits for other units.
+    StartNow,
     Reload,
     Stop,
     /// A stop that does not wait for the units that are ordered after this one.
@@ -181,6 +191,36 @@ impl Bus {
         self.job(unit, JobType::Start, deadline).await
     }
 
+    /// Like [`Self::start`], but without the units that this one wants or follows.
+    pub async fn start_now(&self, unit: &str, deadline: Instant) -> Result<(), BusError> {
+        self.job(unit, JobType::StartNow, deadline).await
+    }
+
+    /// Returns the units that stop when this one exits.
+    pub async fn bound_by(&self, unit: &str) -> Result<Vec<String>, BusError> {
+        self.request(async |bus| {
+            let path = ManagerProxy::new(bus).await?.load_unit(unit).await?;
+            UnitProxy::builder(bus).path(path).cache_properties(CacheProperties::No).build().await?.bound_by().await
+        })
+        .await
+    }
+
+    /// Makes a unit start at boot.
+    pub async fn enable(&self, unit: &str) -> Result<(), BusError> {
+        self.request(async |bus| ManagerProxy::new(bus).await?.enable_unit_files(&[unit], false, false).await.map(drop))
+            .await
+    }
+
+    /// Keeps a unit from starting at boot.
+    pub async fn disable(&self, unit: &str) -> Result<(), BusError> {
+        self.request(async |bus| ManagerProxy::new(bus).await?.disable_unit_files(&[unit], false).await.map(drop)).await
+    }
+
+    /// Makes systemd read all unit files again.
+    pub async fn reload_unit_files(&self) -> Result<(), BusError> {
+        self.request(async |bus| ManagerProxy::new(bus).await?.reload().await).await
+    }
+
     /// Reloads a unit, and waits for the job to finish.
     ///
     /// # Errors
@@ -209,10 +249,12 @@ impl Bus {
                 // Subscribe before creating the job, which may finish before the reply arrives.
                 let removed = manager.receive_job_removed().await?;
                 let job = match job_type {
-                    JobType::Start => {
+                    JobType::Start | JobType::StartNow => {
                         // systemd refuses to start a unit that has hit its start limit.
                         drop(manager.reset_failed_unit(unit).await);
-                        manager.start_unit(unit, "replace").await?
+                        let mode =
+                            if matches!(job_type, JobType::StartNow) { "ignore-dependencies" } else { "replace" };
+                        manager.start_unit(unit, mode).await?
                     }
                     JobType::Reload => manager.reload_unit(unit, "replace").await?,
                     JobType::Stop => manager.stop_unit(unit, "replace").await?,

@@ -5,7 +5,7 @@
 
 pub mod config;
 
-mod bus;
+pub mod bus;
 mod cgroup;
 #[cfg(test)]
 mod tests;
