@@ -94,7 +94,10 @@ pub fn adopt(
     let mut ebpf = object::load(Some(&dir), !config.macs.is_empty())?;
     let tables = Arc::new(object::tables(&ebpf)?);
     let mut maps = GateMaps::take(&mut ebpf)?;
-    if !maps.contains_macs(&config.macs)? {
+    let has_other_macs = !maps.contains_macs(&config.macs)?;
+    // A trial has no VIPs, and the other daemon uses the MAC addresses before or after it.
+    let is_cutover = config.vips.is_empty() || maps.contains_vips(&tables, &[]);
+    if has_other_macs && !is_cutover {
         // Neighbors would keep the old MAC address until another node announces the VIP.
         return Err(KernelError::NotAdopted("the groups' MAC addresses changed".into()));
     }
@@ -113,6 +116,9 @@ pub fn adopt(
         renewed = Some(&nftables);
     }
     let attachments = Attachments::attach(&mut ebpf, node, &outlast_container(config, renewed), renewed)?;
+    if has_other_macs {
+        maps.set_macs(&tables, &config.macs)?;
+    }
     tables.set_links(config);
     let exits = start_exit_monitor(&mut ebpf, config);
     Ok(Kernel::with_bpf(tables, nftables, maps, attachments, exits))

@@ -289,8 +289,8 @@ impl Kernel {
     }
 
     /// Removes all programs, links and maps from the kernel. Nothing is gated afterward.
-    pub fn unpin_all(self) -> Result<(), KernelError> {
-        self.bpf.map_or(Ok(()), |bpf| bpf.attachments.detach())
+    pub fn unpin_all(&self) -> Result<(), KernelError> {
+        self.attachments().map_or(Ok(()), Attachments::detach)
     }
 
     fn attachments(&self) -> Option<&Attachments> {
