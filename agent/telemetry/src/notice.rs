@@ -296,6 +296,8 @@ impl Notice {
             NoticeKind::ConfigChanged => "configuration changed",
             NoticeKind::MembersChanged => "cluster settings changed",
             NoticeKind::LeaseAdapted => "lease adapted",
+            NoticeKind::Cutover => "migration",
+            NoticeKind::Drill => "drill",
             NoticeKind::Command => "command accepted",
             NoticeKind::OutageEnded => "service restored",
             NoticeKind::ConnectionsReset => "lost connections handled",
@@ -353,6 +355,8 @@ impl Notice {
             NoticeKind::OwnerReturned
             | NoticeKind::OwnerLost
             | NoticeKind::MembersChanged
+            | NoticeKind::Cutover
+            | NoticeKind::Drill
             | NoticeKind::LeaseAdapted => title.to_owned(),
             NoticeKind::Command => {
                 format!("command from {} on {recorder}", self.operator.as_deref().unwrap_or("a user"))

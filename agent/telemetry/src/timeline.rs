@@ -85,10 +85,11 @@ pub struct RecordBatch<'a> {
     pub count: usize,
 }
 
+pub const BATCH_WINDOW_NS: u64 = 1_000_000_000;
+
 /// Batches records that have the same cause, old owner and new owner, and began within a second of
 /// each other. The newest batch comes first.
 pub fn batch_records<'a>(records: impl DoubleEndedIterator<Item = &'a FailoverRecord>) -> Vec<RecordBatch<'a>> {
-    const BATCH_WINDOW_NS: u64 = 1_000_000_000;
     let mut found: Vec<RecordBatch<'a>> = Vec::new();
     for record in records.rev() {
         let alike = |other: &FailoverRecord| {

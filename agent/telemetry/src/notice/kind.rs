@@ -72,6 +72,10 @@ pub enum NoticeKind {
     MembersChanged,
     /// The cluster has lengthened or shortened its lease by itself.
     LeaseAdapted,
+    /// A cutover from another daemon, or its rollback, has begun, ended or failed.
+    Cutover,
+    /// `baton drill` simulates a fault on this node.
+    Drill,
     /// The agent accepted a command from an operator.
     Command,
     /// A group is served again after an outage that no failover record reports.
@@ -92,7 +96,7 @@ pub enum NoticeKind {
 
 impl NoticeKind {
     /// All kinds of notices.
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 43] = [
         Self::ResourceFailed,
         Self::ResourceRestarted,
         Self::ResourceUnhealthy,
@@ -126,6 +130,8 @@ impl NoticeKind {
         Self::ConfigChanged,
         Self::MembersChanged,
         Self::LeaseAdapted,
+        Self::Cutover,
+        Self::Drill,
         Self::Command,
         Self::OutageEnded,
         Self::ConnectionsReset,
@@ -175,6 +181,8 @@ impl NoticeKind {
             Self::ConfigChanged => "config_changed",
             Self::MembersChanged => "members_changed",
             Self::LeaseAdapted => "lease_adapted",
+            Self::Cutover => "cutover",
+            Self::Drill => "drill",
             Self::Command => "command",
             Self::OutageEnded => "outage_ended",
             Self::ConnectionsReset => "connections_reset",
