@@ -88,10 +88,15 @@ fn remove() -> io::Result<()> {
     }
     systemctl(&["stop", HELPER_UNIT])?;
     for (name, _) in files()? {
-        fs::remove_file(Path::new(UNIT_DIR).join(name)).or_else(|error| match error.kind() {
+        let file = Path::new(UNIT_DIR).join(name);
+        fs::remove_file(&file).or_else(|error| match error.kind() {
             io::ErrorKind::NotFound => Ok(()),
             _ => Err(error),
         })?;
+        if let Some(dir) = file.parent().filter(|dir| *dir != Path::new(UNIT_DIR)) {
+            // The directory stays if it has other drop-ins.
+            fs::remove_dir(dir).ok();
+        }
     }
     systemctl(&["daemon-reload"]).map(drop)
 }
