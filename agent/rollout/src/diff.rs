@@ -75,6 +75,16 @@ fn of_file(name: &str, old: &str, new: &str) -> String {
 struct CommandSecrets(Vec<String>);
 
 impl Visit<'_> for CommandSecrets {
+    fn visit_table_like_kv(&mut self, key: &str, item: &toml_edit::Item) {
+        // The path of a chat's webhook is its password.
+        if key == "url"
+            && let Some(Ok(url)) = item.as_str().map(baton_host::url::HttpUrl::parse)
+        {
+            self.0.extend(url.path_and_query().strip_prefix('/').filter(|path| !path.is_empty()).map(str::to_owned));
+        }
+        visit::visit_table_like_kv(self, key, item);
+    }
+
     fn visit_array(&mut self, array: &Array) {
         let arguments: Vec<String> = array.iter().filter_map(|value| value.as_str().map(str::to_owned)).collect();
         self.0.extend(secrets::find_in_command(&arguments));
