@@ -83,6 +83,8 @@ pub type FlowSource = Arc<dyn Fn(u32) -> Result<Vec<Flow>, KernelError> + Send +
 
 /// Returns whether this node holds its lease.
 pub type LeaseCheck = Box<dyn Fn() -> bool + Send>;
+/// Returns whether another daemon gets the groups back, as they are, if they fail to start.
+pub type CutoverCheck = Box<dyn Fn() -> bool + Send>;
 
 /// For a group whose gate is closed, returns its next epoch and how many packets the gate has refused.
 pub type ClosedGate = Box<dyn Fn(&GroupId) -> Option<(Epoch, u64)> + Send>;
@@ -98,6 +100,7 @@ pub struct ExecutorContext {
     pub drains: Option<crate::drains::Drains>,
     pub holds_lease: LeaseCheck,
     pub closed_gate: ClosedGate,
+    pub is_in_cutover: CutoverCheck,
     /// The groups that the previous agent handed over. Their running resources are not stopped.
     pub adopted: BTreeSet<GroupId>,
     /// The number of groups with exclusive resources that may start concurrently.
@@ -115,6 +118,7 @@ struct SharedContext {
     drains: Option<crate::drains::Drains>,
     holds_lease: LeaseCheck,
     closed_gate: ClosedGate,
+    is_in_cutover: CutoverCheck,
     starts: Semaphore,
     resets: Semaphore,
     migrations: Semaphore,
@@ -151,6 +155,7 @@ impl Executor {
             drains: context.drains,
             holds_lease: context.holds_lease,
             closed_gate: context.closed_gate,
+            is_in_cutover: context.is_in_cutover,
             starts: Semaphore::new(context.max_concurrent_starts),
             resets: Semaphore::new(CONCURRENT_RESETS),
             migrations: Semaphore::new(MIGRATIONS_PER_NODE_MAX),

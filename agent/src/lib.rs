@@ -5,11 +5,13 @@
 mod admin;
 mod components;
 mod drains;
+mod drill;
 mod executor;
 mod fencing;
 mod groups;
 mod health;
 mod lifecycle;
+mod migration;
 mod network;
 mod node;
 mod observe;

@@ -16,8 +16,9 @@ use baton_cluster::entry::Cause;
 use baton_config::AlertKind;
 use baton_telemetry::{
     event::Event,
+    notice::NoticeKind,
     record::{FailoverRecord, cause_label},
-    timeline::batch_records,
+    timeline::{BATCH_WINDOW_NS, batch_records},
     timestamp,
 };
 
@@ -48,6 +49,8 @@ pub struct ActiveAlert {
     /// How long the condition must last before the alert is sent. This suppresses transient
     /// problems.
     pub pending_for: Duration,
+    /// Identifies the event, if the alert reports one instead of a lasting condition.
+    pub occurrence: Option<String>,
     pub alert: Alert,
 }
 
@@ -70,13 +73,20 @@ const FALSE_ALARMS: Rule = Rule(AlertKind::Flapping, "BatonFalseAlarms", "warnin
 /// Returns the active alerts, most severe first. `now_ns` is the wall-clock time, as in the
 /// records.
 pub fn evaluate(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Vec<ActiveAlert> {
+    // The failovers of a trial have not happened to any client.
+    if report.trial().is_some_and(|trial| trial.progress.is_finished()) {
+        return Vec::new();
+    }
+    let is_cutover =
+        |event: &Arc<Event>| matches!(&**event, Event::Notice(notice) if notice.kind == NoticeKind::Cutover);
+    let events = &events[events.iter().rposition(is_cutover).unwrap_or(0)..];
     let make = |rule: &Rule, labels: &[(&str, &str)], summary: String, description: String| {
         let Rule(kind, name, severity, pending_for) = *rule;
         let own = [("alertname", name), ("severity", severity), ("cluster", &*report.cluster)];
         let labels = own.iter().chain(labels).map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         let annotations = [("summary".to_owned(), summary), ("description".to_owned(), description)];
         let alert = Alert { labels: labels.collect(), annotations: annotations.into() };
-        ActiveAlert { kind, pending_for: Duration::from_secs(pending_for), alert }
+        ActiveAlert { kind, pending_for: Duration::from_secs(pending_for), occurrence: None, alert }
     };
     let health = Health::evaluate(report);
     let of_kind =
@@ -88,7 +98,8 @@ pub fn evaluate(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Ve
     }
     found.extend(health.outages().take(ALERTS_MAX).map(|g| {
         let text = describe(health.problems_of(&g.name).filter(|problem| problem.severity == Severity::Critical));
-        make(&NOT_SERVED, &[("group", &g.name)], format!("Group {} is not served", g.name), text)
+        let owner = report.group(&g.name).and_then(|group| group.owner.as_deref()).unwrap_or("any node");
+        make(&NOT_SERVED, &[("group", &g.name)], format!("Group {} is not served on {owner}", g.name), text)
     }));
     found.extend(
         of_kind(&[ProblemKind::SplitBrain])
@@ -145,19 +156,20 @@ pub fn evaluate(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Ve
         let FailoverRecord { group, wall_ns, .. } = t.record;
         let (from, to) = t.record.owners();
         let more = if t.count > 1 { format!(" and {} more", t.count - 1) } else { String::new() };
-        let summary = format!("{}{more} failed over from {from} to {to}", group.as_deref().unwrap_or_default());
+        let summary = format!("{}{more} {}", group.as_deref().unwrap_or_default(), describe_change(t.record));
         let text = format!(
             "Time: {}. Cause: {}. Result: {}. Run `baton events --phases` for the timeline.",
             timestamp::format_millis(*wall_ns),
             baton_host::secrets::strip_quoted_output(&t.record.explanation()),
             t.record.outcome()
         );
-        make(
-            &FAILED_OVER,
-            &[("from", from), ("to", to), ("cause", cause_label(t.record.underlying_cause()))],
-            summary,
-            text,
-        )
+        let labels = [("from", from), ("to", to), ("cause", cause_label(t.record.underlying_cause()))];
+        // The record that represents a batch depends on measurements, which differ between members.
+        let is_in_batch = |other: &&FailoverRecord| {
+            other.owners() == (from, to) && other.wall_ns.abs_diff(*wall_ns) < BATCH_WINDOW_NS
+        };
+        let occurrence = failovers(FLAP_WINDOW).filter(is_in_batch).filter_map(FailoverRecord::id).min();
+        ActiveAlert { occurrence, ..make(&FAILED_OVER, &labels, summary, text) }
     }));
     for (node, problem) in node_problems(&health) {
         let mut labels = vec![("node", node), ("code", &*problem.code)];
@@ -184,6 +196,19 @@ pub fn node_problems(health: &Health) -> Vec<(&str, &Problem)> {
         }
     }
     found
+}
+
+fn describe_change(record: &FailoverRecord) -> String {
+    let (from, to) = record.owners();
+    if record.to.is_none() {
+        format!("stopped on {from}, and no node took over")
+    } else if from == to {
+        format!("restarted on {to}")
+    } else if record.is_failure() {
+        format!("left {from}, and failed to start on {to}")
+    } else {
+        format!("failed over from {from} to {to}")
+    }
 }
 
 /// Returns whether a group changed its owner because of a failure, as opposed to a planned move.

@@ -52,6 +52,8 @@ pub fn cluster_config(groups: Vec<Group>) -> ClusterConfig {
         (id, Voter { id, name, role, links: Vec::new(), interfaces: Vec::new(), probe_interface: None, capacity: None })
     });
     ClusterConfig {
+        migrate_from: None,
+        alerts: Vec::new(),
         admin_key_file: None,
         accepted_risks: Default::default(),
         two_nodes: false,
@@ -117,6 +119,7 @@ pub fn voter(id: u8, role: Role) -> VoterStatus {
 /// Returns the status of a healthy cluster, as `v1` sees it.
 pub fn healthy() -> StatusReport {
     StatusReport {
+        migration: None,
         cluster: "lb".into(),
         node: "v1".into(),
         id: VoterId(1),

@@ -107,7 +107,7 @@ impl Health {
         let evaluate_group = |group: &GroupStatus| {
             let state = status.state_of(group);
             let verdict = match state {
-                GroupState::Serving if !affected.contains(&*group.name) => Level::Ok,
+                GroupState::Serving | GroupState::Trial if !affected.contains(&*group.name) => Level::Ok,
                 GroupState::Unknown if status.lacks_majority() => Level::Down,
                 state if state.is_outage() => Level::Down,
                 _ => Level::Degraded,
@@ -202,6 +202,13 @@ fn spares_its_group(status: &StatusReport, problem: &Problem) -> bool {
 }
 
 fn summary(status: &StatusReport, groups: &[GroupHealth], verdict: Level) -> String {
+    if let Some(trial) = status.trial() {
+        let members = format!("{}/{} members online", status.online_count(), status.voter_count());
+        return format!(
+            "This is a trial: Baton only observes, and leaves the clients to {}. {members}.",
+            trial.old_daemon
+        );
+    }
     let mut sentences = Vec::new();
     let down: Vec<&str> = groups.iter().filter(|g| g.state.is_outage()).map(|g| &*g.name).collect();
     if !down.is_empty() {

@@ -5,6 +5,7 @@
 pub mod alerts;
 pub mod backend;
 pub mod control;
+pub mod drill;
 pub mod explain;
 #[cfg(test)]
 pub mod fixture;

@@ -27,6 +27,7 @@ use baton_cluster::{
     health::{Condition, quorum::Quorum},
     ids::{Incarnation, Index, Nanos, Role, VoterId},
 };
+use baton_migration::MigrationStatus;
 
 /// In clusters with more groups, an overview shows only the resources of the local node.
 const QUERIED_GROUPS_MAX: usize = 16;
@@ -106,12 +107,20 @@ pub struct StatusReport {
     /// The codes of the problems that an operator has accepted in the configuration.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub accepted_risks: BTreeSet<String>,
+    /// The state of the trial or the cutover, if the cluster replaces another daemon.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub migration: Option<MigrationStatus>,
 }
 
 impl StatusReport {
     /// The version with the commit, such as `0.2.0 (1a2b3c4d5e)`.
     pub fn full_version(&self) -> String {
         if self.commit.is_empty() { self.version.clone() } else { format!("{} ({})", self.version, self.commit) }
+    }
+
+    /// The state of the trial, while another daemon serves.
+    pub fn trial(&self) -> Option<&MigrationStatus> {
+        self.migration.as_ref().filter(|migration| migration.trial)
     }
 
     /// The group with this name.

@@ -5,6 +5,7 @@ mod init;
 mod invitation;
 mod join;
 mod local_files;
+mod trial;
 
 pub(super) use self::local_files::unit_of;
 

@@ -87,6 +87,9 @@ struct CommonArgs {
     /// Cluster name [default: baton]
     #[arg(long, value_name = "CLUSTER")]
     name: Option<String>,
+    /// Make the cluster start as a trial, which only observes until `baton cutover`
+    #[arg(long)]
+    trial: bool,
     /// Write the configuration to this file [default: standard output]
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
@@ -100,6 +103,7 @@ impl CommonArgs {
         let Self { nodes, arbiters, name, .. } = self;
         ImportOptions {
             cluster: name.clone(),
+            trial: self.trial,
             nodes: nodes.clone(),
             arbiters: arbiters.clone(),
             ..ImportOptions::default()
@@ -149,14 +153,18 @@ pub(super) fn run(args: &Args, default_config: &Path) -> Result<Exit, CliError> 
         Command::Pacemaker(args) => (pacemaker::import(&args.file, &args.common.options())?, &args.common),
     };
     write(&imported, common)?;
+    print_report(&imported)?;
+    Ok(Exit::Success)
+}
+
+pub(super) fn print_report(imported: &Imported) -> io::Result<()> {
     let mut report = imported.report.render();
     if !imported.questions.is_empty() {
         report.push_str("\nMissing from the original configuration:\n");
         imported.questions.iter().for_each(|question| report.extend(["- ", question, "\n"]));
     }
     // The report quotes untrusted input.
-    io::stderr().lock().write_all(sanitize::strip_controls(&report).as_bytes())?;
-    Ok(Exit::Success)
+    io::stderr().lock().write_all(sanitize::strip_controls(&report).as_bytes())
 }
 
 fn write(imported: &Imported, common: &CommonArgs) -> Result<(), CliError> {
@@ -166,6 +174,7 @@ fn write(imported: &Imported, common: &CommonArgs) -> Result<(), CliError> {
     };
     let mode = if imported.secret { MODE_SECRET } else { MODE };
     files::install(file, imported.toml.as_bytes(), mode, common.force)?;
-    writeln!(io::stdout().lock(), "wrote {0}; next, run on each node: baton import verify {0}", file.display())?;
+    let next = if common.trial { "run: baton cluster init --config" } else { "run on each node: baton import verify" };
+    writeln!(io::stdout().lock(), "wrote {0}; next, {next} {0}", file.display())?;
     Ok(())
 }

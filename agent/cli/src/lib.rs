@@ -4,14 +4,17 @@
 #![forbid(unsafe_code)]
 
 mod agent;
+mod alert;
 mod ban;
 mod bars;
 mod check;
 mod client;
 mod cluster;
 mod configure;
+mod cutover;
 mod doctor;
 mod drbd_fence_peer;
+mod drill;
 mod events;
 mod exit;
 mod explain;
@@ -103,6 +106,13 @@ enum Command {
     Cluster(cluster::Args),
     /// Convert a keepalived or Pacemaker configuration
     Import(import::Args),
+    /// End a trial and take over from keepalived or Pacemaker, or go back
+    ///
+    /// Checks all members, replaces the old daemon without moving a VIP, and probes the VIPs. If a step
+    /// fails, the agents restore the old daemon automatically. Ctrl-C stops the waiting, not the cutover.
+    ///
+    /// Exits with code 1 if the cutover has failed, and with code 3 if it was refused.
+    Cutover(cutover::Args),
     /// Check this machine and recommend heartbeat and lease timing
     ///
     /// Reports each check as OK, WARN or FAIL, then measures latency. Works with or without a
@@ -138,6 +148,17 @@ enum Command {
     /// network settings and the agent log. Works even if the agent is unreachable. Review the files
     /// before you share them.
     Report(report::Args),
+    /// Test the alert receivers
+    #[command(subcommand)]
+    Alert(alert::Command),
+    /// Rehearse a move, a pause and a crash, and measure what clients see
+    ///
+    /// Another member acts as the client. The faults affect real clients, and all groups of the owner. Each
+    /// ends automatically, even if this command is killed. The group then returns to its first owner.
+    ///
+    /// Exits with code 1 if a result is worse than the status had promised, and with code 3 if the cluster
+    /// could not tolerate a failure.
+    Drill(drill::Args),
     /// Move a group to another node
     ///
     /// Without a node, the group moves to the standby that would take over in a failover. Where
@@ -318,6 +339,9 @@ fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, CliError> {
         Command::Doctor(args) => doctor::run(args, cli.config.as_deref()),
         Command::Report(args) => report::run(args, cli.config.as_deref(), client()),
         Command::Import(args) => import::run(args, file),
+        Command::Cutover(args) => cutover::run(args, client()?),
+        Command::Drill(args) => drill::run(args, client),
+        Command::Alert(alert::Command::Test) => alert::test(client()?),
         Command::Check(args) => check::run(args, file, agent),
         Command::Config(command) => configure::run(command, file, agent, client),
         Command::Key(args) => key::run(args, cli.config.as_deref(), client),

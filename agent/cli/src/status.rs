@@ -2,6 +2,7 @@
 
 mod grid;
 mod text;
+mod trial;
 
 use std::{
     io::{self, Write as _},

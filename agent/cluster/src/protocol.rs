@@ -37,8 +37,10 @@ impl Protocol {
     pub const FAILOVER_DELAY: Self = Self(9);
     /// Adds the requests that restart, rebuild and copy a database server.
     pub const DATABASE_COPIES: Self = Self(10);
+    /// Adds the requests of a cutover, of a drill and of cluster-wide alerts.
+    pub const CUTOVER: Self = Self(11);
     /// The version of this build.
-    pub const CURRENT: Self = Self::DATABASE_COPIES;
+    pub const CURRENT: Self = Self::CUTOVER;
 }
 
 /// The fields that represent the version in a report.

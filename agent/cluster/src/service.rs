@@ -43,6 +43,8 @@ pub enum Service {
     Unreachable,
     /// The group has no owner, or its owner is offline, holds no lease or has closed the gate.
     Down,
+    /// The cluster runs as a trial, and another daemon serves the clients.
+    Trial,
     /// This member cannot determine what the owner does. States of newer agents are also read as
     /// this one.
     #[default]
@@ -53,7 +55,7 @@ pub enum Service {
 impl Service {
     /// Whether the group should run and is known not to be served.
     pub const fn is_outage(self) -> bool {
-        !matches!(self, Self::Serving | Self::Stopping | Self::Stopped | Self::Unknown)
+        !matches!(self, Self::Serving | Self::Stopping | Self::Stopped | Self::Trial | Self::Unknown)
     }
 
     /// The name of the state, as in JSON.
@@ -68,6 +70,7 @@ impl Service {
             Self::Fencing => "fencing",
             Self::Unreachable => "unreachable",
             Self::Down => "down",
+            Self::Trial => "trial",
             Self::Unknown => "unknown",
         }
     }

@@ -28,11 +28,12 @@ use toml::de::DeTable;
 
 pub use self::{
     cluster::{
-        LEASE_RANGE,
-        alert::{Alert, AlertKind, AlertReceiver},
+        DEFAULT_PORT, LEASE_RANGE,
+        alert::{Alert, AlertKind, AlertReceiver, WebhookFormat},
         bgp::{BgpSettings, RoutingDaemon},
         fence_device::{FenceDevice, Secret},
         local_section::with_local_section,
+        mail::{Mail, MailEncryption, MailLogin},
         pair_fencing::PairFencing,
         voters::LINKS_MAX,
     },
@@ -54,7 +55,7 @@ pub use self::{
     local_file::{local_file_of, read_with_local},
     model::{
         ClusterConfig, Config, DrainMode, FailurePolicy, Fence, Group, Haproxy, HaproxyFailurePolicy, Hook, Link,
-        LocalConfig, ManagedBy, OnConflict, Resource, SecretText, Vip, Voter,
+        LocalConfig, ManagedBy, OldDaemon, OnConflict, Resource, SecretText, Vip, Voter,
     },
     parse::{
         bytes,
@@ -262,6 +263,8 @@ fn validate(
         pair_fencing,
         fence_devices,
         accepted_risks,
+        migrate_from: cluster.migrate_from,
+        alerts: raw.alerts.clone(),
         admin_key_file: raw.cluster.admin_key_file.as_ref().map(|path| path.value.clone()),
     };
     let digest = match digest::digest(&shared) {
@@ -300,7 +303,15 @@ fn validate(
     diagnostics.retain(|warning| !accepted_risks::is_accepted(warning, &shared.accepted_risks));
     let warnings = (!diagnostics.is_empty()).then(|| ConfigError::new(file, text, diagnostics));
     Ok(LoadedConfig {
-        config: Config { shared, this, key, text: SecretText(text.to_owned()), digest, warnings: notes },
+        config: Config {
+            shared,
+            after_cutover: None,
+            this,
+            key,
+            text: SecretText(text.to_owned()),
+            digest,
+            warnings: notes,
+        },
         warnings,
     })
 }

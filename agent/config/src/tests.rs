@@ -231,7 +231,7 @@ fn alert_needs_one_receiver_and_known_types() {
     assert_eq!(with("command = [\"/usr/local/sbin/page\"]"), [""; 0]);
     for (alert, words) in [
         ("min_interval = \"5m\"", "has no receiver"),
-        ("url = \"http://am\"\ncommand = [\"/bin/x\"]", "both a `url` and a `command`"),
+        ("url = \"http://am\"\ncommand = [\"/bin/x\"]", "more than one of"),
         ("url = \"ftp://am\"", "invalid HTTP URL"),
         ("url = \"am:9093\"", "invalid HTTP URL"),
         ("url = \"http://am\"\non = [\"failovers\"]", "unknown alert type \"failovers\" (did you mean \"failover\"?)"),

@@ -27,6 +27,8 @@ use baton_joining::writer::Section;
 pub struct ImportOptions {
     /// The cluster name.
     pub cluster: Option<String>,
+    /// Whether the cluster starts as a trial, with metrics and with changes from other nodes.
+    pub trial: bool,
     /// The nodes with their backplane addresses, and their client-facing interfaces if these differ
     /// from the input.
     pub nodes: Vec<Machine>,

@@ -26,7 +26,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 pub enum JoinError {
     #[error(
         "cannot connect to the inviting member ({tried}). Check that `baton cluster init` or `baton member add` is \
-         still running there and is reachable from this machine. A token is only valid while that command runs"
+         still running there and that its firewall allows this port. A token is only valid while that command runs"
     )]
     Unreachable {
         /// Each address and its error.

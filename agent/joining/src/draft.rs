@@ -150,12 +150,11 @@ impl Draft {
             "",
             "Keep this file identical on all members, except for [this]. The agents report any mismatch.",
         ];
-        let metrics = "Prometheus metrics and the status page. 127.0.0.1 allows only local access.";
         let this = Section::default().with_comment("name", me, "The member name of this machine.");
         let mut document = Document {
             comments: comments.map(str::to_owned).into(),
             cluster: self.cluster_section(),
-            this: this.with_comment("metrics", "127.0.0.1:9420", metrics),
+            this: with_metrics(this),
             voters: (1..).zip(invitees).map(|(id, invitee)| voter_section(id, invitee)).collect(),
             fence_devices: self.fences.iter().map(Fence::section).collect(),
             groups: self.groups(),
@@ -183,11 +182,7 @@ impl Draft {
         }
         section = with_failover_delay(section);
         if self.admin_key {
-            section = section.with_comment(
-                "admin_key_file",
-                "admin.key",
-                "Only the nodes have this key, and every change needs it.",
-            );
+            section = with_admin_key(section);
         }
         section.keys.extend(self.port.map(|port| ("port", i64::from(port).into())));
         if self.is_two_node() {
@@ -226,6 +221,18 @@ fn voter_section(id: i64, invitee: &Invitee) -> Section {
             section.with_comment("probe_interface", interface.as_str(), comment)
         }
     }
+}
+
+pub fn with_metrics(this: Section) -> Section {
+    this.with_comment(
+        "metrics",
+        "127.0.0.1:9420",
+        "Prometheus metrics and the status page. 127.0.0.1 allows only local access.",
+    )
+}
+
+pub fn with_admin_key(cluster: Section) -> Section {
+    cluster.with_comment("admin_key_file", "admin.key", "Only the nodes have this key, and every change needs it.")
 }
 
 /// Adds the failover delay of new clusters to `[cluster]`. A file without this key has no delay, so that

@@ -16,6 +16,8 @@ pub struct Invitee {
     pub interfaces: Vec<String>,
     /// All interfaces of the machine, once it has connected.
     pub devices: Vec<Interface>,
+    /// The machine's keepalived.conf, if it has sent one.
+    pub keepalived: Option<baton_config::SecretText>,
     /// The claim ID of the machine that joined as this member.
     claim: Option<String>,
     /// Whether the machine has installed its files.
@@ -33,6 +35,7 @@ impl Invitee {
             backplane,
             interfaces,
             devices: Vec::new(),
+            keepalived: None,
             claim: None,
             joined: false,
             excluded: false,
@@ -48,12 +51,19 @@ pub struct Invitees {
     vips: Vec<(IpAddr, u8)>,
     /// Whether the configuration already exists, so that the interfaces can no longer change.
     fixed: bool,
+    /// Whether the interfaces come from the old daemon's configuration.
+    is_import: bool,
 }
 
 impl Invitees {
     /// Creates the invitees for a configuration that has not been written yet.
     pub fn for_new_config(invitees: Vec<Invitee>, vips: Vec<(IpAddr, u8)>) -> Self {
-        Self { invitees, vips, fixed: false }
+        Self { invitees, vips, fixed: false, is_import: false }
+    }
+
+    /// Creates the invitees for a configuration that is imported once all nodes have connected.
+    pub fn for_import(invitees: Vec<Invitee>) -> Self {
+        Self { invitees, vips: Vec::new(), fixed: false, is_import: true }
     }
 
     /// Creates the invitees for an existing configuration.
@@ -61,7 +71,12 @@ impl Invitees {
         let invitee = |v: &baton_config::Voter| {
             Invitee::new(&v.name, v.role, v.links.iter().map(|l| l.address).collect(), v.interfaces.clone())
         };
-        Self { invitees: shared.voters.values().map(invitee).collect(), vips: Vec::new(), fixed: true }
+        Self {
+            invitees: shared.voters.values().map(invitee).collect(),
+            vips: Vec::new(),
+            fixed: true,
+            is_import: false,
+        }
     }
 
     /// Assigns a machine to a member and returns the member's name. The same machine may repeat the
@@ -110,6 +125,7 @@ impl Invitees {
         let invitee = &mut self.invitees[found];
         invitee.interfaces = interfaces;
         invitee.devices.clone_from(&hello.interfaces);
+        invitee.keepalived.clone_from(&hello.keepalived);
         invitee.claim = Some(hello.claim.clone());
         Ok(invitee.name.clone())
     }
@@ -124,7 +140,7 @@ impl Invitees {
         if let Some(device) = wanted.iter().find(|device| !devices.contains(device)) {
             return Err(Refusal::NoDevice { name, device: device.clone(), devices, fixed: self.fixed });
         }
-        if !wanted.is_empty() {
+        if !wanted.is_empty() || self.is_import {
             return Ok(wanted.clone());
         }
         // Choose the interface in a VIP's network, or else the only non-backplane interface with an
@@ -186,7 +202,8 @@ impl Invitees {
 
     /// Returns the nodes whose client-facing interfaces are not known yet.
     pub fn without_interfaces(&self) -> Vec<String> {
-        let is_incomplete = |s: &&Invitee| s.role == Role::Node && s.interfaces.is_empty();
+        let is_known = |s: &Invitee| if self.is_import { s.claim.is_some() } else { !s.interfaces.is_empty() };
+        let is_incomplete = |s: &&Invitee| s.role == Role::Node && !is_known(s);
         self.invitees.iter().filter(is_incomplete).map(|s| s.name.clone()).collect()
     }
 
@@ -239,6 +256,7 @@ mod tests {
         };
         Hello {
             protocol: PROTOCOL,
+            keepalived: None,
             claim: claim.into(),
             name: None,
             client_interfaces: Vec::new(),

@@ -38,6 +38,9 @@ pub struct Hello {
     /// All interfaces of the machine.
     #[serde(rename = "devices")]
     pub interfaces: Vec<Interface>,
+    /// The machine's keepalived.conf with its included files, for a trial.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keepalived: Option<baton_config::SecretText>,
 }
 
 /// A message from a joining machine after the [`Welcome`].

@@ -317,6 +317,7 @@ mod tests {
     fn arbiter() -> Hello {
         Hello {
             protocol: PROTOCOL,
+            keepalived: None,
             claim: "a".into(),
             name: Some("arb".into()),
             client_interfaces: Vec::new(),

@@ -211,7 +211,7 @@ pub struct Document {
     /// The paragraphs at the top of the file.
     pub comments: Vec<String>,
     pub cluster: Section,
-    /// `[this]`, which is omitted if it has neither keys nor alerts.
+    /// `[this]`, which is omitted if it has no keys.
     pub this: Section,
     pub alerts: Vec<Section>,
     pub voters: Vec<Section>,
@@ -227,11 +227,10 @@ impl Document {
         let groups = |groups: &[Group]| array_of_tables(groups.iter().map(Group::to_table));
         let mut document = DocumentMut::new();
         document.insert("cluster", Item::Table(self.cluster.to_table()));
-        if !self.this.keys.is_empty() || !self.alerts.is_empty() {
-            let mut this = self.this.to_table();
-            this.insert("alert", sections(&self.alerts));
-            document.insert("this", Item::Table(this));
+        if !self.this.keys.is_empty() {
+            document.insert("this", Item::Table(self.this.to_table()));
         }
+        document.insert("alert", sections(&self.alerts));
         document.insert("voter", sections(&self.voters));
         document.insert("fence_device", sections(&self.fence_devices));
         document.insert("group", groups(&self.groups));
@@ -286,7 +285,7 @@ mod tests {
         };
         assert_eq!(
             document.render(),
-            "# Top.\n\n# Above.\n[cluster]\n# Key.\nname = \"lb\"\n\n[this]\n\n[[this.alert]]\nurl = \"x\"\n\n\
+            "# Top.\n\n# Above.\n[cluster]\n# Key.\nname = \"lb\"\n\n[[alert]]\nurl = \"x\"\n\n\
              [[group]]\nname = \"web\"\nvip = [\n  { address = \"a\" },\n  { address = \"b\" },\n  { address = \"c\" },\n]\n\n\
              [[group.track]]\ncommand = [\"/bin/true\", \"x\"]\n"
         );

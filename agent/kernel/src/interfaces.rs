@@ -118,27 +118,29 @@ fn describe_missing(config: &Config, links: &[Interface]) -> Vec<String> {
     links.iter().enumerate().filter(|(_, link)| link.is_missing()).map(describe).collect()
 }
 
-/// Sets the sysctls that a failover needs on the client-facing interfaces, and logs each change.
-/// Returns those that cannot be set.
-pub fn enforce_sysctls(config: &Config) -> Vec<(sysctl::Finding, NetlinkError)> {
-    let Ok(mut socket) = RequestSocket::open() else { return Vec::new() };
-    let client_interfaces = config.me().into_iter().flat_map(|me| &me.interfaces);
+/// Returns the sysctls of the client-facing interfaces that do not have the value that a failover needs.
+pub fn unsuitable_sysctls(config: &Config) -> impl Iterator<Item = sysctl::Finding> {
+    let mut socket = RequestSocket::open().ok();
+    let names = config.me().into_iter().flat_map(|me| &me.interfaces);
     // A missing interface is reported elsewhere as being down.
-    let client_interfaces = client_interfaces.filter_map(|name| link::by_name(&mut socket, name).ok());
+    let interfaces = names.filter_map(move |name| link::by_name(socket.as_mut()?, name).ok());
+    interfaces.flat_map(|interface| sysctl::check(&sysctl::CLIENT_INTERFACE, &interface.name).unwrap_or_default())
+}
+
+/// Sets the sysctls that a failover needs, except in a trial, and logs each change. Returns those that
+/// cannot be set.
+pub fn enforce_sysctls(config: &Config) -> Vec<(sysctl::Finding, NetlinkError)> {
     let mut problems = Vec::new();
-    for interface in client_interfaces {
-        for finding in sysctl::check(&sysctl::CLIENT_INTERFACE, &interface.name).unwrap_or_default() {
-            match finding.apply() {
-                Ok(()) => {
-                    info!(
-                        name = %finding.name(),
-                        value = sysctl::read(&finding.path()).ok(),
-                        previous = finding.current(),
-                        "set sysctl"
-                    )
-                }
-                Err(error) => problems.push((finding, error)),
+    if config.is_trial() {
+        return problems;
+    }
+    for finding in unsuitable_sysctls(config) {
+        match finding.apply() {
+            Ok(()) => {
+                let value = sysctl::read(&finding.path()).ok();
+                info!(name = %finding.name(), value, previous = finding.current(), "set sysctl");
             }
+            Err(error) => problems.push((finding, error)),
         }
     }
     problems

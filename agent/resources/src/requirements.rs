@@ -10,7 +10,7 @@ use std::{
 };
 
 use crate::{Kind, check::tls, fencing::device::metadata, kinds, systemd::SYSTEMCTL};
-use baton_config::{AlertReceiver, Config, Fence, Group};
+use baton_config::{AlertReceiver, Config, Fence, Group, Mail};
 use baton_host::process::{self, Account};
 use baton_netlink::{RequestSocket, link};
 
@@ -36,8 +36,18 @@ pub enum Requirement {
 /// Describes everything that is missing on this machine and would make a start or a failover fail.
 pub fn missing(config: &Config) -> Vec<String> {
     let mut found = metadata::missing_requirements(config);
-    for alert in &config.this.alerts {
-        if let AlertReceiver::Url { ca_file: Some(file), .. } = &alert.receiver {
+    // An arbiter receives no files from other members, and the nodes deliver what it cannot.
+    let is_node = config.me().is_some_and(|me| me.role == baton_cluster::ids::Role::Node);
+    let shared = if is_node { &config.shared.alerts[..] } else { &[] };
+    for alert in config.this.alerts.iter().chain(shared) {
+        if let AlertReceiver::Mail(Mail { login: Some(login), .. }) = &alert.receiver
+            && let Err(error) = login.password_file.metadata()
+        {
+            found.push(format!("alert: cannot find {}: {error}", login.password_file.display()));
+        }
+        if let AlertReceiver::Url { ca_file: Some(file), .. } | AlertReceiver::Mail(Mail { ca_file: Some(file), .. }) =
+            &alert.receiver
+        {
             found.extend(tls::read_certificates(file).err().map(|problem| format!("alert `ca_file`: {problem}")));
         }
         if let AlertReceiver::Command { words: argv, user } = &alert.receiver {

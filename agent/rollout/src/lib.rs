@@ -16,6 +16,7 @@ pub mod candidate;
 pub mod certificates;
 pub mod diff;
 pub mod document;
+pub mod drill;
 pub mod effects;
 pub mod install;
 pub mod permissions;

@@ -1,11 +1,17 @@
 //! The requests that a command sends to each member through its local agent.
 
-use std::{collections::BTreeSet, fmt, net::IpAddr, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    drill::{DrillRequest, Measurement},
     effects::Effect,
     store::{Object, Store},
 };
@@ -13,12 +19,14 @@ use baton_cluster::{
     entry::Revision,
     ids::GroupId,
     ids::VoterId,
+    protocol::Protocol,
     replication::{
         Instance, Observation,
         copy::{CopyReply, CopyRequest},
     },
 };
 pub use baton_config::SecretText as Secret;
+use baton_migration::{Order, Report, readiness::Plan};
 
 /// The part of the cluster state that the commands need, as the local agent has applied it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -68,8 +76,7 @@ pub fn decode(text: &Secret) -> anyhow::Result<Vec<u8>> {
     Ok(STANDARD.decode(&text.0)?)
 }
 
-/// A member refuses all requests except [`Self::Inspect`] unless it has opted in. Each can be
-/// repeated.
+/// A request to one member. Each can be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberRequest {
@@ -77,28 +84,86 @@ pub enum MemberRequest {
     Inspect,
     /// Stores the running configuration, and the member's versions of the files that this bundle
     /// names. The reply is [`MemberReply::Bundle`].
-    Capture { like: Option<String> },
+    Capture {
+        like: Option<String>,
+    },
     /// Fetches a bundle, and on a node its files, from any member that has them.
-    Fetch { bundle: String },
+    Fetch {
+        bundle: String,
+    },
     /// The reply is [`MemberReply::Chunk`].
-    Read { object: Object, offset: u64 },
+    Read {
+        object: Object,
+        offset: u64,
+    },
     /// Fetches a bundle and its inverse, so that the member needs no other to install or revert it.
     /// Then checks that a reload would succeed. The reply is [`MemberReply::Valid`].
-    Validate { bundle: String, previous: String },
+    Validate {
+        bundle: String,
+        previous: String,
+    },
     /// Queries the member's database server. With `detach`, the server first stops following the sender.
     /// The reply is [`MemberReply::Observation`], or [`MemberReply::Instance`] for an older agent.
-    Observe { group: GroupId, resource: String, detach: bool },
+    Observe {
+        group: GroupId,
+        resource: String,
+        detach: bool,
+    },
     /// Reads from the member's database server for a rebuild. The reply is [`MemberReply::Copy`].
-    Copy { group: GroupId, resource: String, request: CopyRequest },
+    Copy {
+        group: GroupId,
+        resource: String,
+        request: CopyRequest,
+    },
     /// Adds a new key to the key file, unless it has one.
     GenerateKey,
     /// Reads the cluster key with this fingerprint. The reply is [`MemberReply::Key`].
     ReadKey(u32),
+    /// Exchanges reports on a trial or a cutover. An arbiter only asks. With `survey`, the member inspects its
+    /// machine first. The reply is [`MemberReply::Migration`].
+    Migration {
+        report: Option<Box<Report>>,
+        survey: bool,
+    },
+    /// Begins a cutover or a rollback. The reply is [`MemberReply::Cutover`].
+    Cutover(Order),
+    Drill(DrillRequest),
+    /// Asks what the member has told the alert receiver with this ID. The reply is [`MemberReply::Delivered`].
+    DeliveredAlerts(u64),
+    /// Sends a test alert to each receiver. The reply is [`MemberReply::AlertTests`].
+    TestAlerts,
     /// A request that is encrypted with the admin key. The reply is [`MemberReply::Sealed`].
     Sealed(String),
 }
 
 impl MemberRequest {
+    /// Whether a member refuses the request unless it has `accept_changes`.
+    pub const fn needs_opt_in(&self) -> bool {
+        !matches!(
+            self,
+            Self::Inspect
+                | Self::Observe { .. }
+                | Self::Copy { .. }
+                | Self::Migration { .. }
+                | Self::Cutover(_)
+                | Self::Drill(_)
+                | Self::DeliveredAlerts(_)
+                | Self::TestAlerts
+        )
+    }
+
+    /// The protocol that the receiver must support.
+    pub const fn protocol(&self) -> Protocol {
+        match self {
+            Self::Migration { .. }
+            | Self::Cutover(_)
+            | Self::Drill(_)
+            | Self::DeliveredAlerts(_)
+            | Self::TestAlerts => Protocol::CUTOVER,
+            _ => Protocol::OPERATIONS,
+        }
+    }
+
     /// Whether the cluster key suffices even in a cluster with an admin key.
     pub const fn is_unprivileged(&self) -> bool {
         matches!(
@@ -106,6 +171,8 @@ impl MemberRequest {
             Self::Inspect
                 | Self::Observe { .. }
                 | Self::ReadKey(_)
+                | Self::Migration { report: None, .. }
+                | Self::DeliveredAlerts(_)
                 | Self::Read { object: Object::Configuration(_), .. }
         )
     }
@@ -124,7 +191,30 @@ pub enum MemberReply {
     Instance(Instance),
     Observation(Observation),
     Copy(CopyReply),
+    Migration(Box<Report>),
+    Cutover(Plan),
+    Listeners(Vec<SocketAddr>),
+    Measurement(Measurement),
+    Delivered(Vec<DeliveredAlert>),
+    AlertTests(Vec<AlertTest>),
     Sealed(String),
+}
+
+/// The last thing that a receiver has been told about one alert.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeliveredAlert {
+    pub labels: BTreeMap<String, String>,
+    /// Distinguishes events that have the same labels.
+    pub occurrence: Option<String>,
+    pub is_resolved: bool,
+    /// How long ago the alert began, or was resolved.
+    pub ago_ns: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct AlertTest {
+    pub receiver: String,
+    pub error: Option<String>,
 }
 
 /// What a valid change would do on one member.

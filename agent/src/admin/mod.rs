@@ -111,10 +111,18 @@ impl AdminService {
         }
         status.risks = risks::risks(&self.config().shared, status);
         status.fence_devices = self.device_tests.report();
+        status.migration = self.rollouts.migration.as_ref().map(|migration| migration.status(status));
     }
 
-    /// Refuses a move to an arbiter. Returns a message if the group is already on the target.
+    /// Refuses a move in a trial or to an arbiter. Returns a message if the group is already on the target.
     async fn check_target(&self, request: &AdminRequest) -> Result<Option<String>, RequestError> {
+        if self.config().is_trial()
+            && matches!(request, AdminRequest::Move { .. } | AdminRequest::Standby { on: true, .. })
+        {
+            return Err("this would move no client, because Baton only observes until `baton cutover`"
+                .to_owned()
+                .into());
+        }
         let AdminRequest::Move { group, to, .. } = request else { return Ok(None) };
         let name = self.name(*to);
         if self.config().shared.voters.get(to).is_some_and(|member| member.role == Role::Arbiter) {

@@ -66,7 +66,10 @@ impl MoveSettings {
     pub(super) fn new(config: &Config) -> Self {
         let file = config.this.run_dir.join("move-settings.json");
         let left = fs::read(&file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let interfaces = config.me().map(|me| me.interfaces.clone()).unwrap_or_default();
+        let interfaces = match config.me() {
+            Some(me) if !config.is_trial() => me.interfaces.clone(),
+            _ => Vec::new(),
+        };
         let mut settings = Self { file, interfaces, parts: BTreeMap::new(), changes: left.unwrap_or_default() };
         settings.apply(&BTreeSet::new());
         settings

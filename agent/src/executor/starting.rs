@@ -21,7 +21,7 @@ use baton_host::{clock, rcu};
 use baton_resources::{Context, Health, Operation};
 use baton_telemetry::mark::Mark;
 
-const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StartMode {
@@ -199,6 +199,11 @@ async fn bring_up(
             return None;
         };
         let Some((at, error)) = failed.first() else { return Some(Ok(())) };
+        if (shared.is_in_cutover)() {
+            // A repair would remove the addresses with which the old daemon has served until now.
+            group.report_progress();
+            inbox.run_cancellable(CancelOn::Stop, poll_until(|| !(shared.is_in_cutover)())).await?;
+        }
         let repair = observe_failure(group, *at).repair();
         if let Err(reason) = permit_restart(group, *at, repair, &error.to_string()) {
             return Some(Err(reason));
@@ -211,12 +216,13 @@ async fn bring_up(
         // Let other groups start during the backoff.
         drop(permit);
         wait_before_restart(group, inbox, *at).await?;
-        let lease_held = async {
-            while !(shared.holds_lease)() {
-                sleep(LEASE_POLL_INTERVAL).await;
-            }
-        };
-        inbox.run_cancellable(CancelOn::Stop, lease_held).await?;
+        inbox.run_cancellable(CancelOn::Stop, poll_until(&shared.holds_lease)).await?;
+    }
+}
+
+async fn poll_until(condition: impl Fn() -> bool) {
+    while !condition() {
+        sleep(POLL_INTERVAL).await;
     }
 }
 

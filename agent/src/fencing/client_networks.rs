@@ -38,10 +38,14 @@ impl ClientNetwork {
 pub fn of(config: &Config) -> BTreeMap<String, ClientNetwork> {
     let me = config.this.id;
     let mut networks: BTreeMap<String, ClientNetwork> = BTreeMap::new();
-    for group in config.shared.groups.values() {
+    for group in config.as_written().groups.values() {
         for vip in &group.vips {
             let Some(name) = vip.interface.get(&me) else { continue };
             let network = networks.entry(name.clone()).or_default();
+            // In a trial, an answer for a VIP comes from the old daemon, and says nothing about the partner.
+            if config.is_trial() {
+                continue;
+            }
             network.groups.entry(group.id.clone()).or_default().push(vip.address);
             if !group.is_on_one_segment() {
                 network.routed.push(vip.address);
@@ -52,7 +56,7 @@ pub fn of(config: &Config) -> BTreeMap<String, ClientNetwork> {
         let names = config.me().into_iter().flat_map(|me| &me.interfaces);
         networks.extend(names.map(|name| (name.clone(), ClientNetwork::default())));
     }
-    for route in config.shared.groups.values().flat_map(|group| &group.routes).filter(|route| route.prefix == 0) {
+    for route in config.as_written().groups.values().flat_map(|group| &group.routes).filter(|route| route.prefix == 0) {
         if let Some(network) = route.interface.get(&me).and_then(|name| networks.get_mut(name)) {
             network.gateways.extend(route.gateway(me));
         }

@@ -96,6 +96,7 @@ impl Groups {
         let stacks = parts.stacks.build_all(&active.config, &active.withheld)?;
         let isolator = Isolator::start(&stacks, &adopted)?;
         let tables = kernel.tables();
+        let migration = parts.migration.clone();
         let context = ExecutorContext {
             adopted,
             reports: Arc::new(move |report| node.report(report)),
@@ -105,6 +106,7 @@ impl Groups {
             flows: Arc::new(move |slot| kernel.recent_flows(slot)),
             holds_lease: Box::new(move || tables.lease_end() > clock::now()),
             closed_gate: closed_gate(parts),
+            is_in_cutover: Box::new(move || migration.as_ref().is_some_and(|it| it.may_return_groups())),
             max_concurrent_starts: active.config.this.max_concurrent_starts,
             realtime: active.config.this.realtime,
         };

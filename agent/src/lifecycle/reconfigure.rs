@@ -48,10 +48,13 @@ pub fn is_possible(old: &Config, new: &Config, is_privileged: bool) -> bool {
         fence_devices,
         admin_key_file: _,
         accepted_risks: _,
+        alerts: _,
+        migrate_from,
     } = &old.shared;
     let shared = &new.shared;
     let same_cluster = (name, timing, port, voters) == (&shared.name, &shared.timing, &shared.port, &shared.voters)
         && (two_nodes, pair_fencing, fence_devices) == (&shared.two_nodes, &shared.pair_fencing, &shared.fence_devices)
+        && *migrate_from == shared.migrate_from
         && old.key.fingerprints(name) == new.key.fingerprints(name);
     // Virtual MAC addresses select the BPF programs, and fences are set up once per process.
     let is_plain = |group: &Group| group.virtual_mac.is_none() && group.fence.is_empty();
@@ -231,6 +234,16 @@ impl Reconfigurer {
         vips.all_agree = all_agree;
         // The disk may hang. What is not written is withheld again after the next start.
         Ok(spawn_blocking(write).await?)
+    }
+
+    /// Blocks all VIPs in the gate while a function runs. This only takes rights away.
+    pub async fn with_blocked_vips<T>(&self, work: impl FnOnce() -> T) -> anyhow::Result<T> {
+        let _vips = self.vips.lock().await;
+        let active = self.targets.store.active();
+        let all = Withheld { new: active.config.shared.vip_addresses().collect(), ..active.withheld.clone() };
+        let result = self.set_gate_vips(&active, &all).map(|()| work());
+        self.set_gate_vips(&active, &active.withheld)?;
+        result
     }
 
     fn set_gate_vips(&self, active: &ActiveConfig, withheld: &Withheld) -> anyhow::Result<()> {

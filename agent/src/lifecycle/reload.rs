@@ -174,7 +174,7 @@ impl Reloader {
         let (file, name) = self.source.clone();
         let loaded =
             spawn_blocking(move || baton_config::load(&file, name.as_deref(), baton_resources::parsers()).ok());
-        Some(Arc::new(loaded.await.ok()??.config))
+        Some(Arc::new(loaded.await.ok()??.config.in_mode_of(&self.store.config())))
     }
 
     /// Fails if another machine has a new VIP.

@@ -55,7 +55,7 @@ pub async fn serve(
     mut exit: oneshot::Receiver<anyhow::Result<Exit>>,
 ) -> anyhow::Result<Next> {
     let (config, node) = (service.store.config(), service.node.clone());
-    let notifications = Notifications::start(service.store.clone(), service.history.clone(), node.clone());
+    let notifications = Notifications::start(Arc::clone(&service));
     let mut control = ControlSocket::bind(&config.socket())?;
     if let Some(Err(error)) = config.this.status_group.as_ref().map(|group| control.allow_read_access(group)) {
         service.health.set(&catalog::STATUS_GROUP, Some(format!("only root can read the status: {}", causes(&error))));

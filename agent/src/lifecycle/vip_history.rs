@@ -91,6 +91,11 @@ impl VipHistory {
         Self { file, record }
     }
 
+    /// Whether an agent has ever started with this directory.
+    pub fn exists(data_dir: &Path) -> bool {
+        data_dir.join(FILE).exists()
+    }
+
     /// Whether every VIP that is not withheld here has been in the same group on all nodes.
     pub fn is_confirmed(&self) -> bool {
         self.record.as_ref().is_some_and(|record| !record.unconfirmed)
@@ -120,6 +125,10 @@ impl VipHistory {
     /// withheld.
     pub fn remove_stale(&self, config: &Config) -> Withheld {
         let (mut withheld, on) = (self.withheld(config), interfaces_of(config).collect::<BTreeSet<_>>());
+        if config.is_trial() {
+            // The addresses belong to the old daemon.
+            return withheld;
+        }
         let Some(Record { places, further, .. }) = &self.record else { return withheld };
         let mut stale: BTreeMap<&str, Vec<VipSpec>> = BTreeMap::new();
         let first = places.iter().map(|(vip, (interface, _))| (vip, interface));
@@ -205,7 +214,7 @@ fn remove_addresses(specs: Vec<VipSpec>) -> anyhow::Result<()> {
 }
 
 fn groups_of(config: &Config) -> BTreeMap<IpAddr, GroupId> {
-    let groups = config.shared.groups.values();
+    let groups = config.as_written().groups.values();
     groups.flat_map(|group| group.vips.iter().map(|vip| (vip.address, group.id.clone()))).collect()
 }
 

@@ -54,7 +54,7 @@ impl NetworkState {
 
     pub fn configure(&mut self, config: &Config) {
         self.backplane = config.me().iter().flat_map(|me| me.current_addresses()).collect();
-        let groups = config.shared.groups.values();
+        let groups = config.as_written().groups.values();
         let vips = groups.flat_map(|group| group.vips.iter().map(|vip| (vip.address, group.id.clone())));
         self.vips = Arc::new(vips.collect());
     }
@@ -133,7 +133,7 @@ impl NetworkState {
             return Vec::new();
         }
         let down = || self.client_interfaces.iter().filter(|(_, up)| !**up).map(|(name, _)| name);
-        let groups = config.shared.groups.values();
+        let groups = config.as_written().groups.values();
         // A routed group may have another uplink, so its reachability decides.
         let has_uplink =
             |group: &Group| group.announce == Announce::Bgp && down().count() < self.client_interfaces.len();
@@ -148,7 +148,7 @@ impl NetworkState {
         if self.all_interfaces_up() || !self.client_interfaces().any(|(_, is_up)| is_up) {
             return groups;
         }
-        for group in config.shared.groups.values() {
+        for group in config.as_written().groups.values() {
             let used = || self.client_interfaces().filter(|(name, _)| group.uses_interface(config.this.id, name));
             if used().all(|(_, is_up)| is_up) {
                 groups.insert(group.id.clone(), InterfaceLoss::Indirect);

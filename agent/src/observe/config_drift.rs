@@ -36,7 +36,7 @@ impl Component for ConfigDrift {
     fn on_event(&mut self, event: &Event, context: &mut Context<'_>) {
         match event {
             Event::ConfigChanged => {
-                (self.own, self.sent_at) = (sections(&context.snapshot.config().shared), BTreeMap::new())
+                (self.own, self.sent_at) = (sections(context.snapshot.config().as_written()), BTreeMap::new())
             }
             Event::Peer(from, message) => {
                 if let PeerMessage::Configuration { digest, sections } = &**message {

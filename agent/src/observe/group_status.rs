@@ -19,6 +19,7 @@ use baton_cluster::{
     placement::Ineligibility,
     protocol::Protocol,
     reachability::Finding,
+    service::Service,
     state::StayReason,
 };
 use baton_config::{Announce, Group, Vip};
@@ -53,14 +54,16 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
         name: id.to_string(),
         owner: owner.map(name),
         epoch: state.map_or(0, |state| state.epoch),
-        state: Some(components.service.verdict(id)),
+        state: Some(if snapshot.config().is_trial() { Service::Trial } else { components.service.verdict(id) }),
         since_ns: components.service.owned_for(snapshot.now(), id).map(baton_cluster::time::nanos),
         cause: state.filter(|state| state.since != 0).map(|state| state.cause),
         reason: state.map(|state| state.reason).unwrap_or_default(),
         moving_to: state.and_then(|state| state.movement).map(|movement| name(movement.to)),
         draining_on: state.and_then(|state| state.draining()).map(name),
         last_move: components.moves.last(id).cloned(),
-        serving_here: matches!(snapshot.gate(id), GateRole::Owner { .. }) && snapshot.holds_lease(),
+        serving_here: matches!(snapshot.gate(id), GateRole::Owner { .. })
+            && snapshot.holds_lease()
+            && !snapshot.config().is_trial(),
         why: String::new(),
         fence: fence(snapshot, id),
         outdated: super::replication::outdated(snapshot, id).map(name).collect(),

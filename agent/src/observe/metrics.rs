@@ -111,7 +111,7 @@ fn group(components: &Components, context: &Context<'_>, group: &GroupStatus, cl
         owner: group.owner.clone(),
         epoch: group.epoch,
         serving: group.serving_here,
-        state: components.service.verdict(&id),
+        state: group.state.unwrap_or_default(),
         vips: group.vips.len(),
         draining_on: group.draining_on.clone(),
         unfenced: group.fence.as_ref().map(|fence| fence.node.clone()),

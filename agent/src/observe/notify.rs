@@ -4,22 +4,21 @@
 //! stored in the run directory. A restart therefore repeats no notification, and a change that
 //! happens while a script is running is notified afterwards.
 
-use std::{collections::BTreeMap, fs, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::Arc, time::Duration};
 
 use tokio::{
-    sync::{oneshot, watch},
+    sync::{self, oneshot, watch},
     task::{JoinHandle, JoinSet},
     time::{Instant, sleep, timeout},
 };
 use tracing::{info, warn};
 
-use crate::{lifecycle::active_config::ConfigStore, node::NodeHandle};
+use crate::{admin::AdminService, migration::rival};
 use baton_api::status::{GroupStatus, StatusReport};
 use baton_cluster::{ids::Epoch, placement::Ineligibility, service::Service};
 use baton_config::{Arguments, Config, Group, GroupState, Notify};
 use baton_host::process::ExitReason;
 use baton_resources::{ResourceInfo, command_runner::CommandRunner};
-use baton_telemetry::history::History;
 
 /// The shortest and the longest interval between reads of the status.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -43,9 +42,9 @@ pub struct Notifications {
 }
 
 impl Notifications {
-    pub fn start(store: ConfigStore, history: History, node: NodeHandle) -> Self {
+    pub fn start(service: Arc<AdminService>) -> Self {
         let (end, ended) = oneshot::channel();
-        Self { end, task: tokio::spawn(run(store, history, node, ended)) }
+        Self { end, task: tokio::spawn(run(service, ended)) }
     }
 
     /// Waits for the running scripts, and then notifies the `stop` state.
@@ -56,7 +55,10 @@ impl Notifications {
     }
 }
 
-async fn run(store: ConfigStore, history: History, node: NodeHandle, mut ended: oneshot::Receiver<()>) {
+async fn run(service: Arc<AdminService>, mut ended: oneshot::Receiver<()>) {
+    let AdminService { store, history, node, rollouts, .. } = &*service;
+    let rival_exited = Arc::new(sync::Notify::new());
+    tokio::spawn(rival::watch(store.clone(), Arc::clone(&service.health), Arc::clone(&rival_exited)));
     let (mut configs, mut events) = (store.subscribe(), history.subscribe());
     let (mut tasks, mut groups) = (JoinSet::new(), BTreeMap::<String, watch::Sender<Option<Change>>>::new());
     // When each group's fault began.
@@ -75,7 +77,10 @@ async fn run(store: ConfigStore, history: History, node: NodeHandle, mut ended: 
                 tasks.spawn(run_on_changes(NotifyScripts::of(&current, group), changes));
             }
         }
+        // The restarts of a cutover are no change of state.
+        let is_in_cutover = rollouts.migration.as_ref().is_some_and(|migration| migration.is_in_progress());
         if !groups.is_empty()
+            && !is_in_cutover
             && let Ok(status) = timeout(MAX_POLL_INTERVAL, node.status()).await
             && (has_had_quorum || status.quorum)
         {
@@ -98,6 +103,15 @@ async fn run(store: ConfigStore, history: History, node: NodeHandle, mut ended: 
         tokio::select! {
             () = next, if !groups.is_empty() => {}
             Ok(()) = configs.changed() => {}
+            // The last thing that the scripts have heard is keepalived's STOP.
+            () = rival_exited.notified() => {
+                groups.clear();
+                while tasks.join_next().await.is_some() {}
+                if let Err(error) = local_groups(&current).try_for_each(|group| assume(&current, group, GroupState::Stop)) {
+                    warn!(%error, "cannot repeat the notifications after keepalived has exited");
+                }
+                config = None;
+            }
             _ = &mut ended => break,
         }
     }
@@ -107,6 +121,15 @@ async fn run(store: ConfigStore, history: History, node: NodeHandle, mut ended: 
     }
     drop(groups);
     while tasks.join_next().await.is_some() {}
+}
+
+/// Records the state that another daemon has told a group's scripts, so that only a change is notified.
+pub fn assume(config: &Config, group: &Group, state: GroupState) -> io::Result<()> {
+    fs::write(record_file(config, group), state.as_str())
+}
+
+fn record_file(config: &Config, group: &Group) -> PathBuf {
+    config.this.run_dir.join(format!("{}.notified", group.id))
 }
 
 /// Wakes the group's task only if the state has changed. A failover between other nodes changes
@@ -193,7 +216,7 @@ impl NotifyScripts {
             group: group.id.to_string(),
             node: config.this.name.to_string(),
             priority: group.prefer.get(&config.this.id).copied().unwrap_or(DEFAULT_PRIORITY),
-            record: config.this.run_dir.join(format!("{}.notified", group.id)),
+            record: record_file(config, group),
             scripts: group.notifies.iter().map(script).collect(),
         }
     }

@@ -25,7 +25,7 @@ pub fn record(config: &Config, reloaded: bool, recorder: &Recorder) {
 
 /// Records which keys have changed since the last call, or since the previous agent.
 pub fn record_config_change(config: &Config, recorder: &Recorder) {
-    match changed_keys(&config.this.data_dir.join(FILE), &sections(&config.shared)) {
+    match changed_keys(&config.this.data_dir.join(FILE), &sections(config.as_written())) {
         Ok(keys) if keys.is_empty() => {}
         Ok(mut keys) => {
             if keys.len() > KEYS_MAX {

@@ -62,10 +62,11 @@ pub fn report(components: &Components, context: &Context<'_>) -> StatusReport {
         refused: components.rejected_traffic.recent(),
         interfaces: client_interfaces(sources, snapshot),
         pair: pair_status::report(snapshot),
-        // `AdminService` adds the fence devices and the risks.
+        // `AdminService` adds the next four.
         bgp_sessions: Vec::new(),
         fence_devices: Vec::new(),
         risks: Vec::new(),
+        migration: None,
         conditions: conditions::published(snapshot),
         findings: findings::collect(components, snapshot),
         accepted_risks: config.shared.accepted_risks.clone(),

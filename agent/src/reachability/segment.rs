@@ -51,7 +51,7 @@ pub struct Segment {
 
 impl Segment {
     pub fn open(config: &Config, interface: &str) -> Result<Self, NetlinkError> {
-        Self::with_vips(&config.shared.vip_addresses().collect(), interface)
+        Self::with_vips(&config.as_written().vip_addresses().collect(), interface)
     }
 
     pub fn with_vips(vips: &BTreeSet<IpAddr>, interface: &str) -> Result<Self, NetlinkError> {

@@ -20,7 +20,7 @@ use crate::{
     peer_calls::{CallError, PeerCalls},
     peer_message::PeerMessage,
 };
-use baton_cluster::{ids::VoterId, protocol::Protocol};
+use baton_cluster::ids::VoterId;
 use baton_rollout::protocol::{MemberReply, MemberRequest};
 
 /// The most messages in the inbox, and the most requests that are executed at a time.
@@ -78,7 +78,7 @@ impl MemberCalls {
     /// Returns `None` if the other agent has restarted.
     async fn attempt(&self, node: &NodeHandle, peer: VoterId, request: MemberRequest) -> Result<Option<MemberReply>> {
         let before = wait_for_connection(node, peer).await?;
-        ensure!(before.supports(peer, Protocol::OPERATIONS), "it runs an older version of Baton; upgrade it first");
+        ensure!(before.supports(peer, request.protocol()), "it runs an older version of Baton; upgrade it first");
         let is_quick = matches!(request, MemberRequest::Inspect | MemberRequest::Read { .. });
         let time_limit = if is_quick { QUICK_TIMEOUT } else { SLOW_TIMEOUT };
         let send = |number| node.send_message(peer, &PeerMessage::Rollout(RolloutMessage::Request(number, request)));

@@ -24,12 +24,14 @@ use tokio::{sync::mpsc, task::spawn_blocking};
 pub use self::journal::Journal;
 use crate::{
     admin::in_time,
+    drill::Drills,
     lifecycle::{
         active_config::ConfigStore,
         executable::Executable,
         reconfigure::Reconfigurer,
         reload::{self, DEFAULT_TIMEOUT, Method, ReloadRequest},
     },
+    migration::Migration,
     node::{NodeHandle, Snapshot},
 };
 use baton_cluster::{
@@ -56,7 +58,8 @@ pub struct Rollouts {
     pub is_privileged: bool,
     pub reloads: mpsc::UnboundedSender<ReloadRequest>,
     pub reconfigurer: Arc<Reconfigurer>,
-
+    pub migration: Option<Arc<Migration>>,
+    pub drills: Arc<Drills>,
     pub journal: Journal,
     /// The last installed configuration. If only its comments are new, the agent has not reloaded.
     pub installed: Mutex<Option<Arc<Config>>>,
@@ -65,7 +68,7 @@ pub struct Rollouts {
 }
 
 /// Whether the agent has rejoined the cluster, and is not about to leave it.
-fn is_ready(snapshot: &Snapshot) -> bool {
+pub fn is_ready(snapshot: &Snapshot) -> bool {
     snapshot.is_current() && !snapshot.lifecycle.is_adopting() && !snapshot.lifecycle.is_exiting()
 }
 
@@ -73,7 +76,7 @@ fn now() -> Instant {
     Instant::from_nanos(clock::now())
 }
 
-fn is_node(config: &Config, member: VoterId) -> bool {
+pub fn is_node(config: &Config, member: VoterId) -> bool {
     config.shared.voters.get(&member).is_some_and(|member| member.role == Role::Node)
 }
 
@@ -206,6 +209,6 @@ impl Rollouts {
             &running.key,
             baton_resources::parsers(),
         );
-        loaded.map(|loaded| loaded.config).map_err(|error| anyhow!("{error:#}"))
+        loaded.map(|loaded| loaded.config.in_mode_of(&running)).map_err(|error| anyhow!("{error:#}"))
     }
 }

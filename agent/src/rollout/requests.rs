@@ -7,7 +7,9 @@ use futures::{FutureExt as _, future::BoxFuture};
 use tokio::time::timeout;
 
 use super::{Rollouts, is_node, is_ready};
-use crate::{groups::replica_log::LocalServer, lifecycle::blocked_threads::write_in_time};
+use crate::{
+    groups::replica_log::LocalServer, lifecycle::blocked_threads::write_in_time, migration::Migration, observe::alerts,
+};
 use baton_cluster::{ids::VoterId, protocol::Protocol};
 use baton_rollout::{
     bundle::{Bundle, FileEntry, FileVersion},
@@ -64,7 +66,7 @@ impl Rollouts {
 
     async fn execute(self: &Arc<Self>, from: VoterId, request: MemberRequest) -> Result<MemberReply> {
         let config = self.store.config();
-        if !matches!(request, MemberRequest::Inspect | MemberRequest::Observe { .. } | MemberRequest::Copy { .. })
+        if request.needs_opt_in()
             && let Some(refusal) = config.this.refusal_of_changes()
         {
             bail!(refusal);
@@ -97,8 +99,21 @@ impl Rollouts {
             MemberRequest::ReadKey(wanted) => {
                 self.blocking(move |this| this.read_key(wanted)).await.map(MemberReply::Key)
             }
+            MemberRequest::Migration { report, survey } => {
+                Ok(MemberReply::Migration(self.migration()?.exchange(from, report, survey).await))
+            }
+            MemberRequest::Cutover(order) => self.migration()?.begin(&order).await.map(MemberReply::Cutover),
+            MemberRequest::Drill(request) => self.drills.execute(request).await,
+            MemberRequest::DeliveredAlerts(receiver) => {
+                self.blocking(move |_| Ok(MemberReply::Delivered(alerts::delivered(&config, receiver)))).await
+            }
+            MemberRequest::TestAlerts => Ok(MemberReply::AlertTests(alerts::test(&config).await)),
             MemberRequest::Sealed(_) => bail!("its configuration has no `admin_key_file`"),
         }
+    }
+
+    fn migration(&self) -> Result<&Arc<Migration>> {
+        self.migration.as_ref().context("it did not start as a trial")
     }
 
     fn inspect(&self) -> MemberState {

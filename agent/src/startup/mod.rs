@@ -18,6 +18,7 @@ use tracing::{error, info, warn};
 
 use crate::{
     admin::AdminService,
+    drill::Drills,
     fencing::{device_tests, power_on::PowerOn},
     health::{findings, local, weighted_checks},
     lifecycle::{
@@ -28,6 +29,7 @@ use crate::{
         serve::{self, Next},
         vip_history::VipHistory,
     },
+    migration::{self, Migration},
     network::{
         forwarded_flows::Sampler,
         netconsole, ports,
@@ -76,7 +78,9 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         warn!(%error, "cannot reserve file descriptors; the first takeover may be slower");
     }
 
-    let config = Arc::new(config);
+    let mut migration = migration::Record::read(&config)?;
+    let is_trial = migration.as_ref().is_some_and(migration::Record::is_trial);
+    let config = Arc::new(if is_trial { config.into_trial() } else { config });
     let names = || config.shared.voters.values().map(|voter| (voter.id, Arc::clone(&voter.name)));
     baton_cluster::names::register(names());
     let executable = Executable::of_this_process()?;
@@ -91,6 +95,9 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     // A second agent would close the gates of the running one.
     let _lock = instance_lock::acquire(&config.this.data_dir)?;
     baton_host::files::create_private_dir(&config.this.run_dir).context("cannot create `run_dir`")?;
+    if let Some(record) = &mut migration {
+        record.count_start(&config)?;
+    }
     let journal = Journal::open(&config);
     if journal.undo_after_failed_starts(&config, &std::path::absolute(file)?) {
         return Err(executable.execute());
@@ -116,6 +123,9 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     }
     let (kernel, restart_helper, slots) =
         kernel::attach_or_adopt(&config, incarnation, &interfaces, &withheld, vip_history.rows(), &mut capabilities)?;
+    if is_trial && migration.as_ref().is_some_and(|record| record.is_old_daemon_stopped) {
+        migration::announce_own_mac(&config);
+    }
     health.report_capabilities(&config, &capabilities);
     if capabilities.has(Capability::LockedMemory) {
         // The loader has read several megabytes of BTF.
@@ -147,6 +157,16 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     let (event_inbox, event_messages) = mpsc::channel(event_exchange::INBOX_MAX);
     let (rollout_inbox, rollout_messages) = mpsc::channel(exchange::INBOX_MAX);
     let (formation, reloaded) = (Formation::default(), restart_helper.is_some());
+    let (reloads, reload_requests) = mpsc::unbounded_channel();
+    let agent = migration::Agent {
+        store: store.clone(),
+        node: node.clone(),
+        health: Arc::clone(&health),
+        recorder: recorder.clone(),
+        reloads: reloads.clone(),
+        executable: executable.clone(),
+    };
+    let migration = migration.map(|record| Migration::new(record, agent));
     let targets = Targets {
         store: store.clone(),
         node: node.clone(),
@@ -168,6 +188,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         stacks,
         recorder: recorder.clone(),
         formation: formation.clone(),
+        migration: migration.clone(),
         event_inbox,
         rollout_inbox,
         node: node.clone(),
@@ -185,7 +206,6 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     let device_tests = Arc::new(device_tests::DeviceTests::new(&config));
     let routers = Sampler::new(store.clone(), node.clone());
     let reconfigurer = Arc::new(Reconfigurer::new(targets, vip_history));
-    let (reloads, reload_requests) = mpsc::unbounded_channel();
     let rollouts = Arc::new(Rollouts {
         store: store.clone(),
         node: node.clone(),
@@ -193,7 +213,15 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         file: std::path::absolute(file)?,
         is_privileged,
         reloads: reloads.clone(),
-
+        migration: migration.clone(),
+        drills: Arc::new(Drills {
+            node: node.clone(),
+            store: store.clone(),
+            recorder: recorder.clone(),
+            reconfigurer: Arc::clone(&reconfigurer),
+            executable: executable.clone(),
+            meter: Mutex::default(),
+        }),
         installed: Mutex::default(),
         reconfigurer: Arc::clone(&reconfigurer),
         journal,
@@ -234,6 +262,9 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     runtime.spawn(ports::watch(node.clone()));
     runtime.spawn(netconsole::listen(Arc::clone(&config), node.clone()));
     runtime.spawn(weighted_checks::run(store, node));
+    if let Some(migration) = migration {
+        runtime.spawn(migration.run());
+    }
     runtime.spawn(routers.run());
     runtime.spawn(exchange::serve(Arc::clone(&rollouts), rollout_messages));
     runtime.spawn(Arc::clone(&rollouts).watch_drift());
@@ -259,6 +290,12 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         && let Err(error) = reloader.kernel.retire()
     {
         warn!(%error, "cannot remove the gate; it keeps blocking the VIPs on this machine");
+    }
+    if is_trial
+        && let Ok(Next::Exit) = next
+        && let Err(error) = reloader.kernel.unpin_all()
+    {
+        warn!(%error, "cannot remove the BPF programs of the trial; they block nothing, and end with the next boot");
     }
     match next? {
         Next::Execute(_) => Err(reloader.next.get().unwrap_or(&reloader.executable).execute()),

@@ -162,6 +162,7 @@ fn machines_join_with_an_existing_configuration() {
     // machine.
     let hello = Hello {
         protocol: PROTOCOL,
+        keepalived: None,
         claim: machine::claim_id(&arb),
         name: Some("arb".into()),
         client_interfaces: Vec::new(),

@@ -18,10 +18,11 @@ use super::{
         fence,
     },
     invitation::{Invitation, InviteArgs, print_event, start_server},
-    local_files::{self, ClusterFiles},
+    local_files::{self, ClusterFiles, is_missing},
+    trial,
 };
 use baton_cluster::ids::Role;
-use baton_config::{self as config, ClusterKey, Config, duration, with_local_section};
+use baton_config::{self as config, ClusterKey, Config, OldDaemon, duration, with_local_section};
 use baton_host::signal_guard::SignalGuard;
 use baton_joining::{
     draft::{Draft, Fence, Machine, Vip},
@@ -68,6 +69,10 @@ pub(crate) struct Args {
     /// Run two nodes without an arbiter or fence devices, for groups that may run twice
     #[arg(long, value_name = "KIND", value_parser = ["network"], conflicts_with_all = ["arbiters", "fences", "backplane_only"])]
     tie_breaker: Option<String>,
+    /// Import the configuration of keepalived or pacemaker from all nodes, and start Baton beside it. Baton only
+    /// observes until `baton cutover`. Implies --accept-changes and --admin-key
+    #[arg(long, value_name = "DAEMON", value_parser = OldDaemon::parse, conflicts_with_all = ["vips", "fences", "profile", "cluster_port", "interfaces"])]
+    trial: Option<OldDaemon>,
     /// Cluster name [default: baton]
     #[arg(long, value_name = "CLUSTER")]
     name: Option<String>,
@@ -126,8 +131,11 @@ impl Args {
 
 /// Prints the join token and waits until all members have joined.
 pub(crate) fn run(args: &Args, file: &Path, agent: Agent) -> Result<Exit, CliError> {
-    let mut invitation =
-        if is_missing(file) { invite_with_new_config(args, file)? } else { invite_with_existing_config(args, file)? };
+    let mut invitation = match args.trial {
+        _ if !is_missing(file) => invite_with_existing_config(args, file)?,
+        Some(old_daemon) => trial::invite(old_daemon, args.draft(), &args.own, file)?,
+        None => invite_with_new_config(args, file)?,
+    };
     if let Some(unknown) = args.only.iter().find(|only| !invitation.invitees.pending().contains(only)) {
         let pending = invitation.invitees.pending().join(", ");
         return Err(CliError::Usage(format!(
@@ -141,8 +149,19 @@ pub(crate) fn run(args: &Args, file: &Path, agent: Agent) -> Result<Exit, CliErr
         writeln!(io::stdout().lock(), "{}", baton_config::SPLIT_BRAIN_RISK)?;
     }
     let deadline = Instant::now() + Duration::from_nanos(args.invite.timeout);
-    let join_options = if invitation.admin_key.is_some() { " --accept-changes" } else { "" };
-    let (host, events) = start_server(&args.invite, &invitation, deadline, join_options)?;
+    // A trial can do no harm, so its agents start without a further command.
+    let unit = if invitation.is_trial && Path::new("/run/systemd/system").exists() {
+        local_files::unit_of(file)
+    } else {
+        None
+    };
+    let join_options = [
+        (invitation.is_trial, " --trial"),
+        (invitation.admin_key.is_some(), " --accept-changes"),
+        (unit.is_some(), " --start"),
+    ];
+    let join_options: String = join_options.iter().filter(|(applies, _)| *applies).map(|(_, option)| *option).collect();
+    let (host, events) = start_server(&args.invite, &invitation, deadline, &join_options)?;
     let mut offered = false;
     loop {
         if !offered && let Some(invitees) = host.finalize_invitees() {
@@ -151,7 +170,7 @@ pub(crate) fn run(args: &Args, file: &Path, agent: Agent) -> Result<Exit, CliErr
             } else {
                 add_client_network(&host, &events, &args.vip_addresses())?
             };
-            let texts = files_to_distribute(&invitation, &members, &args.own.settings(), file)?;
+            let texts = files_to_distribute(&invitation, &members, args, file)?;
             // The members that have already joined may be serving the VIPs.
             if args.only.is_empty() {
                 check_vips(agent, &texts.config, invitation.draft.is_some())?;
@@ -181,6 +200,13 @@ pub(crate) fn run(args: &Args, file: &Path, agent: Agent) -> Result<Exit, CliErr
     events.try_iter().try_for_each(|events| print_event(&events))?;
     local_files::offer_changes(file)?;
     fence::test_peer_devices(file)?;
+    if let Some(unit) = unit {
+        local_files::start_agent(file, &unit)?;
+        let text =
+            "All members have joined, and the trial is starting. Next, run `baton status`, and then `baton cutover`.";
+        writeln!(io::stdout().lock(), "{text}")?;
+        return Ok(Exit::Success);
+    }
     writeln!(
         io::stdout().lock(),
         "All members have joined. Next, run this on every member, including this one: {}",
@@ -192,7 +218,8 @@ pub(crate) fn run(args: &Args, file: &Path, agent: Agent) -> Result<Exit, CliErr
 /// Warns of VIPs that are in use, because another daemon may serve them until the cutover. The gateway's
 /// address on the command line is refused as a typing error.
 fn check_vips(agent: Agent, config: &Config, is_from_options: bool) -> Result<(), CliError> {
-    let test = (agent.test_vips)(config)?;
+    let is_trial = config.shared.migrate_from.is_some();
+    let test = (agent.test_vips)(&if is_trial { config.clone().into_trial() } else { config.clone() })?;
     for found in &test.in_use {
         if found.is_gateway && is_from_options {
             return Err(CliError::Usage(format!("nothing was written, because {found}; correct `--vip`")));
@@ -234,19 +261,17 @@ fn add_client_network(
     Ok(members)
 }
 
-/// Returns whether a file does not exist. Other errors return `false`, so that reading the file
-/// reports them.
-fn is_missing(file: &Path) -> bool {
-    std::fs::symlink_metadata(file).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
-}
-
 /// Prepares to distribute the existing configuration unchanged.
 fn invite_with_existing_config(args: &Args, file: &Path) -> Result<Invitation, CliError> {
     let text = config::read_with_local(file)?;
     // Validate first, so that no key is generated for an invalid file.
     let key = ClusterKey::random()?;
     let candidate = config::check_text(file, &text, None, &key, baton_resources::parsers())?.config;
-    if args.describes_cluster() && !matches_existing_config(args, &candidate, &text) {
+    let is_contradicted = match args.trial {
+        Some(old_daemon) => !trial::resumes(old_daemon, &args.draft(), &candidate),
+        None => args.describes_cluster() && !matches_existing_config(args, &candidate, &text),
+    };
+    if is_contradicted {
         return Err(CliError::Usage(format!(
             "{} already exists and was not changed. Run `baton cluster init` without the options that describe \
              the cluster to use this file, or move the file away",
@@ -287,6 +312,7 @@ fn invite_with_existing_config(args: &Args, file: &Path) -> Result<Invitation, C
     Ok(Invitation {
         me: config.this.name.to_string(),
         port: config.shared.port,
+        is_trial: config.shared.migrate_from.is_some(),
         admin_key: AdminKey::read_file(&config, file)?,
         key: config.key,
         invitees,
@@ -340,9 +366,7 @@ fn invite_with_new_config(args: &Args, file: &Path) -> Result<Invitation, CliErr
     if draft.is_two_node() && draft.fences.is_empty() && !draft.network_tie_breaker {
         return Err(CliError::Usage(PAIR_CHOICES.to_owned()));
     }
-    let key_at =
-        |path: std::path::PathBuf| if is_missing(&path) { ClusterKey::random() } else { ClusterKey::read(&path) };
-    let key = key_at(file.with_file_name("cluster.key"))?;
+    let key = local_files::key_at(file.with_file_name("cluster.key"))?;
     let mut invitees =
         Invitees::for_new_config(draft.invitees(), draft.vips.iter().map(|vip| (vip.address, vip.prefix)).collect());
     // Validate before inviting other members. At this point, only the interfaces that were given as
@@ -353,8 +377,8 @@ fn invite_with_new_config(args: &Args, file: &Path) -> Result<Invitation, CliErr
     let me = invitees.claim(&args.own.hello(file)?).map_err(|refusal| CliError::Usage(refusal.to_string()))?;
     invitees.exclude(&me);
     check_holds_admin_key(&config, &me)?;
-    let admin_key = config.admin_key_path(file).map(key_at).transpose()?;
-    Ok(Invitation { me, port: config.shared.port, key, admin_key, invitees, draft: Some(draft) })
+    let admin_key = config.admin_key_path(file).map(local_files::key_at).transpose()?;
+    Ok(Invitation { me, port: config.shared.port, key, admin_key, invitees, draft: Some(draft), is_trial: false })
 }
 
 /// Returns the key and the configuration to distribute. Each joining member replaces the `[this]`
@@ -362,12 +386,14 @@ fn invite_with_new_config(args: &Args, file: &Path) -> Result<Invitation, CliErr
 fn files_to_distribute(
     invitation: &Invitation,
     members: &[Invitee],
-    settings: &[(String, String)],
+    args: &Args,
     file: &Path,
 ) -> Result<ClusterFiles, CliError> {
-    let configuration = match &invitation.draft {
-        Some(draft) => with_local_section(&draft.text(&invitation.me, members), &invitation.me, settings),
-        None => config::read_with_local(file)?,
+    let complete = |text: &str| with_local_section(text, &invitation.me, &args.own.settings());
+    let configuration = match (&invitation.draft, args.trial) {
+        (Some(draft), Some(old_daemon)) => trial::checked(file, complete(&trial::import(old_daemon, draft, members)?))?,
+        (Some(draft), None) => complete(&draft.text(&invitation.me, members)),
+        (None, _) => config::read_with_local(file)?,
     };
     local_files::validate(
         file,

@@ -45,6 +45,8 @@ pub(super) struct Invitation {
     /// The draft of a new configuration, which joining members complete with their interfaces.
     /// `None` if an existing file is distributed.
     pub draft: Option<Draft>,
+    /// Whether the cluster starts as a trial.
+    pub is_trial: bool,
 }
 
 impl Invitation {
@@ -99,6 +101,7 @@ pub(crate) fn invite(
         admin_key,
         invitees,
         draft: None,
+        is_trial: false,
     };
     let deadline = Instant::now() + Duration::from_nanos(args.timeout);
     let (host, events) = start_server(args, &invitation, deadline, &format!("{accept}{start}"))?;
@@ -167,6 +170,12 @@ pub(super) fn start_server(
         invitation.me,
         invitation.invitees.pending().join(", "),
         duration::show_minutes(args.timeout)
+    )?;
+    writeln!(
+        io::stdout().lock(),
+        "The firewalls must allow TCP and UDP port {} between the members, and TCP port {} while they join.",
+        invitation.port,
+        first.port()
     )?;
     Ok((host, events))
 }

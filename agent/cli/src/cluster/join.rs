@@ -3,7 +3,6 @@
 use std::{
     io::{self, Write as _},
     path::Path,
-    process::Command,
 };
 
 use super::{
@@ -11,7 +10,7 @@ use super::{
         exit::{CliError, Exit},
         fence,
     },
-    local_files,
+    local_files, trial,
 };
 use baton_config::{Config, local_file_of, with_local_section};
 use baton_joining::{client::JoinClient, ports::Ends, token::Token};
@@ -31,6 +30,9 @@ pub(crate) struct Args {
     /// /etc/baton/NAME/baton.toml
     #[arg(long)]
     start: bool,
+    /// Send this machine's keepalived.conf to `baton cluster init --trial`
+    #[arg(long)]
+    trial: bool,
     /// Join even if the cluster's ports are blocked between this machine and the inviting one
     #[arg(long)]
     skip_port_test: bool,
@@ -45,7 +47,12 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
             file.display()
         )));
     }
-    let (mut guest, welcome) = JoinClient::request(&args.token, &args.own.hello(file)?, |missing| {
+    let mut hello = args.own.hello(file)?;
+    if args.trial {
+        // An arbiter has no such file. If a node has none, the first member says so.
+        hello.keepalived = trial::read_keepalived().ok();
+    }
+    let (mut guest, welcome) = JoinClient::request(&args.token, &hello, |missing| {
         eprintln!(
             "token accepted; waiting for {} to join (you can press Ctrl-C and run the same command later)",
             missing.join(", ")
@@ -70,10 +77,7 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
     local_files::offer_changes(file)?;
     let (name, cluster) = (&texts.config.this.name, &texts.config.shared.name);
     if let Some(unit) = unit {
-        if !Command::new("systemctl").args(["enable", "--now", &unit]).status().is_ok_and(|status| status.success()) {
-            let next = local_files::start_command(file);
-            return Err(CliError::Failed(format!("this machine has joined, but its agent did not start; run: {next}")));
-        }
+        local_files::start_agent(file, &unit)?;
         writeln!(
             io::stdout().lock(),
             "This machine has joined cluster {cluster} as {name}, and its agent is running."

@@ -5,6 +5,7 @@ use std::{
     io::{self, Write as _},
     net::{SocketAddr, TcpListener},
     path::{Path, PathBuf},
+    process::Command,
 };
 
 use super::super::{
@@ -13,6 +14,7 @@ use super::super::{
 };
 use baton_config::{self as config, ClusterKey, Config};
 use baton_host::signal_guard::SignalGuard;
+use baton_import::keepalived::installed::Running;
 use baton_joining::{
     files::{self, InstallOutcome},
     machine,
@@ -58,6 +60,7 @@ impl LocalArgs {
     pub fn hello(&self, file: &Path) -> Result<Hello, CliError> {
         Ok(Hello {
             protocol: PROTOCOL,
+            keepalived: None,
             claim: machine::claim_id(file),
             name: self.machine.clone(),
             client_interfaces: self.interfaces.clone(),
@@ -160,6 +163,14 @@ pub(super) fn report_problems(file: &Path) -> Result<(), CliError> {
         eprint!("{}", warnings.render(stderr_has_color()));
     }
     check::report_local_problems(file, &loaded.config);
+    if loaded.config.shared.migrate_from.is_none()
+        && let Some((_, vip)) = Running::with_vip_of(&loaded.config.shared)
+    {
+        eprintln!(
+            "warning: keepalived is running with the same VIP {vip}. Stop it before you start Baton, or start as a \
+             trial: set `migrate_from = \"keepalived\"` in [cluster] on all members"
+        );
+    }
     doctor::print_problems(&loaded.config, file)?;
     Ok(())
 }
@@ -187,6 +198,14 @@ pub(crate) fn unit_of(file: &Path) -> Option<String> {
         .then(|| format!("baton@{instance}"))
 }
 
+/// Enables and starts the agent's unit. Unlike a D-Bus client, `systemctl` also works without a bus daemon.
+pub(super) fn start_agent(file: &Path, unit: &str) -> Result<(), CliError> {
+    if Command::new("systemctl").args(["enable", "--now", unit]).status().is_ok_and(|status| status.success()) {
+        return Ok(());
+    }
+    Err(CliError::Failed(format!("this machine has joined, but its agent did not start; run: {}", start_command(file))))
+}
+
 /// Returns the shell command that starts the agent.
 pub(super) fn start_command(file: &Path) -> String {
     // Baton's image sets this variable.
@@ -197,4 +216,15 @@ pub(super) fn start_command(file: &Path) -> String {
         return format!("systemctl enable --now {unit}");
     }
     format!("baton agent --config {}", file.display())
+}
+
+/// Returns whether a file does not exist. Other errors return `false`, so that reading the file
+/// reports them.
+pub(super) fn is_missing(file: &Path) -> bool {
+    std::fs::symlink_metadata(file).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+}
+
+/// Reads a key, or generates one if the file does not exist.
+pub(super) fn key_at(file: PathBuf) -> Result<ClusterKey, config::KeyError> {
+    if is_missing(&file) { ClusterKey::random() } else { ClusterKey::read(&file) }
 }

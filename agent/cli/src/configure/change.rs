@@ -82,16 +82,7 @@ impl Options {
         if self.yes {
             return Ok(());
         }
-        if !io::stdin().is_terminal() {
-            return Err(CliError::Usage(
-                "nothing was changed, because standard input is not a terminal; add `--yes`".to_owned(),
-            ));
-        }
-        if prompt("Apply this change?")? {
-            Ok(())
-        } else {
-            Err(CliError::Failed("canceled; nothing was changed".to_owned()))
-        }
+        confirm("Apply this change?")
     }
 
     pub(super) fn print_result(
@@ -114,6 +105,16 @@ impl Options {
         });
         Ok(if self.json { writeln!(io::stdout().lock(), "{report:#}") } else { Ok(()) }?)
     }
+}
+
+/// Fails unless the operator agrees.
+pub(crate) fn confirm(question: &str) -> Result<(), CliError> {
+    if !io::stdin().is_terminal() {
+        return Err(CliError::Usage(
+            "nothing was changed, because standard input is not a terminal; add `--yes`".to_owned(),
+        ));
+    }
+    if prompt(question)? { Ok(()) } else { Err(CliError::Failed("canceled; nothing was changed".to_owned())) }
 }
 
 pub(super) fn prompt(question: &str) -> io::Result<bool> {

@@ -71,7 +71,8 @@ fn read_draft(session: &Session, draft: &Path) -> Result<String, CliError> {
     {
         return Err(CliError::Usage(format!(
             "nothing was changed, because this command cannot install [this] or [[this.alert]], which each member \
-             keeps for itself. Move them from your edit to {} on each member, and run `baton reload` there",
+             keeps for itself. For a receiver of the whole cluster, write [[alert]]. Otherwise move the settings \
+             to {} on each member, and run `baton reload` there",
             local_settings_file(&session.record.file).display()
         )));
     }

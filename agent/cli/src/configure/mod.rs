@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 
-pub(super) use self::change::{Change, Options, apply};
+pub(super) use self::change::{Change, Options, apply, confirm};
 use self::session::Session;
 use super::{
     Agent, check,

@@ -83,6 +83,9 @@ pub(super) fn run(args: &Args, default: &Path) -> Result<Exit, CliError> {
         writeln!(out, "\n{name} is not ready for the cutover; fix the failures, and keep the old daemon running")?;
         return Ok(Exit::Error);
     }
+    let port = config.shared.port;
+    writeln!(out, "\nThe firewalls were not tested: they must allow TCP and UDP port {port} between the members.")?;
+    writeln!(out, "A trial (`baton cluster init --trial`) tests that too.")?;
     writeln!(out, "\n{name} is ready for the cutover")?;
     Ok(Exit::Success)
 }

@@ -28,11 +28,19 @@ pub(crate) fn render(status: &StatusReport, verbose: bool, terminal: Terminal) -
     let health = Health::evaluate(status);
     let view = View { status, verbose, terminal };
     let (causes, others): (Vec<_>, Vec<_>) = health.problems.iter().partition(|p| p.severity == Severity::Critical);
+    let groups = match status.trial() {
+        Some(trial) => super::trial::render(status, trial, verbose, terminal),
+        None => view.groups(&health),
+    };
+    let cutover = status.migration.as_ref().map(|it| super::trial::cutover(it, terminal)).unwrap_or_default();
     let mut sections =
-        vec![view.header(&health), view.problems(&causes), view.groups(&health), view.failover(), view.bgp_sessions()];
+        vec![view.header(&health), view.problems(&causes), groups, cutover, view.failover(), view.bgp_sessions()];
     if verbose {
         sections.extend([view.resources(), view.members(), view.reachability(), view.links(), view.internals()]);
         sections.push(view.accepted(&health));
+    }
+    if status.trial().is_some() && others.iter().any(|problem| problem.severity > Severity::Info) {
+        sections.push("If Baton were serving, it would report:".to_owned());
     }
     sections.push(view.problems(&others));
     sections.retain(|section| !section.is_empty());

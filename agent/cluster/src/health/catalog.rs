@@ -16,19 +16,21 @@ mod databases;
 mod groups;
 mod machine;
 mod members;
+mod migration;
 mod operator;
 mod redundancy;
 
-pub use self::{checks::*, databases::*, groups::*, machine::*, members::*, operator::*, redundancy::*};
+pub use self::{checks::*, databases::*, groups::*, machine::*, members::*, migration::*, operator::*, redundancy::*};
 
 /// The declarations, by their heading in the manual.
-pub const SECTIONS: [(&str, &[&Declaration]); 6] = [
+pub const SECTIONS: [(&str, &[&Declaration]); 7] = [
     ("Quorum, members and links", members::DECLARED),
     ("Redundancy", redundancy::DECLARED),
     ("Groups, resources and VIPs", groups::DECLARED),
     ("Replicated databases", databases::DECLARED),
     ("The lease, the gate and the machine", machine::DECLARED),
     ("Operator actions and configuration changes", operator::DECLARED),
+    ("Migration from keepalived or Pacemaker", migration::DECLARED),
 ];
 
 pub fn all() -> impl Iterator<Item = &'static Declaration> {

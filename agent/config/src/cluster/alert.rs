@@ -1,7 +1,11 @@
-//! Parses `[[this.alert]]`: the receivers to which this machine's agent sends alerts.
+//! Parses `[[alert]]` and `[[this.alert]]`: the receivers of alerts.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
+use blake2::{Blake2b, Digest as _, digest::consts::U8};
+use serde::{Serialize, Serializer};
+
+use super::mail::{self, Mail};
 use crate::parse::{
     aliases,
     diagnostic::{Diagnostics, did_you_mean},
@@ -16,7 +20,7 @@ const DEFAULT_MIN_INTERVAL: Nanos = 60_000 * MILLISECOND;
 const MIN_INTERVAL_RANGE: (Nanos, Nanos) = (1_000 * MILLISECOND, 86_400_000 * MILLISECOND);
 
 /// One alert receiver and its settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Alert {
     pub receiver: AlertReceiver,
     /// The alert types that are sent to the receiver.
@@ -26,14 +30,17 @@ pub struct Alert {
 }
 
 /// How an alert is delivered.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum AlertReceiver {
-    /// An HTTP POST in the format of Alertmanager.
+    /// An HTTP POST.
     Url {
+        #[serde(serialize_with = "serialize_url")]
         url: HttpUrl,
+        format: WebhookFormat,
         /// A PEM file with the certificates to trust instead of the system's trust store.
         ca_file: Option<PathBuf>,
     },
+    Mail(Mail),
     /// An external command.
     Command {
         /// The absolute path of the executable, followed by its arguments.
@@ -43,8 +50,43 @@ pub enum AlertReceiver {
     },
 }
 
+impl Alert {
+    /// Identifies the receiver on all members and across reloads, without revealing its secrets.
+    pub fn id(&self) -> u64 {
+        hash(&(&self.receiver, &self.on))
+    }
+}
+
+impl AlertReceiver {
+    /// Names the receiver for people, without its secrets.
+    pub fn describe(&self) -> String {
+        match self {
+            Self::Url { url, .. } => format!("the webhook on {}", url.host_and_port()),
+            Self::Mail(mail) => mail.to.join(", "),
+            Self::Command { words, .. } => format!("the command {}", words.first().map_or("", String::as_str)),
+        }
+    }
+}
+
+fn hash(value: &impl Serialize) -> u64 {
+    // These values come from a TOML file, so all of them can be serialized.
+    u64::from_le_bytes(Blake2b::<U8>::digest(serde_json::to_vec(value).unwrap_or_default()).into())
+}
+
+fn serialize_url<S: Serializer>(url: &HttpUrl, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_u64(hash(&(url.is_https(), url.credentials(), url.host_and_port(), url.path_and_query())))
+}
+
+/// The body of a webhook's requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum WebhookFormat {
+    Alertmanager,
+    /// A JSON object with a `text`, as Slack's incoming webhooks define it.
+    Chat,
+}
+
 /// The conditions that raise an alert.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum AlertKind {
     /// A group is not served, or there is no quorum.
     Outage,
@@ -77,12 +119,15 @@ impl AlertKind {
 pub(crate) fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Alert> {
     let span = t.span().clone();
     let url = t.string(m, "url");
+    let format = if url.is_some() { read_format(&mut t, m) } else { WebhookFormat::Alertmanager };
+    let is_mail = t.any("mail_to").is_some();
     let ca_file = t.string(m, "ca_file").map(|file| {
-        if !url.as_ref().is_some_and(|url| HttpUrl::parse(&url.value).is_ok_and(|url| url.is_https())) {
-            m.error(&file.span, "`ca_file` applies only to an https:// `url`", "remove `ca_file`");
+        if !is_mail && !url.as_ref().is_some_and(|url| HttpUrl::parse(&url.value).is_ok_and(|url| url.is_https())) {
+            m.error(&file.span, "`ca_file` applies only to an https:// `url` and to mail", "remove `ca_file`");
         }
         absolute(&file, "ca_file", "/etc/ssl/ca.pem", m)
     });
+    let mail = is_mail.then(|| mail::read(&mut t, ca_file.clone(), m));
     let words = t.any("command").is_some().then(|| values::command(&mut t, "command", "/usr/local/sbin/page", m));
     let user = account(&mut t, "user", "nobody", m);
     let on = t.strings(m, "on", "[\"outage\"]").map(|words| parse_kinds(&words, m));
@@ -90,25 +135,33 @@ pub(crate) fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Aler
     let interval =
         t.string(m, min_interval).and_then(|time| check_duration(&time, min_interval, MIN_INTERVAL_RANGE, m));
     t.finish(m);
-    let help = "set `url = \"http://alertmanager:9093/api/v2/alerts\"` or `command = [\"/usr/local/sbin/page\"]`";
-    let to = match (url, words) {
-        (Some(url), None) => AlertReceiver::Url { url: check_url(&url, m)?, ca_file },
-        (None, Some(words)) => AlertReceiver::Command { words: words?, user },
-        (Some(_), Some(_)) => {
-            m.error(
-                &span,
-                "an alert has both a `url` and a `command`",
-                "use a separate [[this.alert]] section for each",
-            );
+    let to = match (url, mail, words) {
+        (Some(url), None, None) => AlertReceiver::Url { url: check_url(&url, m)?, format, ca_file },
+        (None, Some(mail), None) => AlertReceiver::Mail(mail?),
+        (None, None, Some(words)) => AlertReceiver::Command { words: words?, user },
+        (None, None, None) => {
+            m.error(&span, "the alert has no receiver", "set `mail_to`, `url` or `command`");
             return None;
         }
-        (None, None) => {
-            m.error(&span, "the alert has no receiver", help);
+        _ => {
+            let message = "an alert has more than one of `mail_to`, `url` and `command`";
+            m.error(&span, message, "use a separate section for each");
             return None;
         }
     };
     let on = on.unwrap_or_else(|| AlertKind::NAMES.iter().map(|(_, kind)| *kind).collect());
     Some(Alert { receiver: to, on, min_interval_ns: interval.unwrap_or(DEFAULT_MIN_INTERVAL) })
+}
+
+fn read_format(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> WebhookFormat {
+    let Some(given) = t.string(m, "format") else { return WebhookFormat::Alertmanager };
+    if given.value == "chat" {
+        return WebhookFormat::Chat;
+    }
+    if given.value != "alertmanager" {
+        m.error(&given.span, "invalid `format`", "use \"alertmanager\" or \"chat\"");
+    }
+    WebhookFormat::Alertmanager
 }
 
 fn check_url(given: &Located<String>, m: &mut Diagnostics<'_>) -> Option<HttpUrl> {

@@ -5,6 +5,7 @@ pub(crate) mod alert;
 pub(crate) mod bgp;
 pub(crate) mod fence_device;
 pub(crate) mod local_section;
+pub(crate) mod mail;
 pub(crate) mod pair_fencing;
 pub(crate) mod two_nodes;
 pub(crate) mod voters;
@@ -17,6 +18,7 @@ use std::{
 
 use self::alert::Alert;
 use crate::{
+    OldDaemon,
     key::{ClusterKey, KeyError},
     parse::{
         diagnostic::{Diagnostics, did_you_mean},
@@ -39,7 +41,7 @@ pub const LEASE_RANGE: (Nanos, Nanos) = (2 * MILLISECOND, 10_000 * MILLISECOND);
 /// expire.
 const MIN_INTERVALS_PER_LEASE: u64 = 3;
 /// The default UDP and TCP port on the backplane.
-const DEFAULT_PORT: u16 = 7420;
+pub const DEFAULT_PORT: u16 = 7420;
 const DEFAULT_MAX_CONCURRENT_STARTS: usize = 16;
 /// The maximum length of a name, which is that of a DNS label.
 pub(crate) const NAME_MAX: usize = 63;
@@ -51,6 +53,7 @@ pub(crate) struct ClusterSection {
     pub port: u16,
     pub key: Option<ClusterKey>,
     pub two_nodes: bool,
+    pub migrate_from: Option<OldDaemon>,
 }
 
 /// Validates `[cluster]`. A missing or invalid value is reported in `m` and replaced by a harmless
@@ -69,8 +72,17 @@ pub(crate) fn check_cluster(
         timing: check_timing(raw, m),
         port: raw.port.as_ref().and_then(|p| u16::try_from(p.value).ok()).unwrap_or(DEFAULT_PORT),
         two_nodes: raw.two_nodes.as_ref().is_some_and(|two| two.value),
+        migrate_from: raw.migrate_from.as_ref().and_then(|given| check_old_daemon(given, m)),
         key: raw.key_file.as_ref().and_then(|k| key.cloned().or_else(|| read_key(k, file, m))),
     }
+}
+
+fn check_old_daemon(given: &Located<String>, m: &mut Diagnostics<'_>) -> Option<OldDaemon> {
+    let parsed = OldDaemon::parse(&given.value);
+    if let Err(help) = parsed {
+        m.error(&given.span, format!("unknown daemon \"{}\"", given.value.escape_debug()), help);
+    }
+    parsed.ok()
 }
 
 /// Checks that a name consists of 1 to [`NAME_MAX`] letters, digits, `-`, `_` and `.`.

@@ -36,6 +36,7 @@ pub(crate) struct RawConfig {
     pub voters: Vec<RawVoter>,
     pub groups: Vec<RawGroup>,
     pub fence_devices: Vec<RawFenceDevice>,
+    pub alerts: Vec<Alert>,
 }
 
 /// `[cluster]`
@@ -54,6 +55,7 @@ pub(crate) struct RawCluster {
     pub fence_delay: Option<Located<String>>,
     pub stall_tolerance: Option<Located<String>>,
     pub accepted_risks: Option<Located<Vec<Located<String>>>>,
+    pub migrate_from: Option<Located<String>>,
     pub probe_targets: Option<Located<Vec<Located<String>>>>,
 }
 
@@ -179,6 +181,7 @@ impl RawConfig {
                 .into_iter()
                 .flat_map(|t| group_templates::expand(t, m, |t, m| RawGroup::read(t, kinds, m)))
                 .collect(),
+            alerts: root.tables(m, "alert", "alert").into_iter().filter_map(|t| alert::read(t, m)).collect(),
             fence_devices: root
                 .tables(m, "fence_device", "fence_device")
                 .into_iter()
@@ -209,6 +212,7 @@ impl RawCluster {
             tie_breaker: t.string(m, "tie_breaker"),
             fence_delay: t.string(m, "fence_delay"),
             stall_tolerance: t.string(m, "stall_tolerance"),
+            migrate_from: t.string(m, "migrate_from"),
             accepted_risks: t.strings(m, "accepted_risks", "[\"single_link\"]"),
             probe_targets: t.strings(m, "probe_targets", "[\"192.0.2.1\"]"),
         };

@@ -41,6 +41,24 @@ pub(super) struct Statement {
 }
 
 impl Statement {
+    /// Creates a statement that is in no file.
+    pub fn of(words: &[&str]) -> Self {
+        let words = words.iter().map(|text| Word { text: (*text).to_owned(), quoted: false }).collect();
+        Self { words, ..Self::default() }
+    }
+
+    /// Returns the statement without its block, in keepalived's syntax.
+    pub fn head(&self) -> String {
+        let write = |word: &Word| {
+            if word.quoted {
+                format!("\"{}\"", word.text.replace('"', "\\\""))
+            } else {
+                word.text.replace('#', "${_HASH}").replace('!', "${_BANG}")
+            }
+        };
+        self.words.iter().map(write).collect::<Vec<_>>().join(" ")
+    }
+
     /// Returns the first word, without marking it as read.
     pub fn keyword(&self) -> &str {
         self.peek(0)

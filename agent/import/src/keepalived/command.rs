@@ -162,7 +162,7 @@ pub(super) fn script(line: &str) -> Option<String> {
 
 /// Returns whether a script stops keepalived, which is a common way to trigger a failover. Returns
 /// `None` if the script is neither next to the configuration nor at its own path.
-pub(super) fn stops_keepalived(script: &str, configuration: &Path) -> Option<bool> {
+pub fn stops_keepalived(script: &str, configuration: &Path) -> Option<bool> {
     let copy = configuration.parent()?.join(Path::new(script).file_name()?);
     let text = [copy.as_path(), Path::new(script)].into_iter().find_map(|path| source::read_included(path).ok())?;
     let stops = |line: &str| {

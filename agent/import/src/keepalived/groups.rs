@@ -54,7 +54,7 @@ pub(super) fn translate(nodes: &[NodeConfig], options: &ImportOptions, mut repor
         report,
         interfaces: &interfaces,
         contents: Contents::new(nodes, &interfaces),
-        document: machines::document("keepalived", options.cluster.as_deref()),
+        document: machines::document("keepalived", options.cluster.as_deref(), options),
         questions: Vec::new(),
         guesses: BTreeMap::new(),
         unread_scripts: BTreeSet::new(),

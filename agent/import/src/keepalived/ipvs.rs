@@ -72,7 +72,7 @@ pub(super) fn translate(nodes: &[&Ipvs], groups: &mut [Group], report: &mut Repo
     lines().for_each(|line| report.note(*line, Outcome::Converted, text.as_str()));
     let text = format!(
         "Baton runs keepalived on every node for IPVS only, as the resource {}/{name}; see \"IPVS\" in \
-         docs/how-to/migrate-from-keepalived.md for the cutover and the limits",
+         docs/how-to/migrate-from-keepalived.md for the limits",
         group.name()
     );
     servers().for_each(|(line, _)| report.note(*line, Outcome::Changed, text.as_str()));

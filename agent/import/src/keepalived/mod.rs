@@ -10,6 +10,7 @@ mod command;
 mod contents;
 mod defaults;
 mod groups;
+pub mod installed;
 mod interfaces;
 mod ipvs;
 mod keywords;
@@ -19,6 +20,7 @@ mod mail;
 mod matching;
 mod placement;
 mod reader;
+pub mod resolved;
 mod routes;
 mod scripts;
 mod settings;
@@ -26,6 +28,8 @@ mod settings;
 mod tests;
 mod tolerance;
 mod trackers;
+
+pub use self::command::stops_keepalived;
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -62,6 +66,18 @@ pub fn import(sources: &[Source], options: &ImportOptions) -> Result<Imported, I
         .iter()
         .map(|source| Ok(SourceFile::new(&source.path, source::read(&source.path)?, &options.replacements)));
     import_all(&originals.collect::<Result<Vec<_>, ImportError>>()?, sources, options)
+}
+
+/// Like [`import`], for the name and the [resolved](resolved::Resolved::text) file of each node.
+pub fn import_resolved(files: &[(&str, &str)], options: &ImportOptions) -> Result<Imported, ImportError> {
+    let mut sources = Vec::new();
+    let mut originals = Vec::new();
+    for (node, text) in files {
+        let path = PathBuf::from(format!("{node}:keepalived.conf"));
+        originals.push(SourceFile::new(&path, (*text).to_owned(), &[]));
+        sources.push(Source { machine: Some((*node).to_owned()), path });
+    }
+    import_all(&originals, &sources, options)
 }
 
 /// Translates the text of one file without following includes.

@@ -89,7 +89,7 @@ pub(super) fn translate(cib: &Cib<'_>, cluster: &Cluster<'_>, options: &ImportOp
     report.note_defaults(&super::defaults::differences(cluster, fencing.was_used(cluster)));
 
     let own_name = cluster.properties.name.map(names::sanitize);
-    let mut document = machines::document("pacemaker", options.cluster.as_deref().or(own_name.as_deref()));
+    let mut document = machines::document("pacemaker", options.cluster.as_deref().or(own_name.as_deref()), options);
     // Two nodes that can fence each other need no arbiter.
     let two_nodes = cluster.members.len() == 2 && options.arbiters.is_empty() && fencing.covers_all_nodes;
     if two_nodes {

@@ -48,7 +48,7 @@ pub fn import(path: &Path, options: &ImportOptions) -> Result<Imported, ImportEr
 }
 
 /// Translates the text of a CIB; `name` is the file name for the report.
-pub(crate) fn import_text(text: &str, name: &str, options: &ImportOptions) -> Result<Imported, ImportError> {
+pub fn import_text(text: &str, name: &str, options: &ImportOptions) -> Result<Imported, ImportError> {
     translate(&Cib::parse(text, name)?, name, options)
 }
 

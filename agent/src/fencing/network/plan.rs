@@ -40,7 +40,7 @@ impl Plan {
             may_lack_gate: config.this.unenforced_lease,
             networks: client_networks::of(config),
             probe_targets: config.shared.pair_fencing.probe_targets.clone(),
-            vips: config.shared.vip_addresses().collect(),
+            vips: config.as_written().vip_addresses().collect(),
             members: links.map(|link| link.address).collect(),
         }
     }

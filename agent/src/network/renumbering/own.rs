@@ -101,7 +101,7 @@ fn assigned(config: &Config) -> Result<Vec<Assigned>, NetlinkError> {
         let link = links.iter().find(|link| link.index == index)?;
         Some(Card { name: link.name.clone(), mac: link.mac?.0 })
     };
-    let vips: BTreeSet<IpAddr> = config.shared.vip_addresses().collect();
+    let vips: BTreeSet<IpAddr> = config.as_written().vip_addresses().collect();
     // A configured address counts even while it is tentative or deprecated.
     let is_configured = |ip| config.me().is_some_and(|me| me.links.iter().any(|link| link.address == ip));
     let mut own = address::list_in_order(&mut socket, 0)?;

@@ -1,6 +1,7 @@
 //! Delivery to receivers that the tests start on the loopback interface.
 
 use std::{
+    fs,
     io::{self, BufRead as _, BufReader, Read, Write},
     net::TcpListener,
     path::Path,
@@ -15,8 +16,11 @@ use tokio_rustls::rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
 
-use super::*;
+use super::{webhook::Webhook, *};
+use crate::components::testing;
+use baton_config::AlertReceiver;
 use baton_host::url::HttpUrl;
+use baton_resources::command_runner::CommandRunner;
 
 const SECOND: u64 = 1_000_000_000;
 const LIFETIME: Duration = Duration::from_secs(240);
@@ -83,26 +87,32 @@ fn serve(stream: impl Read + Write, response: &str, requests: &Mutex<Vec<(String
 
 fn outage(since_ns: u64) -> Fired {
     let labels = [("alertname".to_owned(), "BatonGroupNotServed".to_owned())].into();
-    Fired { alert: Alert { labels, annotations: BTreeMap::new() }, since_ns }
+    Fired { alert: Alert { labels, annotations: BTreeMap::new() }, since_ns, occurrence: None }
+}
+
+fn message<'a>(new: &'a [Fired], resolved: &'a [Fired]) -> Message<'a> {
+    Message { cluster: "lb", node: "lb1", firing: new, new, resolved, lifetime: LIFETIME }
 }
 
 async fn send(webhook: &mut Webhook, since_ns: u64) -> Result<(), String> {
-    let firing = [(outage(0).alert.labels, outage(since_ns))].into();
-    webhook.send(&Message { firing: &firing, resolved: &[], lifetime: LIFETIME }).await
+    webhook.send(&message(&[outage(since_ns)], &[])).await
 }
 
 /// Runs a sender with one active alert until it has recorded the alert as delivered.
 async fn run_until_delivered(receiver: Receiver, dir: &Path) {
     let to = AlertReceiver::Command { words: Vec::new(), user: None };
-    let config = config::Alert { receiver: to, on: [AlertKind::Outage].into(), min_interval_ns: SECOND / 100 };
-    let record = dir.join("alert-1.told");
-    let sender = AlertSender { number: 1, config, receiver, record: record.clone(), names: Default::default() };
+    let alert = baton_config::Alert { receiver: to, on: [AlertKind::Outage].into(), min_interval_ns: SECOND / 100 };
+    let mut config = testing::config(&testing::cluster());
+    config.this.data_dir = dir.to_owned();
+    let record = ledger::file(&config, alert.id());
+    let mut sender = AlertSender::new(&Arc::new(config), &alert, None);
+    sender.receiver = receiver;
     let (active, subscription) = watch::channel(Arc::default());
-    let task = tokio::spawn(sender.run(Firing::new(), subscription));
+    let task = tokio::spawn(sender.run(subscription));
     let deadline = Instant::now() + Duration::from_secs(60);
     while !record.exists() {
         assert!(Instant::now() < deadline, "the alert was not delivered");
-        active.send_replace(Arc::new(vec![(AlertKind::Outage, outage(wall_now()))]));
+        active.send_replace(Arc::new(vec![(AlertKind::Outage, outage(clock::wall()))]));
         sleep(Duration::from_millis(10)).await;
     }
     drop(active);
@@ -115,7 +125,7 @@ async fn only_a_2xx_status_counts_as_delivered_and_redirects_are_not_followed() 
     let server = Server::start(&STATUSES, None, None);
     let mut webhook = server.webhook();
     for status in STATUSES {
-        match send(&mut webhook, wall_now()).await {
+        match send(&mut webhook, clock::wall()).await {
             Ok(()) => assert!(status < 300, "{status}"),
             Err(error) => assert!(status >= 300 && error.contains(&format!("HTTP {status}")), "{status}: {error}"),
         }
@@ -128,7 +138,7 @@ async fn only_a_2xx_status_counts_as_delivered_and_redirects_are_not_followed() 
 #[tokio::test]
 async fn a_rejected_alert_is_retried_until_it_is_accepted() {
     let (server, dir) = (Server::start(&[302, 500, 200], None, None), tempfile::tempdir().unwrap());
-    run_until_delivered(Receiver::Webhook(server.webhook()), dir.path()).await;
+    run_until_delivered(Receiver::Alertmanager(server.webhook()), dir.path()).await;
     assert_eq!(server.requests().len(), 3);
     assert_eq!(server.last_body()[0]["labels"]["alertname"], "BatonGroupNotServed");
 }
@@ -151,14 +161,14 @@ async fn timestamps_follow_the_clock_of_the_receiver() {
         let server = Server::start(&[200], Some(date), None);
         let mut webhook = server.webhook();
         let time = |key: &str| server.last_body()[0][key].as_str().unwrap().to_owned();
-        send(&mut webhook, wall_now() - 3570 * SECOND).await.unwrap();
+        send(&mut webhook, clock::wall() - 3570 * SECOND).await.unwrap();
         assert_eq!(server.requests().len(), 2, "the first request had the wrong time");
         assert!(time("startsAt").starts_with(&format!("{day}T11:00:")), "{}", time("startsAt"));
         assert!(time("endsAt").starts_with(&format!("{day}T12:04:")), "{}", time("endsAt"));
 
         // The local clock has been set back since the alert began.
-        let resolved = [outage(wall_now() + 3600 * SECOND)];
-        webhook.send(&Message { firing: &Firing::new(), resolved: &resolved, lifetime: LIFETIME }).await.unwrap();
+        let resolved = [outage(clock::wall() + 3600 * SECOND)];
+        webhook.send(&message(&[], &resolved)).await.unwrap();
         assert!(time("endsAt").starts_with(&format!("{day}T12:00:")), "{}", time("endsAt"));
         assert_eq!(time("startsAt"), time("endsAt"));
     }
@@ -173,7 +183,7 @@ async fn credentials_are_decoded_and_stay_out_of_errors() {
             None,
             None,
         );
-        let error = send(&mut webhook, wall_now()).await.unwrap_err();
+        let error = send(&mut webhook, clock::wall()).await.unwrap_err();
         assert!(["s3cret", "p%40ss", "p@ss"].iter().all(|secret| !error.contains(secret)), "{error}");
     }
     let (head, _) = &server.requests()[0];
@@ -195,8 +205,9 @@ fn tls_server(dir: &Path, address: &str) -> Server {
     assert!(output.status.success(), "{output:?}");
     let certificate = CertificateDer::from_pem_file(dir.join("am.pem")).unwrap();
     let key = PrivateKeyDer::from_pem_file(dir.join("am.key")).unwrap();
-    let provider =
-        Arc::clone(baton_resources::check::tls::client_config(&config::Tls::Unverified).unwrap().crypto_provider());
+    let provider = Arc::clone(
+        baton_resources::check::tls::client_config(&baton_config::Tls::Unverified).unwrap().crypto_provider(),
+    );
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     let config = builder.with_no_client_auth().with_single_cert(vec![certificate], key).unwrap();
     Server::start(&[200], None, Some(Arc::new(config)))
@@ -214,10 +225,48 @@ async fn https_requires_a_trusted_certificate_for_the_host() {
         let server = tls_server(dir.path(), address);
         let url = format!("https://127.0.0.1:{}/alerts", server.port);
         let mut webhook = Webhook::new(HttpUrl::parse(&url).unwrap(), ca_file.map(|name| dir.path().join(name)), None);
-        match send(&mut webhook, wall_now()).await {
+        match send(&mut webhook, clock::wall()).await {
             Ok(()) => assert!(trusted, "{address} {ca_file:?}"),
             Err(error) => assert!(!trusted && error.contains("certificate") && error.contains("`ca_file`"), "{error}"),
         }
         assert_eq!(server.requests().len(), usize::from(trusted));
     }
+}
+
+#[test]
+fn a_member_omits_only_what_another_has_said_about_the_same_incident() {
+    let active = |fired: Fired| Firing::from([(fired.alert.labels.clone(), fired)]);
+    let remaining = |own: &Ledger, other: &Ledger, active: &Firing, now| {
+        let mut news = own.news(active);
+        other.clone().summary(now).iter().for_each(|told| own.remove_told(&mut news, told, now));
+        (news.new.len(), news.resolved.len())
+    };
+    let (mut own, mut other, none) = (Ledger::default(), Ledger::default(), Firing::new());
+    other.record(&active(outage(10)), 10);
+    assert_eq!(remaining(&own, &other, &active(outage(11)), 15), (0, 0));
+    own.record(&active(outage(11)), 15);
+    assert_eq!(remaining(&own, &other, &none, 20), (0, 1));
+    other.record(&none, 20);
+    assert_eq!(remaining(&own, &other, &none, 25), (0, 0));
+    own.record(&none, 25);
+    assert_eq!(remaining(&own, &other, &active(outage(30)), 30), (1, 0), "a second outage");
+    own.record(&active(outage(30)), 30);
+    assert_eq!(remaining(&own, &other, &none, 40), (0, 1), "its end");
+    other.record(&active(outage(30)), 30);
+    own.record(&none, 40);
+    assert_eq!(remaining(&own, &other, &active(outage(45)), 45), (1, 0), "the other has missed that end");
+
+    let failover = |id: &str| active(Fired { occurrence: Some(id.to_owned()), ..outage(50) });
+    own.record(&failover("web@2"), 50);
+    assert_eq!(remaining(&own, &other, &failover("web@4"), 60), (1, 0), "another failover between the same nodes");
+}
+
+#[test]
+fn the_output_of_a_check_stays_text_in_a_subject_and_in_a_chat() {
+    let mut fired = [outage(0)];
+    fired[0].alert.annotations.insert("summary".to_owned(), "web\r\nBcc: x <!channel> @all".to_owned());
+    assert!(!message(&fired, &[]).subject().contains(['\r', '\n']));
+    let chat = message(&fired, &[]).for_chat();
+    assert!(chat.contains("&lt;!channel&gt;") && !chat.contains("@all"), "{chat}");
+    assert!(message(&[], &fired).subject().starts_with("[lb] Resolved: web"));
 }

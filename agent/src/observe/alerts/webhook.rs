@@ -1,4 +1,4 @@
-//! Posts alerts to an HTTP or HTTPS URL in Alertmanager's format.
+//! Posts alerts to an HTTP or HTTPS URL.
 //!
 //! Alertmanager compares `startsAt` and `endsAt` with its own clock: it silently treats an alert as
 //! resolved if `endsAt` has passed. We therefore write both in the receiver's time, which we learn
@@ -19,9 +19,10 @@ use ureq::{
     },
 };
 
-use super::{Message, SEND_TIMEOUT, nanos, tls::TlsConnector, wall_now};
+use super::{Message, SEND_TIMEOUT, tls::TlsConnector};
+use baton_cluster::time::nanos;
 use baton_config::Tls;
-use baton_host::url::HttpUrl;
+use baton_host::{clock, url::HttpUrl};
 
 /// A message whose timestamps were off by more than this is sent again with corrected ones.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
@@ -53,26 +54,24 @@ impl Webhook {
         Self { agent, url, receiver_clock: None }
     }
 
-    /// Sends a message. It counts as delivered only if the status is 2xx. Errors never contain the
+    /// Sends a message to Alertmanager. It counts as delivered only if the status is 2xx. Errors never contain the
     /// URL.
     pub(super) async fn send(&mut self, message: &Message<'_>) -> Result<(), String> {
-        let (mut status, clock_error) = self.post(message).await?;
+        let (mut status, clock_error) = self.post(message.for_alertmanager(self.receiver_now())).await?;
         if clock_error > CLOCK_TOLERANCE {
-            (status, _) = self.post(message).await?;
+            (status, _) = self.post(message.for_alertmanager(self.receiver_now())).await?;
         }
-        if status.is_success() {
-            Ok(())
-        } else if status.is_redirection() {
-            Err(format!("the receiver responded with HTTP {status}; redirects are not followed, so correct `url`"))
-        } else {
-            Err(format!("the receiver responded with HTTP {status}"))
-        }
+        check_status(status)
+    }
+
+    /// Like [`Self::send`], for a chat.
+    pub(super) async fn send_text(&mut self, message: &Message<'_>) -> Result<(), String> {
+        check_status(self.post(message.for_chat()).await?.0)
     }
 
     /// Sends one request. Returns the status, and by how much we had misjudged the receiver's
     /// clock.
-    async fn post(&mut self, message: &Message<'_>) -> Result<(StatusCode, Duration), String> {
-        let body = message.body(self.receiver_now());
+    async fn post(&mut self, body: String) -> Result<(StatusCode, Duration), String> {
         let uri = self.url.request_uri().map_err(|error| format!("`url` {error}"))?;
         let mut request = self.agent.post(uri).content_type("application/json");
         if let Some(credentials) = self.url.credentials() {
@@ -93,7 +92,7 @@ impl Webhook {
     /// Estimates the receiver's wall clock. `Date` is rounded down, so the end of an alert is not
     /// in the future.
     fn receiver_now(&self) -> u64 {
-        self.receiver_clock.map_or_else(wall_now, |(date, received)| date.saturating_add(nanos(received.elapsed())))
+        self.receiver_clock.map_or_else(clock::wall, |(date, received)| date.saturating_add(nanos(received.elapsed())))
     }
 }
 
@@ -104,5 +103,15 @@ fn describe(error: ureq::Error) -> String {
         ureq::Error::Timeout(_) => format!("no response within {} s", SEND_TIMEOUT.as_secs()),
         ureq::Error::Io(error) => error.to_string(),
         other => other.to_string(),
+    }
+}
+
+fn check_status(status: StatusCode) -> Result<(), String> {
+    if status.is_success() {
+        Ok(())
+    } else if status.is_redirection() {
+        Err(format!("the receiver responded with HTTP {status}; redirects are not followed, so correct `url`"))
+    } else {
+        Err(format!("the receiver responded with HTTP {status}"))
     }
 }

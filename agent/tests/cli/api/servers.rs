@@ -394,6 +394,8 @@ fn shared() -> ClusterConfig {
         constraints: Constraints::default(),
     };
     ClusterConfig {
+        migrate_from: None,
+        alerts: Vec::new(),
         admin_key_file: None,
         accepted_risks: Default::default(),
         two_nodes: false,
@@ -448,6 +450,7 @@ pub fn report() -> StatusReport {
         links: if id == 1 { Vec::new() } else { vec![link.clone(), link.clone()] },
     };
     StatusReport {
+        migration: None,
         bgp_sessions: Vec::new(),
         cluster: "lb".into(),
         node: "lb1".into(),

@@ -6,6 +6,13 @@ use super::{DISK_HUNG, NO_QUORUM, RUNNING_ALONE, WAITING_FOR_PEER};
 use crate::health::{CausedBy, Declaration, Effect, ProblemKind};
 
 declare! {
+    ALERT_DELIVERY = Declaration {
+        code: "alert_delivery",
+        is_shared: true,
+        examples: &["cannot deliver alerts to"],
+        manual: "The member keeps retrying. Correct the receiver, and run `baton alert test`.",
+        ..Declaration::NOTE
+    };
     NO_LEASE = Declaration {
         code: "no_lease",
         kind: ProblemKind::Lease,

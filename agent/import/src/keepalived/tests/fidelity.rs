@@ -2,8 +2,6 @@
 
 use std::{
     fs,
-    io::{BufRead as _, BufReader, Write as _},
-    net::TcpListener,
     process::{Command, Stdio},
     time::{Duration, Instant},
 };
@@ -271,36 +269,13 @@ fn virtual_servers_stay_with_keepalived_in_the_group_of_their_address() {
 }
 
 #[test]
-fn email_notifications_become_an_alert_that_reaches_the_smtp_server() {
-    let server = TcpListener::bind("127.0.0.1:0").expect("a socket");
-    let port = server.local_addr().expect("an address").port();
-    let globals = format!(
-        "global_defs {{\n notification_email {{\n a@example.org\n b@example.org\n }}\n \
-         notification_email_from lb@example.org\n smtp_server 127.0.0.1 {port}\n}}\n"
-    );
+fn email_notifications_become_an_alert_receiver() {
+    let globals = "global_defs {\n notification_email {\n a@example.org\n b@example.org\n }\n \
+         notification_email_from lb@example.org\n smtp_server 127.0.0.1 2525\n}\n";
     let text = |more: &str| format!("{globals}{}", instance("web", 7, &format!("{VIP}\n {more}")));
-    assert_eq!(import_one(&text("")).0.get("this"), None, "keepalived sends nothing without smtp_alert");
-    let receiver = std::thread::spawn(move || {
-        let mut client = server.accept().expect("a connection").0;
-        client.write_all(b"220 test\r\n").expect("a greeting");
-        let (mut received, mut in_body) = (String::new(), false);
-        for line in BufReader::new(client.try_clone().expect("a socket")).lines().map_while(Result::ok) {
-            in_body = in_body && line != ".";
-            if !in_body {
-                in_body = line == "DATA";
-                client.write_all(if in_body { b"354 go\r\n" } else { b"250 ok\r\n" }).expect("a reply");
-            }
-            received.extend([&line, "\n"]);
-        }
-        received
-    });
-    let mut alert = command(&import_one(&text("smtp_alert")).0["this"]["alert"][0]);
-    alert.envs([("BATON_STATE", "firing"), ("BATON_SUMMARY", "web failed over"), ("no_proxy", "*")]);
-    assert!(alert.status().expect("a shell").success());
-    let received = receiver.join().expect("the server");
-    for expected in
-        ["MAIL FROM:<lb@example.org>", "RCPT TO:<b@example.org>", "[lb1] Baton alert firing\n\nweb failed over"]
-    {
-        assert!(received.contains(expected), "{expected}: {received}");
-    }
+    assert_eq!(import_one(&text("")).0.get("alert"), None, "keepalived sends nothing without smtp_alert");
+    let alert = &import_one(&text("smtp_alert")).0["alert"][0];
+    assert_eq!(alert["mail_to"][1].as_str(), Some("b@example.org"));
+    assert_eq!(alert["mail_from"].as_str(), Some("lb@example.org"));
+    assert_eq!((alert["smtp_server"].as_str(), alert["smtp_tls"].as_str()), (Some("127.0.0.1:2525"), Some("none")));
 }

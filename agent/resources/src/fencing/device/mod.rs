@@ -45,6 +45,7 @@ pub struct Devices {
     heartbeats: Heartbeats,
     /// Whether only a power cut counts as a fence, as in a two-node cluster.
     needs_power: bool,
+    is_trial: bool,
 }
 
 impl fmt::Debug for Devices {
@@ -92,6 +93,8 @@ pub enum DeviceError {
     /// No device is configured for the node.
     #[error("no fence device is configured for {node}; add a [[fence_device]] with `nodes = [\"{node}\"]`")]
     Missing { node: String },
+    #[error("Baton would have switched the power of {node}, but this is a trial")]
+    Trial { node: String },
     /// The devices of every level failed.
     #[error("{node} {what}: {}", failures.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Failed {
@@ -112,7 +115,13 @@ impl Devices {
         let nodes = config.shared.voters.values().map(|voter| (voter.id, node(&voter.name)));
         let heartbeats = Arc::new(|_| None);
         let needs_power = config.shared.two_nodes;
-        Self { devices: devices.collect(), nodes: Arc::new(nodes.collect()), heartbeats, needs_power }
+        Self {
+            devices: devices.collect(),
+            nodes: Arc::new(nodes.collect()),
+            heartbeats,
+            needs_power,
+            is_trial: config.is_trial(),
+        }
     }
 
     /// Returns the same devices, whose claims that a node is off are checked against its
@@ -187,7 +196,7 @@ impl Devices {
     /// Fails if every level has failed. The node may then be on, off, or off at only some outlets.
     pub async fn off(&self, node: VoterId) -> Result<Fenced, DeviceError> {
         let began = Instant::now();
-        let known = self.node(node)?;
+        let known = self.switchable(node)?;
         let name = &known.name;
         let mut off = known.off.lock().await;
         if let Some((confirmed_at, fenced)) = off.as_ref().filter(|(confirmed_at, _)| *confirmed_at > began) {
@@ -258,7 +267,7 @@ impl Devices {
     }
 
     async fn switch_on(&self, node: VoterId, levels: Vec<Vec<&Device>>) -> Result<(), DeviceError> {
-        let known = self.node(node)?;
+        let known = self.switchable(node)?;
         let name = &known.name;
         let _switching = known.off.lock().await;
         let mut failures = Vec::new();
@@ -335,6 +344,14 @@ impl Devices {
     }
 
     /// Returns the state of a node, or an error if it has no device.
+    fn switchable(&self, node: VoterId) -> Result<&NodePower, DeviceError> {
+        let known = self.node(node)?;
+        if self.is_trial {
+            return Err(DeviceError::Trial { node: known.name.to_string() });
+        }
+        Ok(known)
+    }
+
     fn node(&self, node: VoterId) -> Result<&NodePower, DeviceError> {
         match self.nodes.get(&node) {
             Some(known) if self.has_device_for(node) => Ok(known),

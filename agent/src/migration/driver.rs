@@ -1,0 +1,127 @@
+//! Takes the steps of the newest attempt, one after another.
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::Result;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{info, warn};
+
+use super::Migration;
+use crate::rollout::is_node;
+use baton_cluster::health::catalog;
+use baton_migration::progress::{Next, Peer, Progress, Step};
+use baton_telemetry::notice::{Notice, NoticeKind};
+
+/// How often a waiting member checks whether another one is lost.
+const WAIT_INTERVAL: Duration = Duration::from_millis(100);
+/// This exceeds the timeouts of all steps, so it ends only a wait for a member that cannot undo the attempt.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+impl Migration {
+    pub(super) async fn drive(self: Arc<Self>) {
+        // Members that serve exchange no reports, so their silence counts only from the start of an attempt.
+        let mut busy_since = Instant::now();
+        let mut waiting_since = Instant::now();
+        loop {
+            let progress = self.progress();
+            if let Some(newer) = self.newer_attempt() {
+                self.advance(&progress, newer).await;
+                continue;
+            }
+            self.publish_holds();
+            match self.next(&progress, busy_since) {
+                Next::Finished => {
+                    self.news.notified().await;
+                    busy_since = Instant::now();
+                }
+                Next::WaitFor(_) if !progress.may_undo || waiting_since.elapsed() < WAIT_TIMEOUT => {
+                    timeout(WAIT_INTERVAL, self.news.notified()).await.ok();
+                    continue;
+                }
+                Next::WaitFor(member) | Next::UndoBecauseOf(member) => {
+                    let failure = format!("{} stopped responding", self.config().shared.name_of(member));
+                    self.advance(&progress, progress.undo(failure)).await;
+                }
+                Next::Perform(step) => self.take_step(&progress, step).await,
+            }
+            waiting_since = Instant::now();
+        }
+    }
+
+    /// Returns the progress with which this member follows another one. An arbiter begins no attempt.
+    pub(super) fn newer_attempt(&self) -> Option<Progress> {
+        let config = self.config();
+        let own = self.progress();
+        let known = self.known();
+        let nodes = known.peers.iter().filter(|(id, _)| is_node(&config, **id));
+        let mut newer =
+            nodes.filter_map(|(_, heard)| own.follow(&heard.report.progress)).max_by_key(|it| it.attempt.rank())?;
+        newer.may_undo &= self.is_node();
+        Some(newer)
+    }
+
+    fn next(&self, progress: &Progress, busy_since: Instant) -> Next {
+        let reports = self.all_reports();
+        progress.next(self.config().this.id, |member| Peer {
+            progress: reports.get(&member).map(|report| &report.progress),
+            is_lost: self.is_lost(member, Some(busy_since)),
+        })
+    }
+
+    async fn take_step(self: &Arc<Self>, progress: &Progress, step: Step) {
+        let action = step.describe(self.old_daemon);
+        info!(step = action, "taking a step of the {}", progress.attempt.target.operation());
+        let Err(error) = self.perform(step, progress).await else {
+            return self.advance(progress, Progress { steps_done: progress.steps_done + 1, ..progress.clone() }).await;
+        };
+        // The step may have failed only because another member has begun to undo the attempt.
+        if self.newer_attempt().is_some() {
+            return;
+        }
+        let failure = format!("could not {action}: {error:#}");
+        if progress.may_undo {
+            self.advance(progress, progress.undo(format!("{} {failure}", self.config().this.name))).await;
+        } else {
+            self.report_stuck(&failure).await;
+        }
+    }
+
+    async fn report_stuck(&self, failure: &str) {
+        let text = format!("{failure}; there is no failover until this step succeeds");
+        self.agent.health.set(&catalog::CUTOVER_STUCK, Some(text));
+        sleep(RETRY_INTERVAL).await;
+    }
+
+    async fn advance(&self, from: &Progress, to: Progress) {
+        match self.replace_progress(from, to).await {
+            Ok(()) => self.agent.health.set(&catalog::CUTOVER_STUCK, None),
+            Err(error) => self.report_stuck(&format!("{error:#}")).await,
+        }
+    }
+
+    /// Stores new progress, unless an order has replaced `from` in the meantime.
+    pub(super) async fn replace_progress(&self, from: &Progress, to: Progress) -> Result<()> {
+        self.update(|record| {
+            if record.progress == *from {
+                record.set_progress(to.clone());
+            }
+        })
+        .await?;
+        if self.progress() != to {
+            return Ok(());
+        }
+        let target = to.attempt.target;
+        let text = match (&to.attempt.failure, to.steps_done) {
+            (Some(failure), 0) => {
+                warn!(failure, "undoing the {}", target.other().operation());
+                format!("the {} is being undone, because {failure}", target.other().operation())
+            }
+            (None, 0) => format!("the {} has begun", target.operation()),
+            _ if to.is_finished() => format!("the {} has finished on {}", target.operation(), self.config().this.name),
+            _ => return Ok(()),
+        };
+        self.agent.recorder.notice(Notice::new(NoticeKind::Cutover, text));
+        Ok(())
+    }
+}

@@ -1,0 +1,363 @@
+//! What each step of a cutover or a rollback does on this machine.
+
+use std::{fs, sync::Arc, time::Duration};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use tokio::time::{Instant, sleep};
+use tracing::{debug, warn};
+
+use super::{Migration, keepalived, network, observer, pacemaker, probes};
+use crate::{
+    admin::in_time,
+    lifecycle::reload::{self, CHECK_TIMEOUT, DEFAULT_TIMEOUT, Method},
+    observe::notify,
+    rollout::is_ready,
+    startup::preflight::Identity,
+};
+use baton_cluster::{ids::GroupId, service::Service};
+use baton_config::{Config, Group, GroupState, OldDaemon};
+use baton_kernel::interfaces::unsuitable_sysctls;
+use baton_migration::progress::{Attempt, Progress, Side, Step};
+use baton_netlink::sysctl;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The timeout of a wait during which clients are served.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout of a wait during which they may not be.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// A failover of the old daemon during a rollback is no reason to undo it.
+const OLD_FAILOVER_TIMEOUT: Duration = Duration::from_secs(8);
+const PACEMAKER_TIMEOUT: Duration = Duration::from_secs(120);
+/// The probes are repeated for this long, so that a late effect is noticed.
+const VERIFY_TIME: Duration = Duration::from_secs(2);
+
+/// Why a group that should stay on this node is not served.
+struct Unserved {
+    cause: String,
+    /// False while the group may still be starting.
+    has_failed: bool,
+}
+
+impl Migration {
+    pub(super) async fn perform(self: &Arc<Self>, step: Step, progress: &Progress) -> Result<()> {
+        let config = self.config();
+        let attempt = &progress.attempt;
+        let served = served_groups(&config, attempt)?;
+        match step {
+            Step::StartBaton | Step::Release => self.switch_agent(progress).await,
+            _ if !self.is_node() => Ok(()),
+            Step::Check if progress.may_undo => self.check(&config, attempt).await,
+            Step::Check => Ok(()),
+            // A rollback that has failed early has not changed this node.
+            Step::Prepare | Step::StopOnStandbys | Step::StopOnOwners if !config.is_trial() => Ok(()),
+            Step::Prepare => self.prepare(&config).await,
+            Step::StopOnStandbys if !served.is_empty() => Ok(()),
+            Step::StopOnStandbys => self.stop_old_daemon(&config).await,
+            Step::StopOnOwners => {
+                self.stop_old_daemon(&config).await?;
+                self.inherit_states(&config, progress)
+            }
+            Step::Adopt => self.adopt(&config, progress).await,
+            Step::StartOnOwners if served.is_empty() => Ok(()),
+            Step::StartOnOwners | Step::StartOnStandbys => self.start_old_daemon(&config, &served).await,
+            Step::Settle if self.record().is_old_daemon_paused && self.is_old_daemon_running(&config) => {
+                self.retry(PACEMAKER_TIMEOUT, pacemaker::check_settled).await
+            }
+            Step::Settle => Ok(()),
+            Step::Resume => self.resume(&config, &served).await,
+            Step::Verify => self.verify(progress).await,
+        }
+    }
+
+    /// Repeats an operation until it succeeds, the time is up, or another member undoes the attempt.
+    async fn retry<F: Future<Output = Result<()>>>(&self, limit: Duration, operation: impl Fn() -> F) -> Result<()> {
+        let deadline = Instant::now() + limit;
+        loop {
+            let result = operation().await;
+            if result.is_ok() || Instant::now() >= deadline || self.newer_attempt().is_some() {
+                return result;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn check(&self, config: &Config, attempt: &Attempt) -> Result<()> {
+        self.known().checked_digest = None;
+        self.survey().await;
+        if let Some(blocker) = self.known().survey.blockers.iter().find(|blocker| !blocker.can_force) {
+            bail!("{}", blocker.text);
+        }
+        if attempt.target == Side::Baton {
+            self.agent.executable.validate(&Identity::of(config), CHECK_TIMEOUT).await.map_err(anyhow::Error::msg)?;
+            if self.old_daemon == OldDaemon::Pacemaker && self.is_old_daemon_running(config) {
+                pacemaker::check().await?;
+            }
+            self.retry(TIMEOUT, || self.become_owner(config, attempt)).await?;
+        }
+        let probes = probes::find_answered(config, attempt, &self.all_reports()).await;
+        let stays_stopped = attempt.target == Side::Baton && !self.is_old_daemon_running(config);
+        self.update(|record| {
+            record.probes = probes;
+            record.stays_stopped = stays_stopped;
+        })
+        .await
+    }
+
+    /// Makes the Raft log name this node as the owner of what it serves.
+    async fn become_owner(&self, config: &Config, attempt: &Attempt) -> Result<()> {
+        let snapshot = in_time(self.agent.node.snapshot()).await?;
+        for group in planned_groups(config, attempt) {
+            let state = snapshot.core.state().groups.get(group).context("the cluster has not formed")?;
+            ensure!(state.movement.is_none() && state.draining().is_none(), "{group} is moving");
+        }
+        let elsewhere: Vec<_> =
+            planned_groups(config, attempt).filter(|it| snapshot.owned_epoch(it).is_none()).cloned().collect();
+        let Some(first) = elsewhere.first().cloned() else { return Ok(()) };
+        self.attract(elsewhere).await;
+        bail!("Baton would not run {first} on this node; see `baton explain {first}`")
+    }
+
+    fn is_old_daemon_running(&self, config: &Config) -> bool {
+        match self.old_daemon {
+            OldDaemon::Keepalived => keepalived::find(config, &self.record().keepalived).is_some(),
+            OldDaemon::Pacemaker => pacemaker::find().is_some(),
+        }
+    }
+
+    async fn prepare(&self, config: &Config) -> Result<()> {
+        let sysctls = unsuitable_sysctls(config).filter_map(|it| Some((it.path(), sysctl::read(&it.path()).ok()?)));
+        let sysctls: Vec<_> = sysctls.collect();
+        self.update(|record| record.sysctls.extend(sysctls)).await?;
+        if self.old_daemon == OldDaemon::Pacemaker {
+            if self.is_old_daemon_running(config) {
+                self.update(|record| record.is_old_daemon_paused = true).await?;
+                pacemaker::pause().await?;
+            }
+            return self.disable_units(&pacemaker::UNITS).await;
+        }
+        if let Some(running) = keepalived::find(config, &self.record().keepalived) {
+            self.update(|record| record.keepalived = running.installation.clone()).await?;
+            keepalived::add_drop_in(&running.installation).await?;
+        }
+        self.disable_units(self.record().keepalived.unit.as_deref().as_slice()).await
+    }
+
+    async fn stop_old_daemon(&self, config: &Config) -> Result<()> {
+        if !self.record().is_old_daemon_stopped {
+            self.update(|record| record.is_old_daemon_stopped = true).await?;
+        }
+        match self.old_daemon {
+            OldDaemon::Keepalived => keepalived::stop(config, &self.record().keepalived).await,
+            OldDaemon::Pacemaker if self.is_old_daemon_running(config) => pacemaker::stop().await,
+            OldDaemon::Pacemaker => Ok(()),
+        }
+    }
+
+    /// Records what the notify scripts have heard last, and checks that the old daemon has not failed over.
+    fn inherit_states(&self, config: &Config, progress: &Progress) -> Result<()> {
+        network::remove_local_routes(config)?;
+        let served = served_groups(config, &progress.attempt)?;
+        for group in network::local_groups(config) {
+            let is_served = served.iter().any(|other| other.id == group.id);
+            let owner = progress.attempt.owners.get(&group.id);
+            let has_moved = is_served != (owner == Some(&config.this.id));
+            ensure!(!(has_moved && progress.may_undo), "{} has moved {} in the meantime", self.old_daemon, group.id);
+            let state = match owner {
+                _ if is_served => GroupState::Owner,
+                Some(_) => GroupState::Standby,
+                None => GroupState::Stop,
+            };
+            notify::assume(config, group, state)?;
+        }
+        Ok(())
+    }
+
+    /// Restarts the agent in place in the other mode. The next agent repeats the step, and finishes it.
+    async fn switch_agent(&self, progress: &Progress) -> Result<()> {
+        let target = progress.attempt.target;
+        self.update(|record| record.serving = target).await?;
+        if self.config().is_trial() == (target == Side::OldDaemon) {
+            let limit = if target == Side::Baton { TIMEOUT } else { SHORT_TIMEOUT };
+            let rejoined = self.retry(limit, || async {
+                ensure!(
+                    self.agent.node.latest().is_some_and(|it| is_ready(&it)),
+                    "the agent has not rejoined the cluster"
+                );
+                Ok(())
+            });
+            let rejoined = rejoined.await;
+            // The old daemon needs no quorum.
+            return if target == Side::Baton { rejoined } else { Ok(()) };
+        }
+        let restart = || async {
+            let method = Method::Restart { timeout: DEFAULT_TIMEOUT, exit: false };
+            reload::request(&self.agent.reloads, method, Some(self.config())).await?;
+            std::future::pending().await
+        };
+        let refused = self.retry(SHORT_TIMEOUT, restart).await;
+        if target == Side::OldDaemon && !progress.may_undo {
+            // The next agent removes the VIPs from the gate, so it needs no restart helper to keep the lease.
+            return Err(self.agent.executable.execute());
+        }
+        self.update(|record| record.serving = target.other()).await?;
+        refused
+    }
+
+    async fn adopt(&self, config: &Config, progress: &Progress) -> Result<()> {
+        let deadline = Instant::now() + TIMEOUT;
+        while progress.may_undo
+            && let Some(unserved) = self.unserved_group(&progress.attempt).await?
+        {
+            ensure!(
+                !unserved.has_failed && Instant::now() < deadline && self.newer_attempt().is_none(),
+                unserved.cause
+            );
+            sleep(POLL_INTERVAL).await;
+        }
+        if self.old_daemon == OldDaemon::Keepalived {
+            ensure!(
+                !(progress.may_undo && self.is_old_daemon_running(config)),
+                "something has started keepalived again"
+            );
+            keepalived::remove_leftovers(config, &self.record().keepalived)?;
+            keepalived::remove_drop_in(&self.record().keepalived).await?;
+        }
+        Ok(())
+    }
+
+    async fn unserved_group(&self, attempt: &Attempt) -> Result<Option<Unserved>> {
+        let status = in_time(self.agent.node.status()).await?;
+        for name in planned_groups(&self.config(), attempt) {
+            let Some(group) = status.group(&name.0) else { continue };
+            let state = status.state_of(group);
+            if status.serves_here(group) && state == Service::Serving {
+                continue;
+            }
+            let mut resources = group.runs.iter().filter(|on| on.node == status.node).flat_map(|on| &on.run.resources);
+            let error = resources.find_map(|resource| resource.last_error.clone());
+            return Ok(Some(Unserved {
+                has_failed: error.is_some()
+                    || group.owner.is_none()
+                    || matches!(state, Service::Failed | Service::Unreachable),
+                cause: error.unwrap_or_else(|| format!("the state of {name} is \"{}\"", state.as_str())),
+            }));
+        }
+        Ok(None)
+    }
+
+    async fn start_old_daemon(&self, config: &Config, served: &[&Group]) -> Result<()> {
+        let record = self.record();
+        // After a reboot, a daemon that was only disabled is not running either.
+        let was_touched = record.is_old_daemon_stopped || !record.disabled_units.is_empty();
+        if !was_touched || record.stays_stopped || self.is_old_daemon_running(config) {
+            return network::remove_local_routes(config);
+        }
+        for (path, value) in &record.sysctls {
+            if let Err(error) = sysctl::write(path, *value) {
+                warn!(%error, "cannot restore a sysctl");
+            }
+        }
+        network::add_local_routes(served)?;
+        let mut started = match self.old_daemon {
+            OldDaemon::Keepalived => keepalived::start(config, &record.keepalived, served).await,
+            OldDaemon::Pacemaker => pacemaker::start(config, served).await,
+        };
+        if started.is_ok() {
+            started = self.retry(SHORT_TIMEOUT, || async { self.check_taken_over(config, served) }).await;
+        }
+        if started.is_err() {
+            if self.old_daemon == OldDaemon::Keepalived {
+                keepalived::stop(config, &record.keepalived).await?;
+            }
+            for group in served {
+                network::add_addresses(config, group).await?;
+            }
+        }
+        network::remove_local_routes(config)?;
+        started
+    }
+
+    fn check_taken_over(&self, config: &Config, served: &[&Group]) -> Result<()> {
+        ensure!(self.is_old_daemon_running(config), "it has exited; see its log");
+        let held = network::held_groups(config)?;
+        // A forced rollback may omit groups that the old daemon does not have.
+        let expects_vips = served.iter().any(|group| !group.vips.is_empty());
+        ensure!(!expects_vips || !held.is_empty(), "it has not added the VIPs; see its log");
+        Ok(())
+    }
+
+    async fn resume(&self, config: &Config, served: &[&Group]) -> Result<()> {
+        // The machine may have been rebooted since the daemon was started.
+        self.start_old_daemon(config, served).await?;
+        let record = self.record();
+        if record.is_old_daemon_stopped {
+            network::remove_duplicates(config).await?;
+        }
+        if record.is_old_daemon_paused {
+            pacemaker::resume().await?;
+        }
+        if self.old_daemon == OldDaemon::Keepalived {
+            if record.is_old_daemon_stopped && !record.stays_stopped {
+                keepalived::resume(config, &record.keepalived)?;
+            }
+            keepalived::remove_drop_in(&record.keepalived).await?;
+        }
+        self.enable_units().await?;
+        self.update(|record| {
+            record.is_old_daemon_stopped = false;
+            record.is_old_daemon_paused = false;
+            record.sysctls.clear();
+        })
+        .await
+    }
+
+    async fn verify(&self, progress: &Progress) -> Result<()> {
+        let attempt = &progress.attempt;
+        let end = Instant::now() + VERIFY_TIME;
+        // A node that returns late must not undo what the others have finished, because of outdated probes.
+        let is_late =
+            self.record().starts > 1 && self.config().peers().any(|peer| self.has_finished(peer.id, progress));
+        let limit = if attempt.target == Side::Baton { SHORT_TIMEOUT } else { OLD_FAILOVER_TIMEOUT };
+        while progress.may_undo && !is_late && Instant::now() < end {
+            sleep(POLL_INTERVAL).await;
+            self.retry(limit, || self.probe(attempt)).await?;
+        }
+        if attempt.target == Side::Baton
+            && let Err(error) = fs::remove_file(self.config().this.data_dir.join(observer::FILE))
+        {
+            // A later trial would only show more history.
+            debug!(%error, "cannot remove the history of the trial");
+        }
+        Ok(())
+    }
+
+    async fn probe(&self, attempt: &Attempt) -> Result<()> {
+        if let Some(probe) = probes::first_failure(&self.record().probes).await {
+            bail!("{probe} was answered before, but is not now");
+        }
+        if attempt.target == Side::OldDaemon {
+            ensure!(self.is_old_daemon_running(&self.config()), "{} has exited; see its log", self.old_daemon);
+        } else if let Some(unserved) = self.unserved_group(attempt).await? {
+            bail!(unserved.cause);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the groups that should stay on this node.
+fn planned_groups<'a>(config: &'a Config, attempt: &'a Attempt) -> impl Iterator<Item = &'a GroupId> {
+    attempt.owners.iter().filter(|(_, owner)| **owner == config.this.id).map(|(group, _)| group)
+}
+
+/// Returns the groups that run on this node. After a fault, these are not the planned ones.
+fn served_groups<'a>(config: &'a Config, attempt: &Attempt) -> Result<Vec<&'a Group>> {
+    let held = network::held_groups(config)?;
+    let is_served = |group: &&Group| {
+        if group.vips.is_empty() {
+            attempt.owners.get(&group.id) == Some(&config.this.id)
+        } else {
+            held.contains(&group.id)
+        }
+    };
+    Ok(network::local_groups(config).filter(is_served).collect())
+}

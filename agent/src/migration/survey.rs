@@ -1,0 +1,52 @@
+//! Inspects this machine for a cutover or a rollback, without changing it.
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::Result;
+use tokio::{task::spawn_blocking, time::sleep};
+
+use super::{Migration, keepalived, network, pacemaker};
+use baton_config::OldDaemon;
+use baton_migration::{Survey, readiness::Blocker};
+use baton_resources::requirements;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+
+impl Migration {
+    pub(super) async fn repeat_survey(self: Arc<Self>) {
+        loop {
+            self.survey().await;
+            sleep(INTERVAL).await;
+        }
+    }
+
+    pub(super) async fn survey(&self) {
+        if !self.is_node() {
+            return;
+        }
+        let failed = |error| Survey { blockers: vec![Blocker::new(format!("{error:#}"))], ..Survey::default() };
+        let survey = self.try_survey().await.unwrap_or_else(failed);
+        self.known().survey = survey;
+    }
+
+    async fn try_survey(&self) -> Result<Survey> {
+        let config = self.config();
+        self.known().held = network::held_groups(&config)?;
+        let mut survey = match self.old_daemon {
+            OldDaemon::Keepalived => keepalived::survey(&config, &self.record().keepalived).await?,
+            OldDaemon::Pacemaker => pacemaker::survey(&config).await?,
+        };
+        // Without the list, only the usual ports are probed.
+        survey.listeners = baton_probe::listeners(&config).unwrap_or_default();
+        // This may run resource agents, so a good result is kept. The first step of a cutover checks again.
+        if config.is_trial() && self.known().checked_digest != Some(config.digest) {
+            let complete = config.without_trial();
+            let missing = spawn_blocking(move || requirements::missing(&complete)).await?;
+            if missing.is_empty() {
+                self.known().checked_digest = Some(config.digest);
+            }
+            survey.blockers.extend(missing.into_iter().map(Blocker::new));
+        }
+        Ok(survey)
+    }
+}

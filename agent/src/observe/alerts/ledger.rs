@@ -1,0 +1,108 @@
+//! What one receiver has been told. It is stored in the data directory, so a reboot repeats nothing.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Fired, Firing, Labels};
+use baton_config::Config;
+use baton_rollout::protocol::DeliveredAlert;
+
+/// The number of resolved alerts that are remembered for members that were down.
+const RESOLVED_MAX: usize = 100;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Ledger {
+    pub firing: Vec<Fired>,
+    resolved: Vec<Resolved>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Resolved {
+    labels: Labels,
+    occurrence: Option<String>,
+    at_ns: u64,
+}
+
+/// What a receiver has not been told yet.
+#[derive(Debug)]
+pub(super) struct News {
+    pub new: Vec<Fired>,
+    pub resolved: Vec<Fired>,
+}
+
+pub(super) fn file(config: &Config, receiver: u64) -> PathBuf {
+    config.this.data_dir.join(format!("alerts-{receiver:016x}.json"))
+}
+
+impl Ledger {
+    pub fn read(file: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(file).ok()?).ok()
+    }
+
+    /// Reads what version 0.3 has recorded in the run directory.
+    pub fn read_released(config: &Config, alert: &baton_config::Alert) -> Option<Self> {
+        let number = config.this.alerts.iter().position(|other| other == alert)? + 1;
+        let bytes = fs::read(config.this.run_dir.join(format!("alert-{number}.told"))).ok()?;
+        Some(Self { firing: serde_json::from_slice(&bytes).ok()?, resolved: Vec::new() })
+    }
+
+    pub fn news(&self, active: &Firing) -> News {
+        let is_told = |fired: &Fired| {
+            self.firing
+                .iter()
+                .any(|told| told.alert.labels == fired.alert.labels && told.occurrence == fired.occurrence)
+        };
+        News {
+            new: active.values().filter(|fired| !is_told(fired)).cloned().collect(),
+            resolved: self.firing.iter().filter(|told| !active.contains_key(&told.alert.labels)).cloned().collect(),
+        }
+    }
+
+    pub fn record(&mut self, active: &Firing, now_ns: u64) {
+        for fired in self.news(active).resolved {
+            self.resolved.push(Resolved { labels: fired.alert.labels, occurrence: fired.occurrence, at_ns: now_ns });
+        }
+        self.resolved.drain(..self.resolved.len().saturating_sub(RESOLVED_MAX));
+        self.firing = active.values().cloned().collect();
+    }
+
+    /// Removes from the news what another member has delivered about the same incident.
+    pub fn remove_told(&self, news: &mut News, told: &DeliveredAlert, now_ns: u64) {
+        let is_same = |fired: &Fired| fired.alert.labels == told.labels && fired.occurrence == told.occurrence;
+        let told_at = now_ns.saturating_sub(told.ago_ns);
+        let has_ended_since = self.resolved.iter().any(|own| own.labels == told.labels && own.at_ns > told_at);
+        if told.occurrence.is_some() || !(told.is_resolved || has_ended_since) {
+            news.new.retain(|fired| !is_same(fired));
+        }
+        if told.is_resolved {
+            news.resolved.retain(|fired| !is_same(fired) || told_at < fired.since_ns);
+        }
+    }
+
+    /// Describes the ledger to another member, without times on this member's clock.
+    pub fn summary(self, now_ns: u64) -> Vec<DeliveredAlert> {
+        let mut all = Vec::new();
+        for Fired { alert, occurrence, since_ns } in self.firing {
+            all.push(DeliveredAlert {
+                labels: alert.labels,
+                occurrence,
+                is_resolved: false,
+                ago_ns: now_ns.saturating_sub(since_ns),
+            });
+        }
+        for Resolved { labels, occurrence, at_ns } in self.resolved {
+            all.push(DeliveredAlert { labels, occurrence, is_resolved: true, ago_ns: now_ns.saturating_sub(at_ns) });
+        }
+        all
+    }
+}
+
+impl News {
+    pub fn is_empty(&self) -> bool {
+        self.new.is_empty() && self.resolved.is_empty()
+    }
+}
