@@ -107,6 +107,7 @@ const FOR_TESTS: &[Dependency] = &[
     ("redis-server", "redis-server"),
     ("/usr/lib/ocf/resource.d/heartbeat/pgsqlms", "resource-agents-paf"),
     ("nginx", "nginx"),
+    ("aiosmtpd", "python3-aiosmtpd"),
     ("apache2ctl", "apache2"),
     ("ganesha.nfsd", "nfs-ganesha"),
     ("/etc/ganesha/vfs.conf", "nfs-ganesha-vfs"),

@@ -10,13 +10,14 @@ use anyhow::{Context, Result, ensure};
 use super::page;
 
 /// The sources that run the shell blocks of the pages that they include.
-const RUNNERS: [&str; 8] = [
+const RUNNERS: [&str; 9] = [
     include_str!("../deployments/confined.rs"),
     include_str!("../deployments/image.rs"),
     include_str!("how_to.rs"),
     include_str!("how_to_setups.rs"),
     include_str!("../announce/routed.rs"),
     include_str!("../imported/pacemaker_cutover.rs"),
+    include_str!("../migration/cutover.rs"),
     include_str!("../storage_guides.rs"),
     include_str!("../../src/databases/engine.rs"),
 ];

@@ -1,5 +1,5 @@
-//! Follows the how-to pages that need more than the quick start's machines: a keepalived pair,
-//! management controllers, or an internal network.
+//! Follows the how-to pages that need more than the quick start's machines: management controllers
+//! or an internal network.
 
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
@@ -10,7 +10,6 @@ use baton_lab::{
     },
     lock::Exclusive,
     netns::NetNs,
-    safety::Claimants,
     topology::Spec,
     wait,
 };
@@ -20,7 +19,7 @@ use super::{
     TIMEOUT,
     how_to_coverage::ensure_only_exempt_blocks_remain,
     page::{Page, QUICK_START},
-    site::{NODES, Site, VIP},
+    site::{NODES, Site},
 };
 
 const START: &str = "systemctl enable --now baton";
@@ -43,66 +42,6 @@ fn run_when_accepted(site: &mut Site, machine: &str, script: &str) -> Result<()>
         Ok(last.is_ok())
     });
     last.and(accepted)
-}
-
-#[test]
-fn a_keepalived_pair_is_cut_over_and_rolled_back() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let mut page = Page::commands(include_str!("../../../docs/how-to/migrate-from-keepalived.md"));
-    let site = &mut Site::new(Spec::standard("migration"), "")?;
-    // keepalived holds the VIP without a lease.
-    site.scene.claimants = Claimants::Any;
-    for (node, priority) in NODES.into_iter().zip([150, 100]) {
-        let text = format!(
-            "vrrp_instance web {{\n interface front0\n virtual_router_id 51\n priority {priority}\n nopreempt\n \
-             virtual_ipaddress {{\n  {VIP}/24\n }}\n}}\n"
-        );
-        site.members[node].write("/etc/keepalived/keepalived.conf", 0o644, &text)?;
-        site.members["lb1"].write(&format!("/{node}.conf"), 0o644, &text)?;
-        site.run(node, "mkdir -p /etc/baton; systemctl enable --now keepalived")?;
-        wait_for_owner(site, 0)?;
-    }
-    let preview = page.take("lb1=lb1.conf")?;
-    let one_link = (1..=3).fold(preview.clone(), |block, id| block.replace(&format!(",192.0.2.1{id}"), ""));
-    let verified = site.run("lb1", &format!("{one_link}baton import verify baton.toml; rm baton.toml"))?;
-    ensure!(verified.contains("WARN  backplane: only one link"), "{verified}");
-    site.run("lb1", &preview)?;
-
-    site.run("lb1", &page.take("baton import keepalived")?)?;
-    let imported = site.run("lb1", "cat /etc/baton/baton.toml")?;
-    site.members["lb2"].write("/etc/baton/baton.toml", 0o644, imported)?;
-    let verify = page.take("baton import verify")?;
-    for node in NODES {
-        let verified = site.run(node, &verify)?;
-        ensure!(!verified.contains("WARN"), "{verified}");
-    }
-    site.run("lb1", &page.take("baton cluster init")?)?;
-    site.run("lb2", "baton cluster join TOKEN --force")?;
-    site.run("arb", "baton cluster join TOKEN")?;
-    run_on(site, &["arb", "lb2"], &page.take(START)?)?;
-    ensure!(site.pinged_node()? == 0, "keepalived has lost the VIP before the cutover");
-    site.run("lb1", &page.take(START)?)?;
-    site.run("lb2", &page.take("disable --now keepalived")?)?;
-    site.wait_for_health("OK")?;
-    for node in [1, 0] {
-        site.run("lb1", &format!("baton move web {}", NODES[node]))?;
-        wait_for_owner(site, node)?;
-    }
-
-    // keepalived did not depend on the backplane's switch, so the imported cluster must not either.
-    let lab = &site.scene.lab;
-    lab.voters().try_for_each(|member| lab.network_faults().cut_off(&member.name, &lab.backplanes()))?;
-    site.on_client(&format!("ping -c 15 -i 0.2 {VIP} | grep ' 0% packet loss'"))?;
-    lab.network_faults().heal()?;
-
-    site.run("lb2", &page.take("disable --now baton")?)?;
-    site.run("lb1", &page.take("enable --now keepalived")?)?;
-    site.run("lb2", "systemctl enable --now keepalived")?;
-    site.run("arb", "systemctl disable --now baton")?;
-    wait_for_owner(site, 0)?;
-    site.run("lb1", "systemctl stop keepalived")?;
-    wait_for_owner(site, 1)?;
-    ensure_only_exempt_blocks_remain("migrate-from-keepalived", page.remaining())
 }
 
 /// Gives a node a management controller at the manual's address. Its power switch ends or starts

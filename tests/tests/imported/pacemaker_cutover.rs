@@ -1,4 +1,4 @@
-//! The cutover and the rollback of docs/how-to/migrate-from-pacemaker.md, on a live Pacemaker pair.
+//! The import of docs/how-to/migrate-from-pacemaker.md, and a manual cutover from a live Pacemaker pair.
 //! HAProxy reads its configuration from the shared disk, so a response proves all three resources.
 
 use std::{fs, path::Path, time::Duration};

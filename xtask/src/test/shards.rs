@@ -57,6 +57,7 @@ const PREFIXES: &[(Shard, &[&str])] = &[
             "cluster::stacks::",
             "imported::",
             "keepalived::",
+            "migration::",
             "moves::systemd::",
             "pacemaker::",
             "services::",

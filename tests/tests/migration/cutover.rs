@@ -1,0 +1,108 @@
+//! Cutovers and rollbacks that succeed, with a client connected throughout.
+
+use anyhow::{Result, ensure};
+use baton_lab::manual_page::Page;
+
+use crate::{
+    client::Client,
+    site::{NOTIFY, Site, VIP, instance},
+};
+
+const PAGE: &str = include_str!("../../../docs/how-to/migrate-from-keepalived.md");
+
+#[test]
+fn the_manual_leads_to_baton_and_back_without_a_broken_connection_or_a_notification() -> Result<()> {
+    let mut page = Page::commands(PAGE);
+    let site = Site::pair("cutover")?;
+    site.start_keepalived(&instance("web", 51, "192.0.2.10/24", NOTIFY))?;
+    let before = site.settings("lb1")?;
+    let client = Client::start(&site, VIP, "lb1")?;
+    let join = site.create(&page.take("cluster init")?)?;
+    ensure!(page.take("cluster join")?.trim().split("TOKEN").all(|part| join.contains(part)), "{join}");
+    site.await_readiness()?;
+    site.expect("lb1", page.take("baton status")?.trim(), 0, "This is a trial")?;
+
+    site.expect("lb2", &format!("{} --yes", page.take("baton cutover")?.trim()), 0, "TCP 192.0.2.10:80")?;
+    site.expect("lb1", "baton status", 0, "1/1 groups serving")?;
+    site.expect("lb1", "systemctl is-enabled keepalived || systemctl is-active keepalived", 3, "disabled inactive")?;
+    site.expect("lb1", "baton cutover", 0, "nothing was changed")?;
+    site.run("lb1", &format!("{} --yes", page.take("--rollback")?.trim()))?;
+    site.check_settings("lb1", &before)?;
+    site.run("lb1", "baton cutover --yes")?;
+    site.run("lb2", "baton cutover --rollback --yes")?;
+    site.check_notifications()?;
+    client.finish()?;
+
+    site.run("lb1", "systemctl stop keepalived")?;
+    site.await_service("lb2")?;
+    site.await_output("lb1", "cat /run/states", "STOP")?;
+    // The next test runs the import.
+    ensure!(page.remaining().len() == 1, "no test runs {:?}", page.remaining());
+    Ok(())
+}
+
+#[test]
+fn a_master_with_the_lower_priority_stays_the_owner_in_a_cluster_with_an_arbiter() -> Result<()> {
+    let mut site = Site::with_arbiter("nopreempt")?;
+    site.start_keepalived(&instance("web", 51, "192.0.2.10/24", &format!("nopreempt\n{NOTIFY}")))?;
+    site.run("lb1", "systemctl stop keepalived")?;
+    site.await_service("lb2")?;
+    site.run(
+        "lb1",
+        "systemctl start keepalived; cp /etc/keepalived/keepalived.conf lb1.conf; sed s/150/100/ lb1.conf >lb2.conf",
+    )?;
+    let client = Client::start(&site, VIP, "lb2")?;
+    site.run("lb1", &Page::commands(PAGE).take("baton import")?)?;
+    site.create("baton cluster init")?;
+    site.await_readiness()?;
+    site.run("lb1", "baton cutover --yes; baton cutover --rollback --yes; baton cutover --yes")?;
+    site.expect("arb", "baton status", 0, "web serving lb2")?;
+    client.finish()?;
+    site.power_off("lb2")?;
+    site.await_service("lb1")
+}
+
+#[test]
+fn two_masters_keep_their_virtual_mac_their_routes_and_their_ipv6_address() -> Result<()> {
+    let routing = "use_vmac\nvirtual_routes {\n 203.0.113.0/24 via 192.0.2.31 dev front0 table 7\n}\n\
+                   virtual_rules {\n from 198.51.100.0/24 table 7 priority 70\n}";
+    let route6 = "virtual_routes {\n 2001:db8:7::/64 via 2001:db8::31 dev front0 metric 7\n}";
+    let second = instance("six", 52, "2001:db8::10/64", route6)
+        .replace(" priority PRIORITY", "@lb1 priority 9\n@lb2 priority 200");
+    let synchronized =
+        instance("more", 53, "192.0.2.20/24", "use_vmac") + "vrrp_sync_group both {\ngroup {\nweb\nmore\n}\n}\n";
+    let site = Site::pair("masters")?;
+    site.start_keepalived(&(instance("web", 51, "192.0.2.10/24", routing) + &second + &synchronized))?;
+    site.await_service_at("[2001:db8::10]", "lb2")?;
+    site.start_trial()?;
+    let before = [site.settings("lb1")?, site.settings("lb2")?];
+    let clients = [Client::start(&site, VIP, "lb1")?, Client::start(&site, "2001:db8::10", "lb2")?];
+    site.run("lb1", "baton cutover --yes; baton cutover --rollback --yes")?;
+    site.check_settings("lb1", &before[0])?;
+    site.check_settings("lb2", &before[1])?;
+    site.run("lb1", "baton cutover --yes")?;
+    clients.into_iter().try_for_each(Client::finish)?;
+
+    // Nothing of keepalived stays behind when the groups leave.
+    for (node, other) in [("lb1", "lb2"), ("lb2", "lb1")] {
+        site.run(node, "baton standby")?;
+        site.await_service(other)?;
+        let leftovers =
+            "(ip link; ip rule; ip route show table all; nft list tables) | grep 'vrrp\\|keepalived\\| 7' || echo none";
+        site.await_output(node, leftovers, "none")?;
+        site.run(node, "baton online")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_replaced_node_serves_although_it_has_missed_the_cutover() -> Result<()> {
+    let site = Site::in_trial("replaced", "")?;
+    site.run("lb1", "baton cutover --yes")?;
+    site.run("lb2", "systemctl stop baton; rm -r /var/lib/baton /etc/baton /run/baton")?;
+    site.await_status("1/2 members online")?;
+    site.create("baton member replace lb2")?;
+    site.await_output("lb2", "baton status", "1/1 groups serving, 2/2 members online. Tolerates")?;
+    site.run("lb1", "systemctl stop baton")?;
+    site.await_service("lb2")
+}

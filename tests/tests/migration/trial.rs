@@ -1,0 +1,84 @@
+//! A trial observes keepalived, and changes nothing.
+
+use anyhow::{Result, ensure};
+
+use crate::{
+    client::Client,
+    site::{MEMBERS, NODES, NOTIFY, Site, VIP, instance},
+};
+
+pub fn block(site: &Site, node: &str, packets: &str) -> Result<()> {
+    let table = format!("table inet test {{ chain input {{ type filter hook input priority 0; {packets} drop; }}; }}");
+    site.run(node, &format!("nft '{table}'")).map(drop)
+}
+
+#[test]
+fn a_trial_harms_no_client_and_leaves_no_trace() -> Result<()> {
+    let site = Site::pair("trial")?;
+    site.start_keepalived(&instance("web", 51, "192.0.2.10/24", NOTIFY))?;
+    let before = [site.settings("lb1")?, site.settings("lb2")?];
+    let client = Client::start(&site, VIP, "lb1")?;
+    site.start_trial()?;
+    ensure!(site.status("lb1")?["groups"][0]["state"] == "trial");
+    site.expect("lb1", "curl -s 127.0.0.1:9420/metrics | grep trial", 0, "state=\"trial\"")?;
+    site.expect("lb1", "baton move web", 3, "only observes")?;
+    site.expect("lb1", "baton drill --yes", 3, "baton cutover")?;
+
+    // Neither a new resource nor the removal of the key ends the trial.
+    site.append("[[group.resource]]\nname = \"app\"\nkind = \"process\"\ncommand = [\"/bin/touch\", \"/run/ran\"]\n")?;
+    site.edit("sed -i /^migrate_from/d")?;
+    site.run("lb1", "systemctl kill -s STOP baton")?;
+    site.await_output("lb2", "baton status", "Baton would have moved web from lb1 to lb2")?;
+    site.run("lb1", "systemctl kill -s KILL baton")?;
+    site.await_status("Cutover: ready")?;
+
+    for (node, before) in NODES.iter().zip(before) {
+        site.check_settings(node, &before)?;
+        for script in [include_str!("../../../config/package/prerm"), include_str!("../../../config/package/postrm")] {
+            site.members[*node].run(&["sh", "-c", script, "script", "remove"])?;
+        }
+        let traces = "find /etc /var/lib /run /sys/fs/bpf -name '*baton*' ! -name baton.service; ip link | grep baton; nft list tables";
+        ensure!(site.run(node, &format!("test ! -e /run/ran; set +e; {traces}"))?.is_empty());
+    }
+    site.check_notifications()?;
+    client.finish()
+}
+
+#[test]
+fn the_status_reports_what_keepalived_did_while_the_nodes_were_separated() -> Result<()> {
+    let site = Site::in_trial("split", "")?;
+    let lab = &site.scene.lab;
+    lab.network_faults().cut_between("lb1", "lb2", &lab.networks())?;
+    site.await_output("lb2", "ip address", "192.0.2.10/24")?;
+    site.await_status("allow TCP and UDP port 7420")?;
+    site.expect("lb1", "baton cutover --yes --force", 3, "lb2 does not respond")?;
+    site.run("lb1", "sleep 1")?;
+    lab.network_faults().heal()?;
+    site.await_status("both lb1 and lb2 had the VIPs of web")?;
+    site.run("lb2", "systemctl restart baton")?;
+    site.await_output("lb2", "baton status", "keepalived on lb2 took web from lb1")?;
+
+    site.await_status("Cutover: ready")?;
+    block(&site, "lb2", "ip protocol vrrp")?;
+    site.await_status("Times that two nodes had the same VIP: 2")?;
+    site.run("lb1", "baton status")?;
+    site.expect("lb1", "baton cutover --yes", 3, "both lb1 and lb2 have VIPs of web")
+}
+
+#[test]
+fn an_agent_that_serves_reports_keepalived_and_corrects_its_last_notification() -> Result<()> {
+    let site = Site::pair("rival")?;
+    site.start_keepalived(&instance("web", 51, "192.0.2.10/24", NOTIFY))?;
+    site.run("lb2", "systemctl stop keepalived")?;
+    let import = "baton import keepalived lb1=/etc/keepalived/keepalived.conf --priority lb2=100 --tie-breaker network";
+    site.run("lb1", &format!("{import} {MEMBERS} --output /etc/baton/baton.toml"))?;
+    site.expect("lb1", "baton import verify", 0, "port 7420")?;
+    site.create("baton cluster init")?;
+    site.expect("lb1", "cat /run/init.log", 0, "keepalived is running with the same VIP")?;
+    NODES.iter().try_for_each(|node| site.run(node, "systemctl start baton").map(drop))?;
+    site.await_status("keepalived is running with the same VIP 192.0.2.10")?;
+    site.await_output("lb1", "cat /run/baton/web.notified", "owner")?;
+    site.run("lb1", "systemctl stop keepalived")?;
+    site.await_output("lb1", "cat /run/states", "STOP MASTER")?;
+    site.await_service("lb1")
+}
