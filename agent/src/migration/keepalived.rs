@@ -168,6 +168,26 @@ pub async fn kill(installation: &Installation) -> Result<()> {
         }
         for process in &processes {
             timeout(EXIT_TIMEOUT, process.exited()).await.context("keepalived has not exited")??;
+            // This reaps the keepalived that the agent has started for IPVS.
+            process.exit_status();
+            remove_pid_file(process.pid())?;
+        }
+    }
+    Ok(())
+}
+
+/// keepalived refuses to start while any process has the ID in one of its files.
+fn remove_pid_file(pid: u32) -> Result<()> {
+    for dir in ["/run", "/run/keepalived"] {
+        for name in ["keepalived.pid", "vrrp.pid", "checkers.pid", "bfd.pid"] {
+            let file = Path::new(dir).join(name);
+            if fs::read_to_string(&file).is_ok_and(|text| text.trim().parse() == Ok(pid))
+                && let Err(error) = fs::remove_file(&file)
+                // systemd may have removed it first.
+                && file.exists()
+            {
+                bail!("cannot remove {}: {error}", file.display());
+            }
         }
     }
     Ok(())

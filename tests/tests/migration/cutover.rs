@@ -95,6 +95,23 @@ fn two_masters_keep_their_virtual_mac_their_routes_and_their_ipv6_address() -> R
     Ok(())
 }
 
+/// The kernel may lack IPVS, so keepalived has no virtual server here.
+#[test]
+fn the_keepalived_for_ipvs_and_the_one_for_vrrp_replace_each_other() -> Result<()> {
+    let site = Site::in_trial("checker", "")?;
+    site.append(
+        "[[group.resource]]\nname = 'ipvs'\nkind = 'process'\neverywhere = true\n\
+         command = ['/usr/sbin/keepalived', '--check', '--dont-fork']\n",
+    )?;
+    let client = Client::start(&site, VIP, "lb1")?;
+    for _ in 0..2 {
+        site.await_status("Cutover: ready")?;
+        site.expect("lb1", "baton cutover --yes; pgrep -a keepalived", 0, "--check")?;
+        site.run("lb1", "baton cutover --rollback --yes")?;
+    }
+    client.finish()
+}
+
 #[test]
 fn a_replaced_node_serves_although_it_has_missed_the_cutover() -> Result<()> {
     let site = Site::in_trial("replaced", "")?;
