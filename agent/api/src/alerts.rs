@@ -277,6 +277,19 @@ mod tests {
     }
 
     #[test]
+    fn a_group_that_stays_on_its_node_has_not_failed_over() {
+        let now = 10_000_000_000_000;
+        for (to, expected) in [(Some("v1"), "web restarted on v1"), (None, "web stopped on v1, and no node took over")]
+        {
+            let record = FailoverRecord {
+                to: to.map(str::to_owned),
+                ..record("web", "silent", now).failover().unwrap().clone()
+            };
+            assert_eq!(evaluate(&healthy(), &[Arc::new(record.into())], now)[0].alert.annotations["summary"], expected);
+        }
+    }
+
+    #[test]
     fn each_problem_raises_its_alert() {
         let mut report = healthy();
         report.quorum = false;

@@ -42,8 +42,13 @@ fn a_running_service_passes_from_pacemaker_to_baton_and_back() -> Result<()> {
     site.run("lb1", "systemctl stop pacemaker")?;
     site.await_service("lb2")?;
 
-    // This is the procedure for storage.
+    // A group with a fence changes daemons only while it is stopped.
+    site.edit(r#"sed -i "s/^..group..$/&\nfence = [\"manual\"]/""#)?;
+    site.expect("lb1", "baton cutover --yes --force", 3, "web has storage")?;
     site.run("lb2", "systemctl stop pacemaker")?;
     site.expect("lb1", "baton cutover --yes", 0, "Pacemaker is not running")?;
-    site.await_service(site.status("lb1")?["groups"][0]["owner"].as_str().unwrap_or_default())
+    site.await_service(site.status("lb1")?["groups"][0]["owner"].as_str().unwrap_or_default())?;
+    site.expect("lb1", "baton cutover --rollback --yes", 3, "baton group stop web")?;
+    site.run("lb1", "baton group stop web; baton cutover --rollback --yes")?;
+    site.await_output("lb1", "curl -s -m 1 192.0.2.10", "lb").map(drop)
 }

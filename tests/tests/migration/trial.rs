@@ -82,3 +82,29 @@ fn an_agent_that_serves_reports_keepalived_and_corrects_its_last_notification() 
     site.await_output("lb1", "cat /run/states", "STOP MASTER")?;
     site.await_service("lb1")
 }
+
+#[test]
+fn a_trial_powers_no_node_off() -> Result<()> {
+    let site = Site::pair("nofence")?;
+    site.start_keepalived(&instance("web", 51, "192.0.2.10/24", ""))?;
+    let mut text = "[cluster]\nname = 'lb'\nkey_file = 'cluster.key'\ntwo_nodes = true\nmigrate_from = 'keepalived'\n\
+                    [[group]]\nname = 'web'\n[[group.vip]]\naddress = '192.0.2.10/24'\n"
+        .to_owned();
+    for (id, node) in (1..).zip(NODES) {
+        site.run(node, "printf on | tee /run/lb1.power /run/lb2.power")?;
+        text += &format!(
+            "[[voter]]\nid = {id}\nname = '{node}'\nrole = 'node'\nbackplane = ['192.0.2.1{id}']\ninterfaces = ['front0']\n\
+             [[fence_device]]\nname = '{node}'\nagent = 'fence_dummy'\nnodes = ['{node}']\n\
+             parameters = {{ status_file = '/run/{node}.power' }}\n"
+        );
+    }
+    site.members["lb1"].write("/etc/baton/baton.toml", 0o600, text)?;
+    site.create("baton cluster init")?;
+    site.await_status("2/2 members online")?;
+    site.await_status("web lb1 lb1")?;
+    site.run("lb1", "systemctl kill -s STOP baton")?;
+    site.await_output("lb2", "baton events", "Baton would have switched the power of lb1")?;
+    site.run("lb2", "grep -x on /run/lb1.power")?;
+    site.run("lb1", "systemctl kill -s CONT baton")?;
+    site.await_status("Cutover: ready")
+}
