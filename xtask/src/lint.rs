@@ -1,4 +1,5 @@
-//! `lint`: the format check, clippy, and the checks that generated files match their sources.
+//! `lint`: the format check, clippy, the links of the site, and the checks that generated files
+//! match their sources.
 
 use std::process::Command;
 
@@ -7,7 +8,7 @@ use anyhow::{Context as _, Result};
 use crate::{
     bpf,
     run::{cargo_low_priority, cargo_tool, root, run, spawn_background, target_dir},
-    setup,
+    setup, site,
 };
 
 pub fn execute() -> Result<()> {
@@ -22,6 +23,7 @@ pub fn run_all() -> Result<()> {
         .context("workspace-hack is outdated; run `cargo hakari generate`")?;
     run(cargo_tool("hakari manage-deps").arg("--dry-run"))
         .context("a crate does not depend on workspace-hack; run `cargo hakari manage-deps`")?;
+    site::build()?;
     clippy()?;
     bpf::check()
 }

@@ -23,6 +23,7 @@ mod release;
 mod run;
 mod setup;
 mod simulate;
+mod site;
 mod test;
 mod toolchain;
 mod versions;
@@ -49,8 +50,10 @@ enum Task {
     Demo(demo::Arguments),
     /// Run the lints and the default tests, or other shards of the tests.
     Test(test::Arguments),
-    /// Run rustfmt, clippy, and the checks of generated files.
+    /// Run rustfmt, clippy, and the checks of generated files and of the site.
     Lint,
+    /// Build the manual as a searchable static site, and check its links.
+    Site,
     /// Run benchmarks, including comparisons with keepalived and Pacemaker.
     Bench(bench::Arguments),
     /// Recompile the BPF programs after a change in agent-ebpf.
@@ -100,6 +103,7 @@ fn run(task: Task) -> anyhow::Result<()> {
         Task::Demo(arguments) => demo::execute(&arguments),
         Task::Test(arguments) => test::execute(&arguments),
         Task::Lint => lint::execute(),
+        Task::Site => site::execute(),
         Task::Bench(arguments) => bench::execute(&arguments),
         Task::Bpf(arguments) => bpf::execute(&arguments),
         Task::BuildTimes => build_times::execute(),

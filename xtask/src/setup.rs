@@ -49,6 +49,9 @@ const CLOUDS: &[Dependency] = &[
 ];
 /// The linters of the shipped shell scripts and of the Ansible role.
 const LINTERS: &[Dependency] = &[("shellcheck", "shellcheck"), ("ansible-lint", "ansible-lint")];
+/// Debian's MkDocs. Another copy in the user's PATH would not find Debian's theme.
+pub const MKDOCS: &str = "/usr/bin/mkdocs";
+const FOR_SITE: &[Dependency] = &[(MKDOCS, "mkdocs"), ("/usr/share/doc/mkdocs-material/copyright", "mkdocs-material")];
 /// What runs the Ansible role.
 const ANSIBLE: &[Dependency] =
     &[("ansible-playbook", "ansible-core"), ("/usr/lib/python3/dist-packages/apt/__init__.py", "python3-apt")];
@@ -164,7 +167,19 @@ const BUILDING: Requirements = Requirements { bpf: false, programs: &[FOR_BUILDI
 const DEMO: Requirements = Requirements { bpf: false, programs: &[FOR_BUILDING, FOR_DEMO] };
 const TESTS: Requirements = Requirements {
     bpf: true,
-    programs: &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER, IPMI, ROUTERS, CLOUDS, ANSIBLE, LINTERS, FOR_TESTS],
+    programs: &[
+        FOR_BUILDING,
+        FOR_DEMO,
+        KEEPALIVED,
+        PACEMAKER,
+        IPMI,
+        ROUTERS,
+        CLOUDS,
+        ANSIBLE,
+        LINTERS,
+        FOR_SITE,
+        FOR_TESTS,
+    ],
 };
 const PACKAGES: Requirements = Requirements { bpf: false, programs: &[FOR_BUILDING, FOR_PACKAGES] };
 const IMAGE: Requirements = Requirements { bpf: false, programs: &[FOR_IMAGE] };
@@ -311,8 +326,13 @@ fn ensure_test_tools() -> Result<()> {
 
 /// Installs the linters, and the tools that regenerate the committed files.
 pub fn ensure_for_lints() -> Result<()> {
-    set_up(false, Toolchain::Auto, Requirements { bpf: true, programs: &[FOR_BUILDING, LINTERS] })?;
+    set_up(false, Toolchain::Auto, Requirements { bpf: true, programs: &[FOR_BUILDING, LINTERS, FOR_SITE] })?;
     ensure_hakari()
+}
+
+/// Installs the tools that build the manual's site.
+pub fn ensure_for_site() -> Result<()> {
+    set_up(false, Toolchain::Auto, Requirements { bpf: false, programs: &[FOR_SITE] })
 }
 
 fn ensure_hakari() -> Result<()> {
