@@ -23,6 +23,9 @@ use baton_rollout::drill::{Measurement, Target};
 
 const INTERVAL: Duration = Duration::from_millis(10);
 const CONNECTIONS: usize = 4;
+/// A connection that stayed open would keep the old owner of a move draining, and the drill waiting.
+const CONNECTION_LIFETIME: Duration = Duration::from_secs(20);
+const SHORTEST_FAILOVER: Duration = Duration::from_millis(50);
 /// TCP keepalives stand in for a client's requests, because they work with any protocol.
 const KEEPALIVE: Duration = Duration::from_secs(1);
 const KEEPALIVE_RETRIES: u32 = 4;
@@ -128,10 +131,24 @@ async fn hold_connection(address: SocketAddr, number: usize, seen: Shared) {
             && SockRef::from(&stream).set_tcp_keepalive(&keepalive).is_ok()
         {
             seen.lock().opened.insert(number);
-            if tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.is_err() {
-                seen.lock().broken.insert(number);
+            let mut sink = tokio::io::sink();
+            tokio::select! {
+                result = tokio::io::copy(&mut stream, &mut sink) => {
+                    if result.is_err() {
+                        seen.lock().broken.insert(number);
+                    }
+                }
+                () = await_renewal(&seen) => continue,
             }
         }
+        sleep(KEEPALIVE).await;
+    }
+}
+
+/// Returns when a connection is old enough to be replaced, and is not about to show the effect of an outage.
+async fn await_renewal(seen: &Shared) {
+    sleep(CONNECTION_LIFETIME).await;
+    while seen.lock().silence.longest(clock::now()) > nanos(SHORTEST_FAILOVER) {
         sleep(KEEPALIVE).await;
     }
 }
