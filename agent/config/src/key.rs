@@ -19,6 +19,7 @@ use blake2::{
 use rand::{TryRngCore, rngs::OsRng};
 use thiserror::Error;
 
+use crate::parse::{encoding, pasted};
 use baton_host::files::AtomicFile;
 
 /// The first line of a key file.
@@ -230,9 +231,23 @@ fn parse(text: &[u8]) -> Result<ClusterKey, String> {
     if text.len() as u64 > FILE_BYTES_MAX {
         return Err(format!("it is longer than {FILE_BYTES_MAX} bytes"));
     }
+    if let Some(encoding) = encoding::detect_wide_encoding(text) {
+        return Err(format!("it is encoded as {encoding}, not ASCII"));
+    }
     let text = std::str::from_utf8(text).map_err(|_not_text| "it is not text".to_owned())?;
+    parse_lines(text).map_err(|problem| match text.chars().find_map(pasted::describe) {
+        Some(character) => format!("it contains {character}, and {problem}"),
+        None => problem,
+    })
+}
+
+fn parse_lines(text: &str) -> Result<ClusterKey, String> {
     let mut lines = text.lines();
-    if lines.next().map(str::trim) != Some(HEADER) {
+    let header = lines.next().unwrap_or_default().trim();
+    if header.is_empty() {
+        return Err("its first line is empty".into());
+    }
+    if header != HEADER {
         return Err(format!("its first line is not \"{HEADER}\""));
     }
     let key = parse_hex_key(lines.next().unwrap_or_default(), "second")?;
@@ -336,6 +351,10 @@ mod tests {
         for (text, reason) in [
             (String::new(), "first line"),
             (hex.clone(), "first line"),
+            (format!("\n{HEADER}\n{hex}\n"), "first line is empty"),
+            (format!("\u{feff}{HEADER}\n{hex}\n"), "byte order mark"),
+            (format!("{HEADER}\n{hex}\u{200b}\n"), "zero-width space"),
+            ("b\0a\0".to_owned(), "UTF-16"),
             (format!("{HEADER}\n"), "0 characters"),
             (format!("{HEADER}\n{}\n", &hex[2..]), "62 characters"),
             (format!("{HEADER}\n{}\n", "zz".repeat(32)), "not hexadecimal"),

@@ -72,6 +72,7 @@ use self::{
     },
 };
 pub use cluster::two_nodes::SPLIT_BRAIN_RISK;
+pub use parse::pasted;
 
 /// The default path of the configuration file.
 pub const CONFIG_FILE: &str = "/etc/baton/baton.toml";

@@ -176,7 +176,11 @@ impl<'t> Diagnostics<'t> {
     }
 
     pub fn error(&mut self, span: &Range<usize>, message: impl Into<String>, help: impl Into<String>) {
-        self.push(Some(span.clone()), message.into(), help.into(), false);
+        let mut message = message.into();
+        if let Some(character) = super::pasted::describe_near(self.text, span.start) {
+            message = format!("{message}; the line contains {character}");
+        }
+        self.push(Some(span.clone()), message, help.into(), false);
     }
 
     pub fn warning(&mut self, span: &Range<usize>, message: impl Into<String>, help: impl Into<String>) {

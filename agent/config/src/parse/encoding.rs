@@ -41,7 +41,7 @@ pub(crate) fn decode_utf8(file: &Path, bytes: Vec<u8>) -> Result<String, Box<Con
 }
 
 /// Detects UTF-16 and UTF-32 from the first character, which is a byte order mark or ASCII.
-fn detect_wide_encoding(bytes: &[u8]) -> Option<&'static str> {
+pub(crate) fn detect_wide_encoding(bytes: &[u8]) -> Option<&'static str> {
     match *bytes.get(..4).unwrap_or(bytes) {
         [0xff, 0xfe, 0, 0] | [0, 0, 0xfe, 0xff] => Some("UTF-32"),
         [a, 0, 0, 0] if a != 0 => Some("UTF-32LE"),

@@ -7,6 +7,7 @@ pub mod duration;
 pub(crate) mod encoding;
 pub(crate) mod foreign_formats;
 pub(crate) mod group_templates;
+pub mod pasted;
 pub(crate) mod placeholders;
 pub(crate) mod raw;
 pub(crate) mod reader;
