@@ -110,7 +110,13 @@ fn device(
 ) -> Result<(Section, Vec<String>), String> {
     let is_cluster_glue = p.agent == "external/ipmi";
     let agent = if is_cluster_glue { "fence_ipmilan" } else { p.agent };
-    if !agent.starts_with("fence_") || OTHER_AGENTS.contains(&agent) {
+    if !agent.starts_with("fence_") {
+        return Err(format!(
+            "{agent} is a cluster-glue plugin, which Baton cannot run; add a [[fence_device]] with the `fence_*` \
+             agent for the same device (docs/how-to/fencing.md)"
+        ));
+    }
+    if OTHER_AGENTS.contains(&agent) {
         return Err(format!(
             "{agent} is not a power fencing agent; use one such as `fence_ipmilan` (docs/how-to/fencing.md)"
         ));

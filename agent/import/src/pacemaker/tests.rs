@@ -286,3 +286,10 @@ fn first_attribute_set_takes_precedence() {
         self::groups(&cib(&primitive.replace("</primitive>", "\n<operations id-ref='other'/></primitive>"), ""));
     assert!(report.contains("left out: the reference to \"other\""), "{report}");
 }
+
+#[test]
+fn a_cluster_glue_plugin_is_reported_as_such() {
+    let resources = primitive("power", "stonith:external/ec2", &[]) + &primitive("app", "systemd:app", &[]);
+    let (_, imported) = import_with(&cib(&resources, ""), &[]).expect("a configuration");
+    assert!(imported.report.render().contains("external/ec2 is a cluster-glue plugin"));
+}
