@@ -2,14 +2,11 @@
 
 use std::{iter, path::Path, time::Duration};
 
-use similar::TextDiff;
-use toml_edit::{
-    Array, DocumentMut,
-    visit::{self, Visit},
-};
+use similar::{DiffableStr as _, TextDiff};
 
 use crate::{
     bundle::{Bundle, FileVersion},
+    redact::Redactor,
     store::Store,
 };
 use baton_host::{sanitize, secrets};
@@ -22,6 +19,8 @@ const LINES_MAX: usize = 1_000;
 
 /// Returns a unified diff of the configuration and of the files that `new` changes, without secrets.
 pub fn between(store: &Store, old: &Bundle, new: &Bundle) -> String {
+    let mut redactor = Redactor::default();
+    let configuration = of_file(&mut redactor, "baton.toml", &old.configuration, &new.configuration);
     let files = new.named().map(|(path, entry)| {
         let before = old.files.get(path);
         // If only some nodes have drifted, their version is the one that changes.
@@ -29,13 +28,19 @@ pub fn between(store: &Store, old: &Bundle, new: &Bundle) -> String {
         let hash = |version: &Option<FileVersion>| version.as_ref().map(|version| version.hash.clone());
         match (before, versions.find(|version| hash(version) != hash(&entry.version))) {
             (Some(_), None) => String::new(),
-            (_, old) => of_versions(store, path, old.and_then(Option::as_ref), entry.version.as_ref()),
+            (_, old) => of_versions(&mut redactor, store, path, old.and_then(Option::as_ref), entry.version.as_ref()),
         }
     });
-    of_file("baton.toml", &old.configuration, &new.configuration) + &files.collect::<String>()
+    configuration + &files.collect::<String>()
 }
 
-fn of_versions(store: &Store, path: &Path, old: Option<&FileVersion>, new: Option<&FileVersion>) -> String {
+fn of_versions(
+    redactor: &mut Redactor,
+    store: &Store,
+    path: &Path,
+    old: Option<&FileVersion>,
+    new: Option<&FileVersion>,
+) -> String {
     let name = sanitize::mask_controls(&path.to_string_lossy());
     let text = |version: Option<&FileVersion>| match version {
         None => Ok(String::new()),
@@ -48,53 +53,65 @@ fn of_versions(store: &Store, path: &Path, old: Option<&FileVersion>, new: Optio
     match (text(old), text(new)) {
         _ if new.is_none() => format!("{name} is removed\n"),
         (Err(reason), _) | (_, Err(reason)) => format!("{name} changes; it is not shown, because {reason}\n"),
-        (Ok(old), Ok(new)) => of_file(&name, &old, &new),
+        (Ok(old), Ok(new)) => of_file(redactor, &name, &old, &new),
     }
 }
 
-fn of_file(name: &str, old: &str, new: &str) -> String {
+fn of_file(redactor: &mut Redactor, name: &str, old: &str, new: &str) -> String {
     if old != new && [old, new].iter().any(|text| secrets::contains_private_key(text)) {
         return format!("{name} changes; it contains a private key and is not shown\n");
     }
+    // The originals are compared, so that a changed secret still appears as a changed line.
     let diff = TextDiff::configure().timeout(TIMEOUT).diff_lines(old, new);
-    let text = diff.unified_diff().header(name, name).to_string();
-    let mut found = CommandSecrets::default();
-    [old, new].iter().filter_map(|text| text.parse::<DocumentMut>().ok()).for_each(|toml| found.visit_document(&toml));
-    let redact = |line: &str| {
-        // With its marker, a removed `prefer` would look like the option `-pPASSWORD`.
-        let (marker, content) = line.split_at_checked(1).unwrap_or(("", line));
-        sanitize::mask_controls(&format!("{marker}{}", secrets::redact_values(&found.0, content))) + "\n"
-    };
-    let omitted = text.lines().count().saturating_sub(LINES_MAX);
-    let note = (omitted > 0).then(|| format!("({omitted} more lines)\n"));
-    text.lines().take(LINES_MAX).map(redact).chain(note).collect()
-}
-
-/// Collects the secrets in argument lists, where a value need not be on the same line as its flag.
-#[derive(Default)]
-struct CommandSecrets(Vec<String>);
-
-impl Visit<'_> for CommandSecrets {
-    fn visit_table_like_kv(&mut self, key: &str, item: &toml_edit::Item) {
-        // The path of a chat's webhook is its password.
-        if key == "url"
-            && let Some(Ok(url)) = item.as_str().map(baton_host::url::HttpUrl::parse)
-        {
-            self.0.extend(url.path_and_query().strip_prefix('/').filter(|path| !path.is_empty()).map(str::to_owned));
+    let redacted = [old, new].map(|text| redactor.redact_toml(text).unwrap_or_else(|| text.to_owned()));
+    let [old_lines, new_lines] = redacted.each_ref().map(|text| text.as_str().tokenize_lines());
+    let mut lines = Vec::new();
+    let mut omitted = 0_usize;
+    for hunk in diff.unified_diff().iter_hunks() {
+        if lines.len() < LINES_MAX {
+            lines.push(hunk.header().to_string());
         }
-        visit::visit_table_like_kv(self, key, item);
+        for change in hunk.iter_changes() {
+            if lines.len() >= LINES_MAX {
+                omitted += 1;
+                continue;
+            }
+            let line = match change.new_index() {
+                Some(index) => new_lines.get(index),
+                None => change.old_index().and_then(|index| old_lines.get(index)),
+            };
+            let line = line.copied().unwrap_or_default().trim_end_matches(['\r', '\n']);
+            lines.push(format!("{}{}", change.tag(), redactor.redact_text(line)));
+            if change.missing_newline() {
+                lines.push("\\ No newline at end of file".to_owned());
+            }
+        }
     }
-
-    fn visit_array(&mut self, array: &Array) {
-        let arguments: Vec<String> = array.iter().filter_map(|value| value.as_str().map(str::to_owned)).collect();
-        self.0.extend(secrets::find_in_command(&arguments));
-        visit::visit_array(self, array);
+    if lines.is_empty() {
+        return String::new();
     }
+    if omitted > 0 {
+        lines.push(format!("({omitted} more lines)"));
+    }
+    sanitize::mask_controls(&format!("--- {name}\n+++ {name}\n{}\n", lines.join("\n")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn of_file(name: &str, old: &str, new: &str) -> String {
+        super::of_file(&mut Redactor::default(), name, old, new)
+    }
+
+    #[test]
+    fn a_value_that_a_support_bundle_hides_appears_only_as_a_changed_line() {
+        for template in ["environment.PIN = 'X'\n", "command = ['tool', '--pin', 'X']\n", "url = 'https://chat/X'\n"] {
+            let diff = of_file("a", &template.replace('X', "lion"), &template.replace('X', "tiger"));
+            assert!(!diff.contains("lion") && !diff.contains("tiger"), "{diff}");
+            assert_eq!(diff.matches(secrets::REMOVED).count(), 2, "{diff}");
+        }
+    }
 
     #[test]
     fn settings_are_shown_and_secret_arguments_are_not() {

@@ -21,4 +21,5 @@ pub mod effects;
 pub mod install;
 pub mod permissions;
 pub mod protocol;
+pub mod redact;
 pub mod store;

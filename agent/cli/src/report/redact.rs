@@ -1,21 +1,14 @@
-//! Redacts secrets in a support bundle.
-//!
-//! Redaction has two passes. First, every configuration value that may hold a secret, such as an
-//! environment variable or a key named "password", is replaced. Then these values, and the secrets
-//! in files that the configuration refers to, are removed from all other files of the bundle.
+//! Redacts secrets in a support bundle, by the rules of [`baton_rollout::redact`].
 
 use std::path::Path;
 
-use toml::{Table, Value};
+use toml::Table;
 
-use baton_host::{
-    secrets::{KnownSecrets, REMOVED, find_in_command, is_secret_name, may_hold_secrets, redact_text},
-    url::userinfos,
-};
+use baton_rollout::redact::Redactor;
 
 /// The secrets found so far.
 #[derive(Debug, Default)]
-pub(super) struct Secrets(KnownSecrets);
+pub(super) struct Secrets(Redactor);
 
 impl Secrets {
     /// Returns a redacted copy of a configuration and remembers its secrets. Relative paths are
@@ -24,79 +17,20 @@ impl Secrets {
     /// Comments are removed, because they may contain anything. Returns `None` if the text is not
     /// valid TOML.
     pub fn redact_config(&mut self, text: &str, dir: &Path) -> Option<String> {
-        let Ok(mut table) = text.parse::<Table>() else {
+        self.0.files_dir = Some(dir.to_owned());
+        let Some(redacted) = self.0.redact_toml(text) else {
             // The agent's error message about the file may quote any of its lines.
-            text.split(['"', '\'']).skip(1).step_by(2).for_each(|quoted| self.0.insert(quoted));
+            text.split(['"', '\'']).skip(1).step_by(2).for_each(|quoted| self.0.known.insert(quoted));
             return None;
         };
-        self.redact_table(&mut table, dir, false);
+        let without_comments = toml::to_string(&redacted.parse::<Table>().ok()?).ok()?;
         // A secret may also appear under a key that looks harmless.
-        toml::to_string(&table).ok().map(|text| self.0.replace(&text))
-    }
-
-    fn redact_table(&mut self, table: &mut Table, dir: &Path, all_secret: bool) {
-        if table.get("kind").and_then(Value::as_str) == Some("rbd") && !table.contains_key("keyring") {
-            let user = table.get("user").and_then(Value::as_str).unwrap_or("admin");
-            self.0.collect_from_file("keyring", Path::new(&format!("/etc/ceph/ceph.client.{user}.keyring")));
-        }
-        for (key, value) in table.iter_mut() {
-            let secret = all_secret || may_hold_secrets(key);
-            if let Some(text) = value.as_str()
-                && is_secret_name(key)
-            {
-                self.0.insert(text);
-            }
-            self.redact_value(key, value, dir, secret);
-        }
-    }
-
-    fn redact_value(&mut self, key: &str, value: &mut Value, dir: &Path, secret: bool) {
-        match value {
-            Value::Table(table) if key == "config" => {
-                // This table has one HAProxy configuration file per node.
-                table
-                    .iter()
-                    .filter_map(|(_, v)| v.as_str())
-                    .for_each(|path| self.0.collect_from_file(key, &dir.join(path)));
-            }
-            Value::Table(table) => self.redact_table(table, dir, secret),
-            Value::Array(values) if key == "command" && !secret => {
-                let words: Vec<String> = values.iter().map(|v| v.as_str().unwrap_or_default().to_owned()).collect();
-                find_in_command(&words).iter().for_each(|word| self.0.insert(word));
-                for value in values.iter_mut().skip(1) {
-                    if let Value::String(word) = value {
-                        self.0.redact_argument(word);
-                    }
-                }
-            }
-            Value::Array(values) => {
-                // In `["--password", "x"]`, the secret is the argument after the flag.
-                let words: Vec<String> = values.iter().map(|v| v.as_str().unwrap_or_default().to_owned()).collect();
-                let secrets = find_in_command(&words);
-                secrets.iter().for_each(|word| self.0.insert(word));
-                for value in values {
-                    let is_secret_argument = value.as_str().is_some_and(|text| secrets.iter().any(|word| word == text));
-                    self.redact_value(key, value, dir, secret || is_secret_argument);
-                }
-            }
-            Value::String(text) if secret || is_secret_name(text) || userinfos(text).next().is_some() => {
-                self.0.insert_candidate(text);
-                *text = REMOVED.to_owned();
-            }
-            Value::String(text) => {
-                self.0.collect_from_file(key, &dir.join(&*text));
-                *text = redact_text(text);
-            }
-            Value::Integer(_) | Value::Float(_) | Value::Boolean(_) | Value::Datetime(_) if secret => {
-                *value = Value::String(REMOVED.to_owned());
-            }
-            _ => {}
-        }
+        Some(self.0.known.replace(&without_comments))
     }
 
     /// Removes all known secrets from a text, and any value after a keyword such as "password".
     pub fn redact_text(&self, text: &str) -> String {
-        redact_text(self.0.replace(text).trim_end_matches('\n')) + "\n"
+        self.0.redact_text(text.trim_end_matches('\n')) + "\n"
     }
 }
 
