@@ -15,6 +15,7 @@ use rustix::fs::{Mode, OFlags};
 use crate::{
     bundle::{FILE_BYTES_MAX, FileVersion, satisfies},
     permissions::Permissions,
+    redact,
     store::Store,
 };
 use baton_host::{
@@ -88,6 +89,7 @@ pub fn install(
 }
 
 /// Replaces Baton's own configuration, which may be a link, and keeps the old one as `*.old`.
+/// Other users lose their access if the text contains a password.
 pub fn install_configuration(file: &Path, text: &str) -> Result<()> {
     let install = || -> Result<()> {
         if !file.exists() {
@@ -95,9 +97,27 @@ pub fn install_configuration(file: &Path, text: &str) -> Result<()> {
         }
         let target = file.canonicalize()?;
         AtomicFile::durable(&file.with_added_extension("old")).mode(0o600).write(fs::read(&target)?)?;
-        Ok(write(&target, text.as_bytes(), &Permissions::read(&File::open(&target)?)?)?)
+        let mut permissions = Permissions::read(&File::open(&target)?)?;
+        if redact::contains_password(text) {
+            permissions.mode &= !0o007;
+        }
+        Ok(write(&target, text.as_bytes(), &permissions)?)
     };
     install().with_context(|| format!("cannot write {} or its backup", file.display()))
+}
+
+/// Returns those of a configuration file and its local file in which every user can read a password.
+pub fn files_exposing_passwords(file: &Path) -> Vec<PathBuf> {
+    let mut files = vec![file.to_owned(), baton_config::local_file_of(file)];
+    files.retain(|file| {
+        is_readable_by_all(file) && baton_config::read(file).is_ok_and(|text| redact::contains_password(&text))
+    });
+    files
+}
+
+fn is_readable_by_all(file: &Path) -> bool {
+    let Ok(target) = file.canonicalize() else { return false };
+    fs::metadata(&target).is_ok_and(|metadata| metadata.mode() & 0o004 != 0) && !is_in_closed_dir(&target)
 }
 
 /// Returns where a member keeps the edits that a revision has overwritten.
@@ -211,5 +231,21 @@ mod tests {
             [state("real.toml"), state("baton.toml.old")],
             [("new".to_owned(), 0o640), ("old".to_owned(), 0o600)]
         );
+    }
+
+    #[test]
+    fn a_public_password_is_found_and_an_installation_hides_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("baton.toml");
+        let text = "parameters.passwd = 'lion'";
+        fs::write(&file, text).unwrap();
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
+        assert_eq!(files_exposing_passwords(&file).len(), 1);
+        for (text, mode) in [("name = 'a'", 0o644), (text, 0o640)] {
+            install_configuration(&file, text).unwrap();
+            assert_eq!(fs::metadata(&file).unwrap().mode() & 0o777, mode);
+            assert!(files_exposing_passwords(&file).is_empty());
+        }
     }
 }
