@@ -44,6 +44,10 @@ pub(super) fn run(args: &Args, default: &Path, agent: Agent) -> Result<Exit, Cli
     for text in leftovers::find(config) {
         eprintln!("{}: {text}", file.display());
     }
+    // These are never errors, because the agent serves its groups regardless.
+    for finding in super::doctor::secret_findings(config, file) {
+        eprintln!("{}: warning: {}; {}", file.display(), finding.cause, finding.remedy);
+    }
     let mut problems = (agent.preflight)(config, Preflight::Unprivileged);
     problems.extend(missing_requirements(config));
     let is_fatal = !problems.is_empty() && is_authoritative(config);

@@ -16,6 +16,7 @@ use baton_cluster::health::catalog;
 use baton_config::{self as config, Config, duration};
 use baton_doctor::{self as doctor, Finding, Measurement, Proposal, Source, Verdict};
 use baton_kernel::capabilities::Capabilities;
+use baton_rollout::{admin_key::AdminKey, install};
 
 /// Arguments of `baton doctor`.
 #[derive(Debug, clap::Args)]
@@ -86,7 +87,33 @@ pub(super) fn run(args: &Args, file: Option<&Path>) -> Result<Exit, CliError> {
 
 pub(super) fn run_checks(config: Option<&Config>, file: &Path) -> Vec<Finding> {
     let unit = super::cluster::unit_of(file);
-    doctor::run_checks(config, unit.as_deref().map(|unit| doctor::Service { unit, file }))
+    let mut findings = doctor::run_checks(config, unit.as_deref().map(|unit| doctor::Service { unit, file }));
+    if let Some(config) = config {
+        findings.extend(secret_findings(config, file));
+    }
+    findings
+}
+
+/// Checks the admin key, and who can read the passwords in the configuration.
+pub(super) fn secret_findings(config: &Config, file: &Path) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if let Err(error) = AdminKey::read_file(config, file) {
+        findings.push(Finding {
+            verdict: Verdict::Doubtful,
+            subject: "admin key".to_owned(),
+            cause: format!("{error:#}"),
+            remedy: "repair the key before the next change, which this node would refuse".to_owned(),
+        });
+    }
+    for exposed in install::files_exposing_passwords(file) {
+        findings.push(Finding {
+            verdict: Verdict::Doubtful,
+            subject: "passwords".to_owned(),
+            cause: format!("every user can read a password in {}", exposed.display()),
+            remedy: format!("run `chmod o= {}`", exposed.display()),
+        });
+    }
+    findings
 }
 
 /// Returns a finding for each connectivity problem that the running agent reports, or nothing if no

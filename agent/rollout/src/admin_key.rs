@@ -46,6 +46,11 @@ impl AdminKey {
         Ok(Self::read_file(config, file)?.map(|key| Self::new(&key, &config.shared.name)))
     }
 
+    /// Identifies the key of a node without revealing it.
+    pub fn fingerprint(config: &Config, file: &Path) -> Result<Option<u32>> {
+        Ok(Self::read_file(config, file)?.and_then(|key| key.fingerprints(&config.shared.name).first().copied()))
+    }
+
     /// Encrypts a value. It can be opened only with the same context.
     pub fn seal(&self, value: &impl Serialize, context: &str) -> Result<String> {
         let (mut nonce, mut bytes) = ([0; 24], serde_json::to_vec(value)?);

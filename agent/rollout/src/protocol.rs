@@ -132,6 +132,10 @@ pub enum MemberRequest {
     DeliveredAlerts(u64),
     /// Sends a test alert to each receiver. The reply is [`MemberReply::AlertTests`].
     TestAlerts,
+    /// The reply is [`MemberReply::AdminKeyFingerprint`].
+    AdminKeyFingerprint,
+    /// Does nothing, but fails unless the sender has the admin key that the receiver requires.
+    Authorize,
     /// A request that is encrypted with the admin key. The reply is [`MemberReply::Sealed`].
     Sealed(String),
 }
@@ -147,6 +151,8 @@ impl MemberRequest {
                 | Self::Migration { .. }
                 | Self::Cutover(_)
                 | Self::Drill(_)
+                | Self::AdminKeyFingerprint
+                | Self::Authorize
                 | Self::DeliveredAlerts(_)
                 | Self::TestAlerts
         )
@@ -159,6 +165,8 @@ impl MemberRequest {
             | Self::Cutover(_)
             | Self::Drill(_)
             | Self::DeliveredAlerts(_)
+            | Self::AdminKeyFingerprint
+            | Self::Authorize
             | Self::TestAlerts => Protocol::CUTOVER,
             _ => Protocol::OPERATIONS,
         }
@@ -171,6 +179,7 @@ impl MemberRequest {
             Self::Inspect
                 | Self::Observe { .. }
                 | Self::ReadKey(_)
+                | Self::AdminKeyFingerprint
                 | Self::Migration { report: None, .. }
                 | Self::DeliveredAlerts(_)
                 | Self::Read { object: Object::Configuration(_), .. }
@@ -197,6 +206,7 @@ pub enum MemberReply {
     Measurement(Measurement),
     Delivered(Vec<DeliveredAlert>),
     AlertTests(Vec<AlertTest>),
+    AdminKeyFingerprint(Option<u32>),
     Sealed(String),
 }
 

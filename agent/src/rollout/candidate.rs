@@ -75,8 +75,7 @@ impl Rollouts {
                 !has_moved || ClusterKey::read(&key_file)? == next.key,
                 "`key_file` names another key; replace the key with `baton key rotate`"
             );
-            let admin_key = AdminKey::read_file(&next, &this.file)?
-                .and_then(|key| key.fingerprints(&next.shared.name).first().copied());
+            let admin_key = AdminKey::fingerprint(&next, &this.file)?;
             let source = Source {
                 text: next.text.0.clone(),
                 candidate: Some(Candidate { store: this.bundles(), writes, restarts }),

@@ -10,6 +10,7 @@ mod installer;
 mod journal;
 mod keys;
 mod requests;
+mod secret_files;
 pub mod set_aside;
 mod transfer;
 

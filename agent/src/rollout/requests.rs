@@ -108,6 +108,10 @@ impl Rollouts {
                 self.blocking(move |_| Ok(MemberReply::Delivered(alerts::delivered(&config, receiver)))).await
             }
             MemberRequest::TestAlerts => Ok(MemberReply::AlertTests(alerts::test(&config).await)),
+            MemberRequest::AdminKeyFingerprint => {
+                self.blocking(Self::admin_key_fingerprint).await.map(MemberReply::AdminKeyFingerprint)
+            }
+            MemberRequest::Authorize => Ok(MemberReply::Done),
             MemberRequest::Sealed(_) => bail!("its configuration has no `admin_key_file`"),
         }
     }

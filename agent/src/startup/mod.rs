@@ -268,6 +268,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     runtime.spawn(routers.run());
     runtime.spawn(exchange::serve(Arc::clone(&rollouts), rollout_messages));
     runtime.spawn(Arc::clone(&rollouts).watch_drift());
+    runtime.spawn(Arc::clone(&rollouts).watch_secret_files(Arc::clone(&service.health)));
     runtime.spawn(rollouts.drive(Arc::clone(&service)));
     runtime.spawn(async move { events.serve(event_messages).await });
     runtime.spawn(async move { reconfigurer.release_withheld_vips().await });

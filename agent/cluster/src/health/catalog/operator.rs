@@ -116,6 +116,18 @@ declare! {
                  log; it retries automatically.",
         ..Declaration::WARNING
     };
+    ADMIN_KEY_UNUSABLE = Declaration {
+        code: "admin_key_unusable",
+        examples: &["the admin key is unusable", "the admin key differs from that of lb2"],
+        manual: "The node refuses changes. Copy `admin_key_file` from another node, with mode 0600. No reload is needed.",
+        ..Declaration::WARNING
+    };
+    PASSWORD_EXPOSED = Declaration {
+        code: "password_exposed",
+        examples: &["every user can read a password in …"],
+        manual: "Run `chmod o= FILE`, and change the password if others may have read it.",
+        ..Declaration::NOTE
+    };
     MANAGED_FILE_CHANGED = Declaration {
         code: "managed_file_changed",
         examples: &["lb2 has another version of … than the last revision"],
