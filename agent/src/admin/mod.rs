@@ -3,6 +3,7 @@
 //! Queries read a snapshot. Only the commands themselves go to the core thread.
 
 pub mod attributes;
+mod authorization;
 mod command_log;
 mod confirmation;
 mod executions;
@@ -293,6 +294,9 @@ impl Backend for AdminService {
         if let Some(already_there) = self.check_target(&request).await? {
             return Ok(already_there);
         }
+        if matches!(request, AdminRequest::Voter { .. } | AdminRequest::Replace { .. }) {
+            self.authorize().await?;
+        }
         // An owner regains its ranks within a second, unless a node is missing. The move then
         // proceeds anyway, and the status warns when no rank is left.
         if self.config().shared.groups.values().any(|group| group.announce == Announce::Bgp) {
@@ -411,6 +415,7 @@ impl Backend for AdminService {
     }
 
     async fn revise(&self, entry: RevisionEntry) -> Result<(), RequestError> {
+        self.authorize().await?;
         if let RevisionEntry::Commit(revision) = &entry
             && let Some(Purpose::RemoveMember(voter)) = revision.purpose()
             && in_time(self.node.snapshot()).await?.core.state().voters.contains_key(&voter)

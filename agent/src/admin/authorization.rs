@@ -1,0 +1,80 @@
+//! Lets the nodes decide whether an arbiter may change the membership or the configuration. The
+//! arbiter's own file cannot tell whether the cluster has an admin key, because anyone with root on
+//! that machine can edit it.
+
+use futures::{StreamExt as _, stream::FuturesUnordered};
+
+use super::{AdminService, in_time};
+use crate::node::Snapshot;
+use baton_api::{RequestError, protocol::ErrorKind};
+use baton_cluster::{
+    core::RequestRefused,
+    ids::{Role, VoterId},
+};
+use baton_rollout::protocol::MemberRequest;
+
+impl AdminService {
+    /// Succeeds on a voting node, and elsewhere as soon as one such node agrees.
+    pub(super) async fn authorize(&self) -> Result<(), RequestError> {
+        let snapshot = in_time(self.node.snapshot()).await?;
+        if voting_nodes(&snapshot).contains(&snapshot.me()) {
+            return Ok(());
+        }
+        // Otherwise, the command could wait in the core until the unasked nodes become reachable.
+        let has_leader =
+            |snapshot: &Snapshot| snapshot.view.raft.leader.is_some() && !voting_nodes(snapshot).is_empty();
+        let snapshot = self.snapshot_when(has_leader).await?;
+        if !has_leader(&snapshot) {
+            return self.explain_refusal(Err(RequestRefused::NoLeader)).await;
+        }
+        let mut nodes = voting_nodes(&snapshot);
+        nodes.retain(|node| can_decide(&snapshot, *node));
+        let ask = |node| async move {
+            let reply = self.rollouts.call(node, MemberRequest::Authorize).await;
+            reply.map(drop).map_err(|error| error.context(format!("{} did not allow this change", self.name(node))))
+        };
+        in_time(first_approval(nodes.into_iter().map(ask).collect())).await?
+    }
+}
+
+/// Returns the nodes according to the Raft log, in which no member can edit its role.
+fn voting_nodes(snapshot: &Snapshot) -> Vec<VoterId> {
+    let members = snapshot.core.state().voters.iter();
+    members.filter(|(_, member)| member.role == Role::Node).map(|(id, _)| *id).collect()
+}
+
+fn can_decide(snapshot: &Snapshot, node: VoterId) -> bool {
+    let is_old = snapshot.core.report_of(node).is_some_and(|it| it.protocol < MemberRequest::Authorize.protocol());
+    snapshot.receives_heartbeats(node) && !is_old
+}
+
+/// One approval suffices, because the node that is to be removed may hang. If there is no node to
+/// ask, as at the beginning of an upgrade, only the member's own file decides.
+async fn first_approval(
+    mut replies: FuturesUnordered<impl Future<Output = anyhow::Result<()>>>,
+) -> Result<(), RequestError> {
+    let mut outcome = Ok(());
+    while let Some(reply) = replies.next().await {
+        let Err(error) = reply else { return Ok(()) };
+        outcome = Err(RequestError::new(ErrorKind::Refused, format!("{error:#}")));
+    }
+    outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_change_is_refused_if_no_node_that_was_asked_agrees() {
+        let reply = |agrees: bool| async move { if agrees { Ok(()) } else { Err(anyhow::anyhow!("no key")) } };
+        for (replies, expected) in [(vec![false, false], false), (vec![false, true], true), (vec![], true)] {
+            assert_eq!(first_approval(replies.into_iter().map(reply).collect()).await.is_ok(), expected);
+        }
+    }
+
+    #[test]
+    fn an_approval_needs_the_admin_key_but_not_accept_changes() {
+        assert!(!MemberRequest::Authorize.is_unprivileged() && !MemberRequest::Authorize.needs_opt_in());
+    }
+}
