@@ -20,7 +20,6 @@ use baton_config::duration;
 use baton_host::pause;
 use baton_probe::Meter;
 use baton_rollout::{
-    candidate::Source,
     drill::{DrillRequest, Fault},
     protocol::MemberReply,
 };
@@ -95,9 +94,7 @@ impl Drills {
     /// Returns the agent that starts after a crash. It must not load an edit that nobody has applied.
     fn successor(&self) -> Result<Executable> {
         ensure!(self.executable.is_running(), "its binary has been replaced; run `baton reload` there first");
-        let config = self.store.config();
-        let source = Source { text: config.text.0.clone(), candidate: None };
-        self.executable.with_source(&config.this.run_dir.join("next-agent.source"), &source)
+        self.executable.with_config(&self.store.config())
     }
 
     /// Clients lose a real machine immediately, and not when its lease expires, so the VIPs are blocked first.

@@ -82,6 +82,12 @@ impl Executable {
         command
     }
 
+    /// Returns the same binary with this configuration, whatever the files contain now.
+    pub fn with_config(&self, config: &baton_config::Config) -> anyhow::Result<Self> {
+        let source = Source { text: config.text.0.clone(), candidate: None };
+        self.with_source(&config.this.run_dir.join("next-agent.source"), &source)
+    }
+
     /// Checks that the path is an executable file.
     pub fn check(&self) -> Result<(), String> {
         let path = self.path.display();

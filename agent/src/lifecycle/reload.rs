@@ -11,7 +11,6 @@ use std::{
 
 use anyhow::anyhow;
 use baton_config::Config;
-use baton_rollout::candidate::Source;
 use tokio::{
     sync::{mpsc, oneshot},
     task::spawn_blocking,
@@ -218,10 +217,7 @@ impl Reloader {
         self.executable.check()?;
         let mut executable = self.executable.clone();
         if let Some(config) = &config {
-            let source = Source { text: config.text.0.clone(), candidate: None };
-            executable = executable
-                .with_source(&config.this.run_dir.join("next-agent.source"), &source)
-                .map_err(|error| format!("{error:#}"))?;
+            executable = executable.with_config(config).map_err(|error| format!("{error:#}"))?;
         }
         if let Some(thread) = blocked_threads::find_blocked_thread().await {
             let message = format!(

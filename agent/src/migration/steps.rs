@@ -197,7 +197,8 @@ impl Migration {
         let refused = self.retry(SHORT_TIMEOUT, restart).await;
         if target == Side::OldDaemon && !progress.may_undo {
             // The next agent removes the VIPs from the gate, so it needs no restart helper to keep the lease.
-            return Err(self.agent.executable.execute());
+            let installed = &self.agent.executable;
+            return Err(installed.with_config(&self.config()).as_ref().unwrap_or(installed).execute());
         }
         self.update(|record| record.serving = target.other()).await?;
         refused
