@@ -29,6 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the command waits for a step that keeps failing, or for a local agent that does not respond.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(30);
+const START_TIME: Duration = Duration::from_secs(10);
 const LISTED_MAX: usize = 8;
 
 /// Arguments of `baton cutover`.
@@ -51,7 +52,8 @@ pub(super) struct Args {
     owners: Vec<String>,
 }
 
-pub(super) fn run(args: &Args, client: Client) -> Result<Exit, CliError> {
+pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
+    await_new_trial(&mut client);
     let mut session = Session::open(client)?;
     let Some(MigrationStatus { old_daemon, progress, .. }) = session.status.migration.clone() else {
         let message = "this cluster did not start as a trial; see docs/how-to/migrate-from-keepalived.md";
@@ -88,6 +90,17 @@ pub(super) fn run(args: &Args, client: Client) -> Result<Exit, CliError> {
         )));
     }
     report_success(&mut session.client, &end)
+}
+
+/// Gives a trial that has just started the time to form and to run its checks.
+fn await_new_trial(client: &mut Client) {
+    let began = Instant::now();
+    let is_settled = |status: StatusReport| {
+        Duration::from_nanos(status.uptime_ns) > START_TIME || status.trial().is_none_or(|it| it.blockers.is_empty())
+    };
+    while began.elapsed() < START_TIME && !client.status().is_ok_and(is_settled) {
+        thread::sleep(POLL_INTERVAL);
+    }
 }
 
 fn name_of(side: Side, old_daemon: OldDaemon) -> String {
