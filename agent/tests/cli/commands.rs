@@ -137,7 +137,8 @@ fn shipped_examples_are_valid() {
         let (_, second) = content.split_once("id = 2\nname = \"").unwrap();
         let (second, _) = second.split_once('"').unwrap();
         let file = dir.path().join("baton.toml");
-        fs::write(&file, &content).unwrap();
+        // An example may contain a password.
+        baton_host::files::AtomicFile::volatile(&file).mode(0o600).write(&content).unwrap();
         let out = baton(&["check", file.to_str().unwrap(), "--name", second]);
         let (example, output) = (example.display(), text(&out.stdout));
         assert_eq!(out.status.code(), Some(0), "{example}: {}", text(&out.stderr));
