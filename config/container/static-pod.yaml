@@ -13,7 +13,7 @@ spec:
   terminationGracePeriodSeconds: 30
   containers:
     - name: baton
-      image: localhost/baton:0.3.0
+      image: localhost/baton:0.4.0
       imagePullPolicy: Never
       # Set no CPU limit, because throttling delays heartbeats.
       resources:
