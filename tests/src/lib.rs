@@ -10,6 +10,7 @@ pub mod address_conflict;
 pub mod addresses;
 pub mod baton;
 pub mod booted;
+pub mod booted_site;
 pub mod burn;
 pub mod ceph;
 pub mod chaos;
