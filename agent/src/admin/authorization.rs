@@ -28,7 +28,12 @@ impl AdminService {
             return self.explain_refusal(Err(RequestRefused::NoLeader)).await;
         }
         let mut nodes = voting_nodes(&snapshot);
-        nodes.retain(|node| can_decide(&snapshot, *node));
+        nodes.retain(|node| !is_too_old_to_decide(&snapshot, *node));
+        if nodes.is_empty() {
+            // At the beginning of an upgrade, only this member's own file decides.
+            return Ok(());
+        }
+        nodes.retain(|node| snapshot.receives_heartbeats(*node));
         let ask = |node| async move {
             let reply = self.rollouts.call(node, MemberRequest::Authorize).await;
             reply.map(drop).map_err(|error| error.context(format!("{} did not allow this change", self.name(node))))
@@ -43,17 +48,16 @@ fn voting_nodes(snapshot: &Snapshot) -> Vec<VoterId> {
     members.filter(|(_, member)| member.role == Role::Node).map(|(id, _)| *id).collect()
 }
 
-fn can_decide(snapshot: &Snapshot, node: VoterId) -> bool {
-    let is_old = snapshot.core.report_of(node).is_some_and(|it| it.protocol < MemberRequest::Authorize.protocol());
-    snapshot.receives_heartbeats(node) && !is_old
+fn is_too_old_to_decide(snapshot: &Snapshot, node: VoterId) -> bool {
+    snapshot.core.report_of(node).is_some_and(|report| report.protocol < MemberRequest::Authorize.protocol())
 }
 
-/// One approval suffices, because the node that is to be removed may hang. If there is no node to
-/// ask, as at the beginning of an upgrade, only the member's own file decides.
+/// One approval suffices, because the node that is to be removed may hang.
 async fn first_approval(
     mut replies: FuturesUnordered<impl Future<Output = anyhow::Result<()>>>,
 ) -> Result<(), RequestError> {
-    let mut outcome = Ok(());
+    let unasked = "a node must allow this change, but none that can is reachable; run this command on a node";
+    let mut outcome = Err(RequestError::new(ErrorKind::Refused, unasked));
     while let Some(reply) = replies.next().await {
         let Err(error) = reply else { return Ok(()) };
         outcome = Err(RequestError::new(ErrorKind::Refused, format!("{error:#}")));
@@ -66,9 +70,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_change_is_refused_if_no_node_that_was_asked_agrees() {
+    async fn a_change_is_refused_unless_a_node_agrees() {
         let reply = |agrees: bool| async move { if agrees { Ok(()) } else { Err(anyhow::anyhow!("no key")) } };
-        for (replies, expected) in [(vec![false, false], false), (vec![false, true], true), (vec![], true)] {
+        for (replies, expected) in [(vec![false, false], false), (vec![false, true], true), (vec![], false)] {
             assert_eq!(first_approval(replies.into_iter().map(reply).collect()).await.is_ok(), expected);
         }
     }
