@@ -167,6 +167,7 @@ pub fn healthy() -> StatusReport {
             maintenance: false,
             bans: BTreeMap::new(),
             returns_to: None,
+            fails_back_to: None,
             unmanaged: Vec::new(),
             runs: Vec::new(),
             check_weights: BTreeMap::new(),

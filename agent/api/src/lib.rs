@@ -9,6 +9,7 @@ pub mod drill;
 pub mod explain;
 #[cfg(test)]
 pub mod fixture;
+pub mod forecast;
 pub mod health;
 mod html;
 pub mod http;

@@ -143,6 +143,19 @@ fn describe(session: &Session, plan: &Plan, old_daemon: OldDaemon) -> io::Result
     if !stays.is_empty() {
         writeln!(out, "{}.", join_names(&stays, LISTED_MAX))?;
     }
+    if *target == Side::OldDaemon {
+        for group in &session.status.groups {
+            let temporary = group.returns_to.as_ref().map(|(node, _)| node);
+            if let Some(preferred) = group.fails_back_to.as_ref().or(temporary) {
+                let name = &group.name;
+                writeln!(
+                    out,
+                    "warning: {old_daemon} may then move {name} to {preferred}, which breaks connections; to keep \
+                     them, run `baton move {name} {preferred}` first"
+                )?;
+            }
+        }
+    }
     for overridden in &plan.blockers {
         writeln!(out, "warning: {}", overridden.text)?;
     }

@@ -37,7 +37,7 @@ pub(super) struct Args {
     /// Show what would happen without moving the group
     #[arg(long)]
     dry_run: bool,
-    /// Move the group even if that breaks open connections
+    /// Move the group even if that breaks open connections, or a weighted check fails on the target
     #[arg(long)]
     force: bool,
     /// How long to wait for the group to run on the target; the move continues after a timeout
@@ -123,6 +123,7 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
     let (mut last_stage, mut last_progress) = (None, None);
     // Whether the target has been the owner at any time during this move.
     let mut owner_changed = false;
+    let mut has_warned = false;
     let mut reachable_at = start;
     loop {
         let status = client.group_status(group)?;
@@ -137,6 +138,16 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
             print_stage(group, m, *no_drain)?;
         }
         owner_changed |= owned || matches!(stage, Some(MoveStage::Draining | MoveStage::Done));
+        if owned
+            && !has_warned
+            && let Some(preferred) = &current.fails_back_to
+        {
+            has_warned = true;
+            eprintln!(
+                "baton: warning: {group} will soon fail back to {preferred}; to prevent that, run `baton standby \
+                 {preferred}`, or move it with --for"
+            );
+        }
         if owner_changed && !owned {
             let location = match &current.owner {
                 Some(other) => format!("it is now on {other}"),

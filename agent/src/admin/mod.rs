@@ -9,6 +9,7 @@ mod confirmation;
 mod executions;
 mod lost_peer;
 mod move_plan;
+mod move_requests;
 pub mod resource_requests;
 pub mod run_queries;
 
@@ -44,7 +45,7 @@ use baton_api::{
 use baton_cluster::{
     core::RequestRefused,
     entry::{Attribute, Purpose, RevisionEntry},
-    ids::{CommandId, GroupId, Nanos, Role, VoterId},
+    ids::{CommandId, GroupId, Nanos, VoterId},
     message::AdminRequest,
     names,
     storage_requests::{StorageRequest, StorageRequestRefused},
@@ -110,30 +111,10 @@ impl AdminService {
             let sessions = tokio::time::timeout(SESSIONS_TIMEOUT, baton_resources::bgp::sessions(settings)).await;
             status.bgp_sessions = sessions.ok().and_then(Result::ok).unwrap_or_default();
         }
+        baton_api::forecast::add_failbacks(&self.config().shared, status);
         status.risks = risks::risks(&self.config().shared, status);
         status.fence_devices = self.device_tests.report();
         status.migration = self.rollouts.migration.as_ref().map(|migration| migration.status(status));
-    }
-
-    /// Refuses a move in a trial or to an arbiter. Returns a message if the group is already on the target.
-    async fn check_target(&self, request: &AdminRequest) -> Result<Option<String>, RequestError> {
-        if self.config().is_trial()
-            && matches!(request, AdminRequest::Move { .. } | AdminRequest::Standby { on: true, .. })
-        {
-            return Err("this would move no client, because Baton only observes until `baton cutover`"
-                .to_owned()
-                .into());
-        }
-        let AdminRequest::Move { group, to, .. } = request else { return Ok(None) };
-        let name = self.name(*to);
-        if self.config().shared.voters.get(to).is_some_and(|member| member.role == Role::Arbiter) {
-            return Err(format!("cannot move {group} to {name}: arbiters cannot run groups").into());
-        }
-        let plan = Plan::for_request(&*in_time(self.node.snapshot()).await?, request);
-        match plan {
-            Err(RequestRefused::AlreadyThere(..)) => Ok(Some(format!("{group} is already on {name}"))),
-            _ => Ok(None),
-        }
     }
 
     /// Returns the first snapshot on which a prediction is final, or the last one after a few
@@ -303,24 +284,16 @@ impl Backend for AdminService {
             let regained = self.node.wait_for(|snapshot| move_plan::leaves_ranks(snapshot, &request));
             drop(timeout(TRANSIENT_TIMEOUT, regained).await);
         }
-        if let AdminRequest::Move { force: false, .. } = &request {
+        if let AdminRequest::Move { group, to, force: false } = &request {
             self.plan(&request).await?.ensure_lossless("")?;
+            self.refuse_escape(group, *to, &self.outlook(group, *to).await?)?;
         }
         let confirmation = confirmation::describe(&self.config().shared, &request);
         self.submit_unchecked(id, request).await.map(|()| confirmation)
     }
 
     async fn dry_run(&self, request: AdminRequest) -> Result<Prediction, RequestError> {
-        if let Some(message) = self.check_target(&request).await? {
-            return Ok(Prediction { message, breaks_connections: false });
-        }
-        let plan = self.plan(&request).await?;
-        let AdminRequest::Move { group, to, .. } = request else {
-            return Ok(Prediction { message: "the command would be accepted".to_owned(), breaks_connections: false });
-        };
-        let stops_first = self.config().shared.groups.get(&group).is_some_and(|group| group.stop_limit().is_some());
-        let message = format!("{group} would move to {}; {}", self.name(to), plan.describe(stops_first));
-        Ok(Prediction { message, breaks_connections: stops_first || plan.breaks.is_some() })
+        self.predict(request).await
     }
 
     async fn check_lossless_release(&self, node: VoterId, group: Option<GroupId>) -> Result<(), RequestError> {

@@ -71,6 +71,7 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
         stopped: cluster.stopped(id),
         maintenance: cluster.admin_flags.contains(&AdminFlag::Maintenance(Scope::Group(id.clone()))),
         bans: bans.map(|(node, until)| (name(*node), *until)).collect(),
+        fails_back_to: None,
         returns_to: cluster
             .directives
             .temporary_moves

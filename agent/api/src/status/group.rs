@@ -66,6 +66,9 @@ pub struct GroupStatus {
     #[serde(default)]
     #[serde(rename = "lent")]
     pub returns_to: Option<(String, WallTime)>,
+    /// The node to which the group will move when its failback delay has passed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fails_back_to: Option<String>,
     /// The resources that an operator has set to unmanaged.
     #[serde(default)]
     pub unmanaged: Vec<String>,
@@ -143,6 +146,7 @@ impl GroupStatus {
                 format!("draining on {node}")
             }
         }));
+        found.extend(self.fails_back_to.iter().map(|node| format!("will fail back to {node}")));
         if self.maintenance {
             found.push("maintenance".to_owned());
         }

@@ -499,6 +499,7 @@ pub fn report() -> StatusReport {
             maintenance: false,
             bans: BTreeMap::new(),
             returns_to: None,
+            fails_back_to: None,
             unmanaged: Vec::new(),
             runs: vec![NodeRun { node: "lb1".into(), run: run() }],
             check_weights: BTreeMap::new(),

@@ -1,0 +1,110 @@
+//! Predicts the moves that the cluster will make by itself, because another node scores higher.
+
+use crate::{
+    plan_input::{ConfigSource, world},
+    status::StatusReport,
+};
+use baton_cluster::{
+    ids::{GroupId, VoterId},
+    placement::{self, PlanInput, input::PinReason},
+};
+use baton_config::ClusterConfig;
+
+/// What would become of a group after an operator has moved it.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Outlook {
+    Stays,
+    /// The group would fail back to this node.
+    FailsBack(VoterId),
+    /// The group would leave the target immediately, because these checks fail there.
+    Escapes(Vec<String>),
+}
+
+pub fn after_move(shared: &ClusterConfig, status: &StatusReport, group: &GroupId, to: VoterId) -> Outlook {
+    let mut input = world(shared, Some(status), ConfigSource::Running);
+    // Colocated groups move together.
+    let lead = input.groups.get(group).and_then(|moved| moved.constraints.with.first()).unwrap_or(group).clone();
+    for (id, other) in &mut input.groups {
+        if *id == lead || other.constraints.with.contains(&lead) {
+            other.owner = Some(to);
+        }
+    }
+    let plan = placement::plan(&input);
+    let Some(better) = plan.better.get(&lead) else { return Outlook::Stays };
+    let failing = status.group(&group.0).and_then(|group| group.failing_checks.get(&*shared.name_of(to)));
+    match failing {
+        Some(checks) if better.is_escape => Outlook::Escapes(checks.clone()),
+        _ => Outlook::FailsBack(better.node),
+    }
+}
+
+/// Marks the groups that only wait for their failback delay.
+pub fn add_failbacks(shared: &ClusterConfig, status: &mut StatusReport) {
+    if !shared.groups.values().any(|group| group.failback) {
+        return;
+    }
+    let input = world(shared, Some(status), ConfigSource::Running);
+    let plan = placement::plan(&input);
+    for group in &mut status.groups {
+        let id = GroupId::new(&group.name);
+        if let Some(better) = plan.better.get(&id)
+            && !better.is_escape
+            && !is_held_by_operator(&input, &id)
+        {
+            group.fails_back_to = Some(shared.name_of(better.node).to_string());
+        }
+    }
+}
+
+fn is_held_by_operator(input: &PlanInput, group: &GroupId) -> bool {
+    let pin = input.groups.get(group).and_then(|group| group.pin);
+    matches!(pin, Some(PinReason::Maintenance | PinReason::Stopped))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture;
+
+    /// In the fixture's status, v1 owns the group.
+    fn preferring(node: u8, failback: bool) -> ClusterConfig {
+        let prefer = [(VoterId(node), 500)].into();
+        fixture::cluster_config(vec![baton_config::Group { prefer, failback, ..fixture::group("web") }])
+    }
+
+    fn move_to_v2(shared: &ClusterConfig, status: &StatusReport) -> Outlook {
+        after_move(shared, status, &GroupId::new("web"), VoterId(2))
+    }
+
+    #[test]
+    fn only_a_group_with_failback_returns_to_its_preferred_node() {
+        let status = fixture::healthy();
+        assert_eq!(move_to_v2(&preferring(1, true), &status), Outlook::FailsBack(VoterId(1)));
+        assert_eq!(move_to_v2(&preferring(1, false), &status), Outlook::Stays);
+        assert_eq!(move_to_v2(&preferring(2, true), &status), Outlook::Stays);
+    }
+
+    #[test]
+    fn a_failing_check_counts_only_if_it_would_move_the_group() {
+        let outlook = |failing: &[&str], weight: i64| {
+            let mut status = fixture::healthy();
+            for node in failing {
+                status.groups[0].check_weights.insert((*node).to_owned(), weight);
+                status.groups[0].failing_checks.insert((*node).to_owned(), vec!["nginx".to_owned()]);
+            }
+            move_to_v2(&preferring(1, false), &status)
+        };
+        assert_eq!(outlook(&["v2"], -200), Outlook::Escapes(vec!["nginx".to_owned()]));
+        assert_eq!(outlook(&["v2"], -1), Outlook::Stays);
+        assert_eq!(outlook(&["v1", "v2"], -200), Outlook::Stays);
+    }
+
+    #[test]
+    fn a_pending_failback_is_shown_except_in_maintenance() {
+        for (maintenance, expected) in [(false, Some("v2")), (true, None)] {
+            let mut status = StatusReport { maintenance, ..fixture::healthy() };
+            add_failbacks(&preferring(2, true), &mut status);
+            assert_eq!(status.groups[0].fails_back_to.as_deref(), expected);
+        }
+    }
+}
