@@ -18,6 +18,7 @@ use baton_cluster::{
     placement::{Ineligibility, PlacementReason, obstacles_to_move, plan, text},
 };
 use baton_config::{ClusterConfig, Group, duration};
+use baton_host::supervisor::Supervisor;
 use baton_telemetry::record::describe_cause;
 
 #[cfg(test)]
@@ -132,7 +133,9 @@ fn describe_placement(
             None => format!("{name} has no owner ({})", why.text(names)),
         };
     };
-    let reason = group.cause.map_or_else(String::new, |c| format!(" (reason: {})", describe_cause(c, group.reason)));
+    let reason = group
+        .cause
+        .map_or_else(String::new, |c| format!(" (placed there because {})", describe_cause(c, group.reason)));
     let plan = match planned {
         _ if !status.quorum => " and cannot move without a quorum".to_owned(),
         Some(_) if *why == PlacementReason::Kept => String::new(),
@@ -232,7 +235,11 @@ fn next(
     }
     if let Some(fence) = &group.fence {
         let node = &fence.node;
-        next.push(Remedy::on(node, "systemctl start baton", "lets the agent stop the remaining resources"));
+        next.push(Remedy::on(
+            node,
+            Supervisor::current().start_command(),
+            "lets the agent stop the remaining resources",
+        ));
         let confirm = format!("baton fence confirm {node} --group {name}");
         next.push(Remedy::on_any_member(confirm, "only if you have verified that the machine is off"));
     }

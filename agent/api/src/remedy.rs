@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use baton_cluster::placement::Ineligibility;
+use baton_host::supervisor::Supervisor;
 
 /// A suggested command.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -52,10 +53,12 @@ pub fn for_obstacle(why: Ineligibility, node: &str, group: &str) -> Option<Remed
         Ineligibility::Maintenance => {
             Remedy::on_any_member(format!("baton maintenance off --node {node}"), "ends maintenance")
         }
-        Ineligibility::Unreachable => Remedy::on(node, "systemctl status baton", "shows whether the agent is running"),
+        Ineligibility::Unreachable => {
+            Remedy::on(node, Supervisor::current().status_command(), "shows whether the agent is running")
+        }
         // A hung agent cannot process a reload.
         Ineligibility::Hung => {
-            Remedy::on(node, "systemctl restart baton", "restarts the hung agent; save its log first")
+            Remedy::on(node, Supervisor::current().restart_command(), "restarts the hung agent; save its log first")
         }
         Ineligibility::DiskHangs => Remedy::on(node, "dmesg", "shows why the disk does not respond"),
         Ineligibility::Restarting | Ineligibility::NoReport | Ineligibility::StartingOrStopping => {

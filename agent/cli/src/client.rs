@@ -19,6 +19,7 @@ use baton_api::{
 };
 use baton_cluster::ids::{Incarnation, VoterId};
 use baton_host::sanitize;
+use baton_host::supervisor::Supervisor;
 
 /// The read and write timeout of the socket.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,7 +31,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 /// An error in the communication with the agent, or a refusal by it.
 #[derive(Debug, Error)]
 pub(super) enum ClientError {
-    #[error("cannot connect to the agent at {path} (check `systemctl status baton`, and run this command as root)")]
+    #[error("cannot connect to the agent at {path} (check `{}`, and run this command as root)", Supervisor::current().status_command())]
     Unreachable { path: PathBuf, source: io::Error },
     #[error("lost the connection to the agent")]
     Disconnected(#[source] io::Error),

@@ -101,7 +101,7 @@ pub(super) fn run(
             }
             let next = format!(
                 "added a new key to {file_name}. Copy the file to every member of the cluster, for example:\n  scp \
-                 -p {file_name} root@lb2:{file_name}\nThen run `systemctl reload baton` on one member at a time, and \
+                 -p {file_name} root@lb2:{file_name}\nThen run `baton reload` on one member at a time, and \
                  continue with `baton key switch`"
             );
             (key.with_next(&ClusterKey::random()?), next)
@@ -126,7 +126,7 @@ pub(super) fn run(
             (
                 switched,
                 format!(
-                    "made the new key the signing key in {file_name}. Run `systemctl reload baton` to apply it, \
+                    "made the new key the signing key in {file_name}. Run `baton reload` to apply it, \
                      then repeat both commands on every other member"
                 ),
             )
@@ -157,7 +157,7 @@ pub(super) fn run(
             (
                 key.without_other(),
                 format!(
-                    "removed the old key from {file_name}. Run `systemctl reload baton` to apply it, then repeat \
+                    "removed the old key from {file_name}. Run `baton reload` to apply it, then repeat \
                      both commands on every other member"
                 ),
             )
@@ -198,7 +198,7 @@ fn check_members_ready(
             v.name
         ))),
         Some(v) => Err(CliError::NotReady(format!(
-            "{} {problem} yet; copy the same key file to it and run `systemctl reload baton` there (see `baton \
+            "{} {problem} yet; copy the same key file to it and run `baton reload` there (see `baton \
              key list`)",
             v.name
         ))),

@@ -40,7 +40,7 @@ pub enum KeyError {
     #[error("the key file {path} is owned by user {uid}; run `chown root {path}`")]
     WrongOwner { path: PathBuf, uid: u32 },
     #[error(
-        "invalid key file {path}: {what}; copy the key from another member, or for a new cluster run `baton keygen \
+        "invalid key file {path}: {what}; copy the key from another member, or for a new cluster run `baton key generate \
          {path}` and copy the file to every member"
     )]
     Format { path: PathBuf, what: String },

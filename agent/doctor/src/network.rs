@@ -30,7 +30,7 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
     for interface in &interfaces.client_interfaces {
         found.push(check_xdp(interface));
         found.extend(check_lro(interface));
-        found.extend(check_sysctls(&sysctl::CLIENT_INTERFACE, interface, SET_AT_STARTUP));
+        found.extend(check_sysctls(interface));
     }
     found.extend(interfaces.present_links().filter_map(queueing));
     found.extend(super::redundancy::findings(config));
@@ -149,11 +149,18 @@ fn check_lro(interface: &Interface) -> Option<Finding> {
     })
 }
 
-fn check_sysctls(requirements: &'static [sysctl::Requirement], interface: &Interface, remedy: &str) -> Vec<Finding> {
-    match sysctl::check(requirements, &interface.name) {
+fn sysctl_remedy(finding: &sysctl::Finding) -> String {
+    match finding.manual_assignment() {
+        Some(assignment) => format!("a container cannot change this, so set `{assignment}` on the host"),
+        None => SET_AT_STARTUP.to_owned(),
+    }
+}
+
+fn check_sysctls(interface: &Interface) -> Vec<Finding> {
+    match sysctl::check(&sysctl::CLIENT_INTERFACE, &interface.name) {
         Ok(found) => found
             .iter()
-            .map(|f| Finding::doubtful(format!("sysctls of {}", interface.name), f.to_string(), remedy))
+            .map(|f| Finding::doubtful(format!("sysctls of {}", interface.name), f.to_string(), sysctl_remedy(f)))
             .collect(),
         Err(error) => {
             vec![Finding::doubtful(

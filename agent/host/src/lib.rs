@@ -15,6 +15,7 @@ pub mod repeats;
 pub mod sanitize;
 pub mod secrets;
 pub mod signal_guard;
+pub mod supervisor;
 pub mod trusted;
 pub mod url;
 pub mod version;

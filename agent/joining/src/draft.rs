@@ -186,7 +186,11 @@ impl Draft {
         }
         section.keys.extend(self.port.map(|port| ("port", i64::from(port).into())));
         if self.is_two_node() {
-            let comment = "Two nodes without an arbiter. See docs/how-to/two-node-cluster.md.";
+            let comment = if self.network_tie_breaker {
+                "Two nodes without an arbiter. See docs/how-to/two-plain-machines.md."
+            } else {
+                "Two nodes without an arbiter. See docs/how-to/two-node-cluster.md."
+            };
             section = section.with_comment("two_nodes", true, comment);
         }
         if self.network_tie_breaker {

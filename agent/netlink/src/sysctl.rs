@@ -4,7 +4,10 @@
 
 use std::{fmt, fs, io, path::PathBuf};
 
-use rustix::io::Errno;
+use rustix::{
+    fs::{StatVfsMountFlags, statvfs},
+    io::Errno,
+};
 
 use super::{
     error::{NetlinkError, errno_of},
@@ -123,6 +126,16 @@ impl Finding {
     /// Returns the effective value.
     pub fn current(&self) -> i64 {
         self.current
+    }
+
+    /// Returns the assignment for `sysctl.conf` if the agent cannot apply it, as in a container.
+    pub fn manual_assignment(&self) -> Option<String> {
+        let has_netlink_option = IPV4_OPTIONS.iter().any(|(name, _)| self.requirement.path.ends_with(name));
+        let mount = statvfs("/proc/sys/net").ok()?;
+        if has_netlink_option || !mount.f_flag.contains(StatVfsMountFlags::RDONLY) {
+            return None;
+        }
+        Some(format!("{} = {}", self.name(), self.requirement.allowed.first()?))
     }
 
     /// Sets the sysctl and verifies the effective value.

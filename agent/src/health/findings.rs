@@ -64,7 +64,7 @@ pub fn collect(components: &Components, snapshot: &Snapshot) -> Vec<Condition> {
             "member ID {member} is missing from the configuration or has a different role there, so members and \
              groups cannot change"
         );
-        let next = "Restore its [[voter]] section (with any unused name and address), run `systemctl reload baton`, \
+        let next = "Restore its [[voter]] section (with any unused name and address), run `baton reload`, \
                     then `baton member remove NAME`";
         found.push(catalog::MEMBER_NOT_CONFIGURED.on_machine(node, cause).item(member.to_string()).next(next));
     }

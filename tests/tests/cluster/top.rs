@@ -33,7 +33,10 @@ fn top_shows_the_cluster_and_moves_a_group_in_a_real_terminal() -> Result<()> {
     terminal.run(&top)?;
     terminal.wait_for_text(&["1/1 groups serving", "MEMBER", "it is <b>rude</b>"])?;
     terminal.press(&["e"])?;
-    terminal.wait_for_text(&[&format!("{GROUP} is on {} (reason: the group had no owner)", owner_machine.name)])?;
+    terminal.wait_for_text(&[&format!(
+        "{GROUP} is on {} (placed there because the group had no owner)",
+        owner_machine.name
+    )])?;
 
     // Any key other than "y" cancels the move.
     terminal.press(&["m", "Enter"])?;
@@ -45,7 +48,8 @@ fn top_shows_the_cluster_and_moves_a_group_in_a_real_terminal() -> Result<()> {
     let status = Baton::status(&scene.lab, &other)?.context("the agent does not respond")?;
     ensure!(status["groups"][0]["epoch"] == 1, "the group moved without a confirmation: {status}");
     terminal.press(&["y"])?;
-    terminal.wait_for_text(&[&format!("{GROUP} is on {} (reason: an operator requested it)", other.name)])?;
+    terminal
+        .wait_for_text(&[&format!("{GROUP} is on {} (placed there because an operator requested it)", other.name)])?;
     let status = Baton::status(&scene.lab, &other)?.context("the agent does not respond")?;
     ensure!(status["groups"][0]["epoch"] == 2, "the group did not move exactly once: {status}");
     terminal.press(&["f"])?;

@@ -2,6 +2,7 @@
 
 use crate::status::{Liveness, StatusReport};
 use baton_cluster::health::{Condition, Subject, catalog};
+use baton_host::supervisor::Supervisor;
 
 pub(super) fn problems(status: &StatusReport) -> Vec<Condition> {
     let mut found = quorum(status);
@@ -69,8 +70,11 @@ fn no_quorum(status: &StatusReport) -> Condition {
     };
     let cause =
         format!("no quorum: {alive} of {all} members online, {required} required (missing: {missing}); {effect}");
-    let start =
-        format!("start {} of them (`systemctl start baton`); service then resumes automatically", required - alive);
+    let start = format!(
+        "start {} of them (`{}`); service then resumes automatically",
+        required - alive,
+        Supervisor::current().start_command()
+    );
     // A member that reaches no other member is more often isolated than the only survivor.
     let next = if alive == 1 && all > 2 {
         format!(

@@ -175,7 +175,11 @@ fn outdated_replica(group: &GroupStatus, node: &str) -> Condition {
     let name = &group.name;
     let cause = format!("{node} cannot run {name} until its replica is in sync");
     let next = if group.owner.as_ref().is_some_and(|owner| owner != node) || group.stopped {
-        "Check the replication link".to_owned()
+        if group.unready.contains_key(node) {
+            format!("Run `baton explain {name}` to see why {node} is not ready")
+        } else {
+            "Check the replication link".to_owned()
+        }
     } else {
         format!(
             "Bring back the last owner, or run `baton group accept-loss {name} {node}` to give up the writes that \

@@ -128,10 +128,10 @@ fn vips(status: &StatusReport, group: &GroupStatus) -> Vec<Condition> {
 
 fn how_to_agree(node: &str, others: &[String]) -> String {
     if others.is_empty() {
-        return format!("Run `systemctl reload baton` on {node}");
+        return format!("Run `baton reload` on {node}");
     }
     format!(
-        "Sync baton.toml to {} and run `systemctl reload baton` there. If a node is permanently lost, remove it with \
+        "Sync baton.toml to {} and run `baton reload` there. If a node is permanently lost, remove it with \
          `baton member remove NAME`",
         others.join(" and ")
     )

@@ -6,6 +6,7 @@ use baton_cluster::{
     health::{Condition, Declaration, Subject, catalog},
     ids::Role,
 };
+use baton_host::supervisor::Supervisor;
 
 pub(super) fn member_problem(name: &str, what: &Declaration, cause: String) -> Condition {
     what.about(Subject::Member(name.to_owned()), cause).on(name)
@@ -43,16 +44,16 @@ pub(super) fn problems(status: &StatusReport) -> Vec<Condition> {
 fn absence(member: &VoterStatus) -> Condition {
     let name = &member.name;
     if member.liveness == Liveness::Hung {
-        let next = format!("Save its agent log, then run `systemctl restart baton` on {name}");
+        let next = format!("Save its agent log, then run `{}` on {name}", Supervisor::current().restart_command());
         return member_problem(name, &catalog::AGENT_HUNG, format!("the agent on {name} is hung")).next(next);
     }
     if member.stopped {
-        let next = format!("Run `systemctl start baton` on {name}");
+        let next = format!("Run `{}` on {name}", Supervisor::current().start_command());
         return member_problem(name, &catalog::AGENT_STOPPED, format!("the agent on {name} is stopped")).next(next);
     }
     let since = if member.liveness == Liveness::NeverSeen { " (not seen since this agent started)" } else { "" };
     let cause = format!("{name} is unreachable{since}{}", detail(member.connect_error.as_ref()));
-    let next = format!("Check the machine, its backplane, and `systemctl status baton` on {name}");
+    let next = format!("Check the machine, its backplane, and `{}` on {name}", Supervisor::current().status_command());
     member_problem(name, &catalog::MEMBER_UNREACHABLE, cause).next(next)
 }
 
@@ -103,7 +104,7 @@ fn mismatch(member: &VoterStatus) -> Option<Condition> {
     }
     let keys =
         if member.differs_in.is_empty() { String::new() } else { format!(" ({})", member.differs_in.join("; ")) };
-    let next = "Sync baton.toml except for [this], then run `systemctl reload baton`. A node that differs from the \
+    let next = "Sync baton.toml except for [this], then run `baton reload`. A node that differs from the \
                 majority is the last choice for a failover";
     let cause = format!("configuration mismatch with {}{keys}", member.name);
     Some(member_problem(&member.name, &catalog::CONFIGURATION_MISMATCH, cause).next(next))

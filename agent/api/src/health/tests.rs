@@ -354,7 +354,7 @@ fn a_check_that_runs_on_every_node_shows_its_result_on_a_standby() {
 fn a_withheld_vip_asks_for_a_reload_and_is_not_reported_as_missing() {
     let found = report(|r| (r.groups[0].vips[0].present, r.groups[0].vips[0].waits_for) = (false, Some(Vec::new())));
     assert_eq!(found.warnings().len(), 1, "{:?}", found.warnings());
-    assert!(found.warnings()[0].ends_with("Run `systemctl reload baton` on v1"));
+    assert!(found.warnings()[0].ends_with("Run `baton reload` on v1"));
 }
 
 #[test]

@@ -74,7 +74,7 @@ pub(super) fn describe_connect_error(error: &io::Error, remote: SocketAddr) -> S
     let port = remote.port();
     match error.kind() {
         io::ErrorKind::ConnectionRefused => format!(
-            "connection refused; start the agent on that member (`systemctl start baton`), or check \
+            "connection refused; start the agent on that member, or check \
                      whether a firewall rejects TCP port {port}"
         ),
         io::ErrorKind::TimedOut => format!(

@@ -12,6 +12,7 @@ use super::super::exit::CliError;
 use crate::configure::session::Session;
 use baton_cluster::ids::Nanos;
 use baton_config::{self as config, ClusterKey, duration};
+use baton_host::supervisor::Supervisor;
 use baton_joining::{
     draft::Draft,
     invitees::{Invitee, Invitees},
@@ -163,9 +164,10 @@ pub(super) fn start_server(
         Token::new(bound.iter().map(|address| address.ip()).collect(), first.port()).map_err(CliError::Failed)?;
     let (sender, events) = mpsc::channel();
     let host = JoinServer::start(listeners, token.psk(), invitation.invitees.clone(), deadline, sender)?;
+    let program = Supervisor::current().program();
     writeln!(
         io::stdout().lock(),
-        "This machine is {}. Run this command as root on the other members ({}) within {}:\n\n  baton cluster \
+        "This machine is {}. Run this command as root on the other members ({}) within {}:\n\n  {program} cluster \
          join {token}{join_options}\n",
         invitation.me,
         invitation.invitees.pending().join(", "),

@@ -14,6 +14,7 @@ use super::super::{
 };
 use baton_config::{self as config, ClusterKey, Config};
 use baton_host::signal_guard::SignalGuard;
+use baton_host::supervisor::Supervisor;
 use baton_import::keepalived::installed::Running;
 use baton_joining::{
     files::{self, InstallOutcome},
@@ -208,9 +209,9 @@ pub(super) fn start_agent(file: &Path, unit: &str) -> Result<(), CliError> {
 
 /// Returns the shell command that starts the agent.
 pub(super) fn start_command(file: &Path) -> String {
-    // Baton's image sets this variable.
-    if std::env::var_os("BATON_CONTAINER").is_some() {
-        return "docker compose up --detach (or start the container in another way)".to_owned();
+    let supervisor = Supervisor::current();
+    if supervisor != Supervisor::Systemd {
+        return format!("{} (or start the container in another way)", supervisor.start_command());
     }
     if let Some(unit) = unit_of(file) {
         return format!("systemctl enable --now {unit}");

@@ -177,7 +177,7 @@ fn read_key(key_file: &Located<String>, file: &Path, m: &mut Diagnostics<'_>) ->
                     text,
                     format!(
                         "copy the key from another member. For a new cluster, run `baton cluster init`, or run \
-                         `baton keygen {}` and copy the file to every member",
+                         `baton key generate {}` and copy the file to every member",
                         path.display()
                     ),
                 ),

@@ -200,7 +200,7 @@ impl RawCluster {
             key_file: t.required(
                 m,
                 "key_file",
-                "generate a key with `baton keygen FILE`, copy it to every member, and set its path here",
+                "generate a key with `baton key generate FILE`, copy it to every member, and set its path here",
             ),
             admin_key_file: t.string(m, "admin_key_file"),
             profile: t.string(m, "profile"),

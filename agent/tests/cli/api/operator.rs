@@ -19,7 +19,7 @@ fn a_group_is_explained_with_the_next_command() {
     let servers = Servers::start();
     let (code, output, error) = baton(&servers, "explain web");
     assert_eq!(code, Some(0), "{error}");
-    let expected = "web is on lb1 (reason: the owner was unreachable). State: serving.\n";
+    let expected = "web is on lb1 (placed there because the owner was unreachable). State: serving.\n";
     assert!(output.starts_with(expected) && !output.contains("Next steps:"), "{output}");
     assert!(output.contains("arbiter") && output.contains("no: arbiters cannot run groups"), "{output}");
     {
