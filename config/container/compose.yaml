@@ -17,7 +17,10 @@ services:
     volumes:
       - ./config:/etc/baton
       - ./data:/var/lib/baton
+      # Lets the agent track the connections of the host's services without polling.
+      - /sys/fs/cgroup:/sys/fs/cgroup:ro
     init: true
-    restart: unless-stopped
+    # At boot, Podman starts only the containers with this policy.
+    restart: always
     # The agent drains connections for up to `shutdown_drain_timeout`.
     stop_grace_period: 30s

@@ -25,7 +25,9 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
 
     let dir = target_dir().join("package").join(&tag);
     fs::create_dir_all(&dir)?;
-    for package in package::execute(arguments)? {
+    let mut files = package::execute(arguments)?;
+    files.extend(["compose.yaml", "static-pod.yaml"].map(|name| root().join("config/container").join(name)));
+    for package in files {
         let name = package.file_name().context("the package has no file name")?;
         fs::copy(&package, dir.join(name))?;
         let checksum = output(Command::new("sha256sum").arg(name).current_dir(&dir))?;
