@@ -26,6 +26,11 @@ fn has_revision(revision: &str) -> bool {
     succeeds(git().args(["cat-file", "-e", &format!("{revision}^{{commit}}")]))
 }
 
+/// Returns whether a revision includes the first release that has network pairs.
+pub fn has_network_pairs(revision: &str) -> bool {
+    succeeds(git().args(["merge-base", "--is-ancestor", "7daba6d0", revision]))
+}
+
 /// Builds the agent of an earlier version at low priority, and returns its path.
 pub fn build(revision: &str) -> Result<PathBuf> {
     let mut build = cargo_low_priority("build");

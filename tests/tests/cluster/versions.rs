@@ -18,6 +18,7 @@ use serde_json::Value;
 
 use super::{
     STEADY_WINDOW, TIMEOUT, default_agents, fail_over,
+    pair::wait_until_paired,
     restart::{assert_hitless_restart, reload_in_place},
     scene,
 };
@@ -96,37 +97,75 @@ fn earlier_binary() -> Result<PathBuf> {
 
 /// Follows docs/operations/upgrade.md. The final move shows that the connections from before the
 /// upgrade still drain.
+fn upgrade_under_load(scene: &mut Scene) -> Result<()> {
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let nodes = scene.lab.nodes.clone();
+    let arbiter = scene.lab.arbiter.clone();
+    let (spec, from) = (http::Spec::standard(at_vips(proxy::PORT)[0]).scaled(0.2), clock::now());
+    let load = http::Load::start(&scene.client()?, spec.clone())?;
+    load.ready(&spec, TIMEOUT)?;
+
+    for machine in arbiter.iter().chain([&nodes[1 - owner], &nodes[owner]]) {
+        install(scene, machine)?;
+        reload_in_place(machine)(scene).with_context(|| format!("the upgrade of {}", machine.name))?;
+        ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "the upgrade of {} moved the group", machine.name);
+    }
+    // The clients never close their connections, so waiting for the drain would end in a reset.
+    let target = &nodes[1 - owner];
+    Baton::wait_until_eligible(&scene.lab, target, GROUP, &target.name)?;
+    run_own_binary(scene, target, &["move", "--no-wait", GROUP, &target.name])?;
+    wait::until(TIMEOUT, "a response from the new owner", || {
+        Ok(load.first_response(from, Kind::New, 1 - owner).is_some())
+    })?;
+    let moved = clock::now();
+    wait::until(TIMEOUT, "a response on an old connection", || {
+        Ok(load.first_response(moved, Kind::Persistent, owner).is_some())
+    })?;
+    let report = load.finish(from)?;
+    eprintln!("{report}");
+    report.ensure_no_loss()
+}
+
 #[test]
 fn an_upgrade_under_load_loses_no_request() -> Result<()> {
     repeat_if_stalled(|| {
         let _lock = Exclusive::take()?;
         let agents = default_agents().with_drain_timeout(60).with_initial_binary(earlier_binary()?);
         let mut scene = Scene::builder(Spec::standard("upgrade"))?.with_load(Proxied::ByLab).start(Box::new(agents))?;
-        let owner = scene.wait_until_steady(TIMEOUT)?;
-        let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.arbiter.clone().context("the lab has no arbiter")?);
-        let (spec, from) = (http::Spec::standard(at_vips(proxy::PORT)[0]).scaled(0.2), clock::now());
-        let load = http::Load::start(&scene.client()?, spec.clone())?;
-        load.ready(&spec, TIMEOUT)?;
+        upgrade_under_load(&mut scene)
+    })
+}
 
-        for machine in [&arbiter, &nodes[1 - owner], &nodes[owner]] {
-            install(&scene, machine)?;
-            reload_in_place(machine)(&mut scene).with_context(|| format!("the upgrade of {}", machine.name))?;
-            ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "the upgrade of {} moved the group", machine.name);
+fn earlier_network_pair(agents: Baton) -> Result<Scene> {
+    let agents = agents.network_pair().with_initial_binary(earlier_binary()?);
+    let builder = Scene::builder(Spec { arbiter: false, ..Spec::standard("upgrade-pair") })?.with_gateway()?;
+    let mut scene = builder.with_load(Proxied::ByLab).start(Box::new(agents))?;
+    scene.wait_until_steady(TIMEOUT)?;
+    wait_until_paired(&scene)?;
+    Ok(scene)
+}
+
+#[test]
+fn a_network_pair_is_upgraded_under_load_without_losing_a_request() -> Result<()> {
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        upgrade_under_load(&mut earlier_network_pair(default_agents().with_drain_timeout(60))?)
+    })
+}
+
+#[test]
+fn a_network_pair_of_two_versions_fails_over_in_both_directions() -> Result<()> {
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        let mut scene = earlier_network_pair(default_agents())?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let standby = scene.lab.nodes[1 - owner].clone();
+        upgrade_in_place(&mut scene, &standby)?;
+        for fault in [Fault::CutOff, Fault::CutOff, Fault::Kill, Fault::Kill] {
+            wait_until_paired(&scene)?;
+            fail_over(&mut scene, fault)?;
         }
-        // The clients never close their connections, so waiting for the drain would end in a reset.
-        let target = &nodes[1 - owner];
-        Baton::wait_until_eligible(&scene.lab, target, GROUP, &target.name)?;
-        run_own_binary(&scene, target, &["move", "--no-wait", GROUP, &target.name])?;
-        wait::until(TIMEOUT, "a response from the new owner", || {
-            Ok(load.first_response(from, Kind::New, 1 - owner).is_some())
-        })?;
-        let moved = clock::now();
-        wait::until(TIMEOUT, "a response on an old connection", || {
-            Ok(load.first_response(moved, Kind::Persistent, owner).is_some())
-        })?;
-        let report = load.finish(from)?;
-        eprintln!("{report}");
-        report.ensure_no_loss()
+        Ok(())
     })
 }
 

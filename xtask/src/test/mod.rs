@@ -146,7 +146,10 @@ fn run_shard(shard: Shard, all: &[TestId], results: &mut Results) -> Result<()> 
 
 fn run_upgrade(revision: &str, all: &[TestId], results: &mut Results) -> Result<()> {
     let agent = versions::build(revision)?;
-    let tests = select(all, |test| test.name().starts_with(UPGRADE_TESTS));
+    let mut tests = select(all, |test| test.name().starts_with(UPGRADE_TESTS));
+    if !versions::has_network_pairs(revision) {
+        tests.retain(|test| !test.name().contains("network_pair"));
+    }
     results.run_as(&format!("_from_{revision}"), &tests, &[("BATON_EARLIER_BIN", agent.as_os_str())])
 }
 
