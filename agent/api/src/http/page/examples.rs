@@ -13,7 +13,10 @@ use crate::{
     risks,
     status::{Liveness, StatusReport},
 };
-use baton_cluster::{entry::Cause, placement::Ineligibility};
+use baton_cluster::{
+    entry::{Cause, MoveReason},
+    placement::Ineligibility,
+};
 use baton_telemetry::{event::Event, record::FailoverRecord, run::RunState};
 
 /// An HAProxy pair with an arbiter, as lb1 sees it.
@@ -27,7 +30,10 @@ fn healthy() -> StatusReport {
     }
     report.voters[0].links.clear();
     let web = &mut report.groups[0];
-    (web.owner, web.candidates, web.cause) = (Some("lb1".into()), vec!["lb2".into()], Some(Cause::Unreachable));
+    web.owner = Some("lb1".into());
+    web.candidates = vec!["lb2".into()];
+    web.cause = Some(Cause::Request);
+    web.reason = MoveReason::Requested;
     web.node_checks = vec!["alive".into()];
     let states = |vip, check| [("haproxy", "haproxy", vip), ("alive", "check", check), ("vip", "vip", vip)];
     web.runs = vec![
