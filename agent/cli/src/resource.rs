@@ -114,6 +114,9 @@ pub(super) fn run(
             if node.is_some() {
                 return Err(CliError::Usage(format!("{group}/{resource} is not a replicated database; omit --node")));
             }
+            if is_replicated {
+                replicas::announce_downtime(&group, &resource);
+            }
             return execute_and_wait(&Request::RestartResource { group, resource }, &mut client);
         }
         Action::Rebuild { node, discard, timeout, .. } => {

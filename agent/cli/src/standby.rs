@@ -13,7 +13,7 @@ use baton_api::{
     protocol::Request,
     status::{GroupStatus, StatusReport},
 };
-use baton_cluster::ids::Role;
+use baton_cluster::{ids::Role, placement::Ineligibility};
 
 /// Arguments of `baton standby`.
 #[derive(Debug, clap::Args)]
@@ -76,6 +76,7 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     let mut out = io::stdout().lock();
     if *no_wait {
         writeln!(out, "{message}")?;
+        mention_replicas(&mut out, &before, node)?;
         return Ok(Exit::Success);
     }
     let status = client.wait(RELEASE_TIMEOUT, &format!("{node} still owns a group"), |s| {
@@ -94,5 +95,24 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
         }
     }
     writeln!(out, "{node} is in standby mode and owns no groups; run `baton online {node}` to undo this")?;
+    mention_replicas(&mut out, &status, node)?;
     Ok(Exit::Success)
+}
+
+/// An old primary is down for a moment, which an operator could take for a lasting stop.
+fn mention_replicas(out: &mut impl io::Write, status: &StatusReport, node: &str) -> io::Result<()> {
+    for group in &status.groups {
+        if status.stopped || group.stopped || group.has_obstacle(node, Ineligibility::NotAllowed) {
+            continue;
+        }
+        for resource in &group.replicated {
+            let path = format!("{}/{resource}", group.name);
+            writeln!(
+                out,
+                "{path} keeps running on {node} as a replica, and Baton starts it if it is down; after patching it, \
+                 run `baton resource restart {path} --node {node}`"
+            )?;
+        }
+    }
+    Ok(())
 }

@@ -46,6 +46,7 @@ impl Replicated {
         }
         if group.maintenance {
             writeln!(io::stdout().lock(), "{name} is in maintenance, so only the primary is restarted")?;
+            announce_downtime(name, &self.resource);
             let request = Request::RestartResource { group: name.clone(), resource: self.resource.clone() };
             return execute_and_wait(&request, &mut self.client);
         }
@@ -109,6 +110,10 @@ impl Replicated {
             self.client.wait_for_change()?;
         }
     }
+}
+
+pub(super) fn announce_downtime(group: &str, resource: &str) {
+    eprintln!("baton: warning: {group}/{resource} is down while its primary restarts, and all its sessions end");
 }
 
 fn has_any(group: &GroupStatus, node: &str, obstacles: &[Ineligibility]) -> bool {
