@@ -219,6 +219,8 @@ fn two_plain_machines_fail_over() -> Result<()> {
     ensure_only_exempt_blocks_remain("two-plain-machines", site.remaining.as_slice())
 }
 
+// Support: hosts, real: nftables
+// Tested: Creating a cluster and a switchover, behind the manual's rules.
 #[test]
 fn the_quick_start_works_behind_the_nftables_rules() -> Result<()> {
     let _lock = Exclusive::take()?;
@@ -238,5 +240,8 @@ fn the_quick_start_works_behind_the_nftables_rules() -> Result<()> {
     let first = site.pinged_node()?;
     site.run_until("baton move")?;
     ensure!(site.pinged_node()? != first, "the VIP did not move");
+    // `hosts::firewalls` runs these blocks.
+    page.take("ufw allow")?;
+    page.take("firewall-cmd")?;
     ensure_only_exempt_blocks_remain("firewalls-and-network-managers", page.remaining())
 }

@@ -26,8 +26,6 @@ const RUNNERS: [&str; 9] = [
 const EXEMPT: &[(&str, &[&str])] = &[
     // The lab already has these packages.
     ("fencing", &["apt-get install"]),
-    // The lab has neither program, and the blocks contain no Baton command.
-    ("firewalls-and-network-managers", &["ufw allow", "firewall-cmd"]),
 ];
 
 /// Fails if one of the blocks that were not run is missing from [`EXEMPT`].
