@@ -107,6 +107,9 @@ impl Guests {
     }
 }
 
+// Support: platforms, real: SELinux and AppArmor
+// Tested: An HAProxy pair on Debian 13 in enforcing mode; the .rpm with dnf.
+// Not tested: The policies of RHEL and Ubuntu, containers under either.
 #[test]
 #[ignore = "needs the packages; run `cargo xtask package --test`"]
 fn an_haproxy_pair_works_under_selinux_and_apparmor() -> Result<()> {

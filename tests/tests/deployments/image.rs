@@ -24,8 +24,8 @@ use baton_lab::{
 
 use super::{await_text, output, release_file, token};
 
-const PAGE: &str = include_str!("../../../docs/how-to/containers.md");
-const COMPOSE: &str = include_str!("../../../config/container/compose.yaml");
+pub const PAGE: &str = include_str!("../../../docs/how-to/containers.md");
+pub const COMPOSE: &str = include_str!("../../../config/container/compose.yaml");
 const STATIC_POD: &str = include_str!("../../../config/container/static-pod.yaml");
 /// Where a version from PyPI is installed. That of Debian 12 cannot use the host's network.
 const PODMAN_COMPOSE: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/podman-compose");
@@ -168,6 +168,8 @@ impl Drop for Hosts {
     }
 }
 
+// Support: platforms, real: Podman with runc
+// Tested: The Compose file, an upgrade under load, and a frozen and a killed container.
 #[test]
 #[ignore = "needs the image; run `cargo xtask package --test`"]
 fn containers_are_replaced_without_losing_a_request() -> Result<()> {
@@ -204,6 +206,9 @@ fn the_capabilities_of_keepalived_suffice_and_removal_leaves_nothing() -> Result
     Ok(())
 }
 
+// Support: platforms, imitated: Kubernetes
+// Tested: The static pod, under `podman kube play`.
+// Not tested: kubelet, kubeadm.
 #[test]
 #[ignore = "needs the image; run `cargo xtask package --test`"]
 fn static_pods_take_over_from_the_containers() -> Result<()> {

@@ -1,6 +1,7 @@
 //! Deploys the release files as an operator would. `cargo xtask package --test` builds them and runs these tests.
 
 mod confined;
+mod docker;
 mod image;
 
 use std::{path::PathBuf, process::Command, time::Duration};
