@@ -17,6 +17,8 @@ fn promtool_test(file: &Path) {
     assert!(output.status.success(), "{stdout}{stderr}");
 }
 
+// Support: services, real: Prometheus
+// Tested: The shipped rules, with `promtool`.
 #[test]
 fn the_rules_pass_their_unit_tests() {
     promtool_test(&Path::new(ROOT).join("tests/fixtures/prometheus/rules.yml"));

@@ -26,6 +26,9 @@ fn roles_change_and_outdated_split_brain_and_dead_peers_are_distinguished() -> R
     drbd::run(&kernel()?, Path::new(env!("CARGO_BIN_EXE_baton-guest")))
 }
 
+// Support: storage, real: DRBD 8.4
+// Tested: Switchover, power loss, a lost disk and a cut replication link, in QEMU.
+// Not tested: The kernel module of DRBD 9.
 #[test]
 fn acknowledged_writes_survive_the_loss_of_the_owner() -> Result<()> {
     let _lock = Exclusive::take()?;
@@ -56,6 +59,9 @@ fn lvm_volumes_move_with_their_replicated_disk() -> Result<()> {
     service.survive(Fault::Move).map(drop)
 }
 
+// Support: storage, real: libvirt on DRBD
+// Tested: Switchover and power loss, under emulation.
+// Not tested: KVM.
 #[test]
 #[ignore = "nested QEMU takes minutes; run `cargo xtask vm guests`"]
 fn libvirt_guest_moves_with_its_replicated_volume() -> Result<()> {

@@ -29,16 +29,22 @@ fn nfs_export_is_mounted_and_unmounted_despite_an_unreachable_server() -> Result
     nfs::run(&kernel("6.1")?, Path::new(GUEST))
 }
 
+// Support: platforms, real: Linux 5.10
+// Tested: Power loss, with Debian 11's kernel in QEMU.
 #[test]
 fn linux_5_10_with_userspace_acks_fails_over_after_power_loss() -> Result<()> {
     survive("5.10", &[Fault::Kill])
 }
 
+// Support: platforms, real: Linux 6.1
+// Tested: Power loss, with Debian 12's kernel in QEMU.
 #[test]
 fn linux_6_1_fails_over_after_power_loss() -> Result<()> {
     survive("6.1", &[Fault::Kill])
 }
 
+// Support: platforms, real: Linux 6.12
+// Tested: A paused owner, with Debian 13's kernel in QEMU.
 #[test]
 fn linux_6_12_fails_over_when_the_owner_is_paused() -> Result<()> {
     survive("6.12", &[Fault::Stop])

@@ -15,12 +15,16 @@ fn kernel() -> Result<Kernel> {
     Kernel::for_test(env!("CARGO_TARGET_TMPDIR"), "6.1")
 }
 
+// Support: storage, real: Ceph RBD with LVM
+// Tested: Switchover, a paused owner and power loss, in QEMU.
 #[test]
 fn thin_volumes_on_rbd_survive_the_loss_of_the_owner() -> Result<()> {
     let _lock = Exclusive::take()?;
     storage::run(&kernel()?, Path::new(GUEST))
 }
 
+// Support: storage, real: LXC on Ceph RBD
+// Tested: Switchover and power loss, in QEMU.
 #[test]
 fn container_moves_with_its_rbd_image() -> Result<()> {
     let _lock = Exclusive::take()?;

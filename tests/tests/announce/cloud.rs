@@ -84,6 +84,8 @@ fn follows_a_failover(
     Ok(())
 }
 
+// Support: networks, imitated: AWS
+// Tested: The real CLI against moto, with delayed and throttled calls.
 #[test]
 fn aws_route_survives_a_late_call_and_throttling() -> Result<()> {
     let _lock = Exclusive::take()?;
@@ -195,6 +197,8 @@ fn neutron(request: &Request, port: &mut Value) -> Option<Value> {
     }
 }
 
+// Support: networks, imitated: OpenStack
+// Tested: Failover, with the real CLI against a mock of the API.
 #[test]
 fn openstack_floating_ip_follows_the_owner() -> Result<()> {
     let _lock = Exclusive::take()?;
@@ -223,6 +227,8 @@ fn hetzner(request: &Request, server: &mut Value) -> Option<Value> {
     }
 }
 
+// Support: networks, imitated: Hetzner Cloud
+// Tested: Failover, with the real CLI against a mock of the API.
 #[test]
 fn hetzner_floating_ip_follows_the_owner() -> Result<()> {
     let _lock = Exclusive::take()?;
@@ -232,6 +238,8 @@ fn hetzner_floating_ip_follows_the_owner() -> Result<()> {
     follows_a_failover(builder, &example("hetzner-floating-ip", &[], &environment)?, location, ["101", "102"])
 }
 
+// Support: networks, imitated: Azure and Google Cloud
+// Tested: Only the HTTP path for their health probes.
 #[test]
 fn only_the_owner_with_a_lease_passes_a_load_balancers_probe() -> Result<()> {
     let _lock = Exclusive::take()?;

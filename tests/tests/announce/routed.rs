@@ -88,6 +88,8 @@ fn bird_fails_over_repeatedly_behind_one_router() -> Result<()> {
     fails_over_repeatedly(Routing::one_router(Daemon::Bird))
 }
 
+// Support: networks, real: BGP with BIRD 2.0
+// Tested: Repeated failovers in a leaf-spine network, with IPv4 and IPv6.
 #[test]
 fn bird_fails_over_repeatedly_in_a_fabric() -> Result<()> {
     fails_over_repeatedly(Routing::leaf_spine(Daemon::Bird))
@@ -98,6 +100,8 @@ fn frr_fails_over_repeatedly_behind_one_router() -> Result<()> {
     fails_over_repeatedly(Routing::one_router(Daemon::Frr))
 }
 
+// Support: networks, real: BGP with FRR 8.4
+// Tested: Repeated failovers in a leaf-spine network, with IPv4 and IPv6.
 #[test]
 fn frr_fails_over_repeatedly_in_a_fabric() -> Result<()> {
     fails_over_repeatedly(Routing::leaf_spine(Daemon::Frr))

@@ -53,6 +53,8 @@ fn moves_and_fails_over(routing: Routing, spec: Spec, agents: Baton) -> Result<(
     wait_for_other(&scene, second, &[]).map(drop)
 }
 
+// Support: networks, real: BGP with route reflectors (iBGP)
+// Tested: Switchover and failover, with BIRD and FRR.
 #[test]
 fn route_reflectors_follow_the_owner() -> Result<()> {
     with_each_daemon(|daemon| {
@@ -64,6 +66,8 @@ fn route_reflectors_follow_the_owner() -> Result<()> {
     })
 }
 
+// Support: networks, real: BGP with BFD
+// Tested: Switchover and failover behind one router, with BIRD and FRR.
 #[test]
 fn routers_with_bfd_follow_the_owner() -> Result<()> {
     with_each_daemon(|daemon| {
@@ -83,6 +87,8 @@ fn routers_follow_the_owner_in_a_pair() -> Result<()> {
     })
 }
 
+// Support: networks, real: BGP with unnumbered sessions
+// Tested: A second uplink replaces the first, with BIRD and FRR.
 #[test]
 fn an_unnumbered_second_uplink_replaces_the_first() -> Result<()> {
     with_each_daemon(|daemon| {

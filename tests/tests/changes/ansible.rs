@@ -73,6 +73,9 @@ fn play(dir: &Path, package: &Path, options: &[&str]) -> Result<String> {
     Ok(text)
 }
 
+// Support: procedures, real: Ansible role
+// Tested: Installation, a change and an upgrade, with ansible-core on Debian.
+// Not tested: The RPM tasks.
 #[test]
 fn the_role_installs_changes_and_upgrades_a_cluster() -> Result<()> {
     let _lock = Exclusive::take()?;

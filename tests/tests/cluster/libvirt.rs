@@ -136,6 +136,9 @@ fn serve_disk(lab: &Lab, dir: &Path) -> Result<Proc> {
     Ok(disk)
 }
 
+// Support: storage, real: libvirt on NBD
+// Tested: Live migration, under emulation.
+// Not tested: KVM, live migration on NFS or Ceph.
 #[test]
 fn guest_is_live_migrated() -> Result<()> {
     let _lock = Exclusive::take()?;

@@ -43,6 +43,9 @@ fn start_tunnel(lab: &Lab, member: &Machine) -> Result<Proc> {
     Ok(process)
 }
 
+// Support: networks, real: WireGuard
+// Tested: Failover with a backplane over `wireguard-go`.
+// Not tested: The kernel's driver.
 #[test]
 fn heartbeats_and_the_log_reach_an_arbiter_through_a_tunnel() -> Result<()> {
     let _lock = Exclusive::take()?;

@@ -93,6 +93,9 @@ fn connect(scene: &mut Scene) -> Result<Vec<TcpStream>> {
     PORTS.into_iter().map(connect).collect::<Result<_>>().with_context(|| scene.system.logs())
 }
 
+// Support: networks, real: IPVS, run by keepalived
+// Tested: Direct routing and NAT through a switchover and a failover, in QEMU.
+// Not tested: IPv6, tunneling.
 #[test]
 fn virtual_servers_accept_connections_after_a_switchover_and_a_failover() -> Result<()> {
     let _lock = Exclusive::take()?;

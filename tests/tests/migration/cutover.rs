@@ -10,6 +10,9 @@ use crate::{
 
 const PAGE: &str = include_str!("../../../docs/how-to/migrate-from-keepalived.md");
 
+// Support: procedures, real: Migration from keepalived 2.2.7
+// Tested: Trial, cutover and rollback, with a connected client.
+// Not tested: A cutover with traffic through IPVS.
 #[test]
 fn the_manual_leads_to_baton_and_back_without_a_broken_connection_or_a_notification() -> Result<()> {
     let mut page = Page::commands(PAGE);

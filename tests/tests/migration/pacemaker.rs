@@ -19,6 +19,8 @@ const RESOURCES: &str = r#"<configuration><crm_config><cluster_property_set id="
 <primitive id="nginx" class="systemd" type="nginx"/></group></resources>
 <constraints><rsc_location id="home" rsc="web" node="lb1" score="50"/></constraints></configuration>"#;
 
+// Support: procedures, real: Migration from Pacemaker
+// Tested: Trial, cutover and rollback, with a connected client.
 #[test]
 fn a_running_service_passes_from_pacemaker_to_baton_and_back() -> Result<()> {
     let site = Site::with_arbiter("pacemaker")?;

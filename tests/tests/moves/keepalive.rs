@@ -65,6 +65,9 @@ pub(super) fn move_back_and_forth(scene: &mut Scene, target: SocketAddr, moves: 
     Ok(())
 }
 
+// Support: services, real: HAProxy of Debian 13 and 14
+// Tested: Switchovers under load. Only `cargo xtask haproxy` runs the test with these versions.
+// Not tested: All other versions, including 2.4 and 2.8.
 #[test]
 fn moves_under_load_over_ipv4() -> Result<()> {
     moves("moves4", at_vips(proxy::PORT)[0])

@@ -75,6 +75,8 @@ fn conntrackd(scene: &Scene, number: usize) -> Result<Proc> {
     Ok(process)
 }
 
+// Support: services, real: conntrackd
+// Tested: Switchover of a NAT router.
 #[test]
 fn a_router_moves_with_conntrackd_and_warns_without() -> Result<()> {
     let _lock = Exclusive::take()?;

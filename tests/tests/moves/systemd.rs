@@ -84,6 +84,8 @@ fn assert_moves_and_fails_over(name: &str, managed: &str) -> Result<()> {
     Ok(())
 }
 
+// Support: services, real: HAProxy 2.6
+// Tested: Switchovers under load and a crash, as a systemd unit.
 #[test]
 fn haproxy_managed_by_systemd_moves_and_fails_over() -> Result<()> {
     assert_moves_and_fails_over("unit-haproxy", "systemd")

@@ -31,6 +31,8 @@ fn sql(site: &Site, statement: &str) -> Result<String> {
     site.run_on_client(&arguments)?.with_context(|| format!("MariaDB refused: {statement}"))
 }
 
+// Support: services, real: MariaDB on a shared volume
+// Tested: Switchover, service crash and agent crash.
 #[test]
 fn mariadb_keeps_its_rows_through_a_move_and_crashes() -> Result<()> {
     let _lock = Exclusive::take()?;

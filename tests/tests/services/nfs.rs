@@ -11,6 +11,9 @@ use super::{TIMEOUT, example, site::Site};
 const DEVICE: &str = "/dev/disk/by-id/wwn-0x600a098038304437415d4b6a59684a53";
 const PREPARE: &str = "install -d -m 1777 /srv/nfs/share\necho kept >/srv/nfs/share/old";
 
+// Support: services, real: NFS-Ganesha
+// Tested: Switchover and agent crash.
+// Not tested: A service crash.
 #[test]
 fn nfs_server_keeps_its_files_through_a_move_and_a_crash() -> Result<()> {
     let _lock = Exclusive::take()?;

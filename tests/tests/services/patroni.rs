@@ -69,6 +69,8 @@ fn wait_for_vip_on_primary(scene: &Scene, node: usize) -> Result<()> {
     wait::until(TIMEOUT, "a write through the VIP", || Ok(psql.output()?.status.success()))
 }
 
+// Support: services, real: Patroni
+// Tested: Switchover and a crash of the primary.
 #[test]
 fn the_vip_follows_a_switchover_and_a_crash() -> Result<()> {
     let _lock = Exclusive::take()?;

@@ -26,6 +26,8 @@ echo 'host all all 192.0.2.0/24 trust' >>/srv/postgresql/main/pg_hba.conf";
 /// A connection attempt that takes longer is retried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+// Support: services, real: PostgreSQL on a shared volume
+// Tested: Switchover, service crash, agent crash and power loss.
 #[test]
 fn no_acknowledged_transaction_is_lost() -> Result<()> {
     let _lock = Exclusive::take()?;

@@ -87,6 +87,8 @@ fn lose_the_only_copy(site: &DatabaseSite, primary: usize) -> Result<()> {
 
 const FAULTS: [Fault; 5] = [Fault::Move, Fault::Crash, Fault::Freeze, Fault::PowerCut, Fault::Partition];
 
+// Support: services, real: PostgreSQL with the `pgsql` agent
+// Tested: Switchover, crash, freeze, power loss and partition.
 #[test]
 fn postgresql_survives_each_fault() -> Result<()> {
     scenario(Engine::PostgreSql, |site, primary| {
@@ -108,16 +110,23 @@ fn the_example_keeps_its_primary_through_a_partition_that_outlasts_the_lease() -
     })
 }
 
+// Support: services, real: MariaDB with the `mysql` agent
+// Tested: Switchover, crash, freeze, power loss and partition.
+// Not tested: MySQL, the `mariadb` agent.
 #[test]
 fn mariadb_survives_each_fault() -> Result<()> {
     scenario(Engine::MariaDb, |site, _| survive(site, &FAULTS))
 }
 
+// Support: services, real: Redis with the `redis` agent
+// Tested: Switchover, crash, freeze, power loss and partition.
 #[test]
 fn redis_survives_each_fault() -> Result<()> {
     scenario(Engine::Redis, |site, _| survive(site, &FAULTS))
 }
 
+// Support: services, real: PostgreSQL with PAF
+// Tested: Switchover and crash.
 #[test]
 fn asynchronous_postgresql_under_paf_loses_nothing_while_its_machine_lives() -> Result<()> {
     scenario(Engine::Paf, |site, primary| {

@@ -19,6 +19,8 @@ fn install(machines: Managed) -> Managed {
         .with_file("/etc/apache2/sites-enabled/000-default.conf", PAGES)
 }
 
+// Support: services, real: nginx and Apache
+// Tested: Switchover, a crash of nginx, agent crash and power loss.
 #[test]
 fn nginx_and_apache_serve_through_a_move_and_crashes() -> Result<()> {
     let _lock = Exclusive::take()?;

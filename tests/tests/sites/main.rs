@@ -4,6 +4,7 @@ mod addresses;
 mod forwarding;
 mod machines;
 mod neighbors;
+mod support_matrix;
 
 use std::path::Path;
 
@@ -24,6 +25,7 @@ macro_rules! sites {
     ($module:ident: $($name:ident = $traits:expr;)+) => {
         mod $module {
             use super::*;
+            pub const SITES: &[(&str, &[Trait])] = &[$((stringify!($name), &$traits)),+];
             $(
                 #[test]
                 fn $name() -> Result<()> {
@@ -47,11 +49,23 @@ sites! { in_namespaces:
     fabric = [ArpSuppression];
     ipv6_only = [Ipv6Only];
     filtered_ipv6 = [Ipv6Only, SourceFilter, HostFirewall];
+    // Support: platforms, imitated: Unprivileged LXC
+    // Tested: Agents in a user namespace.
+    // Not tested: Proxmox.
     unprivileged_lxc = [UnprivilegedLxc, OneInterface, HostFirewall];
     unprivileged_lxc_with_ipv6 = [UnprivilegedLxc, Ipv6Only];
     docker_with_net_admin = [DockerCapabilities, Docker];
+    // Support: platforms, imitated: RHEL 8
+    // Tested: A kernel that refuses TCX, pidfds and real-time priority.
+    // Not tested: Its kernel and its glibc.
     rhel_8 = [NoTcx, NoPidfd, NoRealtime];
+    // Support: platforms, imitated: RHEL 9 with Cilium
+    // Tested: A kernel that calls itself 5.14 and has TCX, with a program that attaches like Cilium's.
+    // Not tested: Its kernel, its glibc, Cilium itself.
     rhel_9_with_cilium = [BackportedTcx];
+    // Support: platforms, imitated: arm64 before Linux 5.18, as in Ubuntu 22.04
+    // Tested: An x86-64 kernel that refuses TCX and compare-and-exchange in eBPF.
+    // Not tested: The arm64 binary and packages.
     arm64_before_5_18 = [NoTcx, NoAtomicExchange];
     policed_uplink = [NoTcx, IngressQdisc];
     hypervisor_without_tcx = [NoTcx, BridgeWithGuests];

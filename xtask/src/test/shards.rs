@@ -34,6 +34,7 @@ pub enum Shard {
 /// The prefixes of test names, with their shards. The first match applies.
 const PREFIXES: &[(Shard, &[&str])] = &[
     (Shard::Guests, &["drbd::", "guests::", "imported::ipvs::", "storage::", "storage_guides::"]),
+    (Shard::Default, &["sites::support_matrix::"]),
     (Shard::GuestSites, &["sites::in_guests::"]),
     (Shard::Sites, &["sites::"]),
     (Shard::Chaos, &["chaos::", "demo::", "soak::"]),
@@ -55,6 +56,7 @@ const PREFIXES: &[(Shard, &[&str])] = &[
             "cluster::libvirt::",
             "cluster::sandbox::",
             "cluster::stacks::",
+            "hosts::",
             "imported::",
             "keepalived::",
             "migration::",
