@@ -39,11 +39,11 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The faults to inject on the owner, in order, and their titles.
 const STEPS: [(Fault, &str); 7] = [
     (Fault::CutOff, "All networks lost"),
-    (Fault::Kill, "Agent killed (SIGKILL)"),
-    (Fault::Stop, "Agent frozen (SIGSTOP)"),
+    (Fault::Kill, "Baton killed (SIGKILL)"),
+    (Fault::Stop, "Baton frozen (SIGSTOP)"),
     (Fault::ClientLinkDown, "Client-facing link down"),
-    (Fault::Backplane, "Whole backplane down"),
-    (Fault::OneLink, "One backplane link down"),
+    (Fault::Backplane, "Both heartbeat links down"),
+    (Fault::OneLink, "One heartbeat link down"),
     (Fault::Move, "Planned switchover"),
 ];
 
@@ -87,13 +87,13 @@ fn main() -> Result<()> {
         print_json(&steps, pause, recovery_ms, &moved)?;
     } else {
         print_table(&steps)?;
-        writeln!(std::io::stdout(), "\nThe owner's machine is paused for {PAUSE:?}, as by a snapshot:")?;
+        writeln!(std::io::stdout(), "\nThat machine is paused for {PAUSE:?}, as by a snapshot:")?;
         writeln!(std::io::stdout(), "  Open connections: {} of {} broken", pause.broken, interruption::CONNECTIONS)?;
         writeln!(std::io::stdout(), "  New connections:  served again after {:.1} ms", pause.gap_ns as f64 / 1e6)?;
         writeln!(std::io::stdout(), "\nAll networks lost while {WAITING_CLIENTS} TCP clients wait for a response:")?;
         writeln!(
             std::io::stdout(),
-            "  All reconnected and served again after {recovery_ms:.1} ms, including `connection_grace`"
+            "  All reconnected after {recovery_ms:.1} ms, including a wait for the machine to return"
         )?;
         print_switchovers(&moved)?;
     }
@@ -110,7 +110,7 @@ fn main() -> Result<()> {
 fn run(profile: Profile, progress: &Progress) -> Result<Vec<Step>> {
     let _lock = Exclusive::take()?;
     progress.print("Creating a test cluster in network namespaces:");
-    progress.print("  nodes lb1 and lb2 and arbiter arb, connected by two backplane (heartbeat) links");
+    progress.print("  load balancers lb1 and lb2, and an arbiter that only votes, connected by two heartbeat links");
     progress.print("  web servers web1 and web2, and a client");
     let baton = Baton::new(profile);
     let spec = Spec { backends: 2, ..Spec::standard("demo") };
@@ -122,7 +122,8 @@ fn run(profile: Profile, progress: &Progress) -> Result<Vec<Step>> {
     let began = clock::now();
     wait::until(TIMEOUT, "HAProxy to answer at the VIP", || Ok(http_client.report(began, clock::now()).answered > 10))?;
     progress.print(&format!("HAProxy is serving the virtual IP (VIP) {VIP4} on {}.", scene.lab.nodes[owner].name));
-    progress.print("Each scenario affects the node that owns the VIP and is then repaired.\n");
+    progress.print("The client sends a probe to the VIP every millisecond, and also HTTP requests.");
+    progress.print("Each scenario affects the node that has the VIP (the owner), and is then repaired.\n");
 
     let mut steps = Vec::new();
     for (fault, title) in STEPS {
@@ -135,11 +136,11 @@ fn run(profile: Profile, progress: &Progress) -> Result<Vec<Step>> {
         let (before, after) = (name(Some(outcome.before)), name(outcome.after));
         let vip =
             if before == after { format!("stayed on {before}") } else { format!("moved from {before} to {after}") };
-        let (gap, lost) = (outcome.gap_ns as f64 / 1e6, outcome.lost);
-        progress.end(&format!("{title}: VIP {vip} (longest gap {gap:.1} ms, lost probes: {lost})"));
+        let gap = outcome.gap_ns as f64 / 1e6;
+        progress.end(&format!("  VIP {vip}; longest gap between responses: {gap:.1} ms"));
         steps.push(Step { fault, title, outcome, requests });
     }
-    progress.print("Removing the test cluster.\n");
+    progress.print("\nEach of the remaining scenarios gets a new cluster.\n");
     drop((http_client, proxies, back_ends, scene));
     Ok(steps)
 }
@@ -148,7 +149,7 @@ fn paused_owner(profile: Profile, progress: &Progress) -> Result<Harm> {
     let _lock = Exclusive::take()?;
     progress.begin("Paused owner");
     let harm = Interruption::Pause.run(&mut with_haproxy("demo-pause", profile)?, proxy::PORT, Some(PAUSE))?;
-    progress.end("The standby has served the new clients, and the old owner has returned.\n");
+    progress.end("  The standby has served the new clients, and the old owner has returned.\n");
     Ok(harm)
 }
 
@@ -173,7 +174,7 @@ fn waiting_clients(profile: Profile, progress: &Progress) -> Result<u64> {
     scene.lab.network_faults().cut_off(&scene.lab.nodes[owner].name, &scene.lab.networks())?;
     clients.wait_until_recovered(TIMEOUT)?;
     let recovered_at = clients.recoveries().filter_map(|(_, at)| at).max().unwrap_or(injected_at);
-    progress.end("The new owner has reset the lost connections, and all clients have reconnected.\n");
+    progress.end("  The new owner has reset the lost connections, and all clients have reconnected.\n");
     Ok(recovered_at.saturating_sub(injected_at))
 }
 
@@ -232,7 +233,8 @@ fn print_table(steps: &[Step]) -> Result<()> {
     }
     writeln!(
         std::io::stdout(),
-        "{table}\n\
+        "What a client sees when the load balancer that has the virtual IP (VIP) fails:\n\
+         {table}\n\
          Gap:         longest time without a response to a probe sent every millisecond\n\
          Split brain: time during which two nodes served the VIP (must be 0)\n\
          Host stall:  longest scheduling delay on this machine; can lengthen the gap"
@@ -308,7 +310,7 @@ impl Progress {
     fn new(steps: u64) -> Self {
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::new(steps);
-            if let Ok(style) = ProgressStyle::with_template("{spinner} [{bar:24}] {pos}/{len} {msg}") {
+            if let Ok(style) = ProgressStyle::with_template("{spinner} [{bar:24}] {pos}/{len}") {
                 bar.set_style(style);
             }
             bar.enable_steady_tick(Duration::from_millis(100));
@@ -325,10 +327,7 @@ impl Progress {
     }
 
     fn begin(&self, title: &str) {
-        match &self.bar {
-            Some(bar) => bar.set_message(title.to_owned()),
-            None => eprintln!("Running: {title}"),
-        }
+        self.print(&format!("{title}:"));
     }
 
     fn end(&self, line: &str) {
