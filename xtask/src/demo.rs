@@ -1,6 +1,8 @@
 //! `demo`: builds and runs the lab's demonstration.
 
-use std::process::Command;
+mod recording;
+
+use std::{path::PathBuf, process::Command};
 
 use anyhow::{Context, Result};
 
@@ -15,12 +17,20 @@ pub struct Arguments {
     /// Timing profile: default, quick or fast.
     #[arg(long)]
     profile: Option<String>,
+    /// Save the output as the animation docs/images/demo.svg.
+    #[arg(long, conflicts_with_all = ["json", "profile"])]
+    record: bool,
+    /// Run this `baton` binary instead of building one.
+    #[arg(long, value_name = "FILE")]
+    agent: Option<PathBuf>,
 }
 
 pub fn execute(arguments: &Arguments) -> Result<()> {
     setup::ensure_for_demo()?;
-    let mut build_arguments =
-        vec!["--package", "baton", "--package", "baton-lab", "--bin", "baton", "--bin", "baton-demo"];
+    let mut build_arguments = vec!["--package", "baton-lab", "--bin", "baton-demo"];
+    if arguments.agent.is_none() {
+        build_arguments.extend(["--package", "baton", "--bin", "baton"]);
+    }
     // A release build takes several times as long, and the default timing does not need it.
     if arguments.profile.as_deref().is_some_and(|profile| profile != "default") {
         build_arguments.push("--release");
@@ -31,7 +41,15 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
         found.with_context(|| format!("cargo did not build {name}"))
     };
     let mut command = Command::new(file("baton-demo")?);
-    command.env("BATON_BIN", file("baton")?);
+    let agent = match &arguments.agent {
+        Some(agent) => agent.canonicalize().with_context(|| format!("cannot find {}", agent.display()))?,
+        None => file("baton")?.clone(),
+    };
+    command.env("BATON_BIN", agent);
+    if arguments.record {
+        setup::ensure_for_recording()?;
+        return recording::record(command);
+    }
     if arguments.json {
         command.arg("--json");
     }

@@ -13,7 +13,7 @@ use clap::ValueEnum;
 pub use self::packages::MKDOCS;
 use self::packages::{
     ANSIBLE, CLOUDS, DEBIAN_TOOLCHAIN, Dependency, FOR_BUILDING, FOR_DEMO, FOR_IMAGE, FOR_PACKAGE_TESTS, FOR_PACKAGES,
-    FOR_SITE, FOR_TESTS, IPMI, IPTABLES, KEEPALIVED, LINTERS, MOTO, PACEMAKER, ROUTERS, WRK,
+    FOR_RECORDING, FOR_SITE, FOR_TESTS, IPMI, IPTABLES, KEEPALIVED, LINTERS, MOTO, PACEMAKER, ROUTERS, WRK,
 };
 use crate::run::{cargo, find, first_line, run, succeeds};
 
@@ -173,6 +173,11 @@ pub fn ensure() -> Result<()> {
 /// Installs the dependencies of the demo.
 pub fn ensure_for_demo() -> Result<()> {
     set_up(false, Toolchain::Auto, DEMO)
+}
+
+/// Installs the tool that turns the demo's output into an animation.
+pub fn ensure_for_recording() -> Result<()> {
+    set_up(false, Toolchain::Auto, Requirements { bpf: false, programs: &[FOR_RECORDING] })
 }
 
 /// Installs the dependencies of a benchmark, including the systems that it compares Baton with.

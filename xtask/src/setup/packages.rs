@@ -19,6 +19,7 @@ pub type Dependency = (&'static str, &'static str);
 pub const FOR_BUILDING: &[Dependency] = &[("cc", "gcc")];
 pub const FOR_DEMO: &[Dependency] =
     &[("ip", "iproute2"), ("nft", "nftables"), ("ping", "iputils-ping"), ("haproxy", "haproxy")];
+pub const FOR_RECORDING: &[Dependency] = &[("termtosvg", "termtosvg")];
 /// The systems that Baton is benchmarked against.
 pub const KEEPALIVED: &[Dependency] = &[("keepalived", "keepalived")];
 pub const PACEMAKER: &[Dependency] =
@@ -99,6 +100,8 @@ pub const FOR_TESTS: &[Dependency] = &[
     ("redis-server", "redis-server"),
     ("/usr/lib/ocf/resource.d/heartbeat/pgsqlms", "resource-agents-paf"),
     ("nginx", "nginx"),
+    ("unbound", "unbound"),
+    ("dig", "bind9-dnsutils"),
     ("aiosmtpd", "python3-aiosmtpd"),
     ("apache2ctl", "apache2"),
     ("ganesha.nfsd", "nfs-ganesha"),
