@@ -50,6 +50,11 @@ pub trait ReplicaLog: fmt::Debug + Send + Sync {
     /// Returns `None` until the agent has joined the cluster.
     fn view(&self, resource: &ResourceInfo) -> Option<ReplicaView>;
 
+    /// Whether the resource may be unmanaged or in maintenance on this node.
+    fn is_left_to_operator(&self, _resource: &ResourceInfo) -> bool {
+        false
+    }
+
     /// Replaces the set, if it still has the version in `set` and this node owns the group in `epoch`.
     fn write<'a>(&'a self, resource: &'a ResourceInfo, epoch: Epoch, set: ReplicaSet) -> BoxFuture<'a, Outcome>;
 
