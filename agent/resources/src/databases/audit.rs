@@ -10,6 +10,8 @@ use crate::ResourceInfo;
 /// A longer list of names is shortened.
 const LIST_CHARS_MAX: usize = 200;
 
+pub type Settings = BTreeMap<String, String>;
+
 #[derive(Clone, Debug)]
 pub struct Finding {
     pub kind: &'static Declaration,
@@ -35,7 +37,7 @@ impl Finding {
 pub struct Audit {
     pub findings: Vec<Finding>,
     /// The settings that should be equal on all nodes.
-    pub settings: BTreeMap<String, String>,
+    pub settings: Settings,
 }
 
 impl Audit {
@@ -84,15 +86,7 @@ impl Audit {
     }
 
     /// Records the settings in which this replica differs from its primary.
-    pub fn note_differences(&mut self, primary: &BTreeMap<String, String>) {
-        let mut changes = Vec::new();
-        for (name, own) in &self.settings {
-            if let Some(theirs) = primary.get(name)
-                && theirs != own
-            {
-                changes.push(format!("`{name}` from {theirs:?} to {own:?}"));
-            }
-        }
+    pub fn note_changes(&mut self, changes: &[String]) {
         self.side_effect(
             "settings",
             "a move or failover changes settings",
@@ -107,7 +101,21 @@ impl Audit {
     }
 }
 
-fn shorten(list: &str) -> String {
+/// Describes the settings that differ. One that only one node reports is skipped, because the other agent
+/// may be older.
+pub fn changes(primary: &Settings, replica: &Settings) -> Vec<String> {
+    let mut found = Vec::new();
+    for (name, own) in replica {
+        if let Some(theirs) = primary.get(name)
+            && theirs != own
+        {
+            found.push(format!("`{name}` from {theirs:?} to {own:?}"));
+        }
+    }
+    found
+}
+
+pub fn shorten(list: &str) -> String {
     match list.char_indices().nth(LIST_CHARS_MAX) {
         Some((end, _)) => format!("{}…", &list[..end]),
         None => list.to_owned(),

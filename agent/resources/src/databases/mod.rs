@@ -19,7 +19,12 @@ use baton_cluster::replication::Instance;
 use rustix::process::Signal;
 
 pub use self::server::{Absence, Server};
-use self::{audit::Audit, data_dir::Layout, session::QueryError, transfer::Source};
+use self::{
+    audit::{Audit, Settings},
+    data_dir::Layout,
+    session::QueryError,
+    transfer::Source,
+};
 
 /// The error is a cause for operators.
 pub type Outcome<T = ()> = Result<T, String>;
@@ -40,6 +45,12 @@ pub enum Start {
     Done,
 }
 
+/// Why a replica with intact data applies no writes.
+pub struct Pause {
+    pub cause: String,
+    pub remedy: String,
+}
+
 /// The local server of a database. No call has a timeout, and dropping it kills its tool.
 #[async_trait]
 pub trait Database: fmt::Debug + Send + Sync {
@@ -57,6 +68,11 @@ pub trait Database: fmt::Debug + Send + Sync {
 
     /// Checks the assumptions that are quick to query.
     async fn audit_settings(&self, own: &Instance) -> Outcome<Audit>;
+
+    /// Adds to the audit of a replica how its settings differ from the primary's.
+    fn note_differences(&self, own: &mut Audit, primary: &Settings) {
+        own.note_changes(&audit::changes(primary, &own.settings));
+    }
 
     /// Checks what needs further connections, or takes longer in a large database.
     async fn audit_contents(&self, _own: &Instance) -> Outcome<Audit> {
@@ -77,6 +93,11 @@ pub trait Database: fmt::Debug + Send + Sync {
 
     /// Fails if a restart in this role would lose data, or would not apply the configuration.
     async fn check_restart(&self, _is_primary: bool) -> Outcome {
+        Ok(())
+    }
+
+    /// Keeps the shutdown of a primary that will be promoted again from waiting for its replicas.
+    async fn disconnect_replicas(&self) -> Outcome {
         Ok(())
     }
 
@@ -139,6 +160,11 @@ pub trait Database: fmt::Debug + Send + Sync {
     /// Replicates from this host, unless the server is already configured to.
     async fn follow(&self, _host: &str) -> Outcome {
         Ok(())
+    }
+
+    /// Returns the cause and the remedy if a replica has paused applying the primary's log.
+    async fn pause(&self) -> Option<Pause> {
+        None
     }
 
     /// Returns why a replica is not replicating, if that is known.

@@ -3,6 +3,9 @@
 
 mod audit;
 mod client;
+mod differences;
+mod hba;
+mod limits;
 mod rebuild;
 mod starting;
 mod timelines;
@@ -20,8 +23,8 @@ use tokio::time::{Instant, sleep};
 
 use self::timelines::lsn;
 use super::{
-    Daemon, Database, Outcome, Server, Start,
-    audit::Audit,
+    Daemon, Database, Outcome, Pause, Server, Start,
+    audit::{Audit, Settings},
     data_dir::Layout,
     session::{Login as _, QueryError, Sessions},
     tools::{self, Fields, Tool},
@@ -208,6 +211,10 @@ impl Database for PostgreSql {
         audit::settings(self, own).await
     }
 
+    fn note_differences(&self, own: &mut Audit, primary: &Settings) {
+        differences::note(own, primary);
+    }
+
     async fn audit_contents(&self, own: &Instance) -> Outcome<Audit> {
         audit::contents(self, own).await
     }
@@ -238,14 +245,15 @@ impl Database for PostgreSql {
     }
 
     async fn check_restart(&self, is_primary: bool) -> Outcome {
-        match self.lowered_limits().await?.first() {
-            Some(limit) if !is_primary => Err(format!(
-                "`{}` must be lowered on the primary first; run `baton resource restart {} --in-place`",
-                limit.name,
-                self.info.name()
-            )),
-            _ => Ok(()),
-        }
+        // This also rejects an invalid configuration.
+        let lowered = self.lowered_limits().await?;
+        if is_primary { Ok(()) } else { self.await_lowering(&lowered).await }
+    }
+
+    /// The VIP is removed first, so the replicas could never acknowledge the end of the log. Commits keep
+    /// waiting for a replica that is disconnected.
+    async fn disconnect_replicas(&self) -> Outcome {
+        self.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_replication").await.map(drop)
     }
 
     async fn stop_for_restart(&self, server: &Server) -> Outcome {
@@ -333,6 +341,11 @@ impl Database for PostgreSql {
 
     async fn step_down(&self, server: &Server) -> Outcome {
         server.stop().await
+    }
+
+    async fn pause(&self) -> Option<Pause> {
+        // A server that does not respond is reported as such.
+        self.explain_pause().await.ok()?
     }
 
     async fn replication_error(&self) -> Option<String> {

@@ -18,7 +18,7 @@ use tracing::{info, warn};
 use super::{CATCH_UP_INTERVAL, Published, QUERY_TIMEOUT, Replicas, Task, rebuilding::Method};
 use crate::{
     HealthEvent,
-    databases::{Absence, Outcome, Server, audit::Finding},
+    databases::{Absence, Outcome, Pause, Server, audit::Finding},
 };
 
 /// The pause after a rebuild that has failed. It grows, because each attempt loads the primary.
@@ -172,6 +172,9 @@ impl Follower {
             own = server.observe().await?;
         }
         if !own.is_following {
+            if let Ok(Some(Pause { cause, remedy })) = timeout(QUERY_TIMEOUT, server.pause()).await {
+                return Ok(Some(format!("{cause}. {remedy}")));
+            }
             // The name may resolve by now.
             self.hosts.retain(|_, host| host == name);
             let reason = server.replication_error().await.unwrap_or_else(|| "see its log".to_owned());

@@ -76,7 +76,7 @@ impl Replicas {
         }
         server.shared.audit.send_replace(audit.clone());
         if let Ok(Some((_, primary))) = self.primary().await {
-            audit.note_differences(&primary.settings);
+            server.note_differences(&mut audit, &primary.settings);
         }
         audit
     }
@@ -137,7 +137,7 @@ impl Replicas {
         sizes.retain(|copy, _| copies.contains(copy));
         let mut kept = Vec::new();
         for copy in copies {
-            if Space::at(&layout.path).await?.is_low(self.is_primary()) {
+            if !self.log.is_left_to_operator(&self.info) && Space::at(&layout.path).await?.is_low(self.is_primary()) {
                 self.delete_copy(&copy, "the disk is almost full").await?;
                 continue;
             }

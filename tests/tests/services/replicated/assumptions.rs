@@ -86,3 +86,31 @@ fn redis_keeps_its_writes_when_both_servers_die_and_reports_a_setting_that_would
         site.restore(primary)
     })
 }
+
+#[test]
+fn postgresql_reports_rules_and_settings_that_only_one_node_has() -> Result<()> {
+    let commands = r#"echo "host all all 10.77.0.$(hostname | tr -d lb | tr 12 21)/32 md5" >>pg_hba.conf"#;
+    let parameters = r#"start_opt = '-c log_line_prefix="%m %p "'"#;
+    varied(Engine::PostgreSql, &Variation { commands, parameters }, |site, primary| {
+        let allow = "echo 'host app app 198.51.100.0/24 ldap ldapserver=localhost ldapbasedn=x ldapbindpasswd=hunter2' \
+            | tee -a /etc/postgresql/*/main/pg_hba.conf";
+        site.run(primary, allow)?;
+        site.sql(
+            primary,
+            "ALTER SYSTEM SET shared_buffers = '64MB'; ALTER SYSTEM SET ssl_passphrase_command = 'echo hunter2';
+            SELECT pg_reload_conf()",
+        )?;
+        wait_for_status(site, primary, "has `host app app 198.51.100.0/24 ldap` only on the primary")?;
+        wait_for_status(site, primary, "settings: the rules in pg_hba.conf, `ssl_passphrase_command`\"")?;
+        wait_for_status(site, primary, "`ALTER SYSTEM` changes only one")?;
+        site.run(primary, "baton status | grep 'Health: DEGRADED'; ! baton status --json | grep hunter2")?;
+        site.run(primary, &format!("baton move {GROUP} --dry-run 2>&1 | grep pg_hba.conf"))?;
+
+        site.run(1 - primary, allow)?;
+        site.wait_for_redundancy()?;
+        operate(site, "restart", "")?;
+        wait_for_status(site, primary, "settings: `shared_buffers` from")?;
+        ensure!(site.run(primary, "baton standby; baton online")?.contains("as a replica"));
+        Ok(())
+    })
+}

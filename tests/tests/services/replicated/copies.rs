@@ -77,7 +77,12 @@ fn use_a_small_disk(engine: Engine, data: &str) -> Result<()> {
         audit(site)?;
         let copies = format!("find {data} -maxdepth 2 -name '*.diverged-*'");
         ensure!(site.run(1, &copies)?.is_empty() && !site.run(0, &copies)?.is_empty());
+        site.run(0, "baton maintenance on")?;
         site.run(0, &fill)?;
+        // This outlasts two checks of the free space.
+        std::thread::sleep(Duration::from_secs(5));
+        ensure!(!site.run(0, &copies)?.is_empty(), "a copy was deleted in maintenance");
+        site.run(0, "baton maintenance off")?;
         wait::until(TIMEOUT, "the copy to make way", || Ok(site.run(0, &copies)?.is_empty()))
     })
 }

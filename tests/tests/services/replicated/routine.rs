@@ -47,6 +47,34 @@ fn postgresql_restarts_with_a_new_setting_and_survives_a_wrong_one() -> Result<(
 }
 
 #[test]
+fn a_postgresql_replica_names_a_limit_that_is_too_low_and_follows_a_lowered_one() -> Result<()> {
+    scenario(Engine::PostgreSql, |site, primary| {
+        let replica = 1 - primary;
+        let raise = "ALTER SYSTEM SET max_connections = 150";
+        site.sql(primary, raise)?;
+        ensure!(operate(site, "restart", "--in-place 2>&1")?.contains("is down while its primary restarts"));
+        wait_for_status(site, primary, "paused, because `max_connections` is 100 here and 150 on the primary")?;
+        site.run(primary, "! baton status | grep 'is damaged'")?;
+        expect_refusal(operate(site, "restart", &on(replica)), "set it to 150 on this node")?;
+        site.sql(replica, raise)?;
+        operate(site, "restart", &on(replica))?;
+        site.wait_for_redundancy()?;
+
+        for node in 0..2 {
+            site.sql(node, "ALTER SYSTEM SET max_connections = 80")?;
+        }
+        // The replica learns of the lower limit only after its restart has been requested.
+        site.sql(replica, "SELECT pg_wal_replay_pause()")?;
+        wait_for_status(site, primary, "pg_wal_replay_resume")?;
+        operate(site, "restart", "--in-place")?;
+        site.run(replica, "systemd-run --uid postgres psql -c 'SELECT pg_sleep(3), pg_wal_replay_resume()'")?;
+        operate(site, "restart", &on(replica))?;
+        ensure!(site.sql(replica, "SHOW max_connections")? == "80");
+        site.run(primary, "! journalctl -u baton | grep 'did not step down'").map(drop)
+    })
+}
+
+#[test]
 fn mariadb_restarts_with_a_new_setting_and_survives_a_wrong_one() -> Result<()> {
     scenario(Engine::MariaDb, restart_with_a_new_setting)
 }

@@ -5,16 +5,17 @@ use baton_cluster::{
     replication::{Instance, Mode},
 };
 
-use super::{PostgreSql, sql_array};
+use super::{PostgreSql, differences, limits::IS_PAUSED, sql_array};
 use crate::databases::{
-    Outcome,
+    Database as _, Outcome,
     audit::Audit,
     session::{Connection as _, QueryError},
     tools::Fields,
 };
 
 const CHECKED: [&str; 4] = ["fsync", "full_page_writes", "synchronous_commit", STANDBY_NAMES];
-const COMPARED: [&str; 6] =
+/// Every version of Baton reports these settings, whether or not they are configured.
+pub(super) const COMPARED: [&str; 6] =
     ["archive_mode", "wal_level", "max_connections", "shared_preload_libraries", "ssl", "server_version_num"];
 const STANDBY_NAMES: &str = "synchronous_standby_names";
 const DATABASES: &str =
@@ -34,26 +35,37 @@ pub(super) async fn settings(server: &PostgreSql, own: &Instance) -> Outcome<Aud
             HAVING lower(application_name) <> ALL ({replicas}) OR count(DISTINCT client_addr) > 1) AS found) AS outsiders,
         (SELECT string_agg(slot_name, ', ') FROM pg_replication_slots
             WHERE NOT temporary AND slot_name <> ALL ({slots})) AS slots,
-        (SELECT string_agg(name, ', ') FROM pg_settings WHERE pending_restart) AS pending, {columns}",
+        (SELECT string_agg(name, ', ') FROM pg_settings WHERE pending_restart) AS pending, {IS_PAUSED}, {columns}",
         replicas = sql_array(&server.replica_names()),
         slots = sql_array(&server.replica_slots()),
         columns = columns.join(", "),
     );
     let found = query_catalog(server, &query).await?;
     let mut audit = judge(&found, own, server.has_managed_commits());
+    differences::collect(server, &mut audit.settings).await;
+    // A replica that does not follow gives the pause as its reason for not being ready.
+    if own.is_following
+        && found.text("is_paused") == "t"
+        && let Some(pause) = server.pause().await
+    {
+        audit.add(&catalog::REPLICATION_SETUP, "pause", pause.cause, pause.remedy);
+    }
     if !found.text("pending").is_empty() {
         let cause = format!("changed settings need a restart: {}", found.text("pending"));
         audit.add(
             &catalog::RESTART_PENDING,
             "settings",
             cause,
-            format!("Run `baton resource restart {}`", server.info.name()),
+            format!(
+                "Make the change on all nodes (`ALTER SYSTEM` changes only one), then run `baton resource restart {}`",
+                server.info.name()
+            ),
         );
     }
     Ok(audit)
 }
 
-async fn query_catalog(server: &PostgreSql, query: &str) -> Outcome<Fields> {
+pub(super) async fn query_catalog(server: &PostgreSql, query: &str) -> Outcome<Fields> {
     Ok(Fields::parse(&server.sessions.audit.execute(server, query).await?))
 }
 

@@ -91,8 +91,13 @@ impl PostgreSql {
     }
 
     pub(super) async fn check_replication_login(&self) -> Result<(), QueryError> {
+        self.ask_primary("IDENTIFY_SYSTEM").await.map(drop)
+    }
+
+    /// Executes a command of the replication protocol.
+    pub(super) async fn ask_primary(&self, command: &str) -> Result<String, QueryError> {
         let psql = self.remote_tool("psql", "-d", "dbname=replication replication=true").await;
-        psql.map_err(QueryError::Disconnected)?.args(&["-Xw", "-c", "IDENTIFY_SYSTEM"]).run_client().await.map(drop)
+        psql.map_err(QueryError::Disconnected)?.args(&["-XAtw", "-c", command]).run_client().await
     }
 
     /// Returns the connection string with which this node replicates.

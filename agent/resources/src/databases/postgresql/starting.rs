@@ -1,22 +1,7 @@
 //! Prepares a stopped server for its resource agent.
 
-use super::{PostgreSql, cluster_state};
+use super::{PostgreSql, cluster_state, limits::Limit};
 use crate::databases::{Outcome, Server, Start, tools::Tool};
-
-/// The settings that must not be lower on a standby than on its primary, and their names in the
-/// control file.
-const LIMITS: [(&str, &str); 5] = [
-    ("max_connections", "max_connections setting"),
-    ("max_worker_processes", "max_worker_processes setting"),
-    ("max_wal_senders", "max_wal_senders setting"),
-    ("max_prepared_transactions", "max_prepared_xacts setting"),
-    ("max_locks_per_transaction", "max_locks_per_xact setting"),
-];
-
-pub(super) struct Limit {
-    pub name: &'static str,
-    on_primary: u64,
-}
 
 impl PostgreSql {
     /// Returns the resource agent's parameter for the options of the server.
@@ -30,24 +15,12 @@ impl PostgreSql {
         if let Some(file) = self.spec.parameters.get("config") {
             tool = tool.args(&["-c", &format!("config_file={file}")]);
         }
-        tool.args(&self.spec.parameter(self.options_parameter(), "").split_whitespace().collect::<Vec<_>>())
+        tool.args(&split_options(self.spec.parameter(self.options_parameter(), "")))
     }
 
     /// Returns the value with which the server would start. This fails if the configuration is invalid.
     pub(super) async fn configured(&self, name: &str) -> Outcome<String> {
         Ok(self.postgres(&["-C", name]).run().await?.lines().last().unwrap_or_default().to_owned())
-    }
-
-    pub(super) async fn lowered_limits(&self) -> Outcome<Vec<Limit>> {
-        let control = self.control_data().await?;
-        let mut lowered = Vec::new();
-        for (name, recorded) in LIMITS {
-            let on_primary = control.number(recorded)?;
-            if self.configured(name).await?.parse::<u64>().is_ok_and(|own| own < on_primary) {
-                lowered.push(Limit { name, on_primary });
-            }
-        }
-        Ok(lowered)
     }
 
     /// Starts and stops the server as a primary without clients. The failing archive command keeps all WAL.
@@ -61,7 +34,7 @@ impl PostgreSql {
         let control = self.control_data().await?;
         let mut options = self.spec.parameter(self.options_parameter(), "").to_owned();
         // The configuration may include files that the resource agent has yet to create.
-        for Limit { name, on_primary } in self.lowered_limits().await.unwrap_or_default() {
+        for Limit { name, on_primary, .. } in self.lowered_limits().await.unwrap_or_default() {
             options += &format!(" -c {name}={on_primary}");
         }
         if !self.is_paf {
@@ -76,5 +49,41 @@ impl PostgreSql {
             self.tool("pg_ctl", &["stop", "-D", &self.data_dir, "-m", "fast", "-w"]).run().await?;
         }
         Ok(Start::ByAgent(vec![(self.options_parameter(), options)]))
+    }
+}
+
+/// Splits and unquotes options like the shell to which `pg_ctl` passes them, but expands nothing.
+fn split_options(options: &str) -> Vec<String> {
+    let mut words = Vec::new();
+    let mut word: Option<String> = None;
+    let mut quote = None;
+    let mut letters = options.chars().peekable();
+    while let Some(letter) = letters.next() {
+        if quote.is_none() && letter.is_ascii_whitespace() {
+            words.extend(word.take());
+            continue;
+        }
+        let text = word.get_or_insert_default();
+        match (quote, letter) {
+            (None, '"' | '\'') => quote = Some(letter),
+            (None, '\\') => text.extend(letters.next()),
+            (Some('"'), '\\') => text.push(letters.next_if(|next| "\"\\$`".contains(*next)).unwrap_or(letter)),
+            (Some(open), _) if open == letter => quote = None,
+            _ => text.push(letter),
+        }
+    }
+    words.extend(word);
+    words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quoted_option_is_one_word() {
+        assert_eq!(split_options(r#" -c a="%m \"x\" \y"  -h ''"#), ["-c", r#"a=%m "x" \y"#, "-h", ""]);
+        assert_eq!(split_options(r"'a \b' c\ d"), [r"a \b", "c d"]);
+        assert!(split_options(" ").is_empty());
     }
 }
