@@ -75,6 +75,8 @@ impl Recipe {
     }
 }
 
+// Support: services, real: nginx
+// Tested: A switchover that keeps a connection, a crash and a hang.
 #[test]
 fn nginx_drains_restarts_after_a_crash_and_fails_over_when_it_hangs() -> Result<()> {
     let site = BootedSite::with_arbiter("nginx")?;
@@ -94,6 +96,8 @@ fn nginx_drains_restarts_after_a_crash_and_fails_over_when_it_hangs() -> Result<
     recipe.await_service(recipe.standby)
 }
 
+// Support: services, real: Unbound
+// Tested: DNS over UDP and TCP after a switchover and a crash.
 #[test]
 fn unbound_answers_from_the_vip_after_a_switchover_and_a_crash() -> Result<()> {
     let site = BootedSite::with_arbiter("dns")?;
@@ -116,6 +120,8 @@ fn unbound_answers_from_the_vip_after_a_switchover_and_a_crash() -> Result<()> {
     recipe.await_service(recipe.standby)
 }
 
+// Support: services, imitated: Kubernetes API server
+// Tested: Switchover and crash. nginx stands in, unless `BATON_KUBE_APISERVER` names the real program.
 #[test]
 fn the_kubernetes_api_is_served_after_a_switchover_and_a_crash() -> Result<()> {
     let site = BootedSite::with_arbiter("kube")?;
