@@ -198,8 +198,17 @@ impl Managed {
         {
             warn!(resource = ocf.label, error, "cannot check the target of the move again");
         }
-        let step_down =
-            async { if server.query().await?.is_primary { server.step_down(server).await } else { Ok(()) } };
+        let is_restart = ocf.is_restart_due && handed_to.is_none();
+        let step_down = async {
+            if !server.query().await?.is_primary {
+                return Ok(());
+            }
+            if is_restart {
+                // This only shortens the shutdown.
+                server.disconnect_replicas().await.ok();
+            }
+            server.step_down(server).await
+        };
         // A replica that is still recovering does not answer either, and keeps running.
         if let Err(error) = within(STEP_DOWN_TIMEOUT, step_down).await
             && !ocf.is_replica
