@@ -22,6 +22,7 @@ use baton_resources::{
 use baton_rollout::protocol::{MemberReply, MemberRequest};
 use futures::{FutureExt as _, future::BoxFuture};
 
+use super::desired::in_maintenance;
 use crate::node::NodeHandle;
 
 /// How long a stopping agent waits for the primaries to continue without its replicas.
@@ -61,6 +62,13 @@ impl ReplicaLog for NodeHandle {
             set: set.unwrap_or_else(|| ReplicaSet::initial(nodes.iter().copied())),
             peers: peers.collect(),
         })
+    }
+
+    fn is_left_to_operator(&self, resource: &ResourceInfo) -> bool {
+        // An agent that has not joined yet does not know.
+        let Some(snapshot) = self.latest().filter(|snapshot| snapshot.core.is_started()) else { return true };
+        in_maintenance(&snapshot.core, &resource.group)
+            || snapshot.core.state().unmanaged(&resource.group).contains(&resource.name)
     }
 
     fn write<'a>(
