@@ -5,6 +5,7 @@ mod cutover;
 mod drill;
 mod failures;
 mod pacemaker;
+mod recipes;
 mod site;
 mod trial;
 
