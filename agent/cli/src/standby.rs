@@ -13,7 +13,7 @@ use baton_api::{
     protocol::Request,
     status::{GroupStatus, StatusReport},
 };
-use baton_cluster::{ids::Role, placement::Ineligibility};
+use baton_cluster::{ids::Role, placement::Ineligibility, service::Service};
 
 /// Arguments of `baton standby`.
 #[derive(Debug, clap::Args)]
@@ -33,6 +33,8 @@ pub(super) struct Args {
 
 /// How long to wait until the node owns no groups.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the command waits for the groups to start on their new owners.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// This is longer than the maximum `drain_timeout`.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(25 * 60 * 60);
 
@@ -83,6 +85,7 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
         s.voters.iter().any(|v| v.name == *node && v.standby)
             && s.groups.iter().all(|g| g.owner.as_deref() != Some(node))
     })?;
+    await_new_owners(&mut client, &before, node)?;
     let drains = |s: &StatusReport| s.groups.iter().any(|g| g.draining_on.as_deref() == Some(node));
     let is_stranded = |g: &&GroupStatus| g.owner.is_none() && g.candidates.is_empty() && !g.stopped && !status.stopped;
     for GroupStatus { name, .. } in status.groups.iter().filter(is_stranded) {
@@ -97,6 +100,22 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     writeln!(out, "{node} is in standby mode and owns no groups; run `baton online {node}` to undo this")?;
     mention_replicas(&mut out, &status, node)?;
     Ok(Exit::Success)
+}
+
+/// Waits while a group that has left `node` is starting, because the operator may power the node off next.
+fn await_new_owners(client: &mut Client, before: &StatusReport, node: &str) -> Result<(), CliError> {
+    let moved: Vec<&GroupStatus> = before.groups.iter().filter(|group| group.owner.as_deref() == Some(node)).collect();
+    let have_started = |status: &StatusReport| {
+        moved
+            .iter()
+            .filter_map(|group| status.group(&group.name))
+            .all(|group| status.state_of(group) != Service::Starting)
+    };
+    match client.wait(START_TIMEOUT, "a group is still starting on its new owner", have_started) {
+        // The node is in standby mode nevertheless.
+        Err(CliError::Timeout(message)) => Ok(writeln!(io::stderr().lock(), "baton: warning: {message}")?),
+        result => result.map(drop),
+    }
 }
 
 /// An old primary is down for a moment, which an operator could take for a lasting stop.

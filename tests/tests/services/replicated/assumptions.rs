@@ -110,7 +110,8 @@ fn postgresql_reports_rules_and_settings_that_only_one_node_has() -> Result<()> 
         site.wait_for_redundancy()?;
         operate(site, "restart", "")?;
         wait_for_status(site, primary, "settings: `shared_buffers` from")?;
-        ensure!(site.run(primary, "baton standby; baton online")?.contains("as a replica"));
+        let output = site.run(primary, "baton standby; baton status; baton online")?;
+        ensure!(output.contains("as a replica") && output.contains("1/1 groups serving"), "{output}");
         Ok(())
     })
 }
