@@ -179,7 +179,8 @@ impl Follower {
             self.hosts.retain(|_, host| host == name);
             let reason = server.replication_error().await.unwrap_or_else(|| "see its log".to_owned());
             return Ok(Some(format!(
-                "the server is not replicating from {name} ({reason}); if its data is damaged, run `{command}`"
+                "the server is not replicating from {name} ({reason}); if its data is damaged or has diverged, as on a \
+                 cloned machine, run `{command}`"
             )));
         }
         if own.is_not_acknowledging && primary.mode == Mode::Synchronous {

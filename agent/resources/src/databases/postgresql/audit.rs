@@ -117,7 +117,10 @@ pub(super) async fn contents(server: &PostgreSql, own: &Instance) -> Outcome<Aud
                 audit.cannot_reconnect(&reason, "Check its .pgpass file, and the primary's pg_hba.conf")
             }
             Ok(()) if own.mode == Mode::Synchronous => {
-                if let Err(reason) = server.check_rewind().await {
+                // The second login shows that the primary has not merely gone away in between.
+                if let Err(reason) = server.check_rewind().await
+                    && server.check_replication_login().await.is_ok()
+                {
                     let cause = format!("a failover needs a full copy, because pg_rewind cannot run: {reason}");
                     audit.add(
                         &catalog::FAILOVER_SIDE_EFFECT,
