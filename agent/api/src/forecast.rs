@@ -29,11 +29,13 @@ pub fn after_move(shared: &ClusterConfig, status: &StatusReport, group: &GroupId
             other.owner = Some(to);
         }
     }
-    let plan = placement::plan(&input);
-    let Some(better) = plan.better.get(&lead) else { return Outlook::Stays };
+    let Some(better) = placement::plan(&input).better.remove(&lead) else { return Outlook::Stays };
+    // A temporary move suspends the preferences, so only checks that suffice without them rule it out.
+    input.groups.entry(lead.clone()).and_modify(|lead| lead.by_checks = true);
+    let checks_suffice = placement::plan(&input).better.contains_key(&lead);
     let failing = status.group(&group.0).and_then(|group| group.failing_checks.get(&*shared.name_of(to)));
     match failing {
-        Some(checks) if better.is_escape => Outlook::Escapes(checks.clone()),
+        Some(checks) if checks_suffice => Outlook::Escapes(checks.clone()),
         _ => Outlook::FailsBack(better.node),
     }
 }
@@ -86,17 +88,18 @@ mod tests {
 
     #[test]
     fn a_failing_check_counts_only_if_it_would_move_the_group() {
-        let outlook = |failing: &[&str], weight: i64| {
+        let outlook = |failing: &[&str], weight: i64, failback: bool| {
             let mut status = fixture::healthy();
             for node in failing {
                 status.groups[0].check_weights.insert((*node).to_owned(), weight);
                 status.groups[0].failing_checks.insert((*node).to_owned(), vec!["nginx".to_owned()]);
             }
-            move_to_v2(&preferring(1, false), &status)
+            move_to_v2(&preferring(1, failback), &status)
         };
-        assert_eq!(outlook(&["v2"], -200), Outlook::Escapes(vec!["nginx".to_owned()]));
-        assert_eq!(outlook(&["v2"], -1), Outlook::Stays);
-        assert_eq!(outlook(&["v1", "v2"], -200), Outlook::Stays);
+        assert_eq!(outlook(&["v2"], -200, false), Outlook::Escapes(vec!["nginx".to_owned()]));
+        assert_eq!(outlook(&["v2"], -1, false), Outlook::Stays);
+        assert_eq!(outlook(&["v2"], -1, true), Outlook::FailsBack(VoterId(1)));
+        assert_eq!(outlook(&["v1", "v2"], -200, false), Outlook::Stays);
     }
 
     #[test]

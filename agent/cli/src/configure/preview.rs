@@ -302,8 +302,8 @@ fn placement(session: &Session, config: &ClusterConfig) -> Vec<Effect> {
         (Some(from), Some(to)) => {
             let (group, node) = (step.group.to_string(), config.name_of(to).to_string());
             let text = format!("group {group} moves from {} to {node}", config.name_of(from));
-            // The agent refuses an unforced move that would break connections.
-            let request = Request::Move { group, node, force: false, dry_run: true };
+            // Without `force`, the agent would judge the move by the checks of the old configuration.
+            let request = Request::Move { group, node, force: true, dry_run: true };
             let plan = session.client.reconnect().and_then(|mut client| client.repeatable(&request));
             let can_drain =
                 config.groups.get(&step.group).is_some_and(|it| it.nodes.contains(&from) && it.stop_limit().is_none());
