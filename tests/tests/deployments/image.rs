@@ -53,7 +53,7 @@ impl Hosts {
         let command = hosts.command(0, &page.take("cluster init")?);
         let mut init = Proc::spawn(hosts.lab.dir(), &hosts.lab.nodes[0].ns, "init", command)?;
         let joined = hosts.run(1, &page.take("cluster join")?.replace("TOKEN", &token(&init)?))?;
-        ensure!(joined.contains("docker compose up") && !joined.contains("FAIL"), "{joined}");
+        ensure!(joined.contains("podman-compose up") && !joined.contains("FAIL"), "{joined}");
         wait::until(TIMEOUT, "`init` to end", || Ok(!init.is_running()))?;
         let start = page.take("up --detach")?;
         (0..2).try_for_each(|node| hosts.run(node, &start).map(drop))?;
@@ -176,6 +176,8 @@ fn containers_are_replaced_without_losing_a_request() -> Result<()> {
     let _lock = Exclusive::take()?;
     let mut page = Page::commands(PAGE);
     let hosts = Hosts::create(COMPOSE, &mut page)?;
+    let advice = hosts.run(0, "podman exec --latest sh -c 'baton doctor; baton status'")?;
+    ensure!(!advice.contains("sets this at startup") && !advice.contains("tracked by polling"), "{advice}");
     let replace = page.take("--force-recreate")?;
     ensure!(page.remaining().is_empty(), "these commands were not run: {:?}", page.remaining());
     hosts.under_load(|| {
