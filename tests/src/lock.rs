@@ -12,6 +12,9 @@ use std::{
 
 use anyhow::{Context, Result};
 
+/// The environment variable with which another scheduler lets its labs share the machine.
+pub const SHARED: &str = "BATON_SHARED_LAB";
+
 /// Held while a lab is in use. The lock is released on drop, or when the process dies.
 #[derive(Debug)]
 pub struct Exclusive {
@@ -22,7 +25,7 @@ impl Exclusive {
     /// Waits until no other process or test uses the machine in a conflicting way.
     pub fn take() -> Result<Self> {
         let machine = open("baton-lab.lock")?;
-        if std::env::var_os("NEXTEST").is_some() {
+        if std::env::var_os("NEXTEST").is_some() || std::env::var_os(SHARED).is_some() {
             wait_for(&machine, File::try_lock_shared, File::lock_shared)?;
         } else {
             wait_for(&machine, File::try_lock, File::lock)?;

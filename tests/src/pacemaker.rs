@@ -26,6 +26,7 @@ const MEMBER: &str = include_str!("pacemaker/member.sh");
 const GROUP: &str = "web";
 /// corosync's default token timeout.
 const TOKEN: Duration = Duration::from_secs(3);
+const TUNED_TOKEN: Duration = Duration::from_millis(500);
 
 /// How a switchover is requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +41,7 @@ pub enum Method {
 #[derive(Debug)]
 pub struct Pacemaker {
     method: Method,
+    token: Duration,
     members: Vec<Option<Proc>>,
     /// The node that the last switchover moved away from, which the next repair restores.
     moved_from: Option<usize>,
@@ -55,12 +57,20 @@ impl Pacemaker {
     pub fn new(method: Method) -> Self {
         Self {
             method,
+            token: TOKEN,
             members: Vec::new(),
             moved_from: None,
             logs: Vec::new(),
             devices: String::new(),
             resources: String::new(),
         }
+    }
+
+    /// Shortens corosync's token timeout.
+    #[must_use]
+    pub const fn tuned(mut self) -> Self {
+        self.token = TUNED_TOKEN;
+        self
     }
 
     /// Adds a portblock resource after the VIPs, which tickles the clients of a port of the IPv4 VIP.
@@ -99,7 +109,7 @@ impl Pacemaker {
     fn spawn(&self, lab: &Lab, node: usize) -> Result<Proc> {
         let (machine, dir) = (&lab.nodes[node], Self::dir(lab, node));
         fs::create_dir_all(&dir)?;
-        fs::write(dir.join("corosync.conf"), corosync(lab)?)?;
+        fs::write(dir.join("corosync.conf"), corosync(lab, self.token)?)?;
         fs::write(dir.join("cib.xml"), cib(&self.devices, &self.resources))?;
         let mut command = Command::new("unshare");
         command.args(["--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]);
@@ -141,7 +151,7 @@ impl Pacemaker {
 }
 
 /// Returns `corosync.conf`, which is the same for every member.
-fn corosync(lab: &Lab) -> Result<String> {
+fn corosync(lab: &Lab, token: Duration) -> Result<String> {
     let mut nodes = String::new();
     for machine in &lab.nodes {
         let address = machine.backplane.first().context("corosync needs a backplane")?;
@@ -153,7 +163,7 @@ fn corosync(lab: &Lab) -> Result<String> {
          token: {}\n}}\nnodelist {{\n{nodes}}}\nquorum {{\n  provider: corosync_votequorum\n  two_node: 1\n  \
          wait_for_all: 0\n}}\nlogging {{\n  to_stderr: yes\n  to_syslog: no\n  to_logfile: no\n}}\nsystem {{\n  \
          move_to_root_cgroup: no\n}}\n",
-        TOKEN.as_millis()
+        token.as_millis()
     ))
 }
 
@@ -236,11 +246,11 @@ impl System for Pacemaker {
     }
 
     fn profile(&self) -> &str {
-        "3s"
+        if self.token == TOKEN { "3s" } else { "tuned" }
     }
 
     fn period(&self) -> Duration {
-        TOKEN / 4
+        self.token / 4
     }
 
     fn lease(&self) -> Option<Duration> {

@@ -10,7 +10,7 @@ use crate::{booted::Booted, manual::Manual, scene::Scene, topology::Spec, wait};
 
 const ETCD: &str = "/usr/bin/etcd --data-dir /var/lib/peer --listen-client-urls http://10.77.0.3:2379 --advertise-client-urls http://10.77.0.3:2379";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum PeerTiming {
     Default,
     /// The shortest timeouts that tolerate a pause of 3 s, as Baton's examples do.

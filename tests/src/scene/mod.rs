@@ -103,11 +103,22 @@ impl Scene {
             // Querying the members uses the CPU time that they need to become ready.
             thread::sleep(POLL_INTERVAL);
             Ok(None)
-        })?;
+        });
+        let owner = owner.with_context(|| self.describe_observations())?;
         if self.servers.is_some() {
             proxy::raise_priority(&self.lab)?;
         }
         Ok(owner)
+    }
+
+    /// Tells a cluster that does not serve from one that only does not report that it is ready.
+    fn describe_observations(&self) -> String {
+        format!(
+            "{} is not steady: the client is served by node {:?}, and the nodes {:?} answer ARP",
+            self.system.name(),
+            self.probe.steady_owner(STEADY_NS),
+            self.wire.answering(VIP4.into(), STEADY_NS)
+        )
     }
 
     /// Returns the node on which the probes and the wire observer agree.
