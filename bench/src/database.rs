@@ -19,9 +19,12 @@ pub struct Arguments {
     /// Number of faults of each kind under Baton.
     #[arg(long, default_value_t = 5)]
     trials: usize,
-    /// Number of faults of each kind under Patroni and Sentinel, both with their defaults and tuned.
+    /// Number of faults of each kind under Patroni and Sentinel.
     #[arg(long, default_value_t = 1)]
     peer_trials: usize,
+    /// The settings of Patroni and Sentinel.
+    #[arg(long, value_delimiter = ',', default_value = "default,tuned")]
+    peer_timings: Vec<PeerTiming>,
     #[arg(long, value_delimiter = ',', default_value = "postgresql,mariadb,redis")]
     databases: Vec<Engine>,
     #[arg(long, value_delimiter = ',', default_value = "move,crash,freeze,power-cut,partition,replica-lost")]
@@ -100,6 +103,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             let trials = if timing.is_some() { arguments.peer_trials } else { arguments.trials };
             let mut site = match timing {
                 _ if trials == 0 => continue,
+                Some(timing) if !arguments.peer_timings.contains(&timing) => continue,
                 Some(timing) => DatabaseSite::with_peer(engine, timing)?,
                 None => DatabaseSite::with_baton(engine, profile.clone())?,
             };

@@ -41,7 +41,7 @@ pub struct Arguments {
 /// trial.
 fn measure(groups: usize, trials: usize) -> Result<Vec<u64>> {
     let vips = groups * VIPS_PER_GROUP;
-    let baton = many_groups::configure(Baton::new(Profile::named("default")?), groups, vips);
+    let baton = many_groups::configure(Baton::new(Profile::adaptive()), groups, vips);
     let mut scene =
         Scene::builder(Spec::standard("evacuate"))?.probe_every(PROBE_INTERVAL_NS).start(Box::new(baton))?;
     scene.wait_until_steady(TIMEOUT)?;
@@ -76,7 +76,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             format!("{max:.0}"),
             format!("{each:.1}"),
         ]);
-        rows.push(json!({ "groups": groups, "vips": vips, "median_ms": median, "max_ms": max }));
+        rows.push(json!({ "groups": groups, "vips": vips, "trials": times.len(), "median_ms": median, "max_ms": max }));
     }
     eprintln!("{table}\ntarget: 256 groups take at most 4.5 times as long as 64");
     if arguments.json {

@@ -17,6 +17,8 @@ use baton_lab::{
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use serde_json::json;
 
+use crate::stats::estimate;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause that keeps the work of starting out of the measurement.
 const SETTLE: Duration = Duration::from_secs(2);
@@ -30,8 +32,11 @@ pub struct Arguments {
     /// Timing profile: default, quick or fast.
     #[arg(long, default_value = "default")]
     profile: String,
-    /// Duration of the measurement, in seconds.
-    #[arg(long, default_value_t = 30)]
+    /// Number of consecutive measurements.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    trials: u32,
+    /// Duration of each measurement, in seconds.
+    #[arg(long, default_value_t = 3)]
     seconds: u64,
     /// Print one JSON object on standard output.
     #[arg(long)]
@@ -47,12 +52,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let mut scene = Scene::builder(spec)?.without_probe().start(Box::new(baton))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     thread::sleep(SETTLE);
-    let began = clock::now();
-    let before = usages(&mut scene)?;
-    eprintln!("measuring {} for {} s", program.display(), arguments.seconds);
-    thread::sleep(Duration::from_secs(arguments.seconds));
-    let after = usages(&mut scene)?;
-    let span = (clock::now() - began) as f64;
+    eprintln!("measuring {}", program.display());
+    let span = Duration::from_secs(arguments.seconds);
+    let trials = (0..arguments.trials).map(|_| measure(&mut scene, span)).collect::<Result<Vec<_>>>()?;
 
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED);
@@ -64,10 +66,13 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             Some(_) if n == owner => "owner",
             Some(_) => "standby",
         };
-        let cpu = (after[n].0 - before[n].0) as f64 / span * 100.0;
-        let resident = after[n].1 as f64 / f64::from(1 << 20);
+        let own: Vec<&Usage> = trials.iter().map(|trial| &trial[n]).collect();
+        let cpu = estimate(own.iter().map(|usage| usage.cpu_percent)).context("no trials")?.median;
+        let resident = own.iter().map(|usage| usage.resident_mib).fold(0.0, f64::max);
         table.add_row([machine.name.clone(), role.to_owned(), format!("{cpu:.2}"), format!("{resident:.1}")]);
-        rows.push(json!({ "machine": machine.name, "role": role, "cpu_percent": cpu, "resident_mib": resident }));
+        rows.push(json!({
+            "machine": machine.name, "role": role, "cpu_percent": cpu, "resident_mib": resident, "trials": own,
+        }));
     }
     for column in table.column_iter_mut().skip(2) {
         column.set_cell_alignment(CellAlignment::Right);
@@ -84,6 +89,26 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         writeln!(std::io::stdout(), "{all}")?;
     }
     Ok(())
+}
+
+#[derive(serde::Serialize)]
+struct Usage {
+    cpu_percent: f64,
+    resident_mib: f64,
+}
+
+/// Returns what each voter's agent uses during `span`.
+fn measure(scene: &mut Scene, span: Duration) -> Result<Vec<Usage>> {
+    let began = clock::now();
+    let before = usages(scene)?;
+    thread::sleep(span);
+    let after = usages(scene)?;
+    let elapsed = (clock::now() - began) as f64;
+    let usage = |((cpu_before, _), (cpu_after, resident)): ((u64, u64), (u64, u64))| Usage {
+        cpu_percent: 100.0 * (cpu_after - cpu_before) as f64 / elapsed,
+        resident_mib: resident as f64 / f64::from(1 << 20),
+    };
+    Ok(before.into_iter().zip(after).map(usage).collect())
 }
 
 /// Returns the CPU time in nanoseconds and the resident memory in bytes of each voter's agent.

@@ -3,6 +3,7 @@
 
 mod affinity;
 mod browser;
+mod cpu_times;
 mod database;
 mod evacuate;
 mod failover;

@@ -17,7 +17,7 @@ use baton_lab::{
 /// A system under test with a particular timing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Contender {
-    /// Baton with a heartbeat every 10 ms and a lease of 50 ms.
+    /// Baton with its default timing, whose lease starts at 50 ms and adapts.
     BatonDefault,
     /// Baton with a heartbeat every 4 ms and a lease of 16 ms.
     BatonQuick,
@@ -71,10 +71,10 @@ impl Contender {
         let baton = |name| -> Result<Box<dyn System>> { Ok(Box::new(Baton::new(Profile::named(name)?))) };
         match self {
             Self::Routed(Routing { by_address: true, .. }) => Ok(Box::new(Keepalived::fastest_realtime())),
-            Self::BatonDefault | Self::Routed(_) => baton("default"),
+            Self::BatonDefault | Self::Routed(_) => Ok(Box::new(Baton::new(Profile::adaptive()))),
             Self::BatonQuick => baton("quick"),
             Self::BatonFast => baton("fast"),
-            Self::BatonPair => Ok(Box::new(Baton::new(Profile::named("default")?).network_pair())),
+            Self::BatonPair => Ok(Box::new(Baton::new(Profile::adaptive()).network_pair())),
             Self::BatonPairQuick => Ok(Box::new(Baton::new(Profile::named("quick")?).network_pair())),
             Self::KeepalivedFastest => Ok(Box::new(Keepalived::fastest_realtime())),
             Self::KeepalivedFastestNormal => Ok(Box::new(Keepalived::fastest())),

@@ -27,6 +27,7 @@ use baton_lab::{
 use rand::{SeedableRng, rngs::SmallRng, seq::SliceRandom};
 
 use crate::{
+    cpu_times::CpuTimes,
     moves_killed,
     moves_report::{self, Cells, Sample},
     moves_steering,
@@ -68,9 +69,9 @@ pub struct Arguments {
     /// Number of direct uploads, and of forwarded uploads.
     #[arg(long, default_value_t = 10)]
     uploads: usize,
-    /// Baton's timing profile: default, quick or fast.
-    #[arg(long, default_value = "quick")]
-    profile: String,
+    /// Baton's timing profile: default, quick or fast [default: the lease adapts].
+    #[arg(long)]
+    profile: Option<String>,
     /// Print one JSON object on standard output.
     #[arg(long)]
     json: bool,
@@ -144,7 +145,7 @@ impl FromStr for Row {
 /// Runs the benchmark.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let _lock = Exclusive::take()?;
-    let profile = Profile::named(&arguments.profile)?;
+    let profile = arguments.profile.as_deref().map_or(Ok(Profile::adaptive()), Profile::named)?;
     let rows = if arguments.rows.is_empty() { ROWS.map(|(row, ..)| row).to_vec() } else { arguments.rows.clone() };
     let mut cells = Cells::new();
     let mut random = SmallRng::from_os_rng();
@@ -156,7 +157,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             match trial(row, &profile, arguments) {
                 Ok(sample) => {
                     eprintln!("round {round} of {}: {row}: {}", arguments.trials, sample.moved);
-                    eprintln!("  {}", sample.latency());
+                    eprintln!("  {}", sample.summary());
                     cell.samples.push(sample);
                 }
                 Err(error) => {
@@ -215,6 +216,7 @@ fn trial(row: Row, profile: &Profile, arguments: &Arguments) -> Result<Sample> {
     let begin = clock::now();
     thread::sleep(span);
     let requested = clock::now();
+    let cpus = CpuTimes::read()?;
     scene.system.planned_move(&scene.lab, owner, 1 - owner)?;
     thread::sleep(span + OVERTIME);
     let moved = |report: &Report| report.nodes(Kind::New).contains(&(1 - owner));
@@ -235,6 +237,7 @@ fn trial(row: Row, profile: &Profile, arguments: &Arguments) -> Result<Sample> {
         moved: load.report(requested, end)?,
         baseline_stall_ns: scene.stall.worst(begin, requested),
         stall_ns: scene.stall.worst(requested, end),
+        busy_percent: cpus.busy_percent_since()?,
     })
 }
 

@@ -33,33 +33,41 @@ pub struct Sample {
     pub stall_ns: Nanos,
     /// The longest stall of the test machine during the baseline.
     pub baseline_stall_ns: Nanos,
+    /// The CPU usage of the test machine after the switchover was requested.
+    pub busy_percent: f64,
 }
 
 impl Sample {
-    pub fn latency(&self) -> Latency {
+    pub fn summary(&self) -> Summary {
         let (slowest_ms, baseline_ms) = (ms(self.moved.slowest_ns()), ms(self.baseline.slowest_ns()));
-        Latency {
+        Summary {
             slowest_ms,
             baseline_ms,
             above_baseline_ms: slowest_ms - baseline_ms,
             stall_ms: ms(self.stall_ns),
             baseline_stall_ms: ms(self.baseline_stall_ns),
+            busy_percent: self.busy_percent,
+            broken: self.moved.lost(),
+            failed: self.moved.failed,
         }
     }
 }
 
-/// The slowest request of one trial, and what may explain it.
+/// The losses and the slowest request of one trial, and what may explain them.
 #[derive(Debug, PartialEq, Serialize)]
-pub struct Latency {
+pub struct Summary {
     slowest_ms: f64,
     baseline_ms: f64,
     /// Negative if the baseline had the slower request.
     above_baseline_ms: f64,
     stall_ms: f64,
     baseline_stall_ms: f64,
+    busy_percent: f64,
+    broken: u64,
+    failed: u64,
 }
 
-impl fmt::Display for Latency {
+impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -141,7 +149,7 @@ struct JsonRow {
     gap_ms: f64,
     /// Each switchover, in the order of the run.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    trials: Vec<Latency>,
+    trials: Vec<Summary>,
 }
 
 /// Returns one row for the switchovers and one for their baseline.
@@ -161,7 +169,7 @@ fn rows(row: Row, cell: &Cell) -> Vec<JsonRow> {
             trials: Vec::new(),
         }
     };
-    let trials = cell.samples.iter().map(Sample::latency).collect();
+    let trials = cell.samples.iter().map(Sample::summary).collect();
     vec![JsonRow { trials, ..line(method, |s| &s.moved) }, line(BASELINE, |s| &s.baseline)]
 }
 
@@ -240,7 +248,7 @@ pub fn print_table(cells: &Cells, killed: Option<&KilledRow>) {
          baseline: the same load without a switchover."
     );
     if let Some(cell) = cells.get(&Row::Baton) {
-        let within = cell.samples.iter().filter(|s| s.latency().above_baseline_ms <= ABOVE_BASELINE_TARGET_MS);
+        let within = cell.samples.iter().filter(|s| s.summary().above_baseline_ms <= ABOVE_BASELINE_TARGET_MS);
         eprintln!(
             "baton/move: at most {ABOVE_BASELINE_TARGET_MS} ms above the baseline in {} of {} trials (target: all)",
             within.count(),
@@ -293,6 +301,7 @@ mod tests {
             moved: Report::of(&records, 0, 10).unwrap(),
             stall_ns: 0,
             baseline_stall_ns: 0,
+            busy_percent: 0.0,
         }
     }
 

@@ -101,7 +101,7 @@ fn start() -> Result<(Scene, Proc, Ipv4Addr)> {
     let files: Vec<_> =
         lab.nodes.iter().map(|node| format!("{} = \"{}\"", node.name, proxy::file(lab, node).display())).collect();
     let section = format!("[[group.haproxy]]\nconfig = {{ {} }}", files.join(", "));
-    let agents = Baton::new(Profile::named("default")?).with_resources(&section);
+    let agents = Baton::new(Profile::adaptive()).with_resources(&section);
     // Both machines answer the same number of the observer's requests.
     let scene = builder.watching(address.into()).watching(address6.into()).start(Box::new(agents))?;
     Ok((scene, haproxy, address))
@@ -194,7 +194,12 @@ fn print(trials: &[Trial], program_shares: &[f64], arguments: &Arguments) -> Res
                 format!("{:+.1}", change.median),
                 format!("{:+.1} to {:+.1}", change.low, change.high),
             ]);
-            rows.push(json!({ "mode": mode, "metric": name, "without": without, "with": with, "percent": change }));
+            let worse = if name == "per_second" { f64::min } else { f64::max };
+            rows.push(json!({
+                "mode": mode, "metric": name, "trials": trials.len(), "without": without, "with": with, "percent": change,
+                "worst_without": pairs().map(|(without, _)| without).reduce(worse),
+                "worst_with": pairs().map(|(_, with)| with).reduce(worse),
+            }));
         }
         table.add_row([mode, "BPF programs, % of the CPU", "", &format!("{:.2}", program_shares[index])]);
         rows.push(json!({ "mode": mode, "metric": "programs_percent", "with": program_shares[index] }));

@@ -117,11 +117,15 @@ fn baton(lab: &Lab, bmcs: &[Bmc]) -> Result<Box<dyn System>> {
             bmc.fence_device_config(&password)
         )
     });
-    Ok(Box::new(Baton::new(Profile::named("default")?).two_nodes_with(sections.collect())))
+    Ok(Box::new(Baton::new(Profile::adaptive()).two_nodes_with(sections.collect())))
 }
 
 fn pacemaker(lab: &Lab, bmcs: &[Bmc]) -> Result<Box<dyn System>> {
     Ok(Box::new(Pacemaker::new(Method::Move).fenced_by(lab, bmcs)))
+}
+
+fn tuned_pacemaker(lab: &Lab, bmcs: &[Bmc]) -> Result<Box<dyn System>> {
+    Ok(Box::new(Pacemaker::new(Method::Move).tuned().fenced_by(lab, bmcs)))
 }
 
 /// Parses the agent log for the time from calling the fence agent to the confirmed power-off.
@@ -137,10 +141,11 @@ fn fence_ns(log: &str) -> Option<Nanos> {
 /// Runs the benchmark.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let _lock = Exclusive::take()?;
-    let [mut gaps, mut fences, mut remainders, mut peers] = [const { Vec::new() }; 4];
+    let [mut gaps, mut fences, mut remainders, mut peers, mut tuned_peers] = [const { Vec::new() }; 5];
     for trial in 1..=arguments.trials {
         eprintln!("trial {trial} of {}", arguments.trials);
         peers.push(FencedPair::new(pacemaker)?.measure_owner_failure()?);
+        tuned_peers.push(FencedPair::new(tuned_pacemaker)?.measure_owner_failure()?);
         let mut site = FencedPair::new(baton)?;
         let gap = site.measure_owner_failure()?;
         let log = site.scene.system.process(1 - site.owner).context("the new owner has no agent")?.output();
@@ -165,10 +170,11 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         ("baton: the fence", &fences, ""),
         ("baton: gap without the fence", &remainders, "≤ 1400"),
         ("pacemaker: gap", &peers, ""),
+        ("tuned pacemaker: gap", &tuned_peers, ""),
     ] {
         let [median, min, max] = [median(values), quantile(values, 0.0), quantile(values, 1.0)].map(ms);
         table.add_row([name, &format!("{median:.0}"), &format!("{min:.0}"), &format!("{max:.0}"), target]);
-        rows.push(json!({ "name": name, "median_ms": median, "min_ms": min, "max_ms": max }));
+        rows.push(json!({ "name": name, "trials": values.len(), "median_ms": median, "min_ms": min, "max_ms": max }));
     }
     eprintln!("{table}\nstandby failure: {lost} probes lost (target 0)");
     if let Some((false_fences, stall)) = under_load {

@@ -35,8 +35,10 @@ use crate::{
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 pub const NO_GRACE: &str = "connection_grace = \"0s\"";
-/// How long the clients run before the fault. portblock saves its list every 2 s.
-const WARM_UP: Duration = Duration::from_secs(5);
+/// How long the clients run before the fault.
+const WARM_UP: Duration = Duration::from_secs(2);
+/// The same under Pacemaker, whose portblock saves its list every 2 s.
+const PORTBLOCK_WARM_UP: Duration = Duration::from_secs(5);
 /// The clients of each path, per 100 established connections.
 const MIX: [(Activity, usize); 5] = [
     (Activity::Waiting, 40),
@@ -83,8 +85,12 @@ enum Row {
     NoFailure,
     /// keepalived with an advertisement every 10 ms; the owner is cut off.
     Keepalived,
+    /// The same with an advertisement every second.
+    KeepalivedDefault,
     /// Pacemaker with portblock, which sends tickle ACKs; the owner is cut off.
     Pacemaker,
+    /// The same with a token timeout of 500 ms.
+    PacemakerTuned,
     /// Baton with very many idle connections: the time to reset them all, and the memory.
     Scale,
     /// The owner's connection rate with and without tracking.
@@ -108,6 +114,8 @@ struct Samples {
 /// How long after the fault a client noticed it, and had recovered. [`Nanos::MAX`] means never.
 #[derive(Clone, Copy)]
 struct Times {
+    /// The position of the trial in [`Samples::gaps`].
+    trial: usize,
     noticed: Nanos,
     recovered: Nanos,
 }
@@ -141,10 +149,13 @@ pub fn baton() -> Result<Baton> {
 }
 
 fn trial(row: Row, arguments: &Arguments, samples: &mut Samples) -> Result<()> {
-    let is_baton = !matches!(row, Row::Keepalived | Row::Pacemaker);
+    let is_pacemaker = matches!(row, Row::Pacemaker | Row::PacemakerTuned);
+    let is_baton = !is_pacemaker && !matches!(row, Row::Keepalived | Row::KeepalivedDefault);
     let system: Box<dyn System> = match row {
         Row::Keepalived => Box::new(Keepalived::fastest_realtime()),
         Row::Pacemaker => Box::new(Pacemaker::new(Method::Move).with_portblock(proxy::PORT)),
+        Row::KeepalivedDefault => Box::new(Keepalived::default_setting()),
+        Row::PacemakerTuned => Box::new(Pacemaker::new(Method::Move).tuned().with_portblock(proxy::PORT)),
         Row::BatonNoGrace => Box::new(baton()?.with_group_settings(NO_GRACE).with_haproxy("")),
         _ => Box::new(baton()?.with_haproxy("")),
     };
@@ -163,7 +174,7 @@ fn trial(row: Row, arguments: &Arguments, samples: &mut Samples) -> Result<()> {
     let count = |share| share * arguments.connections as usize / 200;
     let mix = || MIX.into_iter().flat_map(|(activity, share)| iter::repeat_n((target, activity), count(share)));
     let clients = paths.iter().map(|(path, ns)| Ok((*path, Clients::start(ns, mix())?))).collect::<Result<Vec<_>>>()?;
-    thread::sleep(WARM_UP);
+    thread::sleep(if is_pacemaker { PORTBLOCK_WARM_UP } else { WARM_UP });
     ensure!(clients.iter().all(|(_, clients)| clients.broken() == 0), "connections broke before the fault");
 
     let (fault_at, served_at) = if row == Row::NoFailure {
@@ -173,6 +184,7 @@ fn trial(row: Row, arguments: &Arguments, samples: &mut Samples) -> Result<()> {
     } else {
         fail_over(row, &mut scene, owner)?
     };
+    let trial = samples.gaps.len();
     samples.gaps.push(served_at - fault_at);
 
     let deadline = served_at + arguments.timeout * 1_000 * MILLISECOND;
@@ -181,7 +193,7 @@ fn trial(row: Row, arguments: &Arguments, samples: &mut Samples) -> Result<()> {
         clients.wait_until_recovered(Duration::from_nanos(deadline.saturating_sub(clock::now()))).ok();
         let since_fault = |at: Option<Nanos>| at.map_or(Nanos::MAX, |at| at.saturating_sub(fault_at));
         for ((activity, recovered), noticed) in clients.recoveries().zip(clients.notices()) {
-            let times = Times { noticed: since_fault(noticed), recovered: since_fault(recovered) };
+            let times = Times { trial, noticed: since_fault(noticed), recovered: since_fault(recovered) };
             samples.clients.entry((path, activity)).or_default().push(times);
         }
     }
@@ -206,6 +218,25 @@ fn fail_over(row: Row, scene: &mut Scene, owner: usize) -> Result<(Nanos, Nanos)
     Ok((fault_at, served_at))
 }
 
+fn milliseconds(nanos: Nanos) -> Option<f64> {
+    (nanos != Nanos::MAX).then_some(nanos as f64 / 1e6)
+}
+
+fn summarize_trials(clients: &[Times], trials: usize) -> Vec<serde_json::Value> {
+    let mut summaries = Vec::new();
+    for trial in 0..trials {
+        let times: Vec<Nanos> =
+            clients.iter().filter(|client| client.trial == trial).map(|client| client.recovered).collect();
+        let hanging = times.iter().filter(|took| **took == Nanos::MAX).count();
+        summaries.push(json!({
+            "hanging_percent": 100.0 * hanging as f64 / times.len() as f64,
+            "p50_ms": milliseconds(quantile(&times, 0.5)),
+            "p99_ms": milliseconds(quantile(&times, 0.99)),
+        }));
+    }
+    summaries
+}
+
 /// Prints the table, and returns its rows as JSON.
 fn print_table(samples: &BTreeMap<Row, Samples>) -> Vec<serde_json::Value> {
     let mut table = Table::new();
@@ -220,7 +251,6 @@ fn print_table(samples: &BTreeMap<Row, Samples>) -> Vec<serde_json::Value> {
         "median gap, ms",
         "p99 of the reset, ms",
     ]);
-    let milliseconds = |nanos: Nanos| (nanos != Nanos::MAX).then_some(nanos as f64 / 1e6);
     let mut rows = Vec::new();
     for (row, samples) in samples {
         let established = samples.clients.iter().filter(|((_, activity), _)| *activity != Activity::Connecting);
@@ -228,6 +258,7 @@ fn print_table(samples: &BTreeMap<Row, Samples>) -> Vec<serde_json::Value> {
         let each =
             samples.clients.iter().map(|((path, activity), times)| (format!("{activity:?}, {path}"), times.clone()));
         for (clients, times) in iter::once(all).chain(each) {
+            let trials = summarize_trials(&times, samples.gaps.len());
             let (noticed, times): (Vec<_>, Vec<_>) = times.iter().map(|t: &Times| (t.noticed, t.recovered)).unzip();
             let hanging = times.iter().filter(|took| **took == Nanos::MAX).count();
             let figures =
@@ -237,6 +268,7 @@ fn print_table(samples: &BTreeMap<Row, Samples>) -> Vec<serde_json::Value> {
             let labels = [row.name(), clients.to_lowercase(), times.len().to_string(), hanging.to_string()];
             rows.push(json!({
                 "name": format!("{}: {}", labels[0], labels[1]),
+            "trials": trials,
                 "hanging": hanging,
                 "hanging_percent": 100.0 * hanging as f64 / times.len() as f64,
                 "p50_ms": figures[0],

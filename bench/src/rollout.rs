@@ -49,6 +49,7 @@ const CHANGES: [(Change, &str); 5] = [
 /// The sums of the requests, and the worst times of all trials in seconds.
 #[derive(Default, serde::Serialize)]
 struct Row {
+    trials: usize,
     requests: u64,
     lost: u64,
     command_s: f64,
@@ -80,7 +81,7 @@ fn check_failed_at(site: &WebSite, since: Duration) -> Result<Duration> {
 
 fn measure(change: Change, trials: usize) -> Result<Row> {
     let check = if change == Change::FailsOnOwner { OWNER_CHECK } else { NODE_CHECK };
-    let site = WebSite::start("rollout", Baton::new(Profile::named("default")?).accepting_changes(), check)?;
+    let site = WebSite::start("rollout", Baton::new(Profile::adaptive()).accepting_changes(), check)?;
     let (lab, mut row) = (&site.scene.lab, Row::default());
     let original = fs::read_to_string(Baton::dir(lab, &lab.nodes[0]).join("baton.toml"))?;
     for trial in 0..trials {
@@ -96,6 +97,7 @@ fn measure(change: Change, trials: usize) -> Result<Row> {
             ensure!(output.status.code() == Some(i32::from(is_bad)), "{output:?}");
             site.wait_for_page("first").map(|()| took)
         })?;
+        row.trials += 1;
         row.requests += visits.requests;
         row.lost += visits.failures;
         row.command_s = row.command_s.max(took.as_secs_f64());

@@ -98,7 +98,7 @@ impl Contender {
 
     fn start(self, job: usize) -> Result<Scene> {
         let system: Box<dyn System> = match self {
-            Self::Baton => Box::new(Baton::new(Profile::named("default")?).with_haproxy("")),
+            Self::Baton => Box::new(Baton::new(Profile::adaptive()).with_haproxy("")),
             Self::BatonFast => Box::new(Baton::new(Profile::named("fast")?).with_haproxy("")),
             Self::Keepalived => Box::new(Keepalived::default_setting().on_client_network()),
             Self::KeepalivedFast => Box::new(Keepalived::fastest_realtime().on_client_network()),
@@ -169,6 +169,10 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
+fn summarize(trial: &Harm) -> serde_json::Value {
+    json!({ "broken_percent": 100.0 * trial.broken as f64 / CONNECTIONS as f64, "gap_ms": trial.gap_ns as f64 / 1e6 })
+}
+
 fn print(cells: &[Cell], as_json: bool) -> Result<()> {
     let (mut table, mut rows) = (Table::new(), Vec::new());
     table.load_preset(UTF8_FULL_CONDENSED);
@@ -187,6 +191,7 @@ fn print(cells: &[Cell], as_json: bool) -> Result<()> {
         ]);
         rows.push(json!({
             "name": cell.name(),
+            "trials": cell.trials.iter().map(summarize).collect::<Vec<_>>(),
             "broken_percent": broken,
             "gap_ms": gap,
             "slowest_ms": slowest,

@@ -1,4 +1,4 @@
-//! Plots the results of `stalls`: one column per fault, and one row each for old and new clients.
+//! Plots the results of `stalls`: one row per fault, and one column each for old and new clients.
 
 use std::{ops::Range, path::Path};
 
@@ -11,7 +11,7 @@ use crate::stalls::{Cell, Contender, Length};
 const FONT: &str = "sans-serif";
 /// The colors differ for color-blind readers too. The last line is drawn on top.
 const LINES: [(Contender, &str, RGBColor, u32); 4] = [
-    (Contender::KeepalivedFast, "keepalived, fastest", RGBColor(230, 159, 0), 1),
+    (Contender::KeepalivedFast, "keepalived, tuned", RGBColor(230, 159, 0), 1),
     (Contender::BatonFast, "Baton, fast", RGBColor(86, 180, 233), 1),
     (Contender::Keepalived, "keepalived, default", RGBColor(213, 94, 0), 3),
     (Contender::Baton, "Baton, default", RGBColor(0, 90, 160), 3),
@@ -40,10 +40,10 @@ const AXES: [Axis; 2] = [
 ];
 
 pub fn draw(file: &Path, cells: &[Cell], faults: &[Interruption], lengths: &[Length]) -> Result<()> {
-    let root = SVGBackend::new(file, (400 * faults.len() as u32, 540)).into_drawing_area();
+    let root = SVGBackend::new(file, (840, 300 * faults.len() as u32)).into_drawing_area();
     root.fill(&WHITE)?;
-    let panels = AXES.iter().flat_map(|axis| faults.iter().map(move |fault| (axis, *fault)));
-    for (number, (area, (axis, fault))) in root.split_evenly((AXES.len(), faults.len())).iter().zip(panels).enumerate()
+    let panels = faults.iter().flat_map(|fault| AXES.iter().map(move |axis| (axis, *fault)));
+    for (number, (area, (axis, fault))) in root.split_evenly((faults.len(), AXES.len())).iter().zip(panels).enumerate()
     {
         let caption = match fault {
             Interruption::Pause => "The owner is paused",
@@ -83,11 +83,11 @@ pub fn draw(file: &Path, cells: &[Cell], faults: &[Interruption], lengths: &[Len
                 .label(name)
                 .legend(move |(x, y)| PathElement::new([(x, y), (x + 20, y)], style));
         }
-        if number == faults.len() / 2 {
+        if number == 0 {
             chart
                 .configure_series_labels()
                 .label_font((FONT, 16))
-                .position(SeriesLabelPosition::UpperMiddle)
+                .position(SeriesLabelPosition::UpperLeft)
                 .background_style(WHITE)
                 .draw()?;
         }

@@ -24,7 +24,7 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// version of RHEL 8; Debian 11 has 2.31.
 const GLIBC: (u32, u32) = (2, 28);
 /// The Cargo profile of the packaged binary.
-pub const PROFILE: &str = "dist";
+const PROFILE: &str = "dist";
 /// Zig can link against any glibc version. Both tools are installed from PyPI.
 const ZIG: [&str; 2] = ["cargo-zigbuild~=0.24", "ziglang~=0.17"];
 /// The Debian releases on which the packages are tested.
@@ -123,6 +123,14 @@ pub fn execute(arguments: &Arguments) -> Result<Vec<PathBuf>> {
 
 fn package_dir() -> PathBuf {
     target_dir().join("package")
+}
+
+/// Builds the binary of this machine's packages, and returns its path.
+pub fn build_native() -> Result<PathBuf> {
+    setup::ensure_for_packages()?;
+    let target = Arch::default().target();
+    build(target)?;
+    Ok(target_dir().join(target).join(PROFILE).join("baton"))
 }
 
 /// Builds the binary for [`GLIBC`].

@@ -1,5 +1,7 @@
 //! Formats Markdown, and replaces the generated parts of a page.
 
+use std::ops::Range;
+
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
@@ -7,13 +9,20 @@ use serde_json::Value;
 pub const MISSING: &str = "no result";
 const WIDTH: usize = 100;
 
+/// Returns the position of the text between the markers of `name`.
+pub fn locate(page: &str, name: &str) -> Result<Range<usize>> {
+    let begin = format!("<!-- bench:{name} -->");
+    let end = format!("<!-- /bench:{name} -->");
+    let start = page.find(&begin).with_context(|| format!("`{begin}` is missing"))? + begin.len();
+    let length = page[start..].find(&end).with_context(|| format!("`{end}` is missing after `{begin}`"))?;
+    ensure!(!page[start..].contains(&begin), "`{begin}` appears twice");
+    Ok(start..start + length)
+}
+
 /// Replaces the text between the markers of `name`. `render` receives the previous text.
 pub fn replace(page: &str, name: &str, render: impl FnOnce(&str) -> String) -> Result<String> {
-    let (begin, end) = (format!("<!-- bench:{name} -->"), format!("<!-- /bench:{name} -->"));
-    let (before, rest) = page.split_once(&begin).with_context(|| format!("`{begin}` is missing"))?;
-    let (old, after) = rest.split_once(&end).with_context(|| format!("`{end}` is missing after `{begin}`"))?;
-    ensure!(!rest.contains(&begin), "`{begin}` appears twice");
-    Ok(format!("{before}{begin}\n\n{}\n\n{end}{after}", render(old).trim()))
+    let Range { start, end } = locate(page, name)?;
+    Ok(format!("{}\n\n{}\n\n{}", &page[..start], render(&page[start..end]).trim(), &page[end..]))
 }
 
 /// Formats a table. The first `labels` columns are aligned to the left, and the others to the right.
@@ -51,15 +60,6 @@ pub fn number(value: &Value, decimals: usize) -> String {
 /// Formats a number followed by `unit`.
 pub fn quantity(value: &Value, decimals: usize, unit: &str) -> String {
     number(value, decimals) + if value.is_number() { unit } else { "" }
-}
-
-/// Formats a time for which `null`, unlike a missing value, means that the event did not occur.
-pub fn time_or_never(value: Option<&Value>, decimals: usize, unit: &str) -> String {
-    match value {
-        None => MISSING.to_owned(),
-        Some(Value::Null) => "never".to_owned(),
-        Some(value) => quantity(value, decimals, unit),
-    }
 }
 
 /// Formats a change in percent with its confidence interval.

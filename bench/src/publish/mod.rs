@@ -1,33 +1,35 @@
 //! `all`: runs the published benchmarks, and writes their results into the manual and the README.
 
 mod environment;
+mod figure;
 mod markdown;
 mod readme;
 mod results;
+mod runner;
 mod sections;
 mod tables;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    env, fs,
+    fs,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
-    time::Instant,
 };
 
 use anyhow::{Context, Result, ensure};
-use baton_lab::baton::Baton;
 use clap::builder::PossibleValuesParser;
 
 use self::{
-    results::{Results, Run},
+    results::Results,
+    runner::Runner,
     sections::{SECTIONS, Section},
 };
 
 const PAGE: &str = "docs/benchmarks.md";
 const README: &str = "README.md";
 const RAW_DIR: &str = "target/bench";
+/// The name of the markers around the hardware and the versions.
+const ENVIRONMENT: &str = "environment";
 
 /// Options of `all`.
 #[derive(clap::Args)]
@@ -39,29 +41,35 @@ pub struct Arguments {
     /// Use the saved results in target/bench instead of measuring.
     #[arg(long)]
     render: bool,
+    /// Keep the results of the commands that have already succeeded with the same software.
+    #[arg(long)]
+    resume: bool,
+    /// Number of slow benchmarks that run at the same time.
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..))]
+    jobs: u8,
 }
 
-/// Publishes each section as soon as it is measured, and fails at the end if any has failed.
+/// Measures and publishes the sections, and fails at the end if any has failed.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("cannot find the repository")?;
-    // A later call would return an invalid path if a build has replaced the file.
-    let bench = env::current_exe()?;
+    let is_whole_page = arguments.only.is_empty();
+    let is_selected = |section: &&Section| is_whole_page || arguments.only.iter().any(|name| name == section.name);
+    let sections: Vec<&Section> = SECTIONS.iter().filter(is_selected).collect();
+    if !arguments.render {
+        measure(root, &sections, arguments)?;
+    }
+    if is_whole_page {
+        let environment = load(root, &SECTIONS[0])?.environment;
+        rewrite(&root.join(PAGE), ENVIRONMENT, |_| environment)?;
+    }
     let mut failed = Vec::new();
-    for section in &SECTIONS {
-        if !arguments.only.is_empty() && !arguments.only.iter().any(|name| name == section.name) {
-            continue;
-        }
-        let began = Instant::now();
-        let results = if arguments.render { load(root, section) } else { measure(root, &bench, section) };
-        match results.and_then(|results| publish(root, section, &results)) {
-            Ok(()) => eprintln!("section {}: written after {} s", section.name, began.elapsed().as_secs()),
-            Err(error) => {
-                eprintln!("section {}: {error:#}", section.name);
-                failed.push(section.name);
-            }
+    for section in sections {
+        if let Err(error) = load(root, section).and_then(|results| publish(root, section, &results)) {
+            eprintln!("section {}: {error:#}", section.name);
+            failed.push(section.name);
         }
     }
-    ensure!(failed.is_empty(), "some sections failed; repeat them with `--only {}`", failed.join(","));
+    ensure!(failed.is_empty(), "some sections failed ({}); find the cause, then use `--resume`", failed.join(", "));
     Ok(())
 }
 
@@ -75,34 +83,31 @@ fn load(root: &Path, section: &Section) -> Result<Results> {
     serde_json::from_slice(&text).with_context(|| format!("cannot parse {}", file.display()))
 }
 
-/// Runs each command in a separate process, so that neither a panic nor a change of the process's
-/// scheduling affects the next one. Saves the results.
-fn measure(root: &Path, bench: &Path, section: &Section) -> Result<Results> {
+/// Runs the commands of the sections, and saves their results.
+fn measure(root: &Path, sections: &[&Section], options: &Arguments) -> Result<()> {
     // Otherwise every run would fail, and replace the published results.
     ensure!(rustix::process::geteuid().is_root(), "the benchmarks require root");
     fs::create_dir_all(root.join(RAW_DIR))?;
-    let agent = Baton::binary()?.canonicalize()?;
-    let mut results = Results { environment: environment::describe(&agent, section.packages)?, runs: Vec::new() };
-    for &arguments in section.commands {
-        eprintln!("section {}: running `{arguments}`", section.name);
-        let mut command = Command::new(bench);
-        command.args(arguments.split_whitespace()).arg("--json").env("BATON_BIN", &agent);
-        if section.plot.is_some() {
-            command.arg("--plot").arg(raw_file(root, section, "svg"));
+    let runner = Runner::new(root, options.resume)?;
+    let concurrent = runner.run_concurrently(sections, options.jobs)?;
+    for section in sections {
+        let mut results = Results { environment: runner.environment.clone(), runs: Vec::new() };
+        for arguments in section.exclusive {
+            results.runs.push(runner.run(section, arguments)?);
         }
-        let process = command.stderr(Stdio::inherit()).output().context("cannot run the benchmark")?;
-        // A run that fails may still have results, such as the number of lost writes.
-        let output = serde_json::from_slice(&process.stdout);
-        let has_succeeded = process.status.success() && output.is_ok();
-        results.runs.push(Run { arguments: arguments.to_owned(), has_succeeded, output: output.unwrap_or_default() });
+        for arguments in section.concurrent {
+            results.runs.extend(concurrent.iter().find(|run| run.arguments == *arguments).cloned());
+        }
+        fs::write(raw_file(root, section, "json"), serde_json::to_vec_pretty(&results)?)?;
     }
-    fs::write(raw_file(root, section, "json"), serde_json::to_vec_pretty(&results)?)?;
-    Ok(results)
+    Ok(())
 }
 
 /// Writes the results even if they are incomplete, and then returns an error if they are.
 fn publish(root: &Path, section: &Section, results: &Results) -> Result<()> {
-    rewrite(&root.join(PAGE), section.name, |_| section.render(results))?;
+    let page = fs::read_to_string(root.join(PAGE))?;
+    let page_environment = page[markdown::locate(&page, ENVIRONMENT)?].trim();
+    rewrite(&root.join(PAGE), section.name, |_| section.render(results, page_environment))?;
     rewrite(&root.join(README), "results", |old| readme::render(old, section.name, results))?;
     ensure!(results.is_complete(), "a command or a trial failed, and {PAGE} shows which");
     if let Some(plot) = section.plot {

@@ -11,7 +11,7 @@ pub struct Results {
 }
 
 /// One run of a benchmark.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub struct Run {
     pub arguments: String,
     pub has_succeeded: bool,

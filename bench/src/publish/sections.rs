@@ -1,134 +1,148 @@
-//! The published sections and their commands. The numbers of trials keep the whole run to about half
-//! an hour on two CPUs.
+//! The published sections and their commands.
 
 use super::{markdown::wrap, results::Results, tables};
 
 pub struct Section {
     /// The name in `--only` and in the page's markers.
     pub name: &'static str,
-    /// The arguments of each run.
-    pub commands: &'static [&'static str],
-    /// The Debian packages whose versions are published.
-    pub packages: &'static [&'static str],
+    /// The arguments of the runs that need the machine to themselves.
+    pub exclusive: &'static [&'static str],
+    /// The arguments of the runs that mostly wait for timers, and therefore share the machine.
+    pub concurrent: &'static [&'static str],
     /// The file in which the command's plot is published.
     pub plot: Option<&'static str>,
     table: fn(&Results) -> String,
 }
 
 impl Section {
-    /// Renders the table, followed by the environment and the commands.
-    pub fn render(&self, results: &Results) -> String {
+    /// Renders the table and the commands. It names the environment only if the page's differs.
+    pub fn render(&self, results: &Results, page_environment: &str) -> String {
         let mut commands = Vec::new();
         for run in &results.runs {
+            if self.concurrent.first() == Some(&run.arguments.as_str()) {
+                commands.push("# Beside other benchmarks:".to_owned());
+            }
             commands.extend(run.failure().map(|failure| format!("# Incomplete: {failure}.")));
             commands.push(wrap(&format!("cargo xtask bench {}", run.arguments), " \\\n    "));
         }
-        let (table, environment) = ((self.table)(results), wrap(&results.environment, "\n"));
-        format!("{table}\n{environment}\n\n```sh\n{}\n```", commands.join("\n"))
+        let mut text = (self.table)(results);
+        if results.environment != page_environment {
+            text = format!("{text}\n{}\n", results.environment);
+        }
+        format!("{text}\n```sh\n{}\n```", commands.join("\n"))
     }
 }
 
-pub const SECTIONS: [Section; 13] = [
+/// The longest concurrent runs come first, so that all end at about the same time.
+pub const SECTIONS: [Section; 12] = [
     Section {
-        name: "stalls",
-        commands: &["stalls --trials 1 --jobs 3 --systems baton,keepalived,keepalived-fast \
-             --lengths 100ms,1s,2.5s,10s,forever"],
-        packages: &["haproxy", "keepalived"],
-        plot: Some("docs/images/stalls.svg"),
-        table: tables::stalls,
-    },
-    Section {
-        name: "recovery",
-        commands: &[
-            "recovery --trials 3 --rows baton,baton-physical,baton-no-grace,baton-haproxy-killed,no-failure",
-            "recovery --trials 1 --rows keepalived,pacemaker",
+        name: "databases",
+        exclusive: &[],
+        concurrent: &[
+            "database --faults move,power-cut --databases postgresql \
+             --trials 0 --peer-trials 10 --peer-timings default",
+            "database --faults move,power-cut --databases redis \
+             --trials 0 --peer-trials 10 --peer-timings default",
+            "database --faults move,power-cut --databases postgresql \
+             --trials 0 --peer-trials 10 --peer-timings tuned",
+            "database --faults move,power-cut --databases redis \
+             --trials 0 --peer-trials 10 --peer-timings tuned",
+            "database --faults move,power-cut --databases postgresql --trials 10 --peer-trials 0",
+            "database --faults move,power-cut --databases mariadb --trials 10 --peer-trials 0",
+            "database --faults move,power-cut --databases redis --trials 10 --peer-trials 0",
         ],
-        packages: &["haproxy", "keepalived", "pacemaker"],
         plot: None,
-        table: tables::recovery,
-    },
-    Section {
-        name: "failover",
-        commands: &[
-            "failover --trials 10 --rows cut-off \
-             --systems baton-default,baton-quick,baton-fast,keepalived-floor",
-            "failover --trials 3 --rows cut-off --systems keepalived-default",
-            "failover --trials 3 --rows sigkill,front-down,backplane --systems baton-default,keepalived-floor",
-        ],
-        packages: &["keepalived"],
-        plot: None,
-        table: tables::failover,
-    },
-    Section {
-        name: "network-pair",
-        commands: &["failover --trials 20 --rows cut-off,sigkill,front-down,backplane \
-             --systems baton-pair,baton-pair-quick,keepalived-floor"],
-        packages: &["keepalived"],
-        plot: None,
-        table: tables::network_pair,
-    },
-    Section {
-        name: "routed",
-        commands: &["failover --trials 3 --rows cut-off --systems baton-bird,keepalived-bird,baton-frr,keepalived-frr"],
-        packages: &["keepalived", "bird2", "frr"],
-        plot: None,
-        table: tables::routed,
-    },
-    Section {
-        name: "takeover",
-        commands: &["takeover --profile default --trials 5 --faults sigkill --many-trials 5 --many-faults sigkill"],
-        packages: &[],
-        plot: None,
-        table: tables::takeover,
-    },
-    Section {
-        name: "switchover",
-        commands: &[
-            "move --trials 20 --kills 0 --questions 0 --profile default --rows baton/move",
-            "move --trials 10 --kills 0 --questions 0 --profile default --rows baton/move-leave",
-            "move --trials 1 --kills 0 --questions 0 --rows keepalived-0.01s/priority,pacemaker/move",
-        ],
-        packages: &["haproxy", "keepalived", "pacemaker"],
-        plot: None,
-        table: tables::switchover,
+        table: tables::databases,
     },
     Section {
         name: "pair",
-        commands: &["pair --trials 2 --load-seconds 0"],
-        packages: &["pacemaker"],
+        exclusive: &[],
+        concurrent: &["pair --trials 10 --load-seconds 0"],
         plot: None,
         table: tables::pair,
     },
     Section {
         name: "changes",
-        commands: &["rollout --trials 1"],
-        packages: &["haproxy"],
+        exclusive: &[],
+        concurrent: &["rollout --trials 10"],
         plot: None,
         table: tables::changes,
     },
     Section {
-        name: "databases",
-        commands: &[
-            "database --databases postgresql --faults move,power-cut --trials 5 --peer-trials 3",
-            "database --databases mariadb --faults move,power-cut --trials 5",
-            "database --databases redis --faults move,power-cut --trials 5 --peer-trials 3",
+        name: "stalls",
+        exclusive: &["stalls --trials 10 --jobs 3 --systems baton,keepalived,keepalived-fast \
+             --faults pause --lengths 1s,2.5s,10s"],
+        concurrent: &[],
+        plot: Some("docs/images/stalls.svg"),
+        table: tables::stalls,
+    },
+    Section {
+        name: "recovery",
+        exclusive: &[
+            "recovery --trials 10 --rows baton,baton-physical,baton-haproxy-killed,no-failure",
+            "recovery --trials 10 --rows keepalived",
         ],
-        packages: &["postgresql-15", "patroni", "mariadb-server", "redis-server"],
+        concurrent: &[
+            "recovery --trials 10 --rows pacemaker",
+            "recovery --trials 10 --rows pacemaker-tuned",
+            "recovery --trials 10 --rows keepalived-default",
+        ],
         plot: None,
-        table: tables::databases,
+        table: tables::recovery,
+    },
+    Section {
+        name: "failover",
+        exclusive: &[
+            "failover --trials 10 --rows cut-off,sigkill,front-down,backplane \
+             --systems baton-default,baton-pair,keepalived-floor",
+            "failover --trials 10 --rows cut-off --systems baton-quick,baton-pair-quick,baton-fast",
+        ],
+        concurrent: &["failover --trials 10 --rows cut-off,sigkill,front-down,backplane \
+             --systems keepalived-default"],
+        plot: None,
+        table: tables::failover,
+    },
+    Section {
+        name: "switchover",
+        exclusive: &["move --trials 10 --kept 100 --new 50 --kills 0 --questions 0 \
+             --rows baton/move,baton/move-leave,keepalived-0.01s/priority"],
+        concurrent: &[
+            "move --trials 10 --kept 100 --new 50 --kills 0 --questions 0 \
+             --rows pacemaker/move",
+            "move --trials 10 --kept 100 --new 50 --kills 0 --questions 0 \
+             --rows keepalived-1s/stop",
+        ],
+        plot: None,
+        table: tables::switchover,
+    },
+    Section {
+        name: "routed",
+        exclusive: &[
+            "failover --trials 10 --rows cut-off --systems baton-bird,keepalived-bird,baton-frr,keepalived-frr",
+        ],
+        concurrent: &[],
+        plot: None,
+        table: tables::routed,
+    },
+    Section {
+        name: "takeover",
+        exclusive: &["takeover --profile default --trials 10 --faults sigkill --many-trials 10 --many-faults sigkill"],
+        concurrent: &[],
+        plot: None,
+        table: tables::takeover,
     },
     Section {
         name: "evacuation",
-        commands: &["evacuate --trials 3"],
-        packages: &[],
+        exclusive: &["evacuate --trials 10"],
+        concurrent: &[],
         plot: None,
         table: tables::evacuation,
     },
-    Section { name: "idle", commands: &["idle --seconds 20"], packages: &[], plot: None, table: tables::idle },
+    Section { name: "idle", exclusive: &["idle --trials 10"], concurrent: &[], plot: None, table: tables::idle },
     Section {
         name: "overhead",
-        commands: &["overhead"],
-        packages: &["haproxy", "wrk"],
+        exclusive: &["overhead --trials 150"],
+        concurrent: &[],
         plot: None,
         table: tables::overhead,
     },

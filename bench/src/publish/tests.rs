@@ -1,7 +1,7 @@
 use clap::Parser;
 use serde_json::{Value, json};
 
-use super::{markdown::MISSING, *};
+use super::{markdown::MISSING, results::Run, *};
 
 fn results(output: Value) -> Results {
     let run = Run { arguments: "example --trials 2".to_owned(), has_succeeded: !output.is_null(), output };
@@ -41,8 +41,11 @@ fn numbers_are_grouped_in_thousands() {
 }
 
 #[test]
-fn every_published_command_parses() {
-    for command in SECTIONS.iter().flat_map(|section| section.commands) {
+fn every_published_command_parses_and_has_ten_trials() {
+    for command in SECTIONS.iter().flat_map(|section| section.exclusive.iter().chain(section.concurrent)) {
+        let counts =
+            command.split("trials ").skip(1).map(|rest| rest.split(' ').next().unwrap().parse::<u32>().unwrap());
+        assert!(counts.filter(|count| *count > 0).min() >= Some(10), "{command}");
         let line = format!("baton-bench {command} --json");
         if let Err(error) = crate::Arguments::try_parse_from(line.split_whitespace()) {
             panic!("{line}: {error}");
@@ -60,7 +63,7 @@ fn failed_sections_are_published_without_figures() {
     assert_eq!(page.matches("# Incomplete: this command failed.").count(), SECTIONS.len());
     assert!(!page.contains("| 0") && !page.contains("| never"), "{page}");
     let readme = fs::read_to_string(root.path().join(README)).unwrap();
-    assert!(readme.contains("| Owner paused for 10 s | no result | keepalived: no result |"), "{readme}");
+    assert!(readme.contains("of 100 | no result | no result | no result | no result |"), "{readme}");
 }
 
 #[test]
@@ -74,24 +77,30 @@ fn a_failed_trial_fails_the_section_but_keeps_its_results() {
     publish(root.path(), section, &results(json!({ "rows": [row], "failed_trials": 0 }))).unwrap();
     assert!(publish(root.path(), section, &results(json!({ "rows": [row], "failed_trials": 1 }))).is_err());
     let page = fs::read_to_string(root.path().join(PAGE)).unwrap();
-    assert!(page.contains("| Baton `fast` | 9 | 7.2 | 1,200.0 | 0.0 |"), "{page}");
+    assert!(page.contains("| Baton `fast` | 9 | 7 (1,200) | 0.0 |"), "{page}");
     assert!(page.contains("1 of this command's trials failed.\ncargo xtask bench example --trials 2\n"), "{page}");
 }
 
 #[test]
 fn clients_that_never_recover_differ_from_a_missing_result() {
-    let row = json!({ "name": "pacemaker: all established", "hanging_percent": 33, "p50_ms": 8883, "p99_ms": null });
+    let trials = [(33, Some(8000)), (60, None), (30, Some(8883))]
+        .map(|(hanging, half)| json!({ "hanging_percent": hanging, "p50_ms": half, "p99_ms": null }));
+    let row = json!({ "name": "pacemaker: all established", "trials": trials });
     let table = tables::recovery(&results(json!({ "rows": [row] })));
-    assert!(table.contains(&format!("| 33.0% | 8,883 | never | {MISSING} |")), "{table}");
+    assert!(table.contains(&format!("| 3 | 33.0% (60.0%) | 8,883 (never) | never | {MISSING} |")), "{table}");
+}
+
+#[test]
+fn a_section_names_its_environment_only_if_it_is_from_another_run() {
+    let results = results(Value::Null);
+    assert!(!SECTIONS[0].render(&results, "Measured here.").contains("Measured"));
+    assert!(SECTIONS[0].render(&results, "Measured elsewhere.").contains("Measured here."));
 }
 
 #[test]
 fn the_readme_keeps_the_lines_of_other_sections() {
-    let old = "| Owner paused for 10 s | kept | too |";
-    let table = readme::render(
-        old,
-        "switchover",
-        &results(json!({ "rows": [{ "system": "baton", "broken_connections": 3 }] })),
-    );
-    assert!(table.contains(old) && table.contains("of 500 | 3 |"), "{table}");
+    let old = "| TCP clients that still hang 10 s after a failover | kept |";
+    let row = json!({ "system": "baton", "trials": [{ "broken": 1 }, { "broken": 3 }] });
+    let table = readme::render(old, "switchover", &results(json!({ "rows": [row] })));
+    assert!(table.contains(old) && table.contains("of 100 | 2 (3) |"), "{table}");
 }

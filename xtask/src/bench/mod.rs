@@ -2,13 +2,13 @@
 
 pub mod against;
 
-use std::{num::NonZeroU32, process::Command};
+use std::{num::NonZeroU32, path::PathBuf, process::Command};
 
 use anyhow::{Context, Result, ensure};
 
 use crate::{
     package,
-    run::{cargo, exec, release_dir, run, target_dir},
+    run::{cargo, exec, release_dir, run},
     setup,
 };
 
@@ -56,21 +56,25 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
         return exec(cargo("run").args(["--package", "baton-bench", "--"]).args(&bench_arguments));
     }
     setup::ensure_for_bench(name)?;
-    run(cargo("build").args(["--release", "--package", "baton", "--package", "baton-bench", "--bins"]))?;
+    run(cargo("build").args(["--release", "--package", "baton-bench"]))?;
     if let Some(revision) = &against {
+        build_agent()?;
         return against::run(revision, rounds, &bench_arguments);
     }
-    let mut agent = release_dir().join("baton");
-    if let Some(chosen) = std::env::var_os("BATON_BIN") {
-        agent = std::path::absolute(chosen)?;
-    } else if matches!(name, "idle" | "all") {
+    let agent = match std::env::var_os("BATON_BIN") {
+        Some(chosen) => std::path::absolute(chosen)?,
         // The packages' profile changes the memory usage, but not the times.
-        run(cargo("build").args(["--profile", package::PROFILE, "--package", "baton"]))?;
-        agent = target_dir().join(package::PROFILE).join("baton");
-    }
+        None if matches!(name, "idle" | "all") => package::build_native()?,
+        None => build_agent()?,
+    };
     let mut command = Command::new(release_dir().join("baton-bench"));
     command.env("BATON_BIN", agent).args(&bench_arguments);
     exec(&mut command)
+}
+
+fn build_agent() -> Result<PathBuf> {
+    run(cargo("build").args(["--release", "--package", "baton"]))?;
+    Ok(release_dir().join("baton"))
 }
 
 #[cfg(test)]
