@@ -303,6 +303,7 @@ fn documented_init_commands_are_accepted() {
         let out = cluster_command(&new, &["init"]).args(line.split_whitespace()).args(here).output().unwrap();
         let output = text(&out.stderr);
         assert_eq!(out.status.code(), Some(5), "{output}");
-        assert!(output.contains("lb2, arb did not join within 1ms; nothing was written"), "{output}");
+        let absent = if line.contains("--arbiter") { "lb2, arb" } else { "lb2" };
+        assert!(output.contains(&format!("{absent} did not join within 1ms; nothing was written")), "{output}");
     }
 }

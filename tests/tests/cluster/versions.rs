@@ -126,6 +126,8 @@ fn upgrade_under_load(scene: &mut Scene) -> Result<()> {
     report.ensure_no_loss()
 }
 
+// Support: procedures, real: Rolling upgrade
+// Tested: From each released version in the shard `upgrades`, under client load.
 #[test]
 fn an_upgrade_under_load_loses_no_request() -> Result<()> {
     repeat_if_stalled(|| {
@@ -145,6 +147,9 @@ fn earlier_network_pair(agents: Baton) -> Result<Scene> {
     Ok(scene)
 }
 
+// Support: procedures, real: Rolling upgrade of two machines
+// Tested: From 0.3.0 in the shard `upgrades`, under client load.
+// Not tested: A pair with fence devices.
 #[test]
 fn a_network_pair_is_upgraded_under_load_without_losing_a_request() -> Result<()> {
     repeat_if_stalled(|| {

@@ -4,6 +4,7 @@ mod alerts;
 mod cutover;
 mod drill;
 mod failures;
+mod first_day;
 mod pacemaker;
 mod recipes;
 mod site;
