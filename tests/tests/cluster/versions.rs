@@ -17,7 +17,7 @@ use baton_lab::{
 use serde_json::Value;
 
 use super::{
-    STEADY_WINDOW, TIMEOUT, default_agents, fail_over,
+    MILLISECOND, STEADY_WINDOW, TIMEOUT, default_agents, fail_over,
     pair::wait_until_paired,
     restart::{assert_hitless_restart, reload_in_place},
     scene,
@@ -141,7 +141,7 @@ fn an_upgrade_under_load_loses_no_request() -> Result<()> {
 fn earlier_network_pair(agents: Baton) -> Result<Scene> {
     let agents = agents.network_pair().with_initial_binary(earlier_binary()?);
     let builder = Scene::builder(Spec { arbiter: false, ..Spec::standard("upgrade-pair") })?.with_gateway()?;
-    let mut scene = builder.with_load(Proxied::ByLab).start(Box::new(agents))?;
+    let mut scene = builder.with_load(Proxied::ByLab).probe_every(MILLISECOND).start(Box::new(agents))?;
     scene.wait_until_steady(TIMEOUT)?;
     wait_until_paired(&scene)?;
     Ok(scene)
