@@ -45,7 +45,7 @@ pub struct Arguments {
     #[arg(long)]
     resume: bool,
     /// Number of slow benchmarks that run at the same time.
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..))]
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
     jobs: u8,
 }
 
