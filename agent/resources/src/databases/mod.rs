@@ -15,7 +15,7 @@ pub(crate) mod transfer;
 use std::{fmt, path::PathBuf};
 
 use async_trait::async_trait;
-use baton_cluster::replication::Instance;
+use baton_cluster::replication::{Instance, copy::Checkpoint};
 use rustix::process::Signal;
 
 pub use self::server::{Absence, Server};
@@ -155,6 +155,16 @@ pub trait Database: fmt::Debug + Send + Sync {
     /// Whether the server can catch up from the primary's log.
     async fn can_follow(&self, own: &Instance, primary: &Instance) -> Outcome<bool> {
         Ok(primary.contains(own) && own.received >= primary.oldest)
+    }
+
+    /// Returns `None` for a database whose positions name the server that wrote them.
+    async fn last_checkpoint(&self) -> Outcome<Option<Checkpoint>> {
+        Ok(None)
+    }
+
+    /// Whether the log certainly has another record at the position of this checkpoint.
+    async fn contradicts(&self, _checkpoint: Checkpoint) -> Outcome<bool> {
+        Ok(false)
     }
 
     /// Replicates from this host, unless the server is already configured to.

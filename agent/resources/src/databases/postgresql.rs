@@ -2,6 +2,7 @@
 //! each new primary by themselves.
 
 mod audit;
+mod checkpoints;
 mod client;
 mod differences;
 mod hba;
@@ -16,7 +17,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use baton_cluster::replication::{Durability, Instance, Mode};
+use baton_cluster::replication::{Durability, Instance, Mode, copy::Checkpoint};
 use baton_host::files::parent_dir;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
@@ -238,6 +239,14 @@ impl Database for PostgreSql {
             return Ok(Some(own));
         }
         self.describe(system, segment_bytes, u64::MAX).await.map(Some)
+    }
+
+    async fn last_checkpoint(&self) -> Outcome<Option<Checkpoint>> {
+        checkpoints::last(self).await.map(Some)
+    }
+
+    async fn contradicts(&self, checkpoint: Checkpoint) -> Outcome<bool> {
+        checkpoints::is_contradicted(self, checkpoint).await
     }
 
     async fn begin_start(&self) -> Outcome<Start> {

@@ -49,7 +49,7 @@ impl Source {
             let bytes = match self.replicas.request_copy(self.node, CopyRequest::Read { backup, offset }).await? {
                 CopyReply::Chunk(text) => STANDARD.decode(text.0).map_err(|error| error.to_string())?,
                 CopyReply::End => return sink.finish().await,
-                CopyReply::Size(_) => return Err(INTERRUPTED.to_owned()),
+                CopyReply::Size(_) | CopyReply::Differs(_) => return Err(INTERRUPTED.to_owned()),
             };
             offset += bytes.len() as u64;
             if let Err(error) = sink.socket.write_all(&bytes).await {
@@ -114,6 +114,7 @@ impl Server {
                 Ok(CopyReply::Size(self.layout().await.size().await.unwrap_or(0)))
             }
             CopyRequest::Read { backup, offset } => self.read_backup(to, backup, offset).await,
+            CopyRequest::Compare(checkpoint) => self.contradicts(checkpoint).await.map(CopyReply::Differs),
         }
     }
 

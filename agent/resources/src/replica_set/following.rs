@@ -160,6 +160,8 @@ impl Follower {
             }
             // The server has only forgotten its position, so it has no data that is worth keeping.
             replicas.leave(server).await?;
+        } else if own.has_restarted && replicas.has_other_log(server, node).await {
+            return self.rebuild(replicas, server, node, Method::Copy).await.map(Some);
         }
         server.follow(&self.host_of(replicas, node).await).await?;
         // The server may have just connected, and has caught up if it reaches the primary's position.
@@ -179,8 +181,7 @@ impl Follower {
             self.hosts.retain(|_, host| host == name);
             let reason = server.replication_error().await.unwrap_or_else(|| "see its log".to_owned());
             return Ok(Some(format!(
-                "the server is not replicating from {name} ({reason}); if its data is damaged or has diverged, as on a \
-                 cloned machine, run `{command}`"
+                "the server is not replicating from {name} ({reason}); if its data is damaged, run `{command}`"
             )));
         }
         if own.is_not_acknowledging && primary.mode == Mode::Synchronous {

@@ -11,7 +11,7 @@ use baton_cluster::{
 };
 use tracing::warn;
 
-use super::Replicas;
+use super::{QUERY_TIMEOUT, Replicas, within};
 use crate::{
     HealthEvent,
     databases::{Outcome, Server, copies, tools, transfer::Source},
@@ -73,6 +73,13 @@ impl Replicas {
 
     pub async fn request_copy(&self, node: VoterId, request: CopyRequest) -> Outcome<CopyReply> {
         self.log.copy(&self.info, node, request).await
+    }
+
+    /// Whether the server has certainly logged other writes than the primary at the same position.
+    pub(super) async fn has_other_log(&self, server: &Server, primary: VoterId) -> bool {
+        let Ok(Some(checkpoint)) = server.last_checkpoint().await else { return false };
+        let reply = within(QUERY_TIMEOUT, self.request_copy(primary, CopyRequest::Compare(checkpoint))).await;
+        matches!(reply, Ok(CopyReply::Differs(true)))
     }
 
     /// Returns the method that has succeeded.
