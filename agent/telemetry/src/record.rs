@@ -103,7 +103,7 @@ impl FailoverRecord {
     /// What kind of change this was.
     pub const fn kind(&self) -> &'static str {
         match (self.underlying_cause(), &self.from, &self.to) {
-            (_, None, _) => "start",
+            (_, None, _) | (Cause::Initial, ..) => "start",
             (Cause::Request | Cause::Standby | Cause::Shutdown, _, None) => "stop",
             (Cause::Request | Cause::Standby | Cause::Shutdown, ..) => "switchover",
             _ => "failover",
@@ -126,7 +126,7 @@ impl FailoverRecord {
             Some(Downtime::NONE) => "no downtime".to_owned(),
             Some(downtime) => format!("downtime {}", downtime::describe(downtime)),
             None if self.to.is_none() => "stopped".to_owned(),
-            None if self.from.is_none() => "started".to_owned(),
+            None if self.from.is_none() || self.cause == Cause::Initial => "started".to_owned(),
             // An earlier version wrote the record.
             None => "downtime unknown".to_owned(),
         }
@@ -134,6 +134,9 @@ impl FailoverRecord {
 
     /// The cause, with the error, the operator or the absence if known. It can follow "because".
     pub fn explanation(&self) -> String {
+        if let (Cause::Initial, Some(first_owner)) = (self.cause, &self.from) {
+            return format!("the first primary needs the most data, which {first_owner} did not have");
+        }
         let cause = describe_cause(self.cause, self.reason);
         match (&self.error, &self.operator) {
             (Some(error), _) => format!("{cause} ({error})"),
