@@ -20,24 +20,38 @@ pub enum Outlook {
     Escapes(Vec<String>),
 }
 
+pub fn moving_together(shared: &ClusterConfig, group: &GroupId) -> Vec<GroupId> {
+    placement::colocated(&world(shared, None, ConfigSource::Running), group)
+}
+
+/// Enters a weighted check that is about to fail in a status.
+pub fn assume_failing(status: &mut StatusReport, group: &GroupId, node: &str, check: &str, weight: i64) {
+    let Some(group) = status.groups.iter_mut().find(|other| *other.name == *group.0) else { return };
+    let failing = group.failing_checks.entry(node.to_owned()).or_default();
+    if !failing.iter().any(|known| known == check) {
+        failing.push(check.to_owned());
+        *group.check_weights.entry(node.to_owned()).or_default() -= weight;
+    }
+}
+
 pub fn after_move(shared: &ClusterConfig, status: &StatusReport, group: &GroupId, to: VoterId) -> Outlook {
     let mut input = world(shared, Some(status), ConfigSource::Running);
-    // Colocated groups move together.
-    let lead = input.groups.get(group).and_then(|moved| moved.constraints.with.first()).unwrap_or(group).clone();
-    for (id, other) in &mut input.groups {
-        if *id == lead || other.constraints.with.contains(&lead) {
-            other.owner = Some(to);
+    let moved = placement::colocated(&input, group);
+    let Some(lead) = moved.first() else { return Outlook::Stays };
+    let mut failing = Vec::new();
+    for id in &moved {
+        input.groups.entry(id.clone()).and_modify(|group| group.owner = Some(to));
+        if let Some(checks) = status.group(&id.0).and_then(|group| group.failing_checks.get(&*shared.name_of(to))) {
+            failing.extend_from_slice(checks);
         }
     }
-    let Some(better) = placement::plan(&input).better.remove(&lead) else { return Outlook::Stays };
+    let Some(better) = placement::plan(&input).better.remove(lead) else { return Outlook::Stays };
     // A temporary move suspends the preferences, so only checks that suffice without them rule it out.
     input.groups.entry(lead.clone()).and_modify(|lead| lead.by_checks = true);
-    let checks_suffice = placement::plan(&input).better.contains_key(&lead);
-    let failing = status.group(&group.0).and_then(|group| group.failing_checks.get(&*shared.name_of(to)));
-    match failing {
-        Some(checks) if checks_suffice => Outlook::Escapes(checks.clone()),
-        _ => Outlook::FailsBack(better.node),
+    if !failing.is_empty() && placement::plan(&input).better.contains_key(lead) {
+        return Outlook::Escapes(failing);
     }
+    Outlook::FailsBack(better.node)
 }
 
 /// Marks the groups that only wait for their failback delay.
@@ -91,15 +105,17 @@ mod tests {
         let outlook = |failing: &[&str], weight: i64, failback: bool| {
             let mut status = fixture::healthy();
             for node in failing {
-                status.groups[0].check_weights.insert((*node).to_owned(), weight);
-                status.groups[0].failing_checks.insert((*node).to_owned(), vec!["nginx".to_owned()]);
+                // The second report of one check adds nothing.
+                for _ in 0..2 {
+                    assume_failing(&mut status, &GroupId::new("web"), node, "nginx", weight);
+                }
             }
             move_to_v2(&preferring(1, failback), &status)
         };
-        assert_eq!(outlook(&["v2"], -200, false), Outlook::Escapes(vec!["nginx".to_owned()]));
-        assert_eq!(outlook(&["v2"], -1, false), Outlook::Stays);
-        assert_eq!(outlook(&["v2"], -1, true), Outlook::FailsBack(VoterId(1)));
-        assert_eq!(outlook(&["v1", "v2"], -200, false), Outlook::Stays);
+        assert_eq!(outlook(&["v2"], 200, false), Outlook::Escapes(vec!["nginx".to_owned()]));
+        assert_eq!(outlook(&["v2"], 60, false), Outlook::Stays);
+        assert_eq!(outlook(&["v2"], 60, true), Outlook::FailsBack(VoterId(1)));
+        assert_eq!(outlook(&["v1", "v2"], 200, false), Outlook::Stays);
     }
 
     #[test]
@@ -109,5 +125,18 @@ mod tests {
             add_failbacks(&preferring(2, true), &mut status);
             assert_eq!(status.groups[0].fails_back_to.as_deref(), expected);
         }
+    }
+
+    #[test]
+    fn a_chain_of_colocated_groups_follows_its_first_one() {
+        let mut shared = preferring(1, true);
+        let mut status = fixture::healthy();
+        for (name, with) in [("cache", "web"), ("app", "cache")] {
+            let mut group = fixture::group(name);
+            group.constraints.with = vec![GroupId::new(with)];
+            shared.groups.insert(group.id.clone(), group);
+            status.groups.push(crate::status::GroupStatus { name: name.to_owned(), ..status.groups[0].clone() });
+        }
+        assert_eq!(after_move(&shared, &status, &GroupId::new("app"), VoterId(2)), Outlook::FailsBack(VoterId(1)));
     }
 }

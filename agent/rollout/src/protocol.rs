@@ -115,6 +115,8 @@ pub enum MemberRequest {
         resource: String,
         request: CopyRequest,
     },
+    /// Runs the checks of these groups once. The reply is [`MemberReply::FailedProbes`].
+    Probe(Vec<GroupId>),
     /// Adds a new key to the key file, unless it has one.
     GenerateKey,
     /// Reads the cluster key with this fingerprint. The reply is [`MemberReply::Key`].
@@ -147,6 +149,7 @@ impl MemberRequest {
             self,
             Self::Inspect
                 | Self::Observe { .. }
+                | Self::Probe(_)
                 | Self::Copy { .. }
                 | Self::Migration { .. }
                 | Self::Cutover(_)
@@ -167,6 +170,7 @@ impl MemberRequest {
             | Self::DeliveredAlerts(_)
             | Self::AdminKeyFingerprint
             | Self::Authorize
+            | Self::Probe(_)
             | Self::TestAlerts => Protocol::CUTOVER,
             _ => Protocol::OPERATIONS,
         }
@@ -178,6 +182,7 @@ impl MemberRequest {
             self,
             Self::Inspect
                 | Self::Observe { .. }
+                | Self::Probe(_)
                 | Self::ReadKey(_)
                 | Self::AdminKeyFingerprint
                 | Self::Migration { report: None, .. }
@@ -200,6 +205,7 @@ pub enum MemberReply {
     Instance(Instance),
     Observation(Observation),
     Copy(CopyReply),
+    FailedProbes(Vec<FailedProbe>),
     Migration(Box<Report>),
     Cutover(Plan),
     Listeners(Vec<SocketAddr>),
@@ -208,6 +214,15 @@ pub enum MemberReply {
     AlertTests(Vec<AlertTest>),
     AdminKeyFingerprint(Option<u32>),
     Sealed(String),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FailedProbe {
+    pub group: GroupId,
+    pub check: String,
+    /// `None` if the group cannot run without the check.
+    pub weight: Option<i64>,
+    pub error: String,
 }
 
 /// The last thing that a receiver has been told about one alert.

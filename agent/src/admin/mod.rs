@@ -286,7 +286,7 @@ impl Backend for AdminService {
         }
         if let AdminRequest::Move { group, to, force: false } = &request {
             self.plan(&request).await?.ensure_lossless("")?;
-            self.refuse_escape(group, *to, &self.outlook(group, *to).await?)?;
+            self.require_working_target(group, *to).await?;
         }
         let confirmation = confirmation::describe(&self.config().shared, &request);
         self.submit_unchecked(id, request).await.map(|()| confirmation)
@@ -299,7 +299,8 @@ impl Backend for AdminService {
     async fn check_lossless_release(&self, node: VoterId, group: Option<GroupId>) -> Result<(), RequestError> {
         let plans = |snapshot: &Snapshot| Plan::for_release(snapshot, node, group.as_ref());
         let snapshot = self.snapshot_when(|snapshot| plans(snapshot).iter().all(|(_, plan)| plan.is_final())).await?;
-        plans(&snapshot).iter().try_for_each(|(group, plan)| plan.ensure_lossless(&format!("{group}: ")))
+        plans(&snapshot).iter().try_for_each(|(group, plan)| plan.ensure_lossless(&format!("{group}: ")))?;
+        self.require_working_standby(node, group.as_ref()).await
     }
 
     async fn query_storage(&self, group: GroupId, request: StorageRequest) -> Result<String, RequestError> {

@@ -1,15 +1,25 @@
 //! Checks an operator's move before the core sees it, and describes what it would do.
 
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::timeout;
+
 use super::{AdminRequest, AdminService, Backend as _, Prediction, in_time, move_plan::Plan};
+use crate::health::target_probes;
 use baton_api::{
     RequestError,
     forecast::{self, Outlook},
     protocol::ErrorKind,
+    status::StatusReport,
 };
 use baton_cluster::{
     core::RequestRefused,
     ids::{GroupId, Role, VoterId},
 };
+use baton_rollout::protocol::{FailedProbe, MemberReply, MemberRequest};
+
+const PROBE_TIMEOUT: Duration = target_probes::TIMEOUT.saturating_add(Duration::from_millis(500));
 
 impl AdminService {
     /// Refuses a move in a trial or to an arbiter. Returns a message if the group is already on the target.
@@ -43,30 +53,88 @@ impl AdminService {
         };
         let stops_first = self.config().shared.groups.get(&group).is_some_and(|group| group.stop_limit().is_some());
         let mut message = format!("{group} would move to {}; {}", self.name(to), plan.describe(stops_first));
-        let outlook = self.outlook(&group, to).await?;
-        if !force {
-            self.refuse_escape(&group, to, &outlook)?;
-        }
+        let outlook = if force {
+            forecast::after_move(&self.config().shared, &in_time(self.node.status()).await?, &group, to)
+        } else {
+            self.require_working_target(&group, to).await?
+        };
         if let Outlook::FailsBack(node) = outlook {
             message = format!("{message}; without --for, it would soon fail back to {}", self.name(node));
         }
         Ok(Prediction { message, breaks_connections: stops_first || plan.breaks.is_some() })
     }
 
-    pub(super) async fn outlook(&self, group: &GroupId, to: VoterId) -> Result<Outlook, RequestError> {
-        let status = in_time(self.node.status()).await?;
-        Ok(forecast::after_move(&self.config().shared, &status, group, to))
+    /// Refuses a move that would only send the clients to a broken service until the cluster has undone it.
+    pub(super) async fn require_working_target(&self, group: &GroupId, to: VoterId) -> Result<Outlook, RequestError> {
+        let config = self.config();
+        let name = self.name(to);
+        let mut status = in_time(self.node.status()).await?;
+        for failed in self.probe(&status, to, forecast::moving_together(&config.shared, group)).await {
+            let Some(weight) = failed.weight else { return Err(failing_check(group, &name, &describe(&failed))) };
+            forecast::assume_failing(&mut status, &failed.group, &name, &failed.check, weight);
+        }
+        match forecast::after_move(&config.shared, &status, group, to) {
+            Outlook::Escapes(checks) => Err(failing_check(group, &name, &checks.join(", "))),
+            outlook => Ok(outlook),
+        }
     }
 
-    /// Such a move would only send the clients to a broken service until the cluster has undone it.
-    pub(super) fn refuse_escape(&self, group: &GroupId, to: VoterId, outlook: &Outlook) -> Result<(), RequestError> {
-        let Outlook::Escapes(checks) = outlook else { return Ok(()) };
-        let message = format!(
-            "cannot move {group} to {}: a check fails there ({}), so the group would leave again; fix the cause, or \
-             add --force",
-            self.name(to),
-            checks.join(", ")
-        );
-        Err(RequestError { kind: ErrorKind::Refused, code: "ineligible", message })
+    /// Refuses to take a group off its owner if a required check has just begun to fail on all its standbys.
+    pub(super) async fn require_working_standby(
+        &self,
+        owner: VoterId,
+        only: Option<&GroupId>,
+    ) -> Result<(), RequestError> {
+        let config = self.config();
+        let status = in_time(self.node.status()).await?;
+        let mut leaving = Vec::new();
+        for group in &status.groups {
+            let id = GroupId::new(&group.name);
+            if group.owner.as_deref() == Some(&*self.name(owner)) && only.is_none_or(|only| *only == id) {
+                leaving.push((id, &group.candidates));
+            }
+        }
+        let replies = join_all(config.shared.voters.values().map(|node| {
+            let arriving = leaving.iter().filter(|(_, standbys)| standbys.iter().any(|name| **name == *node.name));
+            self.probe(&status, node.id, arriving.map(|(id, _)| id.clone()).collect())
+        }))
+        .await;
+        for (group, standbys) in &leaving {
+            let mut working = standbys.len();
+            for (node, failures) in config.shared.voters.values().zip(&replies) {
+                let Some(failed) = failures.iter().find(|it| it.group == *group && it.weight.is_none()) else {
+                    continue;
+                };
+                working -= 1;
+                if working == 0 {
+                    return Err(failing_check(group, &node.name, &describe(failed)));
+                }
+            }
+        }
+        Ok(())
     }
+
+    /// Returns the checks that fail on a node now. Without a reply, as from an older agent, their states decide.
+    async fn probe(&self, status: &StatusReport, node: VoterId, mut groups: Vec<GroupId>) -> Vec<FailedProbe> {
+        groups.retain(|group| self.config().shared.groups.get(group).is_some_and(target_probes::has_checks));
+        if groups.is_empty() {
+            return Vec::new();
+        }
+        let reply = timeout(PROBE_TIMEOUT, self.rollouts.call(node, MemberRequest::Probe(groups))).await;
+        let Ok(Ok(MemberReply::FailedProbes(mut failures))) = reply else { return Vec::new() };
+        failures.retain(|failed| status.group(&failed.group.0).is_some_and(|it| !it.unmanaged.contains(&failed.check)));
+        failures
+    }
+}
+
+fn describe(failed: &FailedProbe) -> String {
+    format!("{}/{}: {}", failed.group, failed.check, failed.error)
+}
+
+fn failing_check(group: &GroupId, node: &str, checks: &str) -> RequestError {
+    let message = format!(
+        "cannot move {group} to {node}: a check fails there ({checks}), so the group would leave again; fix the cause, \
+         or add --force"
+    );
+    RequestError { kind: ErrorKind::Refused, code: "ineligible", message }
 }

@@ -4,4 +4,5 @@ pub mod findings;
 pub mod local;
 pub mod own_addresses;
 pub mod scores;
+pub mod target_probes;
 pub mod weighted_checks;

@@ -8,7 +8,8 @@ use tokio::time::timeout;
 
 use super::{Rollouts, is_node, is_ready};
 use crate::{
-    groups::replica_log::LocalServer, lifecycle::blocked_threads::write_in_time, migration::Migration, observe::alerts,
+    groups::replica_log::LocalServer, health::target_probes, lifecycle::blocked_threads::write_in_time,
+    migration::Migration, observe::alerts,
 };
 use baton_cluster::{ids::VoterId, protocol::Protocol};
 use baton_rollout::{
@@ -86,6 +87,7 @@ impl Rollouts {
             MemberRequest::Copy { group, resource, request } => {
                 LocalServer::find(&config, from, &group, &resource)?.copy(request).await
             }
+            MemberRequest::Probe(groups) => Ok(MemberReply::FailedProbes(target_probes::run(&config, &groups).await)),
             MemberRequest::Capture { like } => self.capture(like).await.map(MemberReply::Bundle),
             MemberRequest::Fetch { bundle } => self.fetch_bundle(&bundle).await.map(|_| MemberReply::Done),
             MemberRequest::Read { object, offset } => {

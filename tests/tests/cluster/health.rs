@@ -47,3 +47,24 @@ fn a_failed_check_of_the_group_fails_over_and_recovers() -> Result<()> {
 fn a_failed_check_of_the_node_fails_over_and_recovers() -> Result<()> {
     fails_over_and_recovers("node")
 }
+
+#[test]
+fn a_switchover_probes_its_target_without_failing_the_check() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let rare_check = format!("{}scope = \"node\"\n", CHECK.replace("100ms", "60s"));
+    let mut scene = scene("health-target", default_agents().with_resources(&rare_check))?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let from = scene.lab.nodes[owner].clone();
+    let to = scene.lab.nodes[1 - owner].clone();
+    to.ns.ip("link add name sick type bridge\n")?;
+    for command in [&["move", GROUP][..], &["standby", &from.name], &["ban", GROUP, &from.name]] {
+        let result = Baton::command(&scene.lab, &from, command);
+        ensure!(result.is_err() && format!("{result:?}").contains("a check fails there (web/alive"), "{result:?}");
+    }
+    wait_until_serving(&scene, owner)?;
+
+    // More than `fall` probes have failed, but the node does not have to wait for `rise`.
+    to.ns.ip("link delete sick\n")?;
+    Baton::command(&scene.lab, &from, &["move", GROUP, "--no-drain"])?;
+    wait_until_serving(&scene, 1 - owner)
+}

@@ -26,6 +26,7 @@ pub(super) use self::from_context::{needs_plan, plan_input, seeks_node, unplacea
 pub use self::{
     input::{Amount, Constraints, NodeCapacity, PlanInput},
     plan::{BetterNode, Obstacle, Placement, PlacementReason, Plan, Step, Wait, obstacles_to_move, plan},
+    relations::colocated,
 };
 pub use crate::health::eligibility::Ineligibility;
 pub(crate) use crate::health::eligibility::is_eligible;

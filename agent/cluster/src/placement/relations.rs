@@ -94,6 +94,14 @@ impl<'w> Relations<'w> {
     }
 }
 
+/// Returns a group and all that must run on its node. The first one chooses that node.
+pub fn colocated(input: &PlanInput, group: &GroupId) -> Vec<GroupId> {
+    let relations = Relations::of(input);
+    let Ok(index) = relations.ids.binary_search(&group) else { return Vec::new() };
+    let bundle = &relations.bundles[relations.bundle_of[index]];
+    bundle.members.iter().map(|member| relations.ids[*member].clone()).collect()
+}
+
 /// Returns the connected components of the `with` relation.
 fn bundles(groups: &[&Group], with: &[Vec<usize>], after: &[Vec<usize>]) -> Vec<Bundle> {
     let mut follows = vec![Vec::new(); with.len()];

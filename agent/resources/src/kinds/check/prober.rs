@@ -1,6 +1,11 @@
 //! Runs a single probe of a health check.
 
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use tokio::{net::TcpStream, time::timeout};
 
@@ -9,6 +14,11 @@ use super::{http, local, ping};
 use crate::{ResourceInfo, blocking_calls::BlockingCalls, command_runner::CommandRunner};
 use baton_host::process::ExitReason;
 
+type Turn = Arc<tokio::sync::Mutex<()>>;
+
+/// A check has a second prober before a switchover, and its command must not run twice at once.
+static TURNS: Mutex<BTreeMap<PathBuf, Turn>> = Mutex::new(BTreeMap::new());
+
 /// Runs the probes of one check, one at a time.
 #[derive(Debug)]
 pub struct Prober {
@@ -16,19 +26,25 @@ pub struct Prober {
     pub(super) spec: config::Check,
     pub(super) caller: CommandRunner,
     calls: BlockingCalls,
+    turn: Turn,
 }
 
 impl Prober {
     /// Creates the prober of a `[[group.resource]]`.
-    pub(super) fn for_resource(common: ResourceInfo, spec: config::Check) -> Self {
-        let caller = CommandRunner::new(common.file("log"), common.file("action")).as_user(spec.user.clone());
-        Self { common, spec, caller, calls: BlockingCalls::default() }
+    pub fn for_resource(common: ResourceInfo, spec: config::Check) -> Self {
+        Self::with_files(common, spec, "log", "action")
     }
 
     /// Creates the prober of a `[[group.track]]`.
     pub fn for_track(common: ResourceInfo, spec: config::Check) -> Self {
-        let caller = CommandRunner::new(common.file("track.log"), common.file("track")).as_user(spec.user.clone());
-        Self { common, spec, caller, calls: BlockingCalls::default() }
+        Self::with_files(common, spec, "track.log", "track")
+    }
+
+    fn with_files(common: ResourceInfo, spec: config::Check, log: &str, state: &str) -> Self {
+        let caller = CommandRunner::new(common.file(log), common.file(state)).as_user(spec.user.clone());
+        let mut turns = TURNS.lock().unwrap_or_else(PoisonError::into_inner);
+        let turn = Arc::clone(turns.entry(common.file(state)).or_default());
+        Self { common, spec, caller, calls: BlockingCalls::default(), turn }
     }
 
     /// Probes once, within the check's timeout. A probe that times out is repeated if it alone would fail
@@ -37,6 +53,7 @@ impl Prober {
     /// # Errors
     /// The reason for the failure.
     pub async fn probe(&self) -> Result<(), String> {
+        let _turn = self.turn.lock().await;
         let limit = Duration::from_nanos(self.spec.timeout_ns);
         let mut outcome = timeout(limit, self.run()).await;
         if outcome.is_err() && self.spec.fall == 1 {
