@@ -143,6 +143,10 @@ fn describe_placement(
         Some(node) => format!(" and will move to {node} ({})", why.text(names)),
         None => format!(" and will be stopped ({})", why.text(names)),
     };
+    if let Some(trial) = status.trial() {
+        let old = trial.old_daemon;
+        return format!("This is a trial, so {old} is in charge. In Baton's plan, {name} is on {owner}{reason}{plan}");
+    }
     format!("{name} is on {owner}{reason}{plan}")
 }
 
@@ -190,6 +194,7 @@ fn explain_preferred_node(group: &Group, group_status: &GroupStatus, nodes: &[Ca
         true if lead <= i64::from(group.stickiness) => {
             format!("which does not exceed the stickiness of {}", group.stickiness)
         }
+        true if group_status.fails_back_to.is_none() => "but maintenance or a constraint holds the group".to_owned(),
         true => format!("so the group fails back after {}", duration::show(group.failback_delay_ns)),
     };
     Some(format!("{} scores {lead} more than {}, {why}", best.node, owner.node))

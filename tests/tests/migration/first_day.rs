@@ -36,10 +36,11 @@ fn a_move_that_would_not_last_is_refused_or_announced() -> Result<()> {
     let web = instance("web", 51, "192.0.2.10/24", "track_script {\n nginx\n}");
     site.start_keepalived(&format!("{check}{web}"))?;
     site.start_trial()?;
+    site.await_output("lb1", "baton explain web", "This is a trial, so keepalived is in charge")?;
     site.run("lb1", "baton cutover --yes")?;
 
     let client = Client::start(&site, VIP, "lb1")?;
-    site.run("lb2", "systemctl stop nginx")?;
+    site.expect("lb2", "systemctl stop nginx; baton move web", 3, "a check fails there (nginx)")?;
     site.await_status("lb2 (check fails)")?;
     site.expect("lb1", "baton move web", 3, "a check fails there (nginx)")?;
     client.finish()?;

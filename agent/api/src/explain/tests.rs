@@ -11,7 +11,9 @@ fn explanation_text(configure: impl FnOnce(&mut Group), change: impl FnOnce(&mut
     let (mut web, mut status) = (group("web"), healthy());
     configure(&mut web);
     change(&mut status);
-    let e = explain(&cluster_config(vec![web]), &status, "web").unwrap();
+    let shared = cluster_config(vec![web]);
+    crate::forecast::add_failbacks(&shared, &mut status);
+    let e = explain(&shared, &status, "web").unwrap();
     let next = e.next.iter().map(Remedy::text);
     let lines: Vec<String> = std::iter::once(e.placement).chain(e.notes).chain(next).collect();
     lines.join("\n")
@@ -88,4 +90,7 @@ fn staying_on_a_less_preferred_node_is_explained() {
         let text = explanation_text(prefer(score, failback), |_| ());
         assert!(text.contains(why), "no \"{why}\" in\n{text}");
     }
+
+    let held = explanation_text(prefer(101, true), |status| status.maintenance = true);
+    assert!(!held.contains("fails back"), "{held}");
 }
