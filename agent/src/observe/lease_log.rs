@@ -95,11 +95,22 @@ impl Component for LeaseLog {
             _ => {
                 let loss = cause(snapshot);
                 self.lost_at = Some(now);
+                if loss == Loss::Unacknowledged && is_standby_of_pair(snapshot) {
+                    info!("the lease of this standby waits for the other node, which may be reloading");
+                    return;
+                }
                 self.disturbances += u64::from(!matches!(loss, Loss::CutOff(_)));
                 warn!(cause = loss.to_string(), hint = loss.hint(), "lease lost; this node has stopped serving");
             }
         }
     }
+}
+
+/// Such a node has a lease only from its partner's acknowledgments (rule 15), which every reload
+/// interrupts. That affects no client, and is no reason for a longer lease.
+fn is_standby_of_pair(snapshot: &Snapshot) -> bool {
+    let owns_a_group = snapshot.config().shared.groups.keys().any(|group| snapshot.owned_epoch(group).is_some());
+    snapshot.peers().count() == 1 && !owns_a_group
 }
 
 /// Returns why the lease has ended, in the first snapshot without it.
@@ -123,6 +134,7 @@ pub fn send_failure(snapshot: &Snapshot) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::components::testing::{B, Fixture, cluster, pair};
 
     const LEASE: Nanos = 100;
 
@@ -137,5 +149,21 @@ mod tests {
         assert_eq!(classify_ages(None, [900, 5]), Loss::Unacknowledged, "one unreachable member leaves a majority");
         assert_eq!(classify_ages(Some(990), [150, 150]), Loss::Stall);
         assert_eq!(classify_ages(Some(900), [101, 102]), Loss::CutOff(vec!["b".to_owned(), "arbiter".to_owned()]));
+    }
+
+    #[test]
+    fn missing_acknowledgments_are_a_disturbance_except_on_the_standby_of_a_pair() {
+        for (config, is_standby, expected) in [(pair(), true, 0), (pair(), false, 1), (cluster(), true, 1)] {
+            let mut node = Fixture::new(&config);
+            let mut log = LeaseLog::default();
+            if is_standby {
+                node.hand_over(B);
+            }
+            node.update(&mut log);
+            node.datapath.lease_end = 0;
+            node.update(&mut log);
+            assert!(log.lost_at.is_some());
+            assert_eq!(log.disturbances(), expected);
+        }
     }
 }
