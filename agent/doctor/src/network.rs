@@ -30,7 +30,7 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
     for interface in &interfaces.client_interfaces {
         found.push(check_xdp(interface));
         found.extend(check_lro(interface));
-        found.extend(check_sysctls(interface));
+        found.extend(check_sysctls(config, interface));
     }
     found.extend(interfaces.present_links().filter_map(queueing));
     found.extend(super::redundancy::findings(config));
@@ -156,10 +156,12 @@ fn sysctl_remedy(finding: &sysctl::Finding) -> String {
     }
 }
 
-fn check_sysctls(interface: &Interface) -> Vec<Finding> {
+fn check_sysctls(config: &Config, interface: &Interface) -> Vec<Finding> {
+    let has_ipv6 = config.shared.vip_addresses().any(|vip| vip.is_ipv6());
     match sysctl::check(&sysctl::CLIENT_INTERFACE, &interface.name) {
         Ok(found) => found
             .iter()
+            .filter(|f| has_ipv6 || !f.is_for_ipv6())
             .map(|f| Finding::doubtful(format!("sysctls of {}", interface.name), f.to_string(), sysctl_remedy(f)))
             .collect(),
         Err(error) => {

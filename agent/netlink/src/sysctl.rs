@@ -128,11 +128,14 @@ impl Finding {
         self.current
     }
 
+    fn netlink_option(&self) -> Option<u16> {
+        IPV4_OPTIONS.iter().find(|(name, _)| self.requirement.path.ends_with(name)).map(|(_, option)| *option)
+    }
+
     /// Returns the assignment for `sysctl.conf` if the agent cannot apply it, as in a container.
     pub fn manual_assignment(&self) -> Option<String> {
-        let has_netlink_option = IPV4_OPTIONS.iter().any(|(name, _)| self.requirement.path.ends_with(name));
         let mount = statvfs("/proc/sys/net").ok()?;
-        if has_netlink_option || !mount.f_flag.contains(StatVfsMountFlags::RDONLY) {
+        if self.netlink_option().is_some() || !mount.f_flag.contains(StatVfsMountFlags::RDONLY) {
             return None;
         }
         Some(format!("{} = {}", self.name(), self.requirement.allowed.first()?))
@@ -145,8 +148,8 @@ impl Finding {
     /// [`NetlinkError::Invalid`] if `conf/all` overrides the value.
     pub fn apply(&self) -> Result<(), NetlinkError> {
         for value in self.requirement.allowed {
-            match IPV4_OPTIONS.iter().find(|(name, _)| self.requirement.path.ends_with(name)) {
-                Some((_, option)) => link::set_ipv4_option(&self.interface, *option, *value as u32)?,
+            match self.netlink_option() {
+                Some(option) => link::set_ipv4_option(&self.interface, option, *value as u32)?,
                 None => write(&self.path(), *value)?,
             }
             if check_one(self.requirement, &self.interface)?.is_none() {
