@@ -15,6 +15,10 @@ spec:
     - name: baton
       image: localhost/baton:0.4.0
       imagePullPolicy: Never
+      env:
+        # Messages then name the commands for a static pod.
+        - name: BATON_STATIC_POD
+          value: "1"
       # Set no CPU limit, because throttling delays heartbeats.
       resources:
         requests:
@@ -30,6 +34,10 @@ spec:
           mountPath: /etc/baton
         - name: data
           mountPath: /var/lib/baton
+        # Lets the agent track the connections of the host's services without polling.
+        - name: cgroup
+          mountPath: /sys/fs/cgroup
+          readOnly: true
   volumes:
     - name: config
       hostPath:
@@ -38,4 +46,8 @@ spec:
     - name: data
       hostPath:
         path: /opt/baton/data
+        type: Directory
+    - name: cgroup
+      hostPath:
+        path: /sys/fs/cgroup
         type: Directory

@@ -62,7 +62,7 @@ pub fn for_obstacle(why: Ineligibility, node: &str, group: &str) -> Option<Remed
         }
         Ineligibility::DiskHangs => Remedy::on(node, "dmesg", "shows why the disk does not respond"),
         Ineligibility::Restarting | Ineligibility::NoReport | Ineligibility::StartingOrStopping => {
-            Remedy::on(node, "journalctl -u baton -n 50", "shows why the agent is still starting or stopping")
+            Remedy::on(node, Supervisor::current().log_command(), "shows why the agent is still starting or stopping")
         }
         Ineligibility::InterfaceDown => Remedy::on(node, "ip -brief link", "shows which interface is down"),
         Ineligibility::OtherConfiguration => Remedy::on(node, "baton status", "shows which configuration keys differ"),

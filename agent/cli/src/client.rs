@@ -283,8 +283,9 @@ fn classify_io_error(error: io::Error) -> ClientError {
             kind: ErrorKind::Timeout,
             code: None,
             message: format!(
-                "the agent did not respond within {} s and may be hung; see `journalctl -u baton`",
-                RESPONSE_TIMEOUT.as_secs()
+                "the agent did not respond within {} s and may be hung; see `{}`",
+                RESPONSE_TIMEOUT.as_secs(),
+                Supervisor::current().log_command()
             ),
         },
         _ => ClientError::Disconnected(error),

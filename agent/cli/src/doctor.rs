@@ -145,7 +145,7 @@ fn connectivity_findings(config: &Config) -> Vec<Finding> {
         Err(error) => vec![bad(
             "running agent".to_owned(),
             error.to_string(),
-            "run `journalctl -u baton`; on first start, the log lists the unreachable members and the cause",
+            "see the agent log; on first start, it lists the unreachable members and the cause",
         )],
     }
 }

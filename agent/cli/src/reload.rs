@@ -14,6 +14,7 @@ use super::{
 use baton_api::protocol::Request;
 use baton_cluster::ids::Nanos;
 use baton_config::duration;
+use baton_host::supervisor::Supervisor;
 
 /// Arguments of `baton reload`.
 #[derive(Debug, clap::Args)]
@@ -86,8 +87,8 @@ pub(super) fn restart(args: &Args, connect: impl Fn() -> Result<Client, CliError
         ));
     }
     Err(CliError::Timeout(format!(
-        "the agent did not come back within {}; see `journalctl -u baton`, and run `baton status` on another \
-         member",
-        duration::show(*timeout)
+        "the agent did not come back within {}; see `{}`, and run `baton status` on another member",
+        duration::show(*timeout),
+        Supervisor::current().log_command()
     )))
 }
