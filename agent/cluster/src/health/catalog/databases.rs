@@ -24,7 +24,8 @@ declare! {
     REPLICATION_SETUP = Declaration {
         code: "replication_setup",
         examples: &["the replica could not reconnect", "mariadb-backup is not installed"],
-        manual: "The replication would not recover from the next interruption. Follow the advice in the message.",
+        manual: "The replication would not recover from the next interruption, or the replica could not serve the \
+                 primary's clients. Follow the advice in the message.",
         ..Declaration::WARNING
     };
     REBUILD_FAILED = Declaration {
