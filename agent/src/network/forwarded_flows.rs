@@ -176,7 +176,7 @@ fn routers(config: &Config, groups: &[&Group]) -> Result<Routers, NetlinkError> 
     if may_proxy() {
         let own: BTreeSet<IpAddr> =
             address::list(&mut RequestSocket::open()?, 0)?.iter().map(|found| found.ip).collect();
-        TcpSockets::open()?.for_each_established(|local, remote| {
+        TcpSockets::open()?.for_each_transparent(|local, remote| {
             // An address may also be local because of a route, as 127.0.0.2 is.
             if !own.contains(&local.ip()) && interface(local.ip()) != Some(LOOPBACK) {
                 proxied.extend(interface(remote.ip()));

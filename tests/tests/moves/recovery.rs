@@ -195,6 +195,27 @@ fn a_move_announces_that_it_would_break_a_transparent_proxy() -> Result<()> {
     Ok(())
 }
 
+/// Network managers remove addresses for a moment, and DHCP for good.
+#[test]
+fn a_connection_that_has_lost_its_address_is_no_transparent_proxy() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = without_haproxy("recovery-stale", 20)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let node = &scene.lab.nodes[owner];
+    let server = scene.lab.client()?;
+    server.ns.ip("address add 198.51.100.8/24 dev front0")?;
+    node.ns
+        .ip("address add 198.51.100.7/32 dev front0\nroute add 198.51.100.8 dev front0\nrule add fwmark 9 table 9")?;
+    let listener = server.ns.run(|| TcpListener::bind("198.51.100.8:0"))??;
+    let socket = node.ns.run(|| Socket::new(Domain::IPV4, Type::STREAM, None))??;
+    socket.bind(&SocketAddr::from(([198, 51, 100, 7], 0)).into())?;
+    socket.connect_timeout(&listener.local_addr()?.into(), TIMEOUT)?;
+    node.ns.ip("address delete 198.51.100.7/32 dev front0")?;
+    Baton::move_group(&scene.lab, node, GROUP, &scene.lab.nodes[1 - owner].name, &[])?;
+    ensure!(scene.wait_until_steady(TIMEOUT)? != owner);
+    Ok(())
+}
+
 #[test]
 fn clients_of_a_container_recover() -> Result<()> {
     let _lock = Exclusive::take()?;

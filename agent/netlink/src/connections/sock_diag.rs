@@ -15,13 +15,23 @@ use netlink_packet_sock_diag::{
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 use rustix::io::Errno;
 
-use crate::{NetlinkError, batch::Batch, error::UNDECODABLE, transport::NetlinkSocket};
+use crate::{
+    NetlinkError,
+    batch::Batch,
+    error::UNDECODABLE,
+    transport::{NetlinkSocket, wire},
+};
 
 /// The states in which an end of the connection may still be waiting for data.
 const LIVE: StateFlags =
     StateFlags::all().difference(StateFlags::TIME_WAIT.union(StateFlags::CLOSE).union(StateFlags::LISTEN));
 /// The number of sockets that are reset per batch.
 const RESET_MAX: usize = 512;
+/// The size of `struct inet_diag_msg`.
+const HEADER_BYTES: usize = 72;
+const INET_DIAG_SOCKOPT: u16 = 22;
+/// The bits `freebind` and `transparent` of that attribute, in either bit order.
+const FOREIGN_BIND: u8 = 0b0010_0100;
 
 /// The TCP sockets of one network namespace.
 #[derive(Debug)]
@@ -35,6 +45,8 @@ struct SocketEntry {
     id: SocketId,
     local: SocketAddr,
     remote: SocketAddr,
+    /// Whether an option lets the socket use a foreign address. Linux reports this since 5.10.
+    binds_freely: Option<bool>,
 }
 
 impl TcpSockets {
@@ -56,6 +68,16 @@ impl TcpSockets {
     pub fn for_each_established(&mut self, mut visit: impl FnMut(SocketAddr, SocketAddr)) -> Result<(), NetlinkError> {
         self.for_each(|socket| {
             if ![TCP_SYN_SENT, TCP_SYN_RECV].contains(&socket.state) {
+                visit(socket.local, socket.remote);
+            }
+        })
+    }
+
+    /// Visits the connections that may belong to a transparent proxy. A foreign local address alone does not
+    /// show that, because a socket outlives the removal of its address.
+    pub fn for_each_transparent(&mut self, mut visit: impl FnMut(SocketAddr, SocketAddr)) -> Result<(), NetlinkError> {
+        self.for_each(|socket| {
+            if socket.binds_freely.unwrap_or(socket.state == TCP_ESTABLISHED) {
                 visit(socket.local, socket.remote);
             }
         })
@@ -152,7 +174,8 @@ impl TcpSockets {
         let local = listener.local_addr().map_err(failed())?;
         let id =
             SocketId { source_port: local.port(), source_address: local.ip(), cookie: [0xff; 8], ..SocketId::new_v4() };
-        self.destroy(&[SocketEntry { family: AF_INET, state: 0, id, local, remote: local }]).map(drop)
+        self.destroy(&[SocketEntry { family: AF_INET, state: 0, id, local, remote: local, binds_freely: None }])
+            .map(drop)
     }
 
     fn destroy(&mut self, found: &[SocketEntry]) -> Result<usize, NetlinkError> {
@@ -182,7 +205,6 @@ impl TcpSockets {
         Ok(reset)
     }
 
-    /// Calls `visit` for each live socket.
     /// Returns the addresses on which sockets listen.
     pub fn listeners(&mut self) -> Result<BTreeSet<SocketAddr>, NetlinkError> {
         let mut found = BTreeSet::new();
@@ -214,13 +236,14 @@ fn request(family: u8, states: StateFlags, socket_id: SocketId) -> InetRequest {
     InetRequest { family, protocol: IPPROTO_TCP, extensions: ExtensionFlags::empty(), states, socket_id }
 }
 
-/// Decodes only the header, which allocates nothing. A dump may list hundreds of thousands of
-/// sockets.
+/// Decodes without allocating, because a dump may list hundreds of thousands of sockets.
 fn parse(payload: &[u8]) -> Option<SocketEntry> {
     let InetResponseHeader { family, state, socket_id: id, .. } = InetResponseHeader::parse(payload).ok()?;
     let local = SocketAddr::new(id.source_address.to_canonical(), id.source_port);
     let remote = SocketAddr::new(id.destination_address.to_canonical(), id.destination_port);
-    Some(SocketEntry { family, state, id, local, remote })
+    let options = wire::attribute(payload, HEADER_BYTES, INET_DIAG_SOCKOPT);
+    let binds_freely = options.and_then(|bytes| bytes.first()).map(|bits| bits & FOREIGN_BIND != 0);
+    Some(SocketEntry { family, state, id, local, remote, binds_freely })
 }
 
 #[cfg(test)]
