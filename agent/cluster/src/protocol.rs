@@ -39,8 +39,10 @@ impl Protocol {
     pub const DATABASE_COPIES: Self = Self(10);
     /// Adds the requests of a cutover, of a drill and of cluster-wide alerts.
     pub const CUTOVER: Self = Self(11);
+    /// Adds the requests that probe the target of a move, and that compare the logs of two databases.
+    pub const PROBES: Self = Self(12);
     /// The version of this build.
-    pub const CURRENT: Self = Self::CUTOVER;
+    pub const CURRENT: Self = Self::PROBES;
 }
 
 /// The fields that represent the version in a report.

@@ -170,8 +170,9 @@ impl MemberRequest {
             | Self::DeliveredAlerts(_)
             | Self::AdminKeyFingerprint
             | Self::Authorize
-            | Self::Probe(_)
             | Self::TestAlerts => Protocol::CUTOVER,
+            Self::Probe(_) | Self::Copy { request: CopyRequest::Compare(_), .. } => Protocol::PROBES,
+            Self::Copy { .. } => Protocol::DATABASE_COPIES,
             _ => Protocol::OPERATIONS,
         }
     }

@@ -7,7 +7,6 @@ use baton_cluster::{
     entry::{Entry, Tenure},
     ids::{Epoch, GroupId, VoterId},
     placement::Ineligibility,
-    protocol::Protocol,
     replication::{
         Mode, Observation, Peer, Presence, ReplicaSet, ReplicationEntry,
         copy::{CopyReply, CopyRequest},
@@ -113,7 +112,7 @@ impl ReplicaLog for NodeHandle {
     ) -> BoxFuture<'a, Result<CopyReply, String>> {
         let request = MemberRequest::Copy { group: resource.group.clone(), resource: resource.name.clone(), request };
         async move {
-            if !self.latest().is_some_and(|snapshot| snapshot.supports(node, Protocol::DATABASE_COPIES)) {
+            if !self.latest().is_some_and(|snapshot| snapshot.supports(node, request.protocol())) {
                 return Err("it runs an older version of Baton; upgrade it first".to_owned());
             }
             match self.exchange.call_privileged(node, request).await {
