@@ -310,7 +310,7 @@ impl AbortReason {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
-    /// The group is new, or no node could own it before.
+    /// The group is new, or passes to the node that has the data for its first primary.
     Initial,
     /// The owner was unreachable for longer than the hold.
     #[serde(rename = "silent")]

@@ -39,6 +39,8 @@ pub enum HealthEvent {
     Restarted,
     /// The resource has the described problem, which does not count as a failure.
     Degraded(String),
+    /// A rebuild has replaced the data of a replica, or the data that it had kept was deleted.
+    Rebuilt(String),
     /// The resource is no longer degraded.
     Recovered,
     /// Something needs an operator's attention until this is reported with `None`.

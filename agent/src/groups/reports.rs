@@ -146,6 +146,7 @@ impl ReportTranslator {
             }
             HealthEvent::Restarted => notice(NoticeKind::ResourceRestarted, "automatic restart"),
             HealthEvent::Degraded(reason) => notice(NoticeKind::ResourceUnhealthy, &reason),
+            HealthEvent::Rebuilt(text) => self.recorder.notice(Notice::rebuilt(&group, name, text)),
             HealthEvent::Recovered => notice(NoticeKind::ResourceRecovered, ""),
             HealthEvent::Warning(text) => {
                 let config = self.store.config();

@@ -23,6 +23,7 @@ use baton_config::duration;
 
 /// The `action` of notices about a health check.
 pub const CHECK: &str = "check";
+const REBUILD: &str = "rebuild";
 
 /// An event other than a change of owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,6 +109,12 @@ impl Notice {
     pub fn failed(group: &GroupId, resource: &str, operation: impl std::fmt::Display, text: impl Into<String>) -> Self {
         let notice = Self::for_group(NoticeKind::ResourceFailed, group, text).resource(resource);
         Self { action: Some(operation.to_string()), ..notice }
+    }
+
+    /// Returns the notice for a rebuild. Its kind is the one under which scripts have always found it.
+    pub fn rebuilt(group: &GroupId, resource: &str, text: String) -> Self {
+        let notice = Self::for_group(NoticeKind::ResourceUnhealthy, group, text).resource(resource);
+        Self { action: Some(REBUILD.to_owned()), ..notice }
     }
 
     /// Returns the notice for an admin flag that was set or cleared.
@@ -240,7 +247,7 @@ impl Notice {
         let text = (!self.text.is_empty()).then_some(&*self.text);
         if matches!(self.kind, NoticeKind::QuorumLost | NoticeKind::ReloadFailed | NoticeKind::ProblemBegan) {
             tracing::warn!(target: "baton::event", node, error = text, "{title}");
-        } else if self.kind.is_error() {
+        } else if self.kind.is_error() && !self.is_rebuild() {
             tracing::error!(target: "baton::event", group, resource, node, action, error = text, "{title}");
         } else {
             tracing::info!(target: "baton::event", group, resource, node, downtime, user, detail = text, "{title}");
@@ -256,12 +263,17 @@ impl Notice {
         self.action.as_deref() == Some(CHECK)
     }
 
+    fn is_rebuild(&self) -> bool {
+        self.action.as_deref() == Some(REBUILD)
+    }
+
     fn title(&self) -> &'static str {
         match self.kind {
             NoticeKind::ResourceFailed | NoticeKind::ResourceUnhealthy if self.is_check() => "health check failed",
             NoticeKind::ResourceRecovered if self.is_check() => "health check recovered",
             NoticeKind::ResourceFailed => "resource failed",
             NoticeKind::ResourceRestarted => "resource restarted",
+            NoticeKind::ResourceUnhealthy if self.is_rebuild() => "data of the replica changed",
             NoticeKind::ResourceUnhealthy => "resource unhealthy",
             NoticeKind::ResourceRecovered => "resource recovered",
             NoticeKind::ProblemBegan => "problem detected",
@@ -323,6 +335,7 @@ impl Notice {
             NoticeKind::NodeFenced => format!("{recorder} fenced {target}"),
             NoticeKind::FenceFailed => format!("{recorder} could not fence {target}"),
             NoticeKind::ResourceRestarted => format!("{resource} was restarted on {recorder}"),
+            NoticeKind::ResourceUnhealthy if self.is_rebuild() => format!("{resource} on {recorder}"),
             NoticeKind::ResourceUnhealthy => format!("{resource} is unhealthy on {recorder}"),
             NoticeKind::ResourceRecovered => format!("{resource} recovered on {recorder}"),
             NoticeKind::ProblemBegan | NoticeKind::ProblemEnded => title.to_owned(),

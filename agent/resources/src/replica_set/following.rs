@@ -29,6 +29,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a command waits for a rebuild that is running.
 const SHORT_REBUILD: Duration = Duration::from_secs(5);
+/// A primary that cannot compare the logs, such as one under an older agent, must still get a replica.
+const COMPARISONS_MAX: u32 = 3;
 const FAILED: &str = "the last rebuild has failed";
 
 #[derive(Debug, Default)]
@@ -37,6 +39,8 @@ pub(crate) struct Follower {
     retry_delay: Duration,
     /// The primary's position when a restarted server was first seen to follow it.
     goal: Option<u64>,
+    /// How often the log of a restarted server could not be compared with the primary's.
+    failed_comparisons: u32,
     /// Where the other nodes are reached. The choice is kept, so that a DNS failure changes nothing.
     hosts: BTreeMap<VoterId, String>,
 }
@@ -48,6 +52,7 @@ enum Rebuild {
     /// The data is being copied, which can outlast any timeout.
     Running {
         source: VoterId,
+        method: Method,
         began: Instant,
         task: Task<Outcome<Method>>,
     },
@@ -66,7 +71,7 @@ impl Follower {
     /// Collects the result of a rebuild, and begins one that was requested. Returns the reason to leave
     /// the server alone, if there is one.
     pub async fn poll(&mut self, replicas: &Replicas, server: &Server) -> Outcome<Option<String>> {
-        let Rebuild::Running { source, began, task } = &mut self.rebuild else {
+        let Rebuild::Running { source, method, began, task } = &mut self.rebuild else {
             if replicas.is_rebuild_requested().await
                 && let Some((source, _)) = replicas.primary().await?
             {
@@ -76,7 +81,7 @@ impl Follower {
         };
         let name = replicas.name_of(*source);
         if !task.0.is_finished() {
-            return Ok(Some(format!("the replica is being rebuilt from {name}")));
+            return Ok(Some(method.describe(name)));
         }
         self.rebuild = match (&mut task.0).await.unwrap_or_else(|error| Err(error.to_string())) {
             Ok(method) => Rebuild::Done { source: *source, method },
@@ -129,6 +134,7 @@ impl Follower {
     /// Returns the reason not to start a stopped server.
     pub async fn check_stopped(&mut self, replicas: &Replicas, server: &Server) -> Outcome<Option<String>> {
         self.goal = None;
+        self.failed_comparisons = 0;
         let is_usable = server.check_data().await?;
         let Some((node, primary)) = replicas.primary().await? else {
             return Ok(if is_usable { None } else { Some("the node has no data, and waits for a primary".to_owned()) });
@@ -160,8 +166,15 @@ impl Follower {
             }
             // The server has only forgotten its position, so it has no data that is worth keeping.
             replicas.leave(server).await?;
-        } else if own.has_restarted && replicas.has_other_log(server, node).await {
-            return self.rebuild(replicas, server, node, Method::Copy).await.map(Some);
+        } else if own.has_restarted && self.failed_comparisons < COMPARISONS_MAX {
+            match replicas.has_other_log(server, node).await {
+                Ok(true) => return self.rebuild(replicas, server, node, Method::Copy).await.map(Some),
+                Ok(false) => {}
+                Err(error) => {
+                    self.failed_comparisons += 1;
+                    return Ok(Some(format!("cannot compare the server's log with that of {name}: {error}")));
+                }
+            }
         }
         server.follow(&self.host_of(replicas, node).await).await?;
         // The server may have just connected, and has caught up if it reaches the primary's position.
@@ -181,7 +194,8 @@ impl Follower {
             self.hosts.retain(|_, host| host == name);
             let reason = server.replication_error().await.unwrap_or_else(|| "see its log".to_owned());
             return Ok(Some(format!(
-                "the server is not replicating from {name} ({reason}); if its data is damaged, run `{command}`"
+                "the server is not replicating from {name} ({reason}); if its data is damaged or has diverged, \
+                 run `{command}`"
             )));
         }
         if own.is_not_acknowledging && primary.mode == Mode::Synchronous {
@@ -198,6 +212,7 @@ impl Follower {
             server.mark_synchronized(&process)?;
         }
         self.goal = None;
+        self.failed_comparisons = 0;
         if server.overwrites_replicas() {
             replicas.remember_followed(&primary).await;
         }
@@ -248,8 +263,9 @@ impl Follower {
             let _absence = absence;
             work.await
         }));
-        self.rebuild = Rebuild::Running { source, began: Instant::now(), task };
-        Ok(format!("the replica is being rebuilt from {name}"))
+        let planned = if server.can_rewind() { method } else { Method::Copy };
+        self.rebuild = Rebuild::Running { source, method: planned, began: Instant::now(), task };
+        Ok(planned.describe(name))
     }
 
     async fn host_of(&mut self, replicas: &Replicas, node: VoterId) -> String {

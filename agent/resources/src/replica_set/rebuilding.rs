@@ -33,6 +33,13 @@ impl Method {
         let has_diverged = !primary.contains(own);
         if has_diverged && primary.supersedes(own) { Self::Rewind } else { Self::Copy }
     }
+
+    pub fn describe(self, primary: &str) -> String {
+        match self {
+            Self::Rewind => format!("the replica is being rewound to follow {primary}, or copied if that fails"),
+            Self::Copy | Self::Discard => format!("the replica is being rebuilt from {primary}"),
+        }
+    }
 }
 
 impl Replicas {
@@ -76,10 +83,10 @@ impl Replicas {
     }
 
     /// Whether the server has certainly logged other writes than the primary at the same position.
-    pub(super) async fn has_other_log(&self, server: &Server, primary: VoterId) -> bool {
-        let Ok(Some(checkpoint)) = server.last_checkpoint().await else { return false };
-        let reply = within(QUERY_TIMEOUT, self.request_copy(primary, CopyRequest::Compare(checkpoint))).await;
-        matches!(reply, Ok(CopyReply::Differs(true)))
+    pub(super) async fn has_other_log(&self, server: &Server, primary: VoterId) -> Outcome<bool> {
+        let Some(checkpoint) = server.last_checkpoint().await? else { return Ok(false) };
+        let reply = within(QUERY_TIMEOUT, self.request_copy(primary, CopyRequest::Compare(checkpoint))).await?;
+        Ok(matches!(reply, CopyReply::Differs(true)))
     }
 
     /// Returns the method that has succeeded.
@@ -128,13 +135,13 @@ impl Replicas {
         if let Some(path) = kept {
             text += &format!("; {what} is in {}", path.display());
         }
-        self.report(HealthEvent::Degraded(text));
+        self.report(HealthEvent::Rebuilt(text));
     }
 
     pub async fn delete_copy(&self, copy: &Path, reason: &str) -> Outcome {
         copies::delete(copy).await?;
         warn!(resource = self.info.name(), path = %copy.display(), reason, "deleted data that was set aside");
-        self.report(HealthEvent::Degraded(format!("{} was deleted, because {reason}", copy.display())));
+        self.report(HealthEvent::Rebuilt(format!("{} was deleted, because {reason}", copy.display())));
         Ok(())
     }
 }

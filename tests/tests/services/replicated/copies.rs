@@ -113,21 +113,23 @@ fn a_rewind_that_fails_is_followed_by_a_full_copy() -> Result<()> {
     })
 }
 
-/// Gives both servers the same system identifier and position, as on cloned machines. Their checkpoints
-/// are written in different seconds.
-const CLONES: &str = r"data=$(echo /var/lib/postgresql/*/main); version=$(cat $data/PG_VERSION)
+/// Gives both servers the same system identifier and position, as on cloned machines.
+const START_AS_CLONE: &str = "data=$(echo /var/lib/postgresql/*/main); version=$(cat $data/PG_VERSION)
 printf an-image | dd of=$data/global/pg_control conv=notrunc
-until [ $(($(date +%s) % 8 / 2)) = $(hostname | tr -d lb | tr 12 02) ]; do sleep 0.1; done
-runuser -u postgres -- /usr/lib/postgresql/$version/bin/pg_resetwal -f -l 000000010000000000000080 $data";
+runuser -u postgres -- /usr/lib/postgresql/$version/bin/pg_resetwal -f -l 000000010000000000000080 $data
+pg_ctlcluster $version main start";
+/// The two servers write their last checkpoints in different seconds.
+const STOP_IN_TURN: &str = "until [ $(($(date +%s) % 8 / 2)) = $(hostname | tr -d lb | tr 1 0) ]; do sleep 0.1; done
+pg_ctlcluster $version main stop";
 
-fn start_clones(further_commands: &str) -> Result<()> {
-    let commands = format!("{CLONES}\n{further_commands}");
+fn start_clones(writes: &str) -> Result<()> {
+    let commands = [START_AS_CLONE, writes, STOP_IN_TURN].join("\n");
     varied(Engine::PostgreSql, &Variation { commands: &commands, ..Variation::default() }, |site, primary| {
         let password = "SELECT rolpassword FROM pg_authid WHERE rolname = 'replicator'";
         ensure!(site.sql(0, password)? == site.sql(1, password)?, "the replica has kept its own data");
         ensure!(site.take_diverged(1 - primary)?.lines().count() == 1);
         let events = site.baton(&["events"])?;
-        ensure!(!["failover", "had restarted"].iter().any(|text| events.contains(text)), "{events}");
+        ensure!(!["failover", "had restarted", "unhealthy on"].iter().any(|text| events.contains(text)), "{events}");
 
         survive(site, &[Fault::Move])?;
         operate(site, "restart", &on(primary))?;
@@ -144,8 +146,6 @@ fn a_clone_at_the_position_of_the_primary_is_rebuilt() -> Result<()> {
 #[test]
 fn a_clone_with_fewer_writes_passes_the_group_on_and_is_rebuilt() -> Result<()> {
     start_clones(
-        r#"pg_ctlcluster $version main start
-runuser -u postgres -- psql -c "CREATE TABLE own AS SELECT generate_series(1, $(hostname | tr -d lb)000)"
-pg_ctlcluster $version main stop"#,
+        r#"runuser -u postgres -- psql -c "CREATE TABLE own AS SELECT generate_series(1, $(hostname | tr -d lb)000)""#,
     )
 }
