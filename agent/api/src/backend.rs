@@ -66,7 +66,7 @@ pub trait Backend: Send + Sync + 'static {
     /// Describes what a request would do, or why it would be refused, without executing it.
     fn dry_run(&self, request: AdminRequest) -> impl Future<Output = Result<Prediction, RequestError>> + Send;
 
-    /// Fails if open connections would break when `node` releases `group`, or all of its groups.
+    /// Fails if clients would lose connections or service when `node` releases `group`, or all of its groups.
     fn check_lossless_release(
         &self,
         node: VoterId,

@@ -194,7 +194,7 @@ fn explain_preferred_node(group: &Group, group_status: &GroupStatus, nodes: &[Ca
         true if lead <= i64::from(group.stickiness) => {
             format!("which does not exceed the stickiness of {}", group.stickiness)
         }
-        true if group_status.fails_back_to.is_none() => "but maintenance or a constraint holds the group".to_owned(),
+        true if group_status.fails_back_to.is_none() => return None,
         true => format!("so the group fails back after {}", duration::show(group.failback_delay_ns)),
     };
     Some(format!("{} scores {lead} more than {}, {why}", best.node, owner.node))

@@ -61,7 +61,7 @@ pub enum Request {
     Move {
         group: String,
         node: String,
-        /// Move even if open connections break.
+        /// Move even if open connections break, or a probe of the target fails.
         #[serde(default)]
         force: bool,
         /// Only describe what would happen.
@@ -75,7 +75,7 @@ pub enum Request {
         /// The duration of the ban; `None` means until it is cleared.
         #[serde(default)]
         for_ns: Option<Nanos>,
-        /// Ban even if open connections break.
+        /// Ban even if open connections break, or a probe of the target fails.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         force: bool,
     },
@@ -90,7 +90,7 @@ pub enum Request {
     Standby {
         node: String,
         on: bool,
-        /// Proceed even if open connections break.
+        /// Proceed even if open connections break, or a probe of the target fails.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         force: bool,
     },

@@ -79,7 +79,7 @@ impl AdminService {
         }
     }
 
-    /// Refuses to take a group off its owner if a required check has just begun to fail on all its standbys.
+    /// Refuses to take a group off its owner while a standby counts as eligible, but fails a required check.
     pub(super) async fn require_working_standby(
         &self,
         owner: VoterId,
@@ -99,16 +99,9 @@ impl AdminService {
             self.probe(&status, node.id, arriving.map(|(id, _)| id.clone()).collect())
         }))
         .await;
-        for (group, standbys) in &leaving {
-            let mut working = standbys.len();
-            for (node, failures) in config.shared.voters.values().zip(&replies) {
-                let Some(failed) = failures.iter().find(|it| it.group == *group && it.weight.is_none()) else {
-                    continue;
-                };
-                working -= 1;
-                if working == 0 {
-                    return Err(failing_check(group, &node.name, &describe(failed)));
-                }
+        for (node, failures) in config.shared.voters.values().zip(&replies) {
+            if let Some(failed) = failures.iter().find(|failed| failed.weight.is_none()) {
+                return Err(failing_check(&failed.group, &node.name, &describe(failed)));
             }
         }
         Ok(())

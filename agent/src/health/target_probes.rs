@@ -1,11 +1,11 @@
-//! Runs the checks of groups once, before an operator moves them to this node.
+//! Runs the checks of groups before an operator moves them to this node.
 //!
 //! A check fails only after `fall` probes, so its state hides a service that has just stopped. These
 //! probes do not count toward `rise` or `fall`, and can therefore never move a group.
 
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use baton_cluster::ids::GroupId;
 use baton_config::{Check, Config, Group, Probe, Resource};
@@ -17,6 +17,8 @@ use baton_rollout::protocol::FailedProbe;
 
 /// A slower probe does not hold up the move.
 pub const TIMEOUT: Duration = Duration::from_millis(2_500);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+const RETRY_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub fn has_checks(group: &Group) -> bool {
     !group.tracks.is_empty() || group.resources.iter().any(|resource| required_check(group, resource).is_some())
@@ -25,8 +27,12 @@ pub fn has_checks(group: &Group) -> bool {
 /// Returns the settings of a check that must pass before a node may get the group.
 fn required_check<'a>(group: &Group, resource: &'a Resource) -> Option<&'a Check> {
     let check = node_check(resource)?;
-    let is_advisory = matches!(check.probe, Probe::Bgp { .. });
-    if group.decides_eligibility(resource) && !is_advisory { Some(check) } else { None }
+    if group.decides_eligibility(resource) && is_probed(check) { Some(check) } else { None }
+}
+
+/// BGP sessions hold no group back, and a write test that times out would disturb the next regular one.
+fn is_probed(check: &Check) -> bool {
+    !matches!(check.probe, Probe::Bgp { .. } | Probe::Writable(_))
 }
 
 pub async fn run(config: &Config, groups: &[GroupId]) -> Vec<FailedProbe> {
@@ -43,7 +49,7 @@ pub async fn run(config: &Config, groups: &[GroupId]) -> Vec<FailedProbe> {
             }
         }
         for track in &group.tracks {
-            if track.runs_on(config.this.id) && track.score_factor.is_none() {
+            if track.runs_on(config.this.id) && track.score_factor.is_none() && is_probed(&track.check) {
                 let prober = Prober::for_track(ResourceInfo::of_track(config, group, &track.name), track.check.clone());
                 probes.push(tokio::spawn(probe(prober, group.id.clone(), track.name.clone(), Some(track.weight))));
             }
@@ -61,5 +67,12 @@ pub async fn run(config: &Config, groups: &[GroupId]) -> Vec<FailedProbe> {
 
 async fn probe(prober: Prober, group: GroupId, check: String, weight: Option<i64>) -> Option<FailedProbe> {
     let reason = prober.probe().await.err()?;
-    Some(FailedProbe { group, check, weight, error: prober.describe_failure(1, &reason) })
+    let error = prober.describe_failure(1, &reason);
+    // One lost packet is no reason to refuse a move.
+    sleep(RETRY_DELAY).await;
+    let retry = tokio::spawn(async move { prober.probe().await });
+    if let Ok(Ok(Ok(()))) = timeout(RETRY_TIMEOUT, retry).await {
+        return None;
+    }
+    Some(FailedProbe { group, check, weight, error })
 }
