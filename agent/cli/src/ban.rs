@@ -21,7 +21,7 @@ pub(super) struct Args {
     /// Remove the ban after this time, such as 2h [default: keep it until `baton unban`]
     #[arg(long = "for", value_name = "TIME", value_parser = duration::parse_positive)]
     duration_ns: Option<Nanos>,
-    /// Move the group even if that breaks open connections
+    /// Move the group even if that breaks open connections, or a check has just failed on a standby
     #[arg(long)]
     force: bool,
 }
@@ -60,6 +60,6 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
 pub(super) fn unban(args: &UnbanArgs, mut client: Client) -> Result<Exit, CliError> {
     let group = &args.group;
     client.command(&Request::Clear { group: group.clone() })?;
-    writeln!(io::stdout().lock(), "{group} has no bans and no scheduled move back")?;
+    writeln!(io::stdout().lock(), "{group} now has no bans and no scheduled move back")?;
     Ok(Exit::Success)
 }

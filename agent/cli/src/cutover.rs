@@ -89,7 +89,22 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
             name_of(target.other(), old_daemon)
         )));
     }
+    if target == Side::OldDaemon {
+        note_directives(&session.status, old_daemon);
+    }
     report_success(&mut session.client, &end)
+}
+
+/// The trial compares the two daemons, and only Baton obeys a ban or a temporary move.
+fn note_directives(status: &StatusReport, old_daemon: OldDaemon) {
+    for GroupStatus { name, bans, returns_to, .. } in &status.groups {
+        if returns_to.is_some() || !bans.is_empty() {
+            eprintln!(
+                "note: {old_daemon} ignores the temporary move or the bans of {name}; run `baton unban {name}`, so \
+                 that the trial does too"
+            );
+        }
+    }
 }
 
 /// Gives a trial that has just started the time to form and to run its checks.

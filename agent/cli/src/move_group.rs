@@ -17,7 +17,7 @@ use baton_api::{
     protocol::Request,
     status::{GroupStatus, MoveStage, MoveStatus, StatusReport},
 };
-use baton_cluster::{health::catalog, ids::Nanos, reachability::Finding};
+use baton_cluster::{entry::MoveReason, health::catalog, ids::Nanos, reachability::Finding};
 use baton_config::duration;
 use baton_telemetry::timestamp;
 
@@ -37,7 +37,7 @@ pub(super) struct Args {
     /// Show what would happen without moving the group
     #[arg(long)]
     dry_run: bool,
-    /// Move the group even if that breaks open connections, or a weighted check fails on the target
+    /// Move the group even if that breaks open connections, or a check fails on the target
     #[arg(long)]
     force: bool,
     /// How long to wait for the group to run on the target; the move continues after a timeout
@@ -153,8 +153,11 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
                 Some(other) => format!("it is now on {other}"),
                 None => format!("it now has no owner ({})", current.why),
             };
-            let reason =
-                group_progress::failure(&current, node).unwrap_or_else(|| format!("see `baton events` on {node}"));
+            let reason = match group_progress::failure(&current, node) {
+                Some(failure) => failure,
+                None if current.reason == MoveReason::Failback => "it has failed back, as configured".to_owned(),
+                None => format!("see `baton events` on {node}"),
+            };
             return Err(CliError::Failed(format!(
                 "{group} was moved to {node} but did not stay there: {reason}; {location}"
             )));
@@ -277,7 +280,7 @@ fn print_stage(group: &str, m: &MoveStatus, no_drain: bool) -> Result<(), CliErr
             None if m.steers => writeln!(out, "the old owner did not report the result of the drain")?,
             None => writeln!(
                 out,
-                "switched over in {} without draining; any connections to services on the old owner were reset",
+                "ownership changed in {} without draining; any connections to services on the old owner were reset",
                 format_duration(m.moved_ns)
             )?,
         },

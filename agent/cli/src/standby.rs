@@ -26,7 +26,7 @@ pub(super) struct Args {
     /// Do not wait for open connections on the node to drain
     #[arg(long)]
     no_drain: bool,
-    /// Move the groups even if that breaks open connections
+    /// Move the groups even if that breaks open connections, or a check has just failed on a standby
     #[arg(long)]
     force: bool,
 }

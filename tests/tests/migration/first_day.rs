@@ -50,5 +50,6 @@ fn a_move_that_would_not_last_is_refused_or_announced() -> Result<()> {
     site.expect("lb1", "baton move web --no-drain", 0, "will soon fail back to lb1")?;
     site.await_status("web serving lb1")?;
     site.run("lb1", "baton move web lb2 --for 1h")?;
-    site.expect("lb1", "baton cutover --rollback --dry-run", 0, "keepalived may then move web to lb1")
+    site.expect("lb1", "baton cutover --rollback --dry-run", 0, "keepalived may then move web to lb1")?;
+    site.expect("lb1", "baton cutover --rollback --yes", 0, "run `baton unban web`")
 }

@@ -67,7 +67,7 @@ fn bans_and_temporary_moves_can_be_timed_and_cleared() {
     let (_, output, _) = baton(&servers, "ban web lb1 --for 2h");
     assert!(output.starts_with("web is banned from lb1 until 2") && output.contains("`baton unban web`"), "{output}");
     assert!(baton(&servers, "status").1.contains("web is banned from lb2. Run `baton unban web` to lift the ban"));
-    assert_eq!(baton(&servers, "clear web").1, "web has no bans and no scheduled move back\n");
+    assert_eq!(baton(&servers, "clear web").1, "web now has no bans and no scheduled move back\n");
     assert!(!baton(&servers, "status").1.contains("banned"));
     let (_, output, _) = baton(&servers, "move web lb2 --for 90m");
     assert!(
