@@ -36,7 +36,8 @@ fn the_manual_leads_to_baton_and_back_without_a_broken_connection_or_a_notificat
     site.check_notifications()?;
     client.finish()?;
 
-    site.run("lb1", "systemctl stop keepalived")?;
+    // `systemctl stop` signals all processes of the unit, which can include the notify script.
+    site.run("lb1", "systemctl kill --kill-who=main keepalived")?;
     site.await_service("lb2")?;
     site.await_output("lb1", "cat /run/states", "STOP")?;
     // The next test runs the import.
