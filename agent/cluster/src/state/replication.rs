@@ -17,6 +17,11 @@ impl State {
         self.replication.get(group).into_iter().flat_map(|sets| sets.values())
     }
 
+    /// Whether the group has a database that no node has served yet. A node that passes it on has not failed.
+    pub(crate) fn awaits_first_primary(&self, group: &GroupId) -> bool {
+        self.replication.contains_key(group) && self.replica_sets(group).all(|set| set.primary.is_none())
+    }
+
     /// Whether the node owns the group, and cannot show that it has every confirmed write.
     pub fn is_unproven(&self, group: &GroupId, node: VoterId) -> bool {
         self.groups.get(group).is_some_and(|state| state.owner == Some(node))

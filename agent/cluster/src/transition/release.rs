@@ -48,7 +48,7 @@ impl LocalGroup {
         }
         // The remaining reasons protect data or other groups, so they also apply in maintenance.
         let has_outdated_data = ctx.state.replica_sets(id).any(|set| !set.current.contains(&ctx.me()));
-        if has_outdated_data && is_first_start(ctx, id) {
+        if has_outdated_data && ctx.state.awaits_first_primary(id) {
             return Some(Cause::Initial);
         }
         let has_no_place = self.unplaceable_since.is_some_and(|since| ctx.now >= since + unplaceable_timeout(ctx, id));
@@ -84,11 +84,6 @@ impl LocalGroup {
             self.refused_until = ctx.now.saturating_add(refused_for);
         }
     }
-}
-
-/// Whether the group still looks for its first primary. A node that passes it on has not failed.
-fn is_first_start(ctx: &Context<'_>, id: &GroupId) -> bool {
-    ctx.state.replica_sets(id).all(|set| set.primary.is_none())
 }
 
 /// Whether a member runs a version that may ignore the vetoes in reports.
