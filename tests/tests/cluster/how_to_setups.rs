@@ -23,8 +23,9 @@ use super::{
 };
 
 const START: &str = "systemctl enable --now baton";
-/// Ends an agent without notice, and without a restart by systemd.
-const CRASH: &str = "systemctl kill -s STOP baton; systemctl stop --no-block baton; systemctl kill -s KILL baton";
+/// Ends an agent without notice, and without a restart by systemd. The stop comes last, because it would
+/// also resume a paused agent for a clean shutdown.
+const CRASH: &str = "systemctl kill -s KILL baton; systemctl stop --no-block baton";
 
 fn run_on(site: &mut Site, machines: &[&str], script: &str) -> Result<()> {
     machines.iter().try_for_each(|machine| site.run(machine, script).map(drop))
