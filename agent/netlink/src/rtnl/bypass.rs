@@ -50,7 +50,9 @@ pub fn put_first(socket: &mut RequestSocket, is_ipv6: bool) -> Result<(), Netlin
 /// An operator may have replaced this rule with a later one. The kernel omits a priority of 0, and network
 /// managers leave alone only the rules with its protocol.
 fn is_kernels_local_rule(rule: &RuleMessage) -> bool {
-    rule.header.table == RT_TABLE_LOCAL && rule.attributes == [RuleAttribute::Protocol(RouteProtocol::Kernel)]
+    let is_first = !rule.attributes.iter().any(|attribute| matches!(attribute, RuleAttribute::Priority(1..)));
+    let is_kernels = rule.attributes.contains(&RuleAttribute::Protocol(RouteProtocol::Kernel));
+    rule.header.table == RT_TABLE_LOCAL && is_first && is_kernels
 }
 
 fn rule(client: SocketAddr, server: SocketAddr) -> RuleMessage {

@@ -5,6 +5,7 @@
 
 mod address;
 mod announce;
+mod bypass;
 mod conntrack;
 mod guest_ports;
 mod link;
