@@ -18,7 +18,8 @@ use serde_json::Value;
 use super::{configuration, on_site};
 
 fn status(exercise: &mut Exercise, node: usize) -> Result<Value> {
-    Ok(serde_json::from_str(&exercise.command(node, &["status", "--json"])?)?)
+    // The command fails during a change of leader.
+    Ok(serde_json::from_str(&exercise.eventually(|it| it.command(node, &["status", "--json"]))?)?)
 }
 
 fn ruleset(exercise: &Exercise, node: usize) -> Result<String> {
