@@ -49,6 +49,16 @@ struct SocketEntry {
     binds_freely: Option<bool>,
 }
 
+impl SocketEntry {
+    fn is_connecting(&self) -> bool {
+        matches!(self.state, TCP_SYN_SENT | TCP_SYN_RECV)
+    }
+
+    fn may_be_transparent(&self) -> bool {
+        !self.is_connecting() && self.binds_freely.unwrap_or(self.state == TCP_ESTABLISHED)
+    }
+}
+
 impl TcpSockets {
     /// Opens a sock_diag socket in the calling thread's network namespace. A kernel without
     /// INET_DIAG refuses the first request.
@@ -67,7 +77,7 @@ impl TcpSockets {
     /// handshake and is not closed.
     pub fn for_each_established(&mut self, mut visit: impl FnMut(SocketAddr, SocketAddr)) -> Result<(), NetlinkError> {
         self.for_each(|socket| {
-            if ![TCP_SYN_SENT, TCP_SYN_RECV].contains(&socket.state) {
+            if !socket.is_connecting() {
                 visit(socket.local, socket.remote);
             }
         })
@@ -77,7 +87,7 @@ impl TcpSockets {
     /// show that, because a socket outlives the removal of its address.
     pub fn for_each_transparent(&mut self, mut visit: impl FnMut(SocketAddr, SocketAddr)) -> Result<(), NetlinkError> {
         self.for_each(|socket| {
-            if socket.binds_freely.unwrap_or(socket.state == TCP_ESTABLISHED) {
+            if socket.may_be_transparent() {
                 visit(socket.local, socket.remote);
             }
         })
@@ -283,5 +293,16 @@ mod tests {
     #[test]
     fn truncated_messages_are_rejected() {
         assert!((0..52).all(|length| parse(&vec![2; length]).is_none()));
+    }
+
+    #[test]
+    fn an_attempt_to_connect_does_not_show_a_proxy() {
+        let local = SocketAddr::from(([192, 0, 2, 1], 1));
+        let id = SocketId::new_v4();
+        let mut socket =
+            SocketEntry { family: AF_INET, state: TCP_SYN_SENT, id, local, remote: local, binds_freely: Some(true) };
+        assert!(!socket.may_be_transparent());
+        socket.state = TCP_ESTABLISHED;
+        assert!(socket.may_be_transparent());
     }
 }
