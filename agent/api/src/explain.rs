@@ -108,7 +108,10 @@ pub fn explain(shared: &ClusterConfig, status: &StatusReport, name: &str) -> Opt
     let mut notes = notes(status, &health, group_status);
     notes.extend(explain_preferred_node(group, group_status, &nodes));
     let next = next(shared, status, group_status, &world.groups[&id].ineligible, &place.why);
-    let place = describe_placement(status, group_status, place.node.map(names).as_deref(), &place.why, &names);
+    let mut place = describe_placement(status, group_status, place.node.map(names).as_deref(), &place.why, &names);
+    if let Some(trial) = status.trial() {
+        place = format!("This is a trial, so {} is in charge. In Baton's plan, {place}", trial.old_daemon);
+    }
     let (group, epoch) = (name.to_owned(), group_status.epoch);
     let state = health.group(name).map(|group| group.state);
     Some(Explanation { group, epoch, owner: group_status.owner.clone(), state, placement: place, nodes, notes, next })
@@ -143,10 +146,6 @@ fn describe_placement(
         Some(node) => format!(" and will move to {node} ({})", why.text(names)),
         None => format!(" and will be stopped ({})", why.text(names)),
     };
-    if let Some(trial) = status.trial() {
-        let old = trial.old_daemon;
-        return format!("This is a trial, so {old} is in charge. In Baton's plan, {name} is on {owner}{reason}{plan}");
-    }
     format!("{name} is on {owner}{reason}{plan}")
 }
 
