@@ -79,7 +79,7 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
     let Args { group, node, no_wait, no_drain, dry_run, force, timeout, duration_ns } = args;
     let node = &match node {
         Some(node) => node.clone(),
-        None => target::choose(&mut client, file, group)?,
+        None => target::choose(&mut client, file, group, *force)?,
     };
     let status = client.status()?;
     print_side_effects(&status, group)?;

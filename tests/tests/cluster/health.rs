@@ -5,6 +5,8 @@ use anyhow::{Result, ensure};
 use baton_lab::{
     baton::{Baton, GROUP},
     lock::Exclusive,
+    scene::Scene,
+    topology::Spec,
 };
 
 use super::{TIMEOUT, default_agents, scene, wait_until_serving};
@@ -67,4 +69,23 @@ fn a_switchover_probes_its_target_without_failing_the_check() -> Result<()> {
     to.ns.ip("link delete sick\n")?;
     Baton::command(&scene.lab, &from, &["move", GROUP, "--no-drain"])?;
     wait_until_serving(&scene, 1 - owner)
+}
+
+#[test]
+fn a_move_without_a_target_skips_a_standby_that_fails_its_probe() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let rare_check = format!("{}scope = \"node\"\n", CHECK.replace("100ms", "60s"));
+    let spec = Spec { nodes: 3, arbiter: false, ..Spec::standard("health-skip") };
+    let mut scene = Scene::new(spec, Box::new(default_agents().with_resources(&rare_check)))?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let nodes = &scene.lab.nodes;
+    let mut standbys = [(owner + 1) % 3, (owner + 2) % 3];
+    let plan = Baton::command(&scene.lab, &nodes[owner], &["move", GROUP, "--dry-run"])?;
+    if plan.contains(&format!("would move to {}", nodes[standbys[1]].name)) {
+        standbys.reverse();
+    }
+    let [best, other] = standbys;
+    nodes[best].ns.ip("link add name sick type bridge\n")?;
+    Baton::command(&scene.lab, &nodes[owner], &["move", GROUP, "--no-drain"])?;
+    wait_until_serving(&scene, other)
 }

@@ -34,10 +34,37 @@ struct Standby<'a> {
     load: usize,
 }
 
-/// Returns the node that would take over the group in a failover.
-pub(super) fn choose(client: &mut Client, file: &Path, name: &str) -> Result<String, CliError> {
+/// Returns the best standby to which the agent would accept the move. A standby counts as eligible for
+/// some seconds after its service has stopped.
+pub(super) fn choose(client: &mut Client, file: &Path, name: &str, force: bool) -> Result<String, CliError> {
     let status = wait_for_candidate(client, name)?;
     let group = find(&status, name)?;
+    let mut candidates = group.candidates.clone();
+    loop {
+        let node = successor(client, file, &status, name, &candidates)?;
+        candidates.retain(|other| *other != node);
+        if candidates.is_empty() || group.moving_to.is_some() {
+            return Ok(node);
+        }
+        match client.execute(&Request::Move { group: name.to_owned(), node: node.clone(), force, dry_run: true }) {
+            Err(ClientError::Refused { code: Some(code), message, .. }) if code == "ineligible" => {
+                eprintln!("baton: warning: {message}; trying another node");
+            }
+            // The move itself reports any other error.
+            _ => return Ok(node),
+        }
+    }
+}
+
+/// Returns the candidate that would take over the group in a failover.
+fn successor(
+    client: &mut Client,
+    file: &Path,
+    status: &StatusReport,
+    name: &str,
+    candidates: &[String],
+) -> Result<String, CliError> {
+    let group = find(status, name)?;
     let refuse = |kind, cause: &str| -> CliError {
         ClientError::Refused { kind, code: None, message: format!("cannot move {name}: {cause}") }.into()
     };
@@ -51,12 +78,12 @@ pub(super) fn choose(client: &mut Client, file: &Path, name: &str) -> Result<Str
     if let Some(target) = &group.moving_to {
         return Ok(target.clone());
     }
-    if let Some(node) = planned(&status, file, name, owner).filter(|node| group.candidates.contains(node)) {
+    if let Some(node) = planned(status, file, name, owner).filter(|node| candidates.contains(node)) {
         return Ok(node);
     }
     client.send(&Request::Explain { group: name.to_owned() })?;
     let Response::Explanation { explanation } = client.receive()? else { return Err(ClientError::Unexpected.into()) };
-    let eligible = explanation.nodes.iter().filter(|c| group.candidates.contains(&c.node));
+    let eligible = explanation.nodes.iter().filter(|c| candidates.contains(&c.node));
     let load = |node: &String| status.groups.iter().filter(|g| g.owner.as_ref() == Some(node)).count();
     if let Some(node) = best(eligible.map(|c| Standby { name: &c.node, score: c.score, load: load(&c.node) })) {
         return Ok(node.to_owned());
