@@ -12,8 +12,8 @@ use super::{
     client::Client,
     exit::{CliError, Exit, stderr_has_color},
 };
-use baton_cluster::health::catalog;
-use baton_config::{self as config, Config, duration};
+use baton_cluster::{adaptation::Limits, health::catalog};
+use baton_config::{self as config, ClusterConfig, Config, duration};
 use baton_doctor::{self as doctor, Finding, Measurement, Proposal, Source, Verdict};
 use baton_kernel::capabilities::Capabilities;
 use baton_rollout::{admin_key::AdminKey, install};
@@ -178,6 +178,19 @@ fn print(findings: &[Finding]) -> io::Result<()> {
     Ok(())
 }
 
+/// Returns how far the lease can adapt, or `None` if it is fixed.
+fn adaptation_limits(shared: &ClusterConfig) -> Option<Limits> {
+    if !shared.timing.is_adaptive {
+        None
+    } else if !shared.two_nodes {
+        Some(Limits::QUORUM)
+    } else if shared.pair_fencing.uses_network {
+        Some(Limits::NETWORK_PAIR)
+    } else {
+        None
+    }
+}
+
 /// Formats the measurements and the recommended timing.
 fn format_recommendation(config: &Config, measured: &[Measurement], proposal: &Proposal, args: &Args) -> String {
     let mut text = String::from("\n");
@@ -198,7 +211,7 @@ fn format_recommendation(config: &Config, measured: &[Measurement], proposal: &P
         None => format!("interval = \"{}\" and lease = \"{}\"", duration::show(*interval), duration::show(*lease)),
     };
     let timing = config.shared.timing;
-    let adapts_enough = timing.is_adaptive && *stall <= baton_cluster::adaptation::Limits::QUORUM.longest_delay();
+    let adapts_enough = adaptation_limits(&config.shared).is_some_and(|limits| *stall <= limits.longest_delay());
     let assessment = match timing.lease_ns - timing.interval_ns.min(timing.lease_ns) {
         _ if adapts_enough => "The lease adapts by itself, so set this only if you need a fixed failover time",
         tolerated_stall if tolerated_stall < *stall => "The configured lease is too short",
@@ -215,4 +228,21 @@ fn format_recommendation(config: &Config, measured: &[Measurement], proposal: &P
         duration::show(*takeover),
     );
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limits(text: &str) -> Option<Limits> {
+        let key = config::ClusterKey::from_bytes([1; 32]);
+        let loaded = config::check_text(Path::new("baton.toml"), text, Some("lb1"), &key, baton_resources::parsers());
+        adaptation_limits(&loaded.unwrap().config.shared)
+    }
+
+    #[test]
+    fn the_lease_of_a_fenced_pair_does_not_adapt() {
+        assert_eq!(limits(include_str!("../../../config/lb-pair.toml")), Some(Limits::QUORUM));
+        assert_eq!(limits(include_str!("../../../config/haproxy-two-machines.toml")), None);
+    }
 }
