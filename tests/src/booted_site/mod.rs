@@ -153,6 +153,12 @@ impl BootedSite {
     }
 }
 
+impl Drop for BootedSite {
+    fn drop(&mut self) {
+        self.scene.disconnect_nodes();
+    }
+}
+
 /// Undoes the wrapping of lines.
 fn flatten(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")

@@ -192,6 +192,15 @@ impl Scene {
     pub fn began(&self) -> Nanos {
         self.began
     }
+
+    /// Prepares the end of booted machines. Their gates end with them, but their addresses stay. A VIP that a
+    /// killed agent has left would then count as a second owner, and hide the error of the test.
+    pub fn disconnect_nodes(&self) {
+        for node in &self.lab.nodes {
+            // A test may have removed the interface.
+            node.ns.ip("link set front0 down").ok();
+        }
+    }
 }
 
 impl Drop for Scene {

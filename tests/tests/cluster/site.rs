@@ -173,12 +173,7 @@ impl Site {
 }
 
 impl Drop for Site {
-    /// The gates end with the machines, but the addresses stay. A VIP that a killed agent has left would then
-    /// count as a second owner, and hide the error of the test.
     fn drop(&mut self) {
-        for node in &self.scene.lab.nodes {
-            // A test may have removed the interface.
-            node.ns.ip("link set front0 down").ok();
-        }
+        self.scene.disconnect_nodes();
     }
 }
