@@ -136,6 +136,7 @@ mod tests {
             operator: None,
             phases: phases.iter().map(phase).collect(),
             old_owner: None,
+            trial: false,
         }
     }
 

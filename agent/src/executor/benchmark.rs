@@ -75,7 +75,7 @@ pub fn measure_stack(resources: usize, rounds: u64, realtime: bool) -> anyhow::R
     let (sender, mut reports) = unbounded_channel();
     let executor_context = ExecutorContext {
         reports: Arc::new(move |report| drop(sender.send(report))),
-        recorder: Recorder::start(VoterId(1), BTreeMap::new(), History::in_memory())?,
+        recorder: Recorder::start(VoterId(1), BTreeMap::new(), History::in_memory(), false)?,
         handovers: Arc::default(),
         drains: None,
         flows: Arc::new(|_| Ok(Vec::new())),

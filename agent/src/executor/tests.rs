@@ -148,7 +148,7 @@ fn start_recorded(
 
 /// Returns the context of an executor that has no peers.
 pub(super) fn executor_context(history: History) -> (ExecutorContext, UnboundedReceiver<Report>) {
-    let recorder = Recorder::start(VoterId(1), BTreeMap::new(), history).unwrap();
+    let recorder = Recorder::start(VoterId(1), BTreeMap::new(), history, false).unwrap();
     let (sender, reports) = unbounded_channel();
     let executor_context = ExecutorContext {
         reports: Arc::new(move |report| drop(sender.send(report))),

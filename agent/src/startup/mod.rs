@@ -138,8 +138,8 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     let store = ConfigStore::new(ActiveConfig { config: Arc::clone(&config), slots, withheld, vips_confirmed });
     let history = History::open(&config.this.data_dir).context("cannot open the event history in `data_dir`")?;
     history.track_groups(config.shared.groups.keys());
-    let recorder =
-        Recorder::start(config.this.id, names().collect(), history.clone()).context("cannot start the recorder")?;
+    let recorder = Recorder::start(config.this.id, names().collect(), history.clone(), config.is_trial())
+        .context("cannot start the recorder")?;
     let heartbeat_state = Arc::new(HeartbeatState::default());
     let heartbeats = heartbeats(&config, incarnation, &kernel);
     let power = power_control(&config, &heartbeat_state, &heartbeats);

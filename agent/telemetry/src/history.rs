@@ -331,6 +331,7 @@ mod tests {
             error: None,
             operator: None,
             old_owner: None,
+            trial: false,
         };
         for seq in 1..=2_500 {
             record.seq = seq;
@@ -383,6 +384,7 @@ mod tests {
             error: None,
             operator: None,
             old_owner: None,
+            trial: false,
         };
         history.add(record);
         let group = GroupId::new("db");

@@ -66,6 +66,9 @@ pub struct FailoverRecord {
     /// Whether the old owner returned after a failover, and how long it was away.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub old_owner: Option<Absence>,
+    /// Whether Baton only observed, so that the change did not affect any client.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trial: bool,
 }
 
 impl FailoverRecord {
@@ -114,6 +117,9 @@ impl FailoverRecord {
     pub fn outcome(&self) -> String {
         if self.group.is_none() {
             return "no failover".to_owned();
+        }
+        if self.trial {
+            return "only simulated in the trial".to_owned();
         }
         if self.at(PhaseName::StartFailed).is_some() {
             return "start failed".to_owned();

@@ -81,7 +81,12 @@ impl Recorder {
     /// `history`.
     ///
     /// Call this from a thread with normal priority, because the new thread inherits the priority.
-    pub fn start(me: VoterId, names: BTreeMap<VoterId, Arc<str>>, history: History) -> io::Result<Self> {
+    pub fn start(
+        me: VoterId,
+        names: BTreeMap<VoterId, Arc<str>>,
+        history: History,
+        is_trial: bool,
+    ) -> io::Result<Self> {
         let (inputs, waiting) = sync_channel(INPUT_QUEUE_MAX);
         let dropped = history.dropped_inputs();
         let worker = RecorderThread {
@@ -92,6 +97,7 @@ impl Recorder {
             me,
             names,
             history,
+            is_trial,
         };
         thread::Builder::new()
             .name("baton-recorder".into())
@@ -145,6 +151,7 @@ struct RecorderThread {
     me: VoterId,
     names: BTreeMap<VoterId, Arc<str>>,
     history: History,
+    is_trial: bool,
 }
 
 impl RecorderThread {
@@ -332,6 +339,7 @@ impl RecorderThread {
             error,
             operator,
             old_owner: None,
+            trial: self.is_trial,
         }
     }
 }

@@ -154,6 +154,7 @@ mod tests {
             error: None,
             operator: None,
             old_owner: None,
+            trial: false,
         }
     }
 

@@ -37,7 +37,9 @@ fn a_move_that_would_not_last_is_refused_or_announced() -> Result<()> {
     site.start_keepalived(&format!("{check}{web}"))?;
     site.start_trial()?;
     site.await_output("lb1", "baton explain web", "This is a trial, so keepalived is in charge")?;
+    site.await_output("lb1", "baton events", "start web@1")?;
     site.run("lb1", "baton cutover --yes")?;
+    site.expect("lb1", "baton events", 0, "only simulated in the trial")?;
 
     let client = Client::start(&site, VIP, "lb1")?;
     site.expect("lb2", "systemctl stop nginx; baton move web", 3, "a check fails there (nginx)")?;

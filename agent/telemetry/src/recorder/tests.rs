@@ -44,7 +44,7 @@ fn failover_reaches_memory_subscribers_and_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let history = History::open(dir.path()).unwrap();
     let mut subscription = history.subscribe();
-    let recorder = Recorder::start(B, names(), history.clone()).unwrap();
+    let recorder = Recorder::start(B, names(), history.clone(), false).unwrap();
     let group = GroupId::new("web");
     let now = clock::now();
     recorder.mark(now, Mark::LastHeartbeat { node: A });
@@ -85,7 +85,7 @@ fn failover_reaches_memory_subscribers_and_the_file() {
 #[test]
 fn admin_flags_are_recorded_immediately_with_names() {
     let history = History::in_memory();
-    let recorder = Recorder::start(B, names(), history.clone()).unwrap();
+    let recorder = Recorder::start(B, names(), history.clone(), false).unwrap();
     recorder.fact(clock::now(), ClusterEvent::Standby(A, true));
     recorder.fact(clock::now(), ClusterEvent::AdminFlagChanged(AdminFlag::Stopped(GroupId::new("web")), true));
     recorder.notice(Notice::for_group(NoticeKind::CleanedUp, &GroupId::new("web"), "cleared 2 failures"));
@@ -99,7 +99,7 @@ fn admin_flags_are_recorded_immediately_with_names() {
 #[test]
 fn dropping_the_recorder_flushes_open_records() {
     let history = History::in_memory();
-    let recorder = Recorder::start(B, names(), history.clone()).unwrap();
+    let recorder = Recorder::start(B, names(), history.clone(), false).unwrap();
     recorder.fact(clock::now(), owner_changed(2));
     drop(recorder);
     wait_for(|| history.since(0).first().cloned());
@@ -108,7 +108,7 @@ fn dropping_the_recorder_flushes_open_records() {
 #[test]
 fn memory_stays_within_its_bound() {
     let history = History::in_memory();
-    let recorder = Recorder::start(A, names(), history.clone()).unwrap();
+    let recorder = Recorder::start(A, names(), history.clone(), false).unwrap();
     recorder.fact(clock::now(), owner_changed(1));
     let model = wait_for(|| history.since(0).first().cloned());
     for _ in 0..1_000 {
@@ -122,7 +122,7 @@ fn memory_stays_within_its_bound() {
 /// A recorder on the arbiter, and an instant at which `web` was served in epoch 1.
 fn observer() -> (History, Recorder, Nanos) {
     let history = History::in_memory();
-    let recorder = Recorder::start(VoterId(3), names(), history.clone()).unwrap();
+    let recorder = Recorder::start(VoterId(3), names(), history.clone(), false).unwrap();
     let start = clock::now() - 1_000;
     recorder.service(GroupId::new("web"), Change::Standing(Standing::Served(1)));
     (history, recorder, start)

@@ -555,6 +555,7 @@ pub fn record(epoch: u64) -> FailoverRecord {
         operator: None,
         phases: vec![phase(PhaseName::LastBeat, 5_000_000, 0), phase(PhaseName::Announced, 76_000_000, 71_000_000)],
         old_owner: None,
+        trial: false,
     }
 }
 
