@@ -1,7 +1,7 @@
 //! `failover`: the downtime that a client sees when the owner fails, for Baton and keepalived.
 //!
-//! In every round, each system gets a new cluster and runs each of its rows once. The order is
-//! shuffled per round, so that a slow period of the test machine affects all systems equally.
+//! In every round, each system runs each of its rows once. The order is shuffled per round, so that a
+//! slow period of the test machine affects all systems equally.
 
 use std::{
     thread,
@@ -89,20 +89,14 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-/// Runs the rows on one cluster. A cluster that does not recover is replaced for the next row.
+/// Runs each row on a new cluster, because two short faults would lengthen Baton's lease for the next one.
 fn run_rows(contender: Contender, rows: &[Row], load: Duration, cells: &mut Cells) -> Result<()> {
-    let mut scene: Option<Scene> = None;
     for row in rows {
         let cell = cells.entry((*row, contender)).or_default();
-        if scene.is_none() {
-            let system = contender.system()?;
-            cell.system = contender.labels(system.as_ref());
-            scene = Some(contender.lab()?.start(system)?);
-        }
-        let Some(current) = &mut scene else { continue };
-        cell.system = contender.labels(current.system.as_ref());
-        cell.stall_limit_ns = system::stall_limit_ns(current.system.as_ref());
-        match try_row(current, *row, load) {
+        let mut scene = contender.lab()?.start(contender.system()?)?;
+        cell.system = contender.labels(scene.system.as_ref());
+        cell.stall_limit_ns = system::stall_limit_ns(scene.system.as_ref());
+        match try_row(&mut scene, *row, load) {
             Ok(sample) => {
                 eprintln!(
                     "  {row}: downtime {:.1} ms, {} probes lost, split brain {:.1} ms, stall {:.1} ms",
@@ -118,7 +112,6 @@ fn run_rows(contender: Contender, rows: &[Row], load: Duration, cells: &mut Cell
                 let reason = error.chain().last().map(ToString::to_string).unwrap_or_default();
                 eprintln!("  {row}: failed: {}: {}", first_line(&error.to_string()), first_line(&reason));
                 cell.failed += 1;
-                scene = None;
             }
         }
     }
