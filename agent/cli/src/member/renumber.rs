@@ -23,6 +23,7 @@ use baton_joining::{draft::Machine, machine::local_interfaces};
 use baton_rollout::document;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn run(
     machine: &Machine,
@@ -38,12 +39,9 @@ pub(super) fn run(
         let book = AddressBook::read(&config.this.data_dir.join(address_book::FILE));
         wanted.0.iter().all(|((id, configured), address)| book.current(*id, *configured) == *address)
     };
-    if !is_in_use() {
-        if member.id != config.this.id {
-            return Err(CliError::NotReady(format!(
-                "{name} has not reported these addresses; assign them on {name}, and run this command there"
-            )));
-        }
+    if member.id != config.this.id {
+        await_notice(name, is_in_use)?;
+    } else if !is_in_use() {
         request(&config, &wanted)?;
     }
     let deadline = Instant::now() + CHANGE_TIMEOUT;
@@ -75,6 +73,20 @@ pub(super) fn run(
         document::renumber_member(&session.running_parts()?.0, name, &machine.backplane).map_err(CliError::Agent)?;
     roll_out(&mut session, text, &format!("member renumber {name}"), Purpose::Change)?;
     Ok(Exit::Success)
+}
+
+/// Waits until this machine has recorded the addresses of another member. The status can show them earlier.
+fn await_notice(name: &str, is_recorded: impl Fn() -> bool) -> Result<(), CliError> {
+    let deadline = Instant::now() + NOTICE_TIMEOUT;
+    while !is_recorded() {
+        if Instant::now() >= deadline {
+            return Err(CliError::NotReady(format!(
+                "{name} has not reported these addresses; assign them on {name}, and run this command there"
+            )));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
 }
 
 /// Returns the entries that give the member its new addresses.
