@@ -110,6 +110,10 @@ fn move_to(node: &str) -> [Request; 1] {
     [Request::Move { group: "web".into(), node: node.into(), force: false, dry_run: false }]
 }
 
+fn try_then_move_to(node: &str) -> [Request; 2] {
+    [true, false].map(|dry_run| Request::Move { group: "web".into(), node: node.into(), force: false, dry_run })
+}
+
 #[test]
 fn standby_and_online_default_to_the_local_node() {
     for (line, node, on) in
@@ -133,12 +137,12 @@ fn standby_on_an_arbiter_requires_a_node() {
 
 #[test]
 fn move_picks_the_node_that_placement_would_pick() {
-    assert_eq!(run("move web --no-wait", status(), &configuration()).requests, move_to("lb2"));
+    assert_eq!(run("move web --no-wait", status(), &configuration()).requests, try_then_move_to("lb2"));
 }
 
 #[test]
 fn move_picks_the_highest_score_without_a_valid_configuration() {
-    assert_eq!(run("move web --no-wait", status(), "").requests, move_to("lb3"));
+    assert_eq!(run("move web --no-wait", status(), "").requests, try_then_move_to("lb3"));
 }
 
 #[test]
