@@ -154,9 +154,6 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
             give --since an age or a time";
         return Err(CliError::Usage(message.to_owned()));
     }
-    if !args.json && client.status().is_ok_and(|status| status.trial().is_some()) {
-        eprintln!("note: this is a trial, so the owners and failovers are only those that Baton would have chosen");
-    }
     let terminal = Terminal::of_stdout();
     let mut out = io::stdout().lock();
     // Whether the previous event had several lines; `None` before the first.

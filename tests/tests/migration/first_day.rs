@@ -1,6 +1,6 @@
 //! What a new user does first.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use baton_lab::manual_page::Page;
 
 use crate::{
@@ -53,5 +53,8 @@ fn a_move_that_would_not_last_is_refused_or_announced() -> Result<()> {
     site.await_status("web serving lb1")?;
     site.run("lb1", "baton move web lb2 --for 1h")?;
     site.expect("lb1", "baton cutover --rollback --dry-run", 0, "keepalived may then move web to lb1")?;
-    site.expect("lb1", "baton cutover --rollback --yes", 0, "run `baton unban web`")
+    site.expect("lb1", "baton cutover --rollback --yes", 0, "run `baton unban web`")?;
+    let events = site.run("lb1", "baton events --failovers 2>&1 | grep -v simulated")?;
+    ensure!(events.contains("switchover web@") && !events.contains("trial"), "real moves look simulated: {events}");
+    Ok(())
 }
