@@ -68,6 +68,9 @@ fn a_package_is_installed_upgraded_removed_and_purged() -> Result<()> {
             ensure!(output.contains("removed /etc/baton"), "the purge does not report what it removed:\n{output}");
         }
         booted.run(&["mv", "/sys/fs/bpf/kept", "/sys/fs/bpf/baton"])?;
+        scene.check_safety()?;
+        // The teardown would take these maps for a gate, and expect it to block the VIP.
+        booted.run(&["rm", "-r", "/sys/fs/bpf/baton"])?;
         // Install again, because the lab stops its agents during teardown.
         install(&booted, &next).map(drop)
     })
