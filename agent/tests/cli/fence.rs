@@ -112,6 +112,24 @@ fn fence_commands_query_and_change_the_power_state() {
     }
 }
 
+#[test]
+fn a_reboot_keeps_the_partner_off_until_the_device_has_confirmed_it() {
+    let copy_marker = r#"off) cp "$(dirname "$0")/data/kept-off-"* "$off.marked"; "#;
+    let (dir, file) = fixture(&AGENT.replace("off) ", copy_marker));
+    let arbiter = "[[voter]]\nid = 3\nname = \"arb\"\nrole = \"arbiter\"\nbackplane = [\"198.51.100.3\"]\n";
+    let text = fs::read_to_string(&file).unwrap().replace(arbiter, "").replace("{ lb2", "{ lb1 = \"1\", lb2");
+    fs::write(&file, text.replace("[cluster]", "[cluster]\ntwo_nodes = true")).unwrap();
+
+    // A node that reboots itself relies on its partner to power it on.
+    for (node, is_marked) in [("lb1", false), ("lb2", true)] {
+        let result = fence(&file, &["reboot", node, "--force", "--yes"]);
+        assert_eq!(result.0, Some(0), "{}", result.1);
+        assert_eq!(dir.path().join("off.marked").exists(), is_marked, "{node}");
+        assert!(!dir.path().join("off").exists());
+    }
+    assert_eq!(fs::read_dir(dir.path().join("data")).unwrap().count(), 0, "the marker was not removed");
+}
+
 /// A fence agent that works in a child process with its own session, as agents that drive a
 /// terminal do. The child blocks until something is written to the FIFO `go`.
 const SLOW_AGENT: &str = r#"#!/bin/sh

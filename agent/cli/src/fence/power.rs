@@ -79,19 +79,29 @@ pub(super) fn run(
     };
     // The marker comes first, because another node may fence this one as soon as its heartbeats
     // stop.
-    let _in_progress = (action == PowerAction::Off).then(|| kept_off.add(target.id)).transpose().map_err(unrecorded)?;
+    let needs_marker = match action {
+        PowerAction::Off => true,
+        // The local agent also fences its partner, and would power it on before this command has seen it off.
+        PowerAction::Reboot => config.shared.two_nodes && target.id != config.this.id,
+        PowerAction::On => false,
+    };
+    let _in_progress = needs_marker.then(|| kept_off.add(target.id)).transpose().map_err(unrecorded)?;
     if let Some(client) = agent.as_mut()
         && action == PowerAction::Off
     {
         if let Err(error) = client.execute(&Request::KeepOff { node: args.node.clone() }) {
             eprintln!("baton: warning: other members may power {} on again: {error}", args.node);
         }
-    } else if action != PowerAction::Off {
+    } else if !needs_marker {
         kept_off.remove(target.id).map_err(unrecorded)?;
     }
     let devices = devices.checked_against(super::devices::heartbeats(agent));
     if action != PowerAction::On {
-        let fenced = block_on(devices.off(target.id))?.map_err(failed)?;
+        let result = block_on(devices.off(target.id))?;
+        if action == PowerAction::Reboot {
+            kept_off.remove(target.id).map_err(unrecorded)?;
+        }
+        let fenced = result.map_err(failed)?;
         let (by, seconds) = (fenced.devices.join(" and "), fenced.took.as_secs_f64());
         writeln!(io::stdout().lock(), "{} was powered off by {by} in {seconds:.1} s", args.node)?;
     }
