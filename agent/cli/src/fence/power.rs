@@ -85,20 +85,22 @@ pub(super) fn run(
         PowerAction::Reboot => config.shared.two_nodes && target.id != config.this.id,
         PowerAction::On => false,
     };
-    let _in_progress = needs_marker.then(|| kept_off.add(target.id)).transpose().map_err(unrecorded)?;
+    let _in_progress = if needs_marker {
+        Some(kept_off.add(target.id).map_err(unrecorded)?)
+    } else {
+        kept_off.remove(target.id).map_err(unrecorded)?;
+        None
+    };
     if let Some(client) = agent.as_mut()
         && action == PowerAction::Off
+        && let Err(error) = client.execute(&Request::KeepOff { node: args.node.clone() })
     {
-        if let Err(error) = client.execute(&Request::KeepOff { node: args.node.clone() }) {
-            eprintln!("baton: warning: other members may power {} on again: {error}", args.node);
-        }
-    } else if !needs_marker {
-        kept_off.remove(target.id).map_err(unrecorded)?;
+        eprintln!("baton: warning: other members may power {} on again: {error}", args.node);
     }
     let devices = devices.checked_against(super::devices::heartbeats(agent));
     if action != PowerAction::On {
         let result = block_on(devices.off(target.id))?;
-        if action == PowerAction::Reboot {
+        if needs_marker && action == PowerAction::Reboot {
             kept_off.remove(target.id).map_err(unrecorded)?;
         }
         let fenced = result.map_err(failed)?;
