@@ -38,7 +38,8 @@ pub fn run(test: impl FnOnce(&Lab) + Send + 'static) {
             queue.into_iter().for_each(|job| job());
         });
         let tid = receiver.recv().unwrap();
-        ip("link add front type veth peer name peer");
+        // Link-local addresses and their multicast groups derive from these, and must not vary between runs.
+        ip("link add front address 02:1a:b0:fe:ed:01 type veth peer name peer address 02:1a:b0:fe:ed:02");
         ip(&format!("link set peer netns {tid}"));
         let lab = Lab { jobs };
         for (device, last) in [("front", 1), ("peer", 2)] {
