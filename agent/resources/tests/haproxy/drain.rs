@@ -13,7 +13,7 @@ use baton_config::DrainMode;
 use baton_host::process::Process;
 use baton_resources::{Drainable as _, Standby as _};
 
-use crate::lab::{Client, Lab, Node, context, echo_server, isolated, until};
+use crate::lab::{Client, Lab, Node, context, echo_server, isolated, until, with_grace};
 
 const CFG: &str = "global
     stats socket DIR/lb1.sock mode 600 level admin
@@ -79,7 +79,7 @@ fn long_connection_survives_a_soft_stop() {
 #[test]
 fn runtime_state_reaches_the_new_worker_while_the_old_one_still_listens() {
     isolated(|lab| {
-        lab.write("lb1.cfg", &CFG.replace("global", "global\n    grace 1s"));
+        lab.write("lb1.cfg", &with_grace(CFG));
         let mut node = lab.node("lb1", lab.spec("lb1"));
         lab.complete(node.haproxy.start_standby()).unwrap();
         node.query("set server b/s1 weight 42");

@@ -201,6 +201,12 @@ impl Node {
     }
 }
 
+/// Makes an old worker keep listening for a second after a reload. It has one thread, because a second
+/// thread of HAProxy 2.6 occasionally spins instead of exiting when that time is up.
+pub fn with_grace(cfg: &str) -> String {
+    cfg.replace("global", "global\n    grace 1s\n    nbthread 1")
+}
+
 pub fn context() -> Context {
     Context::new(GroupId::new("web"), 7)
 }

@@ -14,7 +14,7 @@ use baton_resources::{
 use rustix::process::Signal;
 
 use crate::{
-    lab::{Client, Lab, Node, context, echo_server, isolated, kill, until},
+    lab::{Client, Lab, Node, context, echo_server, isolated, kill, until, with_grace},
     lifecycle::{CFG, up},
 };
 
@@ -118,7 +118,7 @@ fn old_worker_exit_after_an_external_reload_is_not_a_failure() {
 #[test]
 fn a_response_from_a_stopping_worker_does_not_fail_the_monitor() {
     isolated(|lab| {
-        lab.write("lb1.cfg", &CFG.replace("global", "global\n    grace 1s"));
+        lab.write("lb1.cfg", &with_grace(CFG));
         let mut node = lab.node("lb1", lab.spec("lb1"));
         lab.complete(node.haproxy.start_standby()).unwrap();
         let old = Process::open(node.worker()).unwrap();
