@@ -150,7 +150,17 @@ impl Observation<'_> {
     pub(super) fn last_sign_of_life(&self, member: VoterId) -> Instant {
         let heartbeat = Instant::from_nanos(self.peer(member).last_seen);
         let host = self.hosts_seen.get(&member).copied().unwrap_or(heartbeat);
-        host.clamp(heartbeat, heartbeat + self.lease()).min(self.now)
+        host.clamp(heartbeat, heartbeat + self.lease_of(member)).min(self.now)
+    }
+
+    /// Returns the lease duration in another member's kernel. Its agent may have died before it applied a change.
+    fn lease_of(&self, member: VoterId) -> Duration {
+        let change = self.core.state().change;
+        if self.peer(member).gate_index >= change.index {
+            return self.lease();
+        }
+        // A settled change no longer names the previous duration, and an adaptive lease is at least the configured one.
+        Duration::from_nanos(change.open.map_or(self.core.settings().timing.lease_ns, |open| open.lease_ns))
     }
 
     pub(super) fn check_fails(&self, node: VoterId, id: &GroupId) -> bool {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     command::GateRole,
-    entry::Entry,
+    entry::{Entry, VotersEntry},
     service::{Downtime, Resources},
     test_bench::{A, ARBITER, B, Bench, web},
 };
@@ -116,6 +116,27 @@ fn an_owner_reports_its_stall_although_it_never_saw_its_lease_expire() {
     owner.bench.view.stalls.last_end = owner.bench.now + 1_000 * MILLISECOND;
     assert_eq!(owner.observe_after(1_000), Service::Serving);
     assert_eq!(owner.downtimes(), [Downtime::Measured(ms(1_000) - observation(&owner.bench).lease())]);
+}
+
+#[test]
+fn a_killed_owner_serves_only_for_the_lease_that_it_has_applied() {
+    let mut bench = Bench::new(B);
+    let short = observation(&bench).lease();
+    bench.sending.remove(&A);
+    let killed = Instant::from_nanos(bench.view.peers[&A].last_seen);
+    let served_for = |bench: &Bench| {
+        let hosts_seen = BTreeMap::from([(A, Instant::from_nanos(bench.now))]);
+        Observation { hosts_seen: &hosts_seen, ..observation(bench) }.last_sign_of_life(A).since(killed)
+    };
+    bench.pass_ms(800);
+    for what in [VotersEntry::Lease(650 * MILLISECOND), VotersEntry::Settled] {
+        bench.apply(&Entry::Voters { last: bench.core.state().change.index, what, reason: None });
+        let change = bench.core.state().change.index;
+        bench.view.peers.get_mut(&A).unwrap().gate_index = change - 1;
+        assert_eq!(served_for(&bench), short);
+        bench.view.peers.get_mut(&A).unwrap().gate_index = change;
+        assert_eq!(served_for(&bench), ms(650));
+    }
 }
 
 #[test]
