@@ -95,7 +95,8 @@ impl Table {
 
     /// Returns the texts that agents of version 0.3 and earlier show in place of the conditions.
     pub(crate) fn released_warnings(&self) -> Vec<String> {
-        let untyped = self.reported.iter().filter(|held| held.condition.kind == ProblemKind::Other);
+        let warnings = self.reported.iter().filter(|held| held.condition.severity > Severity::Info);
+        let untyped = warnings.filter(|held| held.condition.kind == ProblemKind::Other);
         untyped.map(|held| held.condition.to_string()).collect()
     }
 
@@ -142,5 +143,13 @@ mod tests {
         assert!(table.reported()[0].condition.is(&catalog::CHECK_FAILED));
         assert!(table.reported()[1].condition.cause.len() <= CAUSE_BYTES_MAX);
         assert_eq!(table.affecting(&web()).count(), 501);
+    }
+
+    #[test]
+    fn a_shared_note_is_no_warning_on_an_older_agent() {
+        let mut table = Table::default();
+        table.publish(Instant::BOOT, "test", vec![catalog::NONLOCAL_BIND.on_machine("lb1", "cause")]);
+        assert_eq!(table.reported().len(), 1);
+        assert!(table.released_warnings().is_empty());
     }
 }

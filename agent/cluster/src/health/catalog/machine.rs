@@ -142,6 +142,7 @@ declare! {
     };
     NONLOCAL_BIND = Declaration {
         code: "nonlocal_bind",
+        is_shared: true,
         can_be_accepted: true,
         caused_by: &[CausedBy::SameItem],
         examples: &["net.ipv4.ip_nonlocal_bind is 0 but should be 1"],
