@@ -181,14 +181,9 @@ fn print(findings: &[Finding]) -> io::Result<()> {
 /// Returns how far the lease can adapt, or `None` if it is fixed.
 fn adaptation_limits(shared: &ClusterConfig) -> Option<Limits> {
     if !shared.timing.is_adaptive {
-        None
-    } else if !shared.two_nodes {
-        Some(Limits::QUORUM)
-    } else if shared.pair_fencing.uses_network {
-        Some(Limits::NETWORK_PAIR)
-    } else {
-        None
+        return None;
     }
+    Limits::for_cluster(shared.two_nodes, shared.pair_fencing.uses_network)
 }
 
 /// Formats the measurements and the recommended timing.

@@ -7,7 +7,7 @@ use baton_host::supervisor::Supervisor;
 pub(super) fn problems(status: &StatusReport) -> Vec<Condition> {
     let mut found = quorum(status);
     let is_network_pair = status.pair.as_ref().is_some_and(|pair| pair.network_tie_breaker);
-    found.extend(super::false_alarms::problem(&status.lease, is_network_pair));
+    found.extend(super::false_alarms::problem(&status.lease, status.pair.is_some(), is_network_pair));
     if status.voters.iter().any(|v| v.me && v.keys.len() > 1) {
         let cause = "a key rotation is in progress, and two cluster keys are accepted";
         found.push(catalog::KEY_ROTATION.about(Subject::Cluster, cause).next("Run `baton key list` for the next step"));

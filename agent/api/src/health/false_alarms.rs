@@ -16,7 +16,7 @@ const THRESHOLD: usize = 3;
 const LISTED_MAX: usize = 5;
 
 /// The problem is only a note, because the cluster is healthy between the pauses.
-pub(super) fn problem(lease: &LeaseStatus, is_network_pair: bool) -> Option<Condition> {
+pub(super) fn problem(lease: &LeaseStatus, is_pair: bool, is_network_pair: bool) -> Option<Condition> {
     let alarms = &lease.false_alarms;
     if alarms.len() < THRESHOLD {
         return None;
@@ -31,8 +31,8 @@ pub(super) fn problem(lease: &LeaseStatus, is_network_pair: bool) -> Option<Cond
     let longest = alarms.iter().map(|alarm| alarm.away_ns).max()?;
     let timing = Timing::tolerating(longest.min(60 * LEASE_RANGE.1));
     let mut next = "Check for snapshots, backups and live migrations".to_owned();
-    let limits = if is_network_pair { Limits::NETWORK_PAIR } else { Limits::QUORUM };
     if let Some(failover) = &lease.failover
+        && let Some(limits) = Limits::for_cluster(is_pair, is_network_pair)
         && longest <= limits.longest_delay()
     {
         next += if failover.adaptive {
@@ -48,4 +48,30 @@ pub(super) fn problem(lease: &LeaseStatus, is_network_pair: bool) -> Option<Cond
         next += &format!("; `connection_grace = \"{}\"` would keep the connections", show(timing.lease_ns));
     }
     Some(catalog::FALSE_ALARMS.about(Subject::Cluster, cause).next(next))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::FailoverTiming;
+
+    #[test]
+    fn an_adaptive_lease_is_recommended_only_where_it_would_help() {
+        let recommends = |pause_ms: u64, is_pair, is_network_pair| {
+            let mut lease = crate::fixture::healthy().lease;
+            lease.false_alarms = vec![FalseAlarm { node: "v1".into(), away_ns: pause_ms * 1_000_000, age_ns: 0 }; 3];
+            lease.failover = Some(FailoverTiming {
+                time_ns: 1,
+                adaptive: false,
+                reason: String::new(),
+                detail: String::new(),
+                delays_ns: [].into(),
+            });
+            format!("{:?}", problem(&lease, is_pair, is_network_pair).unwrap()).contains("let the lease adapt")
+        };
+        assert!(recommends(300, false, false));
+        assert!(recommends(300, true, true));
+        assert!(!recommends(300, true, false));
+        assert!(!recommends(2_000, false, false));
+    }
 }

@@ -24,6 +24,18 @@ impl Limits {
     /// The allowance of rule 15 is about twice the lease.
     pub const NETWORK_PAIR: Self = Self { ceiling: 330 * MILLISECOND, leases_tolerated: 2 };
 
+    /// Returns the limits of a kind of cluster, or `None` if its lease never adapts.
+    pub const fn for_cluster(is_pair: bool, uses_network: bool) -> Option<Self> {
+        if !is_pair {
+            Some(Self::QUORUM)
+        } else if uses_network {
+            Some(Self::NETWORK_PAIR)
+        } else {
+            // A pair with fence devices waits for `stall_tolerance`, whatever its lease.
+            None
+        }
+    }
+
     /// Returns the longest delay that the ceiling covers.
     pub const fn longest_delay(self) -> Nanos {
         self.ceiling * self.leases_tolerated

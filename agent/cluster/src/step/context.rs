@@ -169,12 +169,7 @@ impl<'a> Context<'a> {
         if !self.settings.timing.is_adaptive || reports.any(|report| report.delays.is_none()) {
             return None;
         }
-        match self.pair() {
-            None => Some(Limits::QUORUM),
-            Some(pair) if pair.uses_network() => Some(Limits::NETWORK_PAIR),
-            // A pair with fence devices waits for `stall_tolerance`, whatever its lease.
-            Some(_) => None,
-        }
+        Limits::for_cluster(self.pair().is_some(), self.is_network_pair())
     }
 
     pub(crate) fn interval_ns(&self) -> Nanos {
