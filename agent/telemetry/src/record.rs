@@ -21,6 +21,9 @@ use baton_cluster::{
 };
 use baton_config::duration::{self, brief};
 
+/// Marks an event that did not affect any client, because Baton only observed.
+pub(crate) const SIMULATED: &str = "only simulated in the trial";
+
 /// One failover, planned move or first start of one group, as seen by one member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverRecord {
@@ -119,7 +122,7 @@ impl FailoverRecord {
             return "no failover".to_owned();
         }
         if self.trial {
-            return "only simulated in the trial".to_owned();
+            return SIMULATED.to_owned();
         }
         if self.at(PhaseName::StartFailed).is_some() {
             return "start failed".to_owned();

@@ -24,7 +24,7 @@ use super::{
     mark::Mark,
     notice::{Notice, NoticeKind},
     outage::{Ended, OutageTracker},
-    record::{FailoverRecord, Phase, PhaseName},
+    record::{FailoverRecord, Phase, PhaseName, SIMULATED},
 };
 use baton_cluster::{
     command::ClusterEvent,
@@ -219,7 +219,10 @@ impl RecorderThread {
         }
     }
 
-    fn record_notice(&self, at: Nanos, notice: Notice) {
+    fn record_notice(&self, at: Nanos, mut notice: Notice) {
+        if self.is_trial && notice.kind == NoticeKind::OutageEnded {
+            notice.text = format!("{}; {SIMULATED}", notice.text);
+        }
         let notice = Notice { recorded_by: member_name(&self.names, self.me), wall_ns: to_wall_clock(at), ..notice };
         notice.log();
         self.history.add(notice);

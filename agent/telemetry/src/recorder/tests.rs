@@ -200,6 +200,15 @@ fn an_outage_without_a_failover_is_an_event() {
 }
 
 #[test]
+fn an_outage_during_a_trial_is_labelled() {
+    let history = History::in_memory();
+    let recorder = Recorder::start(B, names(), history.clone(), true).unwrap();
+    recorder.service(GroupId::new("web"), recovered(1, Downtime::Measured(Duration::from_secs(5))));
+    let line = wait_for(|| history.since(0).first().map(|event| event.render()));
+    assert!(line.ends_with("no quorum; only simulated in the trial"), "{line}");
+}
+
+#[test]
 fn an_escape_from_a_failing_check_is_a_failover_with_unknown_downtime() {
     let ((history, recorder, _), group) = (observer(), GroupId::new("web"));
     let reason = MoveReason::Checks;
