@@ -148,7 +148,10 @@ impl Migration {
         }
         match self.old_daemon {
             OldDaemon::Keepalived => keepalived::stop(config, &self.record().keepalived).await,
-            OldDaemon::Pacemaker if self.is_old_daemon_running(config) => pacemaker::stop().await,
+            // An interrupted step may have stopped Pacemaker, but not Corosync.
+            OldDaemon::Pacemaker if self.record().is_old_daemon_paused || self.is_old_daemon_running(config) => {
+                pacemaker::stop().await
+            }
             OldDaemon::Pacemaker => Ok(()),
         }
     }
@@ -246,17 +249,30 @@ impl Migration {
         Ok(None)
     }
 
-    async fn start_old_daemon(&self, config: &Config, served: &[&Group]) -> Result<()> {
+    /// Restores the sysctls only once, because the old daemon may change them when it starts.
+    async fn restore_sysctls(&self) {
         let record = self.record();
-        // After a reboot, a daemon that was only disabled is not running either.
-        let was_touched = record.is_old_daemon_stopped || !record.disabled_units.is_empty();
-        if !was_touched || record.stays_stopped || self.is_old_daemon_running(config) {
-            return network::remove_local_routes(config);
+        if record.sysctls.is_empty() {
+            return;
         }
         for (path, value) in &record.sysctls {
             if let Err(error) = sysctl::write(path, *value) {
                 warn!(%error, "cannot restore a sysctl");
             }
+        }
+        // A failed disk must not keep the old daemon from starting.
+        if let Err(error) = self.update(|record| record.sysctls.clear()).await {
+            warn!(%error, "cannot record that the sysctls were restored");
+        }
+    }
+
+    async fn start_old_daemon(&self, config: &Config, served: &[&Group]) -> Result<()> {
+        self.restore_sysctls().await;
+        let record = self.record();
+        // After a reboot, a daemon that was only disabled is not running either.
+        let was_touched = record.is_old_daemon_stopped || !record.disabled_units.is_empty();
+        if !was_touched || record.stays_stopped || self.is_old_daemon_running(config) {
+            return network::remove_local_routes(config);
         }
         network::add_local_routes(served)?;
         let mut started = match self.old_daemon {
@@ -307,7 +323,6 @@ impl Migration {
         self.update(|record| {
             record.is_old_daemon_stopped = false;
             record.is_old_daemon_paused = false;
-            record.sysctls.clear();
         })
         .await
     }

@@ -98,6 +98,12 @@ fn keepalived_returns_if_baton_cannot_start_the_group() -> Result<()> {
     site.expect("lb1", "baton cutover --yes", 1, "lb1 could not adopt the groups")?;
     await_keepalived(&site)?;
     site.check_notifications()?;
+
+    // The undo also restores a node on which it does not start keepalived.
+    site.run("lb2", "systemctl stop keepalived")?;
+    let before = site.settings("lb2")?;
+    site.expect("lb1", "baton cutover --yes --force", 1, "lb1 could not adopt the groups")?;
+    site.check_settings("lb2", &before)?;
     client.finish()
 }
 

@@ -18,6 +18,8 @@ const RESOURCES: &str = r#"<configuration><crm_config><cluster_property_set id="
 <nvpair id="mask" name="cidr_netmask" value="24"/></instance_attributes></primitive>
 <primitive id="nginx" class="systemd" type="nginx"/></group></resources>
 <constraints><rsc_location id="home" rsc="web" node="lb1" score="50"/></constraints></configuration>"#;
+/// Kills the agent after it has stopped Pacemaker, and before it can stop Corosync.
+const CRASH_AFTER_STOP: &str = "[Service]\nExecStopPost=-/bin/systemctl kill -s KILL baton\n";
 
 // Support: procedures, real: Migration from Pacemaker
 // Tested: Trial, cutover and rollback, with a connected client.
@@ -37,8 +39,14 @@ fn a_running_service_passes_from_pacemaker_to_baton_and_back() -> Result<()> {
     let client = Client::start(&site, VIP, "lb1")?;
     site.create(&format!("baton cluster init --trial pacemaker {MEMBERS} --arbiter arb=192.0.2.13"))?;
     site.await_readiness()?;
-    site.run("lb2", "baton cutover --yes")?;
-    site.expect("lb1", "systemctl is-enabled pacemaker || systemctl is-active corosync", 3, "disabled inactive")?;
+    site.run("lb2", "mkdir /run/systemd/system/pacemaker.service.d")?;
+    site.members["lb2"].write("/run/systemd/system/pacemaker.service.d/crash.conf", 0o644, CRASH_AFTER_STOP)?;
+    site.run("lb2", "systemctl daemon-reload")?;
+    site.run("lb1", "baton cutover --yes")?;
+    site.run("lb2", "rm -r /run/systemd/system/pacemaker.service.d; systemctl daemon-reload")?;
+    for node in NODES {
+        site.expect(node, "systemctl is-enabled pacemaker || systemctl is-active corosync", 3, "disabled inactive")?;
+    }
     site.run("lb2", "baton cutover --rollback --yes; crm_resource --wait")?;
     client.finish()?;
     site.run("lb1", "systemctl stop pacemaker")?;
