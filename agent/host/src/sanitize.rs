@@ -1,6 +1,17 @@
 //! Removes control characters from untrusted text (from commands, other machines and user files)
 //! before it reaches a terminal or the log.
 
+/// Shortens a text to about `bytes_max` by omitting its middle. The beginning of a long error says what
+/// has failed, and its end says why.
+pub fn abridge(text: String, bytes_max: usize) -> String {
+    if text.len() <= bytes_max {
+        return text;
+    }
+    let head = text.floor_char_boundary(bytes_max / 2);
+    let tail = text.ceil_char_boundary(text.len() - bytes_max / 2);
+    format!("{} [{} bytes omitted] {}", &text[..head], tail - head, &text[tail..])
+}
+
 /// Removes control characters and escape sequences, except newlines and tabs.
 pub fn strip_controls(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
@@ -71,5 +82,11 @@ mod tests {
         let text = "a\u{1b}[0m\u{9b}\u{202e}é\r\n\tb";
         assert_eq!(mask_controls(text), "a?[0m·\u{fffd}é \n\tb");
         assert_eq!(mask_controls(text).len(), text.len());
+    }
+
+    #[test]
+    fn a_long_text_keeps_both_ends() {
+        assert_eq!(abridge("short".to_owned(), 5), "short");
+        assert_eq!(abridge(format!("load{}gain", "ä".repeat(100)), 10), "load [200 bytes omitted] gain");
     }
 }

@@ -76,7 +76,7 @@ impl ExitMonitor {
         let ring = RingBuf::try_from(take(ebpf, EXITS)?).map_err(map_error(EXITS))?;
         let program = ebpf.program_mut(PROCESS_EXIT).ok_or(KernelError::Missing(PROCESS_EXIT))?;
         let program: &mut RawTracePoint = program.try_into().map_err(program_error(PROCESS_EXIT))?;
-        program.load().map_err(program_error(PROCESS_EXIT))?;
+        baton_host::transient::retry(|| program.load()).map_err(program_error(PROCESS_EXIT))?;
         let link = program.attach(TRACEPOINT).map_err(program_error(PROCESS_EXIT))?;
         let link = program.take_link(link).map_err(program_error(PROCESS_EXIT))?;
         let watched = Arc::new(Mutex::new(WatchedProcesses { map, wakers: BTreeMap::new() }));

@@ -82,7 +82,14 @@ impl LocalHealth {
                 Capability::AtomicExchange | Capability::Realtime => true,
                 _ => false,
             };
-            if is_noticeable && config.me().is_some_and(|me| me.role == Role::Node) {
+            if config.me().is_none_or(|me| me.role != Role::Node) {
+                continue;
+            }
+            if capabilities.could_use_bpf() && matches!(capability, Capability::Bpf | Capability::AtomicExchange) {
+                let text = format!("the machine supports eBPF, but it failed when the agent started; {loss}");
+                let next = format!("Run `systemctl restart baton` on {}, preferably while it owns no group", self.name);
+                conditions.push(catalog::BPF_UNUSED.on_machine(&self.name, text).next(next));
+            } else if is_noticeable {
                 let condition = catalog::CAPABILITY_MISSING.on_machine(&self.name, loss);
                 conditions.push(condition.item(name).next("See `baton doctor`"));
             }

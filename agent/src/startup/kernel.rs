@@ -70,7 +70,7 @@ pub(super) fn attach_or_adopt(
         let is_kept = |row| hello.groups.get(row as usize).is_some_and(|group| slots.of(group) == Some(row));
         let adopted = match memory {
             Some(memory) => {
-                inherit_lack_of_bpf(config, capabilities);
+                capabilities.continue_without_bpf(config);
                 kernel::adopt_memory(memory, &kernel_config, capabilities.enforcement(), hello.incarnation, is_kept)
             }
             None => kernel::adopt(&kernel_config, hello.incarnation, is_kept),
@@ -101,21 +101,11 @@ pub(super) fn attach_or_adopt(
     Ok((kernel, None, slots))
 }
 
-/// A reload keeps the kind of gate, even if BPF would work now.
-fn inherit_lack_of_bpf(config: &Config, capabilities: &mut Capabilities) {
-    if capabilities.has(Capability::Bpf) {
-        let previous = Capabilities::published(config).unwrap_or_default();
-        let cause = previous.cause(Capability::Bpf).unwrap_or("it was unavailable before the last reload");
-        capabilities.record(Capability::Bpf, Err::<(), _>(std::io::Error::other(cause)));
-    }
-}
-
 fn start(config: &KernelConfig, capabilities: &mut Capabilities) -> anyhow::Result<Kernel> {
-    if capabilities.has(Capability::Bpf) {
-        match kernel::attach(config) {
-            Ok(kernel) => return Ok(kernel),
-            failed => capabilities.record(Capability::Bpf, failed),
-        }
+    if capabilities.has(Capability::Bpf)
+        && let Some(kernel) = capabilities.attempt(Capability::Bpf, || kernel::attach(config))
+    {
+        return Ok(kernel);
     }
     capabilities.ensure_sufficient().map_err(anyhow::Error::msg)?;
     if !config.macs.is_empty() {

@@ -7,6 +7,8 @@ use std::{
     sync::LazyLock,
 };
 
+use baton_host::transient;
+
 /// Constants from linux/bpf.h.
 const PROG_LOAD: libc::c_int = 5;
 const LINK_CREATE: libc::c_int = 28;
@@ -89,17 +91,13 @@ fn load(kind: u32, body: &[u64]) -> io::Result<OwnedFd> {
 
 /// Runs a command that returns a descriptor. `attributes` is the beginning of `union bpf_attr`.
 fn bpf<T>(command: libc::c_int, attributes: &[T]) -> io::Result<OwnedFd> {
-    loop {
+    transient::retry(|| {
         // SAFETY: The size matches the attributes, and the kernel only reads them and what they point to.
         let fd = unsafe { libc::syscall(libc::SYS_bpf, command, attributes.as_ptr(), size_of_val(attributes)) };
         if fd >= 0 {
             // SAFETY: The descriptor is new, and nothing else owns it.
             return Ok(unsafe { OwnedFd::from_raw_fd(fd as i32) });
         }
-        let error = io::Error::last_os_error();
-        // A signal interrupts the verifier with EAGAIN.
-        if error.kind() != io::ErrorKind::WouldBlock {
-            return Err(error);
-        }
-    }
+        Err(io::Error::last_os_error())
+    })
 }

@@ -12,7 +12,7 @@ use baton_ebpf::{
     vips::VIP_CELLS,
     wire::LINKS_MAX,
 };
-use baton_host::realtime;
+use baton_host::{realtime, transient};
 
 use super::{bpffs, features::Features};
 use crate::{
@@ -122,12 +122,14 @@ fn load_and_verify(dir: Option<&Path>, macs: bool) -> Result<Ebpf, KernelError> 
             loader.map_pin_path(map, dir.join(map));
         }
     }
-    let mut ebpf = loader.load(OBJECT).map_err(|source| KernelError::Load(Box::new(source)))?;
+    let mut ebpf = transient::retry(|| loader.load(OBJECT)).map_err(|source| KernelError::Load(Box::new(source)))?;
     for name in classifiers(macs) {
-        classifier(&mut ebpf, name)?.load().map_err(program_error(name))?;
+        let program = classifier(&mut ebpf, name)?;
+        transient::retry(|| program.load()).map_err(program_error(name))?;
     }
     if Features::detect().xdp {
-        xdp(&mut ebpf, HEARTBEAT_XDP)?.load().map_err(program_error(HEARTBEAT_XDP))?;
+        let program = xdp(&mut ebpf, HEARTBEAT_XDP)?;
+        transient::retry(|| program.load()).map_err(program_error(HEARTBEAT_XDP))?;
     }
     Ok(ebpf)
 }

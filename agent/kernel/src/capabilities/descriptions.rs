@@ -30,6 +30,9 @@ impl Capabilities {
                 loss: "the agent cannot announce a VIP",
                 remedy: "grant CAP_NET_RAW, on a kernel with CONFIG_PACKET",
             },
+            Capability::Bpf if self.could_use_bpf => {
+                Description { name: "eBPF", loss: self.loss_without_bpf(), remedy: "run `systemctl restart baton`" }
+            }
             Capability::Bpf => Description {
                 name: "eBPF",
                 loss: self.loss_without_bpf(),

@@ -46,7 +46,7 @@ impl SocketEvents {
         let cookie = netns_cookie().context("the kernel has no network namespace cookies (Linux 5.15)")?;
         let mut loader = EbpfLoader::new();
         loader.btf(None).map_max_entries("TRACKED_VIPS", vips.len() as u32);
-        let mut object = loader.load(OBJECT).context("cannot create the BPF maps")?;
+        let mut object = baton_host::transient::retry(|| loader.load(OBJECT)).context("cannot create the BPF maps")?;
         let mut take = |name| object.take_map(name).with_context(|| format!("the BPF object has no map {name}"));
         let ring = RingBuf::try_from(take("CONNECTIONS")?)?;
         let mut words = Array::try_from(take("TRACKER")?)?;
@@ -60,7 +60,7 @@ impl SocketEvents {
             tracked.insert(address.octets(), 0, 0)?;
         }
         let program: &mut SockOps = object.program_mut("track_tcp").context("no sockops program")?.try_into()?;
-        program.load().map_err(|error| {
+        baton_host::transient::retry(|| program.load()).map_err(|error| {
             tracing::debug!(%error, "the kernel refused the sockops program");
             anyhow::anyhow!("the kernel refused the sockops program (it needs Linux 5.15)")
         })?;

@@ -9,6 +9,9 @@ use tracing_subscriber::{
 
 use baton_host::sanitize;
 
+/// With its time and level, a line stays below 4 KiB.
+const FIELDS_BYTES_MAX: usize = 3_800;
+
 /// The default `key=value` format without terminal control sequences.
 ///
 /// `tracing_subscriber` escapes only the message, but fields also carry the output of other
@@ -19,7 +22,7 @@ impl<'writer> FormatFields<'writer> for PlainFields {
     fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
-        writer.write_str(&sanitize::strip_controls(&text))
+        writer.write_str(&sanitize::abridge(sanitize::strip_controls(&text), FIELDS_BYTES_MAX))
     }
 }
 

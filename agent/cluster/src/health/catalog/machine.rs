@@ -107,6 +107,14 @@ declare! {
                  `baton doctor` shows the cause and the remedy.",
         ..Declaration::NOTE
     };
+    BPF_UNUSED = Declaration {
+        code: "bpf_unused",
+        can_be_accepted: true,
+        examples: &["the machine supports eBPF, but it failed when the agent started"],
+        manual: "The cause has probably passed, but a reload keeps the kind of gate. Run `systemctl restart baton` on \
+                 that node. Its groups fail over without a drain.",
+        ..Declaration::WARNING
+    };
     XDP_UNAVAILABLE = Declaration {
         code: "xdp_unavailable",
         can_be_accepted: true,
