@@ -53,6 +53,9 @@ pub enum PeerMessage {
         movement: Index,
         /// The state of each resource, by name, in a format that the resource defines.
         resources: BTreeMap<String, String>,
+        /// What the owner could not export.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        skipped: Vec<String>,
         /// Why the group must not move now, if a resource would lose state.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         refused: Option<String>,
@@ -126,8 +129,15 @@ struct Received {
     handover: Vec<(GroupId, Index, Handover)>,
 }
 
-/// The state of the owner's resources, by name, or why the group must not move.
-pub type Handover = Result<BTreeMap<String, String>, String>;
+/// The contents of a [`PeerMessage::Handover`] that lets the move proceed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HandedOver {
+    pub resources: BTreeMap<String, String>,
+    pub skipped: Vec<String>,
+}
+
+/// The state of the owner's resources, or why the group must not move.
+pub type Handover = Result<HandedOver, String>;
 
 impl HandoverInbox {
     /// Stores a handover, which replaces any earlier one of the group.
@@ -190,8 +200,9 @@ mod tests {
             async move { handovers.take(&web(), 3, LONG).await }
         });
         tokio::task::yield_now().await;
-        handovers.put(web(), 2, Ok(BTreeMap::new()));
-        let state = Ok(BTreeMap::from([("haproxy".to_owned(), "all".to_owned())]));
+        handovers.put(web(), 2, Ok(HandedOver::default()));
+        let state =
+            Ok(HandedOver { resources: [("haproxy".to_owned(), "all".to_owned())].into(), skipped: Vec::new() });
         handovers.put(web(), 3, state.clone());
         assert_eq!(waiter.await.unwrap(), Some(state));
         assert_eq!(handovers.take(&web(), 3, Duration::ZERO).await, None, "a handover is returned only once");

@@ -112,6 +112,9 @@ impl StackBuilder {
             isolates: !group.fence.iter().any(|fence| matches!(fence, Fence::Manual | Fence::Device | Fence::Watchdog)),
             threshold: group.migration_threshold,
             failure_timeout: group.failure_timeout_ns,
+            failure_penalty: group.failure_penalty_ns(),
+            node: config.this.name.to_string(),
+            has_notify_scripts: !group.notifies.is_empty(),
             // This cannot collide with a resource's file, whose name contains an "@".
             unmanaged: Some(config.this.run_dir.join(format!("{}.unmanaged", group.id))),
             slots,

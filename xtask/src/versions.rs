@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use crate::run::{cargo, cargo_low_priority, root, run, succeeds, target_dir};
 
 /// The released revisions, whose agents must interoperate with the current one.
-pub const RELEASED: [&str; 4] = ["3be3170", "26f9da7f", "c16890e2", "7daba6d0"];
+pub const RELEASED: [&str; 5] = ["3be3170", "26f9da7f", "c16890e2", "7daba6d0", "1297a465"];
 
 /// Options of `versions`.
 #[derive(clap::Args)]

@@ -61,9 +61,9 @@ const RESTART_TIMEOUT_MAX: Nanos = 60_000 * MILLISECOND;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A command may wait for an obstacle to pass, and then for its entry to be committed.
 const COMMAND_RESPONSE_TIMEOUT: Duration = Duration::from_nanos(COMMAND_TIMEOUT + 4_000 * MILLISECOND);
-/// The response timeout for a restart, which first validates the new configuration for up to 20
-/// seconds.
-const RESTART_RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
+/// The response timeout for a restart, which first validates the new configuration and its services' files.
+const RESTART_RESPONSE_TIMEOUT: Duration =
+    Duration::from_secs(40).saturating_add(baton_config::Haproxy::RELOAD_TIMEOUT);
 
 /// An error from opening the control socket.
 #[derive(Debug, Error)]

@@ -186,6 +186,7 @@ pub fn healthy() -> StatusReport {
                 claimed_by: None,
                 waits_for: None,
             }],
+            needs_force: Vec::new(),
             candidates: vec!["v2".into()],
             obstacles: BTreeMap::new(),
             unready: BTreeMap::new(),

@@ -113,6 +113,13 @@ pub struct StatusReport {
 }
 
 impl StatusReport {
+    /// Describes what the last move of a group to its owner has skipped.
+    pub fn skipped_preparations(&self, group: &str) -> Option<&str> {
+        let owner = self.group(group)?.owner.as_ref()?;
+        let mut notes = self.conditions.iter().filter(|it| it.is(&baton_cluster::health::catalog::PREPARATION_SKIPPED));
+        notes.find(|it| it.subject.group() == Some(group) && it.is_on(owner)).map(|it| it.cause.as_str())
+    }
+
     /// The version with the commit, such as `0.2.0 (1a2b3c4d5e)`.
     pub fn full_version(&self) -> String {
         if self.commit.is_empty() { self.version.clone() } else { format!("{} ({})", self.version, self.commit) }

@@ -37,7 +37,7 @@ pub(super) struct Args {
     /// Show what would happen without moving the group
     #[arg(long)]
     dry_run: bool,
-    /// Move the group even if that breaks open connections, or a check fails on the target
+    /// Move the group even if that breaks open connections or the target is worse, and skip preparations that fail
     #[arg(long)]
     force: bool,
     /// How long to wait for the group to run on the target; the move continues after a timeout
@@ -124,9 +124,11 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
     // Whether the target has been the owner at any time during this move.
     let mut owner_changed = false;
     let mut has_warned = false;
+    let mut has_listed_skipped = false;
     let mut reachable_at = start;
     loop {
         let status = client.group_status(group)?;
+        let skipped = status.skipped_preparations(group).map(str::to_owned);
         let Some(current) = status.groups.into_iter().find(|g| g.name == *group) else {
             return Err(CliError::Timeout(format!("group {group} no longer exists")));
         };
@@ -136,6 +138,13 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
         if let Some(m) = newest.filter(|m| last_stage != Some(m.stage)) {
             last_stage = Some(m.stage);
             print_stage(group, m, *no_drain)?;
+        }
+        if owned
+            && !has_listed_skipped
+            && let Some(skipped) = skipped
+        {
+            has_listed_skipped = true;
+            warn_skipped(&skipped);
         }
         owner_changed |= owned || matches!(stage, Some(MoveStage::Draining | MoveStage::Done));
         if owned
@@ -213,6 +222,10 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
         }
         client.wait_for_change()?;
     }
+}
+
+pub(super) fn warn_skipped(text: &str) {
+    eprintln!("baton: warning: {}", baton_host::sanitize::strip_controls(text));
 }
 
 /// After a promotion, a database has no current replica for a moment. An operator who went on

@@ -26,7 +26,7 @@ pub(super) struct Args {
     /// Do not wait for open connections on the node to drain
     #[arg(long)]
     no_drain: bool,
-    /// Move the groups even if that breaks open connections, or a check has just failed on a standby
+    /// Move the groups even if that breaks open connections, or the next owner is worse, and skip preparations that fail
     #[arg(long)]
     force: bool,
 }
@@ -62,7 +62,9 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     let node = &node_or_local(node.as_deref(), &mut client)?;
     let before = client.status()?;
     let message = client.command(&Request::Standby { node: node.clone(), on: true, force: *force })?;
-    let is_stuck = |g: &&GroupStatus| g.owner.as_deref() == Some(node) && g.candidates.is_empty();
+    let is_stuck = |g: &&GroupStatus| {
+        g.owner.as_deref() == Some(node) && g.candidates.iter().chain(&g.needs_force).all(|other| other == node)
+    };
     for GroupStatus { name, .. } in before.groups.iter().filter(is_stuck) {
         eprintln!(
             "baton: warning: no other node can take {name} now (see `baton explain {name}`). It stays on {node}, but \
@@ -85,6 +87,8 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
         s.voters.iter().any(|v| v.name == *node && v.standby)
             && s.groups.iter().all(|g| g.owner.as_deref() != Some(node))
     })?;
+    let moved = before.groups.iter().filter(|group| group.owner.as_deref() == Some(node));
+    moved.filter_map(|group| status.skipped_preparations(&group.name)).for_each(super::move_group::warn_skipped);
     await_new_owners(&mut client, &before, node)?;
     let drains = |s: &StatusReport| s.groups.iter().any(|g| g.draining_on.as_deref() == Some(node));
     let is_stranded = |g: &&GroupStatus| g.owner.is_none() && g.candidates.is_empty() && !g.stopped && !status.stopped;

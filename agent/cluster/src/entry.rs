@@ -96,6 +96,9 @@ pub enum Entry {
         to_incarnation: Incarnation,
         #[serde(default, skip_serializing_if = "MoveReason::is_unspecified")]
         reason: MoveReason,
+        /// See [`crate::state::Movement::forced`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        forced: bool,
     },
     /// The target of a move is ready to receive.
     Ready {

@@ -11,7 +11,9 @@ mod declaration;
 pub mod eligibility;
 pub mod gate;
 mod kind;
+pub mod overload;
 pub mod quorum;
+pub mod shortfall;
 pub(crate) mod table;
 
 pub use self::{

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     entry::{AdminFlag, Directive},
-    health::Held,
+    health::{Held, overload::Overload, shortfall::Keys},
     ids::{GroupId, Incarnation, Index, Nanos, VoterId},
     pair::Beacon,
     protocol::Protocol,
@@ -80,9 +80,20 @@ pub struct Report {
     /// The groups that the sender currently refuses, for example because a resource failed there.
     #[serde(rename = "unfit")]
     pub refused_groups: Vec<GroupId>,
+    /// Those of `refused_groups` that have not failed, and will have stopped in a moment.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stopping: Vec<GroupId>,
     /// The groups whose resources are not ready for a takeover on the sender, each with the reason.
     #[serde(default)]
     pub unready: Vec<(GroupId, String)>,
+    /// Those of `unready` that a forced move may bring to the sender, because their service works.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub degraded: Vec<GroupId>,
+    /// The parts of each group's service that do not work on the sender.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shortfalls: Vec<(GroupId, Keys)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overloads: Vec<(GroupId, Overload)>,
     /// The groups that the sender cannot own because of a health check.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vetoes: Vec<(GroupId, Veto)>,
@@ -206,6 +217,10 @@ impl Report {
         self.vetoes.iter().find(|(id, _)| id == group).map(|(_, veto)| *veto)
     }
 
+    pub fn overload(&self, group: &GroupId) -> Option<Overload> {
+        self.overloads.iter().find(|(id, _)| id == group).map(|(_, overload)| *overload)
+    }
+
     /// Returns why the sender is not ready to take over a group.
     pub fn unready_reason(&self, group: &GroupId) -> Option<&str> {
         self.unready.iter().find(|(id, _)| id == group).map(|(_, reason)| reason.as_str())
@@ -242,7 +257,8 @@ pub enum AdminRequest {
     Move {
         group: GroupId,
         to: VoterId,
-        /// Whether to end the drain of an earlier move that is still in progress.
+        /// Whether to end the drain of an earlier move, to accept a degraded target, and to skip
+        /// preparations that fail.
         #[serde(default)]
         force: bool,
     },

@@ -41,8 +41,10 @@ impl Protocol {
     pub const CUTOVER: Self = Self(11);
     /// Adds the requests that probe the target of a move, and that compare the logs of two databases.
     pub const PROBES: Self = Self(12);
+    /// Adds relative readiness, forced moves, and the request that rehearses a move.
+    pub const SHORTFALLS: Self = Self(13);
     /// The version of this build.
-    pub const CURRENT: Self = Self::PROBES;
+    pub const CURRENT: Self = Self::SHORTFALLS;
 }
 
 /// The fields that represent the version in a report.

@@ -90,6 +90,8 @@ pub(super) fn own_report(
         unaffected_groups: ctx.view.unaffected_groups.clone(),
         same_configuration: !ctx.view.configuration_differs,
         refused_groups: if is_node { transitions.refused_groups(ctx) } else { Vec::new() },
+        stopping: transitions.briefly_stopping(ctx),
+        overloads: transitions.overloads(),
         unready: transitions.receive_failures(ctx.now),
         conditions: conditions.reported(),
         sent_at: ctx.now,
@@ -135,6 +137,15 @@ fn add_assessments(report: &mut Report, ctx: &Context<'_>, assessments: &Assessm
             && report.unready_reason(id).is_none()
         {
             report.unready.push((id.clone(), reason.clone()));
+        }
+        if let Some(reason) = &assessment.degraded
+            && report.unready_reason(id).is_none()
+        {
+            report.unready.push((id.clone(), reason.clone()));
+            report.degraded.push(id.clone());
+        }
+        if let Some(keys) = &assessment.shortfalls {
+            report.shortfalls.push((id.clone(), keys.clone()));
         }
         if assessment.is_last_choice {
             report.last_choice.push(id.clone());

@@ -305,7 +305,7 @@ impl Engine {
             Some(RevertCause::Down(absent))
         } else if matches!(self.stuck(now), Some(Action::Install { .. })) {
             Some(RevertCause::CannotInstall(ctx.me()))
-        } else if turn_age >= TURN_TIMEOUT + HealthGate::time_limit(plan) {
+        } else if turn_age >= TURN_TIMEOUT + ctx.settings.reload_timeout() + HealthGate::time_limit(plan) {
             Some(RevertCause::TimedOut(member))
         } else {
             None

@@ -12,6 +12,9 @@ use super::{
     timing::Timing,
 };
 
+/// A planned move is aborted if its target takes longer than this to prepare. The timeout is
+/// generous, because the owner keeps serving and the target may be busy.
+pub const PREPARE_TIMEOUT: Nanos = 10_000 * MILLISECOND;
 /// The default time for which a node refuses a group that has failed there.
 pub const FAILURE_EXPIRES: Nanos = 30_000 * MILLISECOND;
 /// The default time for which a node must have been better before a group fails back to it.
@@ -53,6 +56,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Returns the longest [`GroupSettings::reload_timeout`].
+    pub(crate) fn reload_timeout(&self) -> std::time::Duration {
+        std::time::Duration::from_nanos(self.groups.iter().map(|group| group.reload_timeout).max().unwrap_or(0))
+    }
+
     /// Returns a group's settings, if the group is configured.
     pub fn group(&self, id: &GroupId) -> Option<&GroupSettings> {
         // Every step looks up every group. The configuration sorts the groups, but other callers
@@ -117,6 +125,8 @@ pub struct GroupSettings {
     pub constraints: Constraints,
     /// How long a node refuses the group after it has failed there.
     pub refused_for: Nanos,
+    /// How much longer than usual a node may take to install a revision, because it reloads this group's services.
+    pub reload_timeout: Nanos,
     /// How long the owner waits for a previous owner that has connections and is away (rule 13).
     pub connection_grace: Nanos,
     pub is_grace_explicit: bool,
@@ -144,6 +154,7 @@ impl GroupSettings {
             claim_overlap: None,
             constraints: Constraints::default(),
             refused_for: FAILURE_EXPIRES,
+            reload_timeout: 0,
             connection_grace: 0,
             is_grace_explicit: false,
             failover_delay: 0,
@@ -197,6 +208,8 @@ pub enum RequestRefused {
         reason: String,
         /// Whether the target temporarily refuses the group, because a resource has failed there.
         refuses: bool,
+        /// Whether a forced move would be accepted.
+        can_be_forced: bool,
         /// Whether the target may become eligible within moments, without any intervention.
         transient: bool,
     },

@@ -23,9 +23,10 @@ use crate::{
     entry::{Cause, DrainSummary, Writer},
     health::{
         assessment::{Assessment, Assessments, Situation, assess},
+        overload::Overload,
         table::Table,
     },
-    ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, Role, VoterId},
+    ids::{Epoch, GroupId, Index, Nanos, Role, VoterId},
     mutations::Mutation,
     placement,
     step::{context::Context, output::StepOutput},
@@ -34,8 +35,8 @@ use crate::{
 
 mod connections;
 mod local;
+mod refusal;
 mod release;
-mod retry;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -43,9 +44,6 @@ mod tests;
 use super::reachability::Reachability;
 use local::{Actions, LocalGroup, Stage};
 pub use storage::PendingFence;
-
-/// How long a node refuses a group whose resources were not ready for a planned move.
-const RECEIVE_EXPIRES: Nanos = 2_000 * MILLISECOND;
 
 /// The state of all groups on this node.
 #[derive(Clone, Debug, Default)]
@@ -162,16 +160,9 @@ impl Transitions {
     /// The reason is reported for the same time, even if the executor finds the group ready again
     /// immediately, because a planned move has stricter requirements.
     pub(super) fn receive_failed(&mut self, now: Nanos, id: &GroupId, movement: Index, reason: String) {
-        let Some(local) = self.groups.get_mut(id) else { return };
-        let until = now.saturating_add(RECEIVE_EXPIRES);
-        match local.stage {
-            Stage::Receiving { movement: m, .. } if m == movement => local.refused_until = until,
-            // The leader has already aborted the move, but the reason for the delay is still
-            // useful.
-            Stage::Stopping(_) | Stage::Stopped | Stage::Draining { .. } => {}
-            _ => return,
+        if let Some(local) = self.groups.get_mut(id) {
+            local.refuse_move(now, movement, reason);
         }
-        local.receive_failure = Some((until, reason));
     }
 
     /// Records that the draining flows have ended.
@@ -248,6 +239,15 @@ impl Transitions {
     pub(super) fn refused_groups(&self, ctx: &Context<'_>) -> Vec<GroupId> {
         let refused = |id: &&GroupId| self.groups.get(*id).is_none_or(|l| l.refuses(ctx.now));
         ctx.state.groups.keys().filter(refused).cloned().collect()
+    }
+
+    /// Returns the refused groups that this node can have again as soon as they have stopped.
+    pub(super) fn briefly_stopping(&self, ctx: &Context<'_>) -> Vec<GroupId> {
+        self.groups.iter().filter(|(id, local)| local.is_briefly_stopping(ctx, id)).map(|(id, _)| id.clone()).collect()
+    }
+
+    pub(super) fn overloads(&self) -> Vec<(GroupId, Overload)> {
+        self.groups.iter().filter_map(|(id, local)| Some((id.clone(), local.overload.state()?))).collect()
     }
 
     /// Returns the groups that could not be stopped here in time.

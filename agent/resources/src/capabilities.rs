@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::{Context, Health, Isolate, Work, fencing::Fence};
+use crate::{Context, Health, Isolate, NodeService, Work, fencing::Fence};
 use baton_cluster::{
     ids::Epoch,
     ids::{Nanos, VoterId},
@@ -18,6 +18,10 @@ pub const EXPORT_BYTES_MAX: usize = (2 << 20) - (64 << 10);
 /// An accessor must return `Some` either always or never for a given resource.
 pub trait Capabilities {
     fn standby(&mut self) -> Option<&mut dyn Standby> {
+        None
+    }
+
+    fn node_service(&mut self) -> Option<&mut dyn NodeService> {
         None
     }
 
@@ -257,13 +261,22 @@ pub trait Drainable: Send {
     }
 }
 
+/// What the owner sends to the target of a planned move.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Export {
+    /// UTF-8 text, which is empty if there is no state.
+    pub state: Vec<u8>,
+    /// What had to be left out, and why.
+    pub skipped: Vec<String>,
+}
+
 /// A resource with runtime state that a planned move transfers.
 pub trait Stateful: Send {
-    /// Returns the owner's state as UTF-8 text, which is empty if there is none.
-    fn export(&mut self) -> Work<'_, Vec<u8>>;
+    /// Returns the owner's state. This changes nothing, because a dry run calls it too.
+    fn export(&mut self) -> Work<'_, Export>;
 
-    /// Applies the owner's state on the target, changing only what differs.
-    fn import(&mut self, bytes: &[u8]) -> Work<'_, ()>;
+    /// Applies the owner's state on the target, changing only what differs. Returns what it has left out.
+    fn import(&mut self, bytes: &[u8]) -> Work<'_, Vec<String>>;
 }
 
 /// A resource that a planned move takes along while it runs.

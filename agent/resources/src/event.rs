@@ -35,7 +35,9 @@ pub enum HealthEvent {
         /// follows.
         release: bool,
     },
-    /// The resource is running again after it died.
+    /// The resource is being restarted on purpose. [`HealthEvent::Restarted`] or [`HealthEvent::Died`] follows.
+    Restarting,
+    /// The resource is running again after it died or was restarted.
     Restarted,
     /// The resource has the described problem, which does not count as a failure.
     Degraded(String),
@@ -49,8 +51,8 @@ pub enum HealthEvent {
     Conditions { topic: &'static str, conditions: Vec<Condition> },
     /// The state of a health check has changed.
     Checked(CheckState),
-    /// An announcement of the VIPs was confirmed, or is no longer.
-    AnnouncementChanged,
+    /// Something that the reconciler reads has changed: an announcement of the VIPs, or a service's health.
+    Changed,
 }
 
 /// A resource's channel for reporting events and for querying the Raft log. The callbacks run on
@@ -61,8 +63,10 @@ pub struct Notifier {
     query_log: Arc<LogQueryFn>,
     memory: Option<AttributeStore>,
     replica_log: Option<Arc<dyn ReplicaLog>>,
+    config: Option<Arc<ConfigFn>>,
 }
 
+type ConfigFn = dyn Fn() -> Arc<baton_config::Config> + Send + Sync;
 type LogQueryFn =
     dyn Fn(GroupId, StorageRequest) -> BoxFuture<'static, Result<(), StorageRequestRefused>> + Send + Sync;
 
@@ -72,7 +76,7 @@ impl Notifier {
         let ask = |group, _| -> BoxFuture<'static, _> {
             Box::pin(std::future::ready(Err(StorageRequestRefused::NotOwner(group))))
         };
-        Self { report: Arc::new(report), query_log: Arc::new(ask), memory: None, replica_log: None }
+        Self { report: Arc::new(report), query_log: Arc::new(ask), memory: None, replica_log: None, config: None }
     }
 
     /// Adds access to the Raft log.
@@ -97,6 +101,16 @@ impl Notifier {
     #[must_use]
     pub fn with_replica_log(self, log: Arc<dyn ReplicaLog>) -> Self {
         Self { replica_log: Some(log), ..self }
+    }
+
+    /// Adds access to the active configuration, which a reload can change without rebuilding a resource.
+    #[must_use]
+    pub fn with_config(self, active: impl Fn() -> Arc<baton_config::Config> + Send + Sync + 'static) -> Self {
+        Self { config: Some(Arc::new(active)), ..self }
+    }
+
+    pub(crate) fn config(&self) -> Option<Arc<baton_config::Config>> {
+        self.config.as_ref().map(|active| active())
     }
 
     pub(crate) fn replica_log(&self) -> Option<Arc<dyn ReplicaLog>> {

@@ -10,17 +10,20 @@ mod tests;
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use super::{
-    Capabilities, Context, Drainable, Health, HealthEvent, Notifier, Readiness, Reloadable, Resource, ResourceError,
-    ResourceInfo, Restartable, Standby, StandbyMode, Timeouts, Work,
+    Capabilities, Context, Health, HealthEvent, NodeService, Notifier, Reloadable, Resource, ResourceError,
+    ResourceInfo, Restartable, ServiceHealth, Standby, StandbyMode, Timeouts, Work,
 };
 
 /// The monitor interval for a kind that otherwise only reports events. On a standby, nothing else
 /// would restart the service.
 const DEFAULT_MONITOR_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The interval while the service is down. Someone else may start it, and the group may be waiting for that.
+const DOWN_MONITOR_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The last known state of the service.
 #[derive(Clone, Debug)]
@@ -28,6 +31,8 @@ enum ServiceState {
     /// The service has not been checked yet, or a start was interrupted.
     Unknown,
     Running,
+    /// Someone else is restarting the service, whose kind reports the outcome as an event.
+    Restarting,
     /// The service is not running, for this reason.
     Down(String),
     /// The service must be stopped and started, whether or not it is running.
@@ -46,6 +51,18 @@ impl SharedServiceState {
     fn replace(&self, state: ServiceState) -> ServiceState {
         std::mem::replace(&mut self.lock(), state)
     }
+
+    /// Records the result of a monitor operation, which does not show a restart.
+    fn record(&self, health: &Result<Health, ResourceError>) {
+        let mut state = self.lock();
+        *state = match health {
+            Ok(Health::Running) if matches!(*state, ServiceState::Restarting) => return,
+            Ok(Health::Running) => ServiceState::Running,
+            Ok(Health::Stopped) => ServiceState::Down("not running".to_owned()),
+            Ok(Health::Failed(why)) => ServiceState::Down(why.clone()),
+            Err(error) => ServiceState::Down(error.to_string()),
+        };
+    }
 }
 
 /// A resource that runs on every node of its group.
@@ -56,6 +73,8 @@ pub struct Everywhere {
     state: SharedServiceState,
     /// Whether a node is ineligible for the group while the service is not running there.
     required: bool,
+    /// When and why the last start on a standby failed.
+    failed_start: Option<(Instant, ResourceError)>,
 }
 
 impl Everywhere {
@@ -70,12 +89,21 @@ impl Everywhere {
         let notifier = notifier.observed_by({
             let state = state.clone();
             move |event| {
-                if let HealthEvent::Died { status, .. } = &event.kind {
-                    state.replace(ServiceState::Down(status.clone()));
-                }
+                state.replace(match &event.kind {
+                    HealthEvent::Died { status, .. } => ServiceState::Down(status.clone()),
+                    HealthEvent::Restarting => ServiceState::Restarting,
+                    HealthEvent::Restarted => ServiceState::Running,
+                    _ => return,
+                });
             }
         });
-        Self { service: build(&notifier), context: Context::new(common.group.clone(), 0), state, required }
+        Self {
+            service: build(&notifier),
+            context: Context::new(common.group.clone(), 0),
+            state,
+            required,
+            failed_start: None,
+        }
     }
 
     /// Checks the service, and starts it unless it is running.
@@ -86,7 +114,7 @@ impl Everywhere {
             let restart = matches!(*self.state.lock(), ServiceState::MustRestart);
             let health = self.service.monitor().done().await;
             if !restart && health == Ok(Health::Running) {
-                self.state.replace(ServiceState::Running);
+                self.state.record(&health);
                 return Ok(());
             }
             self.state.replace(ServiceState::Unknown);
@@ -100,6 +128,23 @@ impl Everywhere {
             }
             started
         })
+    }
+
+    fn configured_interval(&self) -> Duration {
+        self.service.monitor_interval().unwrap_or(DEFAULT_MONITOR_INTERVAL)
+    }
+
+    /// Like [`Self::ensure_running`], but repeats a failed start only at the configured interval.
+    async fn keep_running(&mut self) -> Result<(), ResourceError> {
+        if let Some((at, error)) = self.failed_start.clone()
+            && at.elapsed() < self.configured_interval()
+            && self.service.monitor().done().await != Ok(Health::Running)
+        {
+            return Err(error);
+        }
+        let started = self.ensure_running().done().await;
+        self.failed_start = started.clone().err().map(|error| (Instant::now(), error));
+        started
     }
 
     async fn start_service(&mut self, stop_first: bool) -> Result<(), ResourceError> {
@@ -140,25 +185,15 @@ impl Resource for Everywhere {
     fn monitor(&mut self) -> Work<'_, Health> {
         Work::pending(async {
             let health = self.service.monitor().done().await;
-            self.state.replace(match &health {
-                Ok(Health::Running) => ServiceState::Running,
-                Ok(Health::Stopped) => ServiceState::Down("not running".to_owned()),
-                Ok(Health::Failed(why)) => ServiceState::Down(why.clone()),
-                Err(error) => ServiceState::Down(error.to_string()),
-            });
+            self.state.record(&health);
             health
         })
     }
 
     fn monitor_interval(&self) -> Option<Duration> {
-        Some(self.service.monitor_interval().unwrap_or(DEFAULT_MONITOR_INTERVAL))
-    }
-
-    fn readiness(&mut self) -> Work<'_, Readiness> {
-        Work::ok(match &*self.state.lock() {
-            ServiceState::Down(why) if self.required => Readiness::NotReady(why.clone()),
-            _ => Readiness::Ready,
-        })
+        let is_awaited = self.required && matches!(*self.state.lock(), ServiceState::Down(_));
+        let interval = self.configured_interval();
+        Some(if is_awaited { interval.min(DOWN_MONITOR_INTERVAL) } else { interval })
     }
 }
 
@@ -175,8 +210,8 @@ impl Capabilities for Everywhere {
         Some(self)
     }
 
-    fn drainable(&mut self) -> Option<&mut dyn Drainable> {
-        Some(self)
+    fn node_service(&mut self) -> Option<&mut dyn NodeService> {
+        if self.required { Some(self) } else { None }
     }
 }
 
@@ -186,7 +221,7 @@ impl Standby for Everywhere {
     }
 
     fn start_standby(&mut self) -> Work<'_, ()> {
-        self.ensure_running()
+        Work::pending(self.keep_running())
     }
 
     fn stop_standby(&mut self) -> Work<'_, ()> {
@@ -206,9 +241,19 @@ impl Restartable for Everywhere {
     }
 }
 
-impl Drainable for Everywhere {
-    /// Checks the service first, because a planned move has time for that.
-    fn receive(&mut self, _context: &Context) -> Work<'_, ()> {
-        if self.required { self.ensure_running() } else { Work::ok(()) }
+impl NodeService for Everywhere {
+    fn health(&self) -> ServiceHealth {
+        match &*self.state.lock() {
+            ServiceState::Down(why) => ServiceHealth::Down(why.clone()),
+            ServiceState::Restarting => ServiceHealth::Restarting,
+            ServiceState::Unknown | ServiceState::Running | ServiceState::MustRestart => {
+                ServiceHealth::Up(Arc::default())
+            }
+        }
+    }
+
+    /// This is what the next poll of a standby would do.
+    fn examine(&mut self) -> Work<'_, ()> {
+        self.ensure_running()
     }
 }

@@ -44,9 +44,15 @@ pub struct FileUser {
 
 impl FileUser {
     pub fn uses_any(&self, paths: &[PathBuf]) -> bool {
+        self.unused(paths.to_vec()).len() < paths.len()
+    }
+
+    /// Returns those of the files that the resource does not read.
+    pub fn unused(&self, mut paths: Vec<PathBuf>) -> Vec<PathBuf> {
         let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let declared: BTreeSet<PathBuf> = self.hooks.files().iter().map(|path| resolve(path)).collect();
-        paths.iter().flat_map(|path| path.ancestors().take(2)).any(|path| declared.contains(&resolve(path)))
+        paths.retain(|path| !path.ancestors().take(2).any(|path| declared.contains(&resolve(path))));
+        paths
     }
 }
 

@@ -18,15 +18,16 @@ mod file_hooks;
 mod finding;
 pub mod isolation;
 mod kinds;
+mod node_service;
 pub mod output;
 pub mod replica_set;
 pub mod requirements;
 mod resource;
 
 pub use capabilities::{
-    Announced, Capabilities, Departure, Drainable, EXPORT_BYTES_MAX, Migratable, Milestones, NetworkAware, Promotable,
-    ReloadStep, Reloadable, Replica, ReplicaOperation, Replicated, Restartable, Standby, StandbyMode, Stateful,
-    Switchover,
+    Announced, Capabilities, Departure, Drainable, EXPORT_BYTES_MAX, Export, Migratable, Milestones, NetworkAware,
+    Promotable, ReloadStep, Reloadable, Replica, ReplicaOperation, Replicated, Restartable, Standby, StandbyMode,
+    Stateful, Switchover,
 };
 pub use common::{PeerNode, PeerNodes, ResourceInfo};
 pub use error::{Operation, ResourceError};
@@ -35,6 +36,7 @@ pub use file_hooks::{FileEffect, FileHooks, FileUser};
 pub use finding::{Finding, Verdict};
 pub use isolation::Isolate;
 pub use kinds::*;
+pub use node_service::{Faults, NodeService, ServiceHealth};
 pub use resource::{Context, Health, Readiness, Resource, Timeouts, Work};
 
 #[cfg(test)]

@@ -117,6 +117,8 @@ pub enum MemberRequest {
     },
     /// Runs the checks of these groups once. The reply is [`MemberReply::FailedProbes`].
     Probe(Vec<GroupId>),
+    /// Runs this node's preparations for moving these groups. The reply is [`MemberReply::Rehearsals`].
+    Rehearse(Vec<GroupId>),
     /// Adds a new key to the key file, unless it has one.
     GenerateKey,
     /// Reads the cluster key with this fingerprint. The reply is [`MemberReply::Key`].
@@ -150,6 +152,7 @@ impl MemberRequest {
             Self::Inspect
                 | Self::Observe { .. }
                 | Self::Probe(_)
+                | Self::Rehearse(_)
                 | Self::Copy { .. }
                 | Self::Migration { .. }
                 | Self::Cutover(_)
@@ -172,6 +175,7 @@ impl MemberRequest {
             | Self::Authorize
             | Self::TestAlerts => Protocol::CUTOVER,
             Self::Probe(_) | Self::Copy { request: CopyRequest::Compare(_), .. } => Protocol::PROBES,
+            Self::Rehearse(_) => Protocol::SHORTFALLS,
             Self::Copy { .. } => Protocol::DATABASE_COPIES,
             _ => Protocol::OPERATIONS,
         }
@@ -184,6 +188,7 @@ impl MemberRequest {
             Self::Inspect
                 | Self::Observe { .. }
                 | Self::Probe(_)
+                | Self::Rehearse(_)
                 | Self::ReadKey(_)
                 | Self::AdminKeyFingerprint
                 | Self::Migration { report: None, .. }
@@ -207,6 +212,7 @@ pub enum MemberReply {
     Observation(Observation),
     Copy(CopyReply),
     FailedProbes(Vec<FailedProbe>),
+    Rehearsals(Vec<(GroupId, Rehearsal)>),
     Migration(Box<Report>),
     Cutover(Plan),
     Listeners(Vec<SocketAddr>),
@@ -294,4 +300,15 @@ pub struct MemberState {
     pub bundle: Option<String>,
     /// The key to which the member is being rotated.
     pub new_key: Option<u32>,
+}
+
+/// What one node's preparations would do in a planned move of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rehearsal {
+    /// Why even a forced move would be aborted.
+    pub refusal: Option<String>,
+    /// The steps that fail, and that only a forced move would skip.
+    pub needs_force: Vec<String>,
+    /// The steps that every move would skip.
+    pub skipped: Vec<String>,
 }

@@ -155,7 +155,7 @@ impl AdminService {
             RequestRefused::TimedOut => ErrorKind::Timeout,
             _ => ErrorKind::Refused,
         };
-        let RequestRefused::Ineligible { group, node, reason, refuses, .. } = &refused else {
+        let RequestRefused::Ineligible { group, node, reason, refuses, can_be_forced, .. } = &refused else {
             return Err(RequestError { kind, code: refused.code(), message: refused.to_string() });
         };
         let name = self.name(*node);
@@ -165,6 +165,8 @@ impl AdminService {
             let failure = runs.iter().find(|run| run.node == *name).and_then(|run| run.run.failure());
             let failure = failure.map_or_else(String::new, |failure| format!(" ({failure})"));
             format!("{failure}; fix the cause, then run `baton group cleanup {group}`")
+        } else if *can_be_forced {
+            "; fix the cause, or add --force".to_owned()
         } else {
             "; fix the cause or choose another node".to_owned()
         };

@@ -25,7 +25,7 @@ use baton_resources::ReloadStep;
 use baton_telemetry::notice::{Notice, NoticeKind};
 
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout of an operation on HAProxy or the VIPs, which have no configurable timeouts.
+/// The timeout of an operation that has no configurable timeout, apart from the time for loading files.
 const BUILT_IN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most requests that wait for answers.
 const PENDING_MAX: usize = 16;
@@ -37,11 +37,12 @@ pub type Answer = Result<String, String>;
 fn timeout(cluster: &ClusterConfig, request: &ResourceRequest) -> Duration {
     let resources = cluster.groups.get(request.group()).into_iter().flat_map(|group| &group.resources);
     let restart_all: Nanos = resources.map(|resource| resource.stop_timeout_ns + resource.start_timeout_ns).sum();
+    let loading = cluster.groups.get(request.group()).map(baton_config::Group::reload_timeout).unwrap_or_default();
     match request {
         ResourceRequest::Cleanup { .. } => CLEANUP_TIMEOUT,
-        ResourceRequest::Reload { step: ReloadStep::Validate, .. } => BUILT_IN_TIMEOUT,
+        ResourceRequest::Reload { step: ReloadStep::Validate, .. } => BUILT_IN_TIMEOUT + loading,
         ResourceRequest::Reload { .. } | ResourceRequest::Restart { .. } | ResourceRequest::Replica { .. } => {
-            Duration::from_nanos(restart_all) + 2 * BUILT_IN_TIMEOUT
+            Duration::from_nanos(restart_all) + 2 * BUILT_IN_TIMEOUT + loading
         }
     }
 }

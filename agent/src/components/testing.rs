@@ -286,7 +286,14 @@ impl Fixture {
     /// Begins a planned move of [`web`], and returns its ID.
     pub fn prepare_move(&mut self, to: VoterId) -> Index {
         let epoch = self.core.state().groups[&web()].epoch;
-        self.apply(Entry::Prepare { group: web(), epoch, to, to_incarnation: 1, reason: Default::default() })
+        self.apply(Entry::Prepare {
+            group: web(),
+            epoch,
+            to,
+            to_incarnation: 1,
+            reason: Default::default(),
+            forced: false,
+        })
     }
 
     /// Completes a planned move of [`web`]. With `steers`, the old owner then drains.

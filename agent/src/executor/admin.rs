@@ -70,6 +70,7 @@ impl AdminFlags {
 
 /// Clears the failures of one resource, or of all of them.
 pub(super) fn forget_failures(group: &mut LocalGroup, resource: Option<&str>) {
+    group.services.forget_failures();
     for slot in group.stack.slots.iter_mut().filter(|slot| resource.is_none_or(|name| slot.name == name)) {
         slot.failures.clear();
         slot.last_error = None;
@@ -144,9 +145,19 @@ async fn restart(group: &mut LocalGroup, inbox: &mut Inbox, at: usize) -> Option
     const WHY: &str = "requested by an operator";
     let epoch = group.state.running?;
     let name = group.stack.slots[at].name.clone();
-    let resource = &mut group.stack.slots[at].resource;
-    let limit = resource.timeouts().of(Operation::Restart);
-    let in_place = match resource.restartable().and_then(|resource| resource.restart_in_place()) {
+    let limit = group.stack.slots[at].resource.timeouts().of(Operation::Restart);
+    if let Some(resource) = group.stack.slots[at].resource.restartable() {
+        let check = resource.check_restart().within(limit, &name, Operation::Restart);
+        if let Err(refusal) = inbox.run_cancellable(CancelOn::Stop, check).await? {
+            return Some(Err(refusal.to_string()));
+        }
+    }
+    if group.stack.slots[at].is_node_service() {
+        // Nothing updates the status until the restart has ended.
+        group.stack.slots[at].outage = Some(Condition::Starting);
+        group.report_run();
+    }
+    let in_place = match group.stack.slots[at].resource.restartable().and_then(|resource| resource.restart_in_place()) {
         Some(work) => Some(inbox.run_cancellable(CancelOn::Stop, work.within(limit, &name, Operation::Restart)).await?),
         None => None,
     };
@@ -159,10 +170,6 @@ async fn restart(group: &mut LocalGroup, inbox: &mut Inbox, at: usize) -> Option
         return Some(Err(format!("{name} was not restarted, because another resource requires it: {why}")));
     }
     if let Some(resource) = group.stack.slots[at].resource.restartable() {
-        let check = resource.check_restart().within(limit, &name, Operation::Restart);
-        if let Err(refusal) = inbox.run_cancellable(CancelOn::Stop, check).await? {
-            return Some(Err(refusal.to_string()));
-        }
         resource.restart_at_next_start();
     }
     let restarted = starting::restart_with_dependents(group, inbox, at, epoch, WHY).await?;

@@ -27,6 +27,12 @@ pub struct DesiredState {
     pub owned_elsewhere: bool,
     /// Whether the owner has a version that confirms a switchover to its target.
     pub owner_confirms: bool,
+    /// Whether the planned move in progress is [forced](baton_cluster::state::Movement::forced).
+    pub is_move_forced: bool,
+    /// Why this node would refuse a move that is not forced.
+    pub failed_readiness_check: Option<String>,
+    /// Whether the group's service is overloaded here, or has recently been.
+    pub is_overloaded: bool,
     /// The planned move away from this node that is in progress, and its target.
     pub leaving: Option<(Index, VoterId)>,
     /// The admin flags, or `None` until the Raft log is known.

@@ -14,7 +14,7 @@ use super::{
     local_group::LocalGroup,
     monitoring::Monitor,
     planned_move::{self, OutgoingMove},
-    reconfiguration, starting,
+    preparation, receiving, reconfiguration, services, starting,
     stopping::{self, Stopper},
     storage::{self, ReplicaTracker},
     verification,
@@ -22,6 +22,7 @@ use super::{
 use baton_cluster::ids::{Epoch, GroupId};
 use baton_host::clock;
 use baton_netlink::watch::Event;
+use baton_telemetry::mark::Mark;
 
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
@@ -89,7 +90,12 @@ impl GroupReconciler {
 
     /// Returns the time until periodic work is due.
     fn next_timeout(&self) -> Duration {
-        let others = [self.addresses.next_due(), self.stopper.next_due(), self.outgoing.next_due()];
+        let others = [
+            self.addresses.next_due(),
+            self.stopper.next_due(),
+            self.outgoing.next_due(),
+            self.group.services.next_due(),
+        ];
         let due = others.into_iter().flatten().fold(self.monitor.next_due(&self.group), Ord::min);
         Duration::from_nanos(due.saturating_sub(clock::now())).min(MAX_SLEEP)
     }
@@ -133,21 +139,24 @@ impl GroupReconciler {
         inbox.begin(desired.generation);
         match &desired.stage {
             Stage::Untouched | Stage::Stopped => {}
-            Stage::Receiving(movement) => {
-                match planned_move::receive(group, inbox, *movement, desired.owner_confirms).await {
-                    None => {}
-                    Some(Ok(())) => group.report(Report::Received(group.id.clone(), *movement)),
-                    Some(Err(reason)) => {
-                        self.monitor.assume_unready(reason.clone());
-                        group.report(Report::ReceiveFailed(group.id.clone(), *movement, reason));
-                    }
+            Stage::Receiving(movement) => match receiving::receive(group, inbox, *movement, desired).await {
+                None => {}
+                Some(Ok(())) => group.report(Report::Received(group.id.clone(), *movement)),
+                Some(Err(reason)) => {
+                    self.monitor.assume_unready(reason.clone());
+                    group.report(Report::ReceiveFailed(group.id.clone(), *movement, reason));
                 }
-            }
+            },
             Stage::Fenced(target) => storage::fence(group, inbox, target).await,
             Stage::Draining(epoch) => {
                 self.addresses.stop_announcing();
                 self.outgoing.cancel_handover();
-                planned_move::drain(group, inbox, *epoch).await;
+                planned_move::drain_addresses(group, *epoch).await;
+                group.mark(Mark::Draining { group: group.id.clone(), epoch: *epoch });
+                // The clients of an overloaded service might not get in again.
+                if !desired.is_overloaded {
+                    planned_move::drain_services(group, inbox, *epoch).await;
+                }
             }
             Stage::Resumed(epoch) => planned_move::drain_addresses(group, *epoch).await,
             Stage::Running { epoch, by_move } => {
@@ -179,10 +188,18 @@ impl GroupReconciler {
             Job::Died(_, resource, status) if !is_stale => {
                 starting::handle_death(group, inbox, &resource, status).await
             }
+            Job::Released(_, epoch, resource, status) => starting::handle_release(group, epoch, &resource, &status),
+            Job::Rehearse(_, reply) if !reply.is_closed() => {
+                if let Some(rehearsal) = inbox.run_cancellable(CancelOn::NewStage, preparation::rehearse(group)).await {
+                    // The caller may have stopped waiting.
+                    reply.try_send(rehearsal).ok();
+                }
+            }
             Job::Operate { resource, action, ticket, .. } => {
                 let answer = if is_stale { None } else { admin::operate(group, inbox, &resource, action).await };
                 let interrupted =
                     || Err("the group was moved or stopped in the meantime; run the command again".to_owned());
+                services::update(group);
                 group.report_run();
                 group.report(Report::Answer(ticket, answer.unwrap_or_else(interrupted)));
             }
@@ -216,7 +233,7 @@ impl GroupReconciler {
             Job::PauseStarts(_, until) => inbox.paused_until = until,
             Job::MonitorNow(_) => group.monitor_now(),
             Job::CheckReadiness => self.monitor.check_readiness_now(),
-            Job::Announce(_) | Job::Died(..) | Job::Verify(..) | Job::Shutdown => {}
+            Job::Announce(_) | Job::Died(..) | Job::Rehearse(..) | Job::Verify(..) | Job::Shutdown => {}
         }
     }
 
@@ -235,7 +252,10 @@ impl GroupReconciler {
         let Self { group, inbox, .. } = self;
         self.outgoing.resend_handover(group);
         self.addresses.repeat_announcement(group);
+        // The monitor operations can take long, and change what is known.
+        services::update(group);
         self.monitor.run_due(group, inbox).await;
+        services::update(group);
         self.replicas.check(group, inbox).await;
         group.report_run();
     }

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use crate::peer_message::PeerMessage;
 use baton_cluster::{
     entry::Writer,
+    health::Condition,
     ids::{Epoch, GroupId, Index, Nanos, VoterId},
     rollout::Fitness,
 };
 use baton_netlink::watch::Event;
 use baton_resources::ReloadStep;
+use baton_rollout::protocol::Rehearsal;
 use baton_telemetry::run::GroupRun;
 use tokio::sync::mpsc;
 
@@ -41,6 +43,10 @@ pub enum Job {
     MonitorNow(GroupId),
     /// The named resource has died with this exit status.
     Died(GroupId, String, String),
+    /// The core has been told to release this epoch, because the named resource has died with this status.
+    Released(GroupId, Epoch, String, String),
+    /// Do this node's part of the preparations for a planned move, as far as they change nothing.
+    Rehearse(GroupId, mpsc::Sender<Rehearsal>),
     /// A link, an address or a route has changed.
     Network(Arc<Event>),
     /// Perform an operator's request for a resource, and send [`Report::Answer`].
@@ -83,6 +89,8 @@ impl Job {
             | Self::MonitorNow(group)
             | Self::Operate { group, .. }
             | Self::Cleanup(group, _)
+            | Self::Released(group, ..)
+            | Self::Rehearse(group, _)
             | Self::Died(group, ..) => Some(group),
             Self::CheckReadiness | Self::Network(_) | Self::Shutdown => None,
         }
@@ -113,6 +121,10 @@ pub enum Report {
     Message(VoterId, PeerMessage),
     /// Why this node cannot take over the group, or `None` if it can.
     Readiness(GroupId, Option<String>),
+    /// The problems of the group's services that run on every node.
+    Services(GroupId, Vec<Condition>),
+    /// The service for whose failure the group was released works again.
+    Recovered(GroupId),
     /// A resource of the running group has failed and cannot be restarted in place, so the group
     /// must be released.
     Failed(GroupId, Epoch, String),

@@ -6,6 +6,7 @@ use futures::future::join_all;
 
 use super::{
     AdminMode, Report, SharedContext, Stack,
+    services::ServiceWatch,
     slot::{Condition, Slot},
     stack::Direction,
 };
@@ -60,13 +61,22 @@ pub(super) struct LocalGroup {
     pub stack: Stack,
     pub mode: AdminMode,
     pub state: ActualState,
+    pub services: ServiceWatch,
     pub shared: Rc<SharedContext>,
     last_run: Option<GroupRun>,
 }
 
 impl LocalGroup {
     pub fn new(id: GroupId, stack: Stack, shared: Rc<SharedContext>) -> Self {
-        Self { id, stack, mode: AdminMode::default(), state: ActualState::default(), shared, last_run: None }
+        Self {
+            id,
+            stack,
+            mode: AdminMode::default(),
+            state: ActualState::default(),
+            services: ServiceWatch::default(),
+            shared,
+            last_run: None,
+        }
     }
 
     pub fn context(&self, epoch: Epoch) -> Context {

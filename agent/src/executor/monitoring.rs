@@ -16,7 +16,7 @@ use baton_cluster::{ids::Nanos, time::Instant};
 use baton_host::clock;
 use baton_resources::{Health, Operation, Readiness, ResourceError};
 
-/// A readiness check delays a takeover, so its timeout is short.
+/// A readiness check delays the other work of the reconciler, so its timeout is short.
 const READINESS_TIMEOUT: Duration = Duration::from_millis(250);
 /// A busy machine can miss that timeout. The check is then repeated sooner, and the previous result
 /// stands until the checks have timed out for a whole interval.
@@ -111,7 +111,9 @@ impl Monitor {
             }
             None
         };
-        let Some(unready) = inbox.run_cancellable(CancelOn::Stop, first_reason).await else { return };
+        let Some(unready) = inbox.run_cancellable(CancelOn::NewStage, first_reason).await else {
+            return self.check_readiness_now();
+        };
         let has_timed_out = unready.as_ref().is_some_and(|unready| unready.has_timed_out);
         if has_timed_out {
             let since = *self.timing_out_since.get_or_insert(now);

@@ -1,7 +1,6 @@
-//! A group's part in a planned move. The owner exports its resources' state and later drains, and
-//! the target prepares to receive traffic.
+//! The owner's part in a planned move: it hands over its resources' state, and later drains.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use tracing::{error, warn};
 
@@ -11,24 +10,15 @@ use super::{
     inbox::{CancelOn, Inbox},
     live_migration::{self, Migrator, Preparation},
     local_group::{LocalGroup, Sent},
-    monitoring::unready_reason,
+    preparation,
 };
-use crate::peer_message::{FLOWS_MAX, Handover, PeerMessage};
+use crate::peer_message::{FLOWS_MAX, HandedOver, PeerMessage};
 use baton_backplane::channel::MESSAGE_BYTES_MAX;
-use baton_cluster::{
-    ids::{Epoch, Index, MILLISECOND, Nanos, VoterId},
-    placement::OWNER_REFUSAL,
-};
+use baton_cluster::ids::{Epoch, Index, MILLISECOND, Nanos, VoterId};
 use baton_host::clock;
 use baton_kernel::Flow;
-use baton_resources::{Context, EXPORT_BYTES_MAX, Operation, ResourceError, Work};
-use baton_telemetry::mark::Mark;
+use baton_resources::{EXPORT_BYTES_MAX, Operation};
 
-/// How long the target waits for the owner's handover message, which is longer than an export
-/// takes. Without the message, the resources start with their local state.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the target waits for the settings that its local clients need.
-const LOCAL_CLIENTS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the owner repeats the handover message until the move ends, because it can be lost.
 const RESEND_INTERVAL: Nanos = 1_000 * MILLISECOND;
 /// How long after the VIPs the other resources begin to drain. A drain can reload a service and
@@ -107,10 +97,14 @@ impl OutgoingMove {
         movement: Index,
         to: VoterId,
     ) {
-        let mut resources = BTreeMap::new();
-        let preparation = match export(group).await {
+        let Some(exported) = inbox.run_cancellable(CancelOn::MoveEnded(movement), preparation::export(group)).await
+        else {
+            return;
+        };
+        let mut state = HandedOver::default();
+        let preparation = match exported {
             Ok(exported) => {
-                resources = exported;
+                state = exported;
                 self.migrator.migrate(group, inbox, addresses, movement, to).await
             }
             Err(why) => {
@@ -122,13 +116,14 @@ impl OutgoingMove {
             Preparation::Canceled => return,
             Preparation::Ready => None,
             Preparation::Migrated(name) => {
-                resources.insert(name, MIGRATED_MARKER.to_owned());
+                state.resources.insert(name, MIGRATED_MARKER.to_owned());
                 None
             }
             Preparation::Refused(why) => Some(why),
         };
         let is_refused = refused.is_some();
-        let message = PeerMessage::Handover { group: group.id.clone(), movement, resources, refused };
+        let HandedOver { resources, skipped } = state;
+        let message = PeerMessage::Handover { group: group.id.clone(), movement, resources, skipped, refused };
         self.handover = Some(PendingHandover { movement, to, message, due: 0 });
         self.resend_handover(group);
         if is_refused {
@@ -146,151 +141,13 @@ impl OutgoingMove {
     }
 }
 
-/// Returns the state of each resource that has any, by resource name.
-async fn export(group: &mut LocalGroup) -> Result<BTreeMap<String, String>, String> {
-    let mut resources = BTreeMap::new();
-    for slot in &mut group.stack.slots {
-        let bytes = slot.run_if(Operation::Export, |r| Some(r.stateful()?.export())).await;
-        let name = slot.resource.name();
-        let text = String::from_utf8(bytes.map_err(|error| error.to_string())?)
-            .map_err(|error| format!("the exported state of {name} is not valid UTF-8: {error}"))?;
-        if !text.is_empty() {
-            resources.insert(name.to_owned(), text);
-        }
-    }
-    match resources.values().map(String::len).sum::<usize>() {
-        ..=EXPORT_BYTES_MAX => Ok(resources),
-        bytes => {
-            Err(format!("the exported resource state is {bytes} bytes, which exceeds the limit of {EXPORT_BYTES_MAX}"))
-        }
-    }
-}
-
-/// Prepares the target of a move, using the state from the owner. An error refuses the move, and
-/// `None` means that the move has ended.
-pub(super) async fn receive(
-    group: &mut LocalGroup,
-    inbox: &mut Inbox,
-    movement: Index,
-    owner_confirms: bool,
-) -> Option<Result<(), String>> {
-    // Refuse before the owner migrates a resource, because afterward it could only be restarted.
-    if let Err(reason) = check_can_receive(group).await {
-        return Some(Err(reason));
-    }
-    let states = match await_handover(group, inbox, movement, owner_confirms).await? {
-        Ok(states) => states,
-        Err(reason) => return Some(Err(reason)),
-    };
-    // The connections that this node routes to a VIP must be protected before the address becomes local.
-    if let Some(drains) = &group.shared.drains
-        && tokio::time::timeout(LOCAL_CLIENTS_TIMEOUT, drains.flush()).await.is_err()
-    {
-        warn!(group = %group.id, "connections from containers or guests on this node may break during the move");
-    }
-    if let Err(error) = prepare_all(group, movement, &states).await {
-        return Some(Err(error.to_string()));
-    }
-    if group.stack.assigns_first {
-        return inbox.run_cancellable(CancelOn::NewStage, super::assignment::attract(group)).await;
-    }
-    Some(Ok(()))
-}
-
-/// Checks that every resource is ready, and prepares what a live migration needs on this node.
-async fn check_can_receive(group: &mut LocalGroup) -> Result<(), String> {
-    let context = group.context(0);
-    let migrates = group.stack.migrating().is_some();
-    for slot in &mut group.stack.slots {
-        let timeout = slot.resource.timeouts().of(Operation::Readiness);
-        if let Some(unready) = unready_reason(slot, timeout).await {
-            return Err(unready.reason);
-        }
-        if migrates && slot.standby_mode.is_symmetric() {
-            prepare(slot, None, &context).await.map_err(|error| error.to_string())?;
-        }
-    }
-    Ok(())
-}
-
-/// Waits for the owner's message, if the group needs one. Returns `None` if the move has ended.
-async fn await_handover(
-    group: &LocalGroup,
-    inbox: &mut Inbox,
-    movement: Index,
-    owner_confirms: bool,
-) -> Option<Handover> {
-    let migrating = group.stack.migrating();
-    let timeout = if group.stack.switches_over && owner_confirms {
-        // A switchover must not proceed unconfirmed. The leader ends a move that takes too long.
-        Duration::MAX
-    } else if !group.stack.transfers_state {
-        return Some(Ok(BTreeMap::new()));
-    } else if let Some(at) = migrating {
-        HANDOVER_TIMEOUT + group.stack.slots[at].resource.timeouts().of(Operation::Migrate)
-    } else {
-        HANDOVER_TIMEOUT
-    };
-    let arrival = group.shared.handovers.take(&group.id, movement, timeout);
-    let handover = match inbox.run_cancellable(CancelOn::NewStage, arrival).await? {
-        Some(Ok(states)) => Ok(states),
-        Some(Err(why)) => Err(format!("{OWNER_REFUSAL}: {why}")),
-        // The resource may or may not have left the owner.
-        None if migrating.is_some() => Err("the owner did not confirm the result of the live migration".to_owned()),
-        None => {
-            warn!(group = %group.id, "no resource state received from the owner; continuing with local state");
-            Ok(BTreeMap::new())
-        }
-    };
-    Some(handover)
-}
-
-async fn prepare_all(
-    group: &mut LocalGroup,
-    movement: Index,
-    states: &BTreeMap<String, String>,
-) -> Result<(), ResourceError> {
-    let context = group.context(0);
-    for slot in &mut group.stack.slots {
-        let state = states.get(slot.resource.name());
-        if slot.migrates && state.is_some() {
-            group.state.arrived = Some(movement);
-        }
-        // In a group that must not run twice, only symmetric resources may be touched before the
-        // owner has stopped.
-        if !group.stack.stops_first || slot.standby_mode.is_symmetric() {
-            prepare(slot, state, &context).await?;
-        }
-    }
-    Ok(())
-}
-
-/// Imports the owner's state, if there is any, and lets the resource prepare for traffic.
-async fn prepare(slot: &mut Slot, state: Option<&String>, context: &Context) -> Result<(), ResourceError> {
-    if let Some(state) = state {
-        let unsupported = ResourceError::UnusableState {
-            resource: slot.resource.name().to_owned(),
-            operation: Operation::Import,
-            cause: format!("received {} bytes, but this resource kind has no state to import", state.len()),
-            remedy: "run the same Baton version and configuration on both nodes".to_owned(),
-        };
-        slot.run(Operation::Import, |r| {
-            r.stateful().map_or(Work::Done(Err(unsupported)), |r| r.import(state.as_bytes()))
-        })
-        .await?;
-    }
-    slot.run_if(Operation::Receive, |r| Some(r.drainable()?.receive(context))).await
-}
-
-/// Lets the open connections finish after the group has moved to another node.
-pub(super) async fn drain(group: &mut LocalGroup, inbox: &mut Inbox, epoch: Epoch) {
-    drain_addresses(group, epoch).await;
-    group.mark(Mark::Draining { group: group.id.clone(), epoch });
+/// Asks the services to finish their open connections after the group has moved to another node.
+pub(super) async fn drain_services(group: &mut LocalGroup, inbox: &mut Inbox, epoch: Epoch) {
     // If the group returns during the delay, it waits for nothing and its services are untouched.
     if group.stack.slots.iter().any(|slot| !slot.carries_addresses)
         && inbox.run_cancellable(CancelOn::NewStage, tokio::time::sleep(SERVICE_DRAIN_DELAY)).await.is_some()
     {
-        drain_slots(group, epoch, |slot| !slot.carries_addresses).await;
+        inbox.run_cancellable(CancelOn::NewStage, drain_slots(group, epoch, |slot| !slot.carries_addresses)).await;
     }
 }
 
@@ -300,6 +157,7 @@ pub(super) async fn drain_addresses(group: &mut LocalGroup, epoch: Epoch) {
     group.state.running = None;
     group.state.adopted = false;
     group.state.at_rest = true;
+    group.services.set_skipped(None);
     drain_slots(group, epoch, |slot| slot.carries_addresses).await;
 }
 

@@ -3,7 +3,7 @@
 use super::failures::FailureHistory;
 use baton_cluster::ids::Nanos;
 use baton_host::clock;
-use baton_resources::{Context, Operation, Resource, ResourceError, StandbyMode, Work};
+use baton_resources::{Context, Operation, Resource, ResourceError, ServiceHealth, StandbyMode, Work};
 use baton_telemetry::{
     mark::Mark,
     notice::Notice,
@@ -31,6 +31,8 @@ pub struct Slot {
     pub standby_mode: StandbyMode,
     pub migrates: bool,
     pub condition: Condition,
+    /// What the status shows instead of `Running` while a [node service](Self::service_health) accepts no clients.
+    pub outage: Option<Condition>,
     pub last_error: Option<String>,
     pub failures: FailureHistory,
     /// When the resource last failed, or 0.
@@ -82,6 +84,7 @@ impl Slot {
             standby_mode: resource.standby().map(|standby| standby.standby_mode()).unwrap_or_default(),
             migrates: resource.migratable().is_some(),
             condition: Condition::Stopped,
+            outage: None,
             last_error: None,
             failures: FailureHistory::default(),
             monitor_due: 0,
@@ -92,6 +95,30 @@ impl Slot {
 
     pub(super) fn is_clone(&self) -> bool {
         self.standby_mode == StandbyMode::Clone
+    }
+
+    /// Whether the resource runs on every node, and has no data that a move could lose.
+    pub(super) fn is_node_service(&mut self) -> bool {
+        self.resource.node_service().is_some()
+    }
+
+    /// Returns `None` unless the resource is a node service.
+    pub(super) fn service_health(&mut self) -> Option<ServiceHealth> {
+        let health = self.resource.node_service()?.health();
+        match &self.condition {
+            // The resource does not know that an operation has timed out.
+            Condition::Failed(reason) if health.outage().is_none() => Some(ServiceHealth::Down(reason.clone())),
+            _ => Some(health),
+        }
+    }
+
+    /// Examines a node service on a node that does not run the group.
+    pub(super) async fn examine(&mut self) -> Result<(), ResourceError> {
+        self.run_if(Operation::Receive, |r| Some(r.node_service()?.examine())).await?;
+        if self.is_node_service() && matches!(self.condition, Condition::Failed(_)) {
+            self.set_stopped();
+        }
+        Ok(())
     }
 
     /// Returns the monitor interval in nanoseconds, or 0 if the resource is not monitored.
@@ -231,7 +258,12 @@ impl Slot {
                 _ => ResourceClass::Service,
             }),
             holds: self.holds.clone(),
-            state: match &self.condition {
+            state: match self
+                .outage
+                .as_ref()
+                .filter(|_| self.condition == Condition::Running)
+                .unwrap_or(&self.condition)
+            {
                 _ if unmanaged => RunState::Unmanaged,
                 Condition::Stopped => RunState::Stopped,
                 Condition::Starting => RunState::Starting,

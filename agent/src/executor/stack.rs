@@ -16,6 +16,10 @@ pub type AddressSource = Box<dyn Fn(&BTreeSet<IpAddr>) -> Result<Box<dyn Resourc
 #[derive(Default)]
 pub struct Stack {
     pub slots: Vec<Slot>,
+    /// This node's name.
+    pub node: String,
+    /// Whether scripts run after a takeover. They may start or restart the group's services.
+    pub has_notify_scripts: bool,
     /// Rebuilds the slot that carries the addresses when the withheld VIPs change.
     pub address_source: Option<AddressSource>,
     /// The VIPs whose connections are reset when the group stops. The set is empty without a gate,
@@ -43,6 +47,8 @@ pub struct Stack {
     pub threshold: u32,
     /// The time after which a failure no longer counts.
     pub failure_timeout: Nanos,
+    /// How long this node is avoided after a crash has cost it the group.
+    pub failure_penalty: Nanos,
     /// The file that tells the next agent which resources are unmanaged.
     pub unmanaged: Option<PathBuf>,
 }

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{
     Report,
@@ -18,10 +18,11 @@ use super::{
 };
 use baton_cluster::ids::Epoch;
 use baton_host::{clock, rcu};
-use baton_resources::{Context, Health, Operation};
+use baton_resources::{Context, Health, Operation, ServiceHealth};
 use baton_telemetry::mark::Mark;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const SERVICE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StartMode {
@@ -43,9 +44,20 @@ pub(super) async fn start(group: &mut LocalGroup, inbox: &mut Inbox, epoch: Epoc
     // Anything that still runs from a drain or a previous agent is adopted by starting it again.
     group.stack.slots.iter_mut().for_each(|slot| slot.condition = Condition::Stopped);
     let mode = start_mode(group);
+    group.services.forget_failures();
+    if group.stack.has_notify_scripts && !group.state.adopted {
+        group.services.record_takeover();
+    }
     group.state.adopted = false;
     let id = group.id.clone();
-    match bring_up(group, inbox, epoch, mode).await {
+    let outcome = match dead_service(group) {
+        Some(reason) => {
+            group.services.record_release();
+            Some(Err(reason))
+        }
+        None => bring_up(group, inbox, epoch, mode).await,
+    };
+    match outcome {
         None => false,
         Some(Err(reason)) => {
             group.mark(Mark::StartFailed { group: id.clone(), epoch, reason: reason.clone() });
@@ -60,6 +72,22 @@ pub(super) async fn start(group: &mut LocalGroup, inbox: &mut Inbox, epoch: Epoc
             true
         }
     }
+}
+
+/// Describes a service that is down, and that neither the start nor a notify script would bring up.
+fn dead_service(group: &mut LocalGroup) -> Option<String> {
+    if group.stack.has_notify_scripts || group.mode.maintenance {
+        return None;
+    }
+    for slot in &mut group.stack.slots {
+        if slot.policy == Policy::SelfManaged
+            && let Some(ServiceHealth::Down(reason)) = slot.service_health()
+            && !group.mode.unmanaged.contains(&slot.name)
+        {
+            return Some(format!("{}: {reason}", slot.resource.name()));
+        }
+    }
+    None
 }
 
 fn start_mode(group: &LocalGroup) -> StartMode {
@@ -113,6 +141,18 @@ pub(super) async fn handle_death(group: &mut LocalGroup, inbox: &mut Inbox, reso
     }
 }
 
+/// Handles a death for which the core is already releasing the group.
+pub(super) fn handle_release(group: &mut LocalGroup, epoch: Epoch, resource: &str, status: &str) {
+    let is_outdated = group.state.running.is_some_and(|running| running != epoch);
+    if !is_outdated
+        && group.stack.slots.iter_mut().any(|slot| slot.is_node_service() && slot.resource.name() == resource)
+    {
+        group.state.running = None;
+        group.services.record_release();
+        group.services.record_crash(format!("{resource}: {status}"), group.stack.failure_penalty);
+    }
+}
+
 /// Applies the failure policy to a resource of the running group.
 pub(super) async fn handle_failure(group: &mut LocalGroup, inbox: &mut Inbox, at: usize, reason: &str) {
     let Some(epoch) = group.state.running else { return };
@@ -157,7 +197,7 @@ pub(super) async fn restart_with_dependents(
     Some(outcome)
 }
 
-fn give_up(group: &mut LocalGroup, epoch: Epoch, reason: String) {
+pub(super) fn give_up(group: &mut LocalGroup, epoch: Epoch, reason: String) {
     group.state.running = None;
     group.mark(Mark::ResourceFailed { group: group.id.clone(), epoch, reason: reason.clone() });
     group.report(Report::Failed(group.id.clone(), epoch, reason));
@@ -262,9 +302,9 @@ fn observe_failure(group: &mut LocalGroup, at: usize) -> Failure {
 
 /// Counts the failure if `repair` calls for that. An error is the reason to release the group.
 fn permit_restart(group: &mut LocalGroup, at: usize, repair: Repair, reason: &str) -> Result<(), String> {
-    match repair {
-        Repair::Retry => Ok(()),
-        Repair::ReleaseGroup => Err(reason.to_owned()),
+    let reason = match repair {
+        Repair::Retry => return Ok(()),
+        Repair::ReleaseGroup => reason.to_owned(),
         Repair::RestartWithinThreshold => {
             let failures = count_failure(group, at);
             if failures < group.stack.threshold {
@@ -272,9 +312,14 @@ fn permit_restart(group: &mut LocalGroup, at: usize, repair: Repair, reason: &st
             }
             let name = &group.stack.slots[at].name;
             let within = baton_config::duration::show(group.stack.failure_timeout);
-            Err(format!("{name} failed {failures} times within {within} (last error: {reason})"))
+            format!("{name} failed {failures} times within {within} (last error: {reason})")
         }
+    };
+    if group.stack.slots[at].is_node_service() {
+        group.services.record_release();
+        group.services.record_crash(reason.clone(), group.stack.failure_penalty);
     }
+    Err(reason)
 }
 
 /// Records a failure, and returns the number of recent ones.
@@ -302,7 +347,18 @@ async fn stop_for_restart(
     }
 }
 
-async fn wait_before_restart(group: &LocalGroup, inbox: &mut Inbox, at: usize) -> Option<()> {
+/// The backoff delays only Baton's restart. It ends when someone else has started a node service.
+async fn wait_before_restart(group: &mut LocalGroup, inbox: &mut Inbox, at: usize) -> Option<()> {
     let backoff = Duration::from_nanos(restart_backoff(recent_failures(group, at)));
-    inbox.run_cancellable(CancelOn::Stop, sleep(backoff)).await
+    let slot = &mut group.stack.slots[at];
+    let wait = async {
+        if !slot.is_node_service() {
+            return sleep(backoff).await;
+        }
+        let end = Instant::now() + backoff;
+        while Instant::now() < end && slot.run(Operation::Monitor, |r| r.monitor()).await != Ok(Health::Running) {
+            sleep(SERVICE_POLL_INTERVAL).await;
+        }
+    };
+    inbox.run_cancellable(CancelOn::Stop, wait).await
 }

@@ -169,6 +169,7 @@ impl Stopper {
     fn finish(&mut self, group: &mut LocalGroup, epoch: Epoch) {
         *self = Self::default();
         group.state.at_rest = true;
+        group.services.set_skipped(None);
         // The operator has stopped the unmanaged resources.
         let managed = group.managed();
         let unmanaged = group.stack.slots.iter_mut().enumerate().filter(|(at, _)| !managed.contains(at));

@@ -186,11 +186,11 @@ pub(super) fn report(reports: &mut UnboundedReceiver<Report>) -> Report {
     input.expect("a report within the limit").expect("the executor is running")
 }
 
-/// Returns the next report other than [`Report::Run`].
+/// Returns the next report other than [`Report::Run`] and [`Report::Services`].
 pub(super) fn next(reports: &mut UnboundedReceiver<Report>) -> Report {
     loop {
         match report(reports) {
-            Report::Run(..) => {}
+            Report::Run(..) | Report::Services(..) => {}
             other => return other,
         }
     }

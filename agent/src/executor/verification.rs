@@ -7,7 +7,7 @@ use super::{
     slot::{Condition, Policy, Slot},
 };
 use baton_cluster::{ids::Nanos, rollout::Fitness};
-use baton_resources::Operation;
+use baton_resources::{Operation, ServiceHealth};
 
 /// A slower resource is asked again.
 const TIMEOUT: Duration = Duration::from_millis(250);
@@ -48,5 +48,15 @@ async fn verify_slot(slot: &mut Slot, is_checked: bool, evidence: Evidence) -> F
         return Fitness::Pending(problem.to_string());
     }
     let verified = slot.resource.verify(evidence.successes_since).within(TIMEOUT, &slot.name, Operation::Readiness);
-    verified.await.unwrap_or_else(|error| Fitness::Pending(error.to_string()))
+    let fitness = verified.await.unwrap_or_else(|error| Fitness::Pending(error.to_string()));
+    match slot.service_health() {
+        Some(ServiceHealth::Down(reason) | ServiceHealth::Hung(reason)) => Fitness::Failed(reason),
+        Some(ServiceHealth::Restarting) => Fitness::Pending("it is still starting".to_owned()),
+        Some(ServiceHealth::Up(faults)) if fitness == Fitness::Healthy => {
+            // A backend that was down before the change must neither fail it nor hide one that it has broken.
+            let new = faults.shortfalls.iter().find(|(_, since)| *since >= evidence.failures_since.max(1));
+            new.map(|(shortfall, _)| shortfall.text.clone()).or(faults.unmet.clone()).map_or(fitness, Fitness::Failed)
+        }
+        _ => fitness,
+    }
 }

@@ -20,6 +20,12 @@ pub fn in_maintenance(core: &Core, group: &GroupId) -> bool {
     !flags.is_empty() && scopes().into_iter().any(|scope| flags.contains(&AdminFlag::Maintenance(scope)))
 }
 
+/// Describes the check that only a forced move of the group to this node would skip, if it fails.
+pub fn failed_readiness_check(core: &Core, group: &GroupId) -> Option<String> {
+    let report = core.report_of(core.settings().me).filter(|report| report.degraded.contains(group))?;
+    Some(format!("the readiness check ({})", report.unready_reason(group)?))
+}
+
 /// Updates a desired state from the cluster state, and returns whether it has changed.
 pub(super) fn update_from_log(core: &Core, id: &GroupId, desired: &mut DesiredState) -> bool {
     let state = core.state();
@@ -36,6 +42,9 @@ pub(super) fn update_from_log(core: &Core, id: &GroupId, desired: &mut DesiredSt
     changed |= set(&mut desired.leaving, leaving);
     let report = group.and_then(|group| core.report_of(group.owner?));
     desired.owner_confirms = report.is_none_or(|report| report.protocol >= Protocol::OPERATIONS);
+    desired.is_move_forced = group.and_then(|group| group.movement).is_some_and(|movement| movement.forced);
+    desired.failed_readiness_check = failed_readiness_check(core, id);
+    desired.is_overloaded = core.report_of(core.settings().me).is_some_and(|own| own.overload(id).is_some());
     // Before its barrier, this node may not have the latest admin flags.
     if core.is_started() {
         let mode = AdminMode { maintenance: in_maintenance(core, id), unmanaged: state.unmanaged(id) };

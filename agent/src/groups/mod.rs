@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 pub use self::{
-    desired::{in_maintenance, owned_epoch},
+    desired::{failed_readiness_check, in_maintenance, owned_epoch},
     reports::Translation,
 };
 use self::{isolator::Isolator, reports::ReportTranslator};

@@ -109,6 +109,16 @@ impl ReportTranslator {
                     unready.map(|reason| catalog::not_ready(&group.0, &self.store.config().this.name, &reason));
                 out.publish(format!("readiness of {group}"), condition);
             }
+            Report::Services(group, conditions) => {
+                for condition in conditions.iter().filter(|condition| condition.is(&catalog::NOT_READY)) {
+                    let reason = condition.brief();
+                    if self.throttle.is_due(clock::now(), format!("{group}: {reason}")) {
+                        warn!(%group, reason, "this node is not ready to take over the group");
+                    }
+                }
+                out.inputs.push(Input::Conditions(format!("services of {group}"), conditions));
+            }
+            Report::Recovered(group) => out.input(&group, GroupEvent::Cleanup),
             Report::Failed(group, epoch, reason) => {
                 error!(%group, epoch, error = reason, "group failed; releasing it");
                 out.failure(&group, epoch, ServiceState::Failed(reason));
@@ -141,10 +151,11 @@ impl ReportTranslator {
                     out.failure(&group, epoch, ServiceState::Failed(reason.clone()));
                     self.recorder.mark(clock::now(), Mark::ResourceFailed { group: group.clone(), epoch, reason });
                     out.input(&group, GroupEvent::Failed(epoch));
+                    jobs.push(Job::Released(group.clone(), epoch, resource.clone(), status.clone()));
                 }
                 jobs.push(Job::Died(group, resource, status));
             }
-            HealthEvent::Restarted => notice(NoticeKind::ResourceRestarted, "automatic restart"),
+            HealthEvent::Restarted => notice(NoticeKind::ResourceRestarted, "it is running again"),
             HealthEvent::Degraded(reason) => notice(NoticeKind::ResourceUnhealthy, &reason),
             HealthEvent::Rebuilt(text) => self.recorder.notice(Notice::rebuilt(&group, name, text)),
             HealthEvent::Recovered => notice(NoticeKind::ResourceRecovered, ""),
@@ -161,7 +172,7 @@ impl ReportTranslator {
                 return jobs;
             }
             // The job below makes the reconciler report its state.
-            HealthEvent::AnnouncementChanged => {}
+            HealthEvent::Changed | HealthEvent::Restarting => {}
             HealthEvent::Checked(state) => jobs.extend(self.on_check(core, &group, name, state, out)),
         }
         // Any event may change whether this node can take over a group.
@@ -223,6 +234,14 @@ impl ReportTranslator {
                     out.input(group, GroupEvent::Cleanup);
                 }
                 None
+            }
+            CheckState::Overloaded(error) => {
+                notice(NoticeKind::ResourceUnhealthy, &error);
+                let was_failing = !self.failing_checks.insert(key.clone());
+                if was_failing {
+                    out.input(group, GroupEvent::Cleanup);
+                }
+                Some(catalog::overloaded(&group.0, &config.this.name, &format!("{name}: {error}")))
             }
             CheckState::Failing(reason) if follows_primary => {
                 info!(resource = %format_args!("{group}/{name}"), reason, "this node is not the primary");

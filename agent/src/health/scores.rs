@@ -1,6 +1,6 @@
 //! Turns the results of the weighted checks into conditions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     own_addresses::OwnAddresses,
@@ -21,6 +21,8 @@ type CheckId = (GroupId, String);
 pub struct Scores {
     /// The error of each failing check.
     failing: BTreeMap<CheckId, String>,
+    /// The checks whose last failure was due to overload.
+    overloaded: BTreeSet<CheckId>,
     /// The number of recent failures of each flapping check.
     flapping: BTreeMap<CheckId, usize>,
     /// What each score file adds to the score, unless that is 0.
@@ -40,8 +42,13 @@ impl Scores {
         group.tracks.iter().filter_map(failed).chain(self.own_addresses.failed_check(&group.id)).collect()
     }
 
-    fn record(&mut self, CheckResult { group, name, outcome, flaps, adjustment }: CheckResult) {
+    fn record(&mut self, CheckResult { group, name, outcome, is_overload, flaps, adjustment }: CheckResult) {
         let check = (group, name);
+        if is_overload {
+            self.overloaded.insert(check.clone());
+        } else {
+            self.overloaded.remove(&check);
+        }
         self.adjustments.remove(&check);
         self.flapping.remove(&check);
         self.failing.remove(&check);
@@ -69,7 +76,9 @@ impl Scores {
         let id = &group.id;
         let mut conditions = Vec::new();
         for check in self.failed_checks(group) {
-            conditions.push(catalog::weighted_check_failed(&id.0, node, &check.name, check.weight, &check.why));
+            let condition = catalog::weighted_check_failed(&id.0, node, &check.name, check.weight, &check.why);
+            conditions
+                .push(Condition { is_overload: self.overloaded.contains(&(id.clone(), check.name)), ..condition });
         }
         let mut flapping = Vec::new();
         for Track { name, .. } in &group.tracks {

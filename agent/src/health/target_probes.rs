@@ -1,4 +1,4 @@
-//! Runs the checks of groups before an operator moves them to this node.
+//! Runs the checks of groups, and rehearses their preparations, before an operator moves them.
 //!
 //! A check fails only after `fall` probes, so its state hides a service that has just stopped. These
 //! probes do not count toward `rise` or `fall`, and can therefore never move a group.
@@ -7,16 +7,19 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use crate::{executor::Job, groups::failed_readiness_check, node::NodeHandle};
 use baton_cluster::ids::GroupId;
 use baton_config::{Check, Config, Group, Probe, Resource};
 use baton_resources::{
     ResourceInfo,
     check::{Prober, node_check},
 };
-use baton_rollout::protocol::FailedProbe;
+use baton_rollout::protocol::{FailedProbe, Rehearsal};
 
 /// A slower probe does not hold up the move.
 pub const TIMEOUT: Duration = Duration::from_millis(2_500);
+/// A reconciler that has not replied by then is busy with something that a move would interrupt.
+pub const REHEARSAL_TIMEOUT: Duration = Duration::from_millis(4_500);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const RETRY_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -75,4 +78,28 @@ async fn probe(prober: Prober, group: GroupId, check: String, weight: Option<i64
         return None;
     }
     Some(FailedProbe { group, check, weight, error })
+}
+
+pub async fn rehearse(node: &NodeHandle, groups: Vec<GroupId>) -> Vec<(GroupId, Rehearsal)> {
+    let mut pending = Vec::new();
+    for group in groups {
+        let (sender, reply) = tokio::sync::mpsc::channel(1);
+        node.send_job(Job::Rehearse(group.clone(), sender));
+        pending.push((group, reply));
+    }
+    let deadline = Instant::now() + REHEARSAL_TIMEOUT;
+    let mut rehearsals = Vec::new();
+    for (group, mut reply) in pending {
+        if let Ok(Some(rehearsal)) = timeout_at(deadline, reply.recv()).await {
+            rehearsals.push((group, rehearsal));
+        }
+    }
+    // By now, the core has compared what the reconcilers have found with the owner's state.
+    let snapshot = node.snapshot().await;
+    for (group, rehearsal) in &mut rehearsals {
+        if snapshot.owned_epoch(group).is_none() {
+            rehearsal.needs_force.extend(failed_readiness_check(&snapshot.core, group));
+        }
+    }
+    rehearsals
 }

@@ -13,7 +13,7 @@ use baton_config::Track;
 use baton_host::clock;
 use baton_resources::{
     ResourceInfo,
-    check::{CheckState, Prober, RiseFall, score_file},
+    check::{CheckState, Clients, Prober, Series, score_file},
 };
 
 /// The period over which failures are counted to detect flapping.
@@ -27,6 +27,8 @@ pub struct CheckResult {
     pub group: GroupId,
     pub name: String,
     pub outcome: Result<(), String>,
+    /// Whether the check fails although the service is serving clients.
+    pub is_overload: bool,
     /// The number of recent failures if the check is flapping, and otherwise 0.
     pub flaps: usize,
     /// What a score file adds to the score, or 0 for other checks.
@@ -42,11 +44,16 @@ pub async fn run(store: ConfigStore, node: NodeHandle) {
             for track in group.tracks.iter().filter(|track| track.runs_on(config.this.id)) {
                 let id = (group.id.clone(), track.name.clone());
                 let unchanged = previous.get(&id).is_some_and(|(before, _)| before == track);
-                let task = unchanged.then(|| previous.remove(&id)).flatten().unwrap_or_else(|| {
+                let task = if unchanged && let Some(running) = previous.remove(&id) {
+                    running
+                } else {
                     let prober =
                         Prober::for_track(ResourceInfo::of_track(&config, group, &track.name), track.check.clone());
-                    (track.clone(), tokio::spawn(run_check(group.id.clone(), track.clone(), prober, node.clone())))
-                });
+                    (
+                        track.clone(),
+                        tokio::spawn(run_check(group.id.clone(), track.clone(), prober, store.clone(), node.clone())),
+                    )
+                };
                 running.insert(id, task);
             }
         }
@@ -68,28 +75,44 @@ async fn watch_score_file(group: &GroupId, track: &Track, node: &NodeHandle) {
             let outcome =
                 if adjustment < 0 { Err("the number in its `score_file` lowers the score".to_owned()) } else { Ok(()) };
             let (group, name) = (group.clone(), track.name.clone());
-            node.emit(Event::WeightedCheck(CheckResult { group, name, outcome, flaps: 0, adjustment }));
+            node.emit(Event::WeightedCheck(CheckResult {
+                group,
+                name,
+                outcome,
+                is_overload: false,
+                flaps: 0,
+                adjustment,
+            }));
         }
         sleep(Duration::from_nanos(track.check.interval_ns)).await;
     }
 }
 
-async fn run_check(group: GroupId, track: Track, prober: Prober, node: NodeHandle) {
+async fn run_check(group: GroupId, track: Track, prober: Prober, store: ConfigStore, node: NodeHandle) {
     watch_score_file(&group, &track, &node).await;
-    let mut counter = RiseFall::new(track.rise, track.fall, CheckState::Passing);
+    let mut series = Series::new(track.rise, track.fall, CheckState::Passing);
     let mut failures = Failures::default();
-    let (mut outcome, mut reported_flaps) = (Ok(()), None);
+    let mut reported = None;
+    // A reload can change the VIPs without restarting the check.
+    let clients = || {
+        let shared = &store.config().shared;
+        shared.groups.get(&group).map(|group| Clients::of(shared, group, &track.check)).unwrap_or_default()
+    };
     loop {
-        let seen = prober.probe().await.map_err(|why| prober.describe_failure(track.fall, &why));
-        let changed = counter.record(seen.clone());
-        if changed {
-            outcome = seen;
-        }
-        let flaps = failures.record(clock::now(), changed && outcome.is_err());
+        let was_passing = series.state() == CheckState::Passing;
+        let has_failed = series.probe(&prober, clients).await.is_err();
+        let (outcome, is_overload) = match series.state() {
+            CheckState::Pending | CheckState::Passing => (Ok(()), false),
+            CheckState::Overloaded(reason) => (Err(reason), true),
+            CheckState::Failing(reason) => (Err(reason), false),
+        };
+        let flaps = failures.record(clock::now(), was_passing && has_failed && outcome.is_err());
+        let result =
+            CheckResult { group: group.clone(), name: track.name.clone(), outcome, is_overload, flaps, adjustment: 0 };
         // The first result replaces that of the check before a reload.
-        if reported_flaps.replace(flaps) != Some(flaps) || changed {
-            let (group, name, outcome) = (group.clone(), track.name.clone(), outcome.clone());
-            node.emit(Event::WeightedCheck(CheckResult { group, name, outcome, flaps, adjustment: 0 }));
+        if reported.as_ref() != Some(&result) {
+            reported = Some(result.clone());
+            node.emit(Event::WeightedCheck(result));
         }
         sleep(Duration::from_nanos(track.check.interval_ns)).await;
     }

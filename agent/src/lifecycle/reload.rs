@@ -204,7 +204,9 @@ impl Reloader {
 
     async fn validate(&self, executable: &Executable) -> Result<(), String> {
         let config = self.store.config();
-        executable.validate(&Identity::of(&config), CHECK_TIMEOUT).await?;
+        // The files may add a service that the running configuration lacks.
+        let loading = self.read_files().await.as_ref().unwrap_or(&config).shared.reload_timeout();
+        executable.validate(&Identity::of(&config), CHECK_TIMEOUT + loading).await?;
         blocked_threads::write_in_time(move || check_space(&config.this.data_dir)).await?
     }
 

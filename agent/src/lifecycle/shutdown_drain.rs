@@ -49,14 +49,19 @@ async fn drain(service: &AdminService, tables: &Tables) -> Option<()> {
     for (group, request) in moves(service, tables, &status) {
         let operator = format!("the stopping agent on {}", status.node);
         service.announce_move(MoveRequest { operator, group: Some(group.clone()), standby: None });
-        if let Ok(Ok(())) = timeout(TIMEOUT, service.submit_unchecked(None, request)).await {
-            info!(%group, "stopping: moving the group and draining its connections");
-            requested.insert(group);
+        match service.submit_unchecked(None, request).await {
+            Ok(()) => {
+                info!(%group, "stopping: moving the group and draining its connections");
+                requested.insert(group);
+            }
+            Err(error) => warn!(%group, %error, "stopping: cannot request a move of the group"),
         }
     }
+    let mut unreported = requested.clone();
     let (me, began) = (Some(&status.node), Instant::now());
     let mut status = status.clone();
     loop {
+        unreported.retain(|group| !log_skipped(&status, group));
         let is_pending = |group: &GroupStatus| {
             let is_requested = began.elapsed() < TIMEOUT && requested.contains(&GroupId::new(&group.name));
             let leaves = group.owner.as_ref() == me && (group.moving_to.is_some() || is_requested);
@@ -69,6 +74,14 @@ async fn drain(service: &AdminService, tables: &Tables) -> Option<()> {
         sleep(POLL_INTERVAL).await;
         status = with_quorum(service).await?;
     }
+}
+
+/// Returns whether the move of a group has skipped anything, after logging that.
+fn log_skipped(status: &StatusReport, group: &GroupId) -> bool {
+    let has_left = status.group(&group.0).is_some_and(|group| group.owner.as_ref() != Some(&status.node));
+    let Some(detail) = status.skipped_preparations(&group.0).filter(|_| has_left) else { return false };
+    warn!(%group, detail, "stopping: move skipped a preparation");
+    true
 }
 
 async fn with_quorum(service: &AdminService) -> Option<StatusReport> {
@@ -97,7 +110,7 @@ fn moves(service: &AdminService, tables: &Tables, status: &StatusReport) -> Vec<
     let steps = placement::plan(&world).steps.into_iter().filter(|step| step.from == Some(me) && drains(&step.group));
     steps
         .filter_map(|step| {
-            Some((step.group.clone(), AdminRequest::Move { group: step.group, to: step.to?, force: false }))
+            Some((step.group.clone(), AdminRequest::Move { group: step.group, to: step.to?, force: true }))
         })
         .collect()
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use baton_cluster::{
     command::GateRole,
-    core::{FAILURE_EXPIRES, GroupSettings, Mutations, Settings},
+    core::{GroupSettings, Mutations, Settings},
     ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, Role, VoterId},
     pair::PairSettings,
 };
@@ -73,7 +73,8 @@ pub fn groups(config: &Config, has_gate: bool) -> Vec<GroupSettings> {
         connection_grace: g.connection_grace(&config.shared.timing),
         is_grace_explicit: g.connection_grace_ns.is_some(),
         failover_delay: g.failover_delay_ns.unwrap_or(0),
-        refused_for: if g.resources.is_empty() { FAILURE_EXPIRES } else { g.failure_timeout_ns },
+        refused_for: g.failure_penalty_ns(),
+        reload_timeout: baton_cluster::time::nanos(g.reload_timeout()),
     });
     groups.collect()
 }

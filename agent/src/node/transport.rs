@@ -49,8 +49,12 @@ pub async fn receive(
             Ok(PeerMessage::Flows { group, epoch, flows, last }) => {
                 node.relay(Lane::Incoming, Envelope::Group(group, GroupUpdate::Flows { epoch, flows, last })).await;
             }
-            Ok(PeerMessage::Handover { group, movement, resources, refused }) => {
-                handovers.put(group, movement, refused.map_or(Ok(resources), Err));
+            Ok(PeerMessage::Handover { group, movement, resources, skipped, refused }) => {
+                handovers.put(
+                    group,
+                    movement,
+                    refused.map_or(Ok(crate::peer_message::HandedOver { resources, skipped }), Err),
+                );
             }
             // If the exchange's queue is full, the request times out.
             Ok(PeerMessage::Events(message)) => drop(event_exchange.try_send((from, message))),

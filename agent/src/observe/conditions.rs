@@ -9,7 +9,7 @@ use crate::{
 };
 use baton_api::health::Problem;
 use baton_cluster::{
-    health::{Condition, Effect, Held, Severity, Subject, catalog},
+    health::{Condition, Held, Severity, Subject, catalog},
     ids::VoterId,
     time::nanos,
 };
@@ -32,7 +32,7 @@ fn published_by(snapshot: &Snapshot, member: VoterId) -> Vec<Problem> {
         // The status finds these again, so it needs no copy that may be a second old.
         let is_own_finding = member == snapshot.me() && &*held.source == findings::SOURCE;
         // A note with an effect is a normal state, such as that of a replica.
-        let is_normal = held.condition.severity == Severity::Info && held.condition.effect != Effect::Note;
+        let is_normal = held.condition.severity == Severity::Info && held.condition.always_affects_placement();
         if !is_own_finding && !is_normal {
             let problem = Problem::reported(Condition::clone(&held.condition), &name);
             problems.push(Problem { age_ns: Some(nanos(age)), ..problem });

@@ -32,6 +32,11 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
     let owner = state.and_then(|state| state.owner);
     let candidates = snapshot.core.explain(id).map(|explanation| explanation.candidates).unwrap_or_default();
     let (eligible, ineligible): (Vec<_>, Vec<_>) = candidates.into_iter().partition(|node| node.ineligible.is_empty());
+    let is_degraded = |node| snapshot.core.report_of(node).is_some_and(|report| report.degraded.contains(id));
+    let degraded = ineligible
+        .iter()
+        .filter(|it| it.ineligible == [baton_cluster::placement::Ineligibility::Unready] && is_degraded(it.node));
+    let needs_force = degraded.map(|it| snapshot.name(it.node)).collect();
     let node_checks = group.resources.iter().filter(|resource| group.decides_eligibility(resource));
     let weighted_checks =
         group.tracks.iter().filter(|track| group.nodes.contains(&snapshot.me()) && track.runs_on(snapshot.me()));
@@ -95,6 +100,7 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
         spare_ranks: if group.announce == Announce::Bgp { rank::spare(cluster, id) } else { None },
         candidates: eligible.iter().filter(|node| Some(node.node) != owner).map(|node| name(node.node)).collect(),
         obstacles: ineligible.into_iter().map(|node| (name(node.node), node.ineligible)).collect(),
+        needs_force,
         unready: reported(snapshot, id, |report| &report.unready),
     };
     status.why = match (state, owner) {

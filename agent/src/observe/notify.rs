@@ -173,10 +173,17 @@ fn state(status: &StatusReport, group: &GroupStatus) -> Option<GroupState> {
         group.runs.iter().filter(|on| on.node == status.node).any(|on| {
             on.run.blocked.is_some() || on.run.resources.iter().any(|resource| resource.last_error.is_some())
         });
+    // A script may have restarted the service, and would do so again at the next change of state.
+    let is_restarting = status.conditions.iter().any(|condition| {
+        condition.is(&baton_cluster::health::catalog::SERVICE_RESTARTING)
+            && condition.is_on(&status.node)
+            && condition.subject.group() == Some(&group.name)
+    });
     let failed = |why: &Ineligibility| match why {
         Ineligibility::Refuses => broken,
+        // The service of a degraded node works, and a script might stop it.
+        Ineligibility::Unready => !is_restarting && !group.needs_force.contains(&status.node),
         Ineligibility::InterfaceDown
-        | Ineligibility::Unready
         | Ineligibility::CheckFailed
         | Ineligibility::NoLease
         | Ineligibility::Outdated => true,

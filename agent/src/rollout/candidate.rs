@@ -14,7 +14,7 @@ use crate::{
     reachability::test_new_vips,
     startup::preflight::Identity,
 };
-use baton_config::{ClusterKey, Config};
+use baton_config::{ClusterKey, Config, Haproxy};
 use baton_rollout::{
     admin_key::AdminKey,
     bundle::{Bundle, Writes},
@@ -65,8 +65,11 @@ impl Rollouts {
     /// Runs the checks of a reload in a process that sees the new files.
     pub(super) async fn validate(self: &Arc<Self>, next: Arc<Config>, writes: Writes) -> Result<Validation> {
         let running = self.store.config();
-        let restarts = next.digest != running.digest
-            && !(self.executable.is_running() && reconfigure::is_possible(&running, &next, self.is_privileged));
+        let is_in_process =
+            self.executable.is_running() && reconfigure::is_possible(&running, &next, self.is_privileged);
+        let restarts = !next.has_same_settings(&running) && !is_in_process;
+        // A carried file may also belong to an HAProxy that Baton does not manage.
+        let loading = if writes.is_empty() { next.shared.reload_timeout() } else { Haproxy::RELOAD_TIMEOUT };
         let prepare = move |this: &Self| {
             writes.keys().try_for_each(|path| this.check_path(&next, path))?;
             let key_file = baton_config::key_file_of(&this.file, &next.text.0).context("`key_file` is not set")?;
@@ -84,7 +87,8 @@ impl Rollouts {
             Ok((this.executable.with_source(file.path(), &source)?, file, admin_key))
         };
         let (executable, _file, admin_key) = self.blocking(prepare).await?;
-        let output = executable.validate(&Identity::of(&running), CHECK_TIMEOUT).await.map_err(anyhow::Error::msg)?;
+        let output =
+            executable.validate(&Identity::of(&running), CHECK_TIMEOUT + loading).await.map_err(anyhow::Error::msg)?;
         let found = serde_json::from_slice(&output).context("the installed binary is older than the agent")?;
         Ok(Validation { restarts, admin_key, ..found })
     }

@@ -79,8 +79,11 @@ impl MemberCalls {
     async fn attempt(&self, node: &NodeHandle, peer: VoterId, request: MemberRequest) -> Result<Option<MemberReply>> {
         let before = wait_for_connection(node, peer).await?;
         ensure!(before.supports(peer, request.protocol()), "it runs an older version of Baton; upgrade it first");
-        let is_quick = matches!(request, MemberRequest::Inspect | MemberRequest::Read { .. });
-        let time_limit = if is_quick { QUICK_TIMEOUT } else { SLOW_TIMEOUT };
+        let time_limit = match request {
+            MemberRequest::Inspect | MemberRequest::Read { .. } => QUICK_TIMEOUT,
+            MemberRequest::Validate { .. } => SLOW_TIMEOUT + baton_config::Haproxy::RELOAD_TIMEOUT,
+            _ => SLOW_TIMEOUT,
+        };
         let send = |number| node.send_message(peer, &PeerMessage::Rollout(RolloutMessage::Request(number, request)));
         let mut call = pin!(self.calls.call(peer, time_limit, send));
         loop {

@@ -129,7 +129,12 @@ impl<'a> Attempt<'a> {
             }
             Step::ParseConfiguration => {
                 self.target = rollouts.target(&record).await?;
-                return Ok(Outcome::Parsed(compare(rollouts.running().digest, self.target.digest)));
+                let is_current = rollouts.store.config().has_same_settings(&self.target);
+                return Ok(Outcome::Parsed(if is_current {
+                    AgentConfiguration::Current
+                } else {
+                    AgentConfiguration::Outdated
+                }));
             }
             Step::StopAddedServices => {
                 self.paused = effects::changed_groups(&rollouts.running().shared, &self.target.shared);

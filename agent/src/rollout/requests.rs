@@ -88,6 +88,9 @@ impl Rollouts {
                 LocalServer::find(&config, from, &group, &resource)?.copy(request).await
             }
             MemberRequest::Probe(groups) => Ok(MemberReply::FailedProbes(target_probes::run(&config, &groups).await)),
+            MemberRequest::Rehearse(groups) => {
+                Ok(MemberReply::Rehearsals(target_probes::rehearse(&self.node, groups).await))
+            }
             MemberRequest::Capture { like } => self.capture(like).await.map(MemberReply::Bundle),
             MemberRequest::Fetch { bundle } => self.fetch_bundle(&bundle).await.map(|_| MemberReply::Done),
             MemberRequest::Read { object, offset } => {

@@ -149,7 +149,10 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
             let kernel = Arc::clone(&kernel);
             move || kernel.gated_interfaces()
         }),
-        notifier: node.notifier(),
+        notifier: node.notifier().with_config({
+            let store = store.clone();
+            move || store.config()
+        }),
         exits: kernel.exit_monitor(),
         power: power.clone(),
         watchdog: watchdog.clone(),

@@ -24,6 +24,8 @@ use baton_config::duration;
 /// The `action` of notices about a health check.
 pub const CHECK: &str = "check";
 const REBUILD: &str = "rebuild";
+/// The `action` of a notice about the preparations that a move has skipped.
+const PREPARE: &str = "prepare";
 
 /// An event other than a change of owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,6 +117,11 @@ impl Notice {
     pub fn rebuilt(group: &GroupId, resource: &str, text: String) -> Self {
         let notice = Self::for_group(NoticeKind::ResourceUnhealthy, group, text).resource(resource);
         Self { action: Some(REBUILD.to_owned()), ..notice }
+    }
+
+    /// Returns the notice for the preparations that a move has skipped. Its kind is one that all versions read.
+    pub fn skipped(group: &GroupId, list: String) -> Self {
+        Self { action: Some(PREPARE.to_owned()), ..Self::for_group(NoticeKind::ResourceUnhealthy, group, list) }
     }
 
     /// Returns the notice for an admin flag that was set or cleared.
@@ -263,6 +270,10 @@ impl Notice {
         self.action.as_deref() == Some(CHECK)
     }
 
+    fn is_skipped(&self) -> bool {
+        self.action.as_deref() == Some(PREPARE)
+    }
+
     fn is_rebuild(&self) -> bool {
         self.action.as_deref() == Some(REBUILD)
     }
@@ -274,6 +285,7 @@ impl Notice {
             NoticeKind::ResourceFailed => "resource failed",
             NoticeKind::ResourceRestarted => "resource restarted",
             NoticeKind::ResourceUnhealthy if self.is_rebuild() => "data of the replica changed",
+            NoticeKind::ResourceUnhealthy if self.is_skipped() => "move skipped a preparation",
             NoticeKind::ResourceUnhealthy => "resource unhealthy",
             NoticeKind::ResourceRecovered => "resource recovered",
             NoticeKind::ProblemBegan => "problem detected",
@@ -336,6 +348,7 @@ impl Notice {
             NoticeKind::FenceFailed => format!("{recorder} could not fence {target}"),
             NoticeKind::ResourceRestarted => format!("{resource} was restarted on {recorder}"),
             NoticeKind::ResourceUnhealthy if self.is_rebuild() => format!("{resource} on {recorder}"),
+            NoticeKind::ResourceUnhealthy if self.is_skipped() => format!("the move of {group} to {recorder} skipped"),
             NoticeKind::ResourceUnhealthy => format!("{resource} is unhealthy on {recorder}"),
             NoticeKind::ResourceRecovered => format!("{resource} recovered on {recorder}"),
             NoticeKind::ProblemBegan | NoticeKind::ProblemEnded => title.to_owned(),

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use super::{Problem, Severity};
-use baton_cluster::health::{CausedBy, Declaration, Effect, catalog};
+use baton_cluster::health::{CausedBy, Declaration, catalog};
 
 /// Returns the problems that have no known cause, most severe first. Each lists its consequences,
 /// and is as severe as the worst of them.
@@ -77,7 +77,7 @@ impl<'a> Forest<'a> {
             CausedBy::Any(types) => is_one_of(types),
             CausedBy::OnSameNode(types) => is_one_of(types) && is_in_same_place(problem, cause),
             CausedBy::Obstacle => {
-                let is_obstacle = cause.effect != Effect::Note || self.declarations[candidate].is_obstacle;
+                let is_obstacle = cause.always_affects_placement() || self.declarations[candidate].is_obstacle;
                 is_obstacle && is_in_same_place(problem, cause)
             }
             CausedBy::OutageOfGroup => cause.severity == Severity::Critical && cause.subject == problem.subject,

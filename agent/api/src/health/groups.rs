@@ -3,7 +3,7 @@
 use super::{GroupState, problem::detail};
 use crate::status::{GroupStatus, NodeRun, StatusReport, VoterStatus};
 use baton_cluster::{
-    health::{Condition, Declaration, Effect, Severity, Subject, catalog},
+    health::{Condition, Declaration, Severity, Subject, catalog},
     placement::Ineligibility,
     reachability::Finding,
 };
@@ -74,12 +74,12 @@ fn pending_fence(group: &GroupStatus) -> Option<Condition> {
     Some(group_problem(group, &catalog::FENCE_PENDING, cause).next(next))
 }
 
-/// The obstacles of a node for which it has reported no condition. Older agents report none, and a
-/// report has room for a limited number.
+/// The obstacles of a node for which it has reported no condition. Older agents report none, a report has
+/// room for a limited number, and a shortfall is an obstacle only in comparison with the owner.
 fn undescribed_obstacles(status: &StatusReport, group: &GroupStatus, node: &str) -> Vec<Condition> {
     let name = &group.name;
     let mut of_node = status.conditions.iter().filter(|condition| condition.is_on(node));
-    if of_node.any(|it| it.effect != Effect::Note && it.subject.group().is_none_or(|subject| subject == name)) {
+    if of_node.any(|it| it.always_affects_placement() && it.subject.group().is_none_or(|subject| subject == name)) {
         return Vec::new();
     }
     let reason = group.unready.get(node).map_or("", String::as_str);

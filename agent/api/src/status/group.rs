@@ -109,6 +109,9 @@ pub struct GroupStatus {
     pub spare_ranks: Option<u8>,
     /// The eligible nodes other than the owner.
     pub candidates: Vec<String>,
+    /// The nodes that are worse than the owner but work, so that only a failover or a forced move chooses them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub needs_force: Vec<String>,
     /// The reasons why each of the other members is not eligible.
     #[serde(default)]
     #[serde(rename = "against")]

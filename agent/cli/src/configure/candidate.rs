@@ -7,6 +7,7 @@ use crate::{
     exit::{CliError, Exit},
     leftovers,
 };
+use baton_cluster::health::shortfall::summarize;
 use baton_resources::{FileEffect, requirements};
 use baton_rollout::{candidate::Candidate, effects::Effect, protocol::Validation};
 
@@ -42,6 +43,21 @@ pub(crate) fn check(
             "{} reloads no resource, because none names these files",
             config.this.name
         )));
+    }
+    if sees_files {
+        let unused = users.iter().fold(candidate.paths(), |paths, user| user.unused(paths));
+        let mut unchecked = Vec::new();
+        for path in &unused {
+            match baton_resources::haproxy::validate_unmanaged(path) {
+                Some(result) => errors.extend(result.err()),
+                None => unchecked.push(path.display().to_string()),
+            }
+        }
+        if let Some(list) = summarize(unchecked.iter().map(String::as_str)) {
+            found
+                .effects
+                .push(Effect::harmless(format!("{} does not validate the contents of {list}", config.this.name)));
+        }
     }
     for user in users {
         found.groups.insert(user.group.clone());

@@ -250,7 +250,11 @@ fn describe(session: &Session, preview: &Preview) -> String {
 /// Prints the progress until all running members have revision `number`, or its revert.
 pub(super) fn watch(session: &mut Session, mut number: u64, options: &Options) -> Result<(), CliError> {
     let plan = session.history().last().and_then(|newest| newest.plan.clone()).unwrap_or_default();
-    let turn = TURN_TIMEOUT + Duration::from_nanos(plan.health_timeout_ns.saturating_add(plan.settle_ns));
+    let runs = session.status.groups.iter().flat_map(|group| &group.runs);
+    let has_proxy =
+        runs.flat_map(|it| &it.run.resources).any(|it| it.class() == baton_telemetry::run::ResourceClass::Proxy);
+    let loading = if has_proxy { baton_config::Haproxy::RELOAD_TIMEOUT } else { Duration::ZERO };
+    let turn = TURN_TIMEOUT + loading + Duration::from_nanos(plan.health_timeout_ns.saturating_add(plan.settle_ns));
     let late =
         format!("revision {number} is not installed everywhere yet; see `baton config history` and `baton status`");
     let mut reported = Vec::new();

@@ -40,6 +40,10 @@ pub(super) fn choose(client: &mut Client, file: &Path, name: &str, force: bool) 
     let status = wait_for_candidate(client, name)?;
     let group = find(&status, name)?;
     let mut candidates = group.candidates.clone();
+    if candidates.is_empty() {
+        // Without --force, the agent then explains what is worse on that node.
+        candidates.extend(group.needs_force.iter().filter(|node| group.owner.as_ref() != Some(node)).cloned());
+    }
     loop {
         let node = successor(client, file, &status, name, &candidates)?;
         candidates.retain(|other| *other != node);

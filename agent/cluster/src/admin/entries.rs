@@ -31,13 +31,13 @@ pub(super) fn next(ctx: &Context<'_>, request: &AdminRequest) -> Option<NextEntr
             Some(since) => Entry::Storage { group, what: StorageEntry::Accept { replica: node, since } },
             None => Entry::Replication { group, what: ReplicationEntry::Accept(node) },
         },
-        AdminRequest::Move { group, to, .. } => {
+        AdminRequest::Move { group, to, force } => {
             let state = ctx.state.groups.get(&group)?;
             // Only a forced move is valid while a third node is draining.
             if let Some(node) = state.drain.filter(|node| *node != to) {
                 return Some(NextEntry::Preparation(Entry::Drained { group, epoch: state.epoch, node, summary: None }));
             }
-            moves::prepare_entry(ctx, &group, state, to, MoveReason::Requested)?
+            moves::prepare_entry(ctx, &group, state, to, MoveReason::Requested, force)?
         }
     }))
 }

@@ -73,7 +73,8 @@ pub(crate) fn validate_request(ctx: &Context<'_>, request: &AdminRequest) -> Res
             let mut reasons = eligibility::obstacles(ctx, settings, *to);
             let shares_fault =
                 ctx.is_last_choice(group, *to) && state.owner.is_some_and(|owner| ctx.is_last_choice(group, owner));
-            if shares_fault || may_try_unreachable(ctx, group, state.owner, *to) {
+            let is_degraded = ctx.report(*to).is_some_and(|report| report.degraded.contains(group));
+            if shares_fault || (*force && is_degraded) || may_try_unreachable(ctx, group, state.owner, *to) {
                 reasons.retain(|why| *why != Ineligibility::Unready);
             }
             // A node with a different configuration is a last resort, which a group that has an
@@ -82,7 +83,14 @@ pub(crate) fn validate_request(ctx: &Context<'_>, request: &AdminRequest) -> Res
                 reasons.push(Ineligibility::OtherConfiguration);
             }
             if reasons.is_empty() {
-                return validate_constraints(ctx, group, *to);
+                return validate_constraints(ctx, group, *to, *force);
+            }
+            // A target refuses a group for a moment after it could not receive it, and gives the reason.
+            let has_refused_a_move = !is_degraded
+                && !ctx.is_last_choice(group, *to)
+                && reasons == [Ineligibility::Refuses, Ineligibility::Unready];
+            if has_refused_a_move && !ctx.stops_first(group) {
+                reasons.retain(|why| *why != Ineligibility::Refuses);
             }
             let text = |why: &Ineligibility| match placement::unready_reason(ctx, group, *to) {
                 Some(detail) if matches!(why, Ineligibility::Unready | Ineligibility::CheckFailed) => {
@@ -100,10 +108,12 @@ pub(crate) fn validate_request(ctx: &Context<'_>, request: &AdminRequest) -> Res
                 node: *to,
                 reason,
                 refuses,
-                transient: reasons.iter().all(|why| {
-                    why.may_be_transient()
-                        || (*why == Ineligibility::Unready && ctx.finding(group, *to) == Finding::Silent)
-                }),
+                can_be_forced: is_degraded && reasons == [Ineligibility::Unready],
+                transient: (*force && has_refused_a_move)
+                    || reasons.iter().all(|why| {
+                        why.may_be_transient()
+                            || (*why == Ineligibility::Unready && ctx.finding(group, *to) == Finding::Silent)
+                    }),
             })
         }
     }
@@ -167,8 +177,11 @@ pub(crate) fn can_report_itself_fenced(ctx: &Context<'_>, group: &GroupId, node:
 
 /// Refuses a move that would violate a constraint of the group, or of a group that is colocated
 /// with it.
-fn validate_constraints(ctx: &Context<'_>, group: &GroupId, to: VoterId) -> Result<(), RequestRefused> {
-    let input = placement::plan_input(ctx, None, |_, _| None, |_| Failback::Off);
+fn validate_constraints(ctx: &Context<'_>, group: &GroupId, to: VoterId, force: bool) -> Result<(), RequestRefused> {
+    let mut input = placement::plan_input(ctx, None, |_, _| None, |_| Failback::Off);
+    if force && let Some(report) = ctx.report(to) {
+        input.accept_degraded(to, &report.degraded);
+    }
     let reasons = placement::obstacles_to_move(&input, group, to);
     if reasons.is_empty() {
         return Ok(());

@@ -20,6 +20,7 @@ mod flapping;
 mod lab;
 mod requests;
 mod restarts;
+mod services;
 mod storage;
 mod voters;
 

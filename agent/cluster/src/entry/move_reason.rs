@@ -56,8 +56,14 @@ mod tests {
             (r#","reason":"a later word""#, MoveReason::Unspecified),
         ] {
             let text = format!(r#"{{"Prepare":{{"group":"web","epoch":3,"to":2,"to_incarnation":7{key}}}}}"#);
-            let entry =
-                Entry::Prepare { group: web(), epoch: 3, to: crate::ids::VoterId(2), to_incarnation: 7, reason };
+            let entry = Entry::Prepare {
+                group: web(),
+                epoch: 3,
+                to: crate::ids::VoterId(2),
+                to_incarnation: 7,
+                reason,
+                forced: false,
+            };
             assert_eq!(serde_json::from_str::<Entry>(&text).expect("readable"), entry);
             // An unspecified reason is omitted, as in earlier versions.
             if key.is_empty() {

@@ -5,7 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{Condition, Effect, catalog, eligibility, table::Table};
+use super::{
+    Condition, Effect, catalog, eligibility,
+    overload::{self, Overload},
+    shortfall::Keys,
+    table::Table,
+};
 use crate::{
     entry::Cause,
     ids::{GroupId, VoterId},
@@ -30,6 +35,11 @@ pub(crate) struct Assessment {
     pub(crate) score: i64,
     /// Why no planned move may come to this node.
     pub(crate) unready: Option<String>,
+    /// Why only a forced move may come to this node.
+    pub(crate) degraded: Option<String>,
+    /// The parts of the service that do not work here, whether or not they do on the owner.
+    pub(crate) shortfalls: Option<Keys>,
+    pub(crate) is_overloaded: bool,
     pub(crate) is_last_choice: bool,
     /// Set if a condition makes the node ineligible.
     pub(crate) veto: Option<Veto>,
@@ -74,13 +84,16 @@ impl Assessment {
     }
 
     fn add_condition(&mut self, situation: &Situation<'_>, condition: &Condition) {
+        self.is_overloaded |= condition.is_overload;
         let effect = match condition.effect {
+            effect if condition.is_overload => situation.effect_under_overload(effect),
             Effect::Release => situation.release_or(condition.fallback),
             other => other,
         };
         match effect {
             Effect::Note => {}
             Effect::Score => self.score += condition.score,
+            Effect::Degraded => self.degrade(situation, condition),
             Effect::NoPlannedMove => self.refuse_planned_moves(condition.brief()),
             Effect::LastChoice => self.make_last_choice(condition.brief()),
             Effect::Pending => self.add_veto(Veto::Pending),
@@ -116,6 +129,19 @@ impl Assessment {
         }
         if effect == Effect::Release {
             self.release = Some(Cause::InterfaceDown);
+        }
+    }
+
+    fn degrade(&mut self, situation: &Situation<'_>, condition: &Condition) {
+        let reason = match &condition.shortfalls {
+            Some(shortfalls) => {
+                self.shortfalls = Some(shortfalls.keys());
+                shortfalls.disadvantage(situation.ctx, situation.group)
+            }
+            None => Some(condition.brief().to_owned()),
+        };
+        if self.degraded.is_none() {
+            self.degraded = reason;
         }
     }
 
@@ -157,6 +183,27 @@ impl Situation<'_> {
             return false;
         }
         condition.item.as_ref().is_some_and(|item| self.ctx.state.unmanaged(&self.group.id).contains(item))
+    }
+
+    /// Returns what a check does that fails while the service is serving clients. It never leaves the
+    /// group without an owner, and never makes the old owner look absent, which would reset its connections.
+    fn effect_under_overload(&self, usual: Effect) -> Effect {
+        let ctx = self.ctx;
+        let id = &self.group.id;
+        let owner = ctx.state.groups.get(id).and_then(|group| group.owner);
+        if owner != Some(ctx.me()) {
+            let is_shared = owner.is_some_and(|owner| overload::of(ctx, id, owner) == Some(Overload::Now));
+            return if is_shared { Effect::Note } else { usual };
+        }
+        let has_followed_the_group = ctx.others().any(|node| overload::of(ctx, id, node).is_some());
+        let has_healthy_standby = ctx.others().any(|node| eligibility::obstacles(ctx, self.group, node).is_empty());
+        if has_followed_the_group || !has_healthy_standby || ctx.state.maintenance(id).is_some() {
+            Effect::Note
+        } else if usual == Effect::Score {
+            Effect::Score
+        } else {
+            Effect::Release
+        }
     }
 
     /// Chooses between a release and its fallback. The fallback applies while no other node is

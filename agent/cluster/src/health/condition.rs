@@ -1,10 +1,10 @@
 //! The one shape in which every source describes a problem.
 
-use std::{borrow::Cow, fmt};
+use std::{borrow::Cow, fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Declaration, ProblemKind, catalog};
+use super::{Declaration, ProblemKind, catalog, shortfall::Shortfalls};
 use crate::ids::{GroupId, Nanos};
 
 /// How a problem affects the verdict. A more severe value compares as greater.
@@ -37,6 +37,9 @@ impl Severity {
 pub enum Effect {
     /// [`Condition::score`] is added to the node's score.
     Score,
+    /// The service works, but less well. Only a failover or a forced move brings the group to the node. With
+    /// [`Condition::shortfalls`], that applies only while the node is worse than the owner.
+    Degraded,
     /// The node takes the group only in a failover, and only if no other node is ready.
     NoPlannedMove,
     /// The same, and the leader also moves the group from this node to one that is better off.
@@ -113,6 +116,12 @@ pub struct Condition {
     /// See [`Declaration::delay`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub delay_ns: Nanos,
+    /// The parts that [`Effect::Degraded`] compares between the nodes.
+    #[serde(skip)]
+    pub shortfalls: Option<Arc<Shortfalls>>,
+    /// Whether a check fails although the service is serving clients. See [`super::overload`].
+    #[serde(skip)]
+    pub is_overload: bool,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -132,6 +141,11 @@ impl Condition {
     /// Whether both describe the same problem, although their texts may differ.
     pub fn is_same_as(&self, other: &Self) -> bool {
         self.code == other.code && self.subject == other.subject && self.item == other.item && self.nodes == other.nodes
+    }
+
+    /// Whether the condition has an effect that does not depend on the same problem on the owner.
+    pub fn always_affects_placement(&self) -> bool {
+        self.effect != Effect::Note && !self.is(&catalog::SERVICE_DEGRADED)
     }
 
     pub fn is_on(&self, node: &str) -> bool {

@@ -89,6 +89,8 @@ impl Declaration {
             fallback: if self.effect == Effect::Release { self.fallback } else { None },
             score: 0,
             delay_ns: nanos(self.delay),
+            shortfalls: None,
+            is_overload: false,
         }
     }
 

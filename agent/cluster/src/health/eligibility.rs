@@ -181,7 +181,7 @@ fn is_restarting(ctx: &Context<'_>, node: VoterId) -> bool {
 fn reported_obstacles(ctx: &Context<'_>, group: &GroupSettings, node: VoterId, report: &Report) -> Vec<Ineligibility> {
     let mut found = Vec::new();
     let veto = report.veto(&group.id);
-    let refuses = report.refuses(&group.id);
+    let refuses = report.refuses(&group.id) && !report.stopping.contains(&group.id);
     if !report.ready || ctx.state.is_joining_or_leaving(node) || veto == Some(Veto::Pending) {
         found.push(Ineligibility::StartingOrStopping);
     }

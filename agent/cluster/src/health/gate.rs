@@ -47,7 +47,7 @@ pub fn conditions(core: &Core, group: &GroupId) -> Vec<(String, Fitness)> {
             Effect::Note => continue,
             Effect::Score if condition.score >= 0 => continue,
             // These are normal for a moment after a reload.
-            Effect::Pending | Effect::NoPlannedMove => Fitness::Pending(reason),
+            Effect::Pending | Effect::Degraded | Effect::NoPlannedMove => Fitness::Pending(reason),
             Effect::Score | Effect::LastChoice | Effect::Ineligible | Effect::Release => Fitness::Failed(reason),
         };
         results.push((condition.code.to_string(), fitness));

@@ -10,6 +10,7 @@ use super::moves::is_moving;
 use crate::{
     backoff::{Backoff, Occurrences},
     entry::MoveReason,
+    health::overload,
     ids::{GroupId, MILLISECOND, Nanos},
     placement::BetterNode,
     settings::GroupSettings,
@@ -77,6 +78,9 @@ impl AutomaticMoves {
         let group = ctx.settings.group(id)?;
         let delay = if waiting.better.is_escape {
             escape_delay(ctx, group)
+        } else if overload::affects(ctx, id) {
+            // The clients would overload the preferred node again.
+            return None;
         } else {
             self.failback_delay(Instant::from_nanos(ctx.now), group)
         };

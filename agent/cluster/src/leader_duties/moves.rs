@@ -6,13 +6,11 @@ use crate::{
     backoff::Backoff,
     entry::{AbortReason, Entry, MoveReason},
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
+    settings::PREPARE_TIMEOUT,
     state::{GroupState, Movement},
     step::{context::Context, output::StepOutput},
 };
 
-/// A planned move is aborted if its target takes longer than this to prepare. The timeout is
-/// generous, because the owner keeps serving and the target may be busy.
-const PREPARE_TIMEOUT: Nanos = 10_000 * MILLISECOND;
 const MOVE_TIMEOUT: Nanos = 2_000 * MILLISECOND;
 /// How long a target may refuse the group without giving a reason. It does so while it stops the
 /// group, if its drain ends just as a move back begins.
@@ -102,7 +100,7 @@ impl MoveSupervisor {
         out.wake_at(deadline);
         let target = ctx.report(m.to);
         out.wake_at(progress.since + TARGET_STOP_TIMEOUT);
-        let has_reason = target.is_some_and(|r| r.unready_reason(id).is_some());
+        let has_reason = target.is_some_and(|r| r.unready_reason(id).is_some() && !r.degraded.contains(id));
         let may_be_stopping = !m.ready && !has_reason && ctx.now < progress.since + TARGET_STOP_TIMEOUT;
         let why = if ctx.state.incarnation(m.to) != Some(m.to_incarnation)
             || ctx.state.incarnation(m.from) != Some(m.from_incarnation)
@@ -168,7 +166,16 @@ pub(super) fn propose_prepare(
     if ctx.is_cut_off(id, to) {
         return;
     }
-    if let Some(entry) = prepare_entry(ctx, id, group, to, reason) {
+    // An operator's command to clear the node was checked against the targets when it was given.
+    let is_evacuation = group.owner.is_some_and(|owner| {
+        ctx.state.banned(id, owner) || ctx.state.voters.get(&owner).is_some_and(|member| member.standby)
+    });
+    // A group that follows another one would otherwise be stopped.
+    let forced = is_evacuation || matches!(reason, MoveReason::Impaired | MoveReason::Constraints);
+    if !forced && ctx.report(to).is_some_and(|report| report.degraded.contains(id)) {
+        return;
+    }
+    if let Some(entry) = prepare_entry(ctx, id, group, to, reason, forced) {
         out.propose(entry);
     }
 }
@@ -179,6 +186,7 @@ pub(crate) fn prepare_entry(
     group: &GroupState,
     to: VoterId,
     reason: MoveReason,
+    forced: bool,
 ) -> Option<Entry> {
     ctx.state.check_assignable(id, to).ok()?;
     Some(Entry::Prepare {
@@ -187,5 +195,6 @@ pub(crate) fn prepare_entry(
         to,
         to_incarnation: ctx.state.incarnation(to)?,
         reason,
+        forced,
     })
 }

@@ -71,6 +71,7 @@ fn a_move_is_aborted_only_after_the_prepare_timeout() {
         to: B,
         to_incarnation: 1,
         reason: MoveReason::Unspecified,
+        forced: false,
     });
     let given_up = |commands: &[Command]| proposals(commands).iter().any(|e| matches!(e, Entry::Abandon { .. }));
     assert!(!given_up(&bench.pass_ms(9_000)), "the owner serves meanwhile");
@@ -83,7 +84,14 @@ fn a_move_that_the_log_would_refuse_is_not_proposed_again() {
     let mut bench = Bench::new(B);
     let request = AdminRequest::Move { group: web(), to: B, force: false };
     bench.core.submit_if_valid(bench.now, request).unwrap();
-    let prepare = Entry::Prepare { group: web(), epoch: 1, to: B, to_incarnation: 1, reason: MoveReason::Requested };
+    let prepare = Entry::Prepare {
+        group: web(),
+        epoch: 1,
+        to: B,
+        to_incarnation: 1,
+        reason: MoveReason::Requested,
+        forced: false,
+    };
     let commands = bench.settle();
     assert_eq!(proposed_changes(&commands), [prepare]);
     // The entry reaches the log after the target has entered maintenance.
@@ -136,6 +144,7 @@ fn live_migrations_are_limited_per_node_and_do_not_delay_other_moves() {
         to: B,
         to_incarnation: 1,
         reason: MoveReason::Unspecified,
+        forced: false,
     };
     let movement = bench.apply(&prepare("a"));
     bench.apply(&prepare("b"));
@@ -149,7 +158,14 @@ fn live_migrations_are_limited_per_node_and_do_not_delay_other_moves() {
 fn aborted_moves_are_retried_with_backoff() {
     let mut bench = owned(vec![GroupSettings::anywhere("web")]);
     bench.apply(&Entry::Standby { node: A, on: true });
-    let prepare = Entry::Prepare { group: web(), epoch: 1, to: B, to_incarnation: 1, reason: MoveReason::Unspecified };
+    let prepare = Entry::Prepare {
+        group: web(),
+        epoch: 1,
+        to: B,
+        to_incarnation: 1,
+        reason: MoveReason::Unspecified,
+        forced: false,
+    };
     let mut waits = Vec::new();
     assert_eq!(moved(&bench.settle()), ["web"]);
     for _ in 0..7 {

@@ -121,7 +121,7 @@ impl DepartureTimer {
 
         let request = AdminRequest::Move { group: id.clone(), to: reason.better_node, force: false };
         if phase == Phase::Moving && validate_request(ctx, &request).is_ok() {
-            let entry = prepare_entry(ctx, id, group, reason.better_node, MoveReason::Unreachable)?;
+            let entry = prepare_entry(ctx, id, group, reason.better_node, MoveReason::Unreachable, true)?;
             return Some(Departure::Move(entry.into()));
         }
         if reason.finding == Finding::StaleRoute {

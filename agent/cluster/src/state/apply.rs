@@ -46,8 +46,8 @@ pub(super) fn apply(
             Ok(effects)
         }
         Entry::Assign { group, epoch, to, cause } => ownership::assign(state, index, group, *epoch, *to, *cause),
-        Entry::Prepare { group, epoch, to, to_incarnation, reason } => {
-            ownership::prepare(state, index, group, *epoch, (*to, *to_incarnation), *reason)
+        Entry::Prepare { group, epoch, to, to_incarnation, reason, forced } => {
+            ownership::prepare(state, index, group, *epoch, (*to, *to_incarnation), *reason, *forced)
         }
         Entry::Ready { group, epoch, movement, to_incarnation, steers } => {
             ownership::ready(state, group, *epoch, *movement, *to_incarnation, *steers)

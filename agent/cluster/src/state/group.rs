@@ -116,6 +116,10 @@ pub struct Movement {
     /// Whether the target has reported that it can steer.
     #[serde(default)]
     pub steers: bool,
+    /// Whether the target may be degraded, and skips the preparations of services that run on every node if
+    /// they fail. Earlier versions ignore this field, so it must not decide whether an entry is applied.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub forced: bool,
     #[serde(default, skip_serializing_if = "MoveReason::is_unspecified")]
     pub reason: MoveReason,
 }

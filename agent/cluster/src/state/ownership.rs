@@ -70,6 +70,7 @@ pub(super) fn prepare(
     epoch: Epoch,
     (to, to_incarnation): (VoterId, Incarnation),
     reason: MoveReason,
+    forced: bool,
 ) -> Result<Vec<Effect>, Refusal> {
     state.check_is_node(to)?;
     state.check_incarnation(to, to_incarnation)?;
@@ -86,7 +87,7 @@ pub(super) fn prepare(
     }
     let from_incarnation = state.incarnation(from).ok_or(Refusal::UnknownVoter(from))?;
     let (ready, steers) = (false, false);
-    let movement = Movement { id: index, from, to, from_incarnation, to_incarnation, ready, steers, reason };
+    let movement = Movement { id: index, from, to, from_incarnation, to_incarnation, ready, steers, forced, reason };
     let g = state.group_mut(id, epoch)?;
     g.movement = Some(movement);
     let ended = g.grace.take_if(|node| *node != to).map(|node| Effect::Drained(id.clone(), node, None));

@@ -61,7 +61,7 @@ fn release(epoch: Epoch, node: VoterId, incarnation: Incarnation) -> Entry {
 }
 
 fn prepare(epoch: Epoch, to: VoterId, to_incarnation: Incarnation) -> Entry {
-    Entry::Prepare { group: web(), epoch, to, to_incarnation, reason: MoveReason::Unspecified }
+    Entry::Prepare { group: web(), epoch, to, to_incarnation, reason: MoveReason::Unspecified, forced: false }
 }
 
 fn ready(epoch: Epoch, movement: Index, to_incarnation: Incarnation) -> Entry {

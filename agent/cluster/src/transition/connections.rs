@@ -1,7 +1,7 @@
 //! What happens to this node's connections when it loses a group other than by a planned move
 //! (docs/internals/safety.md, rule 13).
 
-use super::retry::has_eligible_peer;
+use super::refusal::has_eligible_peer;
 use crate::{
     command::{DrainKind, GateRole},
     failover::grace,

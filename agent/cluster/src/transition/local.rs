@@ -12,7 +12,7 @@ use crate::{
     command::{Command, DrainKind, GateRole},
     entry::{Cause, DrainSummary, Entry},
     failover::grace::GraceTimer,
-    health::assessment::Assessment,
+    health::{assessment::Assessment, overload::OverloadMemory},
     ids::{Epoch, GroupId, Index, Nanos, VoterId},
     mutations::Mutation,
     reachability::departure::{Departure, DepartureTimer},
@@ -37,6 +37,7 @@ pub(super) struct LocalGroup {
     grace: GraceTimer,
     claims: ClaimWatch,
     departure: DepartureTimer,
+    pub(super) overload: OverloadMemory,
     /// The move for which the gate accepts no new flows (rule 7), and whether it forwards them.
     diverting: Option<(Index, bool)>,
     /// The move for which the resources' state has been exported.
@@ -50,7 +51,7 @@ pub(super) struct LocalGroup {
     /// Since when the constraints have left the group without a place, although this node owns it.
     pub(super) unplaceable_since: Option<Nanos>,
     /// Since when the group has been stopping. `is_stuck` is set once that has taken too long.
-    stopping_since: Option<Nanos>,
+    pub(super) stopping_since: Option<Nanos>,
     pub(super) is_stuck: bool,
     /// The fence that must complete before this node starts the group.
     pub(super) fencing: Option<storage::Fencing>,
@@ -135,10 +136,6 @@ impl LocalGroup {
         }
     }
 
-    pub(super) fn refuses(&self, now: Nanos) -> bool {
-        now < self.refused_until || matches!(self.stage, Stage::Unknown | Stage::Stopping(_))
-    }
-
     pub(super) fn step(
         &mut self,
         ctx: &Context<'_>,
@@ -149,6 +146,13 @@ impl LocalGroup {
         out: &mut StepOutput<'_>,
     ) {
         let group = ctx.state.groups.get(id);
+        self.overload.observe(ctx, id, assessment.is_overloaded, out);
+        if let Stage::Receiving { movement, .. } = self.stage
+            && group.and_then(|g| g.movement).is_some_and(|m| m.id == movement && !m.ready && !m.forced)
+            && let Some(reason) = &assessment.degraded
+        {
+            self.refuse_move(ctx.now, movement, reason.clone());
+        }
         self.end_refusal_if_retry_is_due(ctx, id, out);
         let owned = group.filter(|g| g.owner == Some(ctx.me()));
         if let Some(since) = self.unplaceable_since {

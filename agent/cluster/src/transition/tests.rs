@@ -4,6 +4,7 @@ use super::*;
 use crate::{
     command::DrainKind,
     entry::{AbortReason, Entry, MoveReason, Verdict},
+    ids::MILLISECOND,
     ids::VoterId,
     message::AdminRequest,
     mutations::Mutations,
@@ -164,6 +165,7 @@ fn the_gate_closes_before_diverted_and_only_for_a_reachable_target() {
         to: B,
         to_incarnation: 1,
         reason: MoveReason::Unspecified,
+        forced: false,
     });
     assert!(!group_commands(bench.settle()).contains(&gate(1, false)));
     bench.sending.remove(&B);
@@ -183,7 +185,14 @@ fn the_gate_closes_before_diverted_and_only_for_a_reachable_target() {
     assert!(!group_commands(bench.pass_ms(100)).contains(&gate(1, true)));
     let mut moved = Bench::new(B);
     for entry in [
-        Entry::Prepare { group: web(), epoch: 1, to: B, to_incarnation: 1, reason: MoveReason::Unspecified },
+        Entry::Prepare {
+            group: web(),
+            epoch: 1,
+            to: B,
+            to_incarnation: 1,
+            reason: MoveReason::Unspecified,
+            forced: false,
+        },
         ready,
         diverted,
     ] {
@@ -210,6 +219,7 @@ fn an_earlier_incarnations_move_does_not_close_the_gate() {
         to: B,
         to_incarnation: 2,
         reason: MoveReason::Unspecified,
+        forced: false,
     });
     bench.apply(&Entry::Ready { group: web(), epoch: 1, movement, to_incarnation: 2, steers: false });
     bench.pass_ms(10);
@@ -233,7 +243,14 @@ fn a_node_that_may_not_run_a_group_releases_it() {
 
 fn prepared(steers: bool) -> [Entry; 2] {
     [
-        Entry::Prepare { group: web(), epoch: 1, to: B, to_incarnation: 1, reason: MoveReason::Unspecified },
+        Entry::Prepare {
+            group: web(),
+            epoch: 1,
+            to: B,
+            to_incarnation: 1,
+            reason: MoveReason::Unspecified,
+            forced: false,
+        },
         Entry::Ready { group: web(), epoch: 1, movement: 6, to_incarnation: 1, steers },
     ]
 }
@@ -376,6 +393,7 @@ fn a_draining_group_that_returns_is_not_stopped() {
         to: A,
         to_incarnation: 1,
         reason: MoveReason::Unspecified,
+        forced: false,
     });
     let acts_now = group_commands(bench.settle());
     assert!(acts_now.contains(&role(2, GateRole::Receive { from: B })), "{acts_now:?}");

@@ -29,10 +29,12 @@ const SECOND: Nanos = 1_000_000_000;
 /// more than a day, restarts would effectively never expire.
 const RESTART_WINDOW_RANGE: (Nanos, Nanos) = (SECOND, 86_400 * SECOND);
 
-/// The group that uses each configuration file on each node. An HAProxy instance belongs to one
-/// group.
+/// The last group that has named each configuration file on each node, and its section.
 #[derive(Default)]
-pub(crate) struct UsedConfigFiles(HashMap<(VoterId, PathBuf), String>);
+pub(crate) struct UsedConfigFiles(HashMap<(VoterId, PathBuf), (String, Haproxy)>);
+
+/// Where the configuration names the file of each node.
+type FileSpans<'a> = Vec<(&'a Voter, Range<usize>)>;
 
 pub(crate) fn check(
     r: &RawHaproxy,
@@ -42,7 +44,7 @@ pub(crate) fn check(
     used_files: &mut UsedConfigFiles,
     m: &mut Diagnostics<'_>,
 ) -> Haproxy {
-    let config = check_config(r, group, nodes, voters, used_files, m);
+    let (config, spans) = check_config(r, nodes, voters, m);
     let managed = check_managed(r, m);
     let on_failure = choice(
         &r.on_failure,
@@ -65,7 +67,7 @@ pub(crate) fn check(
             "use the name of a `peers` section in the HAProxy configuration, or omit the key to use all sections",
         );
     }
-    Haproxy {
+    let section = Haproxy {
         config,
         binary: r
             .binary
@@ -74,23 +76,24 @@ pub(crate) fn check(
         managed,
         socket,
         backends_min: number(&r.backends_min, DEFAULT_BACKENDS_MIN),
+        is_backends_min_explicit: r.backends_min.is_some(),
         peers: r.peers.as_ref().map(|p| p.value.clone()),
         on_failure,
         restarts: number(&r.restarts, DEFAULT_RESTARTS),
         restart_window: restart_window.unwrap_or(DEFAULT_RESTART_WINDOW),
         drain,
-    }
+    };
+    check_sharing(&section, group, spans, used_files, m);
+    section
 }
 
 /// Returns the configuration file on each node of the group.
-fn check_config(
+fn check_config<'a>(
     r: &RawHaproxy,
-    group: &str,
     nodes: &[VoterId],
-    voters: &BTreeMap<VoterId, Voter>,
-    used_files: &mut UsedConfigFiles,
+    voters: &'a BTreeMap<VoterId, Voter>,
     m: &mut Diagnostics<'_>,
-) -> BTreeMap<VoterId, PathBuf> {
+) -> (BTreeMap<VoterId, PathBuf>, FileSpans<'a>) {
     let example = "/etc/haproxy/haproxy.cfg";
     let nodes = nodes.iter().filter_map(|id| voters.get(id));
     let mut files = BTreeMap::new();
@@ -122,21 +125,30 @@ fn check_config(
             }
         }
     }
-    let mut reported: Vec<Range<usize>> = Vec::new();
+    (files, spans)
+}
+
+/// Checks that the groups which share an instance agree on how it runs.
+fn check_sharing(
+    section: &Haproxy,
+    group: &str,
+    spans: FileSpans<'_>,
+    used_files: &mut UsedConfigFiles,
+    m: &mut Diagnostics<'_>,
+) {
     for (node, span) in spans {
-        let Some(file) = files.get(&node.id) else { continue };
-        let before = used_files.0.insert((node.id, file.clone()), group.to_owned());
-        if let Some(other) = before
-            && !reported.contains(&span)
-        {
-            let message = format!("{} is already used by group \"{other}\" on node \"{}\"", file.display(), node.name);
-            let help = "an HAProxy instance belongs to one group; put the VIPs in one group, or use a separate file \
-                for this group";
-            m.error(&span, message, help);
-            reported.push(span);
+        let Some(file) = section.config.get(&node.id) else { continue };
+        let before = used_files.0.insert((node.id, file.clone()), (group.to_owned(), section.clone()));
+        let Some((other, theirs)) = before else { continue };
+        let used = format!("{} is already used by group \"{other}\" on node \"{}\"", file.display(), node.name);
+        if other == group {
+            return m.error(&span, used, "remove one of the two sections");
+        }
+        if let Some(key) = section.instance_conflict(&theirs) {
+            let help = "groups that name the same file share one HAProxy; give both sections the same value";
+            return m.error(&span, format!("{used}, with a different {key}"), help);
         }
     }
-    files
 }
 
 fn check_managed(r: &RawHaproxy, m: &mut Diagnostics<'_>) -> ManagedBy {

@@ -105,6 +105,21 @@ pub struct Group {
 }
 
 impl Group {
+    /// Returns how long the services that have no configurable timeout may take to validate and load their files.
+    pub fn reload_timeout(&self) -> std::time::Duration {
+        if self.haproxies.is_empty() { std::time::Duration::ZERO } else { Haproxy::RELOAD_TIMEOUT }
+    }
+
+    /// Returns whether the group has a service that runs on all its nodes.
+    pub fn has_node_services(&self) -> bool {
+        !self.haproxies.is_empty() || self.resources.iter().any(|resource| resource.everywhere)
+    }
+
+    /// Returns how long a node is avoided after the group has failed there.
+    pub fn failure_penalty_ns(&self) -> Nanos {
+        if self.resources.is_empty() { baton_cluster::settings::FAILURE_EXPIRES } else { self.failure_timeout_ns }
+    }
+
     /// Returns the addresses of the group's VIPs, in file order.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.vips.iter().map(|vip| vip.address)

@@ -147,6 +147,15 @@ pub enum Hook {
 }
 
 impl Config {
+    /// Returns whether both have the same cluster-wide settings, including the one that the digest omits.
+    pub fn has_same_settings(&self, other: &Self) -> bool {
+        let explicit = |config: &Self| -> Vec<bool> {
+            let sections = config.as_written().groups.values().flat_map(|group| &group.haproxies);
+            sections.map(|section| section.is_backends_min_explicit).collect()
+        };
+        self.digest == other.digest && explicit(self) == explicit(other)
+    }
+
     /// Returns whether a group's VIPs are local routes on this node, instead of addresses.
     pub fn has_local_routes(&self, group: &Group) -> bool {
         group.announce == Announce::Bgp
@@ -181,6 +190,11 @@ impl Config {
 }
 
 impl ClusterConfig {
+    /// Returns the longest [`Group::reload_timeout`].
+    pub fn reload_timeout(&self) -> std::time::Duration {
+        self.groups.values().map(Group::reload_timeout).max().unwrap_or_default()
+    }
+
     /// Returns the addresses of the VIPs of all groups.
     pub fn vip_addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.groups.values().flat_map(Group::addresses)

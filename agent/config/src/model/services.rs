@@ -110,7 +110,8 @@ impl Fence {
     }
 }
 
-/// One HAProxy instance, which runs on all nodes of its group.
+/// A group's use of an HAProxy instance, which runs on all nodes of the group. Groups that name the same
+/// file on a node share the instance there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Haproxy {
     /// The HAProxy configuration file on each node of the group.
@@ -125,6 +126,10 @@ pub struct Haproxy {
     /// The number of servers per backend that must be up before a node may take over the group.
     /// With 0, backends are ignored.
     pub backends_min: u32,
+    /// Whether the file sets `backends_min`. The default applies only where the owner meets it. Earlier
+    /// versions lack this field, so it is not part of the digest.
+    #[serde(skip)]
+    pub is_backends_min_explicit: bool,
     /// The `peers` section that must be in sync for a planned move, or `None` for all of them.
     pub peers: Option<String>,
     pub on_failure: HaproxyFailurePolicy,
@@ -133,6 +138,26 @@ pub struct Haproxy {
     /// The time after which a restart no longer counts, in nanoseconds.
     pub restart_window: Nanos,
     pub drain: DrainMode,
+}
+
+impl Haproxy {
+    /// How long HAProxy may take to load its configuration once. This only ends the wait for a process that
+    /// is stuck, because a load that fails is noticed when it ends.
+    pub const LOAD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
+    /// A reload validates the files, waits for another program's reload, and loads the files.
+    pub const RELOAD_TIMEOUT: std::time::Duration = Self::LOAD_TIMEOUT.saturating_mul(3);
+
+    /// Returns a key that describes the instance itself, and in which the two sections differ.
+    pub fn instance_conflict(&self, other: &Self) -> Option<&'static str> {
+        let keys = [
+            ("`binary`", self.binary != other.binary),
+            ("`managed` or `unit`", self.managed != other.managed),
+            ("`socket`", self.socket != other.socket),
+            ("`restarts`", self.restarts != other.restarts),
+            ("`restart_window`", self.restart_window != other.restart_window),
+        ];
+        keys.into_iter().find(|(_, differs)| *differs).map(|(key, _)| key)
+    }
 }
 
 /// Who starts an HAProxy instance.

@@ -2,6 +2,7 @@
 //! PID is never mistaken for the original process. A kernel without pidfds gets a substitute.
 
 pub mod account;
+mod activity;
 mod context;
 mod exit_pipe;
 mod fork;
@@ -24,6 +25,7 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 
 pub use account::Account;
+pub use activity::Activity;
 pub use context::own_service;
 pub use exit_pipe::try_pidfd;
 pub use fork::CgroupEntry;

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeSet, HashMap},
     net::{IpAddr, SocketAddr},
+    time::Duration,
 };
 
 use netlink_packet_core::{NLM_F_ACK, Parseable as _};
@@ -29,6 +30,9 @@ const LIVE: StateFlags =
 const RESET_MAX: usize = 512;
 /// The size of `struct inet_diag_msg`.
 const HEADER_BYTES: usize = 72;
+const INET_DIAG_INFO: u16 = 2;
+/// The offset of `tcpi_last_data_sent` in `struct tcp_info`.
+const LAST_DATA_SENT: usize = 44;
 const INET_DIAG_SOCKOPT: u16 = 22;
 /// The bits `freebind` and `transparent` of that attribute, in either bit order.
 const FOREIGN_BIND: u8 = 0b0010_0100;
@@ -36,6 +40,17 @@ const FOREIGN_BIND: u8 = 0b0010_0100;
 /// The TCP sockets of one network namespace.
 #[derive(Debug)]
 pub struct TcpSockets(NetlinkSocket);
+
+/// An established connection that a process has open.
+#[derive(Clone, Copy, Debug)]
+pub struct OpenConnection {
+    pub local: IpAddr,
+    pub remote: IpAddr,
+    pub inode: u32,
+    pub has_unread_data: bool,
+    /// The time since it last sent data, or since it was opened.
+    pub silent_for: Duration,
+}
 
 /// A socket as listed by the kernel. IPv4-mapped addresses are converted to IPv4, except in `id`.
 #[derive(Clone, Debug)]
@@ -81,6 +96,20 @@ impl TcpSockets {
                 visit(socket.local, socket.remote);
             }
         })
+    }
+
+    /// Visits the established connections, except those that wait in a listen queue.
+    pub fn for_each_open(&mut self, mut visit: impl FnMut(OpenConnection)) -> Result<(), NetlinkError> {
+        for family in [AF_INET, AF_INET6] {
+            let request = InetRequest {
+                extensions: ExtensionFlags::INFO,
+                ..request(family, StateFlags::ESTABLISHED, SocketId::new_v4())
+            };
+            self.0.dump(SOCK_DIAG_BY_FAMILY, &request, "TCP sockets", |_, payload| {
+                parse_open(payload).into_iter().for_each(&mut visit);
+            })?;
+        }
+        Ok(())
     }
 
     /// Visits the connections that may belong to a transparent proxy. A foreign local address alone does not
@@ -254,6 +283,23 @@ fn parse(payload: &[u8]) -> Option<SocketEntry> {
     let options = wire::attribute(payload, HEADER_BYTES, INET_DIAG_SOCKOPT);
     let binds_freely = options.and_then(|bytes| bytes.first()).map(|bits| bits & FOREIGN_BIND != 0);
     Some(SocketEntry { family, state, id, local, remote, binds_freely })
+}
+
+fn parse_open(payload: &[u8]) -> Option<OpenConnection> {
+    let InetResponseHeader { socket_id, inode, recv_queue, .. } = InetResponseHeader::parse(payload).ok()?;
+    // A connection in the listen queue has no inode.
+    if inode == 0 {
+        return None;
+    }
+    let info = wire::attribute(payload, HEADER_BYTES, INET_DIAG_INFO)?;
+    let milliseconds = u32::from_ne_bytes(*info.get(LAST_DATA_SENT..)?.first_chunk()?);
+    Some(OpenConnection {
+        local: socket_id.source_address.to_canonical(),
+        remote: socket_id.destination_address.to_canonical(),
+        inode,
+        has_unread_data: recv_queue > 0,
+        silent_for: Duration::from_millis(milliseconds.into()),
+    })
 }
 
 #[cfg(test)]

@@ -78,14 +78,17 @@ fn node_without_the_service_is_not_ready_unless_failures_are_ignored() {
         let ((mut web, reports), (mut optional, _)) = (service(dir, true), service(dir, false));
         fs::write(dir.join("broken"), "").unwrap();
         assert!(done(web.start_standby()).await.is_err() && done(optional.start_standby()).await.is_err());
-        assert!(matches!(done(web.readiness()).await, Ok(Readiness::NotReady(why)) if why.contains("start")));
-        assert!(done(web.receive(&context(0))).await.is_err(), "a planned move is refused");
-        assert_eq!(done(optional.readiness()).await, Ok(Readiness::Ready));
+        assert!(matches!(web.health(), ServiceHealth::Down(why) if why.contains("start")));
+        assert!(done(web.examine()).await.is_err(), "a planned move is refused");
+        assert!(optional.node_service().is_none());
+        assert!(web.monitor_interval() <= Some(DOWN_MONITOR_INTERVAL));
 
         fs::remove_file(dir.join("broken")).unwrap();
-        done(web.start_standby()).await.unwrap();
-        assert_eq!(done(web.readiness()).await, Ok(Readiness::Ready));
+        assert!(done(web.start_standby()).await.is_err(), "the next start waits for the configured interval");
+        done(optional.ensure_running()).await.unwrap();
+        done(web.start_standby()).await.expect("a start by someone else is noticed");
+        assert_eq!(web.health().outage(), None);
         reports.report(common(dir, "web").event(HealthEvent::Died { status: "killed".to_owned(), release: false }));
-        assert_eq!(done(web.readiness()).await, Ok(Readiness::NotReady("killed".to_owned())));
+        assert_eq!(web.health(), ServiceHealth::Down("killed".to_owned()));
     });
 }

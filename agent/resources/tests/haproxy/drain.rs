@@ -11,9 +11,9 @@ use std::{
 
 use baton_config::DrainMode;
 use baton_host::process::Process;
-use baton_resources::{Drainable as _, Standby as _};
+use baton_resources::Standby as _;
 
-use crate::lab::{Client, Lab, Node, context, echo_server, isolated, until, with_grace};
+use crate::lab::{Client, Lab, Node, echo_server, isolated, until, with_grace};
 
 const CFG: &str = "global
     stats socket DIR/lb1.sock mode 600 level admin
@@ -56,7 +56,7 @@ fn long_connection_survives_a_soft_stop() {
         let old = Process::open(node.worker()).unwrap();
         let mut long = Client::connect(8001);
         long.echo("before");
-        lab.complete(node.haproxy.drain(&context())).unwrap();
+        lab.drain(&mut node).unwrap();
         assert_ne!(node.worker(), old.pid());
         assert_eq!(node.haproxy.draining_workers(), 1);
         lab.ready(&mut node);
@@ -84,7 +84,7 @@ fn runtime_state_reaches_the_new_worker_while_the_old_one_still_listens() {
         lab.complete(node.haproxy.start_standby()).unwrap();
         node.query("set server b/s1 weight 42");
         let old = format!("\nPid: {}\n", node.worker());
-        lab.complete(node.haproxy.drain(&context())).unwrap();
+        lab.drain(&mut node).unwrap();
         for _ in 0..100 {
             assert!(!node.query("show info").contains(&old), "the old worker still responds");
             assert_eq!(node.query("get weight b/s1").trim(), "42 (initial 5)");
@@ -102,7 +102,7 @@ fn queued_connections_pass_to_the_new_worker() {
         // request.
         let mut waiting: Vec<_> = (0..20).map(|_| Client::connect(8002)).collect();
         waiting.iter_mut().for_each(|c| c.send("waiting"));
-        lab.complete(node.haproxy.drain(&context())).unwrap();
+        lab.drain(&mut node).unwrap();
         first.echo("first again");
         for mut client in waiting {
             assert_eq!(client.receive(7), "waiting");
@@ -130,8 +130,8 @@ fn no_new_connection_fails_during_soft_stops() {
         for round in 1..=5 {
             // Drain twice in a row, because a master that has just reloaded may miss the second
             // signal.
-            lab.complete(node.haproxy.drain(&context())).unwrap();
-            lab.complete(node.haproxy.drain(&context())).unwrap();
+            lab.drain(&mut node).unwrap();
+            lab.drain(&mut node).unwrap();
             until(|| served.load(SeqCst) > round * 50, || "the clients made no progress".into());
         }
         stop.store(true, SeqCst);
@@ -145,7 +145,7 @@ fn drain_mode_leave_keeps_the_worker() {
         let mut node = up(lab, DrainMode::Leave);
         let worker = node.worker();
         let mut client = Client::connect(8001);
-        lab.complete(node.haproxy.drain(&context())).unwrap();
+        lab.drain(&mut node).unwrap();
         client.echo("x");
         assert_eq!((node.worker(), node.haproxy.draining_workers()), (worker, 0));
     });

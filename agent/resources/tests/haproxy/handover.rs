@@ -1,9 +1,9 @@
 //! Tests with two HAProxy instances: the transfer of runtime state, and stick table
 //! synchronization.
 
-use baton_resources::{Drainable as _, Standby as _, Stateful as _};
+use baton_resources::{NodeService as _, Standby as _, Stateful as _};
 
-use crate::lab::{Client, Lab, Node, context, echo_server, isolated, kill, until};
+use crate::lab::{Client, Lab, Node, echo_server, isolated, kill, until};
 
 /// Returns a node's configuration. The nodes differ in socket and port, and Baton sets their local
 /// peer names.
@@ -58,12 +58,16 @@ fn pair_with(lab: &Lab, cfg: impl Fn(&str, u16) -> String) -> (Node, Node) {
     lab.write("denied.lst", "10.9.0.0/16\n");
     let up = |name: &str, port| {
         lab.write(&format!("{name}.cfg"), &cfg(name, port));
-        let mut node = lab.node(name, lab.spec(name));
+        let mut node = lab.node(name, with_peers(lab, name));
         lab.complete(node.haproxy.start_standby()).unwrap();
         lab.ready(&mut node);
         node
     };
     (up("lb1", 8001), up("lb2", 8002))
+}
+
+fn with_peers(lab: &Lab, node: &str) -> baton_config::Haproxy {
+    baton_config::Haproxy { peers: Some("mesh".to_owned()), ..lab.spec(node) }
 }
 
 /// Waits until a node can receive a move. Two instances that have just started need a few seconds
@@ -72,7 +76,7 @@ fn wait_for_peer_sync(lab: &Lab, node: &mut Node) {
     let last = std::cell::RefCell::new(None);
     until(
         || {
-            let refused = lab.complete(node.haproxy.receive(&context())).map_err(|e| e.to_string()).err();
+            let refused = lab.complete(node.haproxy.examine()).map_err(|e| e.to_string()).err();
             assert!(
                 refused.iter().all(|r| r.contains("still synchronizing") || r.contains("no session")),
                 "{refused:?}"
@@ -132,7 +136,7 @@ fn import_applies_only_changed_servers_maps_and_acls() {
             old.query(&format!("add map {a} <<\n{}\n", part.join("\n")));
         }
         wait_for_peer_sync(lab, &mut new);
-        let state = lab.complete(old.haproxy.export()).unwrap();
+        let state = lab.complete(old.haproxy.export()).unwrap().state;
         assert_ne!(servers(&new), servers(&old));
         lab.complete(new.haproxy.import(&state)).unwrap();
         assert_eq!(servers(&new), servers(&old));
@@ -158,7 +162,7 @@ fn import_applies_only_changed_servers_maps_and_acls() {
         assert_eq!(entries(&new, &format!("show map {a}")), before);
         // Importing in the other direction overwrites a later change on the first node.
         old.query("set server b/s1 weight 99");
-        let state = lab.complete(new.haproxy.export()).unwrap();
+        let state = lab.complete(new.haproxy.export()).unwrap().state;
         lab.complete(old.haproxy.import(&state)).unwrap();
         assert_eq!(servers(&old), servers(&new));
     });
@@ -168,7 +172,7 @@ fn import_applies_only_changed_servers_maps_and_acls() {
 fn import_rejects_invalid_state_and_skips_unknown_servers() {
     isolated(|lab| {
         let (mut old, mut new) = pair(lab);
-        let state = String::from_utf8(lab.complete(old.haproxy.export()).unwrap()).unwrap();
+        let state = String::from_utf8(lab.complete(old.haproxy.export()).unwrap().state).unwrap();
         let before = servers(&new);
         for (bad, expected) in [
             ("nonsense".to_owned(), "invalid HAProxy state"),
@@ -194,7 +198,9 @@ fn import_rejects_invalid_state_and_skips_unknown_servers() {
             "{:?}",
             user.haproxy.config_warnings()
         );
-        assert!(lab.complete(user.haproxy.import(more.as_bytes())).is_err());
+        assert!(lab.reason(&mut user).contains("is missing `level admin`"));
+        let skipped = lab.complete(user.haproxy.import(more.as_bytes())).unwrap();
+        assert_eq!(skipped, ["the runtime state (the stats socket on lb3 is missing `level admin`)"]);
     });
 }
 
@@ -215,7 +221,7 @@ fn entries_that_expired_while_the_peer_was_down_do_not_block_a_move() {
             Client::connect(8001).echo("x");
         }
         until(|| old.query("show table t").contains("used:0"), || "the entry did not expire".into());
-        let mut new = lab.node("lb2", lab.spec("lb2"));
+        let mut new = lab.node("lb2", with_peers(lab, "lb2"));
         lab.complete(new.haproxy.start_standby()).unwrap();
         lab.ready(&mut new);
         wait_for_peer_sync(lab, &mut new);
@@ -243,7 +249,7 @@ fn move_requires_synchronized_stick_tables_and_a_peer_session() {
             || !old.query("show peers").contains("last_status=ESTA"),
             || "the peer session is still established".into(),
         );
-        let error = lab.complete(old.haproxy.export()).unwrap_err().to_string();
+        let error = lab.complete(old.haproxy.export()).unwrap().skipped.concat();
         assert!(error.contains("peers mesh: no session with another node (lb2 is "), "{error}");
         // A dead peer does not affect this node's readiness.
         lab.ready(&mut old);
@@ -252,7 +258,7 @@ fn move_requires_synchronized_stick_tables_and_a_peer_session() {
         let mut misnamed = lab.node("lb1", spec);
         drop(old);
         lab.complete(misnamed.haproxy.start_standby()).unwrap();
-        let error = lab.complete(misnamed.haproxy.export()).unwrap_err().to_string();
+        let error = lab.complete(misnamed.haproxy.examine()).unwrap_err().to_string();
         assert!(error.contains("no section \"peers other\""), "{error}");
     });
 }

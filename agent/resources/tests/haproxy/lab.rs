@@ -20,7 +20,8 @@ use baton_config::{self as config, DrainMode, HaproxyFailurePolicy, ManagedBy};
 use baton_host::process::{Identity, Process};
 use baton_kernel::{Chain, ExitMonitor, KernelConfig, test_run::Programs};
 use baton_resources::{
-    Context, HealthEvent, Notifier, Operation, Readiness, Resource, ResourceError, ResourceEvent, Work,
+    Context, Drainable as _, HealthEvent, NodeService as _, Notifier, Operation, ResourceError, ResourceEvent,
+    ServiceHealth, Work,
     haproxy::{Haproxy, Setup},
 };
 use rustix::process::Signal;
@@ -97,6 +98,7 @@ impl Lab {
             managed: ManagedBy::Process,
             socket: None,
             backends_min: 1,
+            is_backends_min_explicit: false,
             peers: None,
             on_failure: HaproxyFailurePolicy::Move,
             restarts: 3,
@@ -111,6 +113,7 @@ impl Lab {
         let setup = Setup {
             group: GroupId::new("web"),
             name: format!("web/haproxy-{node}"),
+            instance: format!("web/haproxy-{node}"),
             node: node.to_owned(),
             config: self.path(&format!("{node}.cfg")),
             run_dir: self.path("run"),
@@ -132,22 +135,35 @@ impl Lab {
 
     /// Waits until a node is ready.
     pub fn ready(&self, node: &mut Node) {
-        let last = RefCell::new(Readiness::Ready);
+        let last = RefCell::new(String::new());
         until(
             || {
-                last.replace(self.complete(node.haproxy.readiness()).unwrap());
-                *last.borrow() == Readiness::Ready
+                last.replace(self.reason(node));
+                *last.borrow() == "ready"
             },
             || format!("not ready: {:?}", last.borrow()),
         );
     }
 
-    /// Returns the reason why a node is not ready, or "ready".
+    /// Returns what a fresh survey finds.
+    pub fn health(&self, node: &mut Node) -> ServiceHealth {
+        // The health shows the result.
+        drop(self.complete(node.haproxy.examine()));
+        node.haproxy.health()
+    }
+
+    /// Returns the first thing that does not work on a node, or "ready".
     pub fn reason(&self, node: &mut Node) -> String {
-        match self.complete(node.haproxy.readiness()).unwrap() {
-            Readiness::Ready => "ready".into(),
-            Readiness::NotReady(reason) => reason,
+        match self.health(node) {
+            ServiceHealth::Up(faults) => faults.shortfalls.first().map_or("ready", |(it, _)| &it.text).to_owned(),
+            other => other.outage().unwrap().to_owned(),
         }
+    }
+
+    /// Drains a node, and waits for its soft stop.
+    pub fn drain(&self, node: &mut Node) -> Result<(), ResourceError> {
+        self.complete(node.haproxy.drain(&context()))?;
+        self.runtime.block_on(node.haproxy.finish_soft_stop())
     }
 }
 
@@ -177,7 +193,7 @@ impl Node {
     pub fn event(&self) -> HealthEvent {
         let event = self.events.recv_timeout(TIMEOUT).expect("an event");
         assert_eq!((event.group.to_string().as_str(), event.resource.starts_with("web/haproxy-")), ("web", true));
-        event.kind
+        if event.kind == HealthEvent::Changed { self.event() } else { event.kind }
     }
 
     /// Returns the next exit or restart event, skipping changes in health.

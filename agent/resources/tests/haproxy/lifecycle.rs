@@ -8,7 +8,9 @@ use baton_netlink::{
     RequestSocket,
     address::{Address, AddressSet},
 };
-use baton_resources::{Drainable as _, Health, HealthEvent, ReloadStep, Reloadable as _, Resource as _, Standby as _};
+use baton_resources::{
+    Health, HealthEvent, NodeService as _, ReloadStep, Reloadable as _, Resource as _, Standby as _,
+};
 
 use rustix::process::Signal;
 
@@ -60,15 +62,15 @@ fn haproxy_outlives_the_agent_and_is_adopted() {
     isolated(|lab| {
         let mut node = up(lab, |_| {});
         lab.ready(&mut node);
-        assert_eq!(lab.complete(node.haproxy.start(&context())), Ok(()));
-        assert_eq!(lab.complete(node.haproxy.monitor()), Ok(Health::Running));
+        assert_eq!(node.haproxy.health().outage(), None);
+        assert_eq!(lab.health(&mut node).outage(), None);
         let worker = node.worker();
         // Stopping the group leaves HAProxy running as a standby.
         assert_eq!(lab.complete(node.haproxy.stop(&context())), Ok(()));
         drop(node);
         let process = Process::open(worker).expect("HAProxy should keep running");
         let mut again = lab.node("lb1", lab.spec("lb1"));
-        assert!(lab.reason(&mut again).contains("not supervised yet"));
+        assert!(lab.reason(&mut again).contains("not supervised"));
         lab.complete(again.haproxy.start_standby()).unwrap();
         assert_eq!((again.worker(), process.has_exited()), (worker, false));
         // An adopted process is watched like a child.
@@ -105,7 +107,7 @@ fn assert_exit_is_detected(early: bool) {
         assert!(status.contains("killed by signal 9") || status.contains("worker"), "{status}");
         assert_eq!(node.lifecycle_event(), HealthEvent::Restarted);
         lab.ready(&mut node);
-        assert_eq!(lab.complete(node.haproxy.start(&context())), Ok(()));
+        assert_eq!(node.haproxy.health().outage(), None);
     });
 }
 
@@ -124,7 +126,7 @@ fn group_is_released_when_the_restart_budget_is_spent() {
         until(|| node.haproxy.worker().is_none(), || "HAProxy was restarted".into());
         let error = lab.complete(node.haproxy.start_standby()).unwrap_err().to_string();
         assert!(error.contains("already been restarted 1 times within 60s"), "{error}");
-        assert!(lab.complete(node.haproxy.start(&context())).is_err());
+        assert!(matches!(node.haproxy.health(), baton_resources::ServiceHealth::Down(_)));
         assert_eq!(lab.complete(node.haproxy.monitor()), Ok(Health::Stopped));
     });
 }
@@ -138,20 +140,17 @@ fn invalid_configuration_is_reported_with_haproxy_output() {
         let error = lab.complete(node.haproxy.start_standby()).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
         assert!(lab.reason(&mut node).contains(expected));
-        assert!(lab.complete(node.haproxy.start(&context())).unwrap_err().to_string().contains(expected));
         lab.write("lb1.cfg", CFG);
         lab.complete(node.haproxy.start_standby()).unwrap();
         lab.ready(&mut node);
-        // An invalid file does not affect the readiness of a running HAProxy, but it prevents a
-        // planned move.
+        // An invalid file does not affect a running HAProxy. It only prevents the soft stop.
         lab.write("lb1.cfg", &CFG.replace("default_backend b", "default_backend nowhere"));
         lab.ready(&mut node);
-        let error = lab.complete(node.haproxy.receive(&context())).unwrap_err().to_string();
-        assert!(error.contains(expected), "{error}");
-        let error = lab.complete(node.haproxy.drain(&context())).unwrap_err().to_string();
+        lab.complete(node.haproxy.examine()).unwrap();
+        let error = lab.drain(&mut node).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
         lab.write("lb1.cfg", CFG);
-        lab.complete(node.haproxy.receive(&context())).unwrap();
+        lab.complete(node.haproxy.examine()).unwrap();
         // Try a missing file, and a file without a stats socket.
         let mut other = lab.node("lb2", lab.spec("lb2"));
         assert!(
@@ -195,13 +194,15 @@ fn servers_that_are_down_make_a_node_unready_until_they_are_up() {
             || lab.reason(&mut node) == "backend b has 0 of 1 servers up",
             || "the server was not reported as down".into(),
         );
-        assert_eq!(lab.complete(node.haproxy.monitor()), Ok(Health::Running), "HAProxy itself is healthy");
-        assert!(lab.complete(node.haproxy.receive(&context())).is_err());
+        assert_eq!(lab.health(&mut node).outage(), None, "HAProxy itself is healthy");
         assert!(matches!(node.event(), HealthEvent::Degraded(_)));
+        assert!(
+            matches!(node.event(), HealthEvent::Warning(Some(text)) if text.contains("no server up in any backend"))
+        );
         echo_server(9001);
         lab.ready(&mut node);
         assert_eq!(node.event(), HealthEvent::Recovered);
-        lab.complete(node.haproxy.receive(&context())).unwrap();
+        lab.complete(node.haproxy.examine()).unwrap();
         // A frontend that an operator has disabled accepts no connections.
         node.query("disable frontend f");
         assert!(lab.reason(&mut node).contains("frontend f is"), "{}", lab.reason(&mut node));
@@ -210,7 +211,7 @@ fn servers_that_are_down_make_a_node_unready_until_they_are_up() {
         // A stopped process is reported as unresponsive after the timeout.
         let process = Process::open(node.worker()).unwrap();
         process.signal(Signal::STOP).unwrap();
-        until(|| lab.reason(&mut node).contains("did not respond"), || "HAProxy is still responding".into());
+        until(|| lab.reason(&mut node).contains("makes no progress"), || "HAProxy is still responding".into());
         process.signal(Signal::CONT).unwrap();
         lab.ready(&mut node);
     });
@@ -255,5 +256,39 @@ fn an_adopted_haproxy_is_validated_with_all_its_files_and_its_environment() {
         fs::write(part, "nonsense\n").unwrap();
         let error = lab.complete(node.haproxy.reload(ReloadStep::Validate)).unwrap_err().to_string();
         assert!(error.contains("b.cfg"), "{error}");
+    });
+}
+
+#[test]
+fn a_haproxy_that_does_not_respond_is_adopted_and_judged_by_its_worker() {
+    isolated(|lab| {
+        let worker = Process::open(up(lab, |_| {}).worker()).unwrap();
+        worker.signal(Signal::STOP).unwrap();
+        let mut node = lab.node("lb1", lab.spec("lb1"));
+        lab.complete(node.haproxy.start_standby()).unwrap();
+        until(|| node.haproxy.worker() == Some(worker.pid()), || "HAProxy was not adopted".into());
+        until(|| lab.reason(&mut node).contains("makes no progress"), || "the hang was not detected".into());
+        worker.signal(Signal::CONT).unwrap();
+        lab.ready(&mut node);
+    });
+}
+
+#[test]
+fn an_old_worker_that_hangs_is_named() {
+    isolated(|lab| {
+        let mut node = up(lab, |_| {});
+        let old = Process::open(node.worker()).unwrap();
+        echo_server(9001);
+        let mut client = std::net::TcpStream::connect("127.0.0.1:8001").unwrap();
+        std::io::Write::write_all(&mut client, b"x").unwrap();
+        std::io::Read::read_exact(&mut client, &mut [0]).unwrap();
+        lab.drain(&mut node).unwrap();
+        old.signal(Signal::STOP).unwrap();
+        let mut events = std::iter::from_fn(|| node.events.recv_timeout(3 * crate::lab::TIMEOUT).ok());
+        let expected = format!("kill -KILL {}", old.pid());
+        let is_named =
+            events.any(|event| matches!(event.kind, HealthEvent::Warning(Some(text)) if text.contains(&expected)));
+        old.signal(Signal::KILL).unwrap();
+        assert!(is_named);
     });
 }

@@ -9,12 +9,12 @@ use std::{
 
 use baton_host::process::Process;
 use baton_resources::{
-    Drainable as _, Health, HealthEvent, ReloadStep, Reloadable as _, Resource as _, Standby as _, Stateful as _,
+    HealthEvent, NodeService as _, ReloadStep, Reloadable as _, ServiceHealth, Standby as _, Stateful as _,
 };
 use rustix::process::Signal;
 
 use crate::{
-    lab::{Client, Lab, Node, context, echo_server, isolated, kill, until, with_grace},
+    lab::{Client, Lab, Node, echo_server, isolated, kill, until, with_grace},
     lifecycle::{CFG, up},
 };
 
@@ -125,7 +125,7 @@ fn a_response_from_a_stopping_worker_does_not_fail_the_monitor() {
         begin_reload(lab, old.pid());
         until(
             || {
-                assert_eq!(lab.complete(node.haproxy.monitor()), Ok(Health::Running));
+                assert_eq!(lab.health(&mut node).outage(), None);
                 old.has_exited()
             },
             || format!("the old worker did not exit: {}", log(lab)),
@@ -139,7 +139,7 @@ fn a_soft_stop_waits_for_an_external_reload() {
         let mut node = up(lab, |_| {});
         let _slow = SlowMaster::of(node.worker(), SLOW_FORK);
         begin_reload(lab, node.worker());
-        lab.complete(node.haproxy.drain(&context())).unwrap();
+        lab.drain(&mut node).unwrap();
         let log = log(lab);
         assert_eq!(log.matches("Reloading HAProxy").count(), 2, "{log}");
         assert!(!log.contains("Failed to get"), "{log}");
@@ -156,7 +156,7 @@ fn a_slow_reload_is_not_a_failure() {
         begin_reload(lab, first);
         until(
             || {
-                assert_eq!(lab.complete(node.haproxy.monitor()), Ok(Health::Running));
+                assert!(matches!(lab.health(&mut node), ServiceHealth::Up(_) | ServiceHealth::Restarting));
                 node.haproxy.worker() != Some(first)
             },
             || "the worker was not replaced".into(),
@@ -166,7 +166,7 @@ fn a_slow_reload_is_not_a_failure() {
 }
 
 #[test]
-fn a_reload_that_hangs_without_a_worker_is_a_failure() {
+fn a_reload_that_hangs_without_a_worker_is_an_outage() {
     isolated(|lab| {
         let node = up(lab, |_| {});
         let worker = Process::open(node.worker()).unwrap();
@@ -174,7 +174,7 @@ fn a_reload_that_hangs_without_a_worker_is_a_failure() {
         begin_reload(lab, worker.pid());
         // Depending on the version, the worker has already exited.
         assert!(worker.signal(Signal::KILL).is_ok() || worker.has_exited());
-        assert!(matches!(node.lifecycle_event(), HealthEvent::Died { release: true, .. }));
+        until(|| node.haproxy.health().outage().is_some(), || "HAProxy still counts as serving".into());
     });
 }
 
@@ -187,7 +187,7 @@ fn failed_reloads_leave_haproxy_healthy_and_can_be_repaired() {
         for (line, error) in [("no-such-keyword", "unknown keyword"), ("bind 127.0.0.1:8002", "cannot bind socket")] {
             lab.write("lb1.cfg", &CFG.replace("default_backend", &format!("{line}\n    default_backend")));
             begin_reload(lab, worker);
-            let mut is_healthy = || lab.complete(node.haproxy.monitor()) == Ok(Health::Running);
+            let mut is_healthy = || lab.health(&mut node).outage().is_none();
             until(
                 || {
                     assert!(is_healthy(), "{}", log(lab));
@@ -214,9 +214,9 @@ fn a_second_haproxy_that_fails_to_start_does_not_block_a_move() {
         assert!(!Command::new(lab.spec("lb1").binary).args(["-db", "-f"]).arg(other).status().unwrap().success());
         assert!(std::os::unix::net::UnixStream::connect(lab.path("lb1.sock")).is_err());
 
-        assert_eq!(lab.complete(node.haproxy.monitor()), Ok(Health::Running));
-        lab.complete(node.haproxy.receive(&context())).unwrap();
-        assert!(!lab.complete(node.haproxy.export()).unwrap().is_empty());
+        assert_eq!(lab.health(&mut node).outage(), None);
+        lab.complete(node.haproxy.examine()).unwrap();
+        assert!(!lab.complete(node.haproxy.export()).unwrap().state.is_empty());
         let is_warning =
             |event| matches!(event, HealthEvent::Warning(Some(text)) if text.contains("removed or replaced"));
         while !is_warning(node.event()) {}

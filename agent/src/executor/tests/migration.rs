@@ -241,8 +241,8 @@ impl Pair {
         for from in [0, 1] {
             while let Ok(input) = self.executors[from].1.try_recv() {
                 match input {
-                    Report::Message(_, PeerMessage::Handover { group, movement, resources, refused }) => {
-                        let known = refused.map_or(Ok(resources), Err);
+                    Report::Message(_, PeerMessage::Handover { group, movement, resources, skipped, refused }) => {
+                        let known = refused.map_or(Ok(crate::peer_message::HandedOver { resources, skipped }), Err);
                         self.inboxes[1 - from].put(group, movement, known);
                     }
                     report => self.reports[from].push(report),

@@ -14,8 +14,8 @@ use super::*;
 use crate::peer_message::PeerMessage;
 use baton_cluster::ids::{Index, VoterId};
 use baton_resources::{
-    Capabilities, Context, Drainable, Health, Migratable, Operation, Replica, Replicated, Resource, Standby,
-    StandbyMode, Timeouts, Work,
+    Capabilities, Context, Drainable, Health, Migratable, NodeService, Operation, Replica, Replicated, Resource,
+    ServiceHealth, Standby, StandbyMode, Timeouts, Work,
 };
 use baton_telemetry::{
     history::History,
@@ -124,6 +124,10 @@ impl Resource for Scripted {
 }
 
 impl Capabilities for Scripted {
+    fn node_service(&mut self) -> Option<&mut dyn NodeService> {
+        if self.strict { Some(self) } else { None }
+    }
+
     fn standby(&mut self) -> Option<&mut dyn Standby> {
         Some(self)
     }
@@ -170,6 +174,16 @@ impl Standby for Scripted {
 impl Replicated for Scripted {
     fn replica(&mut self, _node: VoterId) -> Work<'_, Replica> {
         Work::ok(lock(&self.machine).replica.unwrap_or(Replica::None))
+    }
+}
+
+impl NodeService for Scripted {
+    fn health(&self) -> ServiceHealth {
+        ServiceHealth::Up(Arc::default())
+    }
+
+    fn examine(&mut self) -> Work<'_, ()> {
+        if self.hold.is_some() { self.waits() } else { Work::Done(Err(refusal(Operation::Receive))) }
     }
 }
 
@@ -481,6 +495,38 @@ fn target_refuses_a_move_before_the_migration_starts() {
 }
 
 #[test]
+fn a_forced_move_skips_and_names_preparations_that_hang_or_fail() {
+    let machine = SharedMachine::default();
+    let proxy = Scripted { strict: true, hold: Some(Arc::new(Semaphore::new(0))), ..Scripted::new("proxy", &machine) };
+    let (executor, mut reports) = start(stack(vec![proxy.on(&[])]));
+    executor.publish(&group(), |desired| {
+        desired.is_move_forced = true;
+        desired.set_stage(Stage::Receiving(7))
+    });
+    let mut skipped = String::new();
+    loop {
+        match report(&mut reports) {
+            Report::Services(_, conditions) => skipped = conditions.iter().map(|it| it.cause.as_str()).collect(),
+            Report::Received(_, 7) => break,
+            report => assert!(!matches!(report, Report::ReceiveFailed(..)), "{report:?}"),
+        }
+    }
+    assert!(skipped.contains("the check of proxy (no response in time); the preparation of proxy ("), "{skipped}");
+}
+
+#[test]
+fn a_takeover_interrupts_a_drain_that_hangs() {
+    let machine = SharedMachine::default();
+    let hold = Arc::new(Semaphore::new(0));
+    let proxy = Scripted { hold: Some(Arc::clone(&hold)), ..Scripted::new("proxy", &machine) };
+    let (executor, _reports) = start(stack(vec![proxy.on(&[])]));
+    executor.publish(&group(), |desired| desired.set_stage(Stage::Draining(1)));
+    wait_for_call(&machine, "drain proxy");
+    request_start(&executor, &group(), 3, None);
+    wait_for_call(&machine, "start proxy");
+}
+
+#[test]
 fn migrated_guest_bypasses_the_start_limit() {
     let (machine, handovers, slow) = (SharedMachine::default(), Arc::<HandoverInbox>::default(), GroupId::new("slow"));
     let hold = Arc::new(Semaphore::new(0));
@@ -493,7 +539,14 @@ fn migrated_guest_bypasses_the_start_limit() {
     let executor = Executor::start(stacks, executor_context).unwrap();
     request_start(&executor, &slow, 1, None);
     wait_for_call(&machine, "start slow");
-    handovers.put(group(), 7, Ok(BTreeMap::from([("guest".to_owned(), "sent".to_owned())])));
+    handovers.put(
+        group(),
+        7,
+        Ok(crate::peer_message::HandedOver {
+            resources: [("guest".to_owned(), "sent".to_owned())].into(),
+            skipped: Vec::new(),
+        }),
+    );
     executor.publish(&group(), |desired| desired.set_stage(Stage::Receiving(7)));
     assert!(matches!(next(&mut reports), Report::Received(_, 7)));
     request_start(&executor, &group(), 2, Some(7));

@@ -39,6 +39,7 @@ impl Scored {
     fn check(&mut self, name: &str, passes: bool, flaps: usize) {
         let outcome = if passes { Ok(()) } else { Err("no carrier".to_owned()) };
         self.deliver(Event::WeightedCheck(CheckResult {
+            is_overload: false,
             group: web(),
             name: name.to_owned(),
             outcome,

@@ -12,8 +12,12 @@ use baton_cluster::{
 };
 
 /// No other code knows this type of problem.
-const OVERHEATED: Declaration =
-    Declaration { code: "overheated", effect: Effect::Release, delay: Duration::from_secs(2), ..Declaration::WARNING };
+const OVERHEATED: Declaration = Declaration {
+    code: "overheated",
+    effect: baton_cluster::health::Effect::Release,
+    delay: Duration::from_secs(2),
+    ..Declaration::WARNING
+};
 
 /// Returns the status of a healthy cluster, with the conditions of a snapshot.
 fn status(snapshot: &Snapshot) -> StatusReport {

@@ -518,6 +518,7 @@ pub fn report() -> StatusReport {
                 claimed_by: None,
                 waits_for: None,
             }],
+            needs_force: Vec::new(),
             candidates: vec!["lb2".into()],
             obstacles: BTreeMap::new(),
             unready: BTreeMap::new(),

@@ -24,11 +24,11 @@ fn set_loss(lab: &mut Lab, node: u8, loss: Option<InterfaceLoss>) {
     host.core.wake = Some(now);
 }
 
-fn epoch(lab: &Lab) -> Epoch {
+pub(super) fn epoch(lab: &Lab) -> Epoch {
     lab.state().groups[&g()].epoch
 }
 
-fn may_move_to(lab: &Lab, node: u8) -> bool {
+pub(super) fn may_move_to(lab: &Lab, node: u8) -> bool {
     lab.core(3).check_request(lab.now, &AdminRequest::Move { group: g(), to: v(node), force: false }).is_ok()
 }
 
@@ -38,6 +38,7 @@ fn each_effect_has_its_meaning_for_an_owner_and_for_a_standby() {
     for (effect, expected) in [
         (Effect::Note, [false, true, true]),
         (Effect::Score, [true, true, true]),
+        (Effect::Degraded, [false, false, true]),
         (Effect::NoPlannedMove, [false, false, true]),
         (Effect::LastChoice, [true, false, true]),
         (Effect::Pending, [false, false, false]),

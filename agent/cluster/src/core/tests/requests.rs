@@ -11,7 +11,7 @@ fn move_to(id: u8) -> AdminRequest {
     AdminRequest::Move { group: g(), to: v(id), force: false }
 }
 
-fn request(lab: &mut Lab, at: u8, request: AdminRequest) -> Result<(), RequestRefused> {
+pub(super) fn request(lab: &mut Lab, at: u8, request: AdminRequest) -> Result<(), RequestRefused> {
     let now = lab.now;
     lab.host(v(at)).core.submit_if_valid(now, request)
 }
@@ -151,7 +151,14 @@ fn a_move_is_aborted_when_its_target_fails() {
 fn a_diverted_gate_opens_again_when_the_move_is_abandoned() {
     let mut lab = serving();
     let epoch = 1;
-    let prepare = Entry::Prepare { group: g(), epoch, to: v(2), to_incarnation: 1, reason: MoveReason::Unspecified };
+    let prepare = Entry::Prepare {
+        group: g(),
+        epoch,
+        to: v(2),
+        to_incarnation: 1,
+        reason: MoveReason::Unspecified,
+        forced: false,
+    };
     let term = lab.term;
     lab.log.push((term, Some(prepare)));
     let movement = lab.log.len() as u64;

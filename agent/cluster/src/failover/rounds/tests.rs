@@ -192,6 +192,7 @@ fn the_prepared_target_is_taken_before_the_better_score() {
         to: ARBITER,
         to_incarnation: 1,
         reason: crate::entry::MoveReason::Unspecified,
+        forced: false,
     });
     bench.settle();
     bench.stopped(0);

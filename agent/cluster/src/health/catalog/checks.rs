@@ -1,13 +1,21 @@
 //! The conditions of health checks and of readiness. A node publishes them, and the status also
 //! builds them from the report of an older agent.
 
-use super::{CHECK_FAILED, CHECKS_FLAPPING, NOT_READY, WEIGHTED_CHECK_FAILED};
+use super::{CHECK_FAILED, CHECKS_FLAPPING, NOT_READY, SERVICE_OVERLOADED, WEIGHTED_CHECK_FAILED};
 use crate::health::{Condition, Subject};
 
 pub fn check_failed(group: &str, node: &str, reason: &str) -> Condition {
     let cause = format!("a health check of {group} fails on {node}: {reason}");
     let next = format!("Fix the checked service; {node} is eligible again when the check passes");
     CHECK_FAILED.about(Subject::Group(group.to_owned()), cause).on(node).reason(reason).next(next)
+}
+
+pub fn overloaded(group: &str, node: &str, reason: &str) -> Condition {
+    let cause = format!("{group} seems overloaded on {node}: it serves clients, but a health check fails ({reason})");
+    let next = "Check the service's connection limit, its CPU load and its backends";
+    let condition =
+        SERVICE_OVERLOADED.about(Subject::Group(group.to_owned()), cause).on(node).reason(reason).next(next);
+    Condition { is_overload: true, ..condition }
 }
 
 pub fn not_ready(group: &str, node: &str, reason: &str) -> Condition {

@@ -49,6 +49,7 @@ declare! {
         kind: ProblemKind::ResourceFailed,
         is_obstacle: true,
         has_own_event: true,
+        caused_by: &[CausedBy::OnSameNode(&[&SERVICE_HUNG])],
         examples: &["web/app failed on lb1"],
         manual: "Fix the error, then run `baton group cleanup web`.",
         ..Declaration::CRITICAL
@@ -61,8 +62,71 @@ declare! {
         is_retested_by_gate: true,
         caused_by: &[CausedBy::OnSameNode(&[&CHECK_FAILED, &RESOURCE_FAILED, &INTERFACE_DOWN])],
         examples: &["web is not ready on lb2"],
-        manual: "For example, HAProxy or its backends are down there. Run `baton group show web`.",
+        manual: "For example, HAProxy is down there, or cannot reach a backend that the owner can. Run `baton group \
+                 show web`.",
         ..Declaration::WARNING
+    };
+    SERVICE_DEGRADED = Declaration {
+        code: "service_degraded",
+        kind: ProblemKind::NotReady,
+        effect: Effect::Degraded,
+        is_shared: true,
+        is_retested_by_gate: true,
+        can_be_accepted: true,
+        examples: &["a part of web does not work on lb1"],
+        manual: "For example, a backend has no server. This [prevents a move](../concepts/service-health.md#readiness) \
+                 only to a node that is worse than the owner.",
+        ..Declaration::NOTE
+    };
+    SERVICE_RESTARTING = Declaration {
+        code: "service_restarting",
+        kind: ProblemKind::NotReady,
+        effect: Effect::LastChoice,
+        is_retested_by_gate: true,
+        examples: &["web/haproxy is still starting on lb1"],
+        manual: "A [restart](../concepts/service-health.md#restarts-stops-and-crashes) takes more than a moment. The \
+                 node is eligible again as soon as the service runs.",
+        ..Declaration::WARNING
+    };
+    SERVICE_CRASHED = Declaration {
+        code: "service_crashed",
+        kind: ProblemKind::ResourceFailed,
+        effect: Effect::Degraded,
+        has_own_event: true,
+        is_retested_by_gate: true,
+        caused_by: &[CausedBy::OnSameNode(&[&RESOURCE_FAILED])],
+        examples: &["web has recently failed on lb1"],
+        manual: "The node takes the group only in a failover or a forced move. Fix the cause, then run `baton group \
+                 cleanup web`.",
+        ..Declaration::WARNING
+    };
+    SERVICE_HUNG = Declaration {
+        code: "service_hung",
+        kind: ProblemKind::ResourceFailed,
+        effect: Effect::Release,
+        fallback: Some(Effect::LastChoice),
+        is_retested_by_gate: true,
+        examples: &["web/haproxy is hung on lb1"],
+        manual: "The process exists, but does no work. Restart the service on that node.",
+        ..Declaration::CRITICAL
+    };
+    SERVICE_OVERLOADED = Declaration {
+        code: "service_overloaded",
+        kind: ProblemKind::CheckFailed,
+        effect: Effect::Degraded,
+        is_retested_by_gate: true,
+        examples: &["web seems overloaded on lb1"],
+        manual: "The service is serving clients, but does not answer its check. See \
+                 [Overload](../concepts/service-health.md#overload).",
+        ..Declaration::WARNING
+    };
+    PREPARATION_SKIPPED = Declaration {
+        code: "preparation_skipped",
+        is_shared: true,
+        examples: &["the move of web to lb2 skipped"],
+        manual: "The group has moved [without a preparation](../concepts/service-health.md#leaving-a-node). Repeat \
+                 any runtime change that the new owner is missing. The note ends after 10 minutes.",
+        ..Declaration::NOTE
     };
     CHECK_FAILED = Declaration {
         code: "check_failed",

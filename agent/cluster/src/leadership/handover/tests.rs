@@ -91,6 +91,7 @@ fn nothing_is_handed_over_while_a_move_is_open() {
         to: B,
         to_incarnation: 1,
         reason: MoveReason::Unspecified,
+        forced: false,
     });
     assert_eq!(times_of(&mut bench, 300, &Command::StepAside { to: B }), NEVER);
 }

@@ -48,7 +48,7 @@ fn any_entry() -> impl Strategy<Value = Entry> {
         (group(), epoch(), voter())
             .prop_map(|(group, epoch, to)| { Entry::Assign { group, epoch, to, cause: Cause::Initial } }),
         (group(), epoch(), node(), incarnation()).prop_map(|(group, epoch, to, to_incarnation)| {
-            Entry::Prepare { group, epoch, to, to_incarnation, reason: MoveReason::Unspecified }
+            Entry::Prepare { group, epoch, to, to_incarnation, reason: MoveReason::Unspecified, forced: false }
         }),
         (group(), epoch(), index(), incarnation()).prop_map(|(group, epoch, movement, to_incarnation)| {
             Entry::Ready { group, epoch, movement, to_incarnation, steers: true }

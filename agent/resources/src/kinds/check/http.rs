@@ -10,7 +10,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::config::Http;
+use super::{config::Http, failure::Failure};
 
 /// The maximum size of the status line and the headers together.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -23,31 +23,34 @@ const CHUNKED_BYTES_MAX: usize = 8 * BODY_BYTES_MAX;
 /// The maximum length of a status line or a chunk size line.
 const LINE_BYTES_MAX: usize = 1 << 10;
 
+const TOO_MANY_REQUESTS: u16 = 429;
+
 /// Requests a page, and returns the reason if the response is not as expected.
-pub async fn get(page: &Http) -> Result<(), String> {
-    let stream = TcpStream::connect(&page.address).await.map_err(|e| e.to_string())?;
+pub async fn get(page: &Http) -> Result<(), Failure> {
+    let stream = TcpStream::connect(&page.address).await?;
     match &page.tls {
         Some(tls) => exchange(super::tls::connect(stream, &page.host, tls).await?, page).await,
         None => exchange(stream, page).await,
     }
 }
 
-async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, page: &Http) -> Result<(), String> {
+async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, page: &Http) -> Result<(), Failure> {
     let request = format!(
         "GET {} HTTP/1.1\r\nHost: {}\r\nUser-Agent: baton/{}\r\nAccept: */*\r\nConnection: close\r\n\r\n",
         page.path,
         page.host,
         env!("CARGO_PKG_VERSION")
     );
-    stream.write_all(request.as_bytes()).await.map_err(|e| e.to_string())?;
-    stream.flush().await.map_err(|e| e.to_string())?;
+    stream.write_all(request.as_bytes()).await?;
+    stream.flush().await?;
     let mut response = ResponseReader { stream, bytes: Vec::new() };
     let mut begin = 0;
     let status = loop {
         let end = response
             .read_until(b"\n", begin, begin + LINE_BYTES_MAX)
-            .await?
-            .ok_or("the response has no status line")?;
+            .await
+            .map_err(Failure::unanswered)?
+            .ok_or_else(|| Failure::unanswered("the response has no status line"))?;
         let line = response.bytes.get(begin..end).unwrap_or_default();
         let status = status(line).ok_or("the response is not HTTP")?;
         if !(100..200).contains(&status) {
@@ -59,7 +62,8 @@ async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, page: &Http) 
     };
     if !page.status.map_or((200..400).contains(&status), |expected| expected == status) {
         let expected = page.status.map_or_else(|| "200 to 399".to_owned(), |s| s.to_string());
-        return Err(format!("HTTP status {status}, expected {expected}"));
+        let reason = format!("HTTP status {status}, expected {expected}");
+        return Err(Failure { reason, suggests_overload: status == TOO_MANY_REQUESTS });
     }
     let Some(contains) = &page.contains else { return Ok(()) };
     let body = response
@@ -74,7 +78,7 @@ async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, page: &Http) 
     if found {
         Ok(())
     } else {
-        Err(format!("the first MiB of the body does not contain \"{}\"", contains.escape_debug()))
+        Err(format!("the first MiB of the body does not contain \"{}\"", contains.escape_debug()).into())
     }
 }
 

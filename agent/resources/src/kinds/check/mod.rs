@@ -4,7 +4,10 @@
 //! The operations of the resource read the latest state, so a failover waits for a probe only if
 //! the check is not known to pass.
 
+mod clients;
 pub mod config;
+mod failure;
+mod series;
 
 mod http;
 mod local;
@@ -30,10 +33,7 @@ use tokio::{
 };
 
 use self::config::Scope;
-pub use self::{
-    prober::Prober,
-    state::{CheckState, RiseFall},
-};
+pub use self::{clients::Clients, prober::Prober, series::Series, state::CheckState};
 use crate::{
     Capabilities, Context, Health, HealthEvent, Notifier, Operation, Readiness, Resource, ResourceError, ResourceInfo,
     Standby, Timeouts, Work,
@@ -96,6 +96,15 @@ impl CheckMonitor {
         }
     }
 
+    /// Returns `None` unless the check decides on this node's eligibility. Others do not consider overload.
+    fn clients(&self) -> Option<Clients> {
+        let config = self.notifier.config()?;
+        let group = config.shared.groups.get(&self.prober.common.group)?;
+        let resource = group.resources.iter().find(|resource| resource.name == self.prober.common.name)?;
+        let check = node_check(resource).filter(|_| group.decides_eligibility(resource))?;
+        Some(Clients::of(&config.shared, group, check))
+    }
+
     async fn pause(&self, healthy: bool) {
         tokio::select! {
             () = sleep(self.probe_interval(healthy)) => {}
@@ -109,16 +118,13 @@ impl CheckMonitor {
         if state != CheckState::Pending {
             self.pause(state == CheckState::Passing).await;
         }
-        let mut counter = RiseFall::new(spec.rise, spec.fall, state);
+        let mut series = Series::new(spec.rise, spec.fall, state);
         while self.is_needed() {
             let began = clock::now();
-            let result = self.prober.probe().await;
+            let result = series.probe(&self.prober, || self.clients().unwrap_or_default()).await;
             self.status().last_probe = (began, result.clone().err());
-            let result = result.map_err(|reason| self.prober.describe_failure(spec.fall, &reason));
-            let succeeded = result.is_ok();
-            counter.record(result);
-            self.set_state(counter.state().clone());
-            self.pause(succeeded && *counter.state() == CheckState::Passing).await;
+            self.set_state(series.state());
+            self.pause(result.is_ok() && series.state() == CheckState::Passing).await;
         }
     }
 
@@ -215,7 +221,7 @@ impl Resource for Check {
     }
 
     fn start(&mut self, _context: &Context) -> Work<'_, ()> {
-        let passing = self.shared.status().state == CheckState::Passing;
+        let passing = matches!(self.shared.status().state, CheckState::Passing | CheckState::Overloaded(_));
         // The cluster releases the group on a replica, which is not a failed start.
         if self.scope() == Scope::Primary || (self.scope() == Scope::Node && passing) || self.is_advisory() {
             self.shared.status().started = true;
@@ -262,7 +268,9 @@ impl Resource for Check {
         let status = self.shared.status();
         let is_needed = status.started || self.scope() == Scope::Node;
         Work::ok(match (&status.state, &status.last_probe) {
-            (CheckState::Failing(reason), _) if is_needed || self.scope() == Scope::Group => {
+            (CheckState::Failing(reason) | CheckState::Overloaded(reason), _)
+                if is_needed || self.scope() == Scope::Group =>
+            {
                 Fitness::Failed(reason.clone())
             }
             _ if !is_needed => Fitness::Healthy,

@@ -4,15 +4,20 @@ use std::{
     collections::BTreeMap,
     path::PathBuf,
     sync::{Arc, Mutex, PoisonError},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use tokio::{net::TcpStream, time::timeout};
 
 use super::config::{self, Probe};
-use super::{http, local, ping};
+use super::{failure::Failure, http, local, ping};
 use crate::{ResourceInfo, blocking_calls::BlockingCalls, command_runner::CommandRunner};
 use baton_host::process::ExitReason;
+
+/// A failure that takes this long is probably a timeout of the command, or of a queue in the service.
+const SLOW_FAILURE: Duration = Duration::from_millis(900);
+/// The exit codes of curl for a timeout, an empty reply and a reset.
+const UNANSWERED_EXIT_CODES: [i32; 3] = [28, 52, 56];
 
 type Turn = Arc<tokio::sync::Mutex<()>>;
 
@@ -53,13 +58,22 @@ impl Prober {
     /// # Errors
     /// The reason for the failure.
     pub async fn probe(&self) -> Result<(), String> {
+        self.diagnose().await.map_err(|failure| failure.reason)
+    }
+
+    /// Like [`Self::probe`], but also tells whether overload could explain a failure.
+    pub(super) async fn diagnose(&self) -> Result<(), Failure> {
         let _turn = self.turn.lock().await;
+        let began = Instant::now();
         let limit = Duration::from_nanos(self.spec.timeout_ns);
         let mut outcome = timeout(limit, self.run()).await;
         if outcome.is_err() && self.spec.fall == 1 {
             outcome = timeout(limit, self.run()).await;
         }
-        outcome.unwrap_or_else(|_| Err(format!("no response within {limit:?}")))
+        let result = outcome.unwrap_or_else(|_| Err(Failure::unanswered(format!("no response within {limit:?}"))));
+        result.map_err(
+            |failure| if began.elapsed() >= SLOW_FAILURE { Failure::unanswered(failure.reason) } else { failure },
+        )
     }
 
     /// Describes consecutive failures. Command arguments and URL paths are omitted, because they
@@ -81,11 +95,11 @@ impl Prober {
         format!("{probe} failed {times}: {reason}")
     }
 
-    async fn run(&self) -> Result<(), String> {
-        match &self.spec.probe {
+    async fn run(&self) -> Result<(), Failure> {
+        let result = match &self.spec.probe {
             Probe::Ping(address) => ping::ping(*address, None).await.map_err(|e| e.to_string()),
             Probe::Tcp(address) => TcpStream::connect(address).await.map(drop).map_err(|e| e.to_string()),
-            Probe::Http(request) => http::get(request).await,
+            Probe::Http(request) => return http::get(request).await,
             Probe::Link(interface) => local::link(interface).await,
             Probe::Process(name) => local::process(name).await,
             Probe::Bgp { ipv4, ipv6, settings } => {
@@ -104,10 +118,14 @@ impl Prober {
                 let environment = environment.map(|(name, value)| (name.to_owned(), value)).to_vec();
                 match self.caller.call(argv.clone(), environment).await {
                     Ok(outcome) if outcome.ended == ExitReason::Code(0) => Ok(()),
+                    Ok(outcome) if UNANSWERED_EXIT_CODES.map(ExitReason::Code).contains(&outcome.ended) => {
+                        return Err(Failure::unanswered(outcome.describe()));
+                    }
                     Ok(outcome) => Err(outcome.describe()),
                     Err(e) => Err(format!("cannot run the command ({e})")),
                 }
             }
-        }
+        };
+        Ok(result?)
     }
 }

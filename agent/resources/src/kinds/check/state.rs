@@ -6,6 +6,8 @@ pub enum CheckState {
     /// No probe has succeeded yet, and fewer than `fall` have failed.
     Pending,
     Passing,
+    /// The check fails for this reason, but the service is serving its clients.
+    Overloaded(String),
     /// The check fails for this reason.
     Failing(String),
 }
@@ -33,12 +35,12 @@ impl RiseFall {
     /// Records a result, and returns whether the state has changed.
     pub fn record(&mut self, result: Result<(), String>) -> bool {
         let (next, needed) = match (&self.state, result) {
-            (CheckState::Passing, Ok(())) | (CheckState::Failing(_), Err(_)) => {
+            (CheckState::Passing, Ok(())) | (CheckState::Failing(_) | CheckState::Overloaded(_), Err(_)) => {
                 self.streak = 0;
                 return false;
             }
             (CheckState::Pending, Ok(())) => (CheckState::Passing, 1),
-            (CheckState::Failing(_), Ok(())) => (CheckState::Passing, self.rise),
+            (CheckState::Failing(_) | CheckState::Overloaded(_), Ok(())) => (CheckState::Passing, self.rise),
             (_, Err(reason)) => (CheckState::Failing(reason), self.fall),
         };
         self.streak += 1;

@@ -22,9 +22,10 @@ use tokio_rustls::{
 };
 
 use super::config::Tls;
+use super::failure::Failure;
 
 /// Performs the handshake. `host` is the value of the `Host` header, with or without a port.
-pub(super) async fn connect(stream: TcpStream, host: &str, tls: &Tls) -> Result<TlsStream<TcpStream>, String> {
+pub(super) async fn connect(stream: TcpStream, host: &str, tls: &Tls) -> Result<TlsStream<TcpStream>, Failure> {
     let name = host.strip_prefix('[').map_or_else(|| host.split(':').next(), |rest| rest.split(']').next());
     let name = ServerName::try_from(name.unwrap_or(host).to_owned()).map_err(|error| error.to_string())?;
     let tls = tls.clone();
@@ -33,9 +34,9 @@ pub(super) async fn connect(stream: TcpStream, host: &str, tls: &Tls) -> Result<
     TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| {
         match error.get_ref().and_then(|inner| inner.downcast_ref()) {
             Some(rustls::Error::InvalidCertificate(_)) => {
-                format!("{error}; set `ca_file` or `host`, or `verify = false`")
+                format!("{error}; set `ca_file` or `host`, or `verify = false`").into()
             }
-            _ => format!("TLS handshake: {error}"),
+            _ => Failure { reason: format!("TLS handshake: {error}"), ..error.into() },
         }
     })
 }

@@ -64,6 +64,11 @@ pub fn apply(client: &Client, wanted: &State) -> Result<Applied, ApplyError> {
     Err(ApplyError::Differs(named + &more))
 }
 
+/// Returns whether [`apply`] would change anything.
+pub fn differs(client: &Client, wanted: &State) -> Result<bool, RuntimeError> {
+    Ok(!plan(&gather(client)?.0, wanted, &mut Vec::new()).is_empty())
+}
+
 /// The changes to make.
 #[derive(Debug, Default)]
 struct Plan<'a> {

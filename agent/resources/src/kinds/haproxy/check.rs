@@ -1,12 +1,18 @@
 //! Validates an HAProxy configuration with `haproxy -c`.
 
-use std::{io, time::Duration};
+use std::{io, path::Path};
 
-use super::{Setup, invocation, launch};
-use baton_host::{process, sanitize, secrets};
+use super::{
+    Setup,
+    invocation::{self, Invocation},
+    launch,
+    loading::LOAD_TIMEOUT,
+};
+use baton_host::{
+    process::{self, Process},
+    sanitize, secrets,
+};
 
-/// A check can be slow, because it resolves names and reads certificates and maps.
-pub const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of HAProxy's output lines in an error.
 const LINES_MAX: usize = 8;
 
@@ -15,18 +21,20 @@ const LINES_MAX: usize = 8;
 /// # Errors
 /// Returns HAProxy's own message, or the reason why it could not be run.
 pub fn check(setup: &Setup) -> Result<(), String> {
-    let binary = &setup.spec.binary;
-    let config = &setup.config;
     let (invocation, master) = launch::invocation(setup);
-    let environment = master.as_ref().map(invocation::environment).unwrap_or_default();
+    run(&setup.spec.binary, &setup.config, &invocation, master.as_ref())
+}
+
+pub fn run(binary: &Path, config: &Path, invocation: &Invocation, master: Option<&Process>) -> Result<(), String> {
+    let environment = master.map(invocation::environment).unwrap_or_default();
     let arguments = [vec!["-c".as_ref()], invocation.arguments()].concat();
-    match process::run_with_environment(binary, &arguments, &environment, CHECK_TIMEOUT) {
+    match process::run_with_environment(binary, &arguments, &environment, LOAD_TIMEOUT) {
         Ok(done) if done.success => Ok(()),
         Ok(done) => {
             Err(format!("HAProxy rejected {}: {}", config.display(), message(&done.output, &done.status.to_string())))
         }
         Err(e) if e.kind() == io::ErrorKind::TimedOut => {
-            Err(format!("the HAProxy configuration check of {} timed out after {CHECK_TIMEOUT:?}", config.display()))
+            Err(format!("the HAProxy configuration check of {} timed out after {LOAD_TIMEOUT:?}", config.display()))
         }
         Err(e) => Err(format!("cannot run {}: {e}", binary.display())),
     }

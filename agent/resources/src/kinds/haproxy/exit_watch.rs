@@ -12,6 +12,34 @@ use baton_kernel::{ExitMonitor, ExitWatch};
 /// From this release on, the master tells a worker to finish only once the next worker is serving.
 const FIRST_RELEASE_WITH_OVERLAPPING_WORKERS: (u32, u32) = (3, 1);
 
+/// The end of an HAProxy instance.
+#[derive(Debug)]
+pub(super) struct Death {
+    pub status: String,
+    pub cause: Cause,
+}
+
+/// If the master and the worker differ, the greater cause applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Cause {
+    /// The process was gone before its status could be read.
+    Unknown,
+    /// Someone has asked HAProxy to stop.
+    Request,
+    Crash,
+}
+
+impl Cause {
+    fn of(exit: ExitReason) -> Self {
+        match exit {
+            ExitReason::Unknown => Self::Unknown,
+            // The master passes on its worker's signal, plus 128.
+            ExitReason::Signal(libc::SIGINT | libc::SIGTERM) | ExitReason::Code(0 | 130 | 143) => Self::Request,
+            _ => Self::Crash,
+        }
+    }
+}
+
 /// Early exit notifications for the master and the worker.
 #[derive(Default)]
 pub(super) struct ExitWatches {
@@ -41,7 +69,7 @@ impl ExitWatches {
     /// The runtime API is not queried, because the sockets of an exiting process stay open for a
     /// moment. A worker that may have been replaced is handled later, when its pidfd becomes
     /// readable.
-    pub(super) fn death(&self, running: &Running) -> Option<String> {
+    pub(super) fn death(&self, running: &Running) -> Option<Death> {
         self.watches.iter().for_each(ExitWatch::clear);
         death(&running.master, &running.worker, |how| may_be_replaced(running, how))
     }
@@ -52,16 +80,18 @@ impl ExitWatches {
 /// If both are exiting, both are named: the master follows its worker within a millisecond, with
 /// the worker's signal as its exit code, and would otherwise be blamed. A worker that exits alone
 /// is not a death if `replaced` returns true for its exit status.
-pub(super) fn death(master: &Process, worker: &Process, replaced: impl FnOnce(ExitReason) -> bool) -> Option<String> {
+pub(super) fn death(master: &Process, worker: &Process, replaced: impl FnOnce(ExitReason) -> bool) -> Option<Death> {
     let name = |who, process: &Process, how| format!("{who} (process {}) {how}", process.pid());
-    match (master.pending_exit(), worker.pending_exit()) {
+    let (status, cause) = match (master.pending_exit(), worker.pending_exit()) {
         (Some(first), Some(second)) => {
-            Some(format!("HAProxy {}, {}", name("worker", worker, second), name("master", master, first)))
+            let status = format!("{}, {}", name("worker", worker, second), name("master", master, first));
+            (status, Cause::of(first).max(Cause::of(second)))
         }
-        (Some(how), None) => Some(format!("HAProxy {}", name("master", master, how))),
-        (None, Some(how)) => (!replaced(how)).then(|| format!("HAProxy {}", name("worker", worker, how))),
-        (None, None) => None,
-    }
+        (Some(how), None) => (name("master", master, how), Cause::of(how)),
+        (None, Some(how)) if !replaced(how) => (name("worker", worker, how), Cause::of(how)),
+        (None, _) => return None,
+    };
+    Some(Death { status: format!("HAProxy {status}"), cause })
 }
 
 /// Returns whether an exiting worker may have been told to finish by a reload that Baton has not
@@ -118,7 +148,8 @@ mod tests {
         let (first, second) = (worker.pid(), master.pid());
         let expected =
             format!("HAProxy worker (process {first}) killed by signal 9, master (process {second}) exited with 137");
-        assert_eq!(death(&master, &worker, |_| true), Some(expected));
+        let found = death(&master, &worker, |_| true).unwrap();
+        assert_eq!((found.status, found.cause), (expected, Cause::Crash));
     }
 
     /// Simulates a master that started another program, such as the Data Plane API, together with

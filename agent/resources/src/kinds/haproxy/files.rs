@@ -1,10 +1,14 @@
 //! HAProxy's part in a change of files.
 
-use std::{collections::BTreeSet, fs, path::PathBuf};
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+};
 
-use super::{Setup, cfg::tokenize, launch, preflight};
+use super::{Setup, cfg::tokenize, check, invocation::Invocation, launch, preflight};
 use crate::{FileEffect, FileHooks};
-use baton_host::files::parent_dir;
+use baton_host::{files::parent_dir, process::Process};
 
 /// The files that HAProxy loads together with a certificate.
 const COMPANIONS: [&str; 4] = ["key", "ocsp", "issuer", "sctl"];
@@ -50,4 +54,16 @@ impl FileHooks for Setup {
     fn effect(&self) -> FileEffect {
         FileEffect::Reload
     }
+}
+
+/// Validates a configuration file of an HAProxy that runs on this machine without a `[[group.haproxy]]`
+/// section. Returns `None` if no such HAProxy has loaded the file.
+pub fn validate_unmanaged(file: &Path) -> Option<Result<(), String>> {
+    let mut processes = Process::in_current_netns().filter(|it| it.name().is_ok_and(|name| name == "haproxy"));
+    let (invocation, master) =
+        processes.find_map(|process| Some((Invocation::of_process(&process, file)?, process)))?;
+    let link = fs::read_link(format!("/proc/{}/exe", master.pid())).ok()?;
+    // After an upgrade, the next start uses the new file at the same path.
+    let binary = Path::new(link.to_str()?.trim_end_matches(" (deleted)"));
+    binary.is_file().then(|| check::run(binary, file, &invocation, Some(&master)))
 }

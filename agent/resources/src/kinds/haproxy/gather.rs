@@ -21,7 +21,7 @@ const CHECK_ENABLED: u32 = 0x04;
 /// The value of `srv_fqdn` for a server that is configured by address.
 const NO_NAME: &str = "-";
 
-/// Returns the state to transfer, and log messages about entries that cannot be transferred.
+/// Returns the state to transfer, and descriptions of what cannot be transferred.
 pub fn gather(client: &Client) -> Result<(State, Vec<String>), RuntimeError> {
     let mut skipped = Vec::new();
     let servers = servers(client)?;
@@ -77,14 +77,18 @@ fn lists(
     let mut lists = Vec::new();
     for listed in parse_lists(&client.query(&format!("show {kind}"))?) {
         if !is_file(&listed.file) {
-            skipped.push(format!("the name of {kind} {} cannot be used in a runtime API command", listed.file));
+            skipped.push(format!("{kind} {}, whose name cannot be used in a runtime API command", listed.file));
             continue;
         }
         let mut entries = parse_entries(&client.query(&format!("show {kind} {}", listed.reference))?);
         let all = entries.len();
         entries.retain(|e| is_valid(e));
         if entries.len() < all {
-            skipped.push(format!("{} entries of {kind} {} cannot be transferred", all - entries.len(), listed.file));
+            skipped.push(format!(
+                "{} entries of {kind} {}, which cannot be transferred",
+                all - entries.len(),
+                listed.file
+            ));
         }
         lists.push(List { file: listed.file, entries });
     }

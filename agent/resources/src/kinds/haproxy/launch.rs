@@ -13,7 +13,14 @@ use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
 use super::{
-    Setup, cfg::Cfg, check, invocation::Invocation, preflight, readiness::RELEASE_MIN, response::Info, runtime::Client,
+    Setup,
+    cfg::Cfg,
+    check,
+    invocation::Invocation,
+    loading::{LOAD_TIMEOUT, is_loading},
+    preflight,
+    response::Info,
+    runtime::{Client, RuntimeError},
     unit,
 };
 use crate::common::save_state;
@@ -23,9 +30,12 @@ use baton_host::{
     process::{self, Identity, Process},
 };
 
-/// How long HAProxy may take to respond after its start. It reads certificates and maps first.
-pub const START_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a new worker may take to respond once its configuration is loaded.
+pub const WORKER_TIMEOUT: Duration = Duration::from_secs(10);
+const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The oldest release that supports map transactions and `idle-close-on-response`.
+const RELEASE_MIN: (u32, u32) = (2, 4);
 const LOG_TAIL_BYTES: usize = 8 << 10;
 
 /// A running HAProxy instance.
@@ -47,6 +57,11 @@ impl Running {
     /// Returns whether the worker has a master process, which a hitless reload requires.
     pub fn has_master(&self) -> bool {
         self.master.pid() != self.worker.pid()
+    }
+
+    /// Returns whether the stats socket accepts changes, as far as the configuration shows.
+    pub fn accepts_changes(&self) -> bool {
+        self.cfg.sockets.iter().all(|socket| socket.admin || socket.path().as_deref() != Some(self.client.path()))
     }
 
     /// Returns a copy with the worker that serves after a reload.
@@ -74,7 +89,7 @@ struct Record {
 
 /// Returns the path of the instance's record or output file in the run directory.
 fn run_file(setup: &Setup, ending: &str) -> PathBuf {
-    setup.run_dir.join(format!("{}.{ending}", setup.name.replace('/', "-")))
+    setup.run_dir.join(format!("{}.{ending}", setup.instance.replace('/', "-")))
 }
 
 /// Returns the path of HAProxy's output file.
@@ -121,12 +136,12 @@ pub fn read(setup: &Setup) -> Result<(Cfg, Client), String> {
 }
 
 /// Adopts the running HAProxy. If there is none and `may_start` is set, starts one. Gives up when
-/// `ending` returns true.
+/// `keep_waiting` returns false.
 ///
 /// # Errors
 /// Returns the reason why HAProxy is not running, which is its own message if it rejects its
 /// configuration.
-pub fn bring_up(setup: &Setup, may_start: bool, ending: &dyn Fn() -> bool) -> Result<Running, String> {
+pub fn bring_up(setup: &Setup, may_start: bool, keep_waiting: &dyn Fn() -> bool) -> Result<Running, String> {
     let (cfg, client) = read(setup)?;
     let (recorded, replaced) = match recorded(setup) {
         Some((master, false)) => (None, Some(master)),
@@ -151,7 +166,7 @@ pub fn bring_up(setup: &Setup, may_start: bool, ending: &dyn Fn() -> bool) -> Re
         (None, ManagedBy::Process) if may_start => start(setup)?,
         (None, ManagedBy::Process) => return Err("systemd has not restarted the HAProxy unit".to_owned()),
     };
-    let (worker, release) = wait_for_worker(setup, &client, &master, ending)?;
+    let (worker, release) = wait_for_worker(setup, &client, &master, keep_waiting)?;
     let unit = unit::of(&master);
     Ok(Running { client, master: Arc::new(master), worker: Arc::new(worker), release, cfg, unit })
 }
@@ -252,9 +267,9 @@ fn wait_for_worker(
     setup: &Setup,
     client: &Client,
     master: &Process,
-    ending: &dyn Fn() -> bool,
+    keep_waiting: &dyn Fn() -> bool,
 ) -> Result<(Process, (u32, u32)), String> {
-    let deadline = Instant::now() + START_TIMEOUT;
+    let began = Instant::now();
     loop {
         let why = match query_worker(client, master) {
             Ok(found) => return Ok(found),
@@ -264,17 +279,44 @@ fn wait_for_worker(
             let status = master.describe_exit().unwrap_or_else(|| "exited".to_owned());
             return Err(format!("HAProxy {status}: {}", check::message(&log_tail(setup), "no reason given")));
         }
-        if Instant::now() > deadline || ending() {
-            return Err(format!("HAProxy (process {}) was not ready within {START_TIMEOUT:?} ({why})", master.pid()));
+        let mut is_hopeless = false;
+        if let Some(worker) = loaded_worker(master) {
+            match client.query("show info") {
+                Ok(answer) => return worker_of(&Info::parse(&answer), client, master),
+                // The observer finds out whether it is hung, and its version once it responds.
+                Err(error) if !error.is_closed() => return Ok((worker, RELEASE_MIN)),
+                // A worker that waits for clients has opened all its sockets.
+                Err(_) => is_hopeless = worker.activity().is_polling,
+            }
         }
-        std::thread::sleep(POLL_INTERVAL);
+        if is_hopeless || began.elapsed() > LOAD_TIMEOUT || !keep_waiting() {
+            return Err(format!("HAProxy (process {}) is running, but is not ready ({why})", master.pid()));
+        }
+        std::thread::sleep((began.elapsed() / 50).clamp(POLL_INTERVAL, SLOW_POLL_INTERVAL));
     }
+}
+
+/// Returns a master's workers, the oldest first. Processes from a `program` section are not workers.
+pub fn workers(master: &Process) -> Vec<Process> {
+    let name = master.name().ok();
+    let children = master.children().unwrap_or_default().into_iter().flat_map(Process::open);
+    let mut workers: Vec<Process> = children.filter(|child| child.name().ok() == name).collect();
+    workers.sort_by_key(Process::started);
+    workers
+}
+
+/// Returns the newest worker if it has had enough time to respond.
+fn loaded_worker(master: &Process) -> Option<Process> {
+    if master.age() < WORKER_TIMEOUT || is_loading(master) {
+        return None;
+    }
+    workers(master).pop().filter(|worker| worker.age() >= WORKER_TIMEOUT)
 }
 
 /// Returns the worker that responds on the stats socket and its version, if it belongs to this
 /// master.
 pub fn query_worker(client: &Client, master: &Process) -> Result<(Process, (u32, u32)), String> {
-    let answer = client.query("show info").map_err(|e| format!("{e}; {}", e.remedy()))?;
+    let answer = client.query("show info").map_err(RuntimeError::explain)?;
     worker_of(&Info::parse(&answer), client, master)
 }
 

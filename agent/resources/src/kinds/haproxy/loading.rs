@@ -7,8 +7,9 @@ use std::{
 
 use rustix::process::Signal;
 
-use super::launch::START_TIMEOUT;
 use baton_host::process::Process;
+
+pub const LOAD_TIMEOUT: Duration = baton_config::Haproxy::LOAD_TIMEOUT;
 
 /// Returns whether the master blocks the reload signal, which it does while a configuration loads.
 pub fn is_loading(master: &Process) -> bool {
@@ -20,7 +21,7 @@ pub fn is_loading(master: &Process) -> bool {
 /// Times the wait for a worker's response, without counting the time in which the master loads.
 ///
 /// A reload that cannot bind a port pauses the worker for 2 s, and each overlapping reload pauses
-/// HAProxy 3.2 for 1 s. The whole wait is limited to [`START_TIMEOUT`], like a start.
+/// HAProxy 3.2 for 1 s. The whole wait is limited to [`LOAD_TIMEOUT`], like a start.
 pub struct ResponseTimer {
     began: Instant,
     loaded_at: Instant,
@@ -41,6 +42,6 @@ impl ResponseTimer {
         if std::mem::replace(&mut self.was_loading, is_loading) || is_loading {
             self.loaded_at = now;
         }
-        now >= self.loaded_at + limit || now >= self.began + START_TIMEOUT
+        now >= self.loaded_at + limit || now >= self.began + LOAD_TIMEOUT
     }
 }

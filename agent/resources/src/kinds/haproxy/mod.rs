@@ -1,7 +1,7 @@
 //! The HAProxy resource kind. HAProxy runs on all nodes of its group, is supervised through pidfds,
 //! transfers its runtime state in a planned move, and is stopped softly afterward.
 //!
-//! Slow work runs on the supervisor thread or in tokio's blocking pool. `start` is on the failover
+//! Slow work runs on the threads of the instance or in tokio's blocking pool. `start` is on the failover
 //! path and does no I/O.
 
 mod apply;
@@ -10,11 +10,14 @@ mod check;
 mod exit_watch;
 mod files;
 mod gather;
+mod handoff;
+mod instance;
 mod invocation;
 mod launch;
 mod listener;
+mod liveness;
 mod loading;
-mod monitor;
+mod observer;
 mod outdated;
 mod peers;
 mod phase;
@@ -27,66 +30,75 @@ mod setup;
 mod state;
 mod supervisor;
 mod unit;
+mod users;
 
 use std::{
-    sync::Arc,
-    time::{Duration, Instant},
+    sync::{Arc, atomic::Ordering::SeqCst},
+    time::Duration,
 };
 
 use baton_cluster::{ids::Nanos, rollout::Fitness};
-use tracing::{info, warn};
+use tokio::{
+    task::{JoinHandle, spawn_blocking},
+    time::timeout,
+};
+use tracing::warn;
 
 use self::{
+    instance::Instance,
     launch::Running,
-    peers::Peers,
-    phase::Phase,
-    runtime::{Client, RuntimeError},
+    liveness::Liveness,
+    phase::{Phase, SharedState},
     state::State,
-    supervisor::Supervisor,
+    users::{User, lock},
 };
 use crate::{
-    Capabilities, Context, Drainable, Health, Notifier, Operation, Readiness, ReloadStep, Reloadable, Resource,
-    ResourceError, Restartable, Standby, StandbyMode, Stateful, Timeouts, Work,
+    Capabilities, Context, Drainable, Export, Health, NodeService, Notifier, Operation, ReloadStep, Reloadable,
+    Resource, ResourceError, Restartable, ServiceHealth, Standby, StandbyMode, Stateful, Timeouts, Work,
 };
-use baton_config::{DrainMode, ManagedBy};
-use baton_host::process::Process;
+use baton_config::{DrainMode, HaproxyFailurePolicy, ManagedBy};
+use baton_host::clock;
 use baton_kernel::ExitMonitor;
 
-pub use self::setup::{HaproxyKind, Setup};
+pub use self::{
+    files::validate_unmanaged,
+    setup::{HaproxyKind, Setup, problems},
+};
 
-/// How long the owner waits for its peers to acknowledge pending stick table updates.
-const PEER_ACK_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the target waits for a peer session. The initial synchronization takes longer, and the
-/// move is refused until it is complete.
-const PEER_SYNC_TIMEOUT: Duration = Duration::from_millis(500);
-const PEERS_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Longer than any internal wait: a start, a configuration check, or a reload with both.
-const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 /// Long enough for a few runtime API requests.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const HUNG: &str = "HAProxy does not respond on its stats socket, and its worker makes no progress";
 
-/// One HAProxy instance.
+/// One group's use of an HAProxy instance.
 #[derive(Debug)]
 pub struct Haproxy {
     setup: Arc<Setup>,
-    notifier: Notifier,
+    user: Arc<User>,
     exits: Option<Arc<ExitMonitor>>,
-    supervisor: Option<Supervisor>,
-    /// Old workers that are finishing their connections.
-    draining_workers: Vec<Arc<Process>>,
+    instance: Option<Arc<Instance>>,
+    /// The reload after the last move. The group does not wait for it.
+    soft_stop: Option<JoinHandle<Result<(), ResourceError>>>,
 }
 
 impl Haproxy {
     /// Creates the resource without starting anything. HAProxy keeps running when the resource is
     /// dropped. Without `exits`, a death is detected only once the process has fully exited.
     pub fn new(setup: Setup, notifier: Notifier, exits: Option<Arc<ExitMonitor>>) -> Self {
-        Self { setup: Arc::new(setup), notifier, exits, supervisor: None, draining_workers: Vec::new() }
+        let setup = Arc::new(setup);
+        let user = Arc::new(User::new(Arc::clone(&setup), notifier));
+        Self { setup, user, exits, instance: None, soft_stop: None }
+    }
+
+    /// Waits for the soft stop that the last drain has begun.
+    pub async fn finish_soft_stop(&mut self) -> Result<(), ResourceError> {
+        let Some(task) = self.soft_stop.take() else { return Ok(()) };
+        task.await.map_err(|error| self.failure(Operation::Drain)(error.to_string()))?
     }
 
     /// Returns the number of old workers that are still finishing their connections.
-    pub fn draining_workers(&mut self) -> usize {
-        self.draining_workers.retain(|worker| !worker.has_exited());
-        self.draining_workers.len()
+    pub fn draining_workers(&self) -> usize {
+        self.running().map_or(0, |running| launch::workers(&running.master).len().saturating_sub(1))
     }
 
     /// Returns the process ID of the current worker.
@@ -99,8 +111,7 @@ impl Haproxy {
         let Ok(running) = self.running() else { return Vec::new() };
         let mut notes = Vec::new();
         let file = self.setup.config.display();
-        let socket = running.client.path();
-        if running.cfg.sockets.iter().any(|s| s.path().as_deref() == Some(socket) && !s.admin) {
+        if !running.accepts_changes() {
             notes.push(format!(
                 "{file}: the stats socket is missing `level admin`, so runtime state cannot be transferred to this node"
             ));
@@ -124,13 +135,18 @@ impl Haproxy {
         notes
     }
 
+    fn shared(&self) -> Result<Arc<SharedState>, String> {
+        let instance = self.instance.as_ref().ok_or("HAProxy is not supervised yet")?;
+        Ok(Arc::clone(&instance.shared))
+    }
+
     fn running(&self) -> Result<Arc<Running>, String> {
-        match self.supervisor.as_ref().map(|s| s.shared.phase()) {
-            Some(Phase::Up(running)) => Ok(running),
-            Some(Phase::Starting) => Err("HAProxy is starting".to_owned()),
-            Some(Phase::Down(reason)) => Err(reason),
-            None => Err("HAProxy is not supervised yet".to_owned()),
-        }
+        self.shared()?.phase().running()
+    }
+
+    fn liveness(&self) -> Liveness {
+        let (Ok(shared), Ok(running)) = (self.shared(), self.running()) else { return Liveness::BetweenWorkers };
+        shared.survey.borrow().liveness_of(&running)
     }
 
     fn failure(&self, operation: Operation) -> impl Fn(String) -> ResourceError + Send + 'static {
@@ -138,42 +154,64 @@ impl Haproxy {
         move |cause| failure(&setup, operation, cause)
     }
 
-    /// Reloads HAProxy using one of the functions in [`reload`].
-    async fn replace_worker(
-        &mut self,
-        operation: Operation,
-        how: fn(&Setup, &Running) -> Result<Running, String>,
-    ) -> Result<(), ResourceError> {
-        let before = self.running().map_err(self.failure(operation))?;
-        let fresh = self.with_running(operation, how).await?;
-        self.draining_workers();
-        self.draining_workers.push(Arc::clone(&before.worker));
-        if let Some(supervisor) = &self.supervisor {
-            supervisor.shared.replace(&before, fresh);
+    /// Has HAProxy started if it is down, and waits for the outcome.
+    async fn bring_up(&self, operation: Operation) -> Result<Arc<Running>, ResourceError> {
+        let shared = self.shared().map_err(self.failure(operation))?;
+        shared.retry_now();
+        let phase = shared.wait_for(|phase| matches!(phase, Phase::Up(_) | Phase::Down(_))).await;
+        let running = phase.running().map_err(self.failure(operation))?;
+        self.survey_after(clock::now()).await;
+        Ok(running)
+    }
+
+    /// Waits until the observer has made queries after this time.
+    async fn survey_after(&self, since: Nanos) {
+        let Ok(shared) = self.shared() else { return };
+        if shared.survey.borrow().began < since {
+            shared.observer.send();
         }
-        Ok(())
+        shared.wait_for_survey(|survey| survey.began >= since).await;
     }
 
     /// Runs HAProxy's configuration check, whether or not HAProxy is running.
     async fn validate_file(&self, operation: Operation) -> Result<(), ResourceError> {
         let setup = Arc::clone(&self.setup);
-        let checked = tokio::task::spawn_blocking(move || preflight::validate_file(&setup).map(drop)).await;
+        let checked = spawn_blocking(move || preflight::validate_file(&setup).map(drop)).await;
         checked.unwrap_or_else(|e| Err(e.to_string())).map_err(self.failure(operation))
     }
 
-    /// Runs blocking work against the running HAProxy in the blocking pool.
-    fn with_running<T: Send + 'static>(
+    /// Runs blocking work against the running HAProxy in the blocking pool. The wait ends if HAProxy exits
+    /// or hangs, because the reconciler must then act.
+    fn with_running<T, W>(
         &self,
         operation: Operation,
-        work: impl FnOnce(&Setup, &Running) -> Result<T, String> + Send + 'static,
-    ) -> impl Future<Output = Result<T, ResourceError>> + Send + 'static {
-        let failure = self.failure(operation);
-        let running = self.running();
+        work: W,
+    ) -> impl Future<Output = Result<T, ResourceError>> + use<T, W>
+    where
+        T: Send + 'static,
+        W: FnOnce(&Setup, &Running, &SharedState) -> Result<T, String> + Send + 'static,
+    {
+        let shared = self.shared();
         let setup = Arc::clone(&self.setup);
         async move {
-            let running = running.map_err(&failure)?;
-            let done = tokio::task::spawn_blocking(move || work(&setup, &running)).await;
-            done.map_err(|e| failure(format!("the background task did not finish ({e})")))?.map_err(failure)
+            let failure = |cause| failure(&setup, operation, cause);
+            let shared = shared.map_err(failure)?;
+            let running = shared.phase().running().map_err(failure)?;
+            let task = spawn_blocking({
+                let setup = Arc::clone(&setup);
+                let running = Arc::clone(&running);
+                let shared = Arc::clone(&shared);
+                move || work(&setup, &running, &shared)
+            });
+            let has_exited = shared.wait_for(|phase| !matches!(phase, Phase::Up(_)));
+            let is_hung = shared.wait_for_survey(|survey| survey.liveness_of(&running) == Liveness::Hung);
+            let result = tokio::select! {
+                biased;
+                done = task => done.unwrap_or_else(|e| Err(format!("the background task did not finish ({e})"))),
+                _ = has_exited => Err("HAProxy has exited in the meantime".to_owned()),
+                _ = is_hung => Err(HUNG.to_owned()),
+            };
+            result.map_err(failure)
         }
     }
 }
@@ -192,24 +230,13 @@ fn failure(setup: &Setup, operation: Operation, cause: String) -> ResourceError 
     }
 }
 
-fn with_remedy(error: RuntimeError) -> String {
-    format!("{error}; {}", error.remedy())
-}
-
-/// Polls `show peers` until `wanted` accepts the response or `limit` expires.
-fn wait_for_peers(
-    client: &Client,
-    limit: Duration,
-    mut wanted: impl FnMut(&Peers) -> Result<(), String>,
-) -> Result<(), String> {
-    let deadline = Instant::now() + limit;
-    loop {
-        let found = wanted(&Peers::parse(&client.query("show peers").map_err(with_remedy)?));
-        if found.is_ok() || Instant::now() > deadline {
-            return found;
-        }
-        std::thread::sleep(PEERS_POLL_INTERVAL);
-    }
+fn load_files(setup: &Setup, _: &Running, shared: &SharedState) -> Result<(), String> {
+    let _reloading = lock(&shared.reloading);
+    // Another reload may have held the lock.
+    let running = shared.phase().running()?;
+    reload::validate(setup, &running)?;
+    shared.replace(&running, reload::load_files(setup, &running)?);
+    Ok(())
 }
 
 impl Resource for Haproxy {
@@ -218,71 +245,88 @@ impl Resource for Haproxy {
     }
 
     fn timeouts(&self) -> Timeouts {
-        Timeouts::new(SHORT_TIMEOUT, LONG_TIMEOUT, LONG_TIMEOUT, LONG_TIMEOUT)
+        Timeouts::new(SHORT_TIMEOUT, baton_config::Haproxy::RELOAD_TIMEOUT, STOP_TIMEOUT, SHORT_TIMEOUT)
     }
 
     fn probe(&mut self) -> Work<'_, Health> {
         Work::ok(if self.running().is_ok() { Health::Running } else { Health::Stopped })
     }
 
-    fn readiness(&mut self) -> Work<'_, Readiness> {
-        let running = self.running();
-        let min = self.setup.spec.backends_min;
-        let failure = self.failure(Operation::Readiness);
-        let running = match running {
-            Ok(running) => running,
-            Err(reason) => return Work::ok(Readiness::NotReady(reason)),
-        };
+    fn verify(&mut self, since: Nanos) -> Work<'_, Fitness> {
         Work::pending(async move {
-            let queried = tokio::task::spawn_blocking(move || readiness::query_readiness(&running.client, min)).await;
-            Ok(match queried.map_err(|e| failure(format!("the readiness query did not finish ({e})")))? {
-                Ok((_, problems)) if problems.is_empty() => Readiness::Ready,
-                Ok((_, problems)) => Readiness::NotReady(problems.join("; ")),
-                Err(error) => Readiness::NotReady(with_remedy(error)),
+            self.survey_after(since).await;
+            Ok(match self.user.findings().and_then(|findings| findings.undecided.clone()) {
+                Some(backend) => Fitness::Pending(format!("the servers of backend {backend} are not checked yet")),
+                None => Fitness::Healthy,
             })
         })
     }
 
-    fn verify(&mut self, _since: Nanos) -> Work<'_, Fitness> {
-        if let Some(Phase::Down(reason)) = self.supervisor.as_ref().map(|supervisor| supervisor.shared.phase()) {
-            return Work::ok(Fitness::Failed(reason));
-        }
-        Work::pending(self.with_running(Operation::Readiness, |setup, running| {
-            readiness::query_fitness(&running.client, setup.spec.backends_min).map_err(with_remedy)
-        }))
-    }
-
+    /// The executor decides from [`NodeService::health`] whether the group can run.
     fn start(&mut self, _context: &Context) -> Work<'_, ()> {
-        let failure = self.failure(Operation::Start);
-        Work::Done(match self.running() {
-            // A worker may have just been replaced. If it has crashed, the supervisor reports that.
-            Ok(running) if !running.master.has_exited() => Ok(()),
-            Ok(_) => Err(failure("HAProxy has just exited".to_owned())),
-            Err(reason) => Err(failure(reason)),
-        })
+        self.user.has_clients.store(true, SeqCst);
+        Work::ok(())
     }
 
     /// HAProxy keeps running, so that the group can return.
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
+        self.user.has_clients.store(false, SeqCst);
         Work::ok(())
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
-        let (Some(supervisor), Ok(_)) = (&self.supervisor, self.running()) else { return Work::ok(Health::Stopped) };
-        let shared = Arc::clone(&supervisor.shared);
-        let failure = self.failure(Operation::Monitor);
-        Work::pending(async move {
-            let queried = tokio::task::spawn_blocking(move || monitor::health(&shared)).await;
-            queried.map_err(|e| failure(format!("the health query did not finish ({e})")))
-        })
+        self.probe()
     }
 
     fn monitor_interval(&self) -> Option<Duration> {
-        Some(Duration::from_secs(2))
+        None
+    }
+}
+
+impl NodeService for Haproxy {
+    fn health(&self) -> ServiceHealth {
+        let Some(instance) = self.instance.as_ref().filter(|instance| !instance.is_abandoned()) else {
+            return ServiceHealth::Down("HAProxy is not supervised; see the agent log".to_owned());
+        };
+        match instance.shared.phase() {
+            Phase::Starting => ServiceHealth::Restarting,
+            Phase::Exited(_) if self.setup.spec.on_failure == HaproxyFailurePolicy::Restart => {
+                ServiceHealth::Restarting
+            }
+            Phase::Exited(reason) | Phase::Down(reason) => ServiceHealth::Down(reason),
+            Phase::Up(_) => match self.liveness() {
+                Liveness::Hung => ServiceHealth::Hung(HUNG.to_owned()),
+                Liveness::BetweenWorkers => ServiceHealth::Restarting,
+                Liveness::Responsive | Liveness::Silent | Liveness::Suspect(_) => {
+                    ServiceHealth::Up(self.user.findings().map(|it| Arc::clone(&it.faults)).unwrap_or_default())
+                }
+            },
+        }
+    }
+
+    fn examine(&mut self) -> Work<'_, ()> {
+        Work::pending(async {
+            if self.liveness() == Liveness::Responsive {
+                self.survey_after(clock::now()).await;
+            }
+            match self.liveness() {
+                Liveness::Responsive => {
+                    self.with_running(Operation::Receive, |setup, running, _| handoff::require_peers(setup, running))
+                        .await
+                }
+                Liveness::Suspect(_) | Liveness::Hung => Err(self.failure(Operation::Receive)(HUNG.to_owned())),
+                // The health shows these.
+                Liveness::Silent | Liveness::BetweenWorkers => Ok(()),
+            }
+        })
     }
 }
 
 impl Capabilities for Haproxy {
+    fn node_service(&mut self) -> Option<&mut dyn NodeService> {
+        Some(self)
+    }
+
     fn standby(&mut self) -> Option<&mut dyn Standby> {
         Some(self)
     }
@@ -310,23 +354,20 @@ impl Standby for Haproxy {
     }
 
     fn start_standby(&mut self) -> Work<'_, ()> {
-        let failure = self.failure(Operation::StartStandby);
-        if self.supervisor.is_none() {
-            match Supervisor::start(Arc::clone(&self.setup), self.notifier.clone(), self.exits.clone()) {
-                Ok(supervisor) => self.supervisor = Some(supervisor),
-                Err(e) => return Work::Done(Err(failure(format!("cannot start a thread ({e})")))),
+        if self.instance.is_none() {
+            match Instance::join(&self.user, self.exits.clone()) {
+                Ok(instance) => self.instance = Some(instance),
+                Err(e) => {
+                    return Work::Done(Err(self.failure(Operation::StartStandby)(format!(
+                        "cannot start a thread ({e})"
+                    ))));
+                }
             }
-        } else if let Some(supervisor) = &self.supervisor {
-            supervisor.shared.retry_now();
         }
-        let Some(shared) = self.supervisor.as_ref().map(|s| Arc::clone(&s.shared)) else { return Work::ok(()) };
-        Work::pending(async move {
-            let settled = tokio::task::spawn_blocking(move || shared.wait_until_settled(LONG_TIMEOUT)).await;
-            match settled {
-                Ok(Phase::Up(_)) => {}
-                Ok(Phase::Down(reason)) => return Err(failure(reason)),
-                Ok(Phase::Starting) => return Err(failure("HAProxy is still starting".to_owned())),
-                Err(e) => return Err(failure(format!("the wait for HAProxy did not finish ({e})"))),
+        Work::pending(async {
+            // A slower start continues in the background, and the health shows it.
+            if let Ok(Err(error)) = timeout(SHORT_TIMEOUT, self.bring_up(Operation::StartStandby)).await {
+                return Err(error);
             }
             for note in self.config_warnings() {
                 warn!(resource = self.setup.name, problem = %note, "HAProxy configuration warning");
@@ -335,106 +376,84 @@ impl Standby for Haproxy {
         })
     }
 
-    /// Stops HAProxy softly, unless it belongs to a systemd unit.
+    /// Stops HAProxy if no other group uses it.
     fn stop_standby(&mut self) -> Work<'_, ()> {
-        let running = self.running();
-        let supervisor = self.supervisor.take();
-        let setup = Arc::clone(&self.setup);
+        self.user.set_warning(None);
+        let Some(instance) = self.instance.take().and_then(Arc::into_inner) else { return Work::ok(()) };
         let failure = self.failure(Operation::Stop);
-        let stop = move || {
-            // This joins the supervisor thread, which would otherwise restart HAProxy.
-            drop(supervisor);
-            if let Some(running) = running.ok().filter(|running| running.unit.is_none()) {
-                launch::stop_softly(&setup, &running.master);
-            }
-        };
-        Work::pending(async move { tokio::task::spawn_blocking(stop).await.map_err(|e| failure(e.to_string())) })
+        Work::pending(async move { spawn_blocking(|| instance.stop()).await.map_err(|e| failure(e.to_string())) })
     }
 }
 
 impl Reloadable for Haproxy {
     fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
         match (step, self.running().is_ok()) {
-            (ReloadStep::Validate, true) => Work::pending(self.with_running(Operation::Reload, reload::validate)),
+            (ReloadStep::Validate, true) => Work::pending(
+                self.with_running(Operation::Reload, |setup, running, _| reload::validate(setup, running)),
+            ),
             (ReloadStep::Validate, false) => Work::pending(self.validate_file(Operation::Reload)),
-            (ReloadStep::Apply, true) => Work::pending(self.replace_worker(Operation::Reload, reload::load_files)),
+            (ReloadStep::Apply, true) => Work::pending(self.with_running(Operation::Reload, load_files)),
             // The new file may be what HAProxy needs to start.
-            (ReloadStep::Apply, false) => self.start_standby(),
+            (ReloadStep::Apply, false) => Work::pending(async { self.bring_up(Operation::Reload).await.map(drop) }),
         }
     }
 }
 
 impl Restartable for Haproxy {
+    fn check_restart(&mut self) -> Work<'_, ()> {
+        Work::pending(self.validate_file(Operation::Restart))
+    }
+
     fn restart_in_place(&mut self) -> Option<Work<'_, ()>> {
         Some(Work::pending(async {
-            self.validate_file(Operation::Restart).await?;
-            let before = self.running().ok();
-            if let Some(supervisor) = &self.supervisor {
-                supervisor.shared.request_restart();
+            let before = self.running();
+            self.shared().map_err(self.failure(Operation::Restart))?.request_restart();
+            let now = self.bring_up(Operation::Restart).await?;
+            if before.is_ok_and(|before| before.master.pid() == now.master.pid()) {
+                return Err(self.failure(Operation::Restart)("the old HAProxy process is still running".to_owned()));
             }
-            self.start_standby().done().await?;
-            match (before, self.running()) {
-                (Some(before), Ok(now)) if before.master.pid() == now.master.pid() => {
-                    Err(self.failure(Operation::Restart)("the old HAProxy process is still running".to_owned()))
-                }
-                _ => Ok(()),
-            }
+            Ok(())
         }))
     }
 }
 
 impl Drainable for Haproxy {
-    fn receive(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.with_running(Operation::Receive, |setup, running| {
-            // A configuration file that has become invalid would break the reload after the next
-            // move.
-            check::check(setup)?;
-            let (_, problems) =
-                readiness::query_readiness(&running.client, setup.spec.backends_min).map_err(with_remedy)?;
-            if !problems.is_empty() {
-                return Err(problems.join("; "));
-            }
-            wait_for_peers(&running.client, PEER_SYNC_TIMEOUT, |peers| {
-                peers.check_synchronized(setup.spec.peers.as_deref())
-            })
-        }))
+    fn receive(&mut self, context: &Context) -> Work<'_, ()> {
+        self.start(context)
     }
 
     fn drain(&mut self, _context: &Context) -> Work<'_, ()> {
-        if self.setup.spec.drain == DrainMode::Leave {
+        self.user.has_clients.store(false, SeqCst);
+        if self.setup.spec.drain == DrainMode::Leave || self.liveness() != Liveness::Responsive {
             return Work::ok(());
         }
-        Work::pending(self.replace_worker(Operation::Drain, reload::soft_stop))
+        let soft_stop = self.with_running(Operation::Drain, handoff::soft_stop);
+        Work::pending(async {
+            self.soft_stop = Some(tokio::spawn(async {
+                soft_stop.await.inspect_err(|error| warn!(%error, "no soft stop; clients stay until they disconnect"))
+            }));
+            Ok(())
+        })
     }
 }
 
 impl Stateful for Haproxy {
-    fn export(&mut self) -> Work<'_, Vec<u8>> {
-        // A group may leave a node on which HAProxy is dead, because there is no state to lose.
-        if self.running().is_err() {
-            return Work::ok(Vec::new());
-        }
-        Work::pending(self.with_running(Operation::Export, |setup, running| {
-            let only = setup.spec.peers.as_deref();
-            let mut marks = None;
-            wait_for_peers(&running.client, PEER_ACK_TIMEOUT, |peers| {
-                // Under load, some update is always in flight. A peer counts as in sync once it has
-                // everything that existed at the first poll.
-                let marks = marks.get_or_insert_with(|| peers.watermarks());
-                peers.check_acknowledged(only, marks).or_else(|_| {
-                    peers::forget_empty(marks, &running.client.query("show table").map_err(with_remedy)?);
-                    peers.check_acknowledged(only, marks)
-                })
-            })?;
-            let (state, skipped) = gather::gather(&running.client).map_err(with_remedy)?;
-            for skipped in skipped {
-                warn!(resource = setup.name, reason = %skipped, "some HAProxy state was not transferred");
+    fn export(&mut self) -> Work<'_, Export> {
+        match self.liveness() {
+            Liveness::Responsive => {
+                Work::pending(self.with_running(Operation::Export, |setup, running, _| handoff::export(setup, running)))
             }
-            state.encode()
-        }))
+            // Without a worker, there is no state to lose.
+            Liveness::BetweenWorkers => Work::ok(Export::default()),
+            Liveness::Silent | Liveness::Suspect(_) | Liveness::Hung => {
+                let skipped =
+                    format!("the runtime state (HAProxy on {} does not respond on its stats socket)", self.setup.node);
+                Work::ok(Export { state: Vec::new(), skipped: vec![skipped] })
+            }
+        }
     }
 
-    fn import(&mut self, bytes: &[u8]) -> Work<'_, ()> {
+    fn import(&mut self, bytes: &[u8]) -> Work<'_, Vec<String>> {
         let state = match State::decode(bytes) {
             Ok(state) => state,
             Err(cause) => {
@@ -446,17 +465,8 @@ impl Stateful for Haproxy {
                 }));
             }
         };
-        Work::pending(self.with_running(Operation::Import, move |setup, running| {
-            let applied = apply::apply(&running.client, &state).map_err(|e| e.to_string())?;
-            info!(resource = setup.name, changes = applied.changes, "HAProxy runtime state imported");
-            for unknown in applied.unknown {
-                warn!(
-                    resource = setup.name,
-                    object = %unknown,
-                    "skipped HAProxy state that exists only on the other node"
-                );
-            }
-            Ok(())
+        Work::pending(self.with_running(Operation::Import, move |setup, running, shared| {
+            handoff::import(setup, running, shared, &state)
         }))
     }
 }

@@ -3,7 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::response::value;
+use super::{
+    response::value,
+    runtime::{Client, RuntimeError},
+};
 
 /// The two bits in a section's `flags` that are set once the resync from the old process and from
 /// the remote peers has finished.
@@ -48,6 +51,10 @@ pub struct Table {
 pub type Watermarks = BTreeMap<(String, String), u32>;
 
 impl Peers {
+    pub fn query(client: &Client) -> Result<Self, RuntimeError> {
+        Ok(Self::parse(&client.query("show peers")?))
+    }
+
     pub fn parse(text: &str) -> Self {
         let mut peers = Self::default();
         let mut local = false;

@@ -1,56 +1,82 @@
-//! The state of an HAProxy instance, which the resource shares with its supervisor thread.
+//! The state of an HAProxy instance, which its resources share with the supervisor and the observer.
 
 use std::{
     io,
-    os::fd::OwnedFd,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, atomic::AtomicBool},
+    os::fd::{AsFd, BorrowedFd, OwnedFd},
+    sync::{Arc, Mutex, PoisonError, atomic::AtomicBool},
     time::Duration,
 };
 
 use rustix::event::{EventfdFlags, eventfd};
+use tokio::sync::watch;
 
-use super::launch::Running;
+use super::{launch::Running, observer::Survey, users::Users};
+use crate::HealthEvent;
+use baton_host::process::wait;
 
 #[derive(Debug)]
-pub struct SupervisorState {
-    phase: Mutex<Phase>,
-    changed: Condvar,
-    /// An eventfd that wakes the supervisor.
-    pub wake: OwnedFd,
-    /// Tells the supervisor to exit.
+pub struct SharedState {
+    phase: watch::Sender<Phase>,
+    pub survey: watch::Sender<Survey>,
+    pub users: Users,
+    pub supervisor: Wakeup,
+    pub observer: Wakeup,
+    /// Tells both threads to exit.
     pub shutdown: AtomicBool,
+    /// Tells the supervisor that a process responds which it does not watch.
+    pub has_other_worker: AtomicBool,
+    /// Held during a reload.
+    pub reloading: Mutex<()>,
     /// The instance that an operator has asked to restart.
     restart: Mutex<Option<Arc<Running>>>,
 }
 
 #[derive(Clone, Debug)]
 pub enum Phase {
+    /// HAProxy is loading its configuration, or is being restarted on purpose.
     Starting,
     Up(Arc<Running>),
+    /// HAProxy has ended in this way, and the first attempt to bring it back is in progress.
+    Exited(String),
     /// HAProxy is not running, for this reason.
     Down(String),
 }
 
-impl SupervisorState {
+impl Phase {
+    pub fn running(self) -> Result<Arc<Running>, String> {
+        match self {
+            Self::Up(running) => Ok(running),
+            Self::Starting => Err("HAProxy is starting".to_owned()),
+            Self::Exited(reason) | Self::Down(reason) => Err(reason),
+        }
+    }
+}
+
+impl SharedState {
     /// Creates the state of an instance that is about to be brought up.
     pub fn new() -> io::Result<Self> {
         Ok(Self {
-            phase: Mutex::new(Phase::Starting),
-            changed: Condvar::new(),
-            wake: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
+            phase: watch::Sender::new(Phase::Starting),
+            survey: watch::Sender::default(),
+            users: Users::default(),
+            supervisor: Wakeup::new()?,
+            observer: Wakeup::new()?,
             shutdown: AtomicBool::new(false),
+            has_other_worker: AtomicBool::new(false),
+            reloading: Mutex::new(()),
             restart: Mutex::new(None),
         })
     }
 
     /// Asks the supervisor to restart the running instance.
     pub fn request_restart(&self) {
-        let mut phase = self.lock();
-        if let Phase::Up(running) = &*phase {
-            *self.restart.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(running));
-            *phase = Phase::Starting;
-            self.wake();
-        }
+        self.phase.send_modify(|phase| {
+            if let Phase::Up(running) = phase {
+                *self.restart.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(running));
+                *phase = Phase::Starting;
+                self.supervisor.send();
+            }
+        });
     }
 
     /// Takes the instance that is to be restarted.
@@ -59,47 +85,87 @@ impl SupervisorState {
     }
 
     pub fn phase(&self) -> Phase {
-        self.lock().clone()
+        self.phase.borrow().clone()
     }
 
+    /// Changes the phase. The caller reports that with an event of its own.
     pub fn set(&self, phase: Phase) {
-        *self.lock() = phase;
-        self.changed.notify_all();
+        self.phase.send_replace(phase);
+        self.observer.send();
+    }
+
+    /// Changes the phase, and tells the groups if it is a different one.
+    pub fn announce(&self, phase: Phase) {
+        let kind = std::mem::discriminant(&phase);
+        let before = self.phase.send_replace(phase);
+        if std::mem::discriminant(&before) != kind {
+            self.observer.send();
+            self.users.report(&HealthEvent::Changed);
+        }
     }
 
     /// Records the processes that serve after a reload, unless the master of `before` is no longer
     /// the current one.
     pub fn replace(&self, before: &Running, now: Running) {
-        let mut phase = self.lock();
-        if matches!(&*phase, Phase::Up(current) if Arc::ptr_eq(&current.master, &before.master)) {
-            *phase = Phase::Up(Arc::new(now));
-            self.wake();
-        }
+        self.phase.send_modify(|phase| {
+            if matches!(&*phase, Phase::Up(current) if Arc::ptr_eq(&current.master, &before.master)) {
+                *phase = Phase::Up(Arc::new(now));
+                self.supervisor.send();
+                self.observer.send();
+            }
+        });
     }
 
     /// Asks for an immediate retry if HAProxy is down. The restart budget is not reset.
     pub fn retry_now(&self) {
-        let mut phase = self.lock();
-        if matches!(&*phase, Phase::Down(_)) {
-            *phase = Phase::Starting;
-            self.wake();
-        }
+        self.phase.send_modify(|phase| {
+            if matches!(phase, Phase::Down(_)) {
+                *phase = Phase::Starting;
+                self.supervisor.send();
+            }
+        });
     }
 
-    /// Waits until the phase is no longer `Starting`, or until `limit` expires.
-    pub fn wait_until_settled(&self, limit: Duration) -> Phase {
-        let coming = |phase: &mut Phase| matches!(phase, Phase::Starting);
-        let waited = self.changed.wait_timeout_while(self.lock(), limit, coming);
-        waited.unwrap_or_else(PoisonError::into_inner).0.clone()
+    pub async fn wait_for(&self, condition: impl FnMut(&Phase) -> bool) -> Phase {
+        // This fails only without a sender.
+        self.phase.subscribe().wait_for(condition).await.map_or(Phase::Starting, |phase| phase.clone())
     }
 
-    /// Wakes the supervisor thread.
-    pub fn wake(&self) {
+    pub async fn wait_for_survey(&self, condition: impl FnMut(&Survey) -> bool) -> Survey {
+        self.survey.subscribe().wait_for(condition).await.map(|survey| *survey).unwrap_or_default()
+    }
+}
+
+/// An eventfd that ends the wait of a thread.
+#[derive(Debug)]
+pub struct Wakeup(OwnedFd);
+
+impl Wakeup {
+    fn new() -> io::Result<Self> {
+        Ok(Self(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?))
+    }
+
+    pub fn send(&self) {
         // The write can fail only if 2^64 wakeups are pending.
-        rustix::io::write(&self.wake, &1_u64.to_ne_bytes()).ok();
+        rustix::io::write(&self.0, &1_u64.to_ne_bytes()).ok();
     }
 
-    fn lock(&self) -> MutexGuard<'_, Phase> {
-        self.phase.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Consumes the pending wakeups, and returns whether there were any.
+    pub fn take(&self) -> bool {
+        rustix::io::read(&self.0, &mut [0; 8]).is_ok()
+    }
+
+    /// Sleeps for `limit`, or until a wakeup arrives. Returns whether one has.
+    pub fn pause(&self, limit: Duration) -> bool {
+        if wait(&[self.as_fd()], Some(limit)).is_err() {
+            std::thread::sleep(limit);
+        }
+        self.take()
+    }
+}
+
+impl AsFd for Wakeup {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
     }
 }

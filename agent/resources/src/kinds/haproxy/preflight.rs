@@ -9,7 +9,7 @@ use baton_host::process::Process;
 /// Describes everything that would keep the group's HAProxy from serving here.
 pub fn problems(config: &Config, group: &Group) -> Vec<String> {
     let problem = |setup: Setup| examine(&setup).err().map(|why| format!("{}: {why}", setup.name));
-    Setup::of(config, group).into_iter().filter_map(problem).collect()
+    Setup::of(config, group).into_iter().filter(|setup| setup.name == setup.instance).filter_map(problem).collect()
 }
 
 /// Runs HAProxy's configuration check, and returns a client for the stats socket.

@@ -1,18 +1,19 @@
-//! Queries the runtime API to determine whether HAProxy is ready to serve, and describes any
-//! problems.
+//! Finds the frontends and backends of a running HAProxy that do not work.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use super::{
-    response::{Info, Rows},
+    response::Rows,
     runtime::{Client, RuntimeError},
 };
-use baton_cluster::rollout::Fitness;
-
-/// The oldest release that supports map transactions and `idle-close-on-response`.
-pub const RELEASE_MIN: (u32, u32) = (2, 4);
-/// The maximum number of backends to list.
-const NAMED_MAX: usize = 3;
+use crate::Faults;
+use baton_cluster::{
+    health::shortfall::{Shortfall, summarize},
+    ids::Nanos,
+};
 
 /// Requests the frontends (1), backends (2) and servers (4) of all proxies.
 const STAT: &str = "show stat -1 7 -1";
@@ -23,36 +24,161 @@ const DRAINED: u32 = 0x18;
 /// A set of (backend name, server name) pairs.
 type Servers = BTreeSet<(String, String)>;
 
-/// Returns the responding worker's information and the problems that prevent it from serving, if
-/// any.
-pub fn query_readiness(client: &Client, backends_min: u32) -> Result<(Info, Vec<String>), RuntimeError> {
-    let info = Info::parse(&client.query("show info")?);
-    let mut problems = info_problems(&info);
-    if problems.is_empty() {
-        let stat = client.query(STAT)?;
-        problems.extend(proxy_problems(&stat, backends_min, &Servers::new()));
-        if !problems.is_empty() {
-            // A drained server whose check fails shows as "DOWN", like a server that should be
-            // serving.
-            let drained = drained(&client.query("show servers state")?);
-            problems = proxy_problems(&stat, backends_min, &drained);
-        }
-    }
-    Ok((info, problems))
+/// The frontends and backends of an instance, by name.
+#[derive(Debug, Default)]
+pub struct Proxies {
+    /// The status of each frontend.
+    frontends: BTreeMap<String, String>,
+    backends: BTreeMap<String, Backend>,
 }
 
-/// Like [`query_readiness`], but a problem is not final while a new worker is taking over or has
-/// servers that it has not checked yet.
-pub fn query_fitness(client: &Client, backends_min: u32) -> Result<Fitness, RuntimeError> {
-    let is_checking = Rows::parse_csv(&client.query(STAT)?)
-        .iter()
-        .any(|row| is_unchecked(row.get("check_status")) && row.get("status").starts_with("UP"));
-    let (info, problems) = query_readiness(client, backends_min)?;
-    Ok(match problems.join("; ") {
-        text if text.is_empty() => Fitness::Healthy,
-        text if is_checking || info.stopping => Fitness::Pending(text),
-        text => Fitness::Failed(text),
-    })
+/// The numbers of a backend's servers.
+#[derive(Clone, Copy, Debug, Default)]
+struct Backend {
+    /// Those that no operator has taken out of service.
+    wanted: u32,
+    up: u32,
+    /// Those that HAProxy shows as up only because it has not checked them yet.
+    unchecked: u32,
+}
+
+impl Proxies {
+    pub fn query(client: &Client) -> Result<Self, RuntimeError> {
+        let stat = Rows::parse_csv(&client.query(STAT)?);
+        // A drained server whose check fails shows as "DOWN", like a server that should be serving.
+        let is_any_down = stat.iter().any(|row| row.get("status").starts_with("DOWN"));
+        let drained = if is_any_down { drained(&client.query("show servers state")?) } else { Servers::new() };
+        Ok(Self::new(&stat, &drained))
+    }
+
+    fn new(stat: &Rows, drained: &Servers) -> Self {
+        let mut proxies = Self::default();
+        for row in stat.iter() {
+            let proxy = row.get("pxname").to_owned();
+            let status = row.get("status");
+            match row.get("type") {
+                "0" => {
+                    proxies.frontends.insert(proxy, status.to_owned());
+                }
+                "2" => {
+                    let is_drained =
+                        !drained.is_empty() && drained.contains(&(proxy.clone(), row.get("svname").to_owned()));
+                    let is_up = status.starts_with("UP") || status == "no check";
+                    let is_unchecked = is_unchecked(row.get("check_status"));
+                    let backend = proxies.backends.entry(proxy).or_default();
+                    backend.wanted += u32::from(!is_drained && !is_out_of_service(status));
+                    backend.up += u32::from(is_up && !is_unchecked);
+                    backend.unchecked += u32::from(is_up && is_unchecked);
+                }
+                _ => {}
+            }
+        }
+        proxies
+    }
+
+    pub fn has_lost_all_servers(&self) -> bool {
+        self.backends.values().any(|it| it.wanted > 0) && self.backends.values().all(|it| it.up + it.unchecked == 0)
+    }
+
+    fn frontend_shortfalls(&self) -> Vec<Shortfall> {
+        if self.frontends.is_empty() {
+            return vec![Shortfall { part: "frontends".to_owned(), text: "HAProxy has no frontend".to_owned() }];
+        }
+        // A full frontend is bound and queues connections.
+        let closed = self.frontends.iter().filter(|(_, status)| !matches!(status.as_str(), "OPEN" | "FULL"));
+        closed
+            .map(|(name, status)| Shortfall {
+                part: format!("frontend {name}"),
+                text: format!("frontend {name} is {status} and does not accept connections"),
+            })
+            .collect()
+    }
+}
+
+/// How many servers a group wants in each backend.
+#[derive(Clone, Copy, Debug)]
+pub enum Minimum {
+    /// The default, which counts only where the owner meets it.
+    Relative(u32),
+    Required(u32),
+}
+
+impl From<&baton_config::Haproxy> for Minimum {
+    fn from(spec: &baton_config::Haproxy) -> Self {
+        if spec.is_backends_min_explicit {
+            Self::Required(spec.backends_min)
+        } else {
+            Self::Relative(spec.backends_min)
+        }
+    }
+}
+
+/// What the state of the proxies means for one group.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Findings {
+    pub faults: Arc<Faults>,
+    /// A backend whose state depends on servers that HAProxy has not checked yet.
+    pub undecided: Option<String>,
+    /// The backends with too few servers.
+    short: BTreeSet<String>,
+}
+
+impl Findings {
+    /// A backend keeps its previous verdict until its servers are checked, so that a reload or a restart
+    /// makes a node look neither better nor worse.
+    pub fn new(
+        proxies: &Proxies,
+        socket_problem: Option<&str>,
+        minimum: Minimum,
+        before: Option<&Self>,
+        now: Nanos,
+    ) -> Self {
+        let (Minimum::Relative(servers_min) | Minimum::Required(servers_min)) = minimum;
+        let mut findings = Self::default();
+        let mut backends = Vec::new();
+        for (name, &Backend { wanted, up, unchecked }) in &proxies.backends {
+            let needed = servers_min.min(wanted);
+            if up >= needed {
+                continue;
+            }
+            if up + unchecked >= needed {
+                findings.undecided = Some(name.clone());
+                if before.is_some_and(|before| !before.short.contains(name)) {
+                    continue;
+                }
+            }
+            findings.short.insert(name.clone());
+            let text = format!("backend {name} has {up} of {wanted} servers up");
+            backends.push(Shortfall { part: format!("backend {name}"), text });
+        }
+        let mut shortfalls = proxies.frontend_shortfalls();
+        shortfalls.extend(socket_problem.map(|text| Shortfall { part: text.to_owned(), text: text.to_owned() }));
+        let mut unmet = None;
+        match minimum {
+            Minimum::Relative(_) => shortfalls.extend(backends),
+            Minimum::Required(_) => unmet = summarize(backends.iter().map(|backend| backend.text.as_str())),
+        }
+        let unmet = unmet.map(|text| format!("{text} (`backends_min` is {servers_min})"));
+        findings.faults = Arc::new(Faults { shortfalls: with_start_times(shortfalls, before, now), unmet });
+        findings
+    }
+
+    pub fn summary(&self) -> Option<String> {
+        let shortfalls = self.faults.shortfalls.iter().map(|(shortfall, _)| shortfall.text.as_str());
+        summarize(shortfalls.chain(self.faults.unmet.as_deref()))
+    }
+}
+
+fn with_start_times(shortfalls: Vec<Shortfall>, before: Option<&Findings>, now: Nanos) -> Vec<(Shortfall, Nanos)> {
+    let earlier = before.iter().flat_map(|before| &before.faults.shortfalls);
+    let known: BTreeMap<&str, Nanos> = earlier.map(|(shortfall, since)| (shortfall.part.as_str(), *since)).collect();
+    let if_new = if before.is_some() { now } else { 0 };
+    let mut dated = Vec::new();
+    for shortfall in shortfalls {
+        let since = known.get(shortfall.part.as_str()).copied().unwrap_or(if_new);
+        dated.push((shortfall, since));
+    }
+    dated
 }
 
 fn is_unchecked(check_status: &str) -> bool {
@@ -74,71 +200,24 @@ fn is_out_of_service(status: &str) -> bool {
     matches!(word, "DRAIN" | "NOLB") || (word == "MAINT" && !status.contains("resolution"))
 }
 
-fn info_problems(info: &Info) -> Vec<String> {
-    let mut problems = Vec::new();
-    let (major, minor) = RELEASE_MIN;
-    match info.release() {
-        Some(release) if release >= RELEASE_MIN => {}
-        Some(_) => problems
-            .push(format!("HAProxy version {} is not supported; {major}.{minor} or later is required", info.version)),
-        None => problems.push("the stats socket did not report an HAProxy version".to_owned()),
-    }
-    if info.stopping {
-        problems.push(format!("HAProxy worker {} is stopping", info.pid));
-    }
-    problems
-}
-
-fn proxy_problems(stat: &str, backends_min: u32, drained: &Servers) -> Vec<String> {
-    let table = Rows::parse_csv(stat);
-    let mut problems = Vec::new();
-    let mut frontends = 0_usize;
-    // For each backend, the number of servers that should serve and the number that are up.
-    let mut backends: BTreeMap<&str, (u32, u32)> = BTreeMap::new();
-    for row in table.iter() {
-        let status = row.get("status");
-        match row.get("type") {
-            "0" => {
-                frontends += 1;
-                // A full frontend is bound and queues connections.
-                if !matches!(status, "OPEN" | "FULL") {
-                    problems
-                        .push(format!("frontend {} is {status} and does not accept connections", row.get("pxname")));
-                }
-            }
-            "2" => {
-                let (wanted, up) = backends.entry(row.get("pxname")).or_default();
-                let name = || (row.get("pxname").to_owned(), row.get("svname").to_owned());
-                let out = is_out_of_service(status) || (!drained.is_empty() && drained.contains(&name()));
-                *wanted += u32::from(!out);
-                // HAProxy shows a server as up before its first check, but that is unconfirmed.
-                let checked = !is_unchecked(row.get("check_status"));
-                *up += u32::from(checked && (status.starts_with("UP") || status == "no check"));
-            }
-            _ => {}
-        }
-    }
-    if frontends == 0 {
-        problems.push("HAProxy has no frontend".to_owned());
-    }
-    let short: Vec<String> = backends
-        .iter()
-        .filter(|(_, (wanted, up))| *up < backends_min.min(*wanted))
-        .map(|(name, (wanted, up))| format!("backend {name} has {up} of {wanted} servers up"))
-        .collect();
-    let more = short.len().saturating_sub(NAMED_MAX);
-    problems.extend(short.into_iter().take(NAMED_MAX));
-    if more > 0 {
-        problems.push(format!("and {more} more backends have too few servers up"));
-    }
-    problems
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const HEAD: &str = "# pxname,svname,status,weight,type,check_status\n";
+
+    fn proxy_problems(stat: &str, minimum: u32, drained: &Servers) -> Vec<String> {
+        let proxies = Proxies::new(&Rows::parse_csv(stat), drained);
+        let findings = Findings::new(&proxies, None, Minimum::Relative(minimum), None, 1);
+        findings.faults.shortfalls.iter().map(|(shortfall, _)| shortfall.text.clone()).collect()
+    }
+
+    /// Surveys the backends a and b, whose only servers are UP, DOWN or INI.
+    fn survey(states: [&str; 2], minimum: Minimum, before: Option<&Findings>, now: Nanos) -> Findings {
+        let [a, b] = states.map(|state| if state == "INI" { "UP,1,2,INI".to_owned() } else { format!("{state},1,2,") });
+        let stat = Rows::parse_csv(&format!("{HEAD}f,FRONTEND,FULL,,0,\na,s,{a}\nb,s,{b}\n"));
+        Findings::new(&Proxies::new(&stat, &Servers::new()), None, minimum, before, now)
+    }
 
     #[test]
     fn servers_in_maintenance_are_not_required() {
@@ -174,11 +253,20 @@ mod tests {
     }
 
     #[test]
-    fn old_or_stopping_haproxy_is_not_ready() {
-        let info = |text| info_problems(&Info::parse(text));
-        assert_eq!(info("Version: 2.4.0\nPid: 1\n"), Vec::<String>::new());
-        assert_eq!(info("Version: 2.2.9\n"), ["HAProxy version 2.2.9 is not supported; 2.4 or later is required"]);
-        assert_eq!(info("Version: 3.0.1\nPid: 7\nStopping: 1\n"), ["HAProxy worker 7 is stopping"]);
-        assert_eq!(info("").len(), 1);
+    fn a_reload_changes_no_verdict_until_the_servers_are_checked() {
+        let first = survey(["UP", "DOWN"], Minimum::Relative(1), None, 1);
+        let reloaded = survey(["INI", "INI"], Minimum::Relative(1), Some(&first), 2);
+        assert_eq!(reloaded.faults, first.faults);
+        assert!(reloaded.undecided.is_some());
+        let checked = survey(["DOWN", "DOWN"], Minimum::Relative(1), Some(&reloaded), 3);
+        let since: Vec<_> = checked.faults.shortfalls.iter().map(|(it, since)| (it.part.as_str(), *since)).collect();
+        assert_eq!(since, [("backend a", 3), ("backend b", 0)]);
+    }
+
+    #[test]
+    fn an_explicit_minimum_is_not_compared_with_the_owner() {
+        let faults = survey(["UP", "DOWN"], Minimum::Required(1), None, 1).faults;
+        assert_eq!(faults.shortfalls, []);
+        assert_eq!(faults.unmet.as_deref(), Some("backend b has 0 of 1 servers up (`backends_min` is 1)"));
     }
 }

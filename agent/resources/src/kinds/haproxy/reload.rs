@@ -14,9 +14,9 @@ use super::{
     apply::apply,
     check,
     gather::{gather, out_of_service, servers},
-    launch::{Running, START_TIMEOUT, log_tail, query_worker},
+    launch::{Running, WORKER_TIMEOUT, log_tail, query_worker},
     listener::StatsListener,
-    loading::is_loading,
+    loading::{ResponseTimer, is_loading},
     outdated,
     runtime::{Client, RuntimeError},
     state::{Admin, Server},
@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const RESIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the old worker may keep the stats socket open once the new one responds.
 const OVERLAP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for a reload that another program has requested.
+/// How long to wait for the worker of a reload that another program has requested, once it is loaded.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// From this release on, the master passes listeners between workers without `expose-fd listeners`.
 const FIRST_RELEASE_WITH_LISTENER_HANDOVER: (u32, u32) = (2, 6);
@@ -63,22 +63,22 @@ pub fn validate(setup: &Setup, running: &Running) -> Result<(), String> {
     check::check(setup)
 }
 
-/// Reloads after a move. The runtime state is kept, unless that would undo changes to the files.
+/// Reloads after a move and a [`validate`]. The runtime state is kept, unless that would undo changes to
+/// the files.
 pub fn soft_stop(setup: &Setup, running: &Running) -> Result<Running, String> {
     if outdated::changed_file(setup, running).is_some() {
         return load_files(setup, running);
     }
-    validate(setup, running)?;
+
     let (state, _) = gather(&running.client).map_err(|e| e.to_string())?;
     let fresh = replace_worker(setup, running)?;
     apply(&running.client, &state).map_err(|e| format!("cannot transfer all runtime state to the new worker ({e})"))?;
     Ok(fresh)
 }
 
-/// Reloads so that the files take effect. Of the runtime state, only the servers that an operator
-/// took out of service are kept.
+/// Reloads after a [`validate`], so that the files take effect. Of the runtime state, only the servers that
+/// an operator took out of service are kept.
 pub fn load_files(setup: &Setup, running: &Running) -> Result<Running, String> {
-    validate(setup, running)?;
     let before = out_of_service(&running.client).map_err(|e| e.to_string())?;
     let fresh = replace_worker(setup, running)?;
     keep_out_of_service(&running.client, &before)
@@ -110,10 +110,10 @@ fn replace_worker(setup: &Setup, running: &Running) -> Result<Running, String> {
 /// Returns the current worker once no reload is in progress. HAProxy 3.2 queues a signal that arrives
 /// during a reload, and then fails to pass on its listeners.
 fn settled_worker(running: &Running) -> u32 {
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    let mut timer = ResponseTimer::start(&running.master);
     loop {
         let loading = is_loading(&running.master);
-        let overdue = Instant::now() > deadline;
+        let overdue = timer.has_expired(&running.master, SETTLE_TIMEOUT);
         match query_worker(&running.client, &running.master) {
             Ok((worker, _)) if !loading || overdue => return worker.pid(),
             _ if overdue || running.master.has_exited() => return running.worker.pid(),
@@ -141,17 +141,21 @@ fn reload(master: &Process) -> Result<(), String> {
 
 /// Waits for the worker that serves after the reload.
 fn wait_for_new_worker(setup: &Setup, running: &Running, old: u32) -> Result<(Process, (u32, u32)), String> {
-    let deadline = Instant::now() + START_TIMEOUT;
+    let mut timer = ResponseTimer::start(&running.master);
     let mut next_signal = Instant::now() + RESIGNAL_INTERVAL;
     let mut begun = false;
     loop {
         begun |= is_reloading(&running.master, old);
-        match query_worker(&running.client, &running.master) {
+        let found = query_worker(&running.client, &running.master);
+        let is_overdue = timer.has_expired(&running.master, WORKER_TIMEOUT);
+        match found {
             Ok((worker, release)) if worker.pid() != old => return Ok((worker, release)),
             _ if running.master.has_exited() => return Err("the HAProxy master exited during the reload".to_owned()),
-            _ if Instant::now() > deadline => {
+            _ if is_overdue => {
                 let message = check::message(since_last_reload(&log_tail(setup)), "no reason given");
-                return Err(format!("HAProxy started no new worker within {START_TIMEOUT:?} of the reload: {message}"));
+                return Err(format!(
+                    "HAProxy started no new worker within {WORKER_TIMEOUT:?} of the reload: {message}"
+                ));
             }
             _ => {}
         }

@@ -10,12 +10,13 @@ use std::{
     },
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use rustix::fs::{Mode, OFlags};
 use socket2::{Domain, SockAddr, Socket, Type};
 
+/// How long HAProxy may be silent. A long response can take any time, as long as it keeps arriving.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 
@@ -33,8 +34,18 @@ pub enum RuntimeError {
 }
 
 impl RuntimeError {
+    /// Whether no process listens on the socket.
+    pub fn is_closed(&self) -> bool {
+        matches!(self, Self::Unreachable { source, .. } if has_no_listener(source))
+    }
+
+    /// Describes the error together with its remedy.
+    pub fn explain(self) -> String {
+        format!("{self}; {}", self.remedy())
+    }
+
     /// Returns advice for the operator.
-    pub fn remedy(&self) -> &'static str {
+    fn remedy(&self) -> &'static str {
         match self {
             Self::Unreachable { .. } => "check that HAProxy is running and that `socket` is its stats socket",
             Self::NoResponse { .. } => "check whether HAProxy is hung or suspended",
@@ -110,7 +121,7 @@ impl Client {
         let no_response =
             |source| RuntimeError::NoResponse { path: self.path.clone(), command: command.clone(), source };
         let (mut stream, file) = self.connect().map_err(unreachable)?;
-        let deadline = Instant::now() + RESPONSE_TIMEOUT;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).map_err(no_response)?;
         stream.set_write_timeout(Some(RESPONSE_TIMEOUT)).map_err(no_response)?;
         stream.write_all(request.as_bytes()).map_err(no_response)?;
         // After the shutdown, HAProxy responds to what it has received and closes the connection.
@@ -118,11 +129,6 @@ impl Client {
         let mut answer = Vec::new();
         let mut piece = vec![0; 64 << 10];
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return Err(no_response(io::ErrorKind::TimedOut.into()));
-            }
-            stream.set_read_timeout(Some(left)).map_err(no_response)?;
             match stream.read(&mut piece) {
                 Ok(0) => break,
                 Ok(n) => answer.extend_from_slice(&piece[..n]),
@@ -150,7 +156,7 @@ impl Client {
     fn connect(&self) -> io::Result<(UnixStream, SocketFile)> {
         let at_path = || SocketFile::open(&self.path)?.connect();
         match at_path() {
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => {
+            Err(error) if has_no_listener(&error) => {
                 let Some(earlier) = self.last_responsive().clone() else { return Err(error) };
                 // The error about the path is the one that an operator can act on.
                 SocketFile { is_displaced: true, ..earlier }.connect().or(Err(error))
@@ -178,4 +184,8 @@ impl SocketFile {
         socket.set_nonblocking(false)?;
         Ok((UnixStream::from(OwnedFd::from(socket)), self))
     }
+}
+
+fn has_no_listener(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)
 }

@@ -10,8 +10,10 @@ use baton_config::{self as config, Config, Group};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
     pub group: GroupId,
-    /// The resource's name, from which its files in the run directory are named.
+    /// The resource's name.
     pub name: String,
+    /// The name of the first resource that uses the instance, after which its files in the run directory are named.
+    pub instance: String,
     /// This node's name, which is also its HAProxy peer name if the configuration lists it.
     pub node: String,
     /// The HAProxy configuration file on this node.
@@ -28,12 +30,31 @@ impl Setup {
     /// Returns the group's instances on this machine, named "web/haproxy", "web/haproxy-2" and so
     /// on.
     pub fn of(config: &Config, group: &Group) -> Vec<Self> {
+        let mut setups = Self::unshared(config, group);
+        for setup in &mut setups {
+            let mut all = config.shared.groups.values().flat_map(|group| Self::unshared(config, group));
+            if let Some(first) = all.find(|other| other.is_same_instance(setup)) {
+                setup.instance = first.name;
+            }
+        }
+        setups
+    }
+
+    pub(super) fn is_same_instance(&self, other: &Self) -> bool {
+        self.config == other.config
+            && self.run_dir == other.run_dir
+            && self.spec.instance_conflict(&other.spec).is_none()
+    }
+
+    fn unshared(config: &Config, group: &Group) -> Vec<Self> {
+        let name = |n| if n == 0 { format!("{}/haproxy", group.id) } else { format!("{}/haproxy-{}", group.id, n + 1) };
         let this = &config.this;
         let here =
             group.haproxies.iter().enumerate().filter_map(|(n, spec)| Some((n, spec, spec.config.get(&this.id)?)));
         here.map(|(n, spec, file)| Self {
             group: group.id.clone(),
-            name: if n == 0 { format!("{}/haproxy", group.id) } else { format!("{}/haproxy-{}", group.id, n + 1) },
+            name: name(n),
+            instance: name(n),
             node: this.name.to_string(),
             config: file.clone(),
             run_dir: this.run_dir.clone(),
@@ -42,6 +63,11 @@ impl Setup {
         })
         .collect()
     }
+}
+
+/// Describes everything that would keep an HAProxy of any group from serving on this machine.
+pub fn problems(config: &Config) -> Vec<String> {
+    config.shared.groups.values().flat_map(|group| preflight::problems(config, group)).collect()
 }
 
 /// The kind of the `[[group.haproxy]]` sections.
@@ -61,6 +87,8 @@ impl SectionKind for HaproxyKind {
     }
 
     fn file_hooks(&self, config: &Config, group: &Group) -> Vec<Box<dyn FileHooks>> {
-        Setup::of(config, group).into_iter().map(|setup| Box::new(setup) as Box<dyn FileHooks>).collect()
+        // A shared instance is validated and reloaded once, for the first of its groups.
+        let own = Setup::of(config, group).into_iter().filter(|setup| setup.name == setup.instance);
+        own.map(|setup| Box::new(setup) as Box<dyn FileHooks>).collect()
     }
 }

@@ -88,6 +88,14 @@ impl State {
         Self { version: VERSION, servers, maps, acls }
     }
 
+    /// Removes the map or ACL with the most entries, and returns its file.
+    pub fn remove_largest_list(&mut self) -> Option<String> {
+        let file = self.maps.iter().chain(&self.acls).max_by_key(|list| list.entries.len())?.file.clone();
+        self.maps.retain(|list| list.file != file);
+        self.acls.retain(|list| list.file != file);
+        Some(file)
+    }
+
     /// Encodes the state for the wire. Fails if it is too large.
     pub fn encode(&self) -> Result<Vec<u8>, String> {
         let bytes = serde_json::to_vec(self).map_err(|e| format!("cannot serialize the HAProxy state ({e})"))?;

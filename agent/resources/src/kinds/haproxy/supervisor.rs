@@ -1,5 +1,5 @@
-//! The thread that keeps HAProxy running. It detects a death through [`Exits`] or a pidfd, restarts
-//! HAProxy within a budget, and checks its health periodically.
+//! The thread that keeps HAProxy running. It detects an exit through [`ExitMonitor`] or a pidfd, tells a
+//! restart from a stop and a crash, and starts HAProxy again within a budget.
 
 use std::{
     collections::VecDeque,
@@ -15,27 +15,32 @@ use tracing::{error, info, warn};
 
 use super::{
     Setup,
-    exit_watch::{ExitWatches, death, is_replaced},
-    launch::{self, Running, bring_up, log_file, query_worker, truncate_log},
+    exit_watch::{Cause, Death, ExitWatches, death, is_replaced},
+    launch::{self, Running, log_file, query_worker},
     loading::ResponseTimer,
     outdated,
-    phase::{Phase, SupervisorState},
-    readiness::query_readiness,
-    reload, unit,
+    phase::{Phase, SharedState},
+    reload,
+    unit::{self, Intent},
 };
-use crate::{HealthEvent, Notifier, ResourceEvent};
+use crate::HealthEvent;
 use baton_cluster::ids::Nanos;
 use baton_config::{HaproxyFailurePolicy, ManagedBy};
-use baton_host::clock;
-use baton_host::process::{ExitReason, wait};
-use baton_host::realtime;
+use baton_host::{
+    clock,
+    process::{ExitReason, wait},
+    realtime,
+};
 use baton_kernel::{ExitMonitor, ExitWatch};
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The delay before a failed start is retried. An instance that systemd manages is only searched
-/// for, at the shorter interval.
+/// The delay before a failed start is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// How often to look for an HAProxy that someone else has started.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long systemd may take to start the process of a unit again.
+const UNIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A process that has neither failed nor responded after this long is loading a large configuration.
+const SLOW_START: Duration = Duration::from_millis(500);
 /// How long the remaining processes of a dead HAProxy may take to exit, first on their own and then
 /// after a signal.
 const TERMINATE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,60 +50,37 @@ const TERMINATE_TIMEOUT: Duration = Duration::from_secs(2);
 const NEW_WORKER_TIMEOUT: Duration = Duration::from_millis(100);
 const RELOADED_WORKER_TIMEOUT: Duration = Duration::from_secs(2);
 const NEW_WORKER_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// HAProxy's output file is truncated beyond this size.
-const LOG_BYTES_MAX: u64 = 1 << 20;
 
-/// The handle of the supervisor thread. HAProxy keeps running when it is dropped.
-#[derive(Debug)]
-pub struct Supervisor {
-    pub shared: Arc<SupervisorState>,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl Supervisor {
-    /// Starts the thread, which brings up HAProxy immediately.
-    pub fn start(setup: Arc<Setup>, notifier: Notifier, exits: Option<Arc<ExitMonitor>>) -> io::Result<Self> {
-        let shared = Arc::new(SupervisorState::new()?);
-        let mut work = SupervisorLoop {
-            setup,
-            notifier,
-            exits,
-            shared: Arc::clone(&shared),
-            restarts: VecDeque::new(),
-            outage: Outage::None,
-            unhealthy: false,
-            unit: None,
-            warning: None,
-        };
-        let thread = std::thread::Builder::new().name("haproxy".into()).spawn(move || {
-            if work.setup.realtime {
-                realtime::prioritize(realtime::WORKER_PRIORITY);
-            }
-            work.run();
-        })?;
-        Ok(Self { shared, thread: Some(thread) })
-    }
-}
-
-impl Drop for Supervisor {
-    fn drop(&mut self) {
-        self.shared.shutdown.store(true, SeqCst);
-        self.shared.wake();
-        if let Some(thread) = self.thread.take() {
-            // An error means that the thread panicked, which has already been printed.
-            drop(thread.join());
+/// Starts the thread, which brings up HAProxy immediately.
+pub fn spawn(
+    setup: &Arc<Setup>,
+    shared: &Arc<SharedState>,
+    exits: Option<Arc<ExitMonitor>>,
+) -> io::Result<JoinHandle<()>> {
+    let mut supervisor = Supervisor {
+        setup: Arc::clone(setup),
+        exits,
+        shared: Arc::clone(shared),
+        restarts: VecDeque::new(),
+        outage: Outage::None,
+        previous: None,
+    };
+    std::thread::Builder::new().name("haproxy".into()).spawn(move || {
+        if supervisor.setup.realtime {
+            realtime::prioritize(realtime::WORKER_PRIORITY);
         }
-    }
+        supervisor.run();
+    })
 }
 
-/// Whether HAProxy has died and not been up since, and what was reported about that.
+/// Whether HAProxy has exited and not been up since, and what was reported about that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outage {
     None,
-    /// The group stays on this node, unless the next attempt to bring HAProxy up fails.
+    /// It has crashed. Groups with `on_failure = "restart"` stay, unless the next attempt fails.
     RestartingInPlace,
-    /// The owner was told to release the group. The attempts to bring HAProxy up continue.
-    GroupReleased,
+    /// Only its return remains to be reported.
+    Reported,
 }
 
 /// A failed attempt to bring HAProxy up.
@@ -107,66 +89,92 @@ struct StartFailure {
     retry_after: Duration,
 }
 
-struct SupervisorLoop {
+struct Supervisor {
     setup: Arc<Setup>,
-    notifier: Notifier,
     exits: Option<Arc<ExitMonitor>>,
-    shared: Arc<SupervisorState>,
+    shared: Arc<SharedState>,
     /// The times of the restarts within the restart window.
     restarts: VecDeque<Nanos>,
     outage: Outage,
-    unhealthy: bool,
-    /// The systemd unit that ran the last HAProxy, and that should restart it.
-    unit: Option<String>,
-    /// The last warning that was reported.
-    warning: Option<String>,
+    /// The HAProxy that has just ended. If it had a systemd unit, that unit should restart it.
+    previous: Option<Arc<Running>>,
 }
 
-impl SupervisorLoop {
+impl Supervisor {
     fn run(&mut self) {
         if let ManagedBy::Systemd(name) = &self.setup.spec.managed {
             unit::start_if_failed(name);
         }
-        let mut is_requested_restart = false;
         while !self.is_shutting_down() {
-            match self.bring_up(is_requested_restart) {
+            match self.bring_up() {
                 Ok(running) => {
-                    self.handle_start(&running);
+                    self.handle_start(&Arc::new(running));
                     self.watch();
-                    let to_restart = self.shared.take_restart();
-                    is_requested_restart = to_restart.is_some();
-                    if let Some(running) = to_restart {
+                    if let Some(running) = self.shared.take_restart() {
                         self.stop_for_restart(&running);
                     }
                 }
                 Err(StartFailure { reason, retry_after }) => {
-                    self.set_down(reason.clone());
-                    if is_requested_restart || self.outage == Outage::RestartingInPlace {
-                        // The restart in place has failed, so the group must be released after all.
-                        self.outage = Outage::GroupReleased;
-                        self.report(HealthEvent::Died { status: reason, release: true });
-                    }
-                    is_requested_restart = false;
-                    self.pause(retry_after);
+                    self.handle_failed_start(reason);
+                    self.await_other_start(retry_after);
                 }
             }
         }
     }
 
     fn handle_start(&mut self, running: &Arc<Running>) {
-        self.unit.clone_from(&running.unit);
-        self.shared.set(Phase::Up(Arc::clone(running)));
+        self.shared.announce(Phase::Up(Arc::clone(running)));
         if self.outage != Outage::None {
             self.outage = Outage::None;
-            self.report(HealthEvent::Restarted);
+            self.shared.users.report(&HealthEvent::Restarted);
         }
         self.load_updated_libraries(running);
     }
 
+    fn handle_failed_start(&mut self, reason: String) {
+        if self.outage == Outage::RestartingInPlace {
+            self.outage = Outage::Reported;
+            self.shared.set(Phase::Down(reason.clone()));
+            for user in self.shared.users.all() {
+                if user.setup.spec.on_failure == HaproxyFailurePolicy::Restart {
+                    user.report(HealthEvent::Died { status: reason.clone(), release: true });
+                }
+            }
+        }
+        self.shared.announce(Phase::Down(reason));
+    }
+
+    /// Waits before the next attempt, but not if someone else starts HAProxy meanwhile.
+    fn await_other_start(&self, limit: Duration) {
+        let client = launch::read(&self.setup).ok().map(|(_, client)| client);
+        let find = || {
+            let of_unit = self.configured_unit().and_then(|name| unit::main_process(name).ok());
+            of_unit.or_else(|| launch::discover(&self.setup, client.as_ref()?))
+        };
+        let failed_at = Instant::now();
+        while !self.shared.supervisor.pause(DISCOVERY_INTERVAL) && failed_at.elapsed() < limit {
+            // A much older process is the one that the last attempt could not use.
+            if find().is_some_and(|master| master.age() < failed_at.elapsed() + SLOW_START) {
+                return;
+            }
+        }
+    }
+
+    fn configured_unit(&self) -> Option<&str> {
+        match &self.setup.spec.managed {
+            ManagedBy::Systemd(name) => Some(name),
+            ManagedBy::Process => None,
+        }
+    }
+
+    fn unit_of<'a>(&'a self, running: &'a Running) -> Option<&'a str> {
+        running.unit.as_deref().or(self.configured_unit())
+    }
+
     /// Stops HAProxy for a restart that an operator requested. If it has a systemd unit, that unit
     /// is restarted.
-    fn stop_for_restart(&mut self, running: &Running) {
-        self.unit.clone_from(&running.unit);
+    fn stop_for_restart(&mut self, running: &Arc<Running>) {
+        self.previous = Some(Arc::clone(running));
         if let Some(name) = &running.unit {
             return unit::restart(name);
         }
@@ -183,18 +191,22 @@ impl SupervisorLoop {
         let due = running.unit.is_none() && running.master.uses_deleted_code();
         if due && outdated::changed_file(&self.setup, running).is_none() {
             info!(resource = self.setup.name, "reloading HAProxy because its binary or a library was updated");
-            match reload::soft_stop(&self.setup, running) {
+            match reload::validate(&self.setup, running).and_then(|()| reload::soft_stop(&self.setup, running)) {
                 Ok(fresh) => self.shared.replace(running, fresh),
                 Err(error) => warn!(resource = self.setup.name, error, "cannot reload HAProxy"),
             }
         }
     }
 
-    /// Brings up HAProxy if the restart budget allows it.
-    fn bring_up(&mut self, is_requested_restart: bool) -> Result<Arc<Running>, StartFailure> {
-        let has_died = self.outage != Outage::None;
-        let by_systemd = matches!(self.setup.spec.managed, ManagedBy::Systemd(_));
-        if has_died && !by_systemd && self.unit.is_none() {
+    /// Adopts a running HAProxy, or starts one if the restart budget allows it.
+    fn bring_up(&mut self) -> Result<Running, StartFailure> {
+        if let Some(running) = self.previous.take().and_then(|previous| self.await_unit(&previous)) {
+            return Ok(running);
+        }
+        if self.outage != Outage::None && self.configured_unit().is_none() {
+            if let Ok(running) = self.launch(false) {
+                return Ok(running);
+            }
             if let Some(left) = self.budget_spent() {
                 let reason = format!(
                     "HAProxy exited and has already been restarted {} times within {}; see {}",
@@ -206,25 +218,38 @@ impl SupervisorLoop {
             }
             self.restarts.push_back(clock::now());
         }
-        // systemd needs a moment to restart a unit.
-        let mut awaits_unit = false;
-        if has_died || is_requested_restart {
-            awaits_unit = self.unit.is_some() || by_systemd;
-            self.unit = None;
-        }
-        let timeout = if awaits_unit { launch::START_TIMEOUT } else { Duration::ZERO };
-        let deadline = Instant::now() + timeout;
-        loop {
-            let overdue = Instant::now() >= deadline;
-            match bring_up(&self.setup, overdue, &|| self.is_shutting_down()) {
-                Ok(running) => return Ok(Arc::new(running)),
-                Err(_) if !overdue && !self.is_shutting_down() => self.pause(DISCOVERY_INTERVAL),
-                Err(reason) => {
-                    let retry_after = if by_systemd { DISCOVERY_INTERVAL } else { RETRY_DELAY };
-                    return Err(StartFailure { reason, retry_after });
+        self.launch(!self.is_shutting_down()).map_err(|reason| StartFailure { reason, retry_after: RETRY_DELAY })
+    }
+
+    /// Gives systemd the time to restart the unit of an HAProxy that has ended.
+    fn await_unit(&self, previous: &Running) -> Option<Running> {
+        let name = self.unit_of(previous)?;
+        let mut deadline = Instant::now() + UNIT_TIMEOUT;
+        while Instant::now() < deadline && !self.is_shutting_down() {
+            if let Ok(running) = self.launch(false) {
+                return Some(running);
+            }
+            if matches!(self.shared.phase(), Phase::Starting) {
+                if unit::intent(name, &previous.master) == Intent::Restart {
+                    deadline = Instant::now() + UNIT_TIMEOUT;
+                } else {
+                    self.shared
+                        .announce(Phase::Down(format!("{name} did not start again; see `journalctl -u {name}`")));
                 }
             }
+            self.shared.supervisor.pause(DISCOVERY_INTERVAL);
         }
+        None
+    }
+
+    fn launch(&self, may_start: bool) -> Result<Running, String> {
+        let began = Instant::now();
+        launch::bring_up(&self.setup, may_start, &|| {
+            if began.elapsed() >= SLOW_START {
+                self.shared.announce(Phase::Starting);
+            }
+            !self.is_shutting_down()
+        })
     }
 
     /// Returns the time until the next restart is allowed, or `None` if one is allowed now.
@@ -243,25 +268,18 @@ impl SupervisorLoop {
 
     /// Supervises HAProxy until it dies, a restart is requested, or the thread must exit.
     fn watch(&mut self) {
-        let mut due = Instant::now();
         let mut exit_watches = ExitWatches::default();
-        let mut worker = None;
         while !self.is_shutting_down() {
             let Phase::Up(running) = self.shared.phase() else { return };
-            // A reload ends the warning about a changed file immediately.
-            if worker.replace(running.worker.pid()) != Some(running.worker.pid()) && self.warning.is_some() {
-                due = Instant::now();
-            }
             exit_watches.track(&self.setup, self.exits.as_deref(), &running);
-            let mut fds = vec![self.shared.wake.as_fd(), running.master.as_fd(), running.worker.as_fd()];
+            let mut fds = vec![self.shared.supervisor.as_fd(), running.master.as_fd(), running.worker.as_fd()];
             fds.extend(exit_watches.watches.iter().map(ExitWatch::as_fd));
-            let ready = match wait(&fds, Some(due.saturating_duration_since(Instant::now()))) {
+            let ready = match wait(&fds, None) {
                 Ok(ready) => ready,
                 Err(error) => {
-                    // Only the periodic checks remain.
                     error!(resource = self.setup.name, %error, "cannot watch the HAProxy processes");
-                    std::thread::sleep(CHECK_INTERVAL);
-                    vec![false; fds.len()]
+                    self.shared.supervisor.pause(RETRY_DELAY);
+                    vec![false, running.master.has_exited(), running.worker.has_exited()]
                 }
             };
             let is_woken = ready[0];
@@ -269,7 +287,7 @@ impl SupervisorLoop {
             let has_worker_exited = ready[2];
             let has_exit_begun = ready[3..].contains(&true);
             if is_woken {
-                self.clear_wakeups();
+                self.shared.supervisor.take();
             }
             if has_exit_begun && let Some(death) = exit_watches.death(&running) {
                 if self.has_handed_over(&running) {
@@ -282,11 +300,12 @@ impl SupervisorLoop {
             }
             if has_master_exited || (has_worker_exited && !self.track_worker(&running)) {
                 let death = death(&running.master, &running.worker, |_| false);
-                return self.handle_death(&running, death.unwrap_or_else(|| "HAProxy is no longer serving".to_owned()));
+                let unknown = Death { status: "HAProxy is no longer serving".to_owned(), cause: Cause::Unknown };
+                return self.handle_death(&running, death.unwrap_or(unknown));
             }
-            if Instant::now() >= due {
-                self.check_health(&running);
-                due = Instant::now() + CHECK_INTERVAL;
+            let has_other_worker = self.shared.has_other_worker.swap(false, SeqCst);
+            if has_other_worker && !has_worker_exited {
+                self.track_worker(&running);
             }
         }
     }
@@ -310,7 +329,7 @@ impl SupervisorLoop {
         let mut timer = ResponseTimer::start(&before.master);
         loop {
             if let Ok((worker, release)) = query_worker(&before.client, &before.master) {
-                if worker.pid() != before.worker.pid() {
+                if worker.pid() != before.worker.pid() || release != before.release {
                     info!(resource = self.setup.name, pid = worker.pid(), "new HAProxy worker started");
                     self.shared.replace(before, before.with_worker(&self.setup, worker, release));
                 }
@@ -327,17 +346,35 @@ impl SupervisorLoop {
         }
     }
 
-    /// Reports a death immediately, and then makes sure that no process of the instance remains.
-    fn handle_death(&mut self, running: &Running, status: String) {
-        let is_own = self.setup.spec.managed == ManagedBy::Process && running.unit.is_none();
-        let spent = self.budget_spent().is_some() && is_own;
-        let release = self.setup.spec.on_failure == HaproxyFailurePolicy::Move || spent;
-        self.set_down(status.clone());
-        self.report(HealthEvent::Died { status: status.clone(), release });
-        error!(resource = self.setup.name, status, release, "HAProxy exited unexpectedly");
-        self.outage = if release { Outage::GroupReleased } else { Outage::RestartingInPlace };
-        self.unhealthy = false;
-        self.unit.clone_from(&running.unit);
+    /// Reports an exit immediately, and then makes sure that no process of the instance remains.
+    fn handle_death(&mut self, running: &Arc<Running>, Death { status, cause }: Death) {
+        let is_own = self.unit_of(running).is_none();
+        let is_final = is_own && self.budget_spent().is_some();
+        let phase = if is_final { Phase::Down(status.clone()) } else { Phase::Exited(status.clone()) };
+        self.outage = Outage::Reported;
+        self.previous = Some(Arc::clone(running));
+        // A crash is on the failover path, and does not wait for systemd.
+        let intent = match self.unit_of(running) {
+            Some(name) if cause != Cause::Crash => unit::intent(name, &running.master),
+            _ => Intent::Unknown,
+        };
+        if intent == Intent::Restart {
+            self.shared.announce(Phase::Starting);
+            info!(resource = self.setup.name, "HAProxy is being restarted");
+        } else if cause == Cause::Request || intent == Intent::Stop {
+            self.shared.announce(phase);
+            warn!(resource = self.setup.name, status, "HAProxy was stopped");
+        } else {
+            self.shared.set(phase);
+            for user in self.shared.users.all() {
+                let release = is_final || user.setup.spec.on_failure == HaproxyFailurePolicy::Move;
+                user.report(HealthEvent::Died { status: status.clone(), release });
+                if !release {
+                    self.outage = Outage::RestartingInPlace;
+                }
+            }
+            error!(resource = self.setup.name, status, "HAProxy exited unexpectedly");
+        }
         if is_own {
             for process in [&running.master, &running.worker] {
                 process.terminate(TERMINATE_TIMEOUT);
@@ -345,74 +382,7 @@ impl SupervisorLoop {
         }
     }
 
-    fn check_health(&mut self, running: &Running) {
-        truncate_log(&log_file(&self.setup), LOG_BYTES_MAX);
-        let problems = match query_readiness(&running.client, self.setup.spec.backends_min) {
-            Ok((info, problems)) => {
-                if info.pid != running.worker.pid() {
-                    self.track_worker(running);
-                }
-                problems
-            }
-            Err(error) => vec![format!("{error}; {}", error.remedy())],
-        };
-        let warning = self.current_warning(running);
-        if self.warning != warning {
-            self.warning.clone_from(&warning);
-            self.report(HealthEvent::Warning(warning));
-        }
-        let is_unhealthy = !problems.is_empty();
-        if self.unhealthy != is_unhealthy {
-            self.unhealthy = is_unhealthy;
-            self.report(if self.unhealthy {
-                HealthEvent::Degraded(problems.join("; "))
-            } else {
-                HealthEvent::Recovered
-            });
-        }
-    }
-
-    fn current_warning(&self, running: &Running) -> Option<String> {
-        let node = &self.setup.node;
-        let group = &self.setup.group;
-        let reload = format!("run `baton resource reload {group} haproxy`");
-        if running.client.is_displaced() {
-            return Some(format!(
-                "the HAProxy stats socket {} on {node} was removed or replaced, for example by a failed reload; \
-                 {reload}, and restart HAProxy if this warning remains",
-                running.client.path().display()
-            ));
-        }
-        let file = outdated::changed_file(&self.setup, running)?;
-        Some(format!("{} on {node} has changed since HAProxy loaded it; {reload}", file.display()))
-    }
-
-    fn set_down(&self, reason: String) {
-        self.shared.set(Phase::Down(reason));
-    }
-
-    fn report(&self, what: HealthEvent) {
-        self.notifier.report(ResourceEvent {
-            group: self.setup.group.clone(),
-            resource: self.setup.name.clone(),
-            kind: what,
-        });
-    }
-
     fn is_shutting_down(&self) -> bool {
         self.shared.shutdown.load(SeqCst)
-    }
-
-    /// Sleeps for `limit`, or until the thread is woken.
-    fn pause(&self, limit: Duration) {
-        match wait(&[self.shared.wake.as_fd()], Some(limit)) {
-            Ok(_) => self.clear_wakeups(),
-            Err(_) => std::thread::sleep(limit.min(CHECK_INTERVAL)),
-        }
-    }
-
-    /// Consumes pending wakeups, if there are any.
-    fn clear_wakeups(&self) {
-        rustix::io::read(&self.shared.wake, &mut [0; 8]).ok();
     }
 }

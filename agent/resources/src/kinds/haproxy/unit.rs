@@ -8,10 +8,13 @@ use std::{
 
 use tracing::{info, warn};
 
-use crate::systemd::{CGROUP_ROOTS, SYSTEMCTL, find_unit_cgroup};
+use super::loading::LOAD_TIMEOUT;
+use crate::systemd::{CGROUP_ROOTS, SYSTEMCTL, bus::Bus, find_unit_cgroup};
 use baton_host::process::{self, Process};
 
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(15);
+/// A failover after `systemctl stop` waits for the reply.
+const BUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the main process of a unit. Fails if the unit is not running.
 pub fn main_process(unit: &str) -> Result<Process, String> {
@@ -34,10 +37,37 @@ pub fn of(master: &Process) -> Option<String> {
     main_process(&unit).is_ok_and(|main| main.pid() == master.pid()).then_some(unit)
 }
 
+/// What systemd is doing with a unit whose main process is ending.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Intent {
+    /// It is bringing the unit up again, or has already done so.
+    Restart,
+    /// The process has ended without an error.
+    Stop,
+    /// The unit has failed, or systemd does not reply.
+    Unknown,
+}
+
+pub fn intent(unit: &str, old: &Process) -> Intent {
+    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
+        return Intent::Unknown;
+    };
+    let Ok(state) = runtime.block_on(async { Bus::new(None, BUS_TIMEOUT).state(unit).await }) else {
+        return Intent::Unknown;
+    };
+    if state.is_starting() || (state.is_running() && old.has_exited() && main_process(unit).is_ok()) {
+        Intent::Restart
+    } else if !state.is_running() && state.result == "success" {
+        Intent::Stop
+    } else {
+        Intent::Unknown
+    }
+}
+
 /// Restarts a unit, and logs a failure.
 pub fn restart(unit: &str) {
     systemctl("reset-failed", unit);
-    match process::run(Path::new(SYSTEMCTL), &["restart", "--", unit], SYSTEMCTL_TIMEOUT) {
+    match process::run(Path::new(SYSTEMCTL), &["restart", "--", unit], LOAD_TIMEOUT) {
         Ok(done) if done.success => info!(unit, "systemd unit restarted"),
         Ok(done) => warn!(unit, output = done.output.trim(), "cannot restart systemd unit"),
         Err(error) => warn!(unit, %error, "cannot restart systemd unit"),

@@ -59,6 +59,12 @@ trait Unit {
     fn job(&self) -> zbus::Result<(u32, OwnedObjectPath)>;
 }
 
+#[proxy(interface = "org.freedesktop.systemd1.Job", default_service = "org.freedesktop.systemd1")]
+trait Job {
+    #[zbus(property)]
+    fn job_type(&self) -> zbus::Result<String>;
+}
+
 #[proxy(interface = "org.freedesktop.systemd1.Service", default_service = "org.freedesktop.systemd1")]
 trait Service {
     #[zbus(property)]
@@ -67,6 +73,8 @@ trait Service {
     fn exec_main_status(&self) -> zbus::Result<i32>;
     #[zbus(property)]
     fn control_group(&self) -> zbus::Result<String>;
+    #[zbus(property)]
+    fn n_restarts(&self) -> zbus::Result<u32>;
 }
 
 /// The reason why a request to systemd failed.
@@ -120,12 +128,21 @@ pub struct UnitState {
     /// Whether the unit has a pending job. A unit that waits for a dependency is "inactive" until
     /// its start begins.
     pub job_pending: bool,
+    /// Whether that job ends with a start of the unit.
+    pub job_starts: bool,
+    /// How often `Restart=` has restarted a service. Any other start resets this.
+    pub automatic_restarts: u32,
     pub can_reload: bool,
 }
 
 impl UnitState {
     pub fn is_running(&self) -> bool {
         matches!(self.active.as_str(), "active" | "reloading" | "refreshing")
+    }
+
+    /// Returns whether the unit is on its way up, other than in the pause after a crash.
+    pub fn is_starting(&self) -> bool {
+        !self.is_running() && !self.sub.contains("auto-restart") && (self.job_starts || self.active == "activating")
     }
 
     /// Returns whether the unit is stopped and has no pending job.
@@ -351,24 +368,42 @@ impl Bus {
 
 async fn read_state(connection: &Connection, path: &OwnedObjectPath, name: &str) -> zbus::Result<UnitState> {
     let unit = UnitProxy::builder(connection).path(path.clone()).cache_properties(CacheProperties::No).build().await?;
+    // The properties are read one by one, and a job may begin or end meanwhile.
+    let earlier_job = pending_job(connection, &unit).await?;
     let mut state = UnitState {
+        // This comes first, so that the state of an old invocation is never attributed to a new one.
+        invocation: unit.invocation_id().await?,
         load: unit.load_state().await?,
         active: unit.active_state().await?,
         sub: unit.sub_state().await?,
         file: unit.unit_file_state().await?,
-        invocation: unit.invocation_id().await?,
-        job_pending: unit.job().await?.0 != 0,
         can_reload: unit.can_reload().await?,
         ..UnitState::default()
     };
+    let job = pending_job(connection, &unit).await?;
+    state.job_pending = job.is_some();
+    state.job_starts = [earlier_job, job].iter().flatten().any(|job| job.ends_with("start"));
     if name.ends_with(".service") && state.load == "loaded" {
         let service =
             ServiceProxy::builder(connection).path(path.clone()).cache_properties(CacheProperties::No).build().await?;
         state.result = service.result().await?;
         state.status = service.exec_main_status().await?;
         state.control_group = service.control_group().await?;
+        // systemd has this property since version 235.
+        state.automatic_restarts = service.n_restarts().await.unwrap_or(0);
     }
     Ok(state)
+}
+
+/// Returns the type of a unit's job, such as "stop", "start" or "restart".
+async fn pending_job(connection: &Connection, unit: &UnitProxy<'_>) -> zbus::Result<Option<String>> {
+    let (id, path) = unit.job().await?;
+    if id == 0 {
+        return Ok(None);
+    }
+    let job = JobProxy::builder(connection).path(path).cache_properties(CacheProperties::No).build().await?;
+    // The job may just have ended.
+    Ok(Some(job.job_type().await.unwrap_or_default()))
 }
 
 async fn with_timeout<T>(limit: Duration, call: impl Future<Output = zbus::Result<T>>) -> Result<T, BusError> {

@@ -41,7 +41,9 @@ impl KindConfig for Systemd {
 
 impl Kind for Systemd {
     fn build(&self, info: &ResourceInfo, context: &BuildContext<'_>) -> Box<dyn Resource> {
-        Box::new(super::Systemd::new(info, self.clone(), context.notifier))
+        let unit = super::Systemd::new(info, self.clone(), context.notifier);
+        let runs_everywhere = context.group.resources.iter().any(|it| it.name == info.name && it.everywhere);
+        Box::new(if runs_everywhere { unit.on_every_node() } else { unit })
     }
 
     fn requirements(&self) -> Vec<Requirement> {

@@ -7,8 +7,10 @@ pub mod config;
 
 pub mod bus;
 mod cgroup;
+mod expectation;
 #[cfg(test)]
 mod tests;
+mod watch;
 
 use std::{
     io,
@@ -21,13 +23,16 @@ use tokio::{
     task::JoinHandle,
     time::{Instant, sleep, timeout},
 };
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
-use self::bus::{Bus, BusError, UnitState};
 pub(crate) use self::cgroup::{CGROUP_ROOTS, find_unit_cgroup};
+use self::{
+    bus::{Bus, BusError, UnitState},
+    expectation::{Change, Expectation, Placement},
+};
 use crate::{
-    Capabilities, Context, Health, HealthEvent, Notifier, Operation, Readiness, ReloadStep, Reloadable, Resource,
-    ResourceError, ResourceInfo, Timeouts, Work,
+    Capabilities, Context, Health, Notifier, Operation, Readiness, ReloadStep, Reloadable, Resource, ResourceError,
+    ResourceInfo, Timeouts, Work,
     command_runner::CommandRunner,
     process::{cgroup::members, describe_processes},
 };
@@ -40,7 +45,6 @@ const INNER_TIMEOUT_PERCENT: u32 = 95;
 const SYSTEMCTL_PERCENT: u32 = 40;
 /// One D-Bus request may take an operation's timeout divided by this.
 const BUS_TIMEOUT_DIVISOR: u32 = 8;
-const WATCH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub const SYSTEMCTL: &str = "/usr/bin/systemctl";
 /// The interval between checks of whether the unit's processes have exited.
 const CGROUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -56,6 +60,7 @@ pub struct Systemd {
     watch: Option<JoinHandle<()>>,
     /// Whether the warning about an enabled unit has been logged.
     warned: bool,
+    placement: Placement,
 }
 
 #[derive(Debug)]
@@ -64,8 +69,8 @@ struct UnitHandle {
     unit: String,
     bus: Bus,
     roots: Vec<PathBuf>,
-    /// The invocation ID that was started or adopted, or `None` if the unit should not be running.
-    expected_invocation: Mutex<Option<Vec<u8>>>,
+    /// The invocation that was started or adopted, or `None` if the unit should not be running.
+    expected_invocation: Mutex<Option<Expectation>>,
     /// The last known cgroup of the unit.
     cgroup: Mutex<Option<String>>,
 }
@@ -87,6 +92,12 @@ impl Systemd {
     pub fn new(common: &ResourceInfo, spec: config::Systemd, notifier: &Notifier) -> Self {
         let roots = CGROUP_ROOTS.map(PathBuf::from).to_vec();
         Self::with(common, spec, notifier, None, roots, vec![SYSTEMCTL.to_owned()])
+    }
+
+    #[must_use]
+    fn on_every_node(mut self) -> Self {
+        self.placement = Placement::EveryNode;
+        self
     }
 
     fn with(
@@ -115,18 +126,20 @@ impl Systemd {
             caller: CommandRunner::new(common.file("log"), common.file("action")),
             watch: None,
             warned: false,
+            placement: Placement::Owner,
         }
     }
 
     /// Records the current invocation as expected, and starts reporting its exit as a failure.
     fn adopt(&mut self, state: &UnitState) {
-        let before = lock(&self.shared.expected_invocation).replace(state.invocation.clone());
-        if before.as_ref() != Some(&state.invocation) || self.watch.as_ref().is_none_or(JoinHandle::is_finished) {
+        let before = lock(&self.shared.expected_invocation).replace(Expectation::of(state));
+        if before != Some(Expectation::of(state)) || self.watch.as_ref().is_none_or(JoinHandle::is_finished) {
             // The watch of a previous invocation may be about to return.
             if let Some(watch) = self.watch.take() {
                 watch.abort();
             }
-            self.watch = Some(tokio::spawn(Arc::clone(&self.shared).watch(self.notifier.clone())));
+            self.watch =
+                Some(tokio::spawn(watch::run(Arc::clone(&self.shared), self.placement, self.notifier.clone())));
         }
     }
 
@@ -137,10 +150,15 @@ impl Systemd {
             Err(error) => return Err(self.shared.failed(operation, &error)),
         };
         let wanted = lock(&self.shared.expected_invocation).clone();
-        if state.is_running() {
-            if operation == Operation::Monitor && wanted.is_some_and(|w| w != state.invocation) {
+        match wanted.map(|wanted| wanted.compare(&state, self.placement)) {
+            // The watch reports a restart, and adopts the new invocation.
+            Some(Change::Restarting | Change::Restarted) => return Ok(Health::Running),
+            Some(Change::Replaced) if operation == Operation::Monitor => {
                 return Ok(Health::Failed(format!("systemd restarted {}", self.shared.unit)));
             }
+            _ => {}
+        }
+        if state.is_running() {
             self.adopt(&state);
             return Ok(Health::Running);
         }
@@ -262,7 +280,7 @@ impl Systemd {
 
     fn warn_enabled(&mut self, state: &UnitState) {
         let enabled = matches!(state.file.as_str(), "enabled" | "enabled-runtime");
-        if enabled && !self.warned {
+        if enabled && !self.warned && self.placement == Placement::Owner {
             let unit = &self.shared.unit;
             warn!(
                 resource = self.label,
@@ -299,40 +317,6 @@ impl UnitHandle {
         found.sort_unstable();
         found.dedup();
         Ok(found)
-    }
-
-    /// Reports when the expected invocation stops or is replaced.
-    async fn watch(self: Arc<Self>, notifier: Notifier) {
-        let mut warned = false;
-        loop {
-            let watched = self.bus.watch(&self.unit, |state| {
-                warned = false;
-                let mut wanted = lock(&self.expected_invocation);
-                let Some(run) = &*wanted else { return true };
-                let restarted = state.is_running() && *run != state.invocation;
-                if state.is_running() && !restarted {
-                    return false;
-                }
-                let status = if restarted {
-                    format!("systemd restarted {}", self.unit)
-                } else {
-                    format!("{} is {}", self.unit, state.describe())
-                };
-                *wanted = None;
-                error!(resource = self.common.name(), status, "systemd unit stopped unexpectedly");
-                notifier.report(self.common.event(HealthEvent::Died { status, release: false }));
-                true
-            });
-            match watched.await {
-                Ok(()) => return,
-                Err(error) => {
-                    if !std::mem::replace(&mut warned, true) {
-                        warn!(resource = self.common.name(), %error, "cannot watch the systemd unit; retrying");
-                    }
-                    sleep(WATCH_RETRY_INTERVAL).await;
-                }
-            }
-        }
     }
 
     fn failed(&self, operation: Operation, error: &BusError) -> ResourceError {

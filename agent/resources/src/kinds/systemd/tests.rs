@@ -108,7 +108,7 @@ impl Machine {
     async fn died(&self) -> String {
         until(|| !self.events.lock().unwrap().is_empty()).await;
         match self.events.lock().unwrap().remove(0).kind {
-            HealthEvent::Died { status, release: false } => status,
+            crate::HealthEvent::Died { status, release: false } => status,
             other => panic!("{other:?}"),
         }
     }

@@ -84,7 +84,7 @@ fn prepare(context: &BuildContext<'_>) -> Result<Vip, NetlinkError> {
     }
     let mut vip = Vip::with_announcers(&name, specs, announcers)?.with_routing(routing(group, node))?;
     let notifier = notifier.clone();
-    let kind = HealthEvent::AnnouncementChanged;
+    let kind = HealthEvent::Changed;
     let event = ResourceEvent { group: group.id.clone(), resource: name, kind };
     vip.announcers.set_listener(move || notifier.report(event.clone()));
     vip.local_routes = local_routes;
