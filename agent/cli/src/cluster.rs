@@ -1,6 +1,7 @@
 //! `baton cluster`: `init` and `join` form a new cluster. `stop` and `start` apply to all groups,
 //! for example before a full cluster shutdown.
 
+mod haproxy;
 mod init;
 mod invitation;
 mod join;

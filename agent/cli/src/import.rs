@@ -10,7 +10,7 @@ use std::{
 
 use super::exit::{CliError, Exit};
 use baton_host::sanitize;
-use baton_import::{ImportOptions, Imported, Machine, keepalived, pacemaker};
+use baton_import::{Haproxy, ImportOptions, Imported, Machine, keepalived, pacemaker};
 use baton_joining::files;
 
 /// The output file is world-readable, unless it contains passwords.
@@ -60,6 +60,9 @@ struct Keepalived {
     /// Run two nodes without an arbiter or fence devices, for groups that may run twice
     #[arg(long, value_name = "KIND", value_parser = ["network"], conflicts_with_all = ["arbiters"])]
     tie_breaker: Option<String>,
+    /// Monitor and reload the HAProxy that haproxy.service runs on every node [default: /etc/haproxy/haproxy.cfg]
+    #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true, default_missing_value = Haproxy::DEFAULT_CONFIG)]
+    haproxy: Option<String>,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -146,6 +149,7 @@ pub(super) fn run(args: &Args, default_config: &Path) -> Result<Exit, CliError> 
                 priorities: args.priorities.clone(),
                 replacements: args.replacements.clone(),
                 network_tie_breaker: args.tie_breaker.is_some(),
+                haproxy: args.haproxy.clone().map(|config| Haproxy { config, has_unit: true }),
                 ..args.common.options()
             };
             (keepalived::import(&sources, &options)?, &args.common)
@@ -163,6 +167,7 @@ pub(super) fn print_report(imported: &Imported) -> io::Result<()> {
         report.push_str("\nMissing from the original configuration:\n");
         imported.questions.iter().for_each(|question| report.extend(["- ", question, "\n"]));
     }
+    imported.suggestions.iter().for_each(|suggestion| report.extend(["\nSuggestion: ", suggestion, "\n"]));
     // The report quotes untrusted input.
     io::stderr().lock().write_all(sanitize::strip_controls(&report).as_bytes())
 }

@@ -15,7 +15,7 @@ pub mod report;
 mod shell;
 pub mod source;
 
-pub use baton_joining::draft::Machine;
+pub use baton_joining::draft::{Haproxy, Machine};
 pub use machines::TODO;
 pub use shell::wrapped_program;
 
@@ -35,6 +35,8 @@ pub struct ImportOptions {
     pub arbiters: Vec<Machine>,
     /// Whether a keepalived pair uses the network as its tie-breaker.
     pub network_tie_breaker: bool,
+    /// The HAProxy that the groups of a keepalived configuration should use.
+    pub haproxy: Option<Haproxy>,
     /// The keepalived priorities of nodes whose files are not available.
     pub priorities: Vec<(String, u8)>,
     /// Placeholders in the input, such as `{{ vip }}`, and their values.
@@ -61,6 +63,8 @@ pub struct Imported {
     pub report: Report,
     /// Information that the input lacks, and how to supply it.
     pub questions: Vec<String>,
+    /// What Baton could do beyond the original configuration, and how to ask for it.
+    pub suggestions: Vec<String>,
 }
 
 #[cfg(any(test, fuzzing))]

@@ -126,6 +126,26 @@ pub struct Draft {
     pub fences: Vec<Fence>,
     /// Whether a pair uses the network as its tie-breaker.
     pub network_tie_breaker: bool,
+    /// The HAProxy that serves all groups.
+    pub haproxy: Option<Haproxy>,
+}
+
+/// An HAProxy that is installed on every node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Haproxy {
+    pub config: String,
+    /// Whether `haproxy.service` runs it. Otherwise Baton adopts or starts it.
+    pub has_unit: bool,
+}
+
+impl Haproxy {
+    pub const DEFAULT_CONFIG: &str = "/etc/haproxy/haproxy.cfg";
+
+    /// Returns the `[[group.haproxy]]` section.
+    pub fn section(&self) -> Section {
+        let section = Section::default().with("config", self.config.as_str());
+        if self.has_unit { section.with("managed", "systemd") } else { section }
+    }
 }
 
 impl Draft {
@@ -205,6 +225,9 @@ impl Draft {
             let group = groups.entry(&vip.group).or_insert_with(|| Group::new(&vip.group));
             group.add("vip", Section::default().with("address", format!("{}/{}", vip.address, vip.prefix)));
         }
+        if let Some(haproxy) = &self.haproxy {
+            groups.values_mut().for_each(|group| group.add("haproxy", haproxy.section()));
+        }
         groups.into_values().collect()
     }
 }
@@ -264,6 +287,7 @@ mod tests {
             vips: ["web=192.0.2.10/24", "db=192.0.2.11/24", "web=2001:db8::10/64"].map(|v| v.parse().unwrap()).into(),
             fences: Vec::new(),
             network_tie_breaker: false,
+            haproxy: None,
         }
     }
 

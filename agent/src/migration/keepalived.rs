@@ -128,7 +128,9 @@ fn script_that_stops_keepalived<'a>(config: &'a Config, installation: &Installat
 }
 
 fn has_services(group: &Group) -> bool {
-    !group.haproxies.is_empty() || group.resources.iter().any(|it| !it.is_health_check() && it.name != IPVS)
+    // systemd keeps running its HAProxy on every node.
+    group.haproxies.iter().any(|it| it.managed == baton_config::ManagedBy::Process)
+        || group.resources.iter().any(|it| !it.is_health_check() && it.name != IPVS)
 }
 
 fn unit_of(installation: &Installation) -> Result<&str> {

@@ -17,6 +17,7 @@ use super::{
         exit::{CliError, Exit},
         fence,
     },
+    haproxy,
     invitation::{Invitation, InviteArgs, print_event, start_server},
     local_files::{self, ClusterFiles, is_missing},
     trial,
@@ -25,7 +26,7 @@ use baton_cluster::ids::Role;
 use baton_config::{self as config, ClusterKey, Config, OldDaemon, duration, with_local_section};
 use baton_host::signal_guard::SignalGuard;
 use baton_joining::{
-    draft::{Draft, Fence, Machine, Vip},
+    draft::{Draft, Fence, Haproxy, Machine, Vip},
     files,
     invitees::{Invitee, Invitees},
     links,
@@ -73,6 +74,9 @@ pub(crate) struct Args {
     /// observes until `baton cutover`. Implies --accept-changes and --admin-key
     #[arg(long, value_name = "DAEMON", value_parser = OldDaemon::parse, conflicts_with_all = ["vips", "fences", "profile", "cluster_port", "interfaces"])]
     trial: Option<OldDaemon>,
+    /// Monitor and reload the HAProxy that is installed on every node [default: /etc/haproxy/haproxy.cfg]
+    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = Haproxy::DEFAULT_CONFIG)]
+    haproxy: Option<String>,
     /// Cluster name [default: baton]
     #[arg(long, value_name = "CLUSTER")]
     name: Option<String>,
@@ -105,6 +109,7 @@ impl Args {
         !(nodes.is_empty() && arbiters.is_empty() && vips.is_empty() && fences.is_empty())
             || name.is_some()
             || self.tie_breaker.is_some()
+            || self.haproxy.is_some()
             || profile.is_some()
             || cluster_port.is_some()
             || local_member.is_given()
@@ -125,6 +130,7 @@ impl Args {
             vips: self.vips.clone(),
             fences: self.fences.clone(),
             network_tie_breaker: self.tie_breaker.is_some(),
+            haproxy: self.haproxy.as_deref().map(haproxy::installed),
         }
     }
 }
@@ -372,12 +378,20 @@ fn invite_with_new_config(args: &Args, file: &Path) -> Result<Invitation, CliErr
     // Validate before inviting other members. At this point, only the interfaces that were given as
     // options can be checked.
     let first = draft.nodes.first().map_or("", |node| &node.name);
-    let candidate = with_local_section(&draft.text(first, invitees.all()), first, &args.own.settings());
-    let config = config::check_text(file, &candidate, None, &key, baton_resources::parsers())?.config;
+    let config_of = |member: &str, invitees: &Invitees| {
+        let text = with_local_section(&draft.text(member, invitees.all()), member, &args.own.settings());
+        config::check_text(file, &text, None, &key, baton_resources::parsers()).map(|loaded| loaded.config)
+    };
+    let config = config_of(first, &invitees)?;
     let me = invitees.claim(&args.own.hello(file)?).map_err(|refusal| CliError::Usage(refusal.to_string()))?;
     invitees.exclude(&me);
     check_holds_admin_key(&config, &me)?;
     let admin_key = config.admin_key_path(file).map(local_files::key_at).transpose()?;
+    if draft.haproxy.is_some() {
+        haproxy::check(&config_of(&me, &invitees)?)?;
+    } else if let Some(offer) = haproxy::offer() {
+        eprintln!("{offer}");
+    }
     Ok(Invitation { me, port: config.shared.port, key, admin_key, invitees, draft: Some(draft), is_trial: false })
 }
 

@@ -41,6 +41,9 @@ pub(super) fn invite(
     if !needs_tie_breaker && draft.network_tie_breaker {
         return usage("`--tie-breaker` is only for a keepalived pair without an arbiter");
     }
+    if old_daemon == OldDaemon::Pacemaker && draft.haproxy.is_some() {
+        return usage("`--haproxy` is not needed, because the import includes the services that Pacemaker runs");
+    }
     let mut hello = own.hello(file)?;
     if old_daemon == OldDaemon::Keepalived {
         hello.keepalived = Some(read_keepalived()?);
@@ -91,6 +94,7 @@ pub(super) fn import(old_daemon: OldDaemon, draft: &Draft, members: &[Invitee]) 
         nodes: draft.nodes.clone(),
         arbiters: draft.arbiters.clone(),
         network_tie_breaker: draft.network_tie_breaker,
+        haproxy: draft.haproxy.clone(),
         ..ImportOptions::default()
     };
     let imported = match old_daemon {

@@ -66,7 +66,7 @@ pub(super) fn translate(nodes: &[NodeConfig], options: &ImportOptions, mut repor
     for bundle in matching::bundles(nodes, routers) {
         translation.add_bundle(&bundle);
     }
-    translation.finish()
+    translation.finish(options)
 }
 
 /// Returns the VRRP source address of each node if all are known, preferring an interface without
@@ -199,7 +199,7 @@ impl Translation<'_> {
         priorities.apply(nodes, exact_scores, group, report);
     }
 
-    fn finish(self) -> Imported {
+    fn finish(self, options: &ImportOptions) -> Imported {
         let Self { nodes, mut report, mut document, mut questions, .. } = self;
         let settings = || nodes.iter().filter_map(|node| node.settings.as_ref());
         ipvs::translate(
@@ -235,6 +235,7 @@ impl Translation<'_> {
             &document.groups,
             settings().all(|own| own.script_user.is_some()),
         ));
-        Imported { toml: document.render(), secret: false, report, questions }
+        let suggestions = Vec::from_iter(super::haproxy::add_or_offer(&mut document.groups, options.haproxy.as_ref()));
+        Imported { toml: document.render(), secret: false, report, questions, suggestions }
     }
 }

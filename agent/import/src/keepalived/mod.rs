@@ -10,6 +10,7 @@ mod command;
 mod contents;
 mod defaults;
 mod groups;
+mod haproxy;
 pub mod installed;
 mod interfaces;
 mod ipvs;

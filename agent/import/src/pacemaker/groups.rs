@@ -114,7 +114,7 @@ pub(super) fn translate(cib: &Cib<'_>, cluster: &Cluster<'_>, options: &ImportOp
     }
     let mut services = cluster.units.iter().flat_map(|unit| &unit.primitives).filter(|p| p.class != "stonith");
     let secret = services.any(|p| !p.parameters.take(|pair| is_secret_name(pair.name)).is_empty());
-    Imported { toml: document.render(), secret, report, questions }
+    Imported { toml: document.render(), secret, report, questions, suggestions: Vec::new() }
 }
 
 /// Returns the bundle at the end of a chain of `with`.
