@@ -18,6 +18,7 @@ pub mod idle;
 mod message;
 pub mod netstat;
 pub mod pattern;
+pub mod production;
 pub mod proxy;
 pub mod reconnect;
 pub mod record;

@@ -13,7 +13,10 @@ use std::{
 use anyhow::{Context, Result};
 use rustix::process::Pid;
 
-use super::server;
+use super::{
+    production::{self, Production},
+    server,
+};
 use crate::{
     process::Proc,
     realtime,
@@ -95,10 +98,30 @@ pub fn file(lab: &Lab, machine: &Machine) -> PathBuf {
     lab.dir().path().join(format!("haproxy-{}.conf", machine.name))
 }
 
-/// Writes the configuration file of a node's proxy and returns its path.
+/// Writes the files of a node's proxy, and returns the path of its configuration.
+///
+/// With `idle-close-on-response`, a soft stop closes an idle connection together with a response
+/// instead of between two requests. `close-spread-time` spreads the closes over a period that is
+/// longer than the keep-alive timeout.
 pub fn configuration(lab: &Lab, machine: &Machine) -> Result<PathBuf> {
     let file = file(lab, machine);
-    fs::write(&file, configuration_text(&socket(lab, machine)))?;
+    let directory = lab.dir().path().join("haproxy-data");
+    if !directory.exists() {
+        fs::create_dir(&directory)?;
+        production::data_files()?.iter().try_for_each(|(name, text)| fs::write(directory.join(name), text))?;
+    }
+    let production = Production {
+        directory: &directory,
+        socket: &socket(lab, machine),
+        node: &machine.name,
+        peers: lab.nodes.iter().filter_map(|node| Some((&*node.name, (*node.backplane.first()?).into()))).collect(),
+        hosts: &[VIP4.to_string(), format!("[{VIP6}]")],
+        server_port: server::PORT,
+        global: "  close-spread-time 6s\n",
+        defaults: "  option idle-close-on-response\n  timeout client 2m\n  timeout server 2m\n  \
+                   timeout http-keep-alive 2s\n  timeout tunnel 1h\n",
+    };
+    fs::write(&file, production.text()?)?;
     Ok(file)
 }
 
@@ -125,21 +148,4 @@ fn start(lab: &Lab, machine: &Machine) -> Result<Proc> {
         Ok(socket.exists())
     })?;
     Ok(process)
-}
-
-/// Returns the HAProxy configuration.
-///
-/// With `idle-close-on-response`, a soft stop closes an idle connection together with a response
-/// instead of between two requests. `close-spread-time` spreads the closes over a period that is
-/// longer than the keep-alive timeout.
-fn configuration_text(socket: &Path) -> String {
-    format!(
-        "global\n  maxconn 5000\n  close-spread-time 6s\n  stats socket {} mode 600 level admin\n\
-         defaults\n  mode http\n  option idle-close-on-response\n  timeout connect 2s\n  timeout client 2m\n  \
-         timeout server 2m\n  timeout http-keep-alive 2s\n  timeout tunnel 1h\n\
-         frontend web\n  bind {VIP4}:{PORT}\n  bind [{VIP6}]:{PORT}\n  default_backend here\n\
-         backend here\n  server local 127.0.0.1:{}\n",
-        socket.display(),
-        server::PORT
-    )
 }

@@ -4,6 +4,7 @@
 //! These tests do not measure speed; the benchmarks do. They wait for conditions with generous
 //! timeouts.
 
+mod balancers;
 mod baseline;
 mod consecutive;
 mod crashes;
@@ -46,9 +47,10 @@ fn agents() -> Baton {
     Baton::new(Profile::custom(Duration::from_millis(50), Duration::from_millis(1_500)))
 }
 
-/// Starts a cluster whose group runs HAProxy.
+/// Starts the pair that the README installs, with a group that runs HAProxy.
 fn with_haproxy(name: &str) -> Result<Scene> {
-    Scene::builder(Spec::standard(name))?.with_load(Proxied::BySystem).start(Box::new(agents().with_haproxy("")))
+    let builder = Scene::builder(Spec { arbiter: false, ..Spec::standard(name) })?.with_gateway()?;
+    builder.with_load(Proxied::BySystem).start(Box::new(agents().network_pair().with_haproxy("")))
 }
 
 /// Returns the standard load, split equally between IPv4 and IPv6.
@@ -63,9 +65,10 @@ fn without_haproxy(name: &str, drain_seconds: u32) -> Result<Scene> {
         .start(Box::new(agents().with_drain_timeout(drain_seconds)))
 }
 
-/// Returns the machine that runs commands. This is the arbiter, which node failures do not affect.
+/// Returns the machine that runs commands. This is the arbiter if there is one, because node failures do
+/// not affect it.
 fn admin_host(scene: &Scene) -> Result<&Machine> {
-    scene.lab.arbiter.as_ref().context("this lab has no arbiter")
+    scene.lab.arbiter.as_ref().or(scene.lab.nodes.first()).context("this lab has no members")
 }
 
 /// Moves the group and waits for the drain. Returns the output of `baton move`.
@@ -78,9 +81,9 @@ fn divert_to(scene: &Scene, to: usize) -> Result<String> {
     Baton::move_group(&scene.lab, admin_host(scene)?, GROUP, &scene.lab.nodes[to].name, &["--no-drain"])
 }
 
-/// Returns the node that is draining, according to the arbiter's status.
+/// Returns the node that is draining, according to the status.
 fn draining_on(scene: &Scene) -> Result<Option<usize>> {
-    let status = Baton::status(&scene.lab, admin_host(scene)?)?.context("the arbiter's agent does not respond")?;
+    let status = Baton::status(&scene.lab, admin_host(scene)?)?.context("the agent does not respond")?;
     let groups = status["groups"].as_array().context("the status has no groups")?;
     let group = groups.iter().find(|g| g["name"] == GROUP).context("the group is missing from the status")?;
     Ok(group["draining_on"].as_str().and_then(|name| scene.lab.node(name)))

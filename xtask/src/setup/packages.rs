@@ -17,8 +17,13 @@ pub type Dependency = (&'static str, &'static str);
 
 /// The dependencies for building the agent, apart from Rust.
 pub const FOR_BUILDING: &[Dependency] = &[("cc", "gcc")];
-pub const FOR_DEMO: &[Dependency] =
-    &[("ip", "iproute2"), ("nft", "nftables"), ("ping", "iputils-ping"), ("haproxy", "haproxy")];
+pub const FOR_DEMO: &[Dependency] = &[
+    ("ip", "iproute2"),
+    ("nft", "nftables"),
+    ("ping", "iputils-ping"),
+    ("haproxy", "haproxy"),
+    ("openssl", "openssl"),
+];
 pub const FOR_RECORDING: &[Dependency] = &[("termtosvg", "termtosvg")];
 /// The systems that Baton is benchmarked against.
 pub const KEEPALIVED: &[Dependency] = &[("keepalived", "keepalived")];

@@ -1,0 +1,89 @@
+//! A rush of clients fills the service, so that the README's check gets no answer.
+
+use std::{io::Write as _, net::TcpStream, thread::sleep, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+use baton_lab::booted_site::{VIP, client::request};
+
+use super::{Balancers, CFG, README_CHECK};
+
+/// Opens more connections to the owner than it can serve, each with an unfinished request.
+fn rush(pair: &Balancers) -> Result<Vec<TcpStream>> {
+    let connect = |_| {
+        let mut stream = TcpStream::connect((VIP, 80))?;
+        // A full nginx closes the connection.
+        stream.write_all(b"GET / HTTP/1.1\r\n").ok();
+        sleep(Duration::from_millis(5));
+        Ok(stream)
+    };
+    pair.scene.client()?.run(move || (0..80).map(connect).collect())?
+}
+
+/// Completes the request of a connection that the service has accepted.
+fn finish(mut stream: &TcpStream, node: &str) -> Result<()> {
+    stream.write_all(b"X-Rest: ")?;
+    request(stream, node)
+}
+
+fn assert_one_move_and_no_reset(pair: &Balancers, process: &str) -> Result<()> {
+    let epoch = pair.epoch()?;
+    let first = rush(pair)?;
+    pair.await_service("lb2")?;
+    let second = rush(pair)?;
+    pair.await_output("lb2", "baton status | grep -E '(overloaded|fails) on lb2'", "lb2")?;
+    // This is longer than the grace period.
+    sleep(Duration::from_secs(5));
+    finish(&first[0], "lb1").with_context(|| pair.journals())?;
+
+    // Without its clients, lb1 looks better than lb2.
+    drop(first);
+    pair.await_output("lb1", "baton status | grep -cE '(overloaded|fails) on lb1'", "0")?;
+    sleep(Duration::from_secs(3));
+    pair.expect_epoch(epoch + 1)?;
+    ensure!(pair.status("lb1")?["groups"][0]["owner"] == "lb2");
+
+    // The same symptom with another cause must move the group.
+    pair.run("lb2", &format!("pkill -STOP -x {process}"))?;
+    pair.await_service("lb1")?;
+    drop(second);
+    Ok(())
+}
+
+fn small_haproxy(name: &str, options: &str, sections: &str) -> Result<Balancers> {
+    let pair = Balancers::with_haproxy_installed(name)?;
+    pair.run_on_nodes(&format!("sed -i 's/maxconn 5000/maxconn 60/' {CFG}; systemctl restart haproxy"))?;
+    pair.form(options, sections)
+}
+
+#[test]
+fn a_full_haproxy_keeps_its_connections_and_the_group_moves_once() -> Result<()> {
+    assert_one_move_and_no_reset(&small_haproxy("full", "--haproxy", README_CHECK)?, "haproxy")
+}
+
+#[test]
+fn a_weighted_script_does_not_bounce_the_group_either() -> Result<()> {
+    let track = "[[group.track]]\nname = 'page'\nweight = 200\ncommand = ['/usr/bin/curl', '-sf', '-m', '0.5', 'http://127.0.0.1/']\n";
+    assert_one_move_and_no_reset(&small_haproxy("full-weighted", "", track)?, "haproxy")
+}
+
+#[test]
+fn a_full_nginx_keeps_its_connections_and_the_group_moves_once() -> Result<()> {
+    let pair = Balancers::boot("full-nginx", "& client_header_timeout 1h;")?;
+    pair.run_on_nodes(
+        "sed -i 's/events {}/events { worker_connections 60; }/' /etc/nginx/nginx.conf; systemctl restart nginx",
+    )?;
+    assert_one_move_and_no_reset(&pair.form("", README_CHECK)?, "nginx")
+}
+
+#[test]
+fn a_service_that_answers_with_errors_is_not_overloaded() -> Result<()> {
+    let pair =
+        Balancers::boot("errors", "& listen 7000; if (-e \\/run\\/broken) { return 503; }")?.form("", README_CHECK)?;
+    let mut open = pair.connect("lb1")?;
+    pair.run("lb1", "touch /run/broken")?;
+    pair.await_service("lb2")?;
+    // The client would otherwise get errors for as long as it keeps the connection.
+    let error = std::io::Read::read(&mut open, &mut [0]).err().context("the connection was not reset")?;
+    ensure!(error.kind() == std::io::ErrorKind::ConnectionReset, "{error}");
+    Ok(())
+}

@@ -1,0 +1,141 @@
+//! A restart, a stop, a crash and a hang each have their own consequences.
+
+use std::{os::unix::net::UnixStream, thread::sleep, time::Duration};
+
+use anyhow::{Result, ensure};
+use baton_lab::booted_site::client::request;
+
+use super::{Balancers, NGINX};
+
+/// Returns a notify script that runs a command on each new owner, once `/run/armed` exists.
+pub(super) fn on_takeover(command: &str) -> String {
+    let script = format!("[ $BATON_STATE = owner -a -e /run/armed ] || exit 0; {command}; echo done >>/run/armed");
+    format!("[[group.notify]]\nname = 'restart'\ncommand = ['/bin/sh', '-c', '{script}']\n")
+}
+
+pub(super) fn assert_takeover_comes_to_rest(pair: &Balancers) -> Result<()> {
+    let epoch = pair.epoch()?;
+    pair.run_on_nodes("touch /run/armed")?;
+    pair.run("lb1", "baton move web --no-drain")?;
+    pair.await_output("lb2", "cat /run/armed", "done")?;
+    pair.await_service("lb2")?;
+    pair.await_health()?;
+    pair.expect_epoch(epoch + 1)
+}
+
+fn assert_restarts_cost_nothing(pair: &Balancers, unit: &str) -> Result<()> {
+    let epoch = pair.epoch()?;
+    // This is more than `migration_threshold`.
+    for _ in 0..4 {
+        pair.run_on_nodes(&format!("systemctl reset-failed {unit}; systemctl restart {unit}"))?;
+        pair.await_service("lb1")?;
+        pair.await_health()?;
+    }
+    pair.expect_epoch(epoch)?;
+    pair.expect("lb1", "baton events | grep -c ' failed'", 1, "0")
+}
+
+#[test]
+fn restarts_and_a_stop_of_haproxy_leave_no_penalty() -> Result<()> {
+    let pair = Balancers::haproxy("restart", super::README_CHECK)?;
+    assert_restarts_cost_nothing(&pair, "haproxy")?;
+    pair.run("lb1", "systemctl stop haproxy")?;
+    pair.await_service("lb2")?;
+    pair.await_status("Health: DEGRADED")?;
+    pair.expect("lb2", "baton move web lb1 --force", 3, "cannot move web to lb1")?;
+    pair.run("lb1", "systemctl start haproxy")?;
+    pair.await_health()?;
+    pair.leave("lb2", "baton move web --no-drain", "web is running on lb1")
+}
+
+#[test]
+fn restarts_of_nginx_by_an_operator_or_a_notify_script_leave_no_penalty() -> Result<()> {
+    let sections = format!("{NGINX}on_failure = 'move'\n{}", on_takeover("systemctl restart nginx"));
+    let pair = Balancers::nginx("restart-nginx", &sections)?;
+    assert_restarts_cost_nothing(&pair, "nginx")?;
+    assert_takeover_comes_to_rest(&pair)
+}
+
+#[test]
+fn a_notify_script_that_stops_and_starts_haproxy_causes_no_loop() -> Result<()> {
+    assert_takeover_comes_to_rest(&Balancers::haproxy(
+        "notify",
+        &on_takeover("systemctl stop haproxy; systemctl start haproxy"),
+    )?)
+}
+
+/// A backoff that doubles from one second would exceed the lab's timeout.
+fn assert_crashes_never_withhold_the_group(pair: &Balancers, unit: &str) -> Result<()> {
+    let crash = format!("systemctl reset-failed {unit}; pkill -KILL -x {unit}");
+    pair.run("lb1", &crash)?;
+    pair.await_service("lb2")?;
+    pair.await_output("lb2", "baton move web lb1 --dry-run --force", "has recently failed")?;
+    pair.expect("lb2", "baton move web lb1", 3, "baton group cleanup web")?;
+    pair.leave("lb2", "systemctl stop --no-block baton", "")?;
+    pair.await_output("lb2", "systemctl is-active baton", "inactive")?;
+    for _ in 0..9 {
+        let next = format!("\"epoch\": {},", pair.epoch()? + 1);
+        pair.run("lb1", &crash)?;
+        pair.await_output("lb1", "baton status --json", &next)?;
+        pair.await_service("lb1")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn crashes_of_haproxy_never_withhold_the_group_from_the_last_node() -> Result<()> {
+    let check = "[[group.resource]]\nname = 'ok'\nkind = 'check'\nscope = 'node'\nfile = '/etc/passwd'\n";
+    assert_crashes_never_withhold_the_group(&Balancers::haproxy("crashes", check)?, "haproxy")
+}
+
+#[test]
+fn crashes_of_nginx_never_withhold_the_group_from_the_last_node() -> Result<()> {
+    assert_crashes_never_withhold_the_group(
+        &Balancers::nginx("crashes-nginx", &format!("{NGINX}on_failure = 'move'"))?,
+        "nginx",
+    )
+}
+
+#[test]
+fn a_frozen_haproxy_loses_the_group_only_to_one_that_works() -> Result<()> {
+    let pair = Balancers::haproxy("frozen", "")?;
+    let first = pair.worker("lb1")?;
+    let open = pair.connect("lb1")?;
+    pair.run("lb1", &format!("kill -STOP {first}"))?;
+    pair.await_service("lb2")?;
+    let error = request(&open, "lb1").err().map(|error| error.to_string());
+    ensure!(error.as_ref().is_some_and(|error| error.contains("reset")), "the old client sees {error:?}");
+    pair.await_status("web/haproxy is hung on lb1")?;
+
+    let epoch = pair.epoch()?;
+    pair.run("lb2", &format!("kill -STOP {}", pair.worker("lb2")?))?;
+    pair.await_status("Health: DOWN")?;
+    pair.expect_epoch(epoch)?;
+    pair.run("lb1", &format!("kill -CONT {first}"))?;
+    pair.await_service("lb1")?;
+    pair.run("lb2", "pkill -CONT -x haproxy")?;
+    pair.await_health()?;
+
+    // An operator may be faster than the detection.
+    pair.expect(
+        "lb1",
+        &format!("kill -STOP {first}; baton move web --force --no-drain"),
+        0,
+        "skipped the runtime state",
+    )?;
+    pair.await_service("lb2")
+}
+
+#[test]
+fn a_full_stats_socket_is_not_a_hang() -> Result<()> {
+    let pair = Balancers::haproxy("clogged", "")?;
+    let epoch = pair.epoch()?;
+    // HAProxy accepts 10 sessions, and closes them after 30 s.
+    let _sessions: Vec<UnixStream> =
+        (0..20).map(|_| UnixStream::connect(pair.socket("lb1"))).collect::<Result<_, _>>()?;
+    pair.await_status("HAProxy on lb1 is working, but does not respond")?;
+    sleep(Duration::from_secs(10));
+    pair.expect_epoch(epoch)?;
+    pair.expect("lb1", "baton move web --dry-run", 0, "would skip the runtime state")?;
+    pair.leave("lb1", "baton move web --no-drain", "skipped the runtime state")
+}

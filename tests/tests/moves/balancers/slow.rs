@@ -1,0 +1,45 @@
+//! An HAProxy that needs long to load its configuration, as with thousands of certificates.
+
+use anyhow::{Result, ensure};
+
+use super::{
+    Balancers, CFG,
+    restarts::{assert_takeover_comes_to_rest, on_takeover},
+};
+
+/// Starts a pair in which every further load takes this long.
+fn slow_pair(name: &str, seconds: u32, sections: &str) -> Result<Balancers> {
+    let pair = Balancers::with_haproxy_installed(name)?;
+    pair.run_on_nodes(&format!(
+        "touch /run/slow.lua; sed -i 's,^global,&\\n  lua-load /run/slow.lua,' {CFG}; systemctl restart haproxy"
+    ))?;
+    let pair = pair.form("--haproxy", sections)?;
+    pair.run_on_nodes(&format!("echo 'os.execute(\"sleep {seconds}\")' >/run/slow.lua"))?;
+    Ok(pair)
+}
+
+#[test]
+fn a_slow_load_fails_no_change_and_no_move() -> Result<()> {
+    let pair = slow_pair("slow-load", 21, "")?;
+    let epoch = pair.epoch()?;
+    let apply = "echo /new >/run/new; baton config apply --yes --file /var/lib/haproxy/blocked.acl=/run/new";
+    pair.run("lb1", &format!("({apply}; echo exit $?) </dev/null >/run/apply.log 2>&1 &"))?;
+    pair.await_output("lb1", "cat /run/apply.log", "Valid on")?;
+    pair.await_output("lb2", "journalctl -u haproxy | grep -c 'Loading success'", "3")?;
+    pair.await_output("lb1", "cat /run/apply.log", "exit 0")?;
+    ensure!(pair.https("/new")?.ends_with("403"));
+    pair.expect_epoch(epoch)?;
+    pair.leave("lb1", "baton move web --no-drain", "web is running on lb2")?;
+    // The soft stop on lb1 has only just begun.
+    pair.leave("lb2", "systemctl stop --no-block baton", "")
+}
+
+#[test]
+fn a_slow_restart_moves_the_group_unless_a_notify_script_has_caused_it() -> Result<()> {
+    let pair = slow_pair("slow-restart", 16, &on_takeover("systemctl restart --no-block haproxy; sleep 1"))?;
+    assert_takeover_comes_to_rest(&pair)?;
+    pair.run_on_nodes("rm /run/armed")?;
+    pair.run("lb2", "systemctl restart --no-block haproxy")?;
+    pair.await_service("lb1")?;
+    pair.await_health()
+}
