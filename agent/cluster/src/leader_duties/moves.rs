@@ -170,8 +170,8 @@ pub(super) fn propose_prepare(
     let is_evacuation = group.owner.is_some_and(|owner| {
         ctx.state.banned(id, owner) || ctx.state.voters.get(&owner).is_some_and(|member| member.standby)
     });
-    // A group that follows another one would otherwise be stopped.
-    let forced = is_evacuation || matches!(reason, MoveReason::Impaired | MoveReason::Constraints);
+    // A degraded target is better than a faulty owner, and than stopping a group that follows another one.
+    let forced = is_evacuation || reason.is_fault() || reason == MoveReason::Constraints;
     if !forced && ctx.report(to).is_some_and(|report| report.degraded.contains(id)) {
         return;
     }

@@ -86,6 +86,14 @@ fn a_group_does_not_fail_back_to_a_worse_node() {
 }
 
 #[test]
+fn a_failed_weighted_check_moves_the_group_even_to_a_degraded_node() {
+    let mut lab = serving();
+    publish(&mut lab, 2, without(&["staging"]));
+    publish(&mut lab, 1, Some(catalog::weighted_check_failed(&g().0, "", "page", 200, "refused")));
+    lab.until(2_000, "the escape", |lab| lab.server() == Some(v(2)));
+}
+
+#[test]
 fn a_load_that_follows_the_vip_moves_the_group_once_and_delays_its_failback() {
     let mut lab = with_failback(1);
     let before = epoch(&lab);
