@@ -1,15 +1,16 @@
-//! HAProxy's part in a planned move. These functions block.
+//! HAProxy's part in a planned move. The free functions block.
 
 use std::{
-    sync::MutexGuard,
+    sync::{MutexGuard, atomic::Ordering::SeqCst},
     time::{Duration, Instant},
 };
 
 use tracing::{info, warn};
 
 use super::{
-    Setup, apply, gather,
+    Haproxy, Setup, apply, gather,
     launch::Running,
+    liveness::Liveness,
     peers::{self, Peers},
     phase::SharedState,
     reload,
@@ -17,14 +18,69 @@ use super::{
     state::State,
     users::lock,
 };
-use crate::Export;
+use crate::{Context, Drainable, Export, Operation, Resource as _, ResourceError, Stateful, Work};
+use baton_config::DrainMode;
 
 /// How long each node waits for the stick tables.
 const PEERS_TIMEOUT: Duration = Duration::from_secs(2);
 const RELOAD_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub fn export(setup: &Setup, running: &Running) -> Result<Export, String> {
+impl Drainable for Haproxy {
+    fn receive(&mut self, context: &Context) -> Work<'_, ()> {
+        self.start(context)
+    }
+
+    fn drain(&mut self, _context: &Context) -> Work<'_, ()> {
+        self.user.has_clients.store(false, SeqCst);
+        if self.setup.spec.drain == DrainMode::Leave || self.liveness() != Liveness::Responsive {
+            return Work::ok(());
+        }
+        let soft_stop = self.with_running(Operation::Drain, soft_stop);
+        Work::pending(async {
+            self.soft_stop = Some(tokio::spawn(async {
+                soft_stop.await.inspect_err(|error| warn!(%error, "no soft stop; clients stay until they disconnect"))
+            }));
+            Ok(())
+        })
+    }
+}
+
+impl Stateful for Haproxy {
+    fn export(&mut self) -> Work<'_, Export> {
+        match self.liveness() {
+            Liveness::Responsive => {
+                Work::pending(self.with_running(Operation::Export, |setup, running, _| export(setup, running)))
+            }
+            // Without a worker, there is no state to lose.
+            Liveness::BetweenWorkers => Work::ok(Export::default()),
+            Liveness::Silent | Liveness::Suspect(_) | Liveness::Hung => {
+                let skipped =
+                    format!("the runtime state (HAProxy on {} does not respond on its stats socket)", self.setup.node);
+                Work::ok(Export { state: Vec::new(), skipped: vec![skipped] })
+            }
+        }
+    }
+
+    fn import(&mut self, bytes: &[u8]) -> Work<'_, Vec<String>> {
+        let state = match State::decode(bytes) {
+            Ok(state) => state,
+            Err(cause) => {
+                return Work::Done(Err(ResourceError::UnusableState {
+                    resource: self.setup.name.clone(),
+                    operation: Operation::Import,
+                    cause,
+                    remedy: "run the same Baton version and configuration on both nodes".to_owned(),
+                }));
+            }
+        };
+        Work::pending(
+            self.with_running(Operation::Import, move |setup, running, shared| import(setup, running, shared, &state)),
+        )
+    }
+}
+
+fn export(setup: &Setup, running: &Running) -> Result<Export, String> {
     let unacknowledged = await_acknowledgments(setup, &running.client).map_err(RuntimeError::explain)?;
     let (mut state, mut skipped) = gather::gather(&running.client).map_err(RuntimeError::explain)?;
     skipped.extend(unacknowledged.map(|problem| format!("the newest stick table entries ({problem})")));
@@ -74,7 +130,7 @@ fn poll(mut query: impl FnMut() -> Result<Option<String>, RuntimeError>) -> Resu
 }
 
 /// Applies the owner's state, and returns what was skipped.
-pub fn import(setup: &Setup, running: &Running, shared: &SharedState, state: &State) -> Result<Vec<String>, String> {
+fn import(setup: &Setup, running: &Running, shared: &SharedState, state: &State) -> Result<Vec<String>, String> {
     let reloading = await_reload(shared);
     let obstacle = match shared.users.with_clients().find(|user| user.setup.group != setup.group) {
         Some(user) => Some(format!("HAProxy on {} keeps its own while it serves {}", setup.node, user.setup.group)),
@@ -108,7 +164,7 @@ fn await_reload(shared: &SharedState) -> Option<MutexGuard<'_, ()>> {
 
 /// Makes the worker that has served a group finish its connections. A reload affects all clients of the
 /// instance, so it is omitted while any group has clients here.
-pub fn soft_stop(setup: &Setup, running: &Running, shared: &SharedState) -> Result<(), String> {
+fn soft_stop(setup: &Setup, running: &Running, shared: &SharedState) -> Result<(), String> {
     let is_needed = || {
         shared.users.with_clients().next().is_none()
             && shared.phase().running().is_ok_and(|now| now.worker.pid() == running.worker.pid())

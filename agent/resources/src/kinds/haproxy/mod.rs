@@ -49,12 +49,11 @@ use self::{
     launch::Running,
     liveness::Liveness,
     phase::{Phase, SharedState},
-    state::State,
     users::{User, lock},
 };
 use crate::{
-    Capabilities, Context, Drainable, Export, Health, NodeService, Notifier, Operation, ReloadStep, Reloadable,
-    Resource, ResourceError, Restartable, ServiceHealth, Standby, StandbyMode, Stateful, Timeouts, Work,
+    Capabilities, Context, Drainable, Health, NodeService, Notifier, Operation, ReloadStep, Reloadable, Resource,
+    ResourceError, Restartable, ServiceHealth, Standby, StandbyMode, Stateful, Timeouts, Work,
 };
 use baton_config::{DrainMode, HaproxyFailurePolicy, ManagedBy};
 use baton_host::clock;
@@ -413,60 +412,6 @@ impl Restartable for Haproxy {
                 return Err(self.failure(Operation::Restart)("the old HAProxy process is still running".to_owned()));
             }
             Ok(())
-        }))
-    }
-}
-
-impl Drainable for Haproxy {
-    fn receive(&mut self, context: &Context) -> Work<'_, ()> {
-        self.start(context)
-    }
-
-    fn drain(&mut self, _context: &Context) -> Work<'_, ()> {
-        self.user.has_clients.store(false, SeqCst);
-        if self.setup.spec.drain == DrainMode::Leave || self.liveness() != Liveness::Responsive {
-            return Work::ok(());
-        }
-        let soft_stop = self.with_running(Operation::Drain, handoff::soft_stop);
-        Work::pending(async {
-            self.soft_stop = Some(tokio::spawn(async {
-                soft_stop.await.inspect_err(|error| warn!(%error, "no soft stop; clients stay until they disconnect"))
-            }));
-            Ok(())
-        })
-    }
-}
-
-impl Stateful for Haproxy {
-    fn export(&mut self) -> Work<'_, Export> {
-        match self.liveness() {
-            Liveness::Responsive => {
-                Work::pending(self.with_running(Operation::Export, |setup, running, _| handoff::export(setup, running)))
-            }
-            // Without a worker, there is no state to lose.
-            Liveness::BetweenWorkers => Work::ok(Export::default()),
-            Liveness::Silent | Liveness::Suspect(_) | Liveness::Hung => {
-                let skipped =
-                    format!("the runtime state (HAProxy on {} does not respond on its stats socket)", self.setup.node);
-                Work::ok(Export { state: Vec::new(), skipped: vec![skipped] })
-            }
-        }
-    }
-
-    fn import(&mut self, bytes: &[u8]) -> Work<'_, Vec<String>> {
-        let state = match State::decode(bytes) {
-            Ok(state) => state,
-            Err(cause) => {
-                return Work::Done(Err(ResourceError::UnusableState {
-                    resource: self.setup.name.clone(),
-                    operation: Operation::Import,
-                    cause,
-                    remedy: "run the same Baton version and configuration on both nodes".to_owned(),
-                }));
-            }
-        };
-        Work::pending(self.with_running(Operation::Import, move |setup, running, shared| {
-            handoff::import(setup, running, shared, &state)
         }))
     }
 }

@@ -350,7 +350,7 @@ impl Supervisor {
     fn handle_death(&mut self, running: &Arc<Running>, Death { status, cause }: Death) {
         let is_own = self.unit_of(running).is_none();
         let is_final = is_own && self.budget_spent().is_some();
-        let phase = if is_final { Phase::Down(status.clone()) } else { Phase::Exited(status.clone()) };
+        let phase = if is_final { Phase::Down } else { Phase::Exited };
         self.outage = Outage::Reported;
         self.previous = Some(Arc::clone(running));
         // A crash is on the failover path, and does not wait for systemd.
@@ -362,10 +362,10 @@ impl Supervisor {
             self.shared.announce(Phase::Starting);
             info!(resource = self.setup.name, "HAProxy is being restarted");
         } else if cause == Cause::Request || intent == Intent::Stop {
-            self.shared.announce(phase);
+            self.shared.announce(phase("HAProxy was stopped".to_owned()));
             warn!(resource = self.setup.name, status, "HAProxy was stopped");
         } else {
-            self.shared.set(phase);
+            self.shared.set(phase(status.clone()));
             for user in self.shared.users.all() {
                 let release = is_final || user.setup.spec.on_failure == HaproxyFailurePolicy::Move;
                 user.report(HealthEvent::Died { status: status.clone(), release });
