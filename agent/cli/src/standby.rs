@@ -26,7 +26,8 @@ pub(super) struct Args {
     /// Do not wait for open connections on the node to drain
     #[arg(long)]
     no_drain: bool,
-    /// Move the groups even if that breaks open connections, or the next owner is worse, and skip preparations that fail
+    /// Move the groups even if that breaks open connections or the next owner is worse, and skip
+    /// preparations that fail
     #[arg(long)]
     force: bool,
 }

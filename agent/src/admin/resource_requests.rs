@@ -15,6 +15,7 @@ use crate::{
 use baton_api::resource_request::{CommandIdentity, ResourceRequest};
 use baton_cluster::{
     exchange::{Exchange, Request},
+    health::catalog,
     ids::{GroupId, Nanos, VoterId},
     protocol::Protocol,
     time::Instant,
@@ -264,8 +265,12 @@ fn clean_up(group: GroupId, resource: Option<String>, context: &mut Context<'_>)
         1 => vec!["cleared 1 failure".to_owned()],
         failures => vec![format!("cleared {failures} failures")],
     };
+    let conditions = context.snapshot.core.conditions_of(context.snapshot.me());
+    let has_crashed = conditions.iter().any(|(held, _)| {
+        held.condition.is(&catalog::SERVICE_CRASHED) && held.condition.subject.group() == Some(&group.0)
+    });
     // A copy of the core shows what the cleanup will do to the real one.
-    if context.snapshot.core.clone().cleanup(context.now, &group) {
+    if has_crashed || context.snapshot.core.clone().cleanup(context.now, &group) {
         done.push("the node is eligible again".to_owned());
     }
     if run.is_some_and(|run| run.blocked.is_some()) {

@@ -62,7 +62,8 @@ fn a_full_haproxy_keeps_its_connections_and_the_group_moves_once() -> Result<()>
 
 #[test]
 fn a_weighted_script_does_not_bounce_the_group_either() -> Result<()> {
-    let track = "[[group.track]]\nname = 'page'\nweight = 200\ncommand = ['/usr/bin/curl', '-sf', '-m', '0.5', 'http://127.0.0.1/']\n";
+    let track = "[[group.track]]\nname = 'page'\nweight = 200\n\
+                 command = ['/usr/bin/curl', '-sf', '-m', '0.5', 'http://127.0.0.1/']\n";
     assert_one_move_and_no_reset(&small_haproxy("full-weighted", "", track)?, "haproxy")
 }
 

@@ -42,6 +42,7 @@ fn restarts_and_a_stop_of_haproxy_leave_no_penalty() -> Result<()> {
     pair.run("lb1", "systemctl stop haproxy")?;
     pair.await_service("lb2")?;
     pair.await_status("Health: DEGRADED")?;
+    pair.await_output("lb1", "baton events", "HAProxy was stopped")?;
     pair.expect("lb2", "baton move web lb1 --force", 3, "cannot move web to lb1")?;
     pair.run("lb1", "systemctl start haproxy")?;
     pair.await_health()?;
