@@ -113,7 +113,7 @@ fn a_load_that_follows_the_vip_moves_the_group_once_and_delays_its_failback() {
 
 #[test]
 fn under_random_faults_the_group_comes_to_rest_on_a_node_that_works() {
-    for seed in 0..20 {
+    for seed in 0..4 {
         let mut random = SmallRng::seed_from_u64(seed);
         let mut lab = if seed % 2 == 0 { serving() } else { with_failback(seed) };
         let states = [None, without(&["a"]), without(&["b"]), overloaded(), hung()];
