@@ -1,5 +1,6 @@
-//! `baton resource`: restarts, reloads, rebuilds, unmanages or manages one resource of a group.
+//! `baton resource`: operates on or inspects one resource of a group.
 
+mod changes;
 mod replicas;
 
 use std::{
@@ -65,6 +66,17 @@ enum Action {
     /// and finally the owner. Works for HAProxy, a systemd unit with `ExecReload=`, a process with
     /// `reload_signal`, a script with `reload = true`, and an OCF agent with a `reload` action.
     Reload(ResourceArgs),
+    /// List HAProxy's runtime changes, and where the nodes differ
+    ///
+    /// A runtime change is a difference between a running HAProxy and the files that it loaded. Exits with code 1 if
+    /// a node cannot be asked.
+    Changes {
+        #[command(flatten)]
+        named: ResourceArgs,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Let Baton start and stop an unmanaged resource again
     Manage(ResourceArgs),
     /// Stop managing a resource
@@ -99,6 +111,7 @@ pub(super) fn run(
 ) -> Result<Exit, CliError> {
     let (Action::Restart { named, .. }
     | Action::Rebuild { named, .. }
+    | Action::Changes { named, .. }
     | Action::Reload(named)
     | Action::Manage(named)
     | Action::Unmanage(named)) = &args.action;
@@ -124,6 +137,10 @@ pub(super) fn run(
             return Replicated { client, group, resource, timeout: *timeout }.operate(node, operation);
         }
         Action::Reload(_) => return execute_and_wait(&Request::ReloadResource { group, resource }, &mut client),
+        Action::Changes { json, .. } => {
+            let comparison = changes::Comparison::query(client, &group, &resource)?;
+            return if *json { comparison.print_json() } else { comparison.print_table() };
+        }
         Action::Manage(_) => false,
         Action::Unmanage(_) => true,
     };

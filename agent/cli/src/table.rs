@@ -158,7 +158,7 @@ pub(super) fn keys(s: &StatusReport) -> String {
     table.trim_fmt() + "\n"
 }
 
-fn table_with_header(titles: &[&str]) -> Table {
+pub(super) fn table_with_header(titles: &[&str]) -> Table {
     let mut table = terminal::table();
     table.set_header(titles.iter().map(|t| Cell::new(t).add_attribute(Attribute::Bold)));
     table

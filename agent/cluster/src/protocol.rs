@@ -43,8 +43,10 @@ impl Protocol {
     pub const PROBES: Self = Self(12);
     /// Adds relative readiness, forced moves, and the request that rehearses a move.
     pub const SHORTFALLS: Self = Self(13);
+    /// Adds the requests that copy and list HAProxy's runtime changes.
+    pub const RUNTIME_CHANGES: Self = Self(14);
     /// The version of this build.
-    pub const CURRENT: Self = Self::SHORTFALLS;
+    pub const CURRENT: Self = Self::RUNTIME_CHANGES;
 }
 
 /// The fields that represent the version in a report.

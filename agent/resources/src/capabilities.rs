@@ -255,6 +255,9 @@ pub trait Drainable: Send {
     /// Prepares the target, before anything is announced. A failure refuses the move.
     fn receive(&mut self, context: &Context) -> Work<'_, ()>;
 
+    /// Notes that another node owns the group now. [`Self::drain`] may follow.
+    fn resign(&mut self) {}
+
     /// Lets the open connections on the old owner finish, and accepts no new ones.
     fn drain(&mut self, _context: &Context) -> Work<'_, ()> {
         Work::ok(())
@@ -270,6 +273,15 @@ pub struct Export {
     pub skipped: Vec<String>,
 }
 
+/// What a dry run says about one node's part in a planned move.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Forecast {
+    /// What an import would leave out.
+    pub skipped: Vec<String>,
+    /// What a drain would do.
+    pub notes: Vec<String>,
+}
+
 /// A resource with runtime state that a planned move transfers.
 pub trait Stateful: Send {
     /// Returns the owner's state. This changes nothing, because a dry run calls it too.
@@ -277,6 +289,9 @@ pub trait Stateful: Send {
 
     /// Applies the owner's state on the target, changing only what differs. Returns what it has left out.
     fn import(&mut self, bytes: &[u8]) -> Work<'_, Vec<String>>;
+
+    /// Predicts the drain on the owner, and the import on any other node.
+    fn forecast(&mut self) -> Work<'_, Forecast>;
 }
 
 /// A resource that a planned move takes along while it runs.

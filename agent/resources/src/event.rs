@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 
 use super::{check::CheckState, ocf::peers::AttributeStore};
-use crate::replica_set::ReplicaLog;
+use crate::{haproxy::Courier, replica_set::ReplicaLog};
 use baton_cluster::{
     health::Condition,
     ids::GroupId,
@@ -63,6 +63,7 @@ pub struct Notifier {
     query_log: Arc<LogQueryFn>,
     memory: Option<AttributeStore>,
     replica_log: Option<Arc<dyn ReplicaLog>>,
+    courier: Option<Arc<dyn Courier>>,
     config: Option<Arc<ConfigFn>>,
 }
 
@@ -76,7 +77,14 @@ impl Notifier {
         let ask = |group, _| -> BoxFuture<'static, _> {
             Box::pin(std::future::ready(Err(StorageRequestRefused::NotOwner(group))))
         };
-        Self { report: Arc::new(report), query_log: Arc::new(ask), memory: None, replica_log: None, config: None }
+        Self {
+            report: Arc::new(report),
+            query_log: Arc::new(ask),
+            memory: None,
+            replica_log: None,
+            courier: None,
+            config: None,
+        }
     }
 
     /// Adds access to the Raft log.
@@ -101,6 +109,16 @@ impl Notifier {
     #[must_use]
     pub fn with_replica_log(self, log: Arc<dyn ReplicaLog>) -> Self {
         Self { replica_log: Some(log), ..self }
+    }
+
+    /// Adds a way to send HAProxy's runtime changes to other nodes.
+    #[must_use]
+    pub fn with_courier(self, courier: Arc<dyn Courier>) -> Self {
+        Self { courier: Some(courier), ..self }
+    }
+
+    pub(crate) fn courier(&self) -> Option<Arc<dyn Courier>> {
+        self.courier.clone()
     }
 
     /// Adds access to the active configuration, which a reload can change without rebuilding a resource.

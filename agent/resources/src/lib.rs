@@ -25,9 +25,9 @@ pub mod requirements;
 mod resource;
 
 pub use capabilities::{
-    Announced, Capabilities, Departure, Drainable, EXPORT_BYTES_MAX, Export, Migratable, Milestones, NetworkAware,
-    Promotable, ReloadStep, Reloadable, Replica, ReplicaOperation, Replicated, Restartable, Standby, StandbyMode,
-    Stateful, Switchover,
+    Announced, Capabilities, Departure, Drainable, EXPORT_BYTES_MAX, Export, Forecast, Migratable, Milestones,
+    NetworkAware, Promotable, ReloadStep, Reloadable, Replica, ReplicaOperation, Replicated, Restartable, Standby,
+    StandbyMode, Stateful, Switchover,
 };
 pub use common::{PeerNode, PeerNodes, ResourceInfo};
 pub use error::{Operation, ResourceError};

@@ -119,6 +119,16 @@ pub enum MemberRequest {
     Probe(Vec<GroupId>),
     /// Runs this node's preparations for moving these groups. The reply is [`MemberReply::Rehearsals`].
     Rehearse(Vec<GroupId>),
+    /// Carries the sender's runtime changes of an HAProxy resource. The page is in Base64, so that the core thread
+    /// does not parse it.
+    OfferChanges {
+        resource: String,
+        page: Secret,
+    },
+    /// The reply is a [`MemberReply::Chunk`] with the node's report on the runtime changes of an HAProxy resource.
+    ListChanges {
+        resource: String,
+    },
     /// Adds a new key to the key file, unless it has one.
     GenerateKey,
     /// Reads the cluster key with this fingerprint. The reply is [`MemberReply::Key`].
@@ -153,6 +163,8 @@ impl MemberRequest {
                 | Self::Observe { .. }
                 | Self::Probe(_)
                 | Self::Rehearse(_)
+                | Self::OfferChanges { .. }
+                | Self::ListChanges { .. }
                 | Self::Copy { .. }
                 | Self::Migration { .. }
                 | Self::Cutover(_)
@@ -176,6 +188,7 @@ impl MemberRequest {
             | Self::TestAlerts => Protocol::CUTOVER,
             Self::Probe(_) | Self::Copy { request: CopyRequest::Compare(_), .. } => Protocol::PROBES,
             Self::Rehearse(_) => Protocol::SHORTFALLS,
+            Self::OfferChanges { .. } | Self::ListChanges { .. } => Protocol::RUNTIME_CHANGES,
             Self::Copy { .. } => Protocol::DATABASE_COPIES,
             _ => Protocol::OPERATIONS,
         }
@@ -311,4 +324,7 @@ pub struct Rehearsal {
     pub needs_force: Vec<String>,
     /// The steps that every move would skip.
     pub skipped: Vec<String>,
+    /// How the services would treat their open connections.
+    #[serde(default)]
+    pub notes: Vec<String>,
 }

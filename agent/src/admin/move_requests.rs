@@ -63,9 +63,9 @@ impl AdminService {
                 self.require_working_target(&group, to).await
             }
         };
-        let (outlook, skipped) = tokio::try_join!(outlook, self.rehearse_move(&group, to, force))?;
-        if !skipped.is_empty() {
-            message = format!("{message}; the move would skip {}", skipped.join("; "));
+        let (outlook, remarks) = tokio::try_join!(outlook, self.rehearse_move(&group, to, force))?;
+        for remark in remarks {
+            message = format!("{message}; {remark}");
         }
         if let Outlook::FailsBack(node) = outlook {
             message = format!("{message}; without --for, it would soon fail back to {}", self.name(node));
@@ -73,18 +73,23 @@ impl AdminService {
         Ok(Prediction { message, breaks_connections: stops_first || plan.breaks.is_some() })
     }
 
-    /// Returns what a move would skip, or why its preparations would abort it.
+    /// Describes how a move would drain and what it would skip, or why its preparations would abort it.
     async fn rehearse_move(&self, group: &GroupId, to: VoterId, force: bool) -> Result<Vec<String>, RequestError> {
         let owner = in_time(self.node.snapshot()).await?.core.state().groups.get(group).and_then(|it| it.owner);
         let Some(owner) = owner else { return Ok(Vec::new()) };
         let groups = [group.clone()];
         let (on_owner, on_target) = tokio::join!(self.rehearse(owner, &groups), self.rehearse(to, &groups));
         let mut skipped = Vec::new();
+        let mut remarks = Vec::new();
         for (_, rehearsal) in on_owner.into_iter().chain(on_target) {
             ensure_prepared(group, &self.name(to), &rehearsal, force)?;
             skipped.extend(rehearsal.skipped.into_iter().chain(rehearsal.needs_force));
+            remarks.extend(rehearsal.notes);
         }
-        Ok(skipped)
+        if !skipped.is_empty() {
+            remarks.push(format!("the move would skip {}", skipped.join("; ")));
+        }
+        Ok(remarks)
     }
 
     /// Asks a node to run its preparations. A node that does not reply, such as an older one, objects to nothing.

@@ -158,6 +158,9 @@ pub(super) async fn drain_addresses(group: &mut LocalGroup, epoch: Epoch) {
     group.state.adopted = false;
     group.state.at_rest = true;
     group.services.set_skipped(None);
+    for service in group.stack.slots.iter_mut().filter_map(|slot| slot.resource.drainable()) {
+        service.resign();
+    }
     drain_slots(group, epoch, |slot| slot.carries_addresses).await;
 }
 

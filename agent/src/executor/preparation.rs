@@ -89,7 +89,7 @@ pub(super) async fn export(group: &mut LocalGroup) -> Result<HandedOver, String>
             Ok((as_text(&name, state, bytes_left)?, skipped))
         };
         let (text, skipped) = if is_optional {
-            steps.run(format!("the runtime state of {name}"), export).await?
+            steps.run(format!("the newest runtime changes of {name}"), export).await?
         } else {
             export.await.map_err(|error| error.to_string())?
         };
@@ -137,13 +137,24 @@ pub(super) async fn examine_services(group: &mut LocalGroup, steps: &mut Prepara
 
 /// Runs this node's steps of a move without moving anything.
 pub(super) async fn rehearse(group: &mut LocalGroup) -> Rehearsal {
-    if group.state.running.is_some() {
-        return match export(group).await {
-            Ok(handed_over) => Rehearsal { skipped: handed_over.skipped, ..Rehearsal::default() },
-            Err(refusal) => Rehearsal { refusal: Some(refusal), ..Rehearsal::default() },
-        };
-    }
     let mut steps = Preparations::new(Mode::Optional(STEP_TIMEOUT));
-    let refusal = examine_services(group, &mut steps).await.err();
-    Rehearsal { refusal, needs_force: steps.skipped, skipped: Vec::new() }
+    let mut rehearsal = Rehearsal::default();
+    if group.state.running.is_some() {
+        match export(group).await {
+            Ok(handed_over) => rehearsal.skipped = handed_over.skipped,
+            Err(refusal) => rehearsal.refusal = Some(refusal),
+        }
+    } else {
+        rehearsal.refusal = examine_services(group, &mut steps).await.err();
+        rehearsal.needs_force = steps.skipped;
+    }
+    for slot in &mut group.stack.slots {
+        let forecast = slot.run_if(Operation::Export, |r| Some(r.stateful()?.forecast()));
+        // The steps above have reported a service that does not respond.
+        if let Ok(Ok(forecast)) = timeout_at(steps.began + STEP_TIMEOUT, forecast).await {
+            rehearsal.skipped.extend(forecast.skipped);
+            rehearsal.notes.extend(forecast.notes);
+        }
+    }
+    rehearsal
 }

@@ -114,7 +114,7 @@ async fn await_handover(
         // The resource may or may not have left the owner.
         None if migrating.is_some() => Err("the owner did not confirm the result of the live migration".to_owned()),
         None => {
-            let skipped = vec!["the runtime state (the owner did not send it in time)".to_owned()];
+            let skipped = vec!["the newest runtime changes (the owner did not send them in time)".to_owned()];
             Ok(HandedOver { skipped, ..HandedOver::default() })
         }
     };

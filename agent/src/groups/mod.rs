@@ -5,6 +5,7 @@ mod desired;
 mod isolator;
 pub mod replica_log;
 mod reports;
+pub mod runtime_changes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use baton_resources::ocf::config::Ocf;
+use baton_resources::{haproxy, ocf::config::Ocf};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
@@ -35,9 +35,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Returns when all connections have drained from this node, or after `shutdown_drain_timeout`.
 pub(super) async fn run(service: &AdminService, tables: &Tables) {
     let limit = Duration::from_nanos(service.config().this.shutdown_drain_timeout_ns);
+    haproxy::end_drains_within(limit);
     if !limit.is_zero() && timeout(limit, drain(service, tables)).await.is_err() {
         warn!("`shutdown_drain_timeout` has expired; the remaining connections are reset");
     }
+    haproxy::send_last_changes().await;
     // The absence lasts until the agent has exited.
     std::mem::forget(leave_replica_sets(&service.node).await);
 }

@@ -307,6 +307,7 @@ impl NodeHandle {
             .with_log_queries(request_storage)
             .with_memory(attributes::store(self))
             .with_replica_log(Arc::new(self.clone()))
+            .with_courier(Arc::new(self.clone()))
     }
 }
 

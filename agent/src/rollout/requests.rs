@@ -8,8 +8,8 @@ use tokio::time::timeout;
 
 use super::{Rollouts, is_node, is_ready};
 use crate::{
-    groups::replica_log::LocalServer, health::target_probes, lifecycle::blocked_threads::write_in_time,
-    migration::Migration, observe::alerts,
+    groups::replica_log::LocalServer, groups::runtime_changes, health::target_probes,
+    lifecycle::blocked_threads::write_in_time, migration::Migration, observe::alerts,
 };
 use baton_cluster::{ids::VoterId, protocol::Protocol};
 use baton_rollout::{
@@ -34,6 +34,12 @@ impl Rollouts {
             let needs_key = is_node(&config, member) && !request.is_unprivileged();
             let key = if needs_key { self.blocking(Self::admin_key).await? } else { None };
             let Some(key) = key else { return self.node.exchange.call(&self.node, member, request).await };
+            // An agent that cannot decode a sealed request would blame the key.
+            let protocol = self.node.latest().and_then(|snapshot| Some(snapshot.core.report_of(member)?.protocol));
+            ensure!(
+                protocol.is_none_or(|protocol| protocol >= request.protocol()),
+                "it runs an older version of Baton; upgrade it first"
+            );
             let sealed = key.seal(&request, REQUEST)?;
             match self.node.exchange.call(&self.node, member, MemberRequest::Sealed(sealed.clone())).await? {
                 MemberReply::Sealed(reply) => {
@@ -90,6 +96,12 @@ impl Rollouts {
             MemberRequest::Probe(groups) => Ok(MemberReply::FailedProbes(target_probes::run(&config, &groups).await)),
             MemberRequest::Rehearse(groups) => {
                 Ok(MemberReply::Rehearsals(target_probes::rehearse(&self.node, groups).await))
+            }
+            MemberRequest::OfferChanges { resource, page } => {
+                self.blocking(move |_| runtime_changes::accept(&config, from, &resource, &page)).await
+            }
+            MemberRequest::ListChanges { resource } => {
+                self.blocking(move |_| runtime_changes::list(&config, from, &resource)).await
             }
             MemberRequest::Capture { like } => self.capture(like).await.map(MemberReply::Bundle),
             MemberRequest::Fetch { bundle } => self.fetch_bundle(&bundle).await.map(|_| MemberReply::Done),

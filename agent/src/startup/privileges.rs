@@ -8,7 +8,7 @@ use tracing::warn;
 use baton_config::Config;
 
 /// The capabilities for the VIPs, the gate and HAProxy. `SYS_PTRACE` is for reading a process's
-/// namespace and libraries in /proc.
+/// namespace and libraries in /proc, and for ending HAProxy's idle connections.
 const NEEDED: CapabilitySet = CapabilitySet::BPF
     .union(CapabilitySet::PERFMON)
     .union(CapabilitySet::NET_ADMIN)

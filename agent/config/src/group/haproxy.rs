@@ -52,7 +52,12 @@ pub(crate) fn check(
         &[("move", HaproxyFailurePolicy::Move), ("restart", HaproxyFailurePolicy::Restart)],
         m,
     );
-    let drain = choice(&r.drain, "drain", &[("soft", DrainMode::Soft), ("leave", DrainMode::Leave)], m);
+    let drain = choice(
+        &r.drain,
+        "drain",
+        &[("auto", DrainMode::Auto), ("soft", DrainMode::Soft), ("leave", DrainMode::Leave)],
+        m,
+    );
     let number = |given: &Option<Located<i64>>, default| {
         given.as_ref().and_then(|n| u32::try_from(n.value).ok()).unwrap_or(default)
     };
@@ -82,6 +87,7 @@ pub(crate) fn check(
         restarts: number(&r.restarts, DEFAULT_RESTARTS),
         restart_window: restart_window.unwrap_or(DEFAULT_RESTART_WINDOW),
         drain,
+        copy_changes: r.copy_changes.as_ref().is_none_or(|given| given.value),
     };
     check_sharing(&section, group, spans, used_files, m);
     section

@@ -138,6 +138,9 @@ pub struct Haproxy {
     /// The time after which a restart no longer counts, in nanoseconds.
     pub restart_window: Nanos,
     pub drain: DrainMode,
+    /// Whether runtime changes are copied between the nodes. The default is not part of the digest.
+    #[serde(skip_serializing_if = "Clone::clone")]
+    pub copy_changes: bool,
 }
 
 impl Haproxy {
@@ -185,8 +188,11 @@ pub enum HaproxyFailurePolicy {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DrainMode {
-    /// The worker is stopped softly, while a new worker takes over the listeners.
+    /// A soft stop is used if it costs nothing. The digest is that of the default of earlier versions.
     #[default]
+    #[serde(rename = "soft")]
+    Auto,
+    /// The worker is stopped softly, while a new worker takes over the listeners.
     Soft,
     /// HAProxy is left alone, and its clients stay until they disconnect.
     Leave,

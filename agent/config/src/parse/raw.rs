@@ -155,6 +155,7 @@ pub(crate) struct RawHaproxy {
     pub restarts: Option<Located<i64>>,
     pub restart_window: Option<Located<String>>,
     pub drain: Option<Located<String>>,
+    pub copy_changes: Option<Located<bool>>,
 }
 
 /// A string that is the same on all nodes or set per node, such as a VIP's interface or a file.
@@ -380,6 +381,7 @@ impl RawHaproxy {
             restarts: t.integer(m, "restarts", 0, 1_000),
             restart_window: t.string(m, "restart_window"),
             drain: t.string(m, "drain"),
+            copy_changes: t.boolean(m, "copy_changes"),
         };
         if t.any("config").is_none() {
             t.missing(

@@ -2,6 +2,8 @@
 //! connection is lost.
 
 use std::{
+    io::{Read as _, Write as _},
+    os::unix::net::UnixStream,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
@@ -11,9 +13,12 @@ use std::{
 
 use baton_config::DrainMode;
 use baton_host::process::Process;
-use baton_resources::Standby as _;
+use baton_resources::{Standby as _, Stateful as _};
 
-use crate::lab::{Client, Lab, Node, echo_server, isolated, until, with_grace};
+use crate::{
+    lab::{Client, Lab, Node, echo_server, isolated, until, with_grace},
+    pair,
+};
 
 const CFG: &str = "global
     stats socket DIR/lb1.sock mode 600 level admin
@@ -166,4 +171,63 @@ fn settings_that_disrupt_a_drain_are_reported() {
         assert!(notes.iter().any(|n| n.contains("`hard-stop-after 5s` closes")), "{notes:?}");
         assert_eq!(notes.len(), 2);
     });
+}
+
+/// Drains with the default setting and one idle HTTP client. The dry run must give `reason` if there is no reload.
+fn drain_by_default(cfg: String, prepare: fn(&Lab, &Node), reason: Option<&'static str>) {
+    isolated(move |lab| {
+        lab.write_data();
+        lab.write("lb1.cfg", &cfg.replace("NODE", "lb1"));
+        let mut node =
+            lab.serving(lab.adopt("lb1", baton_config::Haproxy { drain: DrainMode::Auto, ..lab.spec("lb1") }));
+        let mut client = UnixStream::connect(lab.path("lb1.http")).unwrap();
+        let mut request = || {
+            let mut response = [0; 1024];
+            client.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
+            let length = client.read(&mut response).unwrap();
+            String::from_utf8_lossy(&response[..length]).into_owned()
+        };
+        request();
+        prepare(lab, &node);
+        let worker = node.worker();
+        let changes = node.changes();
+        let said = lab.complete(node.haproxy.forecast()).unwrap().notes.concat();
+        assert!(said.contains(reason.unwrap_or("would be reloaded")), "{said}");
+        lab.drain(&mut node).unwrap();
+        assert_eq!(node.worker() == worker, reason.is_some(), "{said}");
+        assert_eq!(node.changes(), changes);
+        let response = request();
+        assert!(response.contains(" 200 ") && response.contains("close") == reason.is_none(), "{response}");
+    });
+}
+
+#[test]
+fn by_default_a_soft_stop_is_used_if_it_costs_nothing() {
+    drain_by_default(
+        pair::CFG.into(),
+        |lab, node| drop(lab.api(node, "disable server b/s2;clear acl DIR/a.acl")),
+        None,
+    );
+}
+
+#[test]
+fn by_default_no_soft_stop_closes_a_connection() {
+    drain_by_default(pair::CFG.replace("option idle-close-on-response", ""), |_, _| {}, Some("frontend f has no"));
+    drain_by_default(pair::CFG.replace("global", "global\nhard-stop-after 1ms"), |_, _| {}, Some("hard-stop-after"));
+}
+
+#[test]
+fn by_default_no_soft_stop_loses_state_or_loads_a_changed_file() {
+    let cfg = format!("{}backend t\n stick-table type ip size 1k store gpc0\n", pair::CFG);
+    let check = |prepare, reason| drain_by_default(cfg.clone(), prepare, Some(reason));
+    check(|_, node| drop(node.query("experimental-mode on;add server b/new 127.0.0.1:1")), "server b/new");
+    check(|_, node| drop(node.query("set table t key 10.0.0.1 data.gpc0 1")), "stick table t");
+    check(|_, node| drop(node.query("set maxconn frontend f 77")), "limits");
+    check(|_, node| drop(node.query("set maxconn server b/s2 77")), "limits");
+    check(|lab, _| lab.edit("a.map", "/ staged\n"), "a.map");
+    let renew = |lab: &Lab, node: &Node| {
+        lab.api(node, &format!("set ssl cert DIR/site.pem <<\n{}", pair::certificate()));
+        lab.api(node, "commit ssl cert DIR/site.pem");
+    };
+    check(renew, "site.pem");
 }

@@ -22,8 +22,9 @@ use baton_kernel::{Chain, ExitMonitor, KernelConfig, test_run::Programs};
 use baton_resources::{
     Context, Drainable as _, HealthEvent, NodeService as _, Notifier, Operation, ResourceError, ResourceEvent,
     ServiceHealth, Work,
-    haproxy::{Haproxy, Setup},
+    haproxy::{self, Contact, Courier, Haproxy, Setup},
 };
+use futures::future::BoxFuture;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
@@ -63,19 +64,34 @@ fn exits() -> ExitMonitor {
         .expect("run as root, in the initial PID namespace")
 }
 
+/// Connects the nodes within the test's process.
+struct Direct(VoterId, Contact);
+
+impl Courier for Direct {
+    fn contact(&self, _node: VoterId) -> Contact {
+        self.1
+    }
+
+    fn deliver(&self, node: VoterId, resource: String, page: Vec<u8>) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { haproxy::accept_changes(node, self.0, &resource, &page) })
+    }
+}
+
 /// The files of a test. Dropping it stops the HAProxy instances that were started.
 pub struct Lab {
     dir: TempDir,
     /// Detects a process exit as it begins. If this is `None`, an exit is detected once it is
     /// complete.
     pub exits: Option<Arc<ExitMonitor>>,
+    /// How new nodes see each other.
+    pub contact: Contact,
     runtime: tokio::runtime::Runtime,
 }
 
 impl Lab {
     fn new() -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        Self { dir: tempfile::tempdir().unwrap(), exits: Some(Arc::new(exits())), runtime }
+        Self { dir: tempfile::tempdir().unwrap(), exits: Some(Arc::new(exits())), contact: Contact::Ready, runtime }
     }
 
     /// Returns a path in the test's temporary directory.
@@ -93,7 +109,7 @@ impl Lab {
     /// Returns the default HAProxy settings for a node.
     pub fn spec(&self, node: &str) -> config::Haproxy {
         config::Haproxy {
-            config: [(VoterId(1), self.path(&format!("{node}.cfg")))].into(),
+            config: [1, 2].map(|id| (VoterId(id), self.path(&format!("{node}.cfg")))).into(),
             binary: "/usr/sbin/haproxy".into(),
             managed: ManagedBy::Process,
             socket: None,
@@ -104,6 +120,7 @@ impl Lab {
             restarts: 3,
             restart_window: 60_000_000_000,
             drain: DrainMode::Soft,
+            copy_changes: true,
         }
     }
 
@@ -112,16 +129,20 @@ impl Lab {
         let (sender, events) = channel();
         let setup = Setup {
             group: GroupId::new("web"),
-            name: format!("web/haproxy-{node}"),
+            // Tests in one process must not find each other's instances.
+            name: format!("web/haproxy-{}", self.dir.path().display()),
             instance: format!("web/haproxy-{node}"),
             node: node.to_owned(),
+            node_id: VoterId(if node == "lb1" { 1 } else { 2 }),
             config: self.path(&format!("{node}.cfg")),
             run_dir: self.path("run"),
             spec,
             realtime: false,
         };
-        let notifier = Notifier::new(move |event| drop(sender.send(event)));
+        let notifier = Notifier::new(move |event| drop(sender.send(event)))
+            .with_courier(Arc::new(Direct(setup.node_id, self.contact)));
         Node {
+            id: setup.node_id,
             haproxy: Haproxy::new(setup, notifier, self.exits.clone()),
             events,
             socket: self.path(&format!("{node}.sock")),
@@ -163,7 +184,7 @@ impl Lab {
     /// Drains a node, and waits for its soft stop.
     pub fn drain(&self, node: &mut Node) -> Result<(), ResourceError> {
         self.complete(node.haproxy.drain(&context()))?;
-        self.runtime.block_on(node.haproxy.finish_soft_stop())
+        self.runtime.block_on(node.haproxy.finish_drain())
     }
 }
 
@@ -183,6 +204,7 @@ impl Drop for Lab {
 
 /// One node's HAProxy.
 pub struct Node {
+    pub id: VoterId,
     pub haproxy: Haproxy,
     pub events: Receiver<ResourceEvent>,
     socket: PathBuf,
@@ -231,9 +253,9 @@ pub fn context() -> Context {
 pub fn query(socket: &Path, command: &str) -> String {
     let mut stream = UnixStream::connect(socket).unwrap();
     writeln!(stream, "{command}").unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    response
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 /// Sends SIGKILL to a process.

@@ -122,7 +122,7 @@ fn a_frozen_haproxy_loses_the_group_only_to_one_that_works() -> Result<()> {
         "lb1",
         &format!("kill -STOP {first}; baton move web --force --no-drain"),
         0,
-        "skipped the runtime state",
+        "skipped the newest runtime changes",
     )?;
     pair.await_service("lb2")
 }
@@ -137,6 +137,6 @@ fn a_full_stats_socket_is_not_a_hang() -> Result<()> {
     pair.await_status("HAProxy on lb1 is working, but does not respond")?;
     sleep(Duration::from_secs(10));
     pair.expect_epoch(epoch)?;
-    pair.expect("lb1", "baton move web --dry-run", 0, "would skip the runtime state")?;
-    pair.leave("lb1", "baton move web --no-drain", "skipped the runtime state")
+    pair.expect("lb1", "baton move web --dry-run", 0, "would skip the newest runtime changes")?;
+    pair.leave("lb1", "baton move web --no-drain", "skipped the newest runtime changes")
 }

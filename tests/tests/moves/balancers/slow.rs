@@ -20,12 +20,12 @@ fn slow_pair(name: &str, seconds: u32, sections: &str) -> Result<Balancers> {
 
 #[test]
 fn a_slow_load_fails_no_change_and_no_move() -> Result<()> {
-    let pair = slow_pair("slow-load", 21, "")?;
+    let pair = slow_pair("slow-load", 21, "drain = 'soft'")?;
     let epoch = pair.epoch()?;
     let apply = "echo /new >/run/new; baton config apply --yes --file /var/lib/haproxy/blocked.acl=/run/new";
     pair.run("lb1", &format!("({apply}; echo exit $?) </dev/null >/run/apply.log 2>&1 &"))?;
     pair.await_output("lb1", "cat /run/apply.log", "Valid on")?;
-    pair.await_output("lb2", "journalctl -u haproxy | grep -c 'Loading success'", "3")?;
+    pair.await_output("lb1", "cat /run/apply.log", "lb2: revision 1 is in effect")?;
     pair.await_output("lb1", "cat /run/apply.log", "exit 0")?;
     ensure!(pair.https("/new")?.ends_with("403"));
     pair.expect_epoch(epoch)?;

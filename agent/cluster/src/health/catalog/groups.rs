@@ -120,6 +120,15 @@ declare! {
                  [Overload](../concepts/service-health.md#overload).",
         ..Declaration::WARNING
     };
+    RUNTIME_STATE_DIFFERS = Declaration {
+        code: "runtime_state_differs",
+        is_shared: true,
+        examples: &["HAProxy differs between the nodes in"],
+        manual: "A failover would change what clients get. `baton resource changes` lists the differences. Make the \
+                 same [runtime change](../reference/resources/haproxy.md#runtime-changes) on both nodes, or take it \
+                 back.",
+        ..Declaration::WARNING
+    };
     PREPARATION_SKIPPED = Declaration {
         code: "preparation_skipped",
         is_shared: true,

@@ -1,98 +1,85 @@
-//! HAProxy's part in a planned move. The free functions block.
+//! HAProxy's part in the preparation of a planned move. The target has almost all runtime changes already, and
+//! only waits for the newest. The free functions block.
 
-use std::{
-    sync::{MutexGuard, atomic::Ordering::SeqCst},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-use tracing::{info, warn};
+use serde::{Deserialize, Serialize};
 
 use super::{
-    Haproxy, Setup, apply, gather,
+    Contact, Haproxy, Setup,
+    changes::STEP_TIMEOUT,
     launch::Running,
     liveness::Liveness,
     peers::{self, Peers},
     phase::SharedState,
-    reload,
     runtime::{Client, RuntimeError},
-    state::State,
-    users::lock,
+    users::{Role, lock},
 };
-use crate::{Context, Drainable, Export, Operation, Resource as _, ResourceError, Stateful, Work};
-use baton_config::DrainMode;
+use crate::{EXPORT_BYTES_MAX, Export, Forecast, Operation, Stateful, Work};
+use baton_haproxy::{changes::Position, legacy, tracker::Depth};
 
 /// How long each node waits for the stick tables.
 const PEERS_TIMEOUT: Duration = Duration::from_secs(2);
-const RELOAD_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-impl Drainable for Haproxy {
-    fn receive(&mut self, context: &Context) -> Work<'_, ()> {
-        self.start(context)
-    }
-
-    fn drain(&mut self, _context: &Context) -> Work<'_, ()> {
-        self.user.has_clients.store(false, SeqCst);
-        if self.setup.spec.drain == DrainMode::Leave || self.liveness() != Liveness::Responsive {
-            return Work::ok(());
-        }
-        let soft_stop = self.with_running(Operation::Drain, soft_stop);
-        Work::pending(async {
-            self.soft_stop = Some(tokio::spawn(async {
-                soft_stop.await.inspect_err(|error| warn!(%error, "no soft stop; clients stay until they disconnect"))
-            }));
-            Ok(())
-        })
-    }
+/// What the owner tells the target.
+#[derive(Serialize, Deserialize)]
+struct Handover {
+    /// The owner's last record, if it has any.
+    position: Option<Position>,
 }
 
 impl Stateful for Haproxy {
     fn export(&mut self) -> Work<'_, Export> {
-        match self.liveness() {
-            Liveness::Responsive => {
-                Work::pending(self.with_running(Operation::Export, |setup, running, _| export(setup, running)))
-            }
+        let has_stopped = self.instance.as_ref().is_some_and(|instance| instance.has_stopped_copying());
+        let problem = match self.liveness() {
+            _ if has_stopped => "is no longer watched; see the agent log",
+            Liveness::Responsive => return Work::pending(self.with_running(Operation::Export, export)),
             // Without a worker, there is no state to lose.
-            Liveness::BetweenWorkers => Work::ok(Export::default()),
-            Liveness::Silent | Liveness::Suspect(_) | Liveness::Hung => {
-                let skipped =
-                    format!("the runtime state (HAProxy on {} does not respond on its stats socket)", self.setup.node);
-                Work::ok(Export { state: Vec::new(), skipped: vec![skipped] })
-            }
-        }
+            Liveness::BetweenWorkers => return Work::ok(Export::default()),
+            Liveness::Silent | Liveness::Suspect(_) | Liveness::Hung => "does not respond on its stats socket",
+        };
+        let skipped = format!("the newest runtime changes (HAProxy on {} {problem})", self.setup.node);
+        Work::ok(Export { state: Vec::new(), skipped: vec![skipped] })
     }
 
     fn import(&mut self, bytes: &[u8]) -> Work<'_, Vec<String>> {
-        let state = match State::decode(bytes) {
-            Ok(state) => state,
-            Err(cause) => {
-                return Work::Done(Err(ResourceError::UnusableState {
-                    resource: self.setup.name.clone(),
-                    operation: Operation::Import,
-                    cause,
-                    remedy: "run the same Baton version and configuration on both nodes".to_owned(),
-                }));
-            }
-        };
+        let bytes = bytes.to_vec();
         Work::pending(
-            self.with_running(Operation::Import, move |setup, running, shared| import(setup, running, shared, &state)),
+            self.with_running(Operation::Import, move |setup, running, shared| import(setup, running, shared, &bytes)),
         )
+    }
+
+    fn forecast(&mut self) -> Work<'_, Forecast> {
+        let Some(drain) = self.plan_drain() else { return Work::ok(Forecast::default()) };
+        let role = self.user.role();
+        Work::pending(self.with_running(Operation::Export, move |setup, _, shared| match role {
+            Role::Owner(_) => Ok(Forecast { notes: drain.describe()?, skipped: Vec::new() }),
+            Role::Standby | Role::Target => Ok(Forecast { notes: Vec::new(), skipped: catch_up(setup, shared) }),
+        }))
     }
 }
 
-fn export(setup: &Setup, running: &Running) -> Result<Export, String> {
+fn export(setup: &Setup, running: &Running, shared: &SharedState) -> Result<Export, String> {
     let unacknowledged = await_acknowledgments(setup, &running.client).map_err(RuntimeError::explain)?;
-    let (mut state, mut skipped) = gather::gather(&running.client).map_err(RuntimeError::explain)?;
-    skipped.extend(unacknowledged.map(|problem| format!("the newest stick table entries ({problem})")));
-    loop {
-        match state.encode() {
-            Ok(state) => return Ok(Export { state, skipped }),
-            Err(error) => {
-                let file = state.remove_largest_list().ok_or(error)?;
-                skipped.push(format!("runtime changes to {file}, which is too large to copy"));
-            }
-        }
+    let mut skipped =
+        Vec::from_iter(unacknowledged.map(|problem| format!("the newest stick table entries ({problem})")));
+    if !shared.users.want_copies() {
+        return Ok(Export { state: Vec::new(), skipped });
     }
+    let ledger = shared.changes.synchronize(Depth::Quick, STEP_TIMEOUT)?.ledger;
+    skipped.extend(lock(&ledger).gaps(&setup.node, |_| true));
+    let state = if shared.users.peers().iter().any(|(node, user)| user.contact(*node) == Contact::Outdated) {
+        let (state, left_out) =
+            legacy::State::export(&running.api(), &ledger, EXPORT_BYTES_MAX).map_err(RuntimeError::explain)?;
+        skipped
+            .extend(left_out.iter().map(|part| format!("the runtime changes to {part} (a node has an older Baton)")));
+        serde_json::to_vec(&state)
+    } else {
+        let ledger = lock(&ledger);
+        serde_json::to_vec(&Handover { position: ledger.has_records().then(|| ledger.position()) })
+    };
+    Ok(Export { state: state.map_err(|error| error.to_string())?, skipped })
 }
 
 /// Waits until the peers have this node's stick table entries. Returns why they may not.
@@ -129,53 +116,34 @@ fn poll(mut query: impl FnMut() -> Result<Option<String>, RuntimeError>) -> Resu
     }
 }
 
-/// Applies the owner's state, and returns what was skipped.
-fn import(setup: &Setup, running: &Running, shared: &SharedState, state: &State) -> Result<Vec<String>, String> {
-    let reloading = await_reload(shared);
-    let obstacle = match shared.users.with_clients().find(|user| user.setup.group != setup.group) {
-        Some(user) => Some(format!("HAProxy on {} keeps its own while it serves {}", setup.node, user.setup.group)),
-        None if reloading.is_none() => Some(format!("HAProxy on {} is still reloading", setup.node)),
-        None if running.accepts_changes() => None,
-        None => Some(format!("the stats socket on {} is missing `level admin`", setup.node)),
-    };
-    if let Some(obstacle) = obstacle {
-        let is_same = apply::differs(&running.client, state).is_ok_and(|differs| !differs);
-        return Ok(if is_same { Vec::new() } else { vec![format!("the runtime state ({obstacle})")] });
+/// Waits for the owner's changes, and returns those that this node does not have.
+fn import(setup: &Setup, running: &Running, shared: &SharedState, bytes: &[u8]) -> Result<Vec<String>, String> {
+    if !shared.users.want_copies() {
+        return Ok(Vec::new());
     }
-    let applied = apply::apply(&running.client, state).map_err(|error| error.to_string())?;
-    info!(resource = setup.name, changes = applied.changes, "HAProxy runtime state imported");
-    for unknown in applied.unknown {
-        warn!(resource = setup.name, object = %unknown, "skipped HAProxy state that exists only on the other node");
+    if let Some(state) = legacy::State::decode(bytes) {
+        let reason = match state.import(&running.api()) {
+            Ok(false) => return Ok(Vec::new()),
+            Ok(true) => "an older Baton cannot tell them from different files; only drain and maintenance were copied"
+                .to_owned(),
+            Err(error) => error.explain(),
+        };
+        return Ok(vec![format!("any runtime changes ({reason})")]);
     }
-    Ok(Vec::new())
+    let Handover { position } =
+        serde_json::from_slice(bytes).map_err(|error| format!("invalid HAProxy state ({error})"))?;
+    let Some(position) = position else { return Ok(Vec::new()) };
+    let has_arrived = shared.changes.wait_for(|ledger| ledger.has_received(position));
+    let mut skipped = catch_up(setup, shared);
+    if !has_arrived {
+        skipped.push(format!("the newest runtime changes (they have not reached {} yet)", setup.node));
+    }
+    Ok(skipped)
 }
 
-/// Waits briefly for the end of a reload, which would discard an import. The guard postpones the next one.
-fn await_reload(shared: &SharedState) -> Option<MutexGuard<'_, ()>> {
-    let deadline = Instant::now() + RELOAD_WAIT;
-    while Instant::now() < deadline {
-        if let Ok(guard) = shared.reloading.try_lock() {
-            return Some(guard);
-        }
-        std::thread::sleep(POLL_INTERVAL);
+fn catch_up(setup: &Setup, shared: &SharedState) -> Vec<String> {
+    match shared.changes.synchronize(Depth::Quick, STEP_TIMEOUT) {
+        Ok(surveyed) => lock(&surveyed.ledger).unmet(&setup.node, |_| true),
+        Err(reason) => vec![format!("the newest runtime changes (on {}, {reason})", setup.node)],
     }
-    None
-}
-
-/// Makes the worker that has served a group finish its connections. A reload affects all clients of the
-/// instance, so it is omitted while any group has clients here.
-fn soft_stop(setup: &Setup, running: &Running, shared: &SharedState) -> Result<(), String> {
-    let is_needed = || {
-        shared.users.with_clients().next().is_none()
-            && shared.phase().running().is_ok_and(|now| now.worker.pid() == running.worker.pid())
-    };
-    if is_needed() {
-        reload::validate(setup, running)?;
-        let _reloading = lock(&shared.reloading);
-        // The group may have returned during a long validation.
-        if is_needed() {
-            shared.replace(running, reload::soft_stop(setup, running)?);
-        }
-    }
-    Ok(())
 }

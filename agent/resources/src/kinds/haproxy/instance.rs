@@ -1,5 +1,5 @@
-//! An HAProxy instance belongs to the node. All groups that name its file share one supervisor, one
-//! observer and each reload.
+//! An HAProxy instance belongs to the node. All groups that name its file share its threads and
+//! each reload.
 
 use std::{
     io,
@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{
-    Setup, launch, observer,
+    Setup, copier, courier, launch, observer,
     phase::SharedState,
     supervisor,
     users::{User, lock},
@@ -24,6 +24,8 @@ pub struct Instance {
     setup: Arc<Setup>,
     supervisor: Option<JoinHandle<()>>,
     observer: Option<JoinHandle<()>>,
+    /// The copier and the courier. HAProxy can serve without them.
+    copying: Vec<JoinHandle<()>>,
 }
 
 impl Instance {
@@ -34,16 +36,28 @@ impl Instance {
         let mut existing = instances.iter().filter_map(Weak::upgrade);
         if let Some(instance) = existing.find(|instance| instance.setup.is_same_instance(&user.setup)) {
             instance.shared.users.add(user);
+            instance.shared.changes.courier.notify_one();
             return Ok(instance);
         }
         let shared = Arc::new(SharedState::new()?);
         shared.users.add(user);
-        let mut instance = Self { shared, setup: Arc::clone(&user.setup), supervisor: None, observer: None };
+        let mut instance =
+            Self { shared, setup: Arc::clone(&user.setup), supervisor: None, observer: None, copying: Vec::new() };
         instance.supervisor = Some(supervisor::spawn(&instance.setup, &instance.shared, exits)?);
         instance.observer = Some(observer::spawn(&instance.setup, &instance.shared)?);
+        instance.copying.push(copier::spawn(&instance.setup, &instance.shared)?);
+        instance.copying.push(courier::spawn(&instance.shared)?);
         let instance = Arc::new(instance);
         instances.push(Arc::downgrade(&instance));
         Ok(instance)
+    }
+
+    pub fn all() -> Vec<Arc<SharedState>> {
+        lock(&INSTANCES).iter().filter_map(Weak::upgrade).map(|instance| Arc::clone(&instance.shared)).collect()
+    }
+
+    pub fn has_stopped_copying(&self) -> bool {
+        self.copying.iter().any(JoinHandle::is_finished)
     }
 
     /// Whether a thread has panicked, so that the shared state is no longer updated.
@@ -67,6 +81,8 @@ impl Instance {
         self.shared.shutdown.store(true, SeqCst);
         self.shared.supervisor.send();
         self.shared.observer.send();
+        self.shared.changes.copier.send();
+        self.shared.changes.courier.notify_one();
     }
 }
 

@@ -25,9 +25,11 @@ use super::{
 };
 use crate::common::save_state;
 use baton_config::ManagedBy;
+use baton_haproxy::worker::Worker;
 use baton_host::{
     descriptors,
     process::{self, Identity, Process},
+    realtime,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -37,6 +39,7 @@ const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The oldest release that supports map transactions and `idle-close-on-response`.
 const RELEASE_MIN: (u32, u32) = (2, 4);
 const LOG_TAIL_BYTES: usize = 8 << 10;
+const PARSE_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// A running HAProxy instance.
 #[derive(Debug)]
@@ -54,6 +57,11 @@ pub struct Running {
 }
 
 impl Running {
+    /// Returns a client that accepts responses only from the current worker.
+    pub fn api(&self) -> Worker {
+        Worker { client: self.client.clone(), pid: self.worker.pid() }
+    }
+
     /// Returns whether the worker has a master process, which a hitless reload requires.
     pub fn has_master(&self) -> bool {
         self.master.pid() != self.worker.pid()
@@ -71,7 +79,7 @@ impl Running {
         let unit = self.unit.clone();
         let invocation =
             Invocation::of_process(&master, &setup.config).unwrap_or_else(|| Invocation::of_file(&setup.config));
-        let cfg = Cfg::read(&invocation.files()).unwrap_or_else(|_| self.cfg.clone());
+        let cfg = read_cfg(&invocation.files()).unwrap_or_else(|_| self.cfg.clone());
         Self { client, master, worker: Arc::new(worker), release, cfg, unit }
     }
 }
@@ -88,7 +96,7 @@ struct Record {
 }
 
 /// Returns the path of the instance's record or output file in the run directory.
-fn run_file(setup: &Setup, ending: &str) -> PathBuf {
+pub fn run_file(setup: &Setup, ending: &str) -> PathBuf {
     setup.run_dir.join(format!("{}.{ending}", setup.instance.replace('/', "-")))
 }
 
@@ -109,11 +117,16 @@ pub fn invocation(setup: &Setup) -> (Invocation, Option<Process>) {
     let earlier =
         read_record(setup).filter(|record| record.config == setup.config).and_then(|record| record.invocation);
     let mut next = earlier.unwrap_or_else(|| Invocation::of_file(&setup.config));
-    let cfg = Cfg::read(&next.files()).unwrap_or_default();
+    let cfg = read_cfg(&next.files()).unwrap_or_default();
     if cfg.local_peer.is_none() && cfg.names_peer(&setup.node) {
         next.peer = Some(setup.node.clone());
     }
     (next, None)
+}
+
+/// The supervisor has real-time priority, and a large file must not keep HAProxy from its CPU.
+fn read_cfg(files: &[PathBuf]) -> io::Result<Cfg> {
+    realtime::share_cpu_for(PARSE_TIME_MAX, || Cfg::read(files))
 }
 
 fn read_record(setup: &Setup) -> Option<Record> {
@@ -123,7 +136,7 @@ fn read_record(setup: &Setup) -> Option<Record> {
 /// Reads the HAProxy configuration, and finds the stats socket.
 pub fn read(setup: &Setup) -> Result<(Cfg, Client), String> {
     let file = &setup.config;
-    let cfg = Cfg::read(&invocation(setup).0.files())
+    let cfg = read_cfg(&invocation(setup).0.files())
         .map_err(|e| format!("cannot read the HAProxy configuration {}: {e}", file.display()))?;
     let socket = setup.spec.socket.clone().or_else(|| cfg.socket()).ok_or_else(|| {
         format!(

@@ -1,16 +1,18 @@
 //! The HAProxy resource kind. HAProxy runs on all nodes of its group, is supervised through pidfds,
-//! transfers its runtime state in a planned move, and is stopped softly afterward.
+//! shares its runtime changes with the other nodes, and drains after a planned move.
 //!
 //! Slow work runs on the threads of the instance or in tokio's blocking pool. `start` is on the failover
 //! path and does no I/O.
 
-mod apply;
-mod cfg;
+mod changes;
 mod check;
+mod copier;
+mod courier;
+mod drain;
 mod exit_watch;
 mod files;
-mod gather;
 mod handoff;
+mod idle_clients;
 mod instance;
 mod invocation;
 mod launch;
@@ -24,18 +26,13 @@ mod phase;
 mod preflight;
 mod readiness;
 mod reload;
-mod response;
-mod runtime;
 mod setup;
-mod state;
+mod soft_stop;
 mod supervisor;
 mod unit;
 mod users;
 
-use std::{
-    sync::{Arc, atomic::Ordering::SeqCst},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use baton_cluster::{ids::Nanos, rollout::Fitness};
 use tokio::{
@@ -49,17 +46,21 @@ use self::{
     launch::Running,
     liveness::Liveness,
     phase::{Phase, SharedState},
-    users::{User, lock},
+    users::{Role, User, lock},
 };
 use crate::{
     Capabilities, Context, Drainable, Health, NodeService, Notifier, Operation, ReloadStep, Reloadable, Resource,
     ResourceError, Restartable, ServiceHealth, Standby, StandbyMode, Stateful, Timeouts, Work,
 };
 use baton_config::{DrainMode, HaproxyFailurePolicy, ManagedBy};
+use baton_haproxy::{cfg, response, runtime};
 use baton_host::clock;
 use baton_kernel::ExitMonitor;
 
 pub use self::{
+    changes::{accept_changes, list_changes, send_last_changes},
+    courier::{Contact, Courier},
+    drain::end_drains_within,
     files::validate_unmanaged,
     setup::{HaproxyKind, Setup, problems},
 };
@@ -76,8 +77,10 @@ pub struct Haproxy {
     user: Arc<User>,
     exits: Option<Arc<ExitMonitor>>,
     instance: Option<Arc<Instance>>,
-    /// The reload after the last move. The group does not wait for it.
-    soft_stop: Option<JoinHandle<Result<(), ResourceError>>>,
+    /// The steps of the current drain. The group does not wait for them.
+    drain: Option<JoinHandle<Result<(), ResourceError>>>,
+    /// The reload after an update of HAProxy, which logs its own outcome.
+    update: Option<JoinHandle<()>>,
 }
 
 impl Haproxy {
@@ -86,12 +89,12 @@ impl Haproxy {
     pub fn new(setup: Setup, notifier: Notifier, exits: Option<Arc<ExitMonitor>>) -> Self {
         let setup = Arc::new(setup);
         let user = Arc::new(User::new(Arc::clone(&setup), notifier));
-        Self { setup, user, exits, instance: None, soft_stop: None }
+        Self { setup, user, exits, instance: None, drain: None, update: None }
     }
 
-    /// Waits for the soft stop that the last drain has begun.
-    pub async fn finish_soft_stop(&mut self) -> Result<(), ResourceError> {
-        let Some(task) = self.soft_stop.take() else { return Ok(()) };
+    /// Waits for the last step of the current drain.
+    pub async fn finish_drain(&mut self) -> Result<(), ResourceError> {
+        let Some(task) = self.drain.take() else { return Ok(()) };
         task.await.map_err(|error| self.failure(Operation::Drain)(error.to_string()))?
     }
 
@@ -112,14 +115,14 @@ impl Haproxy {
         let file = self.setup.config.display();
         if !running.accepts_changes() {
             notes.push(format!(
-                "{file}: the stats socket is missing `level admin`, so runtime state cannot be transferred to this node"
+                "{file}: the stats socket is missing `level admin`, so runtime changes cannot be copied to this node"
             ));
         }
         if self.setup.spec.drain == DrainMode::Soft {
             notes.extend(
                 reload::obstacle(&running).map(|o| format!("{file}: soft stop after a move is disabled because {o}")),
             );
-            if !running.cfg.idle_close_on_response {
+            if !running.cfg.proxies.values().any(|frontend| frontend.idle_close_on_response) {
                 notes.push(format!(
                     "{file}: without `option idle-close-on-response`, a soft stop closes idle connections \
                      immediately and may drop a request in flight"
@@ -132,6 +135,31 @@ impl Haproxy {
             }
         }
         notes
+    }
+
+    /// Ends the steps of an earlier drain, except for a reload that has begun.
+    fn set_role(&mut self, role: Role) {
+        if let Some(drain) = self.drain.take() {
+            drain.abort();
+        }
+        self.user.set_role(role);
+        if let Some(instance) = &self.instance {
+            instance.shared.changes.copier.send();
+        }
+    }
+
+    /// Reloads an HAProxy that Baton has started if its executable or its libraries were updated.
+    fn load_updated_libraries(&mut self) {
+        let is_due = self.running().is_ok_and(|running| running.unit.is_none() && running.master.uses_deleted_code());
+        if !is_due || self.update.as_ref().is_some_and(|update| !update.is_finished()) {
+            return;
+        }
+        let reload = self.with_running(Operation::Reload, soft_stop::after_update);
+        self.update = Some(tokio::spawn(async {
+            if let Err(error) = reload.await {
+                warn!(%error, "HAProxy still runs outdated code; run `baton resource reload`");
+            }
+        }));
     }
 
     fn shared(&self) -> Result<Arc<SharedState>, String> {
@@ -234,7 +262,7 @@ fn load_files(setup: &Setup, _: &Running, shared: &SharedState) -> Result<(), St
     // Another reload may have held the lock.
     let running = shared.phase().running()?;
     reload::validate(setup, &running)?;
-    shared.replace(&running, reload::load_files(setup, &running)?);
+    shared.replace(&running, reload::load_files(setup, &running, shared)?);
     Ok(())
 }
 
@@ -262,14 +290,14 @@ impl Resource for Haproxy {
     }
 
     /// The executor decides from [`NodeService::health`] whether the group can run.
-    fn start(&mut self, _context: &Context) -> Work<'_, ()> {
-        self.user.has_clients.store(true, SeqCst);
+    fn start(&mut self, context: &Context) -> Work<'_, ()> {
+        self.set_role(Role::Owner(context.epoch));
         Work::ok(())
     }
 
     /// HAProxy keeps running, so that the group can return.
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
-        self.user.has_clients.store(false, SeqCst);
+        self.set_role(Role::Standby);
         Work::ok(())
     }
 
@@ -368,6 +396,7 @@ impl Standby for Haproxy {
             if let Ok(Err(error)) = timeout(SHORT_TIMEOUT, self.bring_up(Operation::StartStandby)).await {
                 return Err(error);
             }
+            self.load_updated_libraries();
             for note in self.config_warnings() {
                 warn!(resource = self.setup.name, problem = %note, "HAProxy configuration warning");
             }
@@ -378,6 +407,7 @@ impl Standby for Haproxy {
     /// Stops HAProxy if no other group uses it.
     fn stop_standby(&mut self) -> Work<'_, ()> {
         self.user.set_warning(None);
+        self.user.set_differences(Vec::new());
         let Some(instance) = self.instance.take().and_then(Arc::into_inner) else { return Work::ok(()) };
         let failure = self.failure(Operation::Stop);
         Work::pending(async move { spawn_blocking(|| instance.stop()).await.map_err(|e| failure(e.to_string())) })
@@ -415,3 +445,10 @@ impl Restartable for Haproxy {
         }))
     }
 }
+
+#[cfg(any(test, fuzzing))]
+baton_parsers::parser!("haproxy", |bytes| {
+    let text = baton_parsers::text(bytes);
+    baton_haproxy::parse_with_all(&text);
+    peers::Peers::parse(&text);
+});

@@ -102,6 +102,9 @@ impl Observer {
         if liveness == Liveness::Responsive {
             // A reload can interrupt the query.
             self.proxies = Proxies::query(&running.client).ok().or(self.proxies.take());
+            if let Some(proxies) = &self.proxies {
+                self.shared.changes.set_servers(proxies.signature);
+            }
             self.run_slow_checks(running);
         }
         let socket_problem = if liveness == Liveness::Silent {
@@ -176,7 +179,7 @@ impl Observer {
         let reload = format!("run `baton resource reload {} haproxy`", self.shared.users.all().first()?.setup.group);
         if liveness == Liveness::Silent {
             return Some(format!(
-                "HAProxy on {node} is working, but does not respond on {socket}, so a move skips its runtime state; \
+                "HAProxy on {node} is working, but does not respond on {socket}, so runtime changes are not copied; \
                  close idle sessions on that socket, or raise `stats maxconn`"
             ));
         }

@@ -1,16 +1,16 @@
-//! The state of an HAProxy instance, which its resources share with the supervisor and the observer.
+//! The state of an HAProxy instance, which its resources share with its threads.
 
 use std::{
     io,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
     sync::{Arc, Mutex, PoisonError, atomic::AtomicBool},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use rustix::event::{EventfdFlags, eventfd};
 use tokio::sync::watch;
 
-use super::{launch::Running, observer::Survey, users::Users};
+use super::{changes::Changes, launch::Running, observer::Survey, users::Users};
 use crate::HealthEvent;
 use baton_host::process::wait;
 
@@ -19,9 +19,12 @@ pub struct SharedState {
     phase: watch::Sender<Phase>,
     pub survey: watch::Sender<Survey>,
     pub users: Users,
+    pub changes: Changes,
+    /// When a stopping agent ends its drains.
+    pub exit_at: watch::Sender<Option<Instant>>,
     pub supervisor: Wakeup,
     pub observer: Wakeup,
-    /// Tells both threads to exit.
+    /// Tells all threads to exit.
     pub shutdown: AtomicBool,
     /// Tells the supervisor that a process responds which it does not watch.
     pub has_other_worker: AtomicBool,
@@ -59,6 +62,8 @@ impl SharedState {
             phase: watch::Sender::new(Phase::Starting),
             survey: watch::Sender::default(),
             users: Users::default(),
+            changes: Changes::new()?,
+            exit_at: watch::Sender::default(),
             supervisor: Wakeup::new()?,
             observer: Wakeup::new()?,
             shutdown: AtomicBool::new(false),
@@ -92,6 +97,7 @@ impl SharedState {
     pub fn set(&self, phase: Phase) {
         self.phase.send_replace(phase);
         self.observer.send();
+        self.changes.copier.send();
     }
 
     /// Changes the phase, and tells the groups if it is a different one.
@@ -100,6 +106,7 @@ impl SharedState {
         let before = self.phase.send_replace(phase);
         if std::mem::discriminant(&before) != kind {
             self.observer.send();
+            self.changes.copier.send();
             self.users.report(&HealthEvent::Changed);
         }
     }
@@ -112,6 +119,7 @@ impl SharedState {
                 *phase = Phase::Up(Arc::new(now));
                 self.supervisor.send();
                 self.observer.send();
+                self.changes.copier.send();
             }
         });
     }
@@ -141,7 +149,7 @@ impl SharedState {
 pub struct Wakeup(OwnedFd);
 
 impl Wakeup {
-    fn new() -> io::Result<Self> {
+    pub fn new() -> io::Result<Self> {
         Ok(Self(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?))
     }
 

@@ -14,15 +14,10 @@ use baton_cluster::{
     health::shortfall::{Shortfall, summarize},
     ids::Nanos,
 };
+use baton_haproxy::servers::{self, Server};
 
-/// Requests the frontends (1), backends (2) and servers (4) of all proxies.
-const STAT: &str = "show stat -1 7 -1";
-/// The bits of `srv_admin_state` for a drain set by an operator or agent check, and for one
-/// inherited from a tracked server.
-const DRAINED: u32 = 0x18;
-
-/// A set of (backend name, server name) pairs.
-type Servers = BTreeSet<(String, String)>;
+/// Requests the frontends (1) of all proxies.
+const FRONTENDS: &str = "show stat -1 1 -1";
 
 /// The frontends and backends of an instance, by name.
 #[derive(Debug, Default)]
@@ -30,6 +25,8 @@ pub struct Proxies {
     /// The status of each frontend.
     frontends: BTreeMap<String, String>,
     backends: BTreeMap<String, Backend>,
+    /// The [`servers::signature`], which saves the copier a query of its own.
+    pub signature: u64,
 }
 
 /// The numbers of a backend's servers.
@@ -44,36 +41,24 @@ struct Backend {
 
 impl Proxies {
     pub fn query(client: &Client) -> Result<Self, RuntimeError> {
-        let stat = Rows::parse_csv(&client.query(STAT)?);
-        // A drained server whose check fails shows as "DOWN", like a server that should be serving.
-        let is_any_down = stat.iter().any(|row| row.get("status").starts_with("DOWN"));
-        let drained = if is_any_down { drained(&client.query("show servers state")?) } else { Servers::new() };
-        Ok(Self::new(&stat, &drained))
+        let frontends = Rows::parse_csv(&client.query(FRONTENDS)?);
+        Ok(Self::new(&frontends, &servers::parse(&client.query(servers::COMMAND)?)))
     }
 
-    fn new(stat: &Rows, drained: &Servers) -> Self {
-        let mut proxies = Self::default();
-        for row in stat.iter() {
-            let proxy = row.get("pxname").to_owned();
-            let status = row.get("status");
-            match row.get("type") {
-                "0" => {
-                    proxies.frontends.insert(proxy, status.to_owned());
-                }
-                "2" => {
-                    let is_drained =
-                        !drained.is_empty() && drained.contains(&(proxy.clone(), row.get("svname").to_owned()));
-                    let is_up = status.starts_with("UP") || status == "no check";
-                    let is_unchecked = is_unchecked(row.get("check_status"));
-                    let backend = proxies.backends.entry(proxy).or_default();
-                    backend.wanted += u32::from(!is_drained && !is_out_of_service(status));
-                    backend.up += u32::from(is_up && !is_unchecked);
-                    backend.unchecked += u32::from(is_up && is_unchecked);
-                }
-                _ => {}
+    fn new(frontends: &Rows, servers: &[Server<'_>]) -> Self {
+        let frontends = frontends.iter().map(|row| (row.get("pxname").to_owned(), row.get("status").to_owned()));
+        let mut backends = BTreeMap::new();
+        for members in servers.chunk_by(|a, b| a.backend == b.backend) {
+            let mut backend = Backend::default();
+            // A server whose name does not resolve is wanted, and counts as down.
+            for server in members.iter().filter(|server| !server.is_out_of_service()) {
+                backend.wanted += 1;
+                backend.up += u32::from(server.is_up() && !server.awaits_first_check());
+                backend.unchecked += u32::from(server.is_up() && server.awaits_first_check());
             }
+            backends.insert(members[0].backend.to_owned(), backend);
         }
-        proxies
+        Self { frontends: frontends.collect(), backends, signature: servers::signature(servers) }
     }
 
     pub fn has_lost_all_servers(&self) -> bool {
@@ -181,75 +166,60 @@ fn with_start_times(shortfalls: Vec<Shortfall>, before: Option<&Findings>, now: 
     dated
 }
 
-fn is_unchecked(check_status: &str) -> bool {
-    check_status.trim_start_matches("* ") == "INI"
-}
-
-fn drained(state: &str) -> Servers {
-    let table = Rows::parse_space_separated(state);
-    let drained = table.iter().filter(|row| row.number("srv_admin_state").is_some_and(|admin| admin & DRAINED != 0));
-    drained.map(|row| (row.get("be_name").to_owned(), row.get("srv_name").to_owned())).collect()
-}
-
-/// Returns whether a server was deliberately taken out of service, which also applies on the other
-/// node. A server whose name does not resolve counts as down instead.
-fn is_out_of_service(status: &str) -> bool {
-    // The status can have a suffix, as in "DRAIN 2/3" or "DRAIN (agent)". NOLB means that the
-    // server's own check asks for no new sessions.
-    let word = status.split(' ').next().unwrap_or(status);
-    matches!(word, "DRAIN" | "NOLB") || (word == "MAINT" && !status.contains("resolution"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const HEAD: &str = "# pxname,svname,status,weight,type,check_status\n";
+    /// Each server is given by its backend and its state.
+    fn proxies(frontend: &str, servers: &[(&str, &str)]) -> Proxies {
+        let row = |(backend, state): &(&str, &str)| {
+            let (operational, admin, status) = match *state {
+                "UP" => (2, 0, 6),
+                "INI" => (2, 0, 1),
+                "DOWN" => (0, 0, 8),
+                "NOLB" => (3, 0, 16),
+                "MAINT" => (0, 1, 6),
+                "MAINT (via)" => (0, 2, 6),
+                "MAINT (resolution)" => (0, 32, 1),
+                "DRAIN" => (2, 8, 6),
+                "DRAIN, DOWN" => (0, 8, 8),
+                other => panic!("{other}"),
+            };
+            format!("3 {backend} 1 s 127.0.0.1 {operational} {admin} 1 1 9 {status} 3 4 6 0 0 0 - 80 - 0 0 - - 0\n")
+        };
+        let text: String = servers.iter().map(row).collect();
+        Proxies::new(&Rows::parse_csv(&format!("# pxname,status\n{frontend}")), &servers::parse(&text))
+    }
 
-    fn proxy_problems(stat: &str, minimum: u32, drained: &Servers) -> Vec<String> {
-        let proxies = Proxies::new(&Rows::parse_csv(stat), drained);
-        let findings = Findings::new(&proxies, None, Minimum::Relative(minimum), None, 1);
+    fn problems(proxies: &Proxies, minimum: u32) -> Vec<String> {
+        let findings = Findings::new(proxies, None, Minimum::Relative(minimum), None, 1);
         findings.faults.shortfalls.iter().map(|(shortfall, _)| shortfall.text.clone()).collect()
     }
 
-    /// Surveys the backends a and b, whose only servers are UP, DOWN or INI.
-    fn survey(states: [&str; 2], minimum: Minimum, before: Option<&Findings>, now: Nanos) -> Findings {
-        let [a, b] = states.map(|state| if state == "INI" { "UP,1,2,INI".to_owned() } else { format!("{state},1,2,") });
-        let stat = Rows::parse_csv(&format!("{HEAD}f,FRONTEND,FULL,,0,\na,s,{a}\nb,s,{b}\n"));
-        Findings::new(&Proxies::new(&stat, &Servers::new()), None, minimum, before, now)
+    /// Surveys the backends a and b, which have one server each.
+    fn survey([a, b]: [&str; 2], minimum: Minimum, before: Option<&Findings>, now: Nanos) -> Findings {
+        Findings::new(&proxies("f,FULL", &[("a", a), ("b", b)]), None, minimum, before, now)
     }
 
     #[test]
-    fn servers_in_maintenance_are_not_required() {
-        let stat = format!(
-            "{HEAD}f,FRONTEND,OPEN,,0,\nb,s1,UP,1,2,L4OK\nb,s2,MAINT,1,2,\nc,s1,MAINT (via b/s2),1,2,\nc,s2,DRAIN,1,2,L4OK\n"
-        );
-        assert_eq!(proxy_problems(&stat, 2, &Servers::new()), Vec::<String>::new());
-    }
-
-    #[test]
-    fn drained_servers_are_not_required_in_any_state() {
-        let stat = format!(
-            "{HEAD}f,FRONTEND,OPEN,,0,\nb,s1,DRAIN (agent),1,2,L4OK\nb,s2,DRAIN 2/3,1,2,L4OK\nb,s3,NOLB,1,2,L7OKC\nc,s1,DOWN,1,2,L4CON\n"
-        );
-        let state = "1\n# be_id be_name srv_id srv_name srv_addr srv_op_state srv_admin_state\n3 b 1 s1 - 2 0\n4 c 1 s1 - 0 8\n";
-        assert_eq!(proxy_problems(&stat, 1, &drained(state)), Vec::<String>::new());
-        assert_eq!(proxy_problems(&stat, 1, &Servers::new()), ["backend c has 0 of 1 servers up"]);
+    fn servers_that_are_out_of_service_are_not_required() {
+        for state in ["MAINT", "MAINT (via)", "DRAIN", "DRAIN, DOWN", "NOLB"] {
+            let proxies = proxies("f,OPEN", &[("b", "UP"), ("b", state), ("c", state)]);
+            assert_eq!(problems(&proxies, 2), Vec::<String>::new(), "{state}");
+        }
     }
 
     #[test]
     fn problems_name_the_frontend_or_backend() {
-        let stat = format!(
-            "{HEAD}f,FRONTEND,STOP,,0,\nb,s1,DOWN 1/2,1,2,L4CON\nb,s2,UP,1,2,* INI\nc,s1,MAINT (resolution),1,2,\nd,s1,no check,1,2,\n"
-        );
+        let broken = proxies("f,STOP", &[("b", "DOWN"), ("b", "INI"), ("c", "MAINT (resolution)"), ("d", "UP")]);
         let expected = [
             "frontend f is STOP and does not accept connections",
             "backend b has 0 of 2 servers up",
             "backend c has 0 of 1 servers up",
         ];
-        assert_eq!(proxy_problems(&stat, 1, &Servers::new()), expected);
-        assert_eq!(proxy_problems(&stat, 0, &Servers::new()).len(), 1);
-        assert_eq!(proxy_problems("", 1, &Servers::new()), ["HAProxy has no frontend"]);
+        assert_eq!(problems(&broken, 1), expected);
+        assert_eq!(problems(&broken, 0).len(), 1);
+        assert_eq!(problems(&proxies("", &[]), 1), ["HAProxy has no frontend"]);
     }
 
     #[test]

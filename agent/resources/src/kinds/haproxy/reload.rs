@@ -2,6 +2,7 @@
 //! listeners.
 
 use std::{
+    collections::BTreeMap,
     fs,
     time::{Duration, Instant},
 };
@@ -10,17 +11,15 @@ use rustix::process::Signal;
 use tracing::warn;
 
 use super::{
-    Setup,
-    apply::apply,
-    check,
-    gather::{gather, out_of_service, servers},
+    Setup, check,
     launch::{Running, WORKER_TIMEOUT, log_tail, query_worker},
     listener::StatsListener,
     loading::{ResponseTimer, is_loading},
     outdated,
+    phase::SharedState,
     runtime::{Client, RuntimeError},
-    state::{Admin, Server},
 };
+use baton_haproxy::{lock, servers, sources::out_of_service_in};
 use baton_host::process::Process;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -63,40 +62,42 @@ pub fn validate(setup: &Setup, running: &Running) -> Result<(), String> {
     check::check(setup)
 }
 
-/// Reloads after a move and a [`validate`]. The runtime state is kept, unless that would undo changes to
-/// the files.
-pub fn soft_stop(setup: &Setup, running: &Running) -> Result<Running, String> {
-    if outdated::changed_file(setup, running).is_some() {
-        return load_files(setup, running);
-    }
-
-    let (state, _) = gather(&running.client).map_err(|e| e.to_string())?;
-    let fresh = replace_worker(setup, running)?;
-    apply(&running.client, &state).map_err(|e| format!("cannot transfer all runtime state to the new worker ({e})"))?;
-    Ok(fresh)
-}
-
 /// Reloads after a [`validate`], so that the files take effect. Of the runtime state, only the servers that
 /// an operator took out of service are kept.
-pub fn load_files(setup: &Setup, running: &Running) -> Result<Running, String> {
-    let before = out_of_service(&running.client).map_err(|e| e.to_string())?;
+pub fn load_files(setup: &Setup, running: &Running, shared: &SharedState) -> Result<Running, String> {
+    let tracked = || shared.changes.ledger.get().map(|ledger| out_of_service_in(&lock(ledger))).unwrap_or_default();
+    let known = tracked();
+    let mut before = out_of_service(&running.client).map_err(|e| e.to_string())?;
     let fresh = replace_worker(setup, running)?;
+    // The old worker has taken commands during the load, and the copier has seen them.
+    let last = tracked();
+    before.retain(|id, _| !known.contains_key(id) || last.contains_key(id));
+    before.extend(last.into_iter().filter(|(id, state)| known.get(id) != Some(state)));
     keep_out_of_service(&running.client, &before)
         .map_err(|e| format!("HAProxy was reloaded, but drained servers may be back in service ({e})"))?;
     Ok(fresh)
 }
 
-fn keep_out_of_service(client: &Client, before: &[Server]) -> Result<(), RuntimeError> {
-    let now = servers(client)?;
-    for old in before {
-        if now.iter().any(|new| (&new.backend, &new.name) == (&old.backend, &old.name) && new.admin == Admin::Ready) {
-            client.execute(&format!("set server {}/{} state {}", old.backend, old.name, old.admin.as_str()))?;
+/// Returns the states of the servers that an operator has drained or put into maintenance.
+fn out_of_service(client: &Client) -> Result<BTreeMap<String, String>, RuntimeError> {
+    let response = client.query(servers::COMMAND)?;
+    let changed =
+        servers::parse(&response).into_iter().filter(|it| it.loaded_state() == "ready" && it.state() != "ready");
+    Ok(changed.map(|server| (server.id(), server.state().to_owned())).collect())
+}
+
+fn keep_out_of_service(client: &Client, before: &BTreeMap<String, String>) -> Result<(), RuntimeError> {
+    for server in servers::parse(&client.query(servers::COMMAND)?) {
+        if let Some(state) = before.get(&server.id())
+            && server.state() == "ready"
+        {
+            client.execute(&format!("set server {} state {state}", server.id()))?;
         }
     }
     Ok(())
 }
 
-fn replace_worker(setup: &Setup, running: &Running) -> Result<Running, String> {
+pub fn replace_worker(setup: &Setup, running: &Running) -> Result<Running, String> {
     let old = settled_worker(running);
     let listener = StatsListener::find(old, running.client.path());
     reload(&running.master)?;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::{Haproxy, preflight};
 use crate::{BuildContext, BuildError, FileHooks, Resource, SectionKind};
-use baton_cluster::ids::GroupId;
+use baton_cluster::ids::{GroupId, VoterId};
 use baton_config::{self as config, Config, Group};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,6 +16,7 @@ pub struct Setup {
     pub instance: String,
     /// This node's name, which is also its HAProxy peer name if the configuration lists it.
     pub node: String,
+    pub node_id: VoterId,
     /// The HAProxy configuration file on this node.
     pub config: PathBuf,
     /// The directory of the record and the output file, which survive an agent restart.
@@ -56,6 +57,7 @@ impl Setup {
             name: name(n),
             instance: name(n),
             node: this.name.to_string(),
+            node_id: this.id,
             config: file.clone(),
             run_dir: this.run_dir.clone(),
             spec: spec.clone(),

@@ -18,9 +18,7 @@ use super::{
     exit_watch::{Cause, Death, ExitWatches, death, is_replaced},
     launch::{self, Running, log_file, query_worker},
     loading::ResponseTimer,
-    outdated,
     phase::{Phase, SharedState},
-    reload,
     unit::{self, Intent},
 };
 use crate::HealthEvent;
@@ -128,7 +126,6 @@ impl Supervisor {
             self.outage = Outage::None;
             self.shared.users.report(&HealthEvent::Restarted);
         }
-        self.load_updated_libraries(running);
     }
 
     fn handle_failed_start(&mut self, reason: String) {
@@ -182,19 +179,6 @@ impl Supervisor {
             // The process may have just exited.
             drop(process.signal(Signal::TERM));
             process.terminate(TERMINATE_TIMEOUT);
-        }
-    }
-
-    /// Reloads an HAProxy that Baton started if its executable or libraries were updated, unless
-    /// that would also load a changed file.
-    fn load_updated_libraries(&self, running: &Running) {
-        let due = running.unit.is_none() && running.master.uses_deleted_code();
-        if due && outdated::changed_file(&self.setup, running).is_none() {
-            info!(resource = self.setup.name, "reloading HAProxy because its binary or a library was updated");
-            match reload::validate(&self.setup, running).and_then(|()| reload::soft_stop(&self.setup, running)) {
-                Ok(fresh) => self.shared.replace(running, fresh),
-                Err(error) => warn!(resource = self.setup.name, error, "cannot reload HAProxy"),
-            }
         }
     }
 
@@ -365,6 +349,7 @@ impl Supervisor {
             self.shared.announce(phase("HAProxy was stopped".to_owned()));
             warn!(resource = self.setup.name, status, "HAProxy was stopped");
         } else {
+            self.shared.changes.keep_for_next_worker.store(true, SeqCst);
             self.shared.set(phase(status.clone()));
             for user in self.shared.users.all() {
                 let release = is_final || user.setup.spec.on_failure == HaproxyFailurePolicy::Move;

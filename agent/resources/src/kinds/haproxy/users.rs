@@ -1,23 +1,40 @@
 //! The groups that use one HAProxy instance on this node.
 
-use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError, Weak,
-    atomic::{AtomicBool, Ordering::SeqCst},
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, Weak},
+    time::Instant,
 };
 
-use super::{Setup, readiness::Findings};
+use super::{Contact, Setup, readiness::Findings};
 use crate::{HealthEvent, Notifier, ResourceEvent};
+use baton_cluster::{
+    health::catalog,
+    ids::{Epoch, VoterId},
+};
+pub use baton_haproxy::lock;
+
+/// What this node does for a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// This includes a drain.
+    Standby,
+    /// The group is moving to this node.
+    Target,
+    Owner(Epoch),
+}
 
 /// One group's `[[group.haproxy]]` section.
 #[derive(Debug)]
 pub struct User {
     pub setup: Arc<Setup>,
-    notifier: Notifier,
-    /// Whether the group runs on this node, or is moving to it.
-    pub has_clients: AtomicBool,
+    pub notifier: Notifier,
+    /// The role, and when it began.
+    role: Mutex<(Role, Instant)>,
     /// The observer's last findings, or `None` before the first.
     findings: Mutex<Option<Arc<Findings>>>,
     warning: Mutex<Option<String>>,
+    differences: Mutex<Vec<String>>,
 }
 
 impl User {
@@ -25,9 +42,10 @@ impl User {
         Self {
             setup,
             notifier,
-            has_clients: AtomicBool::new(false),
+            role: Mutex::new((Role::Standby, Instant::now())),
             findings: Mutex::default(),
             warning: Mutex::default(),
+            differences: Mutex::default(),
         }
     }
 
@@ -37,6 +55,43 @@ impl User {
             resource: self.setup.name.clone(),
             kind,
         });
+    }
+
+    pub fn contact(&self, node: VoterId) -> Contact {
+        self.notifier.courier().map_or(Contact::Unreachable, |courier| courier.contact(node))
+    }
+
+    pub fn role(&self) -> Role {
+        lock(&self.role).0
+    }
+
+    pub fn set_role(&self, role: Role) {
+        *lock(&self.role) = (role, Instant::now());
+    }
+
+    pub fn owner_since(&self) -> Option<Instant> {
+        match *lock(&self.role) {
+            (Role::Owner(_), since) => Some(since),
+            _ => None,
+        }
+    }
+
+    /// Warns of the runtime changes that not all nodes have.
+    pub fn set_differences(&self, differences: Vec<String>) {
+        let before = std::mem::replace(&mut *lock(&self.differences), differences.clone());
+        if before == differences {
+            return;
+        }
+        let Setup { group, name, node, .. } = &*self.setup;
+        let text = format!(
+            "HAProxy differs between the nodes in {}; see `baton resource changes {name}`",
+            differences.join(", and in ")
+        );
+        let mut conditions = Vec::new();
+        if !differences.is_empty() {
+            conditions.push(catalog::RUNTIME_STATE_DIFFERS.about(group, text).on(node).item(name));
+        }
+        self.report(HealthEvent::Conditions { topic: "runtime changes", conditions });
     }
 
     pub fn findings(&self) -> Option<Arc<Findings>> {
@@ -80,14 +135,25 @@ impl Users {
     }
 
     pub fn with_clients(&self) -> impl Iterator<Item = Arc<User>> + use<> {
-        self.all().into_iter().filter(|user| user.has_clients.load(SeqCst))
+        self.all().into_iter().filter(|user| user.role() != Role::Standby)
+    }
+
+    /// One group can turn the copying off for the whole instance.
+    pub fn want_copies(&self) -> bool {
+        self.all().iter().all(|user| user.setup.spec.copy_changes)
+    }
+
+    /// Returns the other nodes, each with a group that it shares with this one.
+    pub fn peers(&self) -> BTreeMap<VoterId, Arc<User>> {
+        let mut peers = BTreeMap::new();
+        for user in self.all() {
+            let others = user.setup.spec.config.keys().filter(|node| **node != user.setup.node_id);
+            peers.extend(others.map(|node| (*node, Arc::clone(&user))));
+        }
+        peers
     }
 
     pub fn report(&self, event: &HealthEvent) {
         self.all().iter().for_each(|user| user.report(event.clone()));
     }
-}
-
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

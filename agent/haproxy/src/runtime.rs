@@ -18,7 +18,8 @@ use socket2::{Domain, SockAddr, Socket, Type};
 
 /// How long HAProxy may be silent. A long response can take any time, as long as it keeps arriving.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-const RESPONSE_BYTES_MAX: usize = 32 << 20;
+/// Enough for a map with ten million entries.
+const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RuntimeError {
@@ -31,6 +32,8 @@ pub enum RuntimeError {
     TooLong { command: String },
     #[error("HAProxy refused `{command}`: {answer}")]
     Refused { command: String, answer: String },
+    #[error("a reload or another session has interrupted a command to HAProxy")]
+    Interrupted,
 }
 
 impl RuntimeError {
@@ -49,7 +52,8 @@ impl RuntimeError {
         match self {
             Self::Unreachable { .. } => "check that HAProxy is running and that `socket` is its stats socket",
             Self::NoResponse { .. } => "check whether HAProxy is hung or suspended",
-            Self::TooLong { .. } => "HAProxy has too many servers or map entries to transfer",
+            Self::TooLong { .. } => "split the map into several files",
+            Self::Interrupted => "try again",
             Self::Refused { answer, .. } if answer.contains("ermission denied") => {
                 "add `level admin` to the stats socket in HAProxy's `global` section"
             }
@@ -100,9 +104,9 @@ impl Client {
         self.exchange(command, &format!("{command}\n"))
     }
 
-    /// Like [`Self::query`], with a payload of complete, non-empty lines.
+    /// Like [`Self::query`], with a payload of non-empty lines.
     pub fn query_with_payload(&self, command: &str, payload: &str) -> Result<String, RuntimeError> {
-        self.exchange(command, &format!("{command} <<\n{payload}\n"))
+        self.exchange(command, &format!("{command} <<\n{payload}\n\n"))
     }
 
     /// Sends a command that prints nothing on success. Any response is returned as a `Refused`
@@ -117,7 +121,9 @@ impl Client {
 
     fn exchange(&self, command: &str, request: &str) -> Result<String, RuntimeError> {
         let unreachable = |source| RuntimeError::Unreachable { path: self.path.clone(), source };
-        let command = command.chars().take(120).collect::<String>();
+        // The further words can be the secret entries of a map.
+        let command =
+            command.split(';').take(1).flat_map(|first| first.split(' ')).take(3).collect::<Vec<_>>().join(" ");
         let no_response =
             |source| RuntimeError::NoResponse { path: self.path.clone(), command: command.clone(), source };
         let (mut stream, file) = self.connect().map_err(unreachable)?;
@@ -145,7 +151,8 @@ impl Client {
         if !answer.is_empty() {
             *self.last_responsive() = Some(file);
         }
-        let answer = String::from_utf8_lossy(&answer).into_owned();
+        let answer =
+            String::from_utf8(answer).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
         let first = answer.trim_start().lines().next().unwrap_or("");
         if first.starts_with("Unknown command") || first.starts_with("Permission denied") {
             return Err(RuntimeError::Refused { command, answer: first.to_owned() });

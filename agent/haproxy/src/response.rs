@@ -1,7 +1,12 @@
 //! Parses responses of the HAProxy runtime API. Unknown columns and fields are ignored, missing
 //! ones are treated as absent, and parsing never fails.
 
-use std::collections::HashMap;
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::{Duration, SystemTime},
+};
+
+use crate::changes::Part;
 
 /// The response to `show info`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -12,6 +17,8 @@ pub struct Info {
     pub pid: u32,
     /// Whether the worker is in a soft stop.
     pub stopping: bool,
+    /// When HAProxy began to load its files. `show info float` gives fractions of a second.
+    pub started: Option<SystemTime>,
 }
 
 impl Info {
@@ -21,6 +28,7 @@ impl Info {
             match key {
                 "Version" => info.version = value.trim().to_owned(),
                 "Pid" => info.pid = value.trim().parse().unwrap_or(0),
+                "Start_time_sec" => info.started = parse_time(value),
                 "Stopping" => info.stopping = value.trim() == "1",
                 _ => {}
             }
@@ -33,6 +41,10 @@ impl Info {
         let mut parts = self.version.split(['.', '-']);
         Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
     }
+}
+
+fn parse_time(seconds: &str) -> Option<SystemTime> {
+    SystemTime::UNIX_EPOCH.checked_add(Duration::try_from_secs_f64(seconds.trim().parse().ok()?).ok()?)
 }
 
 /// A table with a header line.
@@ -52,22 +64,12 @@ impl Rows {
     /// Parses `show stat`: comma-separated fields, quoted with `"` if they contain a comma, after a
     /// header line that starts with `# `.
     pub fn parse_csv(text: &str) -> Self {
-        Self::parse(text, split_csv)
-    }
-
-    /// Parses `show servers state`: space-separated fields, after a format number and a header line
-    /// that starts with `# `.
-    pub fn parse_space_separated(text: &str) -> Self {
-        Self::parse(text, |line| line.split_ascii_whitespace().map(str::to_owned).collect())
-    }
-
-    fn parse(text: &str, split: impl Fn(&str) -> Vec<String>) -> Self {
         let mut table = Self::default();
         for line in text.lines().map(str::trim_end).filter(|l| !l.is_empty()) {
             if let Some(head) = line.strip_prefix("# ") {
-                table.columns = split(head).into_iter().enumerate().map(|(n, name)| (name, n)).collect();
+                table.columns = split_csv(head).into_iter().enumerate().map(|(n, name)| (name, n)).collect();
             } else if !table.columns.is_empty() {
-                table.rows.push(split(line));
+                table.rows.push(split_csv(line));
             }
         }
         table
@@ -82,10 +84,6 @@ impl<'a> Row<'a> {
     /// Returns the field in a column, or an empty string if there is none.
     pub fn get(&self, column: &str) -> &'a str {
         self.columns.get(column).and_then(|n| self.fields.get(*n)).map_or("", String::as_str)
-    }
-
-    pub fn number(&self, column: &str) -> Option<u32> {
-        self.get(column).parse().ok()
     }
 }
 
@@ -110,51 +108,48 @@ fn split_csv(line: &str) -> Vec<String> {
 
 /// A map or ACL that was loaded from a file, as listed by `show map` or `show acl`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ListRef {
-    /// How a command refers to the list: "#2", or the file name.
-    pub reference: String,
+pub struct Listed {
     /// The file, which identifies the list on all nodes.
     pub file: String,
+    pub id: i64,
+    pub is_map: bool,
+    pub version: u32,
+    /// HAProxy 2.4 does not report this.
+    pub entries: Option<usize>,
 }
 
-/// Parses `show map` or `show acl`, and returns one entry per file.
-pub fn parse_lists(text: &str) -> Vec<ListRef> {
-    let mut lists: Vec<ListRef> = Vec::new();
-    for line in text.lines().filter(|l| !l.starts_with('#')) {
-        let Some((id, rest)) = line.split_once(" (") else { continue };
-        let Some((file, _)) = rest.split_once(')') else { continue };
-        if file.is_empty() || lists.iter().any(|l| l.file == file) {
-            continue;
-        }
-        let reference = id.parse::<u32>().map_or_else(|_| file.to_owned(), |id| format!("#{id}"));
-        lists.push(ListRef { reference, file: file.to_owned() });
+impl Listed {
+    pub fn part(&self) -> Part {
+        let file = self.file.as_str().into();
+        if self.is_map { Part::Map(file) } else { Part::Acl(file) }
     }
-    lists
+
+    fn parse(line: &str, is_map: bool) -> Option<Self> {
+        let (id, rest) = line.split_once(" (").filter(|(_, rest)| !rest.starts_with(')'))?;
+        let (file, description) = rest.split_once(") pattern loaded from file")?;
+        Some(Self {
+            file: file.to_owned(),
+            id: id.parse().ok()?,
+            is_map,
+            version: value(description, "curr_ver").and_then(|it| it.parse().ok()).unwrap_or(0),
+            entries: value(description, "entry_cnt").and_then(|it| it.parse().ok()),
+        })
+    }
 }
 
-/// Parses `show map X` or `show acl X`, and returns the text after the address on each line.
-pub fn parse_entries(text: &str) -> Vec<String> {
-    let lines = text.lines().filter(|l| l.starts_with("0x"));
-    lines.filter_map(|l| l.split_once(' ')).map(|(_, entry)| entry.to_owned()).collect()
+/// Parses `show map;show acl`. A file that is in both is a map.
+pub fn parse_lists(text: &str) -> Vec<Listed> {
+    let (maps, acls) = text.split_once("\n# id").unwrap_or((text, ""));
+    let maps = maps.lines().filter_map(|line| Listed::parse(line, true));
+    let acls = acls.lines().filter_map(|line| Listed::parse(line, false));
+    let by_file: BTreeMap<_, _> = acls.chain(maps).map(|listed| (listed.file.clone(), listed)).collect();
+    by_file.into_values().collect()
 }
 
 /// Returns the value of the first `key=value` token in a line.
 pub fn value<'a>(line: &'a str, key: &str) -> Option<&'a str> {
     line.split_ascii_whitespace().find_map(|word| word.strip_prefix(key)?.strip_prefix('='))
 }
-
-#[cfg(any(test, fuzzing))]
-baton_parsers::parser!("haproxy", |bytes| {
-    let text = baton_parsers::text(bytes);
-    for row in Rows::parse_csv(&text).iter().chain(Rows::parse_space_separated(&text).iter()) {
-        row.number("weight");
-    }
-    parse_lists(&text);
-    parse_entries(&text);
-    super::cfg::Cfg::parse(&text);
-    super::peers::Peers::parse(&text);
-    drop(super::state::State::decode(bytes));
-});
 
 #[cfg(test)]
 mod tests {
@@ -174,40 +169,29 @@ mod tests {
         let rows: Vec<_> = table.iter().collect();
         assert_eq!((rows[0].get("new"), rows[0].get("pxname")), ("a \"b\", c", "web"));
         assert_eq!((rows[1].get("svname"), rows[1].get("pxname"), rows[1].get("none")), ("s2", "", ""));
-        let table = Rows::parse_space_separated("1\n# be_name srv_uweight\nweb 7\n");
-        assert_eq!(table.iter().next().unwrap().number("srv_uweight"), Some(7));
     }
 
     #[test]
     fn lists_without_a_file_are_skipped() {
         let lists = parse_lists(
-            "# id (file) description\n2 (/m.map) pattern loaded from file '/m.map'\n1 () acl 'src'\n-1 (/n.map) x\n\n",
+            "# id (file) description\n2 (/m (1)) pattern loaded from file '/m (1)'. curr_ver=3 entry_cnt=7\n\n\
+             # id (file) description\n1 () acl 'src'\n2 (/m (1)) pattern loaded from file\n\
+             -1 (/n) pattern loaded from file\n",
         );
-        let names: Vec<_> = lists.iter().map(|l| (l.reference.as_str(), l.file.as_str())).collect();
-        assert_eq!(names, [("#2", "/m.map"), ("/n.map", "/n.map")]);
-        assert_eq!(parse_entries("0x1 /x one two\n\nx\n0x2 k v\n"), ["/x one two", "k v"]);
+        let found: Vec<_> = lists.iter().map(|it| (it.part().to_string(), it.version, it.entries)).collect();
+        assert_eq!(found, [("map /m (1)".to_owned(), 3, Some(7)), ("acl /n".to_owned(), 0, None)]);
     }
 
     proptest::proptest! {
         #[test]
         fn no_bytes_make_it_panic(bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..400)) {
             let text = String::from_utf8_lossy(&bytes);
-            read_all(&text);
+            crate::parse_with_all(&text);
         }
 
         #[test]
         fn no_token_sequence_makes_it_panic(text in "(# |0x1 |id=|\\(|\\)|,|\"|Version: |Pid: |[0-9.]{1,3}|[ \\n]|\\PC){0,60}") {
-            read_all(&text);
+            crate::parse_with_all(&text);
         }
-    }
-
-    fn read_all(text: &str) {
-        Info::parse(text).release();
-        for table in [Rows::parse_csv(text), Rows::parse_space_separated(text)] {
-            table.iter().for_each(|row| assert_eq!(row.get("no such column"), ""));
-        }
-        parse_lists(text);
-        parse_entries(text);
-        value(text, "id");
     }
 }

@@ -1,18 +1,21 @@
-//! Extracts what Baton needs from an HAProxy configuration file: the stats socket, the peers, and
-//! the settings that affect a drain.
+//! Extracts what Baton needs from an HAProxy configuration file: the stats socket, the peers, the servers,
+//! and the settings that affect a reload.
 //!
-//! Only HAProxy validates the file ([`super::check`]). This parser reads what it recognizes and
+//! Only HAProxy validates the file. This parser reads what it recognizes and
 //! never fails.
 
 use std::{
     collections::BTreeMap,
     fs, io,
     io::Read as _,
+    net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 /// Bytes beyond this limit are ignored.
 const FILE_BYTES_MAX: u64 = 16 << 20;
+const SERVERS_MAX: usize = 200_000;
 /// The keywords that start a section, according to HAProxy's configuration manual.
 const SECTIONS: [&str; 19] = [
     "global",
@@ -47,14 +50,53 @@ pub struct Cfg {
     pub peers: BTreeMap<String, Vec<String>>,
     /// `hard-stop-after` of `global`.
     pub hard_stop_after: Option<String>,
-    /// Whether `option idle-close-on-response` appears in any section.
-    pub idle_close_on_response: bool,
+    /// Whether `mworker-max-reloads` is set.
+    pub limits_reloads: bool,
+    /// `close-spread-time`, unless it is infinite.
+    pub close_spread_time: Option<Duration>,
+    pub has_quic: bool,
+    /// State that the runtime API does not show.
+    pub hidden_state: Option<&'static str>,
+    /// Whether `default-path` changes the meaning of relative paths.
+    pub has_default_path: bool,
+    pub loads_server_state: bool,
+    pub pid_file: Option<PathBuf>,
+    /// The `frontend` and `listen` sections.
+    pub proxies: BTreeMap<String, Proxy>,
+    /// The servers, as "BACKEND/SERVER".
+    pub servers: BTreeMap<String, Server>,
+    /// Whether a condition or a variable decides which servers there are.
+    pub has_uncertain_servers: bool,
     /// The certificate files, lists and directories that `bind`, `ssl-f-use` and `crt-store` name.
     pub certificates: Vec<PathBuf>,
     /// `crt-base` of `global`.
     crt_base: PathBuf,
     /// `crt-base` of the `crt-store` section that is being read.
     store_base: Option<PathBuf>,
+    /// The `defaults` sections. The last one also has the empty name.
+    defaults: BTreeMap<String, Proxy>,
+    /// The section that is being read.
+    proxy: Proxy,
+    /// The number of open `.if` blocks.
+    conditions: usize,
+}
+
+/// The settings that a section has or inherits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Proxy {
+    pub idle_close_on_response: bool,
+    /// `timeout http-keep-alive`.
+    pub keep_alive: Option<Duration>,
+    /// Whether `default-server` has `track`.
+    is_tracking: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Server {
+    /// `None` unless the file spells it out. The port is 0 if there is none.
+    pub address: Option<SocketAddr>,
+    /// Whether another server's checks decide on its health.
+    pub is_tracking: bool,
 }
 
 /// One `stats socket`.
@@ -96,20 +138,68 @@ impl Cfg {
             match tokenize.as_slice() {
                 [] => {}
                 [kind, rest @ ..] if SECTIONS.contains(kind) => {
+                    cfg.end_section(&section.0, &section.1);
+                    cfg.begin_section(kind, rest);
                     section = ((*kind).to_owned(), rest.first().map_or(String::new(), |n| (*n).to_owned()));
                     cfg.store_base = None;
                     if *kind == "peers" {
                         cfg.peers.entry(section.1.clone()).or_default();
                     }
                 }
+                [".if", ..] => cfg.conditions += 1,
+                [".endif", ..] => cfg.conditions = cfg.conditions.saturating_sub(1),
                 tokenize => cfg.line(&section.0, &section.1, tokenize),
             }
         }
+        cfg.end_section(&section.0, &section.1);
         cfg
+    }
+
+    fn begin_section(&mut self, kind: &str, arguments: &[&str]) {
+        let parent = match arguments {
+            [.., "from", name] => self.defaults.get(*name),
+            _ if kind == "defaults" => None,
+            _ => self.defaults.get(""),
+        };
+        self.proxy = parent.copied().unwrap_or_default();
+        match kind {
+            "cache" => self.hidden_state = Some("the cache"),
+            "program" => self.hidden_state = Some("the state of its `program` sections"),
+            _ => {}
+        }
+    }
+
+    fn end_section(&mut self, kind: &str, name: &str) {
+        match kind {
+            "defaults" => self.defaults.extend([(name.to_owned(), self.proxy), (String::new(), self.proxy)]),
+            "frontend" | "listen" => self.proxies.extend([(name.to_owned(), self.proxy)]),
+            _ => {}
+        }
+    }
+
+    fn add_server(&mut self, id: String, address: &str, options: &[&str]) {
+        self.has_uncertain_servers |= self.conditions > 0 || id.contains('$');
+        let address = parse_address(address).filter(|_| self.conditions == 0);
+        self.servers.insert(id, Server { address, is_tracking: self.proxy.is_tracking || options.contains(&"track") });
+    }
+
+    fn add_template(&mut self, prefix: &str, range: &str, address: &str, options: &[&str]) {
+        let (first, last) = range.split_once('-').unwrap_or(("1", range));
+        match (first.parse::<usize>(), last.parse::<usize>()) {
+            (Ok(first), Ok(last)) if last.saturating_sub(first) < SERVERS_MAX.saturating_sub(self.servers.len()) => {
+                for number in first..=last {
+                    self.add_server(format!("{prefix}{number}"), address, options);
+                }
+            }
+            _ => self.has_uncertain_servers = true,
+        }
     }
 
     fn line(&mut self, section: &str, name: &str, tokenize: &[&str]) {
         let pair = |a: &str, b: &str| tokenize.windows(2).any(|w| w == [a, b]);
+        if tokenize.iter().any(|word| word.starts_with("proc.") || word.contains("(proc.")) {
+            self.hidden_state = Some("the process variables");
+        }
         match (section, tokenize) {
             ("global", ["stats", "socket", address, ..]) => self.sockets.push(StatsSocket {
                 address: (*address).to_owned(),
@@ -119,6 +209,7 @@ impl Cfg {
             ("global", ["crt-base", directory, ..]) => self.crt_base = PathBuf::from(directory),
             ("crt-store", ["crt-base", directory, ..]) => self.store_base = Some(PathBuf::from(directory)),
             (_, ["bind" | "ssl-f-use", options @ ..]) | ("crt-store", ["load", options @ ..]) => {
+                self.has_quic |= options.first().is_some_and(|it| it.contains("quic4@") || it.contains("quic6@"));
                 let base = self.store_base.as_ref().unwrap_or(&self.crt_base);
                 let named = options.windows(2).filter(|pair| matches!(pair[0], "crt" | "crt-list" | "ca-file"));
                 self.certificates.extend(named.map(|pair| base.join(pair[1])));
@@ -128,7 +219,26 @@ impl Cfg {
             ("peers", ["peer" | "server", peer, ..]) => {
                 self.peers.entry(name.to_owned()).or_default().push((*peer).to_owned());
             }
-            (_, ["option", "idle-close-on-response", ..]) => self.idle_close_on_response = true,
+            ("global", ["mworker-max-reloads", ..]) => self.limits_reloads = true,
+            ("global", ["close-spread-time", time]) if *time != "infinite" => {
+                self.close_spread_time = Some(parse_time(time).unwrap_or_default());
+            }
+            ("global", ["lua-load" | "lua-load-per-thread", ..]) => {
+                self.hidden_state = Some("the state of Lua scripts")
+            }
+            ("global", ["default-path", base, ..]) => self.has_default_path |= *base != "current",
+            ("global", ["pidfile", file]) => self.pid_file = Some(file.into()),
+            ("backend" | "listen", ["server", server, address, options @ ..]) => {
+                self.add_server(format!("{name}/{server}"), address, options);
+            }
+            ("backend" | "listen", ["server-template", prefix, range, address, options @ ..]) => {
+                self.add_template(&format!("{name}/{prefix}"), range, address, options);
+            }
+            (_, ["default-server", options @ ..]) => self.proxy.is_tracking |= options.contains(&"track"),
+            (_, ["load-server-state-from-file", source]) => self.loads_server_state |= *source != "none",
+            (_, ["timeout", "http-keep-alive", time]) => self.proxy.keep_alive = parse_time(time),
+            (_, ["option", "idle-close-on-response"]) => self.proxy.idle_close_on_response |= self.conditions == 0,
+            (_, ["no" | "default", "option", "idle-close-on-response"]) => self.proxy.idle_close_on_response = false,
             _ => {}
         }
     }
@@ -143,6 +253,20 @@ impl Cfg {
     pub fn names_peer(&self, peer: &str) -> bool {
         self.peers.values().flatten().any(|p| p == peer)
     }
+}
+
+/// The last colon begins the port, even in an IPv6 address without brackets.
+fn parse_address(text: &str) -> Option<SocketAddr> {
+    let text = text.rsplit('@').next()?;
+    let (host, port) = text.rsplit_once(':').filter(|_| !text.ends_with(']')).unwrap_or((text, ""));
+    let host: IpAddr = host.trim_matches(['[', ']']).parse().ok()?;
+    Some(SocketAddr::new(host, if port.is_empty() { 0 } else { port.parse().ok()? }))
+}
+
+/// Parses a time in HAProxy's syntax, whose default unit is the millisecond.
+fn parse_time(text: &str) -> Option<Duration> {
+    let with_unit = || baton_config::duration::parse(text).map(Duration::from_nanos);
+    text.parse().ok().map(Duration::from_millis).or_else(with_unit)
 }
 
 /// Splits a line into tokens, following HAProxy's rules for quotes, backslashes and comments.
@@ -185,7 +309,7 @@ mod tests {
         assert_eq!(cfg.sockets.iter().filter(|s| s.exposes_listeners).count(), 1);
         assert_eq!(cfg.local_peer.as_deref(), Some("lb 1"));
         assert_eq!(cfg.hard_stop_after.as_deref(), Some("30s"));
-        assert!(cfg.idle_close_on_response && cfg.names_peer("lb2") && !cfg.names_peer("lb9"));
+        assert!(cfg.proxies["x"].idle_close_on_response && cfg.names_peer("lb2") && !cfg.names_peer("lb9"));
         assert_eq!(cfg.peers.keys().collect::<Vec<_>>(), ["mesh", "other"]);
         assert_eq!(Cfg::parse("global\n stats socket $DIR/a.sock\n stats socket rel.sock").socket(), None);
     }
@@ -204,5 +328,16 @@ mod tests {
         fn no_text_makes_it_panic(text in "(global|stats|socket|peers|\"|'|\\\\|#|[ \\n]|\\PC){0,60}") {
             Cfg::parse(&text);
         }
+    }
+
+    #[test]
+    fn an_address_is_known_only_if_the_file_spells_it_out() {
+        let cfg = Cfg::parse(
+            "backend b\n server a ipv6@2001:db8::1:80\n server b [::1]\n server c \"${HOST}:80\"\n\
+             server-template d 2-3 10.0.0.1:81\n.if defined(X)\n server e 10.0.0.1:82\n.endif\n",
+        );
+        let known: Vec<_> = cfg.servers.iter().filter_map(|(id, it)| Some(format!("{id} {}", it.address?))).collect();
+        assert_eq!(known, ["b/a [2001:db8::1]:80", "b/b [::1]:0", "b/d2 10.0.0.1:81", "b/d3 10.0.0.1:81"]);
+        assert!(cfg.has_uncertain_servers);
     }
 }
