@@ -40,9 +40,11 @@ const SEEDS: u64 = 4_000;
 const UPGRADE_TESTS: &str = "cluster::versions::";
 /// The prefixes of the tests that depend on HAProxy's version. The machines of `moves::systemd` boot
 /// from an overlay, which does not show a binary that is mounted over the installed one.
-const HAPROXY_TESTS: [&str; 5] = [
+const HAPROXY_TESTS: [&str; 7] = [
     "baton-resources::haproxy::",
     "changes::files::files_refer_",
+    "moves::balancers::changes::",
+    "moves::balancers::protocols::",
     "moves::haproxy::a_killed_",
     "moves::keepalive::moves_under_load_over_ipv4",
     "moves::reloads::",

@@ -63,6 +63,7 @@ const PREFIXES: &[(Shard, &[&str])] = &[
             "moves::systemd::",
             "pacemaker::",
             "moves::balancers::overload::",
+            "moves::balancers::protocols::",
             "moves::balancers::restarts::",
             "moves::balancers::slow::",
             "moves::balancers::verifier::",

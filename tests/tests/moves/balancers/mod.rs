@@ -1,7 +1,9 @@
 //! The pair that the README installs, with systemd and a production-style HAProxy or nginx. Each node's
 //! nginx responds with the node's name.
 
+mod changes;
 mod overload;
+mod protocols;
 mod readiness;
 mod restarts;
 mod shared;
@@ -19,6 +21,7 @@ use baton_lab::{
     },
 };
 
+const BINARY: &str = "/usr/sbin/haproxy";
 const CFG: &str = "/etc/haproxy/haproxy.cfg";
 /// Leads to nginx without HTTP processing, so that HAProxy never closes an idle connection.
 const TCP_PORT: u16 = 7000;
@@ -69,6 +72,8 @@ impl Balancers {
                 defaults: "  timeout client 1h\n  timeout server 1h\n",
             };
             let tcp = format!("listen tcp\n  mode tcp\n  bind *:{TCP_PORT}\n  server local 127.0.0.1:8080\n");
+            // `cargo xtask haproxy` mounts another version here, which the machine would not see.
+            pair.members[node].write(BINARY, 0o755, std::fs::read(BINARY)?)?;
             pair.members[node].write(CFG, 0o644, production.text()? + &tcp)?;
             for (file, text) in production::data_files()? {
                 pair.members[node].write(&format!("/var/lib/haproxy/{file}"), 0o600, text)?;
@@ -94,6 +99,11 @@ impl Balancers {
         self.run("lb1", "baton move web lb1")?;
         self.await_health()?;
         Ok(self)
+    }
+
+    fn set_drain_timeout(&self, seconds: u32) -> Result<()> {
+        self.edit(&format!(r#"sed -i "s/^..group..$/&\ndrain_timeout = \"{seconds}s\"/""#))?;
+        self.await_health()
     }
 
     fn await_health(&self) -> Result<()> {
