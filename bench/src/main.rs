@@ -7,6 +7,7 @@ mod cpu_times;
 mod database;
 mod evacuate;
 mod failover;
+mod handoff;
 mod idle;
 mod matrix;
 mod moves;
@@ -59,6 +60,8 @@ enum Benchmark {
     Move(moves::Arguments),
     /// Measure what a good and a bad `baton config apply` cost a client.
     Rollout(rollout::Arguments),
+    /// Measure the copying of HAProxy's runtime changes, and a switchover, with large configurations.
+    Handoff(handoff::Arguments),
     /// Measure lost writes and downtime of replicated databases, compared with Patroni and Sentinel.
     Database(database::Arguments),
     /// Measure how long `baton standby` takes with up to 256 groups and 4,096 VIPs.
@@ -89,6 +92,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Move(arguments) => moves::run(&arguments),
         Benchmark::Evacuate(arguments) => evacuate::run(&arguments),
         Benchmark::Database(arguments) => database::run(&arguments),
+        Benchmark::Handoff(arguments) => handoff::run(&arguments),
         Benchmark::Rollout(arguments) => rollout::run(&arguments),
         Benchmark::Pair(arguments) => pair::run(&arguments),
         Benchmark::Stack(arguments) => stack::run(&arguments),

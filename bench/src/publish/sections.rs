@@ -34,7 +34,7 @@ impl Section {
 }
 
 /// The longest concurrent runs come first, so that all end at about the same time.
-pub const SECTIONS: [Section; 12] = [
+pub const SECTIONS: [Section; 13] = [
     Section {
         name: "databases",
         exclusive: &[],
@@ -67,6 +67,13 @@ pub const SECTIONS: [Section; 12] = [
         concurrent: &["rollout --trials 10"],
         plot: None,
         table: tables::changes,
+    },
+    Section {
+        name: "handoff",
+        exclusive: &["handoff --trials 10"],
+        concurrent: &[],
+        plot: None,
+        table: tables::handoff,
     },
     Section {
         name: "stalls",

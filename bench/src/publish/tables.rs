@@ -191,6 +191,28 @@ pub fn changes(results: &Results) -> String {
     table(1, ["Change", "Trials", "Requests", "Lost", "Longest time without a response, s", "Longest command, s"], rows)
 }
 
+pub fn handoff(results: &Results) -> String {
+    let rows = crate::handoff::SIZES.map(|size| {
+        let row = results.field(size.name);
+        let time = |key: &str| Figure::new(&row[key]["median"], &row[key]["max"]).show(0, "");
+        [
+            size.name.to_owned(),
+            trials(row),
+            time("move_ms"),
+            time("server_ms"),
+            time("add_ms"),
+            time("set_ms"),
+            number(&row["cpu_percent"], 1),
+            number(&row["resident_mib"], 0),
+        ]
+    });
+    table(
+        1,
+        ["Configuration", "Trials", "`baton move`", "`set server`", "`add map`", "`set map`", "CPU, %", "Memory, MiB"],
+        rows,
+    )
+}
+
 pub fn databases(results: &Results) -> String {
     let cases = [
         ("PostgreSQL", "PostgreSql", "Baton"),
