@@ -131,6 +131,7 @@ fn haproxy_is_adopted_and_a_new_file_reaches_both_nodes() -> Result<()> {
     let output = reader.run("--dry-run")?;
     ensure!(output.contains("haproxy"), "the group has no HAProxy:\n{output}");
     reader.run("FDSize")?;
+    ensure!(reader.run("baton resource changes")?.contains("no runtime changes on lb1, lb2"));
 
     reader.site.run("lb1", "sed -i 's/X-Node %H/X-Node new-%H/' /etc/haproxy/haproxy.cfg")?;
     reader.run("baton config apply")?;

@@ -64,6 +64,8 @@ fn pair_with(name: &str, sections: &str) -> Result<Balancers> {
     Ok(pair)
 }
 
+// Support: services, real: HTTP/2, gRPC, WebSocket and FTP through HAProxy
+// Tested: A switchover, a stop and a crash.
 #[test]
 fn requests_never_fail_in_planned_work_and_streams_last_until_the_drain_ends() -> Result<()> {
     let mut pair = pair_with("protocols", "")?;
@@ -95,6 +97,8 @@ fn requests_never_fail_in_planned_work_and_streams_last_until_the_drain_ends() -
     ftp.sees("listed")
 }
 
+// Support: services, real: HTTP/3 through HAProxy
+// Tested: A switchover, if HAProxy has QUIC, as that of Debian 13 does.
 #[test]
 fn without_a_reload_connections_stay_open_and_then_end_in_order() -> Result<()> {
     // Debian 12 builds HAProxy without QUIC, so only `cargo xtask haproxy` has the HTTP/3 client there.
