@@ -4,7 +4,7 @@ use std::{path::PathBuf, process::Command};
 
 use anyhow::{Context, Result};
 
-use crate::run::{cargo, cargo_low_priority, root, run, succeeds, target_dir};
+use crate::run::{cargo, cargo_low_priority, first_line, root, run, succeeds, target_dir};
 
 /// The released revisions, whose agents must interoperate with the current one.
 pub const RELEASED: [&str; 5] = ["3be3170", "26f9da7f", "c16890e2", "7daba6d0", "1297a465"];
@@ -31,10 +31,17 @@ pub fn has_network_pairs(revision: &str) -> bool {
     succeeds(git().args(["merge-base", "--is-ancestor", "7daba6d0", revision]))
 }
 
-/// Builds the agent of an earlier version at low priority, and returns its path.
+/// Builds the agent of an earlier version at low priority, unless an earlier run has, and returns its path.
+#[expect(clippy::disallowed_methods, reason = "moves a finished program")]
 pub fn build(revision: &str) -> Result<PathBuf> {
+    let tree = check_out(revision)?;
+    let commit = first_line(git().args(["rev-parse", &format!("{revision}^{{commit}}")]));
+    let agent = work_dir().join(format!("baton-{}", commit.with_context(|| format!("cannot resolve {revision}"))?));
+    if agent.exists() {
+        return Ok(agent);
+    }
     let mut build = cargo_low_priority("build");
-    build.args(BUILD).arg(check_out(revision)?.join("Cargo.toml"));
+    build.args(BUILD).arg(tree.join("Cargo.toml"));
     // All revisions share one target directory, so that common dependencies are built once.
     build.arg("--target-dir").arg(work_dir().join("built")).env("CARGO_INCREMENTAL", "0");
     // Omit debug information, and use the same low optimization level as the current agent's test
@@ -42,15 +49,10 @@ pub fn build(revision: &str) -> Result<PathBuf> {
     for quick in ["opt-level=1", "lto=\"off\"", "debug=false"] {
         build.args(["--config", &format!("profile.dev.{quick}")]);
     }
-    crate::run::spawn_background(&mut build, work_dir().join(format!("{}.log", file_name(revision))))?.wait()?;
-    // The next revision overwrites the binary in the shared directory.
-    let agent = work_dir().join(format!("baton-{}", file_name(revision)));
-    std::fs::copy(work_dir().join("built/debug/baton"), &agent).context("cannot copy the earlier agent")?;
+    crate::run::spawn_background(&mut build, agent.with_extension("log"))?.wait()?;
+    // The next revision replaces the binary in the shared directory.
+    std::fs::rename(work_dir().join("built/debug/baton"), &agent).context("cannot keep the earlier agent")?;
     Ok(agent)
-}
-
-fn file_name(revision: &str) -> String {
-    revision.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
 }
 
 /// Builds the agent of an earlier version with the release profile, and returns its path.
