@@ -32,7 +32,7 @@ pub enum RuntimeError {
     TooLong { command: String },
     #[error("HAProxy refused `{command}`: {answer}")]
     Refused { command: String, answer: String },
-    #[error("a reload or another session has interrupted a command to HAProxy")]
+    #[error("HAProxy did not finish a command, because of a reload, another session or a small `tune.bufsize`")]
     Interrupted,
 }
 

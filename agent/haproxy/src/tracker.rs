@@ -7,6 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use tracing::warn;
+
 use crate::{
     changes::{Ledger, Part},
     lock,
@@ -23,6 +25,9 @@ const CERTIFICATE_COST: usize = 100;
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(30);
 /// Enough to restore the previous worker's changes, to follow the records, and to verify that.
 const PASSES_MAX: usize = 3;
+/// After this many failures in a row, a part is reported, and rounds succeed without it.
+const FAILURES_MAX: u32 = 3;
+const FAILING_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How much a round reads before it returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,6 +38,8 @@ pub enum Depth {
     Complete,
 }
 
+type Outcome = Result<(), RuntimeError>;
+
 #[derive(Clone)]
 struct Slot {
     source: Arc<Mutex<dyn Source>>,
@@ -41,11 +48,37 @@ struct Slot {
     signature: u64,
     /// When the last scan began, and the signature at that time.
     scanned: Option<(Instant, u64)>,
+    failures: u32,
 }
 
 impl Slot {
     fn new(source: impl Source + 'static) -> Self {
-        Self { source: Arc::new(Mutex::new(source)), cost: 0, signature: 0, scanned: None }
+        Self { source: Arc::new(Mutex::new(source)), cost: 0, signature: 0, scanned: None, failures: 0 }
+    }
+
+    fn is_failing(&self) -> bool {
+        self.failures >= FAILURES_MAX
+    }
+
+    /// Takes in the outcome of a scan, and returns an error for which the round must be repeated.
+    fn finish(&mut self, access: &Access, part: &Part, outcome: Outcome) -> Outcome {
+        let Err(error) = outcome else {
+            self.failures = 0;
+            lock(&access.ledger).failing.remove(part);
+            return Ok(());
+        };
+        if !self.is_failing() && access.worker.responds() {
+            self.failures += 1;
+            if self.is_failing() {
+                warn!(%part, %error, "cannot read or write a part of the HAProxy state");
+            }
+        }
+        if self.is_failing() {
+            lock(&access.ledger).failing.insert(part.clone());
+            return Ok(());
+        }
+        self.scanned = None;
+        Err(error)
     }
 }
 
@@ -63,8 +96,8 @@ pub struct Tracker {
     origin: Arc<Origin>,
     slots: BTreeMap<Part, Slot>,
     counted: Option<Instant>,
-    /// The parts that the slow thread has, and the thread, which returns those that have failed.
-    slow: Option<(Vec<Part>, JoinHandle<Vec<Part>>)>,
+    /// The parts that the slow thread has, and the thread, which returns their outcomes.
+    slow: Option<(Vec<Part>, JoinHandle<Vec<Outcome>>)>,
 }
 
 impl Tracker {
@@ -100,11 +133,13 @@ impl Tracker {
             let is_due = slot.scanned.is_none_or(|(at, signature)| {
                 let has_changed = signature != slot.signature || lock(&self.access.ledger).needs_scan(part);
                 match part {
+                    _ if slot.is_failing() => at.elapsed() >= FAILING_RETRY_INTERVAL && pace.is_due(at.elapsed(), true),
                     Part::Servers => has_changed || at.elapsed() >= RECOUNT_INTERVAL,
                     _ => pace.is_due(at.elapsed(), has_changed),
                 }
             });
-            let is_slow = depth != Depth::Complete && (pace.is_slow || busy.is_some_and(|busy| busy.contains(part)));
+            let is_busy = busy.is_some_and(|busy| busy.contains(part));
+            let is_slow = depth != Depth::Complete && (pace.is_slow || is_busy || slot.is_failing());
             let is_wanted = if is_slow { is_due && busy.is_none() } else { is_due || depth != Depth::Due };
             if !is_wanted {
                 continue;
@@ -112,9 +147,9 @@ impl Tracker {
             slot.scanned = Some((Instant::now(), slot.signature));
             if is_slow {
                 postponed.push((part.clone(), slot.clone()));
-            } else if let Err(error) = self.access.synchronize(part, slot) {
-                slot.scanned = None;
-                outcome = Err(error);
+            } else {
+                let result = self.access.synchronize(part, slot);
+                outcome = outcome.and(slot.finish(&self.access, part, result));
             }
         }
         self.start_slow(postponed);
@@ -152,14 +187,7 @@ impl Tracker {
         let parts = slots.iter().map(|(part, _)| part.clone()).collect();
         let access = self.access.clone();
         let thread = thread::Builder::new().name("haproxy-large".into()).spawn(move || {
-            let mut failed = Vec::new();
-            for (part, slot) in slots {
-                match access.synchronize(&part, &slot) {
-                    Ok(()) => (access.notify)(),
-                    Err(_) => failed.push(part),
-                }
-            }
-            failed
+            slots.iter().map(|(part, slot)| access.synchronize(part, slot).inspect(|()| (access.notify)())).collect()
         });
         // Without a thread, the parts wait for their next turn.
         self.slow = thread.ok().map(|thread| (parts, thread));
@@ -168,8 +196,11 @@ impl Tracker {
     fn collect_slow(&mut self, depth: Depth) {
         let ended = self.slow.take_if(|(_, thread)| thread.is_finished() || depth == Depth::Complete);
         let Some((parts, thread)) = ended else { return };
-        for part in thread.join().unwrap_or(parts) {
-            self.slots.entry(part).and_modify(|slot| slot.scanned = None);
+        for (part, outcome) in parts.iter().zip(thread.join().unwrap_or_default()) {
+            if let Some(slot) = self.slots.get_mut(part) {
+                // This round repeats the scan.
+                slot.finish(&self.access, part, outcome).ok();
+            }
         }
     }
 }

@@ -6,8 +6,8 @@ use crate::{
     runtime::{Client, RuntimeError},
 };
 
-/// The most that is sent at once, well below HAProxy's buffer of 16 KiB (`tune.bufsize`).
-pub(crate) const BATCH_BYTES_MAX: usize = 8 << 10;
+/// The most that is sent at once, which fits even into half of HAProxy's default buffer (`tune.bufsize`).
+pub(crate) const BATCH_BYTES_MAX: usize = 7 << 10;
 
 #[derive(Clone, Debug)]
 pub struct Worker {
@@ -26,6 +26,10 @@ impl Worker {
         }
         response.truncate(end);
         Ok(response)
+    }
+
+    pub(crate) fn responds(&self) -> bool {
+        self.query("show info").is_ok()
     }
 
     /// Sends commands over few connections, and returns all responses.

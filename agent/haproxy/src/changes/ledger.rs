@@ -45,6 +45,9 @@ pub struct Ledger {
     worker: u32,
     #[serde(skip)]
     groups: BTreeSet<String>,
+    /// The parts with [`Gap::Failing`], which a scan alone does not end.
+    #[serde(skip)]
+    pub(crate) failing: BTreeSet<Part>,
     /// The records by their sequence numbers.
     #[serde(skip)]
     log: BTreeMap<u64, (Part, Key)>,
@@ -53,7 +56,7 @@ pub struct Ledger {
     /// What all peers had at the last compaction.
     #[serde(skip)]
     settled: u64,
-    /// Grows whenever there is something to store or to report.
+    /// Grows whenever there is something to store, to send or to report.
     #[serde(skip)]
     revision: u64,
 }
@@ -129,6 +132,9 @@ impl Ledger {
 
     /// Sets the groups that this node serves, with their epochs.
     pub fn serve(&mut self, groups: &BTreeMap<String, u64>) {
+        if !self.groups.iter().eq(groups.keys()) || groups.values().any(|epoch| *epoch > self.clock.epoch) {
+            self.revision += 1;
+        }
         self.groups = groups.keys().cloned().collect();
         let Some(epoch) = groups.values().max() else { return };
         self.clock.epoch = self.clock.epoch.max(*epoch);
@@ -150,6 +156,7 @@ impl Ledger {
 
     pub fn replace_worker(&mut self, worker: u32, succession: Succession) {
         self.worker = worker;
+        self.failing.clear();
         self.revision += 1;
         if succession == Succession::OnOwner {
             self.floor = self.tick();

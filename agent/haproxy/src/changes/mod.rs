@@ -29,6 +29,10 @@ pub(crate) const REORDERED: &str = "\nreordered";
 /// The field of a server that was added or deleted.
 pub(crate) const EXISTS: &str = "exists";
 
+pub(crate) fn is_order(key: &str) -> bool {
+    key == APPENDED || key == REORDERED
+}
+
 /// A member's ID.
 pub type NodeId = u8;
 /// A map key, an ACL pattern, a certificate's file, or "BACKEND/SERVER FIELD".
@@ -134,6 +138,8 @@ pub enum Gap {
     UnknownBaseline,
     /// The scan lists no changes, because there are more than [`CHANGES_MAX`].
     TooManyChanges,
+    /// The worker responds, but not to the commands for this part.
+    Failing,
 }
 
 /// Why a node does not have another node's change.

@@ -98,9 +98,13 @@ impl Ledger {
         texts
     }
 
+    fn all_gaps(&self) -> impl Iterator<Item = (&Part, Gap)> {
+        let scanned = self.sections.iter().filter_map(|(part, section)| Some((part, section.gap?)));
+        scanned.chain(self.failing.iter().map(|part| (part, Gap::Failing)))
+    }
+
     /// Summarizes the changes of this node that Baton cannot find.
     pub fn gaps(&self, node: &str, is_wanted: impl Fn(Gap) -> bool) -> Vec<String> {
-        let gaps = self.sections.iter().filter_map(|(part, section)| Some((part, section.gap?)));
         let describe = |(part, gap): (&Part, Gap)| {
             let name = if *part == Part::Servers { "server addresses".to_owned() } else { part.to_string() };
             match gap {
@@ -108,18 +112,22 @@ impl Ledger {
                     "any earlier runtime changes to {name} (Baton cannot know what HAProxy on {node} loaded, until \
                      its next reload)"
                 ),
-                Gap::TooManyChanges => format!("the runtime changes to {name} ({node} has more than {CHANGES_MAX})"),
+                Gap::TooManyChanges => format!("the runtime changes to {part} ({node} has more than {CHANGES_MAX})"),
+                Gap::Failing => {
+                    format!("the runtime changes to {part} (the commands keep failing on {node}; see its agent log)")
+                }
             }
         };
-        gaps.filter(|(part, gap)| **part != Part::Certificates && is_wanted(*gap)).map(describe).collect()
+        let is_harmless = |part: &Part, gap| *part == Part::Certificates && gap == Gap::UnknownBaseline;
+        self.all_gaps().filter(|(part, gap)| !is_harmless(part, *gap) && is_wanted(*gap)).map(describe).collect()
     }
 
     /// Names something that Baton could not give to the next worker.
     pub fn irreplaceable(&self) -> Option<String> {
+        if let Some((part, _)) = self.all_gaps().next() {
+            return Some(format!("any runtime changes to the {part}"));
+        }
         self.sections.iter().find_map(|(part, section)| {
-            if section.gap.is_some() {
-                return Some(format!("any runtime changes to the {part}"));
-            }
             let mut changes = section.local.iter();
             let (key, _) = changes.find(|(key, it)| !part.is_copied(key) || !is_writable(key, &it.value))?;
             Some(format!("the runtime change to {}", describe_publicly(part, key)))

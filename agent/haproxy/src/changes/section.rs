@@ -7,7 +7,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{APPENDED, Baseline, Gap, Key, NodeId, Obstacle, Part, REORDERED, Record, Scan, Setting, Value};
+use super::{APPENDED, Baseline, Gap, Key, NodeId, Obstacle, Part, Record, Scan, Setting, Value, is_order};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Section {
@@ -98,7 +98,6 @@ impl Section {
     fn find_edits(&mut self, scan: &Scan, baseline: &dyn Baseline) -> Vec<Key> {
         let before = mem::replace(&mut self.local, scan.changes.iter().cloned().collect());
         let written = mem::take(&mut self.written);
-        let is_order = |key: &str| key == APPENDED || key == REORDERED;
         for (key, value) in &written {
             if !is_order(key) && self.current(key, baseline).value != *value {
                 self.unmet.insert(key.clone(), Obstacle::Refused);

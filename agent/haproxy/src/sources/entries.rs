@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::add_to_checksum;
-use crate::changes::{APPENDED, CHANGES_MAX, Gap, Key, REORDERED, Scan, Setting, Value};
+use crate::changes::{APPENDED, CHANGES_MAX, Gap, Key, REORDERED, Scan, Setting, Value, is_order};
 
 /// The order matters only where HAProxy tries one entry after another, which rules out a large map.
 const ORDERED_ENTRIES_MAX: usize = 10_000;
@@ -148,7 +148,7 @@ impl Entries {
                 None => entries.push((key, value)),
             }
         }
-        for (key, value) in writes.iter().filter(|(key, _)| !key.starts_with('\n') && self.find(key).is_empty()) {
+        for (key, value) in writes.iter().filter(|(key, _)| !is_order(key) && self.find(key).is_empty()) {
             entries.extend(values(key, value));
         }
         entries

@@ -8,7 +8,7 @@ use super::{
     list_commands::{Commands, is_writable},
 };
 use crate::{
-    changes::{APPENDED, Baseline, Gap, Key, REORDERED, Scan, Value},
+    changes::{APPENDED, Baseline, Gap, Key, REORDERED, Scan, Value, is_order},
     response::{Listed, parse_lists},
     runtime::RuntimeError,
     worker::Worker,
@@ -62,21 +62,13 @@ impl List {
         Entries::new(*kind, current.after(&undo).into_iter())
     }
 
-    /// HAProxy sends a long list in pieces, and a transaction between them would cut it short.
-    fn dump(&mut self, worker: &Worker) -> Result<String, RuntimeError> {
-        for _ in 0..DUMPS_MAX {
-            let dump = self.commands.dump(worker)?;
-            if self.last.as_ref().is_some_and(|(last, _)| *last == crc32c::crc32c(dump.as_bytes())) {
-                return Ok(dump);
-            }
-            let listed = lists(worker)?.into_iter().find(|listed| *listed.file == *self.commands.file);
-            let version = listed.map_or(0, |listed| listed.version);
-            if version == self.version {
-                return Ok(dump);
-            }
-            self.version = version;
+    fn interpret(&mut self, worker: &Worker, dump: &str) -> Result<Scan, RuntimeError> {
+        let scan = self.compare(dump);
+        if self.commands.kind == Kind::Acl {
+            return Ok(scan);
         }
-        Err(RuntimeError::Interrupted)
+        let was_wrong = self.find_key_lengths(worker, &scan)?;
+        Ok(if was_wrong { self.compare(dump) } else { scan })
     }
 
     fn compare(&mut self, dump: &str) -> Scan {
@@ -91,7 +83,7 @@ impl List {
     fn find_key_lengths(&mut self, worker: &Worker, scan: &Scan) -> Result<bool, RuntimeError> {
         let mut lengths = KeyLengths::new();
         let mut unknown = Vec::new();
-        for (key, setting) in scan.changes.iter().filter(|(key, _)| !key.starts_with('\n')) {
+        for (key, setting) in scan.changes.iter().filter(|(key, _)| !is_order(key)) {
             let values = setting.value.iter().flat_map(|joined| joined.split('\n'));
             for value in values.filter(|value| key.contains(' ') || value.contains(' ')) {
                 let line = format!("{key} {value}");
@@ -125,20 +117,23 @@ impl Source for List {
     }
 
     fn scan(&mut self, worker: &Worker) -> Result<Scan, RuntimeError> {
-        let dump = self.dump(worker)?;
-        let checksum = crc32c::crc32c(dump.as_bytes());
-        if let Some((_, scan)) = self.last.as_ref().filter(|(last, _)| *last == checksum) {
-            return Ok(scan.clone());
-        }
-        let mut scan = self.compare(&dump);
-        if self.commands.kind == Kind::Map {
-            let was_wrong = self.find_key_lengths(worker, &scan)?;
-            if was_wrong {
-                scan = self.compare(&dump);
+        for _ in 0..DUMPS_MAX {
+            let dump = self.commands.dump(worker)?;
+            let checksum = crc32c::crc32c(dump.as_bytes());
+            if let Some((_, scan)) = self.last.as_ref().filter(|(last, _)| *last == checksum) {
+                return Ok(scan.clone());
             }
+            // HAProxy sends a long list in pieces, and a transaction between them would cut it short.
+            let listed = lists(worker)?.into_iter().find(|listed| *listed.file == *self.commands.file);
+            let version = listed.map_or(0, |listed| listed.version);
+            if version == self.version {
+                let scan = self.interpret(worker, &dump)?;
+                self.last = Some((checksum, scan.clone()));
+                return Ok(scan);
+            }
+            self.version = version;
         }
-        self.last = Some((checksum, scan.clone()));
-        Ok(scan)
+        Err(RuntimeError::Interrupted)
     }
 
     fn write(&mut self, worker: &Worker, writes: &[(Key, Value)]) -> Result<(), RuntimeError> {
@@ -146,7 +141,7 @@ impl Source for List {
         let writes: Vec<(Key, Value)> = writes.iter().filter(|(key, value)| is_writable(key, value)).cloned().collect();
         let changed: HashMap<&Key, &Value> = scan.changes.iter().map(|(key, setting)| (key, &setting.value)).collect();
         let exists = |key: &Key| changed.get(key).map_or_else(|| loaded.position(key).is_some(), |it| it.is_some());
-        let entries = || writes.iter().filter(|(key, _)| !key.starts_with('\n'));
+        let entries = || writes.iter().filter(|(key, _)| !is_order(key));
         let edits: Vec<_> = entries().map(|(key, value)| self.commands.edit(key, value, exists(key))).collect();
 
         let is_complex = edits.contains(&None) || entries().filter(|(key, _)| exists(key)).count() > SEARCHES_MAX;

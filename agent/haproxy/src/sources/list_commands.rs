@@ -4,7 +4,7 @@ use std::{collections::HashSet, sync::Arc};
 
 use super::entries::{KeyLengths, Kind};
 use crate::{
-    changes::{APPENDED, REORDERED, Value},
+    changes::{Value, is_order},
     response::Listed,
     runtime::RuntimeError,
     worker::{Worker, batches, escape, is_sendable},
@@ -17,7 +17,7 @@ const SPACES_MAX: usize = 32;
 
 pub(crate) fn is_writable(key: &str, value: &Value) -> bool {
     let mut values = value.as_deref().unwrap_or_default().split('\n');
-    key == APPENDED || key == REORDERED || values.all(|value| is_entry(key, value))
+    is_order(key) || values.all(|value| is_entry(key, value))
 }
 
 fn is_entry(key: &str, value: &str) -> bool {

@@ -15,7 +15,10 @@ pub(crate) use self::{
     list_commands::is_writable,
     servers::Servers,
 };
-pub use self::{origin::Origin, servers::out_of_service_in};
+pub use self::{
+    origin::{Origin, has_changed_since},
+    servers::out_of_service_in,
+};
 use crate::{
     changes::{Baseline, Key, Scan, Setting, Value},
     runtime::RuntimeError,

@@ -38,15 +38,8 @@ impl Origin {
         origin
     }
 
-    /// This compares the ctime, because `rsync` and `cp -p` preserve the mtime. A link that was redirected
-    /// counts too.
     pub fn has_changed(&self, file: &Path) -> bool {
-        let is_newer = |found: Metadata| {
-            let changed = Duration::new(found.ctime().unsigned_abs(), found.ctime_nsec() as u32);
-            SystemTime::UNIX_EPOCH + changed > self.began
-        };
-        let mut links = file.ancestors().flat_map(fs::symlink_metadata).filter(Metadata::is_symlink);
-        fs::metadata(file).map_or(true, is_newer) || links.any(is_newer)
+        !file.exists() || has_changed_since(file, self.began)
     }
 
     /// Returns the content that the worker has loaded from a file, if that is known.
@@ -66,6 +59,15 @@ impl Origin {
         }
         Some(self.directory.as_ref().filter(|_| !self.cfg.has_default_path)?.join(name))
     }
+}
+
+/// This compares the ctime, because `rsync` and `cp -p` preserve the mtime. A link that was redirected counts too.
+pub fn has_changed_since(file: &Path, time: SystemTime) -> bool {
+    let is_newer = |found: Metadata| {
+        SystemTime::UNIX_EPOCH + Duration::new(found.ctime().unsigned_abs(), found.ctime_nsec() as u32) > time
+    };
+    let mut links = file.ancestors().flat_map(fs::symlink_metadata).filter(Metadata::is_symlink);
+    fs::metadata(file).is_ok_and(is_newer) || links.any(is_newer)
 }
 
 #[cfg(test)]

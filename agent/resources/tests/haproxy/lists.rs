@@ -108,3 +108,23 @@ fn a_large_map_refuses_no_move_and_its_changes_follow() {
         assert!(lab.entries(&standby, "map") == lab.entries(&owner, "map"));
     });
 }
+
+#[test]
+fn a_list_whose_commands_keep_failing_is_reported_and_holds_up_nothing_else() {
+    isolated(|lab| {
+        lab.write_data();
+        let mut owner = lab.serving(lab.start("lb1", CFG));
+        let mut standby = lab.start("lb2", &CFG.replace("global", "global\n tune.bufsize 4096"));
+        lab.api(&owner, &format!("add map DIR/a.map /long {}", "x".repeat(6_000)));
+        crate::lab::until(|| standby.warning().contains("keep failing"), || "no warning".into());
+
+        lab.api(&owner, "disable server b/s2");
+        let skipped = lab.hand_over(&mut owner, &mut standby);
+        assert!(skipped.contains("a.map") && !skipped.contains("newest"), "{skipped}");
+        assert_eq!(standby.changes(), ["server b/s2 state"]);
+
+        lab.api(&owner, "set map DIR/a.map /long short");
+        assert_eq!(standby.warning(), "");
+        assert_copied(lab, &mut owner, &mut standby);
+    });
+}

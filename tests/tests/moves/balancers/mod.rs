@@ -102,7 +102,7 @@ impl Balancers {
     }
 
     fn set_drain_timeout(&self, seconds: u32) -> Result<()> {
-        self.edit(&format!(r#"sed -i "s/^..group..$/&\ndrain_timeout = \"{seconds}s\"/""#))?;
+        self.edit(&format!(r#"sed -i "/^drain_timeout/d; s/^..group..$/&\ndrain_timeout = \"{seconds}s\"/""#))?;
         self.await_health()
     }
 

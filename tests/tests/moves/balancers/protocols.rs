@@ -1,7 +1,7 @@
 //! What real clients of each protocol see in a move, a reboot and a crash. These tests back the table in the
 //! HAProxy reference.
 
-use std::{io::Read as _, process::Command};
+use std::{fs, io::Read as _, os::unix::net::UnixListener, process::Command, thread, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use baton_lab::{
@@ -133,4 +133,58 @@ fn without_a_reload_connections_stay_open_and_then_end_in_order() -> Result<()> 
     }
     ensure!(pair.worker("lb1")? == worker);
     request(&bystander, "lb1")
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "a socket has no content to sync")]
+fn a_drain_ends_in_order_if_the_stats_socket_returns_only_in_its_last_seconds() -> Result<()> {
+    let pair = Balancers::haproxy("late-socket", "drain = 'leave'")?;
+    pair.set_drain_timeout(10)?;
+    let socket = pair.socket("lb1");
+    let hidden = socket.with_extension("hidden");
+    fs::rename(&socket, &hidden)?;
+    let silent = UnixListener::bind(&socket)?;
+    thread::spawn(move || -> Result<()> {
+        let mut unanswered = Vec::new();
+        let mut command = String::new();
+        while !command.contains("show fd") {
+            let (mut session, _) = silent.accept()?;
+            session.read_to_string(&mut command)?;
+            unanswered.push(session);
+        }
+        Ok(fs::rename(hidden, socket)?)
+    });
+    pair.await_output("lb1", "baton status", "stats socket")?;
+
+    let mut idle = pair.connect_to(&format!("{VIP}:80"), "lb1")?;
+    pair.run("lb1", "baton move web --no-drain")?;
+    ensure!(idle.read(&mut [0])? == 0, "the connection should end without a reset");
+    Ok(())
+}
+
+#[test]
+fn a_slow_haproxy_is_reloaded_before_the_drain_ends_or_not_at_all() -> Result<()> {
+    let pair = pair_with("slow-goaway", "backend named\n server one absent.example.:80 init-addr libc,none\n")?;
+    pair.set_drain_timeout(26)?;
+    // Each load waits 8 s for a name server.
+    pair.run_on_nodes(
+        "systemd-run /usr/bin/python3 -c 'import signal, socket; s = socket.socket(type=socket.SOCK_DGRAM); \
+         s.bind((\"127.0.0.9\", 53)); signal.pause()'; rm -f /etc/resolv.conf; echo 'hosts: dns' >/etc/nsswitch.conf; \
+         printf 'nameserver 127.0.0.9\\noptions timeout:8 attempts:1\\n' >/etc/resolv.conf",
+    )?;
+    let workers = [pair.worker("lb1")?, pair.worker("lb2")?];
+    let client = Program::curl(&pair, "http2")?;
+    client.sees("lb1")?;
+    pair.run("lb1", "baton move web --no-drain")?;
+    client.sees("lb2")?;
+    ensure!(pair.worker("lb1")? != workers[0], "{}\nthe client has left without a GOAWAY", pair.journals());
+
+    pair.set_drain_timeout(10)?;
+    let mut idle = pair.connect_to(&format!("{VIP}:80"), "lb2")?;
+    pair.run("lb2", "baton move web --no-drain")?;
+    ensure!(idle.read(&mut [0])? == 0, "the connection should end without a reset");
+    client.sees("lb1")?;
+    thread::sleep(Duration::from_secs(12));
+    ensure!(pair.worker("lb2")? == workers[1], "HAProxy was reloaded after the drain");
+    client.ensure_no_error()
 }

@@ -72,7 +72,8 @@ struct Copier {
     worker: Option<Identity>,
     first_settings: Option<u32>,
     tracker: Option<Tracker>,
-    groups: BTreeMap<String, u64>,
+    /// Since when and why every round has failed.
+    failure: Option<(Instant, String)>,
     /// The revision of the ledger of which the courier has been told, and the one in the file.
     announced: Option<u64>,
     saved: u64,
@@ -99,7 +100,7 @@ impl Copier {
             worker,
             first_settings,
             tracker: None,
-            groups: BTreeMap::new(),
+            failure: None,
             announced: None,
             saved: 0,
             save_at: now,
@@ -118,6 +119,7 @@ impl Copier {
             let outcome = self.round(depth);
             self.tell_courier();
             self.save();
+            let since = self.failure.take().map_or_else(Instant::now, |(since, _)| since);
             match outcome {
                 // A caller may have stopped waiting.
                 Ok(Some(surveyed)) => requests.drain(..).for_each(|request| drop(request.reply.send(surveyed.clone()))),
@@ -126,6 +128,7 @@ impl Copier {
                     // The observer finds a new worker, and reports one that does not respond.
                     debug!(resource = self.setup.name, %error, "cannot synchronize the runtime changes of HAProxy");
                     self.shared.observer.send();
+                    self.failure = Some((since, error.to_string()));
                 }
             }
             self.report();
@@ -155,6 +158,10 @@ impl Copier {
             Some(tracker) => tracker,
             None => self.start_tracker(&running)?,
         };
+        if self.first_settings.is_none() && running.worker.age() < NEW_WORKER_AGE {
+            // Without it, there is only no soft stop.
+            self.first_settings = settings::checksum(&running.api()).ok();
+        }
         let tracker = self.tracker.insert(tracker);
         tracker.round(depth, self.shared.changes.servers.load(SeqCst))?;
         let origin = Arc::clone(tracker.origin());
@@ -201,22 +208,14 @@ impl Copier {
             }
         }
         lock(&self.ledger).serve(&groups);
-        if groups != self.groups {
-            self.groups = groups;
-            self.announced = None;
-        }
     }
 
-    fn start_tracker(&mut self, running: &Running) -> Result<Tracker, RuntimeError> {
+    fn start_tracker(&self, running: &Running) -> Result<Tracker, RuntimeError> {
         let worker = running.api();
         let age = running.worker.age();
         let began = Info::parse(&worker.query("show info float")?).started.unwrap_or_else(|| SystemTime::now() - age);
-        let config = &self.setup.config;
-        let invocation = Invocation::of_process(&running.master, config).unwrap_or_else(|| Invocation::of_file(config));
+        let invocation = Invocation::of(&running.master, &self.setup.config);
         let origin = Origin::read(&invocation.files(), invocation.directory, began, age);
-        if self.first_settings.is_none() && age < NEW_WORKER_AGE {
-            self.first_settings = Some(settings::checksum(&worker)?);
-        }
         let shared = Arc::clone(&self.shared);
         let notify = Arc::new(move || shared.changes.copier.send());
         Tracker::new(Access { worker, ledger: Arc::clone(&self.ledger), notify }, Arc::new(origin))
@@ -276,7 +275,12 @@ impl Copier {
         let ledger = lock(&self.ledger);
         // A missing server or list is what the node's own files ask for.
         let mut texts = ledger.unmet(node, |obstacle| obstacle != Obstacle::Missing);
-        texts.extend(ledger.gaps(node, |gap| gap == Gap::TooManyChanges));
+        texts.extend(ledger.gaps(node, |gap| gap != Gap::UnknownBaseline));
+        if let Some((since, error)) = &self.failure
+            && since.elapsed() >= REFUSAL_DELAY
+        {
+            texts.push(format!("any runtime changes (on {node}, {error})"));
+        }
         for (peer, (since, reason)) in &*lock(&self.shared.changes.refusals) {
             if ledger.is_serving() && !ledger.has_sent_all(peer.0) && since.elapsed() >= REFUSAL_DELAY {
                 texts.push(format!("the runtime changes that {node} cannot send to {} ({reason})", peer.name()));

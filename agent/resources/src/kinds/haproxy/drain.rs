@@ -22,7 +22,6 @@ use super::{
     idle_clients::{self, Selection},
     instance::Instance,
     launch::Running,
-    liveness::Liveness,
     phase::SharedState,
     reload,
     soft_stop::{self, harm_to_clients, harm_to_state},
@@ -69,7 +68,7 @@ impl Drainable for Haproxy {
 
 impl Haproxy {
     pub(super) fn plan_drain(&self) -> Option<Drain> {
-        let shared = self.shared().ok().filter(|_| self.liveness() == Liveness::Responsive)?;
+        let shared = self.shared().ok()?;
         // These settings can change while the resource stays.
         let config = self.user.notifier.config();
         let group = config.as_ref().and_then(|config| config.shared.groups.get(&self.setup.group));
@@ -103,27 +102,57 @@ enum Moment {
 
 impl Drain {
     async fn run(self) -> Result<(), String> {
-        let first = self.step(|drain| drain.stop_softly(Moment::Beginning)).await;
-        self.sleep_until(GOAWAY_LEAD).await;
-        let second = self.step(|drain| drain.stop_softly(Moment::NearEnd)).await;
-        self.sleep_until(CLOSING_LEAD).await;
+        // A slow reload must not delay the last step.
+        let (stopped, closed) = tokio::join!(self.stop_softly(), self.close_until_end());
+        stopped.and(closed)
+    }
+
+    async fn stop_softly(&self) -> Result<(), String> {
+        let first = self.step(|drain| drain.reload(Moment::Beginning, None)).await.inspect_err(|it| self.warn(it));
+        let mut load_time = None;
+        // This mode reloads only unchanged files, so an early validation stays true.
+        if self.user.setup.spec.drain == DrainMode::Auto {
+            // After an error, the next step validates again.
+            load_time = self.step(|drain| drain.validate(Moment::NearEnd)).await.unwrap_or_default();
+        }
+        self.sleep_until(GOAWAY_LEAD, load_time.unwrap_or_default()).await;
+        let second = self.step(move |drain| drain.reload(Moment::NearEnd, load_time)).await;
+        first.and(second.inspect_err(|error| self.warn(error)))
+    }
+
+    async fn close_until_end(&self) -> Result<(), String> {
+        self.sleep_until(CLOSING_LEAD, Duration::ZERO).await;
+        let mut outcome = Ok(());
         while Instant::now() < self.end() {
             let began = Instant::now();
-            self.step(Self::close_idle_clients).await?;
-            sleep(CLOSING_INTERVAL.max(began.elapsed())).await;
+            let was_working = outcome.is_ok();
+            outcome = self.step(Self::close_idle_clients).await;
+            match &outcome {
+                // HAProxy keeps at least half of its time for the clients.
+                Ok(()) => sleep(began.elapsed().saturating_sub(CLOSING_INTERVAL)).await,
+                Err(error) if was_working => self.warn(error),
+                Err(_) => {}
+            }
+            sleep(CLOSING_INTERVAL).await;
         }
-        first.and(second)
+        outcome
     }
 
     /// Runs a step, unless the worker has been replaced and no longer takes commands.
-    async fn step(&self, work: fn(&Self) -> Result<(), String>) -> Result<(), String> {
+    async fn step<T, W>(&self, work: W) -> Result<T, String>
+    where
+        T: Default + Send + 'static,
+        W: FnOnce(&Self) -> Result<T, String> + Send + 'static,
+    {
         if !self.shared.phase().running().is_ok_and(|now| now.worker.pid() == self.running.worker.pid()) {
-            return Ok(());
+            return Ok(T::default());
         }
         let drain = self.clone();
-        let result = spawn_blocking(move || work(&drain)).await.map_err(|error| error.to_string())?;
-        result
-            .inspect_err(|error| warn!(resource = self.user.setup.name, error, "cannot send clients to the new owner"))
+        spawn_blocking(move || work(&drain)).await.map_err(|error| error.to_string())?
+    }
+
+    fn warn(&self, error: &str) {
+        warn!(resource = self.user.setup.name, error, "cannot send clients to the new owner");
     }
 
     fn end(&self) -> Instant {
@@ -131,36 +160,57 @@ impl Drain {
         self.shared.exit_at.borrow().map_or(end, |exit| exit.min(end))
     }
 
-    async fn sleep_until(&self, (lead, share): (Duration, u32)) {
+    async fn sleep_until(&self, (lead, share): (Duration, u32), preparation: Duration) {
         let mut exit = self.shared.exit_at.subscribe();
         loop {
             let end = self.end();
-            let due = end - lead.min(end.saturating_duration_since(self.began) / share);
+            let due = end - lead.min(end.saturating_duration_since(self.began) / share) - preparation;
             if timeout_at(due.into(), exit.changed()).await.is_err() {
                 return;
             }
         }
     }
 
-    fn stop_softly(&self, moment: Moment) -> Result<(), String> {
-        let objection = || {
-            let reason = self.objection(moment)?;
-            if self.user.role() != Role::Standby {
-                return Ok(Some("the group has returned".to_owned()));
+    /// Validates the files if a soft stop is wanted. Returns how long that took, which the reload takes again.
+    fn validate(&self, moment: Moment) -> Result<Option<Duration>, String> {
+        if !self.is_wanted(moment)? {
+            return Ok(None);
+        }
+        let began = Instant::now();
+        reload::validate(&self.user.setup, &self.running)?;
+        Ok(Some(began.elapsed()))
+    }
+
+    /// `load_time` is the result of an earlier validation.
+    fn reload(&self, moment: Moment, mut load_time: Option<Duration>) -> Result<(), String> {
+        if load_time.is_none() {
+            load_time = self.validate(moment)?;
+        }
+        let Some(load_time) = load_time else { return Ok(()) };
+        let Some(turn) = soft_stop::await_turn(&self.running, &self.shared)? else { return Ok(()) };
+        if !self.is_wanted(moment)? {
+            return Ok(());
+        }
+        if moment == Moment::NearEnd {
+            if Instant::now() + load_time >= self.end() {
+                info!(resource = self.user.setup.name, ?load_time, "the drain ends before HAProxy could reload");
+                return Ok(());
             }
-            if reason.is_none() && moment == Moment::NearEnd {
-                // The last step cannot reach the old worker.
-                idle_clients::close(&self.running, &self.vips, Selection::Http1)?;
-            }
-            Ok(reason)
-        };
-        let reason = soft_stop::run(&self.user.setup, &self.running, &self.shared, objection)?;
-        if let Some(reason) = reason
+            // The last step cannot reach the old worker.
+            idle_clients::close(&self.running, &self.vips, Selection::Http1)?;
+        }
+        soft_stop::run(turn, &self.user.setup, &self.running, &self.shared)
+    }
+
+    fn is_wanted(&self, moment: Moment) -> Result<bool, String> {
+        let objection = self.objection(moment)?;
+        if let Some(reason) = &objection
             && moment == Moment::Beginning
         {
             info!(resource = self.user.setup.name, reason, "HAProxy drains without a reload");
         }
-        Ok(())
+        // The group may have returned in the meantime.
+        Ok(objection.is_none() && self.user.role() == Role::Standby)
     }
 
     /// Returns why there is no soft stop at this moment.

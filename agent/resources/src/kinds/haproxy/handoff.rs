@@ -16,7 +16,11 @@ use super::{
     users::{Role, lock},
 };
 use crate::{EXPORT_BYTES_MAX, Export, Forecast, Operation, Stateful, Work};
-use baton_haproxy::{changes::Position, legacy, tracker::Depth};
+use baton_haproxy::{
+    changes::{Gap, Position},
+    legacy,
+    tracker::Depth,
+};
 
 /// How long each node waits for the stick tables.
 const PEERS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,7 +55,9 @@ impl Stateful for Haproxy {
     }
 
     fn forecast(&mut self) -> Work<'_, Forecast> {
-        let Some(drain) = self.plan_drain() else { return Work::ok(Forecast::default()) };
+        let Some(drain) = self.plan_drain().filter(|_| self.liveness() == Liveness::Responsive) else {
+            return Work::ok(Forecast::default());
+        };
         let role = self.user.role();
         Work::pending(self.with_running(Operation::Export, move |setup, _, shared| match role {
             Role::Owner(_) => Ok(Forecast { notes: drain.describe()?, skipped: Vec::new() }),
@@ -143,7 +149,10 @@ fn import(setup: &Setup, running: &Running, shared: &SharedState, bytes: &[u8]) 
 
 fn catch_up(setup: &Setup, shared: &SharedState) -> Vec<String> {
     match shared.changes.synchronize(Depth::Quick, STEP_TIMEOUT) {
-        Ok(surveyed) => lock(&surveyed.ledger).unmet(&setup.node, |_| true),
+        Ok(surveyed) => {
+            let ledger = lock(&surveyed.ledger);
+            [ledger.unmet(&setup.node, |_| true), ledger.gaps(&setup.node, |gap| gap == Gap::Failing)].concat()
+        }
         Err(reason) => vec![format!("the newest runtime changes (on {}, {reason})", setup.node)],
     }
 }

@@ -22,6 +22,11 @@ pub struct Invocation {
 }
 
 impl Invocation {
+    /// Returns the options of a process, or else only the file.
+    pub fn of(master: &Process, file: &Path) -> Self {
+        Self::of_process(master, file).unwrap_or_else(|| Self::of_file(file))
+    }
+
     pub fn of_file(file: &Path) -> Self {
         Self { sources: vec![file.to_owned()], ..Self::default() }
     }

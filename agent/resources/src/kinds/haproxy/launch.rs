@@ -77,8 +77,7 @@ impl Running {
         let client = self.client.clone();
         let master = Arc::clone(&self.master);
         let unit = self.unit.clone();
-        let invocation =
-            Invocation::of_process(&master, &setup.config).unwrap_or_else(|| Invocation::of_file(&setup.config));
+        let invocation = Invocation::of(&master, &setup.config);
         let cfg = read_cfg(&invocation.files()).unwrap_or_else(|_| self.cfg.clone());
         Self { client, master, worker: Arc::new(worker), release, cfg, unit }
     }

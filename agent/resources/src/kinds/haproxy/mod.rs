@@ -46,7 +46,7 @@ use self::{
     launch::Running,
     liveness::Liveness,
     phase::{Phase, SharedState},
-    users::{Role, User, lock},
+    users::{Role, User},
 };
 use crate::{
     Capabilities, Context, Drainable, Health, NodeService, Notifier, Operation, ReloadStep, Reloadable, Resource,
@@ -148,20 +148,6 @@ impl Haproxy {
         }
     }
 
-    /// Reloads an HAProxy that Baton has started if its executable or its libraries were updated.
-    fn load_updated_libraries(&mut self) {
-        let is_due = self.running().is_ok_and(|running| running.unit.is_none() && running.master.uses_deleted_code());
-        if !is_due || self.update.as_ref().is_some_and(|update| !update.is_finished()) {
-            return;
-        }
-        let reload = self.with_running(Operation::Reload, soft_stop::after_update);
-        self.update = Some(tokio::spawn(async {
-            if let Err(error) = reload.await {
-                warn!(%error, "HAProxy still runs outdated code; run `baton resource reload`");
-            }
-        }));
-    }
-
     fn shared(&self) -> Result<Arc<SharedState>, String> {
         let instance = self.instance.as_ref().ok_or("HAProxy is not supervised yet")?;
         Ok(Arc::clone(&instance.shared))
@@ -255,15 +241,6 @@ fn failure(setup: &Setup, operation: Operation, cause: String) -> ResourceError 
             ManagedBy::Systemd(unit) => format!("see `journalctl -u {unit}`"),
         },
     }
-}
-
-fn load_files(setup: &Setup, _: &Running, shared: &SharedState) -> Result<(), String> {
-    let _reloading = lock(&shared.reloading);
-    // Another reload may have held the lock.
-    let running = shared.phase().running()?;
-    reload::validate(setup, &running)?;
-    shared.replace(&running, reload::load_files(setup, &running, shared)?);
-    Ok(())
 }
 
 impl Resource for Haproxy {
@@ -421,7 +398,9 @@ impl Reloadable for Haproxy {
                 self.with_running(Operation::Reload, |setup, running, _| reload::validate(setup, running)),
             ),
             (ReloadStep::Validate, false) => Work::pending(self.validate_file(Operation::Reload)),
-            (ReloadStep::Apply, true) => Work::pending(self.with_running(Operation::Reload, load_files)),
+            (ReloadStep::Apply, true) => Work::pending(
+                self.with_running(Operation::Reload, |setup, _, shared| reload::load_files(setup, shared)),
+            ),
             // The new file may be what HAProxy needs to start.
             (ReloadStep::Apply, false) => Work::pending(async { self.bring_up(Operation::Reload).await.map(drop) }),
         }

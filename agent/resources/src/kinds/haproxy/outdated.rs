@@ -3,12 +3,12 @@
 
 use std::{
     fs,
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
 
 use super::{Setup, invocation::Invocation, launch::Running};
+use baton_haproxy::sources::has_changed_since;
 use baton_host::process::Process;
 
 /// The number of files that are examined each second.
@@ -16,23 +16,15 @@ const FILES_MAX: usize = 256;
 /// Covers the resolution of a process's start time.
 const TOLERANCE: Duration = Duration::from_millis(20);
 
-/// Returns a file that has changed since the worker started. This compares the ctime, because
-/// `rsync` and `cp -p` preserve the mtime.
+/// Returns a file that has changed since the worker started.
 pub fn changed_file(setup: &Setup, running: &Running) -> Option<PathBuf> {
     let loaded = SystemTime::now().checked_sub(running.worker.age())? + TOLERANCE;
-    let is_newer = |file: &PathBuf| {
-        let changed = fs::metadata(file)
-            .ok()
-            .and_then(|found| Some(Duration::new(found.ctime().try_into().ok()?, found.ctime_nsec().try_into().ok()?)));
-        changed.is_some_and(|changed| SystemTime::UNIX_EPOCH + changed > loaded)
-    };
     let certificates = running.cfg.certificates.iter().flat_map(|path| {
         let entries = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
         entries.chain([path.clone()])
     });
-    let invocation =
-        Invocation::of_process(&running.master, &setup.config).unwrap_or_else(|| Invocation::of_file(&setup.config));
-    invocation.files().into_iter().chain(certificates).take(FILES_MAX).find(is_newer)
+    let invocation = Invocation::of(&running.master, &setup.config);
+    invocation.files().into_iter().chain(certificates).take(FILES_MAX).find(|file| has_changed_since(file, loaded))
 }
 
 /// Returns whether HAProxy was started with this configuration file, or `None` if its command line

@@ -62,9 +62,13 @@ pub fn validate(setup: &Setup, running: &Running) -> Result<(), String> {
     check::check(setup)
 }
 
-/// Reloads after a [`validate`], so that the files take effect. Of the runtime state, only the servers that
-/// an operator took out of service are kept.
-pub fn load_files(setup: &Setup, running: &Running, shared: &SharedState) -> Result<Running, String> {
+/// Validates and reloads, so that the files take effect. Of the runtime state, only the servers that an operator
+/// took out of service are kept.
+pub fn load_files(setup: &Setup, shared: &SharedState) -> Result<(), String> {
+    let _reloading = lock(&shared.reloading);
+    // Another reload may have held the lock.
+    let running = &shared.phase().running()?;
+    validate(setup, running)?;
     let tracked = || shared.changes.ledger.get().map(|ledger| out_of_service_in(&lock(ledger))).unwrap_or_default();
     let known = tracked();
     let mut before = out_of_service(&running.client).map_err(|e| e.to_string())?;
@@ -75,7 +79,8 @@ pub fn load_files(setup: &Setup, running: &Running, shared: &SharedState) -> Res
     before.extend(last.into_iter().filter(|(id, state)| known.get(id) != Some(state)));
     keep_out_of_service(&running.client, &before)
         .map_err(|e| format!("HAProxy was reloaded, but drained servers may be back in service ({e})"))?;
-    Ok(fresh)
+    shared.replace(running, fresh);
+    Ok(())
 }
 
 /// Returns the states of the servers that an operator has drained or put into maintenance.

@@ -1,11 +1,15 @@
-//! The reloads that no operator has asked for. The functions block.
+//! The reloads that no operator has asked for. The free functions block.
 
-use std::{fs, path::PathBuf, sync::atomic::Ordering::SeqCst};
+use std::{
+    fs,
+    path::PathBuf,
+    sync::{MutexGuard, atomic::Ordering::SeqCst},
+};
 
-use tracing::info;
+use tracing::{info, warn};
 
 use super::{
-    Setup,
+    Haproxy, Setup,
     changes::{COMPLETE_TIMEOUT, Surveyed},
     idle_clients,
     launch::{self, Running},
@@ -14,7 +18,7 @@ use super::{
     runtime::RuntimeError,
     users::lock,
 };
-use crate::FileHooks as _;
+use crate::{FileHooks as _, Operation};
 use baton_haproxy::{
     connections::Connection,
     settings,
@@ -68,39 +72,50 @@ fn changed_file(setup: &Setup, origin: &Origin) -> Option<PathBuf> {
     paths.into_iter().find(|path| origin.has_changed(path))
 }
 
-/// Reloads and restores the runtime changes, unless `objection` gives a reason before or after the validation,
-/// which can take minutes. Returns that reason.
-pub fn run(
-    setup: &Setup,
-    running: &Running,
-    shared: &SharedState,
-    objection: impl Fn() -> Result<Option<String>, String>,
-) -> Result<Option<String>, String> {
-    if let Some(reason) = objection()? {
-        return Ok(Some(reason));
-    }
-    reload::validate(setup, running)?;
+/// Keeps other reloads away. A validation can take minutes, so the last decision is made while this is held.
+pub struct Turn<'a>(MutexGuard<'a, ()>);
+
+/// Reads all runtime changes, and waits for other reloads. Returns `None` if one has replaced the worker.
+pub fn await_turn<'a>(running: &Running, shared: &'a SharedState) -> Result<Option<Turn<'a>>, String> {
     shared.changes.synchronize(Depth::Complete, COMPLETE_TIMEOUT)?;
-    let reloading = lock(&shared.reloading);
-    if shared.phase().running()?.worker.pid() != running.worker.pid() {
-        return Ok(None);
-    }
-    if let Some(reason) = objection()? {
-        return Ok(Some(reason));
-    }
+    let turn = Turn(lock(&shared.reloading));
+    Ok((shared.phase().running()?.worker.pid() == running.worker.pid()).then_some(turn))
+}
+
+/// Reloads after a [`reload::validate`], and restores the runtime changes.
+pub fn run(turn: Turn<'_>, setup: &Setup, running: &Running, shared: &SharedState) -> Result<(), String> {
     let fresh = reload::replace_worker(setup, running)?;
     shared.changes.keep_for_next_worker.store(true, SeqCst);
     shared.replace(running, fresh);
-    drop(reloading);
+    drop(turn.0);
     info!(resource = setup.name, "HAProxy was reloaded, and its previous worker finishes the open connections");
-    shared.changes.synchronize(Depth::Complete, COMPLETE_TIMEOUT).map(|_| None)
+    shared.changes.synchronize(Depth::Complete, COMPLETE_TIMEOUT).map(drop)
 }
 
-/// Loads an updated executable or library.
-pub fn after_update(setup: &Setup, running: &Running, shared: &SharedState) -> Result<(), String> {
-    let objection = || match harm_to_clients(running, &idle_clients::list(running)?) {
-        Some(harm) => Ok(Some(harm)),
-        None => harm_to_state(setup, running, shared),
+impl Haproxy {
+    /// Reloads an HAProxy that Baton has started if its executable or its libraries were updated.
+    pub(super) fn load_updated_libraries(&mut self) {
+        let is_due = self.running().is_ok_and(|running| running.unit.is_none() && running.master.uses_deleted_code());
+        if !is_due || self.update.as_ref().is_some_and(|update| !update.is_finished()) {
+            return;
+        }
+        let reload = self.with_running(Operation::Reload, after_update);
+        self.update = Some(tokio::spawn(async {
+            if let Err(error) = reload.await {
+                warn!(%error, "HAProxy still runs outdated code; run `baton resource reload`");
+            }
+        }));
+    }
+}
+
+fn after_update(setup: &Setup, running: &Running, shared: &SharedState) -> Result<(), String> {
+    let require_no_harm = || {
+        harm_to_clients(running, &idle_clients::list(running)?).map_or(Ok(()), Err)?;
+        harm_to_state(setup, running, shared)?.map_or(Ok(()), Err)
     };
-    run(setup, running, shared, objection)?.map_or(Ok(()), Err)
+    require_no_harm()?;
+    reload::validate(setup, running)?;
+    let Some(turn) = await_turn(running, shared)? else { return Ok(()) };
+    require_no_harm()?;
+    run(turn, setup, running, shared)
 }
