@@ -27,13 +27,16 @@ pub struct Arguments {
 
 pub fn execute(arguments: &Arguments) -> Result<()> {
     setup::ensure_for_demo()?;
-    let mut build_arguments = vec!["--package", "baton-lab", "--bin", "baton-demo"];
+    let mut build_arguments = vec!["--bin", "baton-demo"];
     if arguments.agent.is_none() {
-        build_arguments.extend(["--package", "baton", "--bin", "baton"]);
+        build_arguments.extend(["--bin", "baton"]);
     }
     // A release build takes several times as long, and the default timing does not need it.
     if arguments.profile.as_deref().is_some_and(|profile| profile != "default") {
-        build_arguments.push("--release");
+        build_arguments.extend(["--release", "--package", "baton-lab", "--package", "baton"]);
+    } else {
+        // This selects the features of the tests, so that they can use the same build.
+        build_arguments.push("--workspace");
     }
     let programs = build("build", &build_arguments)?;
     let file = |name: &str| {

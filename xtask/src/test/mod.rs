@@ -22,6 +22,8 @@ use crate::{
 #[group(multiple = false)]
 pub struct Arguments {
     /// Run only the tests whose name contains this text.
+    ///
+    /// If it begins with a program in tests/tests, as `moves::nat` does, only that program is built.
     filter: Option<String>,
     /// Run these shards instead of the default one.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME")]
@@ -32,6 +34,9 @@ pub struct Arguments {
     /// Run all shards.
     #[arg(long)]
     all: bool,
+    /// Install the tools and build the tests, but run none.
+    #[arg(long)]
+    no_run: bool,
 }
 
 /// The number of simulation seeds in [`Shard::Models`]. Each commit gets different seeds.
@@ -66,8 +71,11 @@ impl Arguments {
 
 pub fn execute(arguments: &Arguments) -> Result<()> {
     let shards = arguments.shards()?;
-    let tests = build()?;
     let mut results = Results::default();
+    let tests = build(arguments.filter.as_deref().and_then(end_to_end_program), &mut results)?;
+    if arguments.no_run {
+        return results.finish();
+    }
     if let Some(text) = &arguments.filter {
         results.run(&select(&tests, |test| test.name().contains(text)), &[])?;
         return results.finish();
@@ -76,7 +84,7 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
         let began = Instant::now();
         let outcome = run_shard(*shard, &tests, &mut results);
         results.step(outcome);
-        println!("test: shard {} took {:.1} minutes", shard.name(), began.elapsed().as_secs_f64() / 60.0);
+        results.took(&format!("shard {}", shard.name()), began);
     }
     let others = Shard::value_variants().iter().filter(|shard| !shards.contains(shard));
     let others: Vec<String> = others.map(|shard| shard.name()).collect();
@@ -88,14 +96,17 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
 
 /// Runs the upgrade tests with the agents of these revisions.
 pub fn upgrade_from(revisions: &[String]) -> Result<()> {
-    let (tests, mut results) = (build()?, Results::default());
+    let mut results = Results::default();
+    let tests = build(end_to_end_program(UPGRADE_TESTS), &mut results)?;
     revisions.iter().try_for_each(|revision| run_upgrade(revision, &tests, &mut results))?;
     results.finish()
 }
 
 /// Runs the HAProxy tests, and labels their results with this version.
 pub fn with_haproxy(version: &str) -> Result<()> {
-    let (all, mut tests, mut results) = (build()?, Vec::new(), Results::default());
+    let mut results = Results::default();
+    let all = build(None, &mut results)?;
+    let mut tests = Vec::new();
     for prefix in HAPROXY_TESTS {
         let selected = select(&all, |test| test.name().starts_with(prefix));
         ensure!(!selected.is_empty(), "no test begins with `{prefix}`; update xtask/src/test/mod.rs");
@@ -105,13 +116,30 @@ pub fn with_haproxy(version: &str) -> Result<()> {
     results.finish()
 }
 
-/// Builds all tests, and returns those that are not ignored.
-fn build() -> Result<Vec<TestId>> {
+/// Returns the end-to-end program with which a test's name begins.
+fn end_to_end_program(name: &str) -> Option<&str> {
+    let (program, _) = name.split_once("::")?;
+    let path = root().join("tests/tests").join(program);
+    (path.join("main.rs").exists() || path.with_extension("rs").exists()).then_some(program)
+}
+
+/// Builds one end-to-end program or all tests, and returns the tests that are not ignored.
+fn build(program: Option<&str>, results: &mut Results) -> Result<Vec<TestId>> {
+    let began = Instant::now();
     setup::ensure_for_tests()?;
+    results.took("setup", began);
+
+    let began = Instant::now();
     // The end-to-end tests start this build of the agent, which has overflow checks.
-    run(cargo("test").args(["--workspace", "--no-run"]))?;
-    let tests = nextest::list()?;
-    shards::check_prefixes(&tests)?;
+    match program {
+        Some(program) => run(cargo("build").args(["--workspace", "--bin", "baton", "--test", program]))?,
+        None => run(cargo("test").args(["--workspace", "--no-run"]))?,
+    }
+    let tests = nextest::list(program)?;
+    results.took("compilation", began);
+    if program.is_none() {
+        shards::check_prefixes(&tests)?;
+    }
     Ok(tests)
 }
 

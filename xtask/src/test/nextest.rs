@@ -1,6 +1,11 @@
 //! Runs cargo-nextest and reads its JUnit report.
 
-use std::{collections::BTreeMap, ffi::OsStr, fs, process::Command};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsStr,
+    fs,
+    process::Command,
+};
 
 use anyhow::{Context, Result, ensure};
 
@@ -24,6 +29,8 @@ pub enum Verdict {
 /// The exit codes of libtest after a failed assertion, and of `baton_lab::safety::VIOLATION`.
 const EXIT_FAILED: i32 = 101;
 pub const EXIT_VIOLATION: i32 = 86;
+/// The prefix of the IDs of the end-to-end programs.
+const END_TO_END: &str = "baton-lab::";
 
 /// The identity of a test.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +44,7 @@ pub struct TestId {
 impl TestId {
     /// The full name. End-to-end tests are named without their package.
     pub fn name(&self) -> String {
-        format!("{}::{}", self.binary.trim_start_matches("baton-lab::"), self.test)
+        format!("{}::{}", self.binary.trim_start_matches(END_TO_END), self.test)
     }
 }
 
@@ -54,10 +61,11 @@ pub struct TestRun {
 /// Variables that are set for the tests.
 pub type Environment<'a> = &'a [(&'a str, &'a OsStr)];
 
-/// Lists all tests that are not ignored.
-pub fn list() -> Result<Vec<TestId>> {
+/// Lists the tests that are not ignored, of one end-to-end program or of all programs.
+pub fn list(program: Option<&str>) -> Result<Vec<TestId>> {
     let mut nextest = cargo("nextest list");
     nextest.args(["--workspace", "--color", "never", "--message-format", "oneline"]);
+    nextest.args(program.map(|program| format!("--test={program}")));
     let output = nextest.output().context("cannot run cargo-nextest")?;
     ensure!(output.status.success(), "cannot list the tests: {}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8_lossy(&output.stdout);
@@ -86,6 +94,9 @@ fn run_with(mut nextest: Command, tests: &[TestId], environment: Environment<'_>
     let report = root().join("target/nextest/default/junit.xml");
     ensure!(fs::remove_file(&report).is_ok() || !report.exists(), "cannot remove {}", report.display());
     nextest.args(["--workspace", "--profile", "default", "--retries", "0"]);
+    // Otherwise nextest builds all programs.
+    let programs: Option<BTreeSet<&str>> = tests.iter().map(|test| test.binary.strip_prefix(END_TO_END)).collect();
+    nextest.args(programs.iter().flatten().map(|program| format!("--test={program}")));
     for filterset in filtersets(tests) {
         nextest.args(["--filterset", &filterset]);
     }

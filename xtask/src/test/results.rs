@@ -1,6 +1,9 @@
 //! Collects the results of a test run, and prints its summary.
 
-use std::fs;
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result, ensure};
 
@@ -20,6 +23,7 @@ pub struct Results {
     runs: Vec<TestRun>,
     /// The errors of steps other than tests.
     errors: Vec<String>,
+    phases: Vec<(String, Duration)>,
 }
 
 impl Results {
@@ -43,8 +47,17 @@ impl Results {
         self.errors.extend(outcome.err().map(|error| format!("{error:#}")));
     }
 
+    /// Records the end of a phase of the run.
+    pub fn took(&mut self, phase: &str, began: Instant) {
+        self.phases.push((phase.to_owned(), began.elapsed()));
+    }
+
     /// Prints the summary, with the failures last, and fails if there are any.
     pub fn finish(mut self) -> Result<()> {
+        println!("\nPhases:");
+        for (phase, time) in &self.phases {
+            println!("{:6.1} s  {phase}", time.as_secs_f64());
+        }
         self.runs.sort_by(|a, b| b.seconds.total_cmp(&a.seconds));
         println!("\nSlowest tests:");
         for run in self.runs.iter().take(SLOWEST_COUNT) {
@@ -96,7 +109,7 @@ mod tests {
         let finish = |verdict| {
             let id = TestId { binary: "baton-lab::chaos".to_owned(), test: "long".to_owned() };
             let runs = vec![TestRun { id, verdict, seconds: 0.0, output: String::new() }];
-            Results { runs, errors: Vec::new() }.finish().map_err(|error| error.to_string())
+            Results { runs, ..Results::default() }.finish().map_err(|error| error.to_string())
         };
         assert_eq!(finish(Verdict::Passed), Ok(()));
         for verdict in [Verdict::Failed, Verdict::Violation, Verdict::Aborted, Verdict::NotRun] {
