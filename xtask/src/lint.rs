@@ -3,11 +3,11 @@
 
 use std::process::Command;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 
 use crate::{
     bpf,
-    run::{cargo_low_priority, cargo_tool, root, run, spawn_background, target_dir},
+    run::{cargo, cargo_low_priority, cargo_tool, root, run, spawn_background, target_dir},
     setup, site,
 };
 
@@ -23,9 +23,19 @@ pub fn run_all() -> Result<()> {
         .context("workspace-hack is outdated; run `cargo hakari generate`")?;
     run(cargo_tool("hakari manage-deps").arg("--dry-run"))
         .context("a crate does not depend on workspace-hack; run `cargo hakari manage-deps`")?;
+    independent_of_core()?;
     site::build()?;
     clippy()?;
     bpf::check()
+}
+
+/// Checks that a change to a rule of the core does not recompile the resources, or any crate below them.
+fn independent_of_core() -> Result<()> {
+    let tree = cargo("tree").args(["--package", "baton-resources", "--prefix", "none"]).output()?;
+    ensure!(tree.status.success(), "cannot list the dependencies: {}", String::from_utf8_lossy(&tree.stderr));
+    let uses_core = String::from_utf8_lossy(&tree.stdout).lines().any(|line| line.starts_with("baton-cluster "));
+    ensure!(!uses_core, "baton-resources depends on baton-cluster; move the shared types to baton-types");
+    Ok(())
 }
 
 /// Checks the formatting, and the shell scripts and the Ansible role that are shipped.

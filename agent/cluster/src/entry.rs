@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use super::ids::{CommandId, Epoch, GroupId, Incarnation, Index, Nanos, Role, VoterId};
 use crate::replication::ReplicationEntry;
 
-mod attribute;
 mod directive;
 mod move_reason;
 mod revision;
@@ -14,11 +13,11 @@ mod storage;
 mod tie_breaker;
 mod voters;
 
-pub use attribute::Attribute;
+pub use baton_types::{attribute::Attribute, storage::Writer};
 pub use directive::Directive;
 pub use move_reason::MoveReason;
 pub use revision::{Purpose, Revision, RevisionEntry, RolloutPlan, Rotation};
-pub use storage::{FenceProof, StorageEntry, Tenure, Writer};
+pub use storage::{FenceProof, StorageEntry, Tenure};
 pub use tie_breaker::TieBreakerEntry;
 pub use voters::VotersEntry;
 

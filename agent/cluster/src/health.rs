@@ -5,20 +5,14 @@
 //! that result and the conditions to the other members, and [`eligibility`] reads the reports.
 
 pub(crate) mod assessment;
-pub mod catalog;
-mod condition;
-mod declaration;
 pub mod eligibility;
 pub mod gate;
-mod kind;
 pub mod overload;
 pub mod quorum;
-pub mod shortfall;
+mod relative_readiness;
 pub(crate) mod table;
 
-pub use self::{
-    condition::{Condition, Effect, Severity, Subject},
-    declaration::{CausedBy, Declaration},
-    kind::ProblemKind,
-    table::Held,
+pub use self::table::Held;
+pub use baton_types::health::{
+    CausedBy, Condition, Declaration, Effect, ProblemKind, Severity, Subject, catalog, shortfall,
 };

@@ -17,7 +17,6 @@ pub mod view;
 
 // The Raft log and the replicated state.
 pub mod entry;
-pub mod refusal;
 pub mod state;
 
 // The components that the core steps.
@@ -42,15 +41,11 @@ pub mod rollout;
 pub mod service;
 
 // Types and helpers that the components share.
-pub mod backoff;
 pub mod exchange;
-pub mod ids;
 pub mod mutations;
-pub mod names;
 pub mod stalls;
 mod step;
-pub mod storage_right;
 #[cfg(test)]
 mod test_bench;
-pub mod time;
-pub mod timing;
+
+pub use baton_types::{backoff, ids, names, refusal, storage_right, time, timing};

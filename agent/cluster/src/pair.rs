@@ -65,7 +65,7 @@ pub use self::{
     lone_start::LoneStart,
     network::{
         Beacon, BootRecord, Caretaker, Declaration, LeaseLimit, NetworkCommand, NetworkEvent, NetworkStatus,
-        PartnerRecord, Records, Responder, Stance, takeover_time,
+        PartnerRecord, Records, Responder, Stance, takeover_ns, takeover_time,
     },
     observations::{ClientProbe, ClientSide},
     types::{ConfirmationRefused, PairCommand, PairSettings, PairStatus, ThirdVote, TieBreakerView},

@@ -11,14 +11,11 @@ use super::{
     state::StayReason,
     timing::Timing,
 };
+pub use baton_types::placement::{FAILBACK_AFTER, FAILURE_EXPIRES};
 
 /// A planned move is aborted if its target takes longer than this to prepare. The timeout is
 /// generous, because the owner keeps serving and the target may be busy.
 pub const PREPARE_TIMEOUT: Nanos = 10_000 * MILLISECOND;
-/// The default time for which a node refuses a group that has failed there.
-pub const FAILURE_EXPIRES: Nanos = 30_000 * MILLISECOND;
-/// The default time for which a node must have been better before a group fails back to it.
-pub const FAILBACK_AFTER: Nanos = 5_000 * MILLISECOND;
 
 /// The maximum number of concurrent live migrations from one node. They share a link, so many at
 /// once would all be slow. With two, one can use the link while the other is being prepared or is

@@ -9,60 +9,12 @@ use std::collections::BTreeMap;
 use crate::{
     command::Command,
     entry::{Entry, StorageEntry, Tenure},
-    ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, VoterId},
+    ids::{Epoch, GroupId, Incarnation, Nanos, VoterId},
     mutations::Mutation,
     refusal::Refusal,
     step::{context::Context, output::StepOutput},
 };
-
-/// How long a request may wait for the log.
-pub const TIMEOUT: Nanos = 4_000 * MILLISECOND;
-/// The maximum number of pending requests.
-const PENDING_MAX: usize = 1_024;
-
-/// A request for the log's permission to write.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StorageRequest {
-    /// Records a storage client before it writes, so that a fence can block it by name.
-    Claim {
-        /// The resource that the client belongs to.
-        resource: String,
-        /// The name by which the storage knows the client.
-        client: String,
-    },
-    /// Marks a replica as outdated before the owner writes without it. That node can then no longer
-    /// get the group.
-    Outdate {
-        /// The node of the replica.
-        replica: VoterId,
-    },
-}
-
-/// Why a storage request was not granted.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum StorageRequestRefused {
-    /// Another node owns the group, or the group is not running here in the current epoch.
-    #[error(
-        "this node does not own group {0} or is not running it in the current epoch, and must not modify its \
-             storage"
-    )]
-    NotOwner(GroupId),
-    /// The log does not list the group, so a voter may have a version that cannot read the entry.
-    #[error(
-        "the cluster state does not list group {0} as requiring storage fencing; set its `fence` in the \
-                 configuration, and check that all members are reachable and use that configuration"
-    )]
-    NotListed(GroupId),
-    /// The state machine rejected the entry.
-    #[error("the cluster rejected the request")]
-    Refused(#[source] Refusal),
-    /// The entry was not committed in time.
-    #[error("no quorum responded within {} s; try again", TIMEOUT / 1_000 / MILLISECOND)]
-    TimedOut,
-    /// Too many requests are pending.
-    #[error("{PENDING_MAX} requests are already queued; try again")]
-    Busy,
-}
+pub use baton_types::storage::{PENDING_MAX, StorageRequest, StorageRequestRefused, TIMEOUT};
 
 /// The requests that have no response yet.
 #[derive(Clone, Debug, Default)]

@@ -18,7 +18,7 @@ pub use crate::parse::{
     values,
 };
 use crate::{Check, Fence, Probe, did_you_mean};
-use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_types::ids::{MILLISECOND, Nanos};
 
 pub const SECOND: Nanos = 1_000 * MILLISECOND;
 

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::*;
-use baton_cluster::{
+use baton_types::{
     ids::{GroupId, Role, VoterId},
     timing::Timing,
 };
@@ -107,7 +107,7 @@ fn constraints_affect_the_digest_only_when_set() {
     assert_ne!(bound.digest, with("").digest);
     let other = with("needs = { memory = \"1024MiB\", cpu = 0.500 }\nafter = [\"db\", \"net\"]\n");
     assert_eq!(bound.digest, other.digest, "the order in the file does not count");
-    let constraints = &bound.shared.groups[&baton_cluster::ids::GroupId::new("app")].constraints;
+    let constraints = &bound.shared.groups[&baton_types::ids::GroupId::new("app")].constraints;
     assert_eq!((constraints.needs.cpu, constraints.needs.memory), (500, 1 << 30));
     let node = "interfaces = [\"eth0\"]\n";
     let capacity = "capacity = { cpu = 2, memory = \"4GiB\", cpu_overcommit = 1.5, memory_overcommit = 2 }\n";

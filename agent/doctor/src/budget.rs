@@ -95,7 +95,7 @@ impl Proposal {
         let timing = Timing::of(self.interval, self.lease);
         let takeover = match &cluster.pair_fencing {
             _ if !cluster.two_nodes => self.takeover,
-            fencing if fencing.uses_network => timing.takeover_ns(true),
+            fencing if fencing.uses_network => baton_cluster::pair::takeover_ns(&timing),
             fencing => self.takeover.max(fencing.stall_tolerance_ns),
         };
         Self { takeover, ..self }

@@ -10,7 +10,7 @@ use std::{
     sync::{LazyLock, Once},
 };
 
-use baton_cluster::ids::VoterId;
+use baton_types::ids::VoterId;
 use tokio::sync::watch;
 
 use crate::files::AtomicFile;

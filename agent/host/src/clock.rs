@@ -4,7 +4,7 @@
 
 use rustix::time::{ClockId, clock_gettime};
 
-use baton_cluster::{ids::Nanos, time::WallTime};
+use baton_types::{ids::Nanos, time::WallTime};
 
 /// Returns the wall-clock time. Use it only for display, because it can be set arbitrarily.
 pub fn unix_time() -> WallTime {

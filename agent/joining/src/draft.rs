@@ -6,8 +6,8 @@ use super::{
     invitees::Invitee,
     writer::{Document, Group, Section, Value},
 };
-use baton_cluster::ids::Role;
 use baton_host::secrets::is_secret_fence_parameter;
+use baton_types::ids::Role;
 
 /// A member, written as `lb1=10.0.0.1,10.1.0.1,interface=eth0`. `front=` is the older name of
 /// `interface=`.

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use super::message::{Hello, Interface, Refusal};
-use baton_cluster::ids::Role;
 use baton_config::ClusterConfig;
+use baton_types::ids::Role;
 
 /// A member of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use baton_cluster::ids::Role;
+use baton_types::ids::Role;
 
 use crate::invitees::{Invitee, same_network};
 

@@ -23,8 +23,8 @@ use super::{
     message::{HELLO_BYTES_MAX, Request, Response, Welcome, decode, decode_hello},
     ports::{self, Ends, PortTest},
 };
-use baton_cluster::ids::Role;
 use baton_host::causes::causes;
+use baton_types::ids::Role;
 
 /// The maximum number of concurrent connections, authenticated or not. Further connections are
 /// closed.

@@ -2,8 +2,8 @@
 
 use std::{fs::File, path::Path, sync::Arc};
 
-use baton_cluster::ids::Incarnation;
 use baton_ebpf::layout::Control;
+use baton_types::ids::Incarnation;
 
 use crate::{
     Enforcement, Kernel, KernelConfig, KernelError, Tables,
@@ -177,7 +177,7 @@ fn shares_a_key(found: &Control, wanted: &Control) -> bool {
 mod tests {
     use super::*;
     use crate::{Chain, Interface, LinkConfig, LinkHook};
-    use baton_cluster::{command::GateRole, ids::VoterId};
+    use baton_types::{gate::GateRole, ids::VoterId};
 
     fn config() -> KernelConfig {
         let interface = |ifindex| Interface { ifindex, name: format!("d{ifindex}") };

@@ -12,7 +12,6 @@ use std::{
     path::Path,
 };
 
-use baton_cluster::ids::Role;
 use baton_config::Config;
 use baton_host::{
     causes::causes,
@@ -21,6 +20,7 @@ use baton_host::{
     transient::{self, Transient},
 };
 use baton_netlink::{NetlinkError, RequestSocket, link, packet::PacketSocket, sock_diag::TcpSockets, tap};
+use baton_types::ids::Role;
 use serde::{Deserialize, Serialize};
 
 pub use self::descriptions::Description;

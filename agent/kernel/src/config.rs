@@ -2,11 +2,11 @@
 
 use std::{net::IpAddr, path::PathBuf};
 
-use baton_cluster::ids::{Incarnation, VoterId};
 use baton_ebpf::{
     steering::CLIENT_INTERFACES_MAX,
     wire::{INCARNATION_MAX, LINKS_MAX},
 };
+use baton_types::ids::{Incarnation, VoterId};
 
 use crate::{Chain, GroupMac, KernelError, VipRow};
 

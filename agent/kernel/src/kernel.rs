@@ -5,8 +5,8 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use baton_cluster::{
-    command::{Electorate, GateRole},
+use baton_types::{
+    gate::{Electorate, GateRole},
     ids::{Epoch, Incarnation, Nanos},
 };
 

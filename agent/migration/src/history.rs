@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use baton_cluster::ids::{GroupId, MILLISECOND, Nanos};
+use baton_types::ids::{GroupId, MILLISECOND, Nanos};
 
 /// The most finished periods, and the most failovers, that a journal keeps.
 const ENTRIES_MAX: usize = 200;

@@ -21,8 +21,8 @@ use self::{
     progress::{Progress, Side},
     readiness::Blocker,
 };
-use baton_cluster::ids::{GroupId, VoterId};
 use baton_config::OldDaemon;
+use baton_types::ids::{GroupId, VoterId};
 
 /// What a member tells the others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use baton_cluster::ids::{GroupId, VoterId};
 use baton_config::OldDaemon;
+use baton_types::ids::{GroupId, VoterId};
 
 /// The daemon that serves. Of two concurrent attempts, the one with the greater target prevails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -8,8 +8,8 @@ use crate::{
     Order, Report,
     progress::{Attempt, Progress, Side},
 };
-use baton_cluster::ids::{GroupId, Role, VoterId};
 use baton_config::{ClusterConfig, Group, OldDaemon};
+use baton_types::ids::{GroupId, Role, VoterId};
 
 /// A reason to refuse an order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

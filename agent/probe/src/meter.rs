@@ -17,9 +17,9 @@ use tokio::{
 };
 
 use crate::{NeighborProbe, TIMEOUT, responds, silence::Silence};
-use baton_cluster::time::nanos;
 use baton_host::clock;
 use baton_rollout::drill::{Measurement, Target};
+use baton_types::time::nanos;
 
 const INTERVAL: Duration = Duration::from_millis(10);
 const CONNECTIONS: usize = 4;

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 
 /// Further requests are not stored during an outage, because only the oldest one determines its length.
 const WAITING_MAX: usize = 1_024;

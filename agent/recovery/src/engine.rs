@@ -6,8 +6,8 @@ use std::{
     net::IpAddr,
 };
 
-use baton_cluster::{
-    command::GateRole,
+use baton_types::{
+    gate::GateRole,
     ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, VoterId},
 };
 

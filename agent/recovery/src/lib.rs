@@ -31,8 +31,8 @@ mod tracker;
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
-use baton_cluster::{
-    command::GateRole,
+use baton_types::{
+    gate::GateRole,
     ids::{Epoch, GroupId, Incarnation, VoterId},
 };
 

@@ -9,8 +9,8 @@ use std::{
     net::IpAddr,
 };
 
-use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_netlink::{claim::Claim, link::Mac};
+use baton_types::ids::{MILLISECOND, Nanos};
 
 use crate::{connection::Key, segment};
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use baton_cluster::ids::{Epoch, VoterId};
+use baton_types::ids::{Epoch, VoterId};
 
 use crate::{
     connection::Change,

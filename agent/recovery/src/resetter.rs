@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
-use baton_cluster::ids::{Epoch, GroupId, Nanos};
+use baton_types::ids::{Epoch, GroupId, Nanos};
 
 use crate::{
     Report,

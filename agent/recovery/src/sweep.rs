@@ -10,7 +10,7 @@ use std::{
     net::IpAddr,
 };
 
-use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_types::ids::{MILLISECOND, Nanos};
 
 use crate::{
     connection::{Connection, Endpoint, Key},

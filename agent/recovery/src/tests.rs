@@ -7,8 +7,8 @@ use std::{
     rc::Rc,
 };
 
-use baton_cluster::{
-    command::GateRole,
+use baton_types::{
+    gate::GateRole,
     ids::{Epoch, GroupId, MILLISECOND, Nanos, VoterId},
 };
 use rand::{Rng, SeedableRng, rngs::SmallRng};

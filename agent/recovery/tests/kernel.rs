@@ -14,11 +14,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use baton_cluster::{
-    command::GateRole,
+use baton_recovery::{Agent, CONNECTIONS_MAX, Group, GroupStatus, Outcome, Recovery, Report, Settings};
+use baton_types::{
+    gate::GateRole,
     ids::{Epoch, GroupId, VoterId},
 };
-use baton_recovery::{Agent, CONNECTIONS_MAX, Group, GroupStatus, Outcome, Recovery, Report, Settings};
 use bytes::Bytes;
 
 const VIPS: [&str; 2] = ["192.0.2.100", "2001:db8::100"];

@@ -3,11 +3,8 @@
 use std::sync::Arc;
 
 use crate::{Context, Health, Isolate, NodeService, Work, fencing::Fence};
-use baton_cluster::{
-    ids::Epoch,
-    ids::{Nanos, VoterId},
-};
 use baton_netlink::watch::Event;
+use baton_types::ids::{Epoch, Nanos, VoterId};
 
 /// The maximum total size of the state that a group's resources [export](Stateful::export).
 pub const EXPORT_BYTES_MAX: usize = (2 << 20) - (64 << 10);
@@ -343,7 +340,7 @@ pub trait Announced: Send {
     /// Returns whether there was anything to cancel.
     fn suspend_announcements(&mut self) -> bool;
 
-    fn announcement_problem(&self) -> Option<baton_telemetry::run::AnnouncementProblem>;
+    fn announcement_problem(&self) -> Option<baton_types::announcement::AnnouncementProblem>;
 
     fn milestones(&self) -> Milestones;
 }

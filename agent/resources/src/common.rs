@@ -11,9 +11,9 @@ use std::{
 use serde::Serialize;
 
 use super::{HealthEvent, Operation, ResourceError, ResourceEvent, Timeouts};
-use baton_cluster::ids::{GroupId, VoterId};
 use baton_config::{self as config, ClusterConfig, Config, Group};
 use baton_host::files::AtomicFile;
+use baton_types::ids::{GroupId, VoterId};
 
 /// Another node of the resource's group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -6,10 +6,10 @@ use futures::future::BoxFuture;
 
 use super::{check::CheckState, ocf::peers::AttributeStore};
 use crate::{haproxy::Courier, replica_set::ReplicaLog};
-use baton_cluster::{
+use baton_types::{
     health::Condition,
     ids::GroupId,
-    storage_requests::{StorageRequest, StorageRequestRefused},
+    storage::{StorageRequest, StorageRequestRefused},
 };
 
 /// The delay before a claim is retried when too many requests are pending.

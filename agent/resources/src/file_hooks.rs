@@ -7,8 +7,8 @@ use std::{
 
 use serde_json::Value;
 
-use baton_cluster::ids::GroupId;
 use baton_config::Resource;
+use baton_types::ids::GroupId;
 
 /// What happens to a resource when one of its files changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use baton_cluster::{health::shortfall::Shortfall, ids::Nanos};
+use baton_types::{health::shortfall::Shortfall, ids::Nanos};
 
 use crate::Work;
 

@@ -37,7 +37,7 @@ pub enum Requirement {
 pub fn missing(config: &Config) -> Vec<String> {
     let mut found = metadata::missing_requirements(config);
     // An arbiter receives no files from other members, and the nodes deliver what it cannot.
-    let is_node = config.me().is_some_and(|me| me.role == baton_cluster::ids::Role::Node);
+    let is_node = config.me().is_some_and(|me| me.role == baton_types::ids::Role::Node);
     let shared = if is_node { &config.shared.alerts[..] } else { &[] };
     for alert in config.this.alerts.iter().chain(shared) {
         if let AlertReceiver::Mail(Mail { login: Some(login), .. }) = &alert.receiver

@@ -3,9 +3,9 @@
 use std::{future::Future, pin::Pin, time::Duration};
 
 use crate::{Capabilities, Operation, ResourceError};
-use baton_cluster::{
+use baton_types::{
+    health::Fitness,
     ids::{Epoch, GroupId, Nanos},
-    rollout::Fitness,
 };
 
 /// Something that a group starts on its owner and stops when it leaves.

@@ -136,7 +136,7 @@ pub fn leaves_ranks(snapshot: &Snapshot, request: &AdminRequest) -> bool {
     let routed = snapshot.config().shared.groups.values().filter(|group| group.announce == Announce::Bgp);
     routed
         .filter(|group| is_moved(&group.id))
-        .filter_map(|group| rank::spare(state, &group.id))
+        .filter_map(|group| Some(rank::spare(&state.attributes.cluster, &group.id, state.groups.get(&group.id)?.epoch)))
         .all(|spare| spare > RESERVED_RANKS)
 }
 

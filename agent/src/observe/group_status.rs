@@ -97,7 +97,11 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
             .filter_map(|node| Some((name(*node), reachability(snapshot, group, *node)?)))
             .collect(),
         vips: group.vips.iter().map(vip).collect(),
-        spare_ranks: if group.announce == Announce::Bgp { rank::spare(cluster, id) } else { None },
+        spare_ranks: if group.announce == Announce::Bgp {
+            cluster.groups.get(id).map(|it| rank::spare(&cluster.attributes.cluster, id, it.epoch))
+        } else {
+            None
+        },
         candidates: eligible.iter().filter(|node| Some(node.node) != owner).map(|node| name(node.node)).collect(),
         obstacles: ineligible.into_iter().map(|node| (name(node.node), node.ineligible)).collect(),
         needs_force,

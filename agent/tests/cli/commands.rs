@@ -297,7 +297,14 @@ fn wrong_usage_is_code_2_and_help_is_code_0() {
     assert!(text(&help.stdout).contains("\nMonitoring:\n  status  "), "{}", text(&help.stdout));
     assert!(text(&baton(&["help", "move"]).stdout).contains("\nExamples:\n"));
     let version = text(&baton(&["--version"]).stdout);
-    assert_eq!(version, format!("baton {} ({})\n", env!("CARGO_PKG_VERSION"), env!("BATON_COMMIT")));
+    assert_eq!(
+        version,
+        format!(
+            "baton {} ({})\n",
+            env!("CARGO_PKG_VERSION"),
+            option_env!("BATON_COMMIT").unwrap_or(baton_commit::checked_out!())
+        )
+    );
 }
 
 #[test]

@@ -22,7 +22,7 @@ const MECHANISMS: [Mechanism; 6] = [
         examples: &["last_number: u64,", "self.request_number.fetch_add(1, Relaxed)"],
     },
     Mechanism {
-        home: "cluster/src/backoff.rs",
+        home: "types/src/backoff.rs",
         helper: "baton_cluster::backoff::Backoff",
         is_copy: doubles_a_delay,
         examples: &[

@@ -41,7 +41,8 @@ pub(super) fn problem(lease: &LeaseStatus, is_pair: bool, is_network_pair: bool)
             "; remove `profile`, `interval` and `lease` from [cluster] to let the lease adapt"
         };
     } else if timing.lease_ns <= LEASE_RANGE.1 {
-        let (lease, hold) = (show(timing.lease_ns), brief(timing.takeover_ns(is_network_pair)));
+        let lease = show(timing.lease_ns);
+        let hold = brief(if is_network_pair { baton_cluster::pair::takeover_ns(&timing) } else { timing.hold_ns() });
         next += &format!("; `lease = \"{lease}\"` would ride them out, but a real failover would then take {hold}");
     }
     if timing.lease_ns > DEFAULT_CONNECTION_GRACE {

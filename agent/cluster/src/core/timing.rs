@@ -33,7 +33,8 @@ impl Core {
         let timing = Timing { lease_ns: self.lease_ns().max(self.settings.timing.lease_ns), ..self.settings.timing };
         match self.context(self.now).pair() {
             Some(pair) if !pair.uses_network() => pair.early_ns.max(timing.hold_ns()),
-            pair => timing.takeover_ns(pair.is_some()),
+            Some(_) => crate::pair::takeover_ns(&timing),
+            None => timing.hold_ns(),
         }
     }
 

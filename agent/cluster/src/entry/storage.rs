@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Writer;
 use crate::ids::{Epoch, Incarnation, Index, VoterId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,14 +68,6 @@ pub enum StorageEntry {
 pub struct Tenure {
     pub node: VoterId,
     pub incarnation: Incarnation,
-    pub epoch: Epoch,
-}
-
-/// A node that may still write to a group's storage.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Writer {
-    pub node: VoterId,
-    /// The epoch in which the node owned the group.
     pub epoch: Epoch,
 }
 

@@ -136,7 +136,7 @@ impl Assessment {
         let reason = match &condition.shortfalls {
             Some(shortfalls) => {
                 self.shortfalls = Some(shortfalls.keys());
-                shortfalls.disadvantage(situation.ctx, situation.group)
+                super::relative_readiness::disadvantage(shortfalls, situation.ctx, situation.group)
             }
             None => Some(condition.brief().to_owned()),
         };

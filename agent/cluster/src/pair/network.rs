@@ -18,7 +18,7 @@ use std::time::Duration;
 use self::{beacons::Beacons, lease::OwnLease, precedence::Precedence, targets::Targets, watch::PartnerWatch};
 pub use self::{
     caretaker::Caretaker,
-    declaration::{Declaration, Stance, takeover_time},
+    declaration::{Declaration, Stance, takeover_ns, takeover_time},
     lease::LeaseLimit,
     messages::{Beacon, BootRecord, NetworkCommand, NetworkEvent, PartnerRecord, Records, Responder},
 };

@@ -16,7 +16,6 @@ mod from_context;
 pub mod input;
 mod plan;
 mod relations;
-pub mod size;
 #[cfg(test)]
 mod tests;
 pub mod text;
@@ -30,6 +29,7 @@ pub use self::{
 };
 pub use crate::health::eligibility::Ineligibility;
 pub(crate) use crate::health::eligibility::is_eligible;
+pub use baton_types::placement::size;
 
 /// The start of the reason that the target of a move reports when the owner has refused the move.
 pub const OWNER_REFUSAL: &str = "the owner cannot hand over the group now";

@@ -145,19 +145,7 @@ fn missing_capacity(needs: Amount, used: Amount, capacity: NodeCapacity) -> Stri
             missing_capacity.push(format!("{} {what} ({} free)", show(needs), show(capacity.saturating_sub(used))));
         }
     };
-    note(capacity.cpu, used.cpu, needs.cpu, "CPU", thousandths);
-    note(capacity.memory, used.memory, needs.memory, "memory", bytes);
+    note(capacity.cpu, used.cpu, needs.cpu, "CPU", size::show_thousandths);
+    note(capacity.memory, used.memory, needs.memory, "memory", size::show_bytes);
     format!("the group needs {}", missing_capacity.join(" and "))
-}
-
-/// Formats thousandths, for example 1500 as "1.5".
-pub fn thousandths(n: u64) -> String {
-    let text = format!("{}.{:03}", n / 1_000, n % 1_000);
-    text.trim_end_matches('0').trim_end_matches('.').to_owned()
-}
-
-/// Formats a size such as "4GiB", with the largest unit that shows it exactly.
-pub fn bytes(n: u64) -> String {
-    let unit = size::UNITS.into_iter().find(|(_, shift)| n != 0 && n.is_multiple_of(1 << shift));
-    unit.map_or_else(|| format!("{n}B"), |(unit, shift)| format!("{}{unit}", n >> shift))
 }

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::KeyPhase;
+pub use baton_types::health::Fitness;
+
 use crate::{
     entry::{Revision, RevisionEntry, Rotation},
     ids::VoterId,
@@ -65,15 +67,6 @@ pub enum Action {
     Command(AdminRequest),
     /// Brings the key file to this phase, and loads it.
     Key(Rotation, KeyPhase),
-}
-
-/// Whether something works after a change. The variants are ordered from best to worst.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fitness {
-    Healthy,
-    /// It is not known to work, for this reason, but may in a moment.
-    Pending(String),
-    Failed(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -11,12 +11,7 @@ use crate::{
     ids::{GroupId, VoterId},
     refusal::Refusal,
 };
-
-/// The prefix of promotion scores, which is followed by the instance name. The pgsql agent writes
-/// them under this name.
-pub const SCORE: &str = "master-";
-/// Scores beyond this value are infinite, as in Pacemaker.
-pub const INFINITY: i64 = 1_000_000;
+pub use baton_types::attribute::{INFINITY, SCORE, score};
 
 const NAME_BYTES_MAX: usize = 256;
 const VALUE_BYTES_MAX: usize = 2_048;
@@ -65,15 +60,6 @@ impl Attributes {
 /// Returns the group in an instance name of the form GROUP@NAME.
 pub fn group_of(instance: &str) -> Option<&str> {
     instance.split_once('@').map(|(group, _)| group)
-}
-
-/// Parses a score as agents write it: a number, "INFINITY" or "-INFINITY".
-pub fn score(text: &str) -> Option<i64> {
-    match text.trim() {
-        "INFINITY" | "+INFINITY" => Some(INFINITY),
-        "-INFINITY" => Some(-INFINITY),
-        number => number.parse::<i64>().ok().map(|n| n.clamp(-INFINITY, INFINITY)),
-    }
 }
 
 pub(super) fn apply(state: &mut State, what: &Attribute) -> Result<Vec<Effect>, Refusal> {

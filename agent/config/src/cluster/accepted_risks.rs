@@ -6,7 +6,7 @@ use crate::parse::{
     diagnostic::{ConfigDiagnostic, Diagnostics, Topic, did_you_mean},
     reader::Located,
 };
-use baton_cluster::health::{Condition, Subject, catalog};
+use baton_types::health::{Condition, Subject, catalog};
 
 pub(crate) fn read(codes: Option<&Located<Vec<Located<String>>>>, m: &mut Diagnostics<'_>) -> BTreeSet<String> {
     let known: Vec<&str> = catalog::all().filter(|it| it.can_be_accepted).map(|it| it.code).collect();

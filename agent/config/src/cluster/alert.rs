@@ -12,8 +12,8 @@ use crate::parse::{
     reader::{Located, Table},
     values::{self, absolute, account, check_duration},
 };
-use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::url::HttpUrl;
+use baton_types::ids::{MILLISECOND, Nanos};
 
 /// Changes within this interval after a message are combined into the next message.
 const DEFAULT_MIN_INTERVAL: Nanos = 60_000 * MILLISECOND;

@@ -7,7 +7,7 @@ use crate::parse::{
     reader::Table,
     values::{absolute, check_duration, choice_or},
 };
-use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_types::ids::{MILLISECOND, Nanos};
 
 const SECOND: Nanos = 1_000 * MILLISECOND;
 /// This exceeds the default hold times of BIRD (240 s) and FRR (180 s).

@@ -21,8 +21,8 @@ use crate::{
         values::{self, check_duration},
     },
 };
-use baton_cluster::ids::{GroupId, MILLISECOND, Nanos, Role, VoterId};
 use baton_host::secrets::is_secret_fence_parameter;
+use baton_types::ids::{GroupId, MILLISECOND, Nanos, Role, VoterId};
 
 /// The default time limit of one attempt, which matches how long fence agents wait for the slowest
 /// machines.

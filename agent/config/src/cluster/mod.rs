@@ -28,7 +28,7 @@ use crate::{
         values::check_duration,
     },
 };
-use baton_cluster::{
+use baton_types::{
     health::catalog,
     ids::{MILLISECOND, Nanos},
     timing::Timing,

@@ -9,7 +9,7 @@ use crate::{
     parse::values::choice_or,
     parse::{diagnostic::Diagnostics, raw::RawCluster, values::check_duration},
 };
-use baton_cluster::{
+use baton_types::{
     health::catalog,
     ids::{GroupId, MILLISECOND, Nanos, VoterId},
 };

@@ -13,7 +13,7 @@ use crate::{
         reader::Located,
     },
 };
-use baton_cluster::ids::{GroupId, VoterId};
+use baton_types::ids::{GroupId, VoterId};
 
 /// Describes the alternative to two-node mode, for help texts.
 const ARBITER: &str = "an arbiter, which is a [[voter]] with `role = \"arbiter\"` on any third Linux machine that both \

@@ -16,7 +16,7 @@ use crate::{
         reader::Located,
     },
 };
-use baton_cluster::{
+use baton_types::{
     health::catalog,
     ids::{Role, VoterId},
 };

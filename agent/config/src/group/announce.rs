@@ -22,7 +22,7 @@ use crate::{
         values::{self, check_duration},
     },
 };
-use baton_cluster::ids::{GroupId, MILLISECOND, Nanos, VoterId};
+use baton_types::ids::{GroupId, MILLISECOND, Nanos, VoterId};
 
 const SECOND: Nanos = 1_000 * MILLISECOND;
 const VERIFY_INTERVAL_RANGE: (Nanos, Nanos) = (SECOND, 3_600 * SECOND);

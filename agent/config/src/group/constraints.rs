@@ -14,9 +14,9 @@ use crate::{
         reader::{Located, Table, Value},
     },
 };
-use baton_cluster::{
+use baton_types::{
     ids::{GroupId, Role, VoterId},
-    placement::{Amount, Constraints, NodeCapacity, size, text},
+    placement::{Amount, Constraints, NodeCapacity, size},
 };
 
 /// The largest overcommit factor (100), in thousandths.
@@ -67,7 +67,7 @@ impl RawCapacity {
             let value = t.any(key).and_then(|v| read_thousandths(&v, key, m));
             let low = value.as_ref().filter(|v| !(1_000..=OVERCOMMIT_MAX).contains(&v.value));
             if let Some(v) = low {
-                let message = format!("`{key}` is out of range: {}", text::thousandths(v.value));
+                let message = format!("`{key}` is out of range: {}", size::show_thousandths(v.value));
                 m.error(&v.span, message, "use an overcommit factor from 1.0 (no overcommitment) to 100.0");
             }
             value.map_or(1_000, |v| v.value)
@@ -389,6 +389,6 @@ fn check_needs(raw: &RawConstraints, group: &Group, voters: &BTreeMap<VoterId, V
                 );
             }
         };
-    check_fits(&raw.cpu, "CPU", |r| r.cpu, text::thousandths);
-    check_fits(&raw.memory, "memory", |r| r.memory, text::bytes);
+    check_fits(&raw.cpu, "CPU", |r| r.cpu, size::show_thousandths);
+    check_fits(&raw.memory, "memory", |r| r.memory, size::show_bytes);
 }

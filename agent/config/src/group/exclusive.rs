@@ -8,7 +8,7 @@ use crate::{
     model::{Fence, Group},
     parse::{diagnostic::Diagnostics, raw::RawGroup},
 };
-use baton_cluster::ids::GroupId;
+use baton_types::ids::GroupId;
 
 pub(crate) fn check(raw: &[RawGroup], groups: &BTreeMap<GroupId, Group>, m: &mut Diagnostics<'_>) {
     let mut taken: BTreeMap<String, Vec<(&Group, &ResourceKind)>> = BTreeMap::new();

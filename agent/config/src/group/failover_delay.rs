@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use baton_cluster::ids::{GroupId, MILLISECOND, Nanos};
+use baton_types::ids::{GroupId, MILLISECOND, Nanos};
 
 use crate::{
     cluster::two_nodes,

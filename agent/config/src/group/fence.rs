@@ -10,7 +10,7 @@ use crate::{
         reader::Located,
     },
 };
-use baton_cluster::health::catalog;
+use baton_types::health::catalog;
 
 const METHODS: [(&str, Fence); 7] = [
     ("local", Fence::Local),

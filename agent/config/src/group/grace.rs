@@ -1,6 +1,6 @@
 //! Validates `connection_grace`, and derives its default.
 
-use baton_cluster::{
+use baton_types::{
     ids::{MILLISECOND, Nanos},
     timing::Timing,
 };

@@ -17,7 +17,7 @@ use crate::{
         values::{absolute, check_duration, choice, choice_or},
     },
 };
-use baton_cluster::ids::{Nanos, VoterId};
+use baton_types::ids::{Nanos, VoterId};
 
 const DEFAULT_BINARY: &str = "/usr/sbin/haproxy";
 const DEFAULT_UNIT: &str = "haproxy.service";

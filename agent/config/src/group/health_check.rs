@@ -13,8 +13,8 @@ use crate::{
         values::{self, absolute, account, check_duration, choice},
     },
 };
-use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::url::{HttpUrl, UrlError, with_port};
+use baton_types::ids::{MILLISECOND, Nanos};
 
 /// The defaults of `fall` and `rise`.
 pub(crate) const FALL: u32 = 3;

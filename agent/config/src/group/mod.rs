@@ -41,9 +41,9 @@ use crate::{
         values::{self, check_duration},
     },
 };
-use baton_cluster::{
+use baton_types::{
     ids::{GroupId, MILLISECOND, Nanos, Role, VoterId},
-    settings::FAILBACK_AFTER,
+    placement::FAILBACK_AFTER,
 };
 
 /// The number of group slots in the gate.

@@ -12,7 +12,7 @@ use crate::{
         values::{self, account, check_duration, choice},
     },
 };
-use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_types::ids::{MILLISECOND, Nanos};
 
 const DEFAULT_TIMEOUT: Nanos = 60_000 * MILLISECOND;
 const TIMEOUT_RANGE: (Nanos, Nanos) = (100 * MILLISECOND, 3_600_000 * MILLISECOND);

@@ -4,7 +4,7 @@
 use serde::Serialize;
 
 use crate::model::Group;
-use baton_cluster::ids::VoterId;
+use baton_types::ids::VoterId;
 
 /// The client interfaces that a group requires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]

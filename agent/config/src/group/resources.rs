@@ -13,7 +13,7 @@ use crate::{
         values::{check_duration, choice},
     },
 };
-use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_types::ids::{MILLISECOND, Nanos};
 
 /// The resource name of a group's VIPs, for use in `requires`.
 pub const ADDRESSES: &str = "vip";

@@ -20,7 +20,7 @@ use crate::{
         values::choice,
     },
 };
-use baton_cluster::ids::VoterId;
+use baton_types::ids::VoterId;
 
 /// RT_TABLE_MAIN.
 const TABLE_MAIN: u32 = 254;

@@ -17,7 +17,7 @@ use crate::{
         values::absolute,
     },
 };
-use baton_cluster::ids::VoterId;
+use baton_types::ids::VoterId;
 
 /// A weighted check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

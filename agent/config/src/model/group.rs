@@ -16,10 +16,9 @@ use crate::group::{
     routes::{AddressScope, Route, Rule},
     tracks::Track,
 };
-use baton_cluster::{
+use baton_types::{
     ids::{GroupId, MILLISECOND, Nanos, VoterId},
-    placement::Constraints,
-    settings::FAILBACK_AFTER,
+    placement::{Constraints, FAILBACK_AFTER},
 };
 
 /// A set of VIPs and resources that run together on one node.
@@ -117,7 +116,7 @@ impl Group {
 
     /// Returns how long a node is avoided after the group has failed there.
     pub fn failure_penalty_ns(&self) -> Nanos {
-        if self.resources.is_empty() { baton_cluster::settings::FAILURE_EXPIRES } else { self.failure_timeout_ns }
+        if self.resources.is_empty() { baton_types::placement::FAILURE_EXPIRES } else { self.failure_timeout_ns }
     }
 
     /// Returns the addresses of the group's VIPs, in file order.

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
 use crate::cluster::alert::Alert;
-use baton_cluster::ids::{Nanos, VoterId};
+use baton_types::ids::{Nanos, VoterId};
 
 /// The part of the configuration that applies only to this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -29,7 +29,7 @@ use crate::{
     group::{announce::Announce, constraints::Capacity},
     key::ClusterKey,
 };
-use baton_cluster::{
+use baton_types::{
     health::Condition,
     ids::{GroupId, Role, VoterId},
     timing::Timing,

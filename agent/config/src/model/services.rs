@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 use serde::Serialize;
 
 use crate::{CheckScope, kind::ResourceKind};
-use baton_cluster::ids::{Nanos, VoterId};
+use baton_types::ids::{Nanos, VoterId};
 
 /// One `[[group.resource]]` section.
 #[derive(Clone, Debug, PartialEq, Serialize)]

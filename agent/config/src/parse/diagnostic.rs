@@ -8,8 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use baton_cluster::health::Declaration;
 use baton_host::{sanitize, secrets};
+use baton_types::health::Declaration;
 use miette::{Diagnostic, GraphicalReportHandler, LabeledSpan, NamedSource, Severity, SourceCode};
 
 /// Diagnostics beyond this number are counted but not shown.

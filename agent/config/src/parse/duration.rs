@@ -1,7 +1,7 @@
 //! Parses and formats durations: Baton's syntax, such as "10ms", the syntax of Pacemaker and OCF
 //! agents, and the forms that are shown to people.
 
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 
 /// Each unit in nanoseconds. Two-letter units come first, so that "ms" is not matched as "s".
 const UNITS: [(&str, u64); 6] = [

@@ -14,7 +14,7 @@ use crate::parse::{
     duration,
     reader::{Located, Table, as_string},
 };
-use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_types::ids::{MILLISECOND, Nanos};
 
 /// The allowed range of `kill_after`. Anything shorter leaves a process no time to react.
 const KILL_AFTER: (Nanos, Nanos) = (10 * MILLISECOND, 86_400_000 * MILLISECOND);

@@ -54,7 +54,9 @@ impl Tolerance {
 
 /// Describes how long clients wait after the owner has died, at the default timing.
 fn failover_time(options: &ImportOptions) -> String {
-    format!("{} ms", Timing::DEFAULT.takeover_ns(options.network_tie_breaker).div_ceil(MILLISECOND))
+    let timing = Timing::DEFAULT;
+    let time = if options.network_tie_breaker { baton_cluster::pair::takeover_ns(&timing) } else { timing.hold_ns() };
+    format!("{} ms", time.div_ceil(MILLISECOND))
 }
 
 /// Reports the failover time, and sets `connection_grace` if any instance of the group tolerates

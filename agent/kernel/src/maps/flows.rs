@@ -21,8 +21,8 @@ use crate::{
     bpf::object::FLOWS,
     error::{KernelError, map_error},
 };
-use baton_cluster::ids::Nanos;
 use baton_host::clock;
+use baton_types::ids::Nanos;
 
 /// A flow of a connectionless protocol, in the direction toward the VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

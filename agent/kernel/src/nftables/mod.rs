@@ -16,12 +16,12 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use baton_cluster::command::GateRole;
 use baton_netlink::{
     NetlinkError, RequestSocket, address,
     link::Mac,
     nftables::{Key, Nftables, Transaction},
 };
+use baton_types::gate::GateRole;
 use tracing::{info, warn};
 
 use self::ruleset::{Protocol, Ruleset};

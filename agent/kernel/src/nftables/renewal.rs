@@ -8,10 +8,10 @@ use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use baton_cluster::ids::Nanos;
 use baton_ebpf::layout::Control;
 use baton_host::clock;
 use baton_netlink::packet::PacketSocket;
+use baton_types::ids::Nanos;
 use socket2::SockRef;
 
 use super::slices;

@@ -2,15 +2,15 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use baton_cluster::{
-    command::GateRole,
-    ids::{MILLISECOND, Nanos},
-};
 use baton_ebpf::layout::Control;
 use baton_host::clock;
 use baton_netlink::{
     link::Mac,
     nftables::{Family, Field, Key, MetaKey, Rule, SetKind, Table, Transaction},
+};
+use baton_types::{
+    gate::GateRole,
+    ids::{MILLISECOND, Nanos},
 };
 
 use super::{

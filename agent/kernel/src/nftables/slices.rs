@@ -1,8 +1,8 @@
 //! Expresses a lease as slices of the wall clock. nftables passes a packet if the slice of the current
 //! time is in a set, so a renewal that is delayed grants only time that has already passed.
 
-use baton_cluster::ids::Nanos;
 use baton_host::clock;
+use baton_types::ids::Nanos;
 
 /// The number of slices in a renewal, which always covers the whole lease.
 pub(super) const COUNT: usize = 24;

@@ -7,9 +7,9 @@ use std::{
     num::NonZeroU32,
 };
 
-use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
 use baton_netlink::{NetlinkError, nftables::Nftables};
+use baton_types::ids::{MILLISECOND, Nanos};
 use socket2::{Domain, Socket, Type};
 use tracing::warn;
 

@@ -2,10 +2,6 @@
 
 use std::sync::atomic::{Ordering, fence};
 
-use baton_cluster::{
-    command::GateRole,
-    ids::{Epoch, Nanos, VoterId},
-};
 use baton_ebpf::{
     layout::{
         Control, GateGroup, ROLE_CLOSED, ROLE_DRAIN, ROLE_OWNER, ROLE_RECEIVE, gate_epoch, gate_peer, gate_role,
@@ -14,6 +10,10 @@ use baton_ebpf::{
     steering::mac_number,
 };
 use baton_host::clock;
+use baton_types::{
+    gate::GateRole,
+    ids::{Epoch, Nanos, VoterId},
+};
 
 use super::Tenures;
 use crate::GroupMac;

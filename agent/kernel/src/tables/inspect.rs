@@ -9,8 +9,8 @@ use crate::{
     KernelError,
     bpf::{bpffs, object},
 };
-use baton_cluster::{
-    command::GateRole,
+use baton_types::{
+    gate::GateRole,
     ids::{Epoch, Incarnation, Index, Nanos, VoterId},
 };
 

@@ -21,10 +21,6 @@ use std::{
     },
 };
 
-use baton_cluster::{
-    command::Electorate,
-    ids::{Incarnation, Index, Nanos, VoterId},
-};
 use baton_ebpf::{
     layout::{self, Control, Counters, FLOOR_INFINITE, GateGroup, PEERS, Peer, TenureRow},
     lease,
@@ -34,6 +30,10 @@ use baton_ebpf::{
     wire::{self, Heartbeat, Words},
 };
 use baton_host::clock;
+use baton_types::{
+    gate::Electorate,
+    ids::{Incarnation, Index, Nanos, VoterId},
+};
 
 use self::region::Region;
 pub use self::{

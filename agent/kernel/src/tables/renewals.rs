@@ -6,9 +6,9 @@ use std::{
     time::Duration,
 };
 
-use baton_cluster::ids::Nanos;
 use baton_ebpf::{lease, word::Word};
 use baton_host::clock;
+use baton_types::ids::Nanos;
 
 use super::Tables;
 use crate::{KernelError, nftables::Renewer};

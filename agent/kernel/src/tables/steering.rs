@@ -2,11 +2,11 @@
 
 use std::sync::atomic::{Ordering, fence};
 
-use baton_cluster::ids::VoterId;
 use baton_ebpf::{
     layout::Peer,
     steering::{NO_INTERFACE, Steer, mac_bytes, mac_number},
 };
+use baton_types::ids::VoterId;
 
 use crate::KernelConfig;
 

@@ -1,8 +1,8 @@
 //! Records of when the gate passed traffic for each group, in each of its recent epochs.
 
-use baton_cluster::ids::{Epoch, Nanos};
 use baton_ebpf::layout::{TENURES_PER_GROUP, Tenure, TenureRow, tenure_row};
 use baton_host::clock;
+use baton_types::ids::{Epoch, Nanos};
 
 /// When packets for a group's VIPs last arrived without being steered, or 0 for never.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

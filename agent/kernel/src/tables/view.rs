@@ -6,7 +6,7 @@ use baton_ebpf::{
     wire,
 };
 
-use baton_cluster::ids::{Incarnation, Index, Nanos, VoterId};
+use baton_types::ids::{Incarnation, Index, Nanos, VoterId};
 
 /// A peer's state according to its heartbeats. Times are on this machine's boot clock, and 0 means
 /// never.

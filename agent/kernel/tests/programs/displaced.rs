@@ -11,9 +11,9 @@ use crate::support::{
     config, foreign_program,
     namespace::{BpfMount, Namespace, wait_until},
 };
-use baton_cluster::ids::VoterId;
 use baton_host::clock;
 use baton_kernel::{self as kernel, Chain, GateFault, GateTest, Hook, Interface, Kernel, KernelConfig, Mechanism};
+use baton_types::ids::VoterId;
 
 /// A machine with one client-facing interface, connected to another namespace.
 struct Machine {

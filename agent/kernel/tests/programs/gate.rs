@@ -3,12 +3,12 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use crate::support::{LOOPBACK_MAC, OWNER, PEER_MAC, address6, programs, vip};
-use baton_cluster::command::GateRole;
 use baton_host::clock;
 use baton_kernel::{
     Tables,
     test_run::{GATE_EGRESS, GATE_INGRESS, GATE_OTHER, Programs, TC_DROP, TC_NEXT},
 };
+use baton_types::gate::GateRole;
 use etherparse::{IpFragOffset, IpNumber, Ipv4Header, Ipv6FragmentHeader, PacketBuilder};
 
 const VIP: [u8; 4] = [192, 0, 2, 10];

@@ -3,7 +3,6 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use crate::support::*;
-use baton_cluster::ids::VoterId;
 use baton_ebpf::wire::{self, Heartbeat, KIND_ACK};
 use baton_host::clock;
 use baton_kernel::{
@@ -13,6 +12,7 @@ use baton_kernel::{
         XDP_PASS, XDP_TX,
     },
 };
+use baton_types::ids::VoterId;
 use etherparse::SlicedPacket;
 
 /// Returns the ingress programs that this kernel supports, each with its actions for pass, drop and

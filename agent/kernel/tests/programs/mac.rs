@@ -3,13 +3,13 @@
 use std::net::IpAddr;
 
 use crate::support::{OUR_MAC, OWNER, PEER_MAC, programs, vip};
-use baton_cluster::{command::GateRole, ids::VoterId};
 use baton_host::clock;
 use baton_kernel::{
     GroupMac,
     test_run::{MAC_EGRESS, Programs, TC_NEXT},
 };
 use baton_netlink::{frame::Frame, link::Mac};
+use baton_types::{gate::GateRole, ids::VoterId};
 use etherparse::PacketBuilder;
 
 const SLOT: u32 = 4;

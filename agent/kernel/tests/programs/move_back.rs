@@ -1,6 +1,6 @@
 //! Tests the tenures of two nodes when a group moves back before its drain has ended.
 
-use baton_cluster::command::GateRole;
+use baton_types::gate::GateRole;
 
 use crate::support::{
     OWNER,

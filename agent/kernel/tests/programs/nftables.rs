@@ -8,12 +8,12 @@ use std::{
     time::Duration,
 };
 
-use baton_cluster::{
-    command::{Electorate, GateRole},
-    ids::{MILLISECOND, Nanos},
-};
 use baton_host::clock;
 use baton_kernel::{GateTest, Interface, Kernel, KernelConfig, VipRow};
+use baton_types::{
+    gate::{Electorate, GateRole},
+    ids::{MILLISECOND, Nanos},
+};
 
 use crate::support::{
     OWNER, config,

@@ -8,13 +8,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use baton_cluster::command::GateRole;
 use baton_ebpf::{
     layout::{ROLE_CLOSED, ROLE_OWNER, gate_word},
     word::Word,
 };
 use baton_host::clock;
 use baton_kernel::{Tables, test_run::GATE_INGRESS};
+use baton_types::gate::GateRole;
 
 use crate::support::{
     packets::{Family, echo},

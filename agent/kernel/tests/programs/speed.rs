@@ -5,7 +5,6 @@
 use std::net::Ipv4Addr;
 
 use crate::support::{FrameShape, OWNER, PORT, ack, heartbeat, programs, signed, udp, udp_ports};
-use baton_cluster::ids::VoterId;
 use baton_ebpf::wire;
 use baton_host::clock;
 use baton_kernel::{
@@ -15,6 +14,7 @@ use baton_kernel::{
         RunResult, STEER_INGRESS, TC_DROP, TC_NEXT, measure,
     },
 };
+use baton_types::ids::VoterId;
 
 const ROUNDS: u32 = 2_000;
 

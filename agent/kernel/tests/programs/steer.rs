@@ -11,13 +11,13 @@ use crate::support::{
     packets::*,
     steered::{Outcome::*, *},
 };
-use baton_cluster::{command::GateRole, ids::VoterId};
 use baton_ebpf::steering::{FLOW_AGE_NS, MARK_FROM_PEER, mac_bytes, mac_number, tunnel_mac};
 use baton_host::clock;
 use baton_kernel::{
     Flow, GateCounters, VipRow,
     test_run::{GATE_EGRESS, GATE_INGRESS, GATE_OTHER, STEER_INGRESS, TC_DROP, TC_NEXT, TC_REDIRECT},
 };
+use baton_types::{gate::GateRole, ids::VoterId};
 
 /// Returns the flow that [`udp`] creates for a client port.
 fn flow(family: Family, port: u16, age_ns: u64) -> Flow {

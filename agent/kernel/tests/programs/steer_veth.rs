@@ -12,12 +12,12 @@ use crate::support::{
     echo::{self, Datagrams, Stream},
     namespace::{BpfMount, Namespace, wait_until},
 };
-use baton_cluster::{command::GateRole, ids::VoterId};
 use baton_host::clock;
 use baton_kernel::{
     self as kernel, Chain, Features, GroupMac, HeartbeatFields, Interface, Kernel, KernelConfig, LinkConfig, LinkHook,
     PeerPath, Tables, VipRow,
 };
+use baton_types::{gate::GateRole, ids::VoterId};
 
 const SLOT: u32 = 3;
 const HOUR: u64 = 3_600_000_000_000;

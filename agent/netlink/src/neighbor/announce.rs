@@ -12,7 +12,7 @@ use crate::{
     packet::PacketSocket,
     sysctl,
 };
-use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_types::ids::{MILLISECOND, Nanos};
 
 /// The times of the announcements after a takeover, relative to the first one. The repeats cover a
 /// lost frame, a full receive queue, and a switch port that was still learning.

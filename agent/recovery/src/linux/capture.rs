@@ -11,7 +11,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 use libc::{BPF_ABS, BPF_B, BPF_H, BPF_IND, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_LDX, BPF_MSH, BPF_RET, BPF_W};
 use rustix::net::{netdevice, sockopt};
 use socket2::{Domain, SockFilter, Socket, Type};

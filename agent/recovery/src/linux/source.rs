@@ -6,13 +6,13 @@ use std::{
     os::fd::{AsFd, BorrowedFd},
 };
 
-use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
 use baton_netlink::{
     NetlinkError,
     sock_diag::TcpSockets,
     translations::{self, Phase, Translation, TranslationEvents},
 };
+use baton_types::ids::{MILLISECOND, Nanos};
 use tracing::{debug, warn};
 
 use super::sockops::SocketEvents;

@@ -8,8 +8,8 @@ use std::{
     time::Duration,
 };
 
-use baton_cluster::ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, VoterId};
 use baton_host::{clock, realtime};
+use baton_types::ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, VoterId};
 use bytes::Bytes;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::thread::{Pid, gettid};

@@ -8,7 +8,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use baton_cluster::ids::{Epoch, VoterId};
+use baton_types::ids::{Epoch, VoterId};
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::connection::{Change, Connection, Endpoint, Key};

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_types::ids::{MILLISECOND, Nanos};
 use bytes::Bytes;
 
 use super::message::{Header, Kind};

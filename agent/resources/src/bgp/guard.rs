@@ -19,9 +19,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::common::save_state;
-use baton_cluster::ids::Nanos;
 use baton_host::clock;
 use baton_netlink::{RequestSocket, exported};
+use baton_types::ids::Nanos;
 
 /// The hidden subcommand that calls [`run`].
 pub const COMMAND: &str = "route-guard";

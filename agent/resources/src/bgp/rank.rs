@@ -2,10 +2,9 @@
 //!
 //! The rank follows from the replicated state, so every member can compute it.
 
-use baton_cluster::{
-    ids::{Epoch, GroupId},
-    state::State,
-};
+use std::collections::BTreeMap;
+
+use baton_types::ids::{Epoch, GroupId};
 
 /// The rank of an owner that has lasted for `settle_time`. Lower ranks are preferred.
 pub const AT_REST: u8 = 5;
@@ -28,8 +27,7 @@ pub(crate) fn of(epoch: Epoch, settled: Epoch) -> u8 {
 }
 
 /// Returns the number of further changes of owner that still give the new owner a better rank than
-/// its predecessor, or `None` if the group is not in the cluster state yet.
-pub fn spare(state: &State, group: &GroupId) -> Option<u8> {
-    let settled = state.attributes.cluster.get(&settled_attribute(group));
-    Some(of(state.groups.get(group)?.epoch, settled_epoch(settled.map(String::as_str))))
+/// its predecessor. `attributes` are those of the cluster.
+pub fn spare(attributes: &BTreeMap<String, String>, group: &GroupId, epoch: Epoch) -> u8 {
+    of(epoch, settled_epoch(attributes.get(&settled_attribute(group)).map(String::as_str)))
 }

@@ -12,7 +12,7 @@ use tokio::{
 
 use baton_config::{BgpSettings, RoutingDaemon};
 use baton_host::sanitize::strip_controls;
-use baton_telemetry::run::BgpSession;
+use baton_types::announcement::BgpSession;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// All groups share a result for this long, so that their number does not matter to the daemon.

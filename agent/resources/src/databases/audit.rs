@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use baton_cluster::health::{Condition, Declaration, catalog};
+use baton_types::health::{Condition, Declaration, catalog};
 
 use super::tools::Fields;
 use crate::ResourceInfo;

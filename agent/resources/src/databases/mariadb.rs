@@ -9,8 +9,8 @@ mod gtid;
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
-use baton_cluster::replication::{Durability, Instance, Mode};
 use baton_host::process::PATH;
+use baton_replication::{Durability, Instance, Mode};
 use rustix::process::Signal;
 
 use self::gtid::{gtids, newest};

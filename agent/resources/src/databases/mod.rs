@@ -15,7 +15,7 @@ pub(crate) mod transfer;
 use std::{fmt, path::PathBuf};
 
 use async_trait::async_trait;
-use baton_cluster::replication::{Instance, copy::Checkpoint};
+use baton_replication::{Instance, copy::Checkpoint};
 use rustix::process::Signal;
 
 pub use self::server::{Absence, Server};

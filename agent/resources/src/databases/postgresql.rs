@@ -17,8 +17,8 @@ use std::{
 };
 
 use async_trait::async_trait;
-use baton_cluster::replication::{Durability, Instance, Mode, copy::Checkpoint};
 use baton_host::files::parent_dir;
+use baton_replication::{Durability, Instance, Mode, copy::Checkpoint};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 

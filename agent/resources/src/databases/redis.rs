@@ -12,8 +12,8 @@ use std::{
 };
 
 use async_trait::async_trait;
-use baton_cluster::replication::{Instance, Mode};
 use baton_host::files::parent_dir;
+use baton_replication::{Instance, Mode};
 use rustix::process::Signal;
 use tokio::{
     task::spawn_blocking,

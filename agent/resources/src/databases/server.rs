@@ -12,8 +12,8 @@ use std::{
     time::Duration,
 };
 
-use baton_cluster::replication::{Instance, Observation};
 use baton_host::process::{Identity, Process};
+use baton_replication::{Instance, Observation};
 use rustix::process::Signal;
 use serde::de::DeserializeOwned;
 use tokio::{sync::watch, time::timeout};

@@ -4,10 +4,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use baton_cluster::{
-    ids::VoterId,
-    replication::copy::{Chunk, CopyReply, CopyRequest},
-};
+use baton_replication::copy::{Chunk, CopyReply, CopyRequest};
+use baton_types::ids::VoterId;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     sync::{Mutex, mpsc, oneshot},

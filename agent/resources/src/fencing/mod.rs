@@ -12,11 +12,11 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::{BoxFuture, join_all};
 
-use baton_cluster::{
-    entry::Writer,
-    ids::{Epoch, GroupId},
-};
 use baton_config::{self as config, Group};
+use baton_types::{
+    ids::{Epoch, GroupId},
+    storage::Writer,
+};
 
 use self::{
     device::{DeviceFence, PowerControl},

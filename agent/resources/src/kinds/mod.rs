@@ -35,10 +35,10 @@ use crate::{
     file_hooks::{FileHooks, FileUser, NamedInSettings},
     requirements::Requirement,
 };
-use baton_cluster::ids::{GroupId, VoterId};
 use baton_config::{self as config, Config, FailurePolicy, Group, KindParser, ResourceKind, kind::KindConfig};
 use baton_kernel::ExitMonitor;
 use baton_netlink::NetlinkError;
+use baton_types::ids::{GroupId, VoterId};
 
 macro_rules! registry {
     (resources { $($name:ident: $config:ident,)* } sections { $($section:ident: $kind:ident,)* }) => {

@@ -1,7 +1,7 @@
 //! The attributes with which the resource agents coordinate. Baton 0.3.0 lets them promote and monitor
 //! the servers, so these matter while such a node is the primary or a replica.
 
-use baton_cluster::{entry::Attribute, ids::VoterId};
+use baton_types::{attribute::Attribute, ids::VoterId};
 
 use super::Replicas;
 use crate::{databases::Outcome, ocf::peers::Peers};

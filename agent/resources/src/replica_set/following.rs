@@ -2,12 +2,8 @@
 
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
-use baton_cluster::{
-    backoff::Backoff,
-    health::catalog,
-    ids::VoterId,
-    replication::{Instance, Mode},
-};
+use baton_replication::{Instance, Mode};
+use baton_types::{backoff::Backoff, health::catalog, ids::VoterId};
 use futures::future::join_all;
 use tokio::{
     net::lookup_host,

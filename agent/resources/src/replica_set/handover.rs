@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use baton_cluster::{
-    ids::{Epoch, VoterId},
-    replication::ReplicaSet,
-};
+use baton_replication::ReplicaSet;
+use baton_types::ids::{Epoch, VoterId};
 use tokio::time::{Instant, sleep};
 
 use super::{CATCH_UP_INTERVAL, QUERY_TIMEOUT, Replicas, within};

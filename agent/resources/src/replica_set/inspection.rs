@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use baton_cluster::{
-    health::{Severity, catalog},
-    replication::Instance,
-};
+use baton_replication::Instance;
+use baton_types::health::{Severity, catalog};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 

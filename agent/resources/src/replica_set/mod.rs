@@ -1,4 +1,4 @@
-//! Applies rule 14 to one replicated resource on this node. [`baton_cluster::replication`] makes
+//! Applies rule 14 to one replicated resource on this node. [`baton_replication`] makes
 //! the decisions, and this module gathers their evidence and records them in the Raft log.
 
 mod agent_attributes;
@@ -16,13 +16,13 @@ use std::{
     time::Duration,
 };
 
-use baton_cluster::{
+use baton_replication::{
+    Durability, Instance, Mode, Observation, Peer, Presence, ReplicaSet,
+    copy::{CopyReply, CopyRequest},
+};
+use baton_types::{
     health::Condition,
     ids::{Epoch, Nanos, VoterId},
-    replication::{
-        Durability, Instance, Mode, Observation, Peer, Presence, ReplicaSet,
-        copy::{CopyReply, CopyRequest},
-    },
 };
 use futures::future::{BoxFuture, join_all};
 use tokio::{task::JoinHandle, time::timeout};

@@ -2,13 +2,11 @@
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
-use baton_cluster::{
-    ids::{Epoch, VoterId},
-    replication::{
-        Instance, Mode, ReplicaSet,
-        promotion::{Decision, decide, prefers_primary},
-    },
+use baton_replication::{
+    Instance, Mode, ReplicaSet,
+    promotion::{Decision, decide, prefers_primary},
 };
+use baton_types::ids::{Epoch, VoterId};
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
@@ -220,7 +218,7 @@ fn set_after_promotion(view: &ReplicaView, mode: Mode) -> ReplicaSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use baton_cluster::replication::Peer;
+    use baton_replication::Peer;
 
     const ME: VoterId = VoterId(1);
     const OTHER: VoterId = VoterId(2);

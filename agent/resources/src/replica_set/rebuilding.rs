@@ -2,13 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_cluster::{
-    ids::VoterId,
-    replication::{
-        Instance,
-        copy::{CopyReply, CopyRequest},
-    },
+use baton_replication::{
+    Instance,
+    copy::{CopyReply, CopyRequest},
 };
+use baton_types::ids::VoterId;
 use tracing::warn;
 
 use super::{QUERY_TIMEOUT, Replicas, within};

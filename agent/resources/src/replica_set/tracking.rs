@@ -5,13 +5,13 @@ use std::{
     time::Duration,
 };
 
-use baton_cluster::{
+use baton_host::{clock, repeats::Repeats};
+use baton_replication::{Instance, Mode, Peer, Presence, ReplicaSet, watch::ReplicaWatch};
+use baton_types::{
     health::catalog,
     ids::{Epoch, VoterId},
-    replication::{Instance, Mode, Peer, Presence, ReplicaSet, watch::ReplicaWatch},
     time::Instant,
 };
-use baton_host::{clock, repeats::Repeats};
 use tokio::time::sleep;
 use tracing::warn;
 

@@ -9,9 +9,9 @@ use std::{
     time::Duration,
 };
 
-use baton_cluster::ids::GroupId;
 use baton_resources::filesystem::config::{self, Busy, Fsck};
 use baton_resources::{Context, Health, PeerNodes, Resource, ResourceInfo, filesystem::Filesystem};
+use baton_types::ids::GroupId;
 
 use crate::resource_support::{self, Harness, timeouts};
 pub use crate::resource_support::{TIMEOUT, output, text, until};

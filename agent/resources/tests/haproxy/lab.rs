@@ -15,7 +15,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use baton_cluster::ids::{GroupId, VoterId};
 use baton_config::{self as config, DrainMode, HaproxyFailurePolicy, ManagedBy};
 use baton_host::process::{Identity, Process};
 use baton_kernel::{Chain, ExitMonitor, KernelConfig, test_run::Programs};
@@ -24,6 +23,7 @@ use baton_resources::{
     ServiceHealth, Work,
     haproxy::{self, Contact, Courier, Haproxy, Setup},
 };
+use baton_types::ids::{GroupId, VoterId};
 use futures::future::BoxFuture;
 use rustix::process::Signal;
 use tempfile::TempDir;

@@ -2,10 +2,10 @@
 
 use std::{thread::sleep, time::Duration};
 
-use baton_cluster::ids::VoterId;
 use baton_haproxy::changes::describe;
 use baton_host::process::Process;
 use baton_resources::{HealthEvent, Resource as _, Standby as _, Stateful as _, haproxy};
+use baton_types::ids::VoterId;
 use rustix::process::Signal;
 
 use crate::lab::{Lab, Node, context, echo_server, until};

@@ -2,11 +2,11 @@
 
 use std::{fs, ops::Deref, os::unix::fs::PermissionsExt as _, path::PathBuf, time::Duration};
 
-use baton_cluster::ids::GroupId;
 use baton_resources::ocf::config::{self, ExplicitTimes, OCF_ROOT, OcfRole};
 use baton_resources::{
     Capabilities as _, Context, Notifier, PeerNodes, Promotable as _, Resource as _, ResourceInfo, ocf::Ocf,
 };
+use baton_types::ids::GroupId;
 
 use crate::resource_support::{self, Harness, timeouts};
 pub use crate::resource_support::{TIMEOUT, output, text, until};

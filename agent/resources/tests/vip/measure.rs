@@ -8,7 +8,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use baton_cluster::ids::GroupId;
 use baton_netlink::{
     RequestSocket,
     address::{Address, AddressSet},
@@ -18,6 +17,7 @@ use baton_resources::{
     Context, Operation, Resource,
     vip::{Vip, VipSpec},
 };
+use baton_types::ids::GroupId;
 
 use crate::lab;
 

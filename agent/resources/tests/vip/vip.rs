@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 
-use baton_cluster::ids::GroupId;
 use baton_netlink::{
     RequestSocket, address,
     link::{self, Mac},
@@ -15,6 +14,7 @@ use baton_resources::{
     ResourceError, Work,
     vip::{INLINE_IPV6_MAX, RoutingSpec, Vip, VipSpec},
 };
+use baton_types::ids::GroupId;
 
 use crate::lab;
 

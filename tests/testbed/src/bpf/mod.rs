@@ -8,12 +8,12 @@ pub mod steered;
 use std::net::IpAddr;
 
 pub use crate::namespace;
-use baton_cluster::{
-    command::{Electorate, GateRole},
-    ids::VoterId,
-};
 use baton_ebpf::wire::{self, Heartbeat, KIND_ACK, KIND_HEARTBEAT, Words};
 use baton_kernel::{Chain, KernelConfig, VipRow, test_run::Programs};
+use baton_types::{
+    gate::{Electorate, GateRole},
+    ids::VoterId,
+};
 use etherparse::PacketBuilder;
 
 pub const CLUSTER: u32 = 77;

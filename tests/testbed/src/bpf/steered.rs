@@ -4,13 +4,13 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use baton_cluster::{command::GateRole, ids::VoterId};
 use baton_ebpf::steering::{HOP_LIMIT_FINAL, MARK_FROM_PEER, mac_number};
 use baton_host::clock;
 use baton_kernel::{
     GateCounters, Interface, KernelConfig, LinkConfig, LinkHook, PeerPath, VipRow,
     test_run::{GATE_INGRESS, Programs, TC_DROP, TC_NEXT, TC_REDIRECT},
 };
+use baton_types::{gate::GateRole, ids::VoterId};
 
 use super::{
     OUR_MAC, PEER_MAC, config,

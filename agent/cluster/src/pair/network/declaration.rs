@@ -5,7 +5,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{ANSWER_GAP_MAX, LONG_EXTENSION, PROBATION, SHORT_EXTENSION, Situation};
-use crate::{time::nanos, timing::Timing};
+use crate::{
+    ids::{MILLISECOND, Nanos},
+    time::nanos,
+    timing::Timing,
+};
 
 const PROBE_TIME_MIN: Duration = Duration::from_millis(10);
 const PROBE_LEVEL_MAX: u8 = 7;
@@ -172,4 +176,9 @@ pub(super) fn with_margin(time: Duration) -> Duration {
 /// Returns the time from an owner's last heartbeat to the takeover, if the targets answer promptly.
 pub fn takeover_time(lease: Duration) -> Duration {
     with_margin(Terms::default().allowance(lease))
+}
+
+/// Like [`takeover_time`], rounded up to milliseconds for people.
+pub fn takeover_ns(timing: &Timing) -> Nanos {
+    nanos(takeover_time(Duration::from_nanos(timing.lease_ns))).next_multiple_of(MILLISECOND)
 }

@@ -1,9 +1,7 @@
 //! What a failover of MariaDB assumes, and what it does not carry over.
 
-use baton_cluster::{
-    health::catalog,
-    replication::{Instance, Mode},
-};
+use baton_replication::{Instance, Mode};
+use baton_types::health::catalog;
 
 use super::{MariaDb, TIMEOUT, TIMEOUT_MS, backup};
 use crate::databases::{

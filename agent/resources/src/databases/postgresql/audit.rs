@@ -1,9 +1,7 @@
 //! What a failover of PostgreSQL assumes, and what it does not carry over.
 
-use baton_cluster::{
-    health::catalog,
-    replication::{Instance, Mode},
-};
+use baton_replication::{Instance, Mode};
+use baton_types::health::catalog;
 
 use super::{PostgreSql, differences, limits::IS_PAUSED, sql_array};
 use crate::databases::{

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use baton_cluster::replication::copy::Checkpoint;
+use baton_replication::copy::Checkpoint;
 use tokio::task::spawn_blocking;
 
 use super::PostgreSql;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use baton_cluster::health::catalog;
+use baton_types::health::catalog;
 use serde::de::DeserializeOwned;
 use tracing::debug;
 

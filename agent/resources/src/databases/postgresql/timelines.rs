@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs, io, path::Path};
 
-use baton_cluster::replication::Instance;
+use baton_replication::Instance;
 
 /// Parses a position such as "16/B374D848".
 pub fn lsn(text: &str) -> Option<u64> {

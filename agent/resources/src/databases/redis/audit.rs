@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use baton_cluster::replication::Instance;
+use baton_replication::Instance;
 
 use super::Redis;
 use crate::databases::{Outcome, audit::Audit, tools::Fields};

@@ -9,8 +9,8 @@ use tokio::{
 };
 
 use super::agent::{self, AgentError, Outlet, Power};
-use baton_cluster::ids::VoterId;
 use baton_config::FenceDevice;
+use baton_types::ids::VoterId;
 
 /// The interval between status queries while waiting for an outlet to change state.
 const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -18,8 +18,8 @@ use tracing::warn;
 
 use super::{Devices, Heartbeats, KeptOff, PendingPowerOn};
 use crate::fencing::{Fence, FenceError, Target};
-use baton_cluster::ids::VoterId;
 use baton_config::{Config, Group};
+use baton_types::ids::VoterId;
 
 /// The interval between checks of whether the node is still reachable.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

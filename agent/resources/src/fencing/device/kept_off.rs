@@ -13,8 +13,8 @@ use std::{
     },
 };
 
-use baton_cluster::ids::VoterId;
 use baton_config::Config;
+use baton_types::ids::VoterId;
 
 /// The markers of this machine. All methods except [`Self::mask`] block.
 #[derive(Clone, Debug)]

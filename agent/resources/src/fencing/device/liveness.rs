@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::sleep;
 
-use baton_cluster::ids::{Incarnation, VoterId};
+use baton_types::ids::{Incarnation, VoterId};
 
 /// How long a machine may keep running after its device has reported it as off.
 const POWER_DOWN_GRACE: Duration = Duration::from_millis(1_000);

@@ -213,7 +213,7 @@ baton_parsers::parser!("fence_agent", |bytes| drop(Agent::parse(&baton_parsers::
 #[cfg(test)]
 mod tests {
     use super::*;
-    use baton_cluster::ids::VoterId;
+    use baton_types::ids::VoterId;
 
     const META: &str = r#"a warning
 <?xml version="1.0" ?>

@@ -23,8 +23,8 @@ use futures::future::join_all;
 use tokio::{sync::Mutex, time::Instant};
 use tracing::{info, warn};
 
-use baton_cluster::ids::VoterId;
 use baton_config::Config;
+use baton_types::ids::VoterId;
 
 pub(super) use self::fence::DeviceFence;
 use self::{agent::AgentError, controller::Device};

@@ -3,8 +3,8 @@
 
 use std::{fs, io, path::PathBuf};
 
-use baton_cluster::ids::VoterId;
 use baton_config::Config;
+use baton_types::ids::VoterId;
 
 /// The prefix of a marker's file name. The node's ID follows it.
 const PREFIX: &str = "switched-off-";

@@ -3,7 +3,7 @@
 
 use super::Watchdog;
 use crate::{Capabilities, Context, Health, Notifier, Operation, Resource, ResourceError, Timeouts, Work};
-use baton_cluster::ids::GroupId;
+use baton_types::ids::GroupId;
 
 /// The name of the guard among the group's resources and in the Raft log. It is not a valid name
 /// for a configured resource.

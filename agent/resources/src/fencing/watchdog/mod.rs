@@ -25,12 +25,12 @@ use tracing::{info, warn};
 
 use self::timer::Timer;
 use super::{Fence, FenceError, Target};
-use baton_cluster::{
+use baton_config::{self as config, Config};
+use baton_host::realtime;
+use baton_types::{
     ids::{GroupId, VoterId},
     storage_right::StorageRight,
 };
-use baton_config::{self as config, Config};
-use baton_host::realtime;
 
 pub use guard::{GUARD, Guard};
 

@@ -24,8 +24,8 @@ use std::{
     time::Duration,
 };
 
-use baton_cluster::{ids::Nanos, rollout::Fitness};
 use baton_host::clock;
+use baton_types::{health::Fitness, ids::Nanos};
 use tokio::{
     sync::Notify,
     task::JoinHandle,

@@ -38,8 +38,8 @@ use crate::{
     blocking_calls::{self, BlockingCalls},
     command_runner::CommandRunner,
 };
-use baton_cluster::ids::VoterId;
 use baton_netlink::drbd::{Drbd as Kernel, DrbdError, error, state};
+use baton_types::ids::VoterId;
 
 /// The path of `drbdadm`, which the kernel also uses.
 pub const DRBDADM: &str = "/sbin/drbdadm";

@@ -9,9 +9,9 @@ use std::{
 
 use super::config::Drbd;
 use crate::{PeerNodes, common::save_state};
-use baton_cluster::ids::{GroupId, VoterId};
 use baton_config::ClusterConfig;
 use baton_netlink::drbd::state::{Peer, Resource};
+use baton_types::ids::{GroupId, VoterId};
 
 /// Returns the local group that uses a DRBD resource, and the node with the given peer address.
 ///

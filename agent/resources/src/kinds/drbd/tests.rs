@@ -12,7 +12,7 @@ use crate::{
     PeerNode, PeerNodes,
     common::tests::{common, context, done},
 };
-use baton_cluster::{entry::Writer, ids::GroupId};
+use baton_types::{ids::GroupId, storage::Writer};
 
 /// Returns a resource whose cached state is healthy, and whose kernel calls hang until the sender
 /// is dropped.

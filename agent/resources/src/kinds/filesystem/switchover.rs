@@ -2,7 +2,7 @@
 
 use std::{io, time::Duration};
 
-use baton_cluster::ids::VoterId;
+use baton_types::ids::VoterId;
 
 use super::{
     Filesystem,

@@ -21,12 +21,12 @@ use super::{
     phase::{SharedState, Wakeup},
     users::{User, lock},
 };
-use baton_cluster::ids::VoterId;
 use baton_haproxy::{
     changes::{Ledger, Page, Report},
     sources::Origin,
     tracker::Depth,
 };
+use baton_types::ids::VoterId;
 
 /// How long a move waits for one exchange or one round of the copier.
 pub const STEP_TIMEOUT: Duration = Duration::from_millis(1_500);

@@ -14,7 +14,7 @@ use super::{
     phase::SharedState,
     users::{User, lock},
 };
-use baton_cluster::ids::VoterId;
+use baton_types::ids::VoterId;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -34,7 +34,7 @@ mod users;
 
 use std::{sync::Arc, time::Duration};
 
-use baton_cluster::{ids::Nanos, rollout::Fitness};
+use baton_types::{health::Fitness, ids::Nanos};
 use tokio::{
     task::{JoinHandle, spawn_blocking},
     time::timeout,

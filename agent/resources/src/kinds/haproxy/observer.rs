@@ -22,12 +22,12 @@ use super::{
     runtime::RESPONSE_TIMEOUT,
 };
 use crate::HealthEvent;
-use baton_cluster::ids::Nanos;
 use baton_host::{
     clock,
     process::{Activity, Process},
 };
 use baton_netlink::sock_diag::TcpSockets;
+use baton_types::ids::Nanos;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);

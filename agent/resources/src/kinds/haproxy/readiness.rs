@@ -10,11 +10,11 @@ use super::{
     runtime::{Client, RuntimeError},
 };
 use crate::Faults;
-use baton_cluster::{
+use baton_haproxy::servers::{self, Server};
+use baton_types::{
     health::shortfall::{Shortfall, summarize},
     ids::Nanos,
 };
-use baton_haproxy::servers::{self, Server};
 
 /// Requests the frontends (1) of all proxies.
 const FRONTENDS: &str = "show stat -1 1 -1";

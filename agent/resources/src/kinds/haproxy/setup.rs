@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use super::{Haproxy, preflight};
 use crate::{BuildContext, BuildError, FileHooks, Resource, SectionKind};
-use baton_cluster::ids::{GroupId, VoterId};
 use baton_config::{self as config, Config, Group};
+use baton_types::ids::{GroupId, VoterId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {

@@ -22,7 +22,6 @@ use super::{
     unit::{self, Intent},
 };
 use crate::HealthEvent;
-use baton_cluster::ids::Nanos;
 use baton_config::{HaproxyFailurePolicy, ManagedBy};
 use baton_host::{
     clock,
@@ -30,6 +29,7 @@ use baton_host::{
     realtime,
 };
 use baton_kernel::{ExitMonitor, ExitWatch};
+use baton_types::ids::Nanos;
 
 /// The delay before a failed start is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(5);

@@ -8,11 +8,11 @@ use std::{
 
 use super::{Contact, Setup, readiness::Findings};
 use crate::{HealthEvent, Notifier, ResourceEvent};
-use baton_cluster::{
+pub use baton_haproxy::lock;
+use baton_types::{
     health::catalog,
     ids::{Epoch, VoterId},
 };
-pub use baton_haproxy::lock;
 
 /// What this node does for a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

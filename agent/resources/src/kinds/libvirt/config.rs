@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::{BuildContext, Finding, Kind, Resource, ResourceInfo, requirements::Requirement};
-use baton_cluster::ids::Nanos;
 use baton_config::{
     Config, ResourceKind,
     kind::{
@@ -13,6 +12,7 @@ use baton_config::{
         values::{absolute, kill_after},
     },
 };
+use baton_types::ids::Nanos;
 
 /// The local system instance of libvirt.
 const DEFAULT_URI: &str = "qemu:///system";

@@ -22,9 +22,9 @@ use crate::{
     common::save_state,
     isolation::{Isolate, unless_exited},
 };
-use baton_cluster::ids::Epoch;
 use baton_host::process::{Identity, Process, spawn};
 use baton_netlink::guest_ports::GuestPorts;
+use baton_types::ids::Epoch;
 
 /// Lets a blocking thread detect cancellation. The token has no strong references once the caller's
 /// future has been dropped.

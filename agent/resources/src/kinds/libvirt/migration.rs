@@ -26,9 +26,9 @@ use crate::{
     Health, Operation, PeerNode, PeerNodes, ResourceError,
     process::{blocking, percent_of},
 };
-use baton_cluster::{backoff::Backoff, ids::VoterId};
 use baton_config::Config;
 use baton_host::process::ExitReason;
+use baton_types::{backoff::Backoff, ids::VoterId};
 
 /// How long to wait for an aborted migration to end. The abort can block if the target is dead.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);

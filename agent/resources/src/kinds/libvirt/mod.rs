@@ -44,8 +44,8 @@ use crate::{
     output::OutputFile,
     process::{INNER_TIMEOUT_PERCENT, blocking, percent_of},
 };
-use baton_cluster::ids::{Epoch, VoterId};
 use baton_host::process::{ExitReason, Process};
+use baton_types::ids::{Epoch, VoterId};
 
 /// The interval between checks of a guest that is changing state.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

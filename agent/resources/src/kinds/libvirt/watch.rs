@@ -16,7 +16,7 @@ use super::{
     virsh::{MIGRATED, State},
 };
 use crate::{HealthEvent, Notifier};
-use baton_cluster::backoff::Backoff;
+use baton_types::backoff::Backoff;
 
 /// The delay between queries while libvirt does not respond. It grows because many guests may be
 /// querying the same libvirt.

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use toml::de::DeValue;
 
 use crate::{BuildContext, Kind, Resource, ResourceInfo, requirements::Requirement};
-use baton_cluster::ids::Nanos;
 use baton_config::{
     ResourceKind,
     kind::{
@@ -14,6 +13,7 @@ use baton_config::{
         values::{absolute, kill_after, memory},
     },
 };
+use baton_types::ids::Nanos;
 
 /// The directory of containers, unless /etc/lxc/lxc.conf overrides it.
 const DEFAULT_PATH: &str = "/var/lib/lxc";

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_types::ids::{MILLISECOND, Nanos};
 use serde::Serialize;
 
 use crate::{BuildContext, Kind, Resource, ResourceInfo, requirements::Requirement};

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use baton_cluster::{
+use baton_replication::Instance;
+use baton_types::{
     health::catalog,
     ids::{Epoch, VoterId},
-    replication::Instance,
 };
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::warn;

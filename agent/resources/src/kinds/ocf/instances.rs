@@ -12,8 +12,8 @@ use tracing::warn;
 
 use super::{Code, Ocf, tools};
 use crate::{Operation, ResourceError};
-use baton_cluster::{entry::Attribute, ids::Epoch};
 use baton_host::process;
+use baton_types::{attribute::Attribute, ids::Epoch};
 
 /// The prefix of the node attribute that holds an instance's role. The instance name follows it.
 ///

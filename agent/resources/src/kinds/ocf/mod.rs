@@ -35,12 +35,9 @@ use crate::{
     command_runner::{CommandResult, CommandRunner},
     replica_set::{Follower, Published, Replicas, Task},
 };
-use baton_cluster::{
-    ids::Epoch,
-    ids::VoterId,
-    replication::{Durability, ReplicaSet},
-};
 use baton_host::secrets;
+use baton_replication::{Durability, ReplicaSet};
+use baton_types::ids::{Epoch, VoterId};
 
 /// An action is killed this long before the operation's timeout, so that the error can name the
 /// action.

@@ -5,10 +5,9 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-use baton_cluster::{
-    entry::Attribute,
+use baton_types::{
+    attribute::{Attribute, SCORE, score},
     ids::VoterId,
-    state::attributes::{SCORE, score},
 };
 
 /// The cluster as this node sees it.

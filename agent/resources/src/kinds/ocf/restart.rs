@@ -1,7 +1,8 @@
 //! Restarts and rebuilds that an operator requests for a resource with replicas. Its ordinary stop only
 //! demotes the instance.
 
-use baton_cluster::{ids::Epoch, replication::Durability};
+use baton_replication::Durability;
+use baton_types::ids::Epoch;
 use tokio::time::{Instant, timeout};
 
 use super::{Ocf, action_deadline, database::Managed, roles};

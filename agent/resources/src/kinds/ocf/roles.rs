@@ -8,8 +8,8 @@ use tracing::warn;
 
 use super::{Code, Ocf, RSCTMP_DIR, action_deadline};
 use crate::{Health, Operation, ResourceError};
-use baton_cluster::ids::Epoch;
 use baton_host::process::ExitReason;
+use baton_types::ids::Epoch;
 
 /// `OCF_ERR_INSTALLED`: the software that the agent manages is missing.
 const NOT_INSTALLED: i32 = 5;

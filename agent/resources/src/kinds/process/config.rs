@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, path::PathBuf};
 use serde::Serialize;
 
 use crate::{BuildContext, Kind, Resource, ResourceInfo, requirements::Requirement};
-use baton_cluster::ids::Nanos;
 use baton_config::{
     Probe, did_you_mean,
     kind::{
@@ -14,6 +13,7 @@ use baton_config::{
     },
 };
 use baton_host::url::split_host_port;
+use baton_types::ids::Nanos;
 
 /// The upper bound of the kernel's `pid_max`.
 const PIDS_MAX: i64 = 4 << 20;

@@ -8,8 +8,8 @@ use std::{
 };
 
 use super::cgroup;
-use baton_cluster::backoff::Backoff;
 use baton_host::process::{Identity, session};
+use baton_types::backoff::Backoff;
 
 /// The initial and the maximum interval between checks of whether all processes have exited.
 const POLL_INTERVAL: Backoff<Duration> =

@@ -13,8 +13,8 @@ use crate::{
     Work,
     command_runner::{CommandResult, CommandRunner},
 };
-use baton_cluster::ids::Epoch;
 use baton_host::process::ExitReason;
+use baton_types::ids::Epoch;
 
 /// The exit code of `monitor` for a stopped service, as for OCF agents (`OCF_NOT_RUNNING`).
 const EXIT_NOT_RUNNING: i32 = 7;

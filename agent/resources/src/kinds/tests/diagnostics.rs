@@ -1,7 +1,7 @@
 //! Tests of the configuration rules that involve several resources or groups.
 
 use super::*;
-use baton_cluster::ids::GroupId;
+use baton_types::ids::GroupId;
 
 const EXAMPLE: &str = include_str!("../../../../../config/lb-pair.toml");
 

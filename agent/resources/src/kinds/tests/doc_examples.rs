@@ -9,8 +9,8 @@ use crate::{
     ocf::config::{ExplicitTimes, Ocf, OcfRole},
     rbd::config::{Driver, Rbd},
 };
-use baton_cluster::ids::GroupId;
 use baton_config::Fence;
+use baton_types::ids::GroupId;
 
 /// Loads the shipped configuration with a page's first example appended.
 fn example(page: &str) -> Config {

@@ -7,9 +7,9 @@
 use std::ops::Range;
 
 use super::ErrorList;
-use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
 use baton_netlink::{RequestSocket, address::AddressSet};
+use baton_types::ids::{MILLISECOND, Nanos};
 
 /// The number of IPv6 addresses per interface that are changed synchronously, which takes at most
 /// about 3 ms.

@@ -49,10 +49,10 @@ use crate::{
     Announced, Capabilities, Context, Drainable, Health, Milestones, NetworkAware, Operation, Resource, ResourceError,
     Timeouts, Work,
 };
-use baton_cluster::ids::Epoch;
 use baton_host::clock;
 use baton_netlink::{NetlinkError, RequestSocket, address::AddressSet, exported, watch::Event};
-use baton_telemetry::run::AnnouncementProblem;
+use baton_types::announcement::AnnouncementProblem;
+use baton_types::ids::Epoch;
 
 /// The interval of the periodic check, which backs up the immediate netlink notifications.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(10);

@@ -6,7 +6,6 @@ use tracing::warn;
 
 use super::{RoutingSpec, Vip, announcer, check_local_addresses};
 use crate::{BuildContext, BuildError, HealthEvent, Resource, ResourceEvent, SectionKind};
-use baton_cluster::ids::VoterId;
 use baton_config::{self as config, ADDRESSES, AddressScope, Config, Group, RouteKind};
 use baton_netlink::{
     NetlinkError,
@@ -14,6 +13,7 @@ use baton_netlink::{
     route::{self, Route},
     rule::Rule,
 };
+use baton_types::ids::VoterId;
 
 /// One VIP on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]

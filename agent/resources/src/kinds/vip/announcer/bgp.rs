@@ -20,15 +20,15 @@ use std::{
 
 use super::{Announcer, Selection};
 use crate::{Operation, ResourceError, Work, bgp::rank, ocf::peers::AttributeStore, vip::VipSpec};
-use baton_cluster::{
-    entry::Attribute,
-    ids::{Epoch, GroupId},
-};
 use baton_config::BgpSettings;
 use baton_netlink::{
     NetlinkError, RequestSocket, exported,
     link::{self, Link},
     route::Route,
+};
+use baton_types::{
+    attribute::Attribute,
+    ids::{Epoch, GroupId},
 };
 
 /// FRR takes the top byte of a metric as the administrative distance.

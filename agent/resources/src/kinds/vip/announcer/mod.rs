@@ -16,9 +16,9 @@ use std::{fmt, net::IpAddr, time::Duration};
 
 use super::VipSpec;
 use crate::{Notifier, Work};
-use baton_cluster::ids::Epoch;
 use baton_config::{Announce, Config, Group};
 use baton_netlink::{NetlinkError, link::Link};
+use baton_types::ids::Epoch;
 
 pub use self::provider::check_provider;
 pub(super) use self::{neighbor::NeighborAnnouncer, set::Announcers};

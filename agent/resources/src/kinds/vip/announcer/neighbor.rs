@@ -8,8 +8,8 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use super::{Announcer, Selection};
 use crate::{Operation, ResourceError, Work};
-use baton_cluster::ids::Epoch;
 use baton_netlink::{NetlinkError, announce, link::Link};
+use baton_types::ids::Epoch;
 
 #[derive(Debug)]
 pub struct NeighborAnnouncer {

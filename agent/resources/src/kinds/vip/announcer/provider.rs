@@ -24,10 +24,10 @@ use tokio::{
 
 use super::{Announcer, Selection};
 use crate::{Operation, ResourceError, ResourceInfo, Work, command_runner::CommandRunner};
-use baton_cluster::ids::Epoch;
 use baton_config::{Config, Group, Provider};
 use baton_host::process::ExitReason;
 use baton_netlink::{NetlinkError, link::Link};
+use baton_types::ids::Epoch;
 
 /// For this long after an assignment, the interval of verifications is at most [`EARLY_INTERVAL`].
 const EARLY_PERIOD: Duration = Duration::from_secs(60);

@@ -13,10 +13,10 @@ use tracing::{info, warn};
 
 use super::{Announcer, Selection};
 use crate::{ResourceError, Work};
-use baton_cluster::{backoff::Backoff, ids::Epoch};
 use baton_host::repeats::Repeats;
 use baton_netlink::{NetlinkError, link::Link};
-use baton_telemetry::run::AnnouncementProblem;
+use baton_types::announcement::AnnouncementProblem;
+use baton_types::{backoff::Backoff, ids::Epoch};
 
 const RETRY: Backoff<Duration> = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(10) };
 

@@ -1,15 +1,9 @@
 //! The time constants of the lease, and how they derive from each other (docs/internals/safety.md,
 //! rules 1 to 3).
 
-use std::time::Duration;
-
 use serde::{Deserialize, Serialize};
 
-use super::{
-    ids::{MILLISECOND, Nanos},
-    pair::takeover_time,
-    time::nanos,
-};
+use super::ids::{MILLISECOND, Nanos};
 
 /// The number of heartbeat intervals that a lease should cover.
 const HEARTBEATS_PER_LEASE: u64 = 4;
@@ -75,15 +69,6 @@ impl Timing {
     /// has expired by then.
     pub const fn hold_ns(&self) -> Nanos {
         self.lease_ns + 3 * self.lease_ns / 10 + MILLISECOND / 2
-    }
-
-    /// Returns the time without heartbeats after which a failover begins.
-    pub fn takeover_ns(&self, is_network_pair: bool) -> Nanos {
-        if is_network_pair {
-            nanos(takeover_time(Duration::from_nanos(self.lease_ns))).next_multiple_of(MILLISECOND)
-        } else {
-            self.hold_ns()
-        }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{Instance, Mode, Peer, Presence};
-use crate::ids::{MILLISECOND, Nanos, VoterId};
+use baton_types::ids::{MILLISECOND, Nanos, VoterId};
 
 /// How long commits wait for a synchronous replica that makes no progress.
 pub const STALL_TIMEOUT: Nanos = 3_000 * MILLISECOND;

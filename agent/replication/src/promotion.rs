@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Instance, Mode, Peer, ReplicaSet};
-use crate::ids::VoterId;
+use baton_types::ids::VoterId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {

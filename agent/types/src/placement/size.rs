@@ -1,7 +1,7 @@
 //! Parses memory sizes such as "4GiB", and numbers with up to three decimals.
 
 /// The binary units, each with its power of two.
-pub(super) const UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
+const UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
 
 /// Parses a size such as "4GiB" or "1.5 GiB" into bytes. Returns `None` for invalid text, a
 /// fraction of a byte, or an overflow. Decimal units are rejected, because "4GB" is ambiguous.
@@ -28,6 +28,18 @@ pub fn thousandths(text: &str) -> Option<u64> {
     }
     let below = fraction.parse::<u64>().ok()? * 10u64.pow(3 - u32::try_from(fraction.len()).ok()?);
     Some(whole.parse::<u64>().ok()? * 1_000 + below)
+}
+
+/// Formats thousandths, for example 1500 as "1.5".
+pub fn show_thousandths(n: u64) -> String {
+    let text = format!("{}.{:03}", n / 1_000, n % 1_000);
+    text.trim_end_matches('0').trim_end_matches('.').to_owned()
+}
+
+/// Formats a size such as "4GiB", with the largest unit that shows it exactly.
+pub fn show_bytes(n: u64) -> String {
+    let unit = UNITS.into_iter().find(|(_, shift)| n != 0 && n.is_multiple_of(1 << shift));
+    unit.map_or_else(|| format!("{n}B"), |(unit, shift)| format!("{}{unit}", n >> shift))
 }
 
 #[cfg(test)]

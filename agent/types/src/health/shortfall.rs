@@ -5,13 +5,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    ids::{GroupId, VoterId},
-    protocol::Protocol,
-    settings::GroupSettings,
-    step::context::Context,
-};
-
 /// Beyond this number, the nodes compare a sample: the shortfalls with the lowest keys.
 const COMPARED_MAX: usize = 1_024;
 /// How many shortfalls a message names.
@@ -54,35 +47,11 @@ impl Shortfalls {
         Self { keys, texts: list.into_iter().map(|shortfall| shortfall.text).collect() }
     }
 
-    pub(crate) fn keys(&self) -> Keys {
+    pub fn keys(&self) -> Keys {
         self.keys.clone()
     }
 
-    /// Describes in what this node is worse than the owner. The owner itself, and a node whose group has
-    /// none, is compared with the other nodes.
-    pub(crate) fn disadvantage(&self, ctx: &Context<'_>, group: &GroupSettings) -> Option<String> {
-        match ctx.state.groups.get(&group.id)?.owner {
-            Some(owner) if owner != ctx.me() => self.compare(ctx, &group.id, owner),
-            _ => {
-                let mut rivals = ctx.others().filter(|node| super::eligibility::is_eligible(ctx, group, *node));
-                rivals.find_map(|node| self.compare(ctx, &group.id, node))
-            }
-        }
-    }
-
-    fn compare(&self, ctx: &Context<'_>, id: &GroupId, node: VoterId) -> Option<String> {
-        let report = ctx.report(node)?;
-        let has_worse_fault = report.last_choice.contains(id) || report.veto(id).is_some();
-        let has_unnamed_shortfalls = report.protocol < Protocol::SHORTFALLS && report.unready_reason(id).is_some();
-        if has_worse_fault || has_unnamed_shortfalls {
-            return None;
-        }
-        let theirs = report.shortfalls.iter().find(|(group, _)| group == id).map(|(_, keys)| keys.clone());
-        let worse = self.missing_from(&theirs.unwrap_or_default())?;
-        Some(format!("{worse}, unlike on {}", node.name()))
-    }
-
-    fn missing_from(&self, theirs: &Keys) -> Option<String> {
+    pub fn missing_from(&self, theirs: &Keys) -> Option<String> {
         if self.keys == *theirs {
             return None;
         }

@@ -28,3 +28,19 @@ pub enum Attribute {
         boot: String,
     },
 }
+
+/// The prefix of promotion scores, which is followed by the instance name. The pgsql agent writes
+/// them under this name.
+pub const SCORE: &str = "master-";
+
+/// Scores beyond this value are infinite, as in Pacemaker.
+pub const INFINITY: i64 = 1_000_000;
+
+/// Parses a score as agents write it: a number, "INFINITY" or "-INFINITY".
+pub fn score(text: &str) -> Option<i64> {
+    match text.trim() {
+        "INFINITY" | "+INFINITY" => Some(INFINITY),
+        "-INFINITY" => Some(-INFINITY),
+        number => number.parse::<i64>().ok().map(|n| n.clamp(-INFINITY, INFINITY)),
+    }
+}

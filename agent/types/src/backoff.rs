@@ -51,7 +51,7 @@ impl<T: Delay> Backoff<T> {
 
 /// How often an event has occurred recently, and when it last did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Occurrences {
+pub struct Occurrences {
     count: u32,
     last: Nanos,
 }
@@ -59,23 +59,23 @@ pub(super) struct Occurrences {
 impl Occurrences {
     /// Records one more occurrence. The count restarts if the last one was at least `reset_after`
     /// ago.
-    pub(super) fn record(before: Option<Self>, now: Nanos, reset_after: Nanos) -> Self {
+    pub fn record(before: Option<Self>, now: Nanos, reset_after: Nanos) -> Self {
         let known = before.and_then(|occurrences| occurrences.if_recent(now, reset_after));
         Self { count: known.map_or(0, |occurrences| occurrences.count).saturating_add(1), last: now }
     }
 
     /// Returns `self`, unless the last occurrence was at least `reset_after` ago.
-    pub(super) fn if_recent(self, now: Nanos, reset_after: Nanos) -> Option<Self> {
+    pub fn if_recent(self, now: Nanos, reset_after: Nanos) -> Option<Self> {
         (now < self.last.saturating_add(reset_after)).then_some(self)
     }
 
     /// Returns the delay that follows the last occurrence.
-    pub(super) fn delay(self, backoff: Backoff<Nanos>) -> Nanos {
+    pub fn delay(self, backoff: Backoff<Nanos>) -> Nanos {
         backoff.nth(self.count.saturating_sub(1))
     }
 
     /// Returns the time at which that delay ends.
-    pub(super) fn delay_ends_at(self, backoff: Backoff<Nanos>) -> Nanos {
+    pub fn delay_ends_at(self, backoff: Backoff<Nanos>) -> Nanos {
         self.last.saturating_add(self.delay(backoff))
     }
 }
