@@ -164,17 +164,18 @@ fn a_drain_ends_in_order_if_the_stats_socket_returns_only_in_its_last_seconds() 
 
 #[test]
 fn a_slow_haproxy_is_reloaded_before_the_drain_ends_or_not_at_all() -> Result<()> {
-    let pair = pair_with("slow-goaway", "backend named\n server one absent.example.:80 init-addr libc,none\n")?;
+    let pair = pair_with("slow-goaway", "backend named\n server one localhost:8080 init-addr libc,127.0.0.1\n")?;
     pair.set_drain_timeout(26)?;
-    // Each load waits 8 s for a name server.
+    // Each load waits twice for a name server, for 8 s in total.
     pair.run_on_nodes(
         "systemd-run /usr/bin/python3 -c 'import signal, socket; s = socket.socket(type=socket.SOCK_DGRAM); \
          s.bind((\"127.0.0.9\", 53)); signal.pause()'; rm -f /etc/resolv.conf; echo 'hosts: dns' >/etc/nsswitch.conf; \
-         printf 'nameserver 127.0.0.9\\noptions timeout:8 attempts:1\\n' >/etc/resolv.conf",
+         printf 'nameserver 127.0.0.9\\noptions timeout:4 attempts:1\\n' >/etc/resolv.conf",
     )?;
     let workers = [pair.worker("lb1")?, pair.worker("lb2")?];
     let client = Program::curl(&pair, "http2")?;
     client.sees("lb1")?;
+    pair.expect("lb1", "baton move web --dry-run", 0, "only if HTTP/2 clients remain")?;
     pair.run("lb1", "baton move web --no-drain")?;
     client.sees("lb2")?;
     ensure!(pair.worker("lb1")? != workers[0], "{}\nthe client has left without a GOAWAY", pair.journals());

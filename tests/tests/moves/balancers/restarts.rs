@@ -74,6 +74,9 @@ fn assert_crashes_never_withhold_the_group(pair: &Balancers, unit: &str) -> Resu
     pair.expect("lb2", "baton move web lb1", 3, "baton group cleanup web")?;
     pair.leave("lb2", "systemctl stop --no-block baton", "")?;
     pair.await_output("lb2", "systemctl is-active baton", "inactive")?;
+    // The remaining node first elects itself.
+    pair.await_status("lb1 is alone")?;
+    pair.await_output("lb1", "baton status --json", "\"quorum\": true")?;
     for _ in 0..9 {
         let next = format!("\"epoch\": {},", pair.epoch()? + 1);
         pair.run("lb1", &crash)?;
