@@ -9,8 +9,26 @@ on:
 permissions:
   contents: read
 
+env:
+  # Incremental state would not fit into the cache.
+  CARGO_INCREMENTAL: 0
+
 jobs:
+  build:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    container:
+      image: rust:1.91-bookworm
+      options: --privileged --init --volume /dev:/dev
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/cached-build
+      - run: .ci/run --no-run
+
   test:
+    needs: build
     runs-on: ubuntu-latest
     timeout-minutes: 90
     # The lab needs Debian's packages, network namespaces, loop devices and eBPF.
@@ -27,8 +45,7 @@ jobs:
           # The upgrade tests build the released commits.
           fetch-depth: 0
           persist-credentials: false
-      - run: git config --global --add safe.directory "$PWD"
-      - run: rustup component add clippy rustfmt
+      - uses: ./.github/actions/cached-build
       - run: .ci/run --shard ${{ matrix.shard }}
 
   audit:
