@@ -10,11 +10,10 @@ use tokio::time::sleep;
 use tracing::error;
 
 use crate::{
-    admin::in_time,
-    lifecycle::{active_config::ConfigStore, executable::Executable, reconfigure::Reconfigurer},
-    node::NodeHandle,
+    lifecycle::{executable::Executable, reconfigure::Reconfigurer},
+    reports::Reports,
 };
-use baton_api::{drill, risks::risks};
+use baton_api::drill;
 use baton_cluster::ids::Incarnation;
 use baton_config::duration;
 use baton_host::pause;
@@ -23,6 +22,7 @@ use baton_rollout::{
     drill::{DrillRequest, Fault},
     protocol::MemberReply,
 };
+use baton_serving::{configuration::active::ConfigStore, node::in_time};
 use baton_telemetry::{
     notice::{Notice, NoticeKind},
     recorder::Recorder,
@@ -34,7 +34,7 @@ const LENGTH_MAX: Duration = Duration::from_secs(300);
 const REPLY_TIME: Duration = Duration::from_millis(200);
 
 pub struct Drills {
-    pub node: NodeHandle,
+    pub reports: Arc<dyn Reports>,
     pub store: ConfigStore,
     pub recorder: Recorder,
     pub reconfigurer: Arc<Reconfigurer>,
@@ -80,8 +80,7 @@ impl Drills {
 
     async fn check_tolerance(&self, incarnation: Incarnation) -> Result<()> {
         let config = self.store.config();
-        let mut status = in_time(self.node.status()).await?;
-        status.risks = risks(&config.shared, &status);
+        let status = in_time(self.reports.status()).await??;
         ensure!(status.incarnation == incarnation, "its agent has restarted in the meantime");
         ensure!(status.lease.enforced, "it has no gate, so it would keep serving beside the new owner");
         ensure!(pause::is_possible(), "its agent is process 1 and cannot stop itself; run the container with `--init`");

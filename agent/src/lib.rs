@@ -1,33 +1,26 @@
-//! The Baton agent. docs/internals/architecture.md shows its components and their channels.
+//! The layers of the agent above [`baton_serving`]: its start, its reporting (`observe`), and the operations. See
+//! docs/internals/architecture.md.
 
 #![forbid(unsafe_code)]
 
 mod admin;
-mod components;
-mod drains;
 mod drill;
-mod executor;
-mod fencing;
-mod groups;
-mod health;
 mod lifecycle;
 mod migration;
-mod network;
-mod node;
 mod observe;
-mod peer_calls;
-mod peer_message;
-mod reachability;
-mod recovery;
+mod reports;
 mod rollout;
-mod stacks;
 mod startup;
+#[cfg(test)]
+#[path = "../serving/src/components/testing.rs"]
+#[expect(dead_code, reason = "the tests of `baton_serving` use the rest")]
+mod testing;
 
 use std::process::ExitCode;
 
-pub use self::executor::{StackTiming, measure_stack};
-use self::startup::preflight::{check_reload, check_start, is_unchanged};
+use self::lifecycle::preflight::{check_reload, check_start, is_unchanged};
 use baton_cli::Preflight;
+use baton_serving::{fencing, reachability};
 
 /// Runs the command line, connected to this agent.
 pub fn main() -> ExitCode {
@@ -44,12 +37,4 @@ pub fn main() -> ExitCode {
         },
         start_tie_breaker: fencing::network::start_caretaker,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn parsers_take_any_input() {
-        baton_parsers::replay();
-    }
 }

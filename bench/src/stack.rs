@@ -4,9 +4,9 @@
 use std::io::Write;
 
 use anyhow::Result;
-use baton::{StackTiming, measure_stack};
 use baton_cluster::ids::Nanos;
 use baton_lab::lock::Exclusive;
+use baton_serving::executor::{StackTiming, measure_stack};
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use serde_json::json;
 

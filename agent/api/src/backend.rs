@@ -52,16 +52,16 @@ pub trait Backend: Send + Sync + 'static {
     fn record(&self, _notice: Notice) {}
 
     /// Returns the current status. The servers time out after a few seconds.
-    fn status(&self) -> impl Future<Output = StatusReport> + Send;
+    fn status(&self) -> impl Future<Output = Result<StatusReport, RequestError>> + Send;
+
+    /// Returns whether this node serves a group at this instant. This builds no status.
+    fn serves_here(&self, group: &GroupId) -> bool;
 
     /// Returns the resource states of a group on each of its nodes that responds promptly.
     fn group_runs(&self, group: GroupId) -> impl Future<Output = Vec<NodeRun>> + Send;
 
-    /// Returns the status and the metrics of the same instant, for the status page.
-    fn overview(&self) -> impl Future<Output = (StatusReport, MetricsSnapshot)> + Send;
-
-    /// Returns the current metrics.
-    fn metrics(&self) -> impl Future<Output = MetricsSnapshot> + Send;
+    /// Returns the status and the metrics of the same instant.
+    fn overview(&self) -> impl Future<Output = Result<(StatusReport, MetricsSnapshot), RequestError>> + Send;
 
     /// Describes what a request would do, or why it would be refused, without executing it.
     fn dry_run(&self, request: AdminRequest) -> impl Future<Output = Result<Prediction, RequestError>> + Send;

@@ -35,7 +35,7 @@ use baton_cluster::{
     message::AdminRequest,
     storage_requests::StorageRequest,
 };
-use baton_host::process::account;
+use baton_host::{process::account, workers};
 use baton_resources::{ReplicaHolder, find_replica};
 use baton_telemetry::{
     metrics::{self, Format},
@@ -143,7 +143,7 @@ impl ControlSocket {
     }
 
     /// Serves clients until the future is dropped.
-    pub async fn serve<B: Backend>(self, backend: Arc<B>) {
+    pub async fn serve<B: Backend>(&self, backend: Arc<B>) {
         let slots = Arc::new(Semaphore::new(CLIENTS_MAX));
         // Read-only clients have a separate limit, so that they cannot lock out administrators.
         let read_only_slots = Arc::new(Semaphore::new(CLIENTS_MAX));
@@ -169,11 +169,11 @@ impl ControlSocket {
             match slots.clone().try_acquire_owned() {
                 Ok(permit) => {
                     let backend = backend.clone();
-                    tokio::spawn(async move {
+                    tokio::spawn(workers::request(async move {
                         // An error only means that the client disconnected or timed out.
                         drop(serve_client(stream, &*backend, access).await);
                         drop(permit);
-                    });
+                    }));
                 }
                 Err(_full) => {
                     tokio::spawn(async move {
@@ -306,33 +306,36 @@ async fn handle_and_record<B: Backend>(
 }
 
 /// Returns the status, including the resource states of `group` from all of its nodes.
-async fn status_with_runs<B: Backend>(backend: &B, group: Option<&str>) -> StatusReport {
-    let mut status = backend.status().await;
+async fn status_with_runs<B: Backend>(backend: &B, group: Option<&str>) -> Result<StatusReport, RequestError> {
+    let mut status = backend.status().await?;
     if let Some(group) = group.and_then(|name| status.groups.iter_mut().find(|g| g.name == name)) {
         group.runs = backend.group_runs(GroupId::new(&group.name)).await;
     }
-    status
+    Ok(status)
+}
+
+async fn explanation<B: Backend>(backend: &B, group: &str) -> Result<Response, RequestError> {
+    resolve_group(backend, group)?;
+    let status = status_with_runs(backend, Some(group)).await?;
+    let explanation = explain(&backend.config().shared, &status, group)
+        .ok_or_else(|| format!("group {group} is not in the cluster state yet; try again"))?;
+    Ok(Response::Explanation { explanation: Box::new(explanation) })
+}
+
+async fn metrics_text<B: Backend>(backend: &B) -> Result<String, RequestError> {
+    let (_, snapshot) = backend.overview().await?;
+    let text = metrics::render(&snapshot, &backend.history().stats(), Format::Classic);
+    text.map_err(|error| format!("cannot encode the metrics: {error}").into())
 }
 
 async fn handle_request<B: Backend>(backend: &B, request: Request, id: Option<CommandId>) -> Response {
     match request {
         Request::Status { group } => {
-            Response::Status { status: Box::new(status_with_runs(backend, group.as_deref()).await) }
+            let status = status_with_runs(backend, group.as_deref()).await;
+            status.map_or_else(failure, |status| Response::Status { status: Box::new(status) })
         }
-        Request::Explain { group } => match resolve_group(backend, &group) {
-            Ok(_) => match explain(&backend.config().shared, &status_with_runs(backend, Some(&group)).await, &group) {
-                Some(explanation) => Response::Explanation { explanation: Box::new(explanation) },
-                None => error(ErrorKind::Refused, format!("group {group} is not in the cluster state yet; try again")),
-            },
-            Err(unknown) => failure(unknown),
-        },
-        Request::Metrics {} => {
-            let snapshot = backend.metrics().await;
-            match metrics::render(&snapshot, &backend.history().stats(), Format::Classic) {
-                Ok(text) => Response::Metrics { text },
-                Err(e) => error(ErrorKind::Refused, format!("cannot encode the metrics: {e}")),
-            }
-        }
+        Request::Explain { group } => explanation(backend, &group).await.unwrap_or_else(failure),
+        Request::Metrics {} => metrics_text(backend).await.map_or_else(failure, |text| Response::Metrics { text }),
         Request::Revisions {} => {
             backend.revisions().await.map_or_else(failure, |record| Response::Revisions { record: Box::new(record) })
         }

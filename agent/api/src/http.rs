@@ -23,8 +23,9 @@ use serde_json::Value;
 use tokio::{net::TcpListener, time::timeout};
 
 use self::{limit::LimitedListener, page_cache::PageCache};
-use crate::Backend;
-use baton_host::secrets;
+use crate::{Backend, RequestError};
+use baton_cluster::ids::GroupId;
+use baton_host::{secrets, workers::Requests};
 use baton_telemetry::metrics::{self, Format};
 
 /// The maximum number of concurrent connections. Open status pages have a lower limit, which leaves
@@ -65,6 +66,7 @@ impl HttpServer {
             .route("/owner/{group}", get(owner::<B>))
             .route("/metrics", get(metrics::<B>))
             .route_layer(middleware::from_fn_with_state(Arc::clone(&backend), require_formed::<B>))
+            .layer(middleware::from_fn_with_state(Requests::of_this_worker(), supervise))
             .layer(DefaultBodyLimit::max(0))
             .with_state(backend);
         let served = axum::serve(LimitedListener::new(self.listener, CONNECTIONS_MAX, CONNECTION_LIFETIME), routes);
@@ -75,12 +77,24 @@ impl HttpServer {
     }
 }
 
+async fn supervise(State(requests): State<Requests>, request: Request, next: Next) -> Response {
+    requests.run(next.run(request)).await.unwrap_or_else(|| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+}
+
+fn unavailable(error: RequestError) -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")).into_response()
+}
+
+async fn in_time<T>(response: impl Future<Output = Result<T, RequestError>>) -> Result<T, Response> {
+    timeout(RESPONSE_TIMEOUT, response).await.map_err(|_late| timeout_response())?.map_err(unavailable)
+}
+
 /// Names the missing members while the cluster is being formed, instead of letting the request time
 /// out.
 async fn require_formed<B: Backend>(State(backend): State<Arc<B>>, request: Request, next: Next) -> Response {
     match backend.ensure_formed().await {
         Ok(()) => next.run(request).await,
-        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")).into_response(),
+        Err(error) => unavailable(error),
     }
 }
 
@@ -110,22 +124,24 @@ fn encoding_error_response(error: &serde_json::Error) -> Response {
 }
 
 async fn status<B: Backend>(State(backend): State<Arc<B>>) -> Response {
-    match timeout(RESPONSE_TIMEOUT, backend.status()).await {
+    match in_time(backend.status()).await {
         Ok(report) => match redact(&report) {
             Ok(report) => Json(report).into_response(),
             Err(error) => encoding_error_response(&error),
         },
-        Err(_late) => timeout_response(),
+        Err(response) => response,
     }
 }
 
 /// Responds with 200 only on the node that holds the lease and runs the group.
 async fn owner<B: Backend>(State(backend): State<Arc<B>>, Path(name): Path<String>) -> Response {
-    let Ok(report) = timeout(RESPONSE_TIMEOUT, backend.status()).await else { return timeout_response() };
-    let (code, text) = match report.group(&name) {
-        None => (StatusCode::NOT_FOUND, "no such group\n"),
-        Some(group) if report.serves_here(group) => (StatusCode::OK, "owner\n"),
-        Some(_) => (StatusCode::SERVICE_UNAVAILABLE, "not the owner\n"),
+    let group = GroupId::new(&name);
+    let (code, text) = if !backend.config().shared.groups.contains_key(&group) {
+        (StatusCode::NOT_FOUND, "no such group\n")
+    } else if backend.serves_here(&group) {
+        (StatusCode::OK, "owner\n")
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, "not the owner\n")
     };
     (code, [(header::CACHE_CONTROL, "no-store")], text).into_response()
 }
@@ -162,8 +178,9 @@ async fn live_updates<B: Backend>(
 
 async fn metrics<B: Backend>(State(backend): State<Arc<B>>, headers: HeaderMap) -> Response {
     let format = Format::from_accept_header(headers.get(header::ACCEPT).and_then(|v| v.to_str().ok()));
-    let Ok(snapshot) = timeout(RESPONSE_TIMEOUT, backend.metrics()).await else {
-        return timeout_response();
+    let snapshot = match in_time(backend.overview()).await {
+        Ok((_, snapshot)) => snapshot,
+        Err(response) => return response,
     };
     match metrics::render(&snapshot, &backend.history().stats(), format) {
         Ok(text) => ([(header::CONTENT_TYPE, format.content_type())], text).into_response(),

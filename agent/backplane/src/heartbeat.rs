@@ -35,7 +35,7 @@ use baton_cluster::{
     timing::Timing,
 };
 use baton_ebpf::wire;
-use baton_host::{clock, realtime};
+use baton_host::{clock, realtime, workers};
 use baton_kernel::{HeartbeatFields, PeerView, Tables};
 
 pub use self::socket::{PeerSocket, bind, open_sockets};
@@ -107,9 +107,8 @@ impl HeartbeatSender {
         shared.set_hold(config.hold);
         shared.smallest_lead.store(clock_gain::lead(now, raw), Relaxed);
         let (ready, started) = std::sync::mpsc::channel();
-        let thread = std::thread::Builder::new()
-            .name("heartbeat".into())
-            .spawn({
+        let thread = workers::HEARTBEAT
+            .spawn_once({
                 let (shared, wake) = (Arc::clone(&shared), Arc::clone(&wake));
                 move || {
                     if config.realtime {
@@ -225,7 +224,7 @@ impl HeartbeatLoop {
             // Missed ticks are skipped. The next tick is one interval after the last due time, or
             // after now.
             due = if now.saturating_sub(due) > interval { now + interval } else { due + interval };
-            if sleep_until(due).is_err() {
+            if workers::wait(None, |_| sleep_until(due)).is_err() {
                 self.shared.unsent.fetch_add(1, Relaxed);
                 std::thread::sleep(std::time::Duration::from_nanos(interval));
             }

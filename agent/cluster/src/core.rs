@@ -425,6 +425,11 @@ impl Core {
         placement::explain(&self.context(self.now), group)
     }
 
+    /// Returns where the groups would go if this node were in standby mode.
+    pub fn plan_for_leaving(&self) -> placement::Plan {
+        placement::plan_for_leaving(&self.context(self.now))
+    }
+
     /// Returns the nodes whose check finds the primary that a group follows.
     pub fn primary_claimants(&self, group: &GroupId) -> Vec<VoterId> {
         claims::claimants(&self.context(self.now), group)

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    panic::resume_unwind,
     sync::{Arc, Mutex},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
@@ -17,6 +18,7 @@ use crate::{
     sources::{Absent, Certificates, List, Origin, Servers, Source, lists},
     worker::Worker,
 };
+use baton_host::workers;
 
 /// The costs in the unit of [`schedule`].
 const QUERY_COST: usize = 400;
@@ -186,9 +188,9 @@ impl Tracker {
         }
         let parts = slots.iter().map(|(part, _)| part.clone()).collect();
         let access = self.access.clone();
-        let thread = thread::Builder::new().name("haproxy-large".into()).spawn(move || {
+        let thread = thread::Builder::new().name("haproxy-large".into()).spawn(workers::assist(move || {
             slots.iter().map(|(part, slot)| access.synchronize(part, slot).inspect(|()| (access.notify)())).collect()
-        });
+        }));
         // Without a thread, the parts wait for their next turn.
         self.slow = thread.ok().map(|thread| (parts, thread));
     }
@@ -196,7 +198,7 @@ impl Tracker {
     fn collect_slow(&mut self, depth: Depth) {
         let ended = self.slow.take_if(|(_, thread)| thread.is_finished() || depth == Depth::Complete);
         let Some((parts, thread)) = ended else { return };
-        for (part, outcome) in parts.iter().zip(thread.join().unwrap_or_default()) {
+        for (part, outcome) in parts.iter().zip(thread.join().unwrap_or_else(|panic| resume_unwind(panic))) {
             if let Some(slot) = self.slots.get_mut(part) {
                 // This round repeats the scan.
                 slot.finish(&self.access, part, outcome).ok();

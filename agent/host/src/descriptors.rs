@@ -30,7 +30,8 @@ pub fn readable(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
 /// Blocks until one of the descriptors is readable or the timeout has passed. It may also return earlier.
 pub fn wait_until_readable<'a>(descriptors: impl Iterator<Item = BorrowedFd<'a>>, timeout: Option<Duration>) {
     let mut polled: Vec<_> = descriptors.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
-    if poll(&mut polled, timeout.and_then(|timeout| Timespec::try_from(timeout).ok()).as_ref()).is_err() {
+    let sleep = |limit: Option<Duration>| poll(&mut polled, limit.and_then(|it| Timespec::try_from(it).ok()).as_ref());
+    if crate::workers::wait(timeout, sleep).is_err() {
         // A lasting error must not make the caller spin.
         std::thread::sleep(Duration::from_millis(1));
     }

@@ -20,4 +20,5 @@ pub mod transient;
 pub mod trusted;
 pub mod url;
 pub mod version;
+pub mod workers;
 pub mod wrap;

@@ -4,14 +4,14 @@
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 
-use super::{AdminService, in_time};
-use crate::node::Snapshot;
+use super::AdminService;
 use baton_api::{RequestError, protocol::ErrorKind};
 use baton_cluster::{
     core::RequestRefused,
     ids::{Role, VoterId},
 };
 use baton_rollout::protocol::MemberRequest;
+use baton_serving::node::{Snapshot, in_time};
 
 impl AdminService {
     /// Succeeds on a voting node, and elsewhere as soon as one such node agrees.

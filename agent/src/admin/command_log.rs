@@ -8,14 +8,13 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::in_time;
-use crate::node::{NodeHandle, Snapshot};
 use baton_api::{RequestError, resource_request::CommandIdentity};
 use baton_cluster::{
     entry::{CommandProgress, Entry},
     ids::{CommandId, Index},
     protocol::Protocol,
 };
+use baton_serving::node::{NodeHandle, Snapshot, in_time};
 
 /// How long a command waits for its record. This outlasts a change of the leader.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -70,7 +69,7 @@ fn can_all_members_read_entry(snapshot: &Snapshot) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::components::testing::{C, Fixture, cluster};
+    use crate::testing::{C, Fixture, cluster};
 
     #[test]
     fn nothing_is_recorded_while_a_member_runs_an_older_version() {

@@ -2,11 +2,11 @@
 
 use tokio::time::{Instant, sleep};
 
-use super::{AdminService, RETRY_INTERVAL, TRANSIENT_TIMEOUT, in_time, timed_out};
-use crate::fencing::pair_status;
+use super::{AdminService, RETRY_INTERVAL, TRANSIENT_TIMEOUT, timed_out};
 use baton_api::{Backend as _, RequestError};
 use baton_cluster::{ids::VoterId, pair::ConfirmationRefused};
 use baton_node::{Input, PairEvent};
+use baton_serving::{fencing::pair_status, node::in_time};
 use baton_telemetry::notice::{Notice, NoticeKind};
 
 impl AdminService {

@@ -1,17 +1,13 @@
-//! Handles the requests that arrive on the control socket and over HTTP, on the main thread.
+//! Handles the requests that arrive on the control socket and over HTTP.
 //!
 //! Queries read a snapshot. Only the commands themselves go to the core thread.
 
-pub mod attributes;
 mod authorization;
 mod command_log;
 mod confirmation;
-mod executions;
 mod lost_peer;
 mod move_plan;
 mod move_requests;
-pub mod resource_requests;
-pub mod run_queries;
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,23 +19,14 @@ use tokio::{
 
 use self::move_plan::Plan;
 use crate::{
-    fencing::device_tests::DeviceTests,
-    health::local::LocalHealth,
-    lifecycle::{
-        active_config::ConfigStore,
-        reload::{self, Method, ReloadRequest},
-    },
-    network::forwarded_flows::Sampler,
-    node::{NodeHandle, Snapshot},
-    observe::{event_exchange::EventExchange, metrics, status},
-    peer_message::PeerMessage,
+    lifecycle::reload::{self, Method, ReloadRequest},
+    reports::Reports,
     rollout::Rollouts,
 };
 use baton_api::{
     Backend, Prediction, RequestError,
     protocol::{ErrorKind, MissingMember, new_command_id},
     resource_request::{CommandIdentity, ResourceRequest},
-    risks,
     status::{NodeRun, StatusReport},
 };
 use baton_cluster::{
@@ -56,6 +43,14 @@ use baton_node::Input;
 use baton_quorum::Formation;
 use baton_resources::{fencing::device::KeptOff, ocf::peers::Peers};
 use baton_rollout::protocol::{MemberReply, MemberRequest, Record};
+use baton_serving::{
+    configuration::active::ConfigStore,
+    groups::attributes,
+    health::local::LocalHealth,
+    network::forwarded_flows::Sampler,
+    node::{NodeHandle, RESPONSE_TIMEOUT, Snapshot, in_time, timed_out},
+    peer_message::PeerMessage,
+};
 use baton_telemetry::{
     event::Event,
     history::History,
@@ -64,14 +59,10 @@ use baton_telemetry::{
     recorder::{MoveRequest, Recorder},
 };
 
-/// How long the core thread may take to respond.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a request waits for a transient obstacle to pass before it is refused.
 const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a client waits for a new log entry. The states of resources change without one.
 const CHANGE_TIMEOUT: Duration = Duration::from_millis(100);
-/// How long a status waits for the routing daemon.
-const SESSIONS_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout of a storage request. The core gives up earlier, unless it is stuck.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,12 +73,11 @@ const FORMATION_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct AdminService {
     pub store: ConfigStore,
     pub node: NodeHandle,
+    pub reports: Arc<dyn Reports>,
     pub history: History,
     pub recorder: Recorder,
-    pub events: Arc<EventExchange>,
     pub formation: Formation,
     pub reloads: mpsc::UnboundedSender<ReloadRequest>,
-    pub device_tests: Arc<DeviceTests>,
     pub kept_off: KeptOff,
     pub routers: Arc<Sampler>,
     pub health: Arc<LocalHealth>,
@@ -97,24 +87,6 @@ pub struct AdminService {
 impl AdminService {
     fn name(&self, member: VoterId) -> Arc<str> {
         self.config().shared.name_of(member)
-    }
-
-    /// Adds the parts of the status that the main thread knows.
-    async fn complete(&self, status: &mut StatusReport) {
-        // Only the history knows about a change of owner from before this agent's start.
-        for group in status.groups.iter_mut().filter(|group| group.since_ns.is_none()) {
-            let Some(owner) = &group.owner else { continue };
-            group.since_ns = self.history.age_of_epoch(&group.name, group.epoch, owner).map(baton_cluster::time::nanos);
-        }
-        if let Some(settings) = self.config().this.bgp.as_ref() {
-            // The `bgp` check reports a daemon that does not respond.
-            let sessions = tokio::time::timeout(SESSIONS_TIMEOUT, baton_resources::bgp::sessions(settings)).await;
-            status.bgp_sessions = sessions.ok().and_then(Result::ok).unwrap_or_default();
-        }
-        baton_api::forecast::add_failbacks(&self.config().shared, status);
-        status.risks = risks::risks(&self.config().shared, status);
-        status.fence_devices = self.device_tests.report();
-        status.migration = self.rollouts.migration.as_ref().map(|migration| migration.status(status));
     }
 
     /// Returns the first snapshot on which a prediction is final, or the last one after a few
@@ -219,7 +191,7 @@ impl Backend for AdminService {
         let snapshot = timeout(FORMATION_TIMEOUT, self.node.snapshot()).await.ok();
         let obstacle = |peer| snapshot.as_ref().map_or(Some("not connected yet"), |it| it.event_obstacle(peer));
         let sources = self.config().peers().map(|peer| (peer.id, obstacle(peer.id))).collect();
-        self.events.collect(sources).await
+        self.reports.events_of(sources).await
     }
 
     fn announce_move(&self, request: MoveRequest) {
@@ -234,10 +206,12 @@ impl Backend for AdminService {
         self.recorder.notice(notice);
     }
 
-    async fn status(&self) -> StatusReport {
-        let mut status = self.node.status().await;
-        self.complete(&mut status).await;
-        status
+    async fn status(&self) -> Result<StatusReport, RequestError> {
+        self.reports.complete_status().await
+    }
+
+    fn serves_here(&self, group: &GroupId) -> bool {
+        self.node.board.latest().is_some_and(|facts| facts.serves_now(group))
     }
 
     async fn group_runs(&self, group: GroupId) -> Vec<NodeRun> {
@@ -245,19 +219,8 @@ impl Backend for AdminService {
         runs.await.unwrap_or_default()
     }
 
-    async fn overview(&self) -> (StatusReport, MetricsSnapshot) {
-        let collect = self.node.call(|components, context| {
-            let status = status::report(components, context);
-            (metrics::collect(components, context, &status), status)
-        });
-        let (mut metrics, mut status) = collect.await;
-        self.complete(&mut status).await;
-        metrics::add_health(&mut metrics, &status);
-        (status, metrics)
-    }
-
-    async fn metrics(&self) -> MetricsSnapshot {
-        self.overview().await.1
+    async fn overview(&self) -> Result<(StatusReport, MetricsSnapshot), RequestError> {
+        self.reports.overview().await
     }
 
     async fn is_applied(&self, id: &CommandId) -> Result<bool, RequestError> {
@@ -410,15 +373,4 @@ impl Backend for AdminService {
     async fn ask_member(&self, member: VoterId, request: MemberRequest) -> Result<MemberReply, RequestError> {
         self.rollouts.call(member, request).await.map_err(|error| format!("{error:#}").into())
     }
-}
-
-/// Waits for a response of the core thread.
-pub async fn in_time<T>(response: impl Future<Output = T>) -> Result<T, RequestError> {
-    timeout(RESPONSE_TIMEOUT, response).await.map_err(|_| timed_out())
-}
-
-fn timed_out() -> RequestError {
-    let message = "the agent did not respond within 3 s; it is still connecting to the other members, or is hung \
-                   (see the agent log)";
-    RequestError::new(ErrorKind::Timeout, message)
 }

@@ -2,11 +2,6 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use crate::{
-    drains::Census,
-    network::steering::{Forwarding, Obstacle},
-    node::Snapshot,
-};
 use baton_api::{RequestError, protocol::ErrorKind};
 use baton_cluster::{
     core::RequestRefused,
@@ -16,6 +11,11 @@ use baton_cluster::{
 };
 use baton_config::{Announce, Group};
 use baton_resources::bgp::rank;
+use baton_serving::{
+    drains::Census,
+    network::steering::{Forwarding, Obstacle},
+    node::Snapshot,
+};
 
 const NOT_REPLICATED: &str =
     "the owner forwards them with NAT or connection tracking, and no conntrackd copies that state to the other node";
@@ -151,7 +151,7 @@ fn counted(open: Option<usize>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::components::testing::{A, B, C, Fixture, cluster, three_nodes, web};
+    use crate::testing::{A, B, C, Fixture, cluster, three_nodes, web};
     use baton_cluster::entry::Entry;
 
     fn plan(node: &mut Fixture, to: VoterId) -> Result<Plan, RequestRefused> {

@@ -5,8 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures::future::try_join_all;
 use tokio::time::timeout;
 
-use super::{AdminRequest, AdminService, Backend as _, Prediction, in_time, move_plan::Plan};
-use crate::health::target_probes;
+use super::{AdminRequest, AdminService, Backend as _, Prediction, move_plan::Plan};
 use baton_api::{
     RequestError,
     forecast::{self, Outlook},
@@ -20,6 +19,7 @@ use baton_cluster::{
     placement,
 };
 use baton_rollout::protocol::{FailedProbe, MemberReply, MemberRequest, Rehearsal};
+use baton_serving::{health::target_probes, node::in_time};
 
 const PROBE_TIMEOUT: Duration = target_probes::TIMEOUT.saturating_add(Duration::from_millis(500));
 const REHEARSAL_TIMEOUT: Duration = target_probes::REHEARSAL_TIMEOUT.saturating_add(Duration::from_millis(500));
@@ -58,7 +58,7 @@ impl AdminService {
         let mut message = format!("{group} would move to {}; {}", self.name(to), plan.describe(stops_first));
         let outlook = async {
             if force {
-                Ok(forecast::after_move(&self.config().shared, &in_time(self.node.status()).await?, &group, to))
+                Ok(forecast::after_move(&self.config().shared, &in_time(self.reports.status()).await??, &group, to))
             } else {
                 self.require_working_target(&group, to).await
             }
@@ -116,7 +116,7 @@ impl AdminService {
     pub(super) async fn require_working_target(&self, group: &GroupId, to: VoterId) -> Result<Outlook, RequestError> {
         let config = self.config();
         let name = self.name(to);
-        let mut status = in_time(self.node.status()).await?;
+        let mut status = in_time(self.reports.status()).await??;
         for failed in self.probe_target(&status, to, forecast::moving_together(&config.shared, group)).await {
             let Some(weight) = failed.weight else { return Err(failing_check(group, &name, &describe(&failed))) };
             forecast::assume_failing(&mut status, &failed.group, &name, &failed.check, weight);
@@ -133,7 +133,7 @@ impl AdminService {
         owner: VoterId,
         only: Option<&GroupId>,
     ) -> Result<(), RequestError> {
-        let status = in_time(self.node.status()).await?;
+        let status = in_time(self.reports.status()).await??;
         let mut world = world(&self.config().shared, Some(&status), ConfigSource::Running);
         world.put_on_standby(owner);
         let mut arrivals: BTreeMap<VoterId, Vec<GroupId>> = BTreeMap::new();

@@ -18,7 +18,7 @@ use baton_rollout::candidate::{SOURCE_VARIABLE, Source};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::startup::preflight::{Identity, RUNNING_AGENT};
+use crate::lifecycle::preflight::{Identity, RUNNING_AGENT};
 use baton_host::{early_reload, files::AtomicFile};
 
 /// The number of further attempts to execute the binary, and the delay before each.

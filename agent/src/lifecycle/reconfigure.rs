@@ -13,21 +13,21 @@ use tokio::{
 };
 use tracing::{error, info};
 
-use super::{
-    active_config::{ActiveConfig, ConfigStore},
-    vip_history::{VipHistory, Withheld, format_list},
-    withheld::{self, Release},
-};
-use crate::{
-    executor::Stack,
-    groups::GroupUpdate,
-    node::{NodeHandle, settings},
-    observe::start_events,
-    stacks::{self, StackBuilder},
-};
+use crate::lifecycle::start_events;
 use baton_cluster::ids::GroupId;
 use baton_config::{ClusterConfig, Config, Group};
 use baton_kernel::{Interface, Kernel};
+use baton_serving::{
+    configuration::{
+        active::{ActiveConfig, ConfigStore},
+        vip_history::{VipHistory, Withheld, format_list},
+        withheld::{self, Release},
+    },
+    executor::Stack,
+    groups::GroupUpdate,
+    node::{NodeHandle, settings},
+    stacks::{self, StackBuilder},
+};
 
 use baton_telemetry::{history::History, recorder::Recorder};
 
@@ -255,7 +255,7 @@ impl Reconfigurer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::components::testing::{add_key, cluster, config};
+    use crate::testing::{add_key, cluster, config};
     use baton_config::ClusterKey;
 
     const VIP: &str = "[[group.vip]]\naddress = \"192.0.2.11/24\"\n";

@@ -19,17 +19,11 @@ use tokio::{
 use tracing::{info, warn};
 
 use super::{
-    active_config::ConfigStore,
     blocked_threads,
     executable::Executable,
     reconfigure::{self, Reconfigurer},
 };
-use crate::{
-    admin::in_time,
-    fencing::network::Plan,
-    node::{NodeHandle, Snapshot, settings},
-    startup::preflight::Identity,
-};
+use crate::lifecycle::preflight::Identity;
 use baton_api::RequestError;
 use baton_cluster::{
     ids::{MILLISECOND, Nanos, Role},
@@ -38,6 +32,11 @@ use baton_cluster::{
 use baton_host::{files, secrets};
 use baton_kernel::{Kernel, Tables};
 use baton_restart_helper::{HelperIdentity, HelperProcess, HelperSettings};
+use baton_serving::{
+    configuration::active::ConfigStore,
+    fencing::network::Plan,
+    node::{NodeHandle, Snapshot, in_time, settings},
+};
 use baton_telemetry::{
     notice::{Notice, NoticeKind},
     recorder::Recorder,
@@ -187,7 +186,7 @@ impl Reloader {
         if self.node.latest().is_none_or(|snapshot| nodes.any(|node| is_ahead(&snapshot, node.id))) {
             return Ok(());
         }
-        let test = crate::reachability::test_new_vips(Some(&running), new).await;
+        let test = baton_serving::reachability::test_new_vips(Some(&running), new).await;
         for problem in &test.warnings {
             warn!(problem, "a new VIP may be in use");
         }
@@ -340,7 +339,7 @@ fn helper_settings(snapshot: &Snapshot, tables: &Tables, timeout: Nanos) -> Help
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::components::testing::{B, C, Fixture, cluster, pair, three_nodes};
+    use crate::testing::{B, C, Fixture, cluster, pair, three_nodes};
     use baton_cluster::{entry::Entry, ids::VoterId};
     use baton_node::Lifecycle;
 

@@ -1,6 +1,6 @@
-//! The main thread's loop: it serves the control socket and HTTP, and handles signals and reloads.
+//! The main thread's loop: it handles signals and reloads.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context as _, bail};
 use tokio::{
@@ -13,18 +13,14 @@ use super::{
     reload::{DEFAULT_TIMEOUT, Method, ReloadRequest, Reloader},
     sd_notify, shutdown_drain,
 };
-use crate::{
-    admin::AdminService,
-    node::settings,
-    observe::{
-        alerts,
-        notify::{self, Notifications},
-    },
-};
-use baton_api::{control::ControlSocket, http::HttpServer};
-use baton_cluster::{health::catalog, ids::Nanos};
-use baton_host::{causes::causes, early_reload};
+use crate::admin::AdminService;
+use baton_cluster::ids::Nanos;
+use baton_host::early_reload;
 use baton_node::{Exit, RELEASE_TIMEOUT};
+use baton_serving::{
+    node::settings,
+    notify::{self, Notifications},
+};
 
 /// How long the core thread may take to exit after its own timeout.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,8 +30,6 @@ const READY_TIMEOUT: Duration = Duration::from_millis(500);
 /// each.
 const EARLY_ATTEMPTS: u32 = 10;
 const EARLY_DELAY: Duration = Duration::from_secs(1);
-/// The interval between attempts to open the metrics listener.
-const LISTEN_RETRY: Duration = Duration::from_secs(2);
 
 /// What the process does after the agent has finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,20 +45,11 @@ pub enum Next {
 pub async fn serve(
     service: Arc<AdminService>,
     reloader: &Reloader,
+    notifications: &Notifications,
     mut reloads: mpsc::UnboundedReceiver<ReloadRequest>,
     mut exit: oneshot::Receiver<anyhow::Result<Exit>>,
 ) -> anyhow::Result<Next> {
-    let (config, node) = (service.store.config(), service.node.clone());
-    let notifications = Notifications::start(Arc::clone(&service));
-    let mut control = ControlSocket::bind(&config.socket())?;
-    if let Some(Err(error)) = config.this.status_group.as_ref().map(|group| control.allow_read_access(group)) {
-        service.health.set(&catalog::STATUS_GROUP, Some(format!("only root can read the status: {}", causes(&error))));
-    }
-    tokio::spawn(control.serve(Arc::clone(&service)));
-    tokio::spawn(alerts::run(Arc::clone(&service)));
-    if let Some(address) = config.this.metrics {
-        tokio::spawn(serve_http(address, Arc::clone(&service)));
-    }
+    let node = service.node.clone();
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let mut hangup = signal(SignalKind::hangup())?;
     tokio::spawn(async move {
@@ -131,27 +116,8 @@ pub async fn serve(
     }
     service.node.stop(stop_timeout);
     let result = timeout(limit, exit).await;
-    notifications.stop().await;
+    notifications.stop(&config).await;
     next_step(result.context("the core thread did not stop in time; the lease will expire")?, Next::Exit)
-}
-
-/// Serves the metrics and the status page. The listener is optional, so a failure is reported and
-/// retried.
-async fn serve_http(address: SocketAddr, service: Arc<AdminService>) {
-    loop {
-        let served = async {
-            let http = HttpServer::bind(address).await?;
-            service.health.set(&catalog::METRICS_LISTENER, None);
-            http.serve(Arc::clone(&service)).await
-        };
-        let problem = served.await.err().map(|error| {
-            format!(
-                "cannot serve metrics on {address}: {error}; free the port or change `metrics` (Baton keeps retrying)"
-            )
-        });
-        service.health.set(&catalog::METRICS_LISTENER, problem);
-        sleep(LISTEN_RETRY).await;
-    }
 }
 
 fn next_step(
@@ -161,7 +127,9 @@ fn next_step(
     match result.context("the core thread exited unexpectedly; see the preceding log lines")?? {
         Exit::Stopped => Ok(Next::Exit),
         Exit::Restarting => Ok(after_restart),
-        Exit::Failed(reason) if reason == baton_cluster::pair::REJOIN => Err(crate::node::StartAgain(reason).into()),
+        Exit::Failed(reason) if reason == baton_cluster::pair::REJOIN => {
+            Err(baton_serving::node::StartAgain(reason).into())
+        }
         Exit::Failed(reason) => bail!(reason),
     }
 }

@@ -1,30 +1,28 @@
 //! The first phase of an orderly stop: groups with TCP clients leave by planned moves, and the
 //! agent waits for the drain.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use baton_resources::{haproxy, ocf::config::Ocf};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-use crate::{
-    admin::AdminService,
-    groups::replica_log::{finish_archiving, leave_replica_sets},
-};
-use baton_api::{
-    Backend as _,
-    plan_input::{ConfigSource, world},
-    status::{GroupStatus, StatusReport},
-};
+use crate::admin::AdminService;
+use baton_api::Backend as _;
 use baton_cluster::{
+    health::catalog,
     ids::{GroupId, MILLISECOND, Nanos},
     message::AdminRequest,
-    placement,
+    state::GroupState,
 };
 use baton_host::clock;
 use baton_kernel::Tables;
 use baton_netlink::{conntrack, sock_diag::TcpSockets};
 use baton_node::Input;
+use baton_serving::{
+    groups::replica_log::{finish_archiving, leave_replica_sets},
+    node::Snapshot,
+};
 use baton_telemetry::recorder::MoveRequest;
 
 /// How long the core may take to respond, and a requested move to appear in the log.
@@ -46,10 +44,10 @@ pub(super) async fn run(service: &AdminService, tables: &Tables) {
 
 async fn drain(service: &AdminService, tables: &Tables) -> Option<()> {
     service.node.send(Input::StopAcceptingGroups);
-    let status = with_quorum(service).await?;
+    let mut snapshot = with_quorum(service).await?;
     let mut requested = BTreeSet::new();
-    for (group, request) in moves(service, tables, &status) {
-        let operator = format!("the stopping agent on {}", status.node);
+    for (group, request) in moves(service, tables, &snapshot) {
+        let operator = format!("the stopping agent on {}", snapshot.name(snapshot.me()));
         service.announce_move(MoveRequest { operator, group: Some(group.clone()), standby: None });
         match service.submit_unchecked(None, request).await {
             Ok(()) => {
@@ -60,39 +58,42 @@ async fn drain(service: &AdminService, tables: &Tables) -> Option<()> {
         }
     }
     let mut unreported = requested.clone();
-    let (me, began) = (Some(&status.node), Instant::now());
-    let mut status = status.clone();
+    let me = Some(snapshot.me());
+    let began = Instant::now();
     loop {
-        unreported.retain(|group| !log_skipped(&status, group));
-        let is_pending = |group: &GroupStatus| {
-            let is_requested = began.elapsed() < TIMEOUT && requested.contains(&GroupId::new(&group.name));
-            let leaves = group.owner.as_ref() == me && (group.moving_to.is_some() || is_requested);
-            leaves || group.draining_on.as_ref() == me
+        unreported.retain(|group| !log_skipped(&snapshot, group));
+        let is_pending = |(id, group): (&GroupId, &GroupState)| {
+            let is_requested = began.elapsed() < TIMEOUT && requested.contains(id);
+            let leaves = group.owner == me && (group.movement.is_some() || is_requested);
+            leaves || group.draining() == me
         };
-        if !status.groups.iter().any(is_pending) {
+        if !snapshot.core.state().groups.iter().any(is_pending) {
             finish_archiving(&service.config()).await;
             return Some(());
         }
         sleep(POLL_INTERVAL).await;
-        status = with_quorum(service).await?;
+        snapshot = with_quorum(service).await?;
     }
 }
 
 /// Returns whether the move of a group has skipped anything, after logging that.
-fn log_skipped(status: &StatusReport, group: &GroupId) -> bool {
-    let has_left = status.group(&group.0).is_some_and(|group| group.owner.as_ref() != Some(&status.node));
-    let Some(detail) = status.skipped_preparations(&group.0).filter(|_| has_left) else { return false };
+fn log_skipped(snapshot: &Snapshot, group: &GroupId) -> bool {
+    let owner = snapshot.core.state().groups.get(group).and_then(|it| it.owner).filter(|it| *it != snapshot.me());
+    let mut notes =
+        owner.into_iter().flat_map(|owner| snapshot.core.conditions_of(owner)).map(|(held, _)| &held.condition);
+    let note = notes.find(|it| it.is(&catalog::PREPARATION_SKIPPED) && it.subject.group() == Some(&*group.0));
+    let Some(detail) = note.map(|it| &it.cause) else { return false };
     warn!(%group, detail, "stopping: move skipped a preparation");
     true
 }
 
-async fn with_quorum(service: &AdminService) -> Option<StatusReport> {
-    timeout(TIMEOUT, service.status()).await.ok().filter(|status| status.quorum)
+async fn with_quorum(service: &AdminService) -> Option<Arc<Snapshot>> {
+    timeout(TIMEOUT, service.node.snapshot()).await.ok().filter(|snapshot| snapshot.core.quorum().is_held())
 }
 
 /// Returns a move for each group whose open connections or last writes it preserves. The targets are
 /// those that `baton standby` would choose.
-fn moves(service: &AdminService, tables: &Tables, status: &StatusReport) -> Vec<(GroupId, AdminRequest)> {
+fn moves(service: &AdminService, tables: &Tables, snapshot: &Snapshot) -> Vec<(GroupId, AdminRequest)> {
     let config = service.config();
     let (shared, me) = (&config.shared, config.this.id);
     let vips = shared.vip_addresses().collect();
@@ -107,9 +108,8 @@ fn moves(service: &AdminService, tables: &Tables, status: &StatusReport) -> Vec<
             has_database || (group.stop_limit().is_none() && has_clients)
         })
     };
-    let mut world = world(shared, Some(status), ConfigSource::Running);
-    world.put_on_standby(me);
-    let steps = placement::plan(&world).steps.into_iter().filter(|step| step.from == Some(me) && drains(&step.group));
+    let steps =
+        snapshot.core.plan_for_leaving().steps.into_iter().filter(|step| step.from == Some(me) && drains(&step.group));
     steps
         .filter_map(|step| {
             Some((step.group.clone(), AdminRequest::Move { group: step.group, to: step.to?, force: true }))

@@ -10,7 +10,6 @@ mod pacemaker;
 mod peers;
 mod probes;
 mod record;
-pub mod rival;
 mod steps;
 mod survey;
 mod units;
@@ -25,28 +24,28 @@ use tokio::sync::{Notify, mpsc, watch};
 
 pub use self::{network::announce_own_mac, record::Record};
 use crate::{
-    health::local::LocalHealth,
-    lifecycle::{
-        active_config::ConfigStore, blocked_threads::write_in_time, executable::Executable, reload::ReloadRequest,
-    },
-    node::NodeHandle,
+    lifecycle::{blocked_threads::write_in_time, executable::Executable, reload::ReloadRequest},
+    reports::Reports,
 };
 use baton_cluster::{
     health::catalog,
     ids::{GroupId, VoterId},
 };
 use baton_config::{Config, OldDaemon};
+use baton_host::workers;
 use baton_migration::{
     Survey,
     history::Journal,
     progress::{Progress, Side},
 };
+use baton_serving::{configuration::active::ConfigStore, health::local::LocalHealth, node::NodeHandle};
 use baton_telemetry::recorder::Recorder;
 
 /// The parts of the agent that a migration uses.
 pub struct Agent {
     pub store: ConfigStore,
     pub node: NodeHandle,
+    pub reports: Arc<dyn Reports>,
     pub health: Arc<LocalHealth>,
     pub recorder: Recorder,
     pub reloads: mpsc::UnboundedSender<ReloadRequest>,
@@ -94,11 +93,11 @@ impl Migration {
     pub async fn run(self: Arc<Self>) {
         let config = self.config();
         if config.is_trial() {
-            tokio::spawn(Arc::clone(&self).observe());
-            tokio::spawn(Arc::clone(&self).repeat_survey());
+            workers::spawn(Arc::clone(&self).observe());
+            workers::spawn(Arc::clone(&self).repeat_survey());
         }
         for peer in config.peers() {
-            tokio::spawn(Arc::clone(&self).stay_in_contact(peer.id));
+            workers::spawn(Arc::clone(&self).stay_in_contact(peer.id));
         }
         self.drive().await;
     }

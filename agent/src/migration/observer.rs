@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 use super::{Migration, network};
-use crate::{lifecycle::blocked_threads::write_in_time, node::Snapshot};
+use crate::lifecycle::blocked_threads::write_in_time;
 use baton_api::protocol::new_command_id;
 use baton_cluster::{
     entry::{Cause, MoveReason},
@@ -18,6 +18,7 @@ use baton_host::{clock, files::AtomicFile};
 use baton_migration::history::{EventKind, Journal, TrialEvent};
 use baton_netlink::watch::Watch;
 use baton_node::Input;
+use baton_serving::node::Snapshot;
 use baton_telemetry::record::describe_cause;
 
 pub(super) const FILE: &str = "trial.json";

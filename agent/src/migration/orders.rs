@@ -7,8 +7,7 @@ use futures::future::{join, join_all};
 use tokio::time::timeout;
 
 use super::Migration;
-use crate::admin::in_time;
-use baton_api::{risks::risks, status::StatusReport};
+use baton_api::status::StatusReport;
 use baton_cluster::ids::{GroupId, VoterId};
 use baton_config::Config;
 use baton_migration::{
@@ -16,6 +15,7 @@ use baton_migration::{
     progress::Side,
     readiness::{Blocker, Plan, Situation},
 };
+use baton_serving::node::in_time;
 
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -36,8 +36,7 @@ impl Migration {
                 reports.remove(&peer);
             }
         }
-        let mut status = in_time(self.agent.node.status()).await?;
-        status.risks = risks(&config.shared, &status);
+        let status = in_time(self.agent.reports.status()).await??;
         let Plan { progress, blockers } = self.plan(&config, &reports, &status, order);
         if blockers.iter().any(|blocker| !(order.force && blocker.can_force)) {
             let list: Vec<&str> = blockers.iter().map(|blocker| &*blocker.text).collect();

@@ -9,11 +9,11 @@ use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
 use super::probes::Probe;
-use crate::lifecycle::vip_history::VipHistory;
 use baton_config::{Config, OldDaemon};
 use baton_host::files::AtomicFile;
 use baton_import::keepalived::installed::Installation;
 use baton_migration::progress::{Progress, Side, Step};
+use baton_serving::configuration::vip_history::VipHistory;
 
 const FILE: &str = "migration.json";
 /// A cutover restarts the agent once. It is undone if the agent has started this often.

@@ -8,17 +8,18 @@ use tracing::{debug, warn};
 
 use super::{Migration, keepalived, network, observer, pacemaker, probes};
 use crate::{
-    admin::in_time,
-    lifecycle::reload::{self, CHECK_TIMEOUT, DEFAULT_TIMEOUT, Method},
-    observe::notify,
+    lifecycle::{
+        preflight::Identity,
+        reload::{self, CHECK_TIMEOUT, DEFAULT_TIMEOUT, Method},
+    },
     rollout::is_ready,
-    startup::preflight::Identity,
 };
 use baton_cluster::{ids::GroupId, service::Service};
 use baton_config::{Config, Group, GroupState, OldDaemon};
 use baton_kernel::interfaces::unsuitable_sysctls;
 use baton_migration::progress::{Attempt, Progress, Side, Step};
 use baton_netlink::sysctl;
+use baton_serving::{node::in_time, notify};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout of a wait during which clients are served.
@@ -230,7 +231,7 @@ impl Migration {
     }
 
     async fn unserved_group(&self, attempt: &Attempt) -> Result<Option<Unserved>> {
-        let status = in_time(self.agent.node.status()).await?;
+        let status = in_time(self.agent.reports.status()).await??;
         for name in planned_groups(&self.config(), attempt) {
             let Some(group) = status.group(&name.0) else { continue };
             let state = status.state_of(group);

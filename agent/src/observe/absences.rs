@@ -2,14 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use serde::{Deserialize, Serialize};
 use tracing::info;
 
-use crate::{
-    components::{Action, Component, Context, Event},
-    node::Snapshot,
-    peer_message::PeerMessage,
-};
 use baton_api::status::FalseAlarm;
 use baton_cluster::{
     command::ClusterEvent,
@@ -18,6 +12,11 @@ use baton_cluster::{
     protocol::Protocol,
 };
 use baton_config::DEFAULT_CONNECTION_GRACE;
+use baton_serving::{
+    components::{Action, Component, Context, Event},
+    node::Snapshot,
+    peer_message::{PeerMessage, Return},
+};
 use baton_telemetry::{
     absence::{Absence, OwnerAbsence},
     notice::{Notice, NoticeKind},
@@ -28,19 +27,6 @@ const FALSE_ALARM_MAX: Nanos = 30_000 * MILLISECOND;
 /// How long a false alarm is reported.
 const REMEMBERED_FOR: Nanos = 24 * 3_600_000 * MILLISECOND;
 const REMEMBERED_MAX: usize = 100;
-
-/// A finished absence.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Return {
-    away_ns: Nanos,
-    /// The epoch of each group that the node lost.
-    epochs: BTreeMap<String, Epoch>,
-    /// Whether a longer lease would have avoided the failover.
-    is_false_alarm: bool,
-    /// See [`Absence::is_lower_bound`].
-    #[serde(default)]
-    is_lower_bound: bool,
-}
 
 #[derive(Debug)]
 struct Away {

@@ -1,6 +1,6 @@
 //! Sends the agent's own alerts to the receivers in `[[alert]]` and `[[this.alert]]`.
 //!
-//! The status is evaluated every few seconds on the main thread, so a failover never waits for an alert.
+//! The status is evaluated every few seconds on the reporting thread, so a failover never waits for an alert.
 
 mod ledger;
 mod mail;
@@ -30,7 +30,7 @@ use baton_api::{
 };
 use baton_cluster::health::catalog;
 use baton_config::{AlertKind, Config};
-use baton_host::clock;
+use baton_host::{clock, workers};
 use baton_rollout::protocol::{AlertTest, DeliveredAlert};
 
 /// The delay before the first evaluation. An agent that has just started knows little about the
@@ -87,10 +87,10 @@ async fn evaluate(service: &AdminService, config: &Arc<Config>) {
         let sender = AlertSender::new(config, alert, members);
         known.extend(sender.ledger.firing.iter().map(|fired| (fired.alert.labels.clone(), (None, fired.since_ns))));
         errors.push(sender.error.subscribe());
-        tasks.spawn(sender.run(active.subscribe()));
+        tasks.spawn(workers::part(sender.run(active.subscribe())));
     }
     loop {
-        if let Ok(report) = timeout(POLL_INTERVAL, service.status()).await {
+        if let Ok(Ok(report)) = timeout(POLL_INTERVAL, service.status()).await {
             let now = clock::wall();
             let found = alerts::evaluate(&report, &service.history().since(0), now);
             known.retain(|labels, _| found.iter().any(|it| it.alert.labels == *labels));
@@ -104,7 +104,7 @@ async fn evaluate(service: &AdminService, config: &Arc<Config>) {
             active.send_replace(Arc::new(firing));
         }
         service.health.set_all(&catalog::ALERT_DELIVERY, errors.iter().filter_map(|error| error.borrow().clone()));
-        sleep(POLL_INTERVAL).await;
+        workers::ticks(POLL_INTERVAL).await;
     }
 }
 

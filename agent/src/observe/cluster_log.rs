@@ -2,11 +2,11 @@
 
 use tracing::{debug, info, warn};
 
-use crate::components::{Component, Context, Event};
 use baton_cluster::{
     command::ClusterEvent,
     entry::{TieBreakerEntry, VotersEntry},
 };
+use baton_serving::components::{Component, Context, Event};
 
 #[derive(Debug, Default)]
 pub struct ClusterLog {

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use crate::{
-    components::{Action, Component, Context},
-    health::findings,
-    node::Snapshot,
-};
 use baton_api::health::Problem;
 use baton_cluster::{
     health::{Condition, Held, Severity, Subject, catalog},
     ids::VoterId,
     time::nanos,
+};
+use baton_serving::{
+    components::{Action, Component, Context},
+    health::findings,
+    node::Snapshot,
 };
 use baton_telemetry::notice::{Notice, NoticeKind};
 

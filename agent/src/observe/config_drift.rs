@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::{
-    components::{Component, Context, Event},
-    peer_message::PeerMessage,
-};
 use baton_cluster::{
     ids::{MILLISECOND, Nanos, VoterId},
     protocol::Protocol,
 };
 use baton_config::{Sections, differences, sections};
+use baton_serving::{
+    components::{Component, Context, Event},
+    peer_message::PeerMessage,
+};
 
 /// The interval between two messages to a member whose configuration differs.
 const SEND_INTERVAL: Nanos = 5_000 * MILLISECOND;
@@ -62,10 +62,8 @@ impl Component for ConfigDrift {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::components::{
-        Action,
-        testing::{B, C, Fixture, add_key, cluster, config, sent},
-    };
+    use crate::testing::{B, C, Fixture, add_key, cluster, config, sent};
+    use baton_serving::components::Action;
 
     fn changed() -> String {
         add_key(&cluster(), "web", "stickiness = 5")

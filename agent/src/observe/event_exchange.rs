@@ -1,19 +1,21 @@
 //! Collects the event histories of the other members, and serves this member's history to them.
 //!
-//! The work runs on the main thread. The real-time thread only relays small pages, one per peer at
+//! The work runs on the reporting thread. The real-time thread only relays small pages, one per peer at
 //! a time.
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{Mutex, mpsc},
     time::{Instant, timeout_at},
 };
 
-use crate::peer_calls::{CallError, PeerCalls};
 use baton_api::protocol::MissingMember;
 use baton_cluster::ids::VoterId;
+use baton_serving::{
+    peer_calls::{CallError, PeerCalls},
+    peer_message::{EventMessage, Page},
+};
 use baton_telemetry::{event::Event, history::History};
 
 /// The size of a page. Pages share the connection with Raft, so a large one would delay a failover.
@@ -22,49 +24,28 @@ const PAGE_BYTES: usize = 32 << 10;
 const PAGES_MAX: usize = 32;
 /// The timeout of a whole collection.
 const COLLECT_TIME: Duration = Duration::from_secs(2);
-/// Number of messages that may wait for the main thread. More are dropped, and their requests time
+/// Number of messages that may wait for the reporting thread. More are dropped, and their requests time
 /// out.
 pub const INBOX_MAX: usize = 32;
 
-/// A message between the exchanges of two members.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum EventMessage {
-    /// Requests the newest events whose sequence numbers are below `before`.
-    Request { number: u64, before: u64 },
-    /// The response to the request with this number.
-    Response { number: u64, page: Page },
-}
-
-/// Part of a member's history.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Page {
-    /// One event per line, as JSON. The real-time thread does not parse them.
-    lines: String,
-    /// The `before` of the next page, if there are older events.
-    next: Option<u64>,
-}
-
-impl Page {
-    fn of(history: &History, before: u64) -> Self {
-        let mut page = Self::default();
-        for event in history.since(0).iter().rev().filter(|event| event.seq() < before) {
-            let Some(line) = serde_json::to_string(&**event).ok().filter(|line| line.len() < PAGE_BYTES) else {
-                continue;
-            };
-            if page.lines.len() + line.len() >= PAGE_BYTES {
-                page.next = Some(event.seq() + 1);
-                break;
-            }
-            page.lines.extend([&*line, "\n"]);
+fn page_of(history: &History, before: u64) -> Page {
+    let mut page = Page::default();
+    for event in history.since(0).iter().rev().filter(|event| event.seq() < before) {
+        let Some(line) = serde_json::to_string(&**event).ok().filter(|line| line.len() < PAGE_BYTES) else {
+            continue;
+        };
+        if page.lines.len() + line.len() >= PAGE_BYTES {
+            page.next = Some(event.seq() + 1);
+            break;
         }
-        page
+        page.lines.extend([&*line, "\n"]);
     }
+    page
+}
 
-    /// Skips events of a kind that only a newer version knows.
-    fn events(&self) -> impl Iterator<Item = Event> {
-        self.lines.lines().filter_map(|line| serde_json::from_str(line).ok())
-    }
+/// Skips events of a kind that only a newer version knows.
+fn events_in(page: &Page) -> impl Iterator<Item = Event> {
+    page.lines.lines().filter_map(|line| serde_json::from_str(line).ok())
 }
 
 /// This member's end of the exchange.
@@ -85,11 +66,11 @@ impl EventExchange {
     }
 
     /// Handles the messages from the other members, until the core thread exits.
-    pub async fn serve(&self, mut inbox: mpsc::Receiver<(VoterId, EventMessage)>) {
+    pub async fn serve(&self, inbox: &mut mpsc::Receiver<(VoterId, EventMessage)>) {
         while let Some((from, message)) = inbox.recv().await {
             match message {
                 EventMessage::Request { number, before } => {
-                    (self.send)(from, EventMessage::Response { number, page: Page::of(&self.history, before) });
+                    (self.send)(from, EventMessage::Response { number, page: page_of(&self.history, before) });
                 }
                 EventMessage::Response { number, page } => self.calls.deliver(from, number, page),
             }
@@ -130,7 +111,7 @@ impl EventExchange {
                 Err(CallError::TimedOut) => return Err("timed out"),
                 Err(CallError::Full(_)) => return Err("too many concurrent requests"),
             };
-            events.extend(page.events());
+            events.extend(events_in(&page));
             match page.next {
                 Some(next) => before = next,
                 None => return Ok(()),
@@ -149,7 +130,7 @@ mod tests {
     async fn a_history_is_fetched_in_pages_and_missing_members_are_named() {
         let history = History::in_memory();
         (0..200).for_each(|_| history.add(Notice::new(NoticeKind::QuorumLost, "x".repeat(1_000))));
-        let (relay, inbox) = mpsc::channel(INBOX_MAX);
+        let (relay, mut inbox) = mpsc::channel(INBOX_MAX);
         let [responding, hung, older] = [1, 2, 3].map(VoterId);
         // Messages to the responding member are looped back, so the exchange plays both parts.
         let exchange = EventExchange::new(history, move |to, message| {
@@ -160,7 +141,7 @@ mod tests {
         });
         let (events, missing) = tokio::select! {
             collected = exchange.collect(vec![(responding, None), (hung, None), (older, Some("older"))]) => collected,
-            () = exchange.serve(inbox) => unreachable!(),
+            () = exchange.serve(&mut inbox) => unreachable!(),
         };
         assert_eq!(events.iter().map(Event::seq).collect::<Vec<_>>(), (1..=200).rev().collect::<Vec<_>>());
         assert_eq!(missing.iter().map(|member| &*member.reason).collect::<Vec<_>>(), ["timed out", "older"]);

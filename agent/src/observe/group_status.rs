@@ -2,31 +2,28 @@
 
 use std::collections::BTreeMap;
 
-use crate::{
-    components::{Components, Context},
-    lifecycle::withheld,
-    node::Snapshot,
-};
+use super::observers::Observers;
 use baton_api::{
     status::ReachabilityStatus,
-    status::{FenceStatus, GroupStatus, VipStatus},
+    status::{FenceStatus, GroupStatus},
 };
 use baton_cluster::{
-    command::GateRole,
     entry::{AdminFlag, Scope},
     ids::{GroupId, VoterId},
     message::Report,
     placement::Ineligibility,
     protocol::Protocol,
     reachability::Finding,
-    service::Service,
     state::StayReason,
 };
-use baton_config::{Announce, Group, Vip};
+use baton_config::{Announce, Group};
 use baton_resources::bgp::rank;
+use baton_serving::{components::Facts, node::Snapshot};
 
-pub(super) fn report(components: &Components, context: &Context<'_>, group: &Group) -> GroupStatus {
-    let (snapshot, id) = (&**context.snapshot, &group.id);
+pub(super) fn report(observers: &Observers, facts: &Facts, group: &Group) -> GroupStatus {
+    let snapshot = &*facts.snapshot;
+    let id = &group.id;
+    let known = facts.group(id);
     let (cluster, name) = (snapshot.core.state(), |node: VoterId| snapshot.name(node));
     let state = cluster.groups.get(id);
     let owner = state.and_then(|state| state.owner);
@@ -41,34 +38,18 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
     let weighted_checks =
         group.tracks.iter().filter(|track| group.nodes.contains(&snapshot.me()) && track.runs_on(snapshot.me()));
     let bans = cluster.directives.bans.get(id).into_iter().flatten();
-    let vip = |vip: &Vip| {
-        let device = vip.interface.get(&snapshot.me()).cloned().unwrap_or_default();
-        VipStatus {
-            address: format!("{}/{}", vip.address, vip.prefix),
-            present: if snapshot.config().has_local_routes(group) {
-                context.runs.get(id).is_some_and(|run| run.epoch.is_some())
-            } else {
-                snapshot.datapath.network.has(&device, vip.address)
-            },
-            claimed_by: components.conflicts.recent(snapshot.now(), vip.address),
-            waits_for: withheld::waits_for(snapshot, &vip.address),
-            device,
-        }
-    };
     let mut status = GroupStatus {
         name: id.to_string(),
         owner: owner.map(name),
         epoch: state.map_or(0, |state| state.epoch),
-        state: Some(if snapshot.config().is_trial() { Service::Trial } else { components.service.verdict(id) }),
-        since_ns: components.service.owned_for(snapshot.now(), id).map(baton_cluster::time::nanos),
+        state: Some(known.state),
+        since_ns: known.owned_for.map(baton_cluster::time::nanos),
         cause: state.filter(|state| state.since != 0).map(|state| state.cause),
         reason: state.map(|state| state.reason).unwrap_or_default(),
         moving_to: state.and_then(|state| state.movement).map(|movement| name(movement.to)),
         draining_on: state.and_then(|state| state.draining()).map(name),
-        last_move: components.moves.last(id).cloned(),
-        serving_here: matches!(snapshot.gate(id), GateRole::Owner { .. })
-            && snapshot.holds_lease()
-            && !snapshot.config().is_trial(),
+        last_move: observers.moves.last(id).cloned(),
+        serving_here: snapshot.is_gate_open(id),
         why: String::new(),
         fence: fence(snapshot, id),
         outdated: super::replication::outdated(snapshot, id).map(name).collect(),
@@ -83,20 +64,20 @@ pub(super) fn report(components: &Components, context: &Context<'_>, group: &Gro
             .get(id)
             .map(|temporary| (name(temporary.origin), temporary.until)),
         unmanaged: cluster.unmanaged(id).into_iter().collect(),
-        runs: Vec::from_iter(context.local_run(id)),
+        runs: Vec::from_iter(facts.local_run(id)),
         check_weights: reported(snapshot, id, |report| &report.checks),
         node_checks: node_checks.map(|check| check.name.clone()).collect(),
         weighted_checks: weighted_checks.map(|check| check.name.clone()).collect(),
-        checks: components.scores.failed_checks(group),
+        checks: known.failed_checks.clone(),
         failing_checks: failing_checks(snapshot, group),
         flapping: reported(snapshot, id, |report| &report.flapping),
-        probe: components.reachability.probe_status(snapshot, id),
+        probe: known.probe.clone(),
         reachability: group
             .nodes
             .iter()
             .filter_map(|node| Some((name(*node), reachability(snapshot, group, *node)?)))
             .collect(),
-        vips: group.vips.iter().map(vip).collect(),
+        vips: facts.vips(group),
         spare_ranks: if group.announce == Announce::Bgp {
             cluster.groups.get(id).map(|it| rank::spare(&cluster.attributes.cluster, id, it.epoch))
         } else {

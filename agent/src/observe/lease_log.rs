@@ -1,18 +1,19 @@
 //! Logs when and why this node loses its lease, and when it regains it.
 
-use std::{fmt, io};
+use std::fmt;
 
 use tracing::{info, warn};
 
-use crate::{
-    components::{Component, Context},
-    node::Snapshot,
-};
 use baton_cluster::{
     health::quorum::Quorum,
     ids::{Nanos, Role},
 };
 use baton_config::duration;
+use baton_serving::{
+    components::{Component, Context},
+    health::findings::send_failure,
+    node::Snapshot,
+};
 
 #[derive(Debug, Default)]
 pub struct LeaseLog {
@@ -119,22 +120,10 @@ fn cause(snapshot: &Snapshot) -> Loss {
     classify(snapshot.now(), snapshot.core.lease_ns(), snapshot.datapath.stall_ended, &last_seen)
 }
 
-/// Returns why the kernel does not send this member's heartbeats, if it does not.
-pub fn send_failure(snapshot: &Snapshot) -> Option<String> {
-    let errno = i32::try_from(snapshot.datapath.send_errno).ok().filter(|errno| *errno != 0)?;
-    let (error, port) = (io::Error::from_raw_os_error(errno), snapshot.config().shared.port);
-    let next = if error.kind() == io::ErrorKind::PermissionDenied {
-        format!("the local firewall drops outgoing UDP port {port}; allow UDP and TCP port {port} (`nft list ruleset`)")
-    } else {
-        "check the backplane with `ip -brief address` and `ip route`".to_owned()
-    };
-    Some(format!("this member cannot send heartbeats ({error}): {next}"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::components::testing::{B, Fixture, cluster, pair};
+    use crate::testing::{B, Fixture, cluster, pair};
 
     const LEASE: Nanos = 100;
 

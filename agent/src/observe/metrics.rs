@@ -2,8 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::rejected_traffic;
-use crate::components::{Components, Context};
+use super::observers::Observers;
 use baton_api::{
     alerts,
     health::{Health, Level},
@@ -14,14 +13,14 @@ use baton_cluster::{
     ids::GroupId,
 };
 use baton_kernel::Tables;
+use baton_serving::{components::Facts, health::rejected_traffic};
 use baton_telemetry::{
     histogram::Log2Histogram,
     metrics::{GroupMetrics, HealthLevel, LeaseMetrics, LinkMetrics, MetricsSnapshot, PeerMetrics},
 };
 
-/// Returns the metrics, except for those that [`add_health`] sets.
-pub fn collect(components: &Components, context: &Context<'_>, status: &StatusReport) -> MetricsSnapshot {
-    let (snapshot, sources) = (context.snapshot, &components.sources);
+pub fn collect(observers: &Observers, facts: &Facts, status: &StatusReport) -> MetricsSnapshot {
+    let (snapshot, sources) = (&facts.snapshot, &facts.sources);
     let (tables, lease_end) = (sources.kernel.tables(), snapshot.datapath.lease_end);
     let maintenance = snapshot.core.state().admin_flags.iter().filter_map(|flag| match flag {
         AdminFlag::Maintenance(Scope::Cluster) => Some(("cluster", String::new())),
@@ -29,7 +28,7 @@ pub fn collect(components: &Components, context: &Context<'_>, status: &StatusRe
         AdminFlag::Maintenance(Scope::Group(group)) => Some(("group", group.to_string())),
         AdminFlag::Stopped(_) | AdminFlag::Unmanaged(..) => None,
     });
-    MetricsSnapshot {
+    let mut metrics = MetricsSnapshot {
         cluster: status.cluster.clone(),
         node: status.node.clone(),
         health: HealthLevel::default(),
@@ -48,21 +47,22 @@ pub fn collect(components: &Components, context: &Context<'_>, status: &StatusRe
             enforced: status.lease.enforced,
         },
         peers: status.voters.iter().filter(|voter| !voter.me).map(|voter| peer(&tables, voter)).collect(),
-        groups: status.groups.iter().map(|it| group(components, context, it, status.stopped)).collect(),
-        connections: components.recovery.metrics(),
+        groups: status.groups.iter().map(|it| group(facts, it, status.stopped)).collect(),
+        connections: facts.connections.metrics(),
         fence_devices: Vec::new(),
         problems: Default::default(),
         discarded: rejected_traffic::datagrams(&tables).to_vec(),
         rejected: sources.channel.counters().all(),
         heartbeat_late_max_ns: sources.heartbeats.late_max.load(Relaxed),
         heartbeats_late: sources.heartbeats.late.load(Relaxed),
-        entries_refused: components.cluster_log.rejected_entries(),
+        entries_refused: observers.cluster_log.rejected_entries(),
         maintenance: maintenance.collect(),
-    }
+    };
+    add_health(&mut metrics, status);
+    metrics
 }
 
-/// Sets the metrics that need the complete status.
-pub fn add_health(metrics: &mut MetricsSnapshot, status: &StatusReport) {
+fn add_health(metrics: &mut MetricsSnapshot, status: &StatusReport) {
     let health = Health::evaluate(status);
     for (node, problem) in alerts::node_problems(&health) {
         if node == status.node {
@@ -103,9 +103,9 @@ fn peer(tables: &Tables, voter: &VoterStatus) -> PeerMetrics {
     }
 }
 
-fn group(components: &Components, context: &Context<'_>, group: &GroupStatus, cluster_stopped: bool) -> GroupMetrics {
-    let (id, tables) = (GroupId::new(&group.name), components.sources.kernel.tables());
-    let counters = context.snapshot.active.slots.of(&id).and_then(|slot| tables.gates().counters(slot));
+fn group(facts: &Facts, group: &GroupStatus, cluster_stopped: bool) -> GroupMetrics {
+    let (id, tables) = (GroupId::new(&group.name), facts.sources.kernel.tables());
+    let counters = facts.snapshot.active.slots.of(&id).and_then(|slot| tables.gates().counters(slot));
     GroupMetrics {
         name: group.name.clone(),
         owner: group.owner.clone(),
@@ -118,11 +118,11 @@ fn group(components: &Components, context: &Context<'_>, group: &GroupStatus, cl
         outdated: group.outdated.clone(),
         stopped: group.stopped || cluster_stopped,
         at_risk: false,
-        unreachable: group.cut_off(&context.snapshot.config().this.name).is_some(),
-        conflicts: components.conflicts.count(&id),
+        unreachable: group.cut_off(&facts.snapshot.config().this.name).is_some(),
+        conflicts: facts.group(&id).conflicts,
         failed_checks: group.checks.iter().map(|check| check.name.clone()).collect(),
         probe_failed: group.probe.as_ref().map(|probe| !probe.problems.is_empty()),
-        run: context.runs.get(&id).cloned(),
+        run: facts.runs.get(&id).cloned(),
         steering: counters.map_or_else(Vec::new, |row| {
             vec![
                 ("to_peer", row.steered),

@@ -1,20 +1,19 @@
 //! Everything that reports on the cluster without influencing it.
 
-pub mod absences;
+mod absences;
 pub mod alerts;
-pub mod cluster_log;
-pub mod conditions;
-pub mod config_drift;
-pub mod downtime;
+mod cluster_log;
+mod conditions;
+mod config_drift;
 pub mod event_exchange;
-pub mod first_packet;
+mod first_packet;
 mod group_status;
-pub mod lease_log;
-pub mod metrics;
-pub mod move_history;
-pub mod notify;
-pub mod rejected_traffic;
-pub mod replication;
-pub mod start_events;
-pub mod status;
-pub mod timing;
+mod lease_log;
+mod metrics;
+mod move_history;
+mod observers;
+mod replication;
+pub mod reporter;
+mod status;
+mod timing;
+pub mod web;

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::components::{Component, Context, Event};
 use baton_api::status::{MoveStage, MoveStatus};
 use baton_cluster::{
     command::ClusterEvent,
     entry::{AbortReason, Cause},
     ids::GroupId,
 };
+use baton_serving::components::{Component, Context, Event};
 
 #[derive(Debug, Default)]
 pub struct MoveHistory(BTreeMap<GroupId, MoveStatus>);
@@ -77,7 +77,7 @@ impl Component for MoveHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::components::testing::{A, B, Fixture, SECOND, cluster, web};
+    use crate::testing::{A, B, Fixture, SECOND, cluster, web};
     use baton_cluster::entry::{DrainSummary, Entry};
 
     fn last(node: &mut Fixture, history: &mut MoveHistory) -> MoveStatus {

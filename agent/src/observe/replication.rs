@@ -7,7 +7,7 @@ use baton_cluster::{
     replication::{EXTERNAL, Mode},
 };
 
-use crate::node::Snapshot;
+use baton_serving::node::Snapshot;
 
 /// Returns the nodes that may lack writes of a group.
 pub(super) fn outdated<'a>(snapshot: &'a Snapshot, id: &'a GroupId) -> impl Iterator<Item = VoterId> + 'a {

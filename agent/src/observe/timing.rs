@@ -1,9 +1,9 @@
 //! Describes the failover time that is in effect, and the groups that wait for their owner.
 
-use crate::node::Snapshot;
 use baton_api::status::FailoverTiming;
 use baton_cluster::health::{Condition, Subject, catalog};
 use baton_config::duration;
+use baton_serving::node::Snapshot;
 
 pub fn report(snapshot: &Snapshot) -> FailoverTiming {
     let core = &snapshot.core;

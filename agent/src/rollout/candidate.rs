@@ -9,11 +9,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use tempfile::NamedTempFile;
 
 use super::{Rollouts, journal};
-use crate::{
-    lifecycle::{reconfigure, reload::CHECK_TIMEOUT},
-    reachability::test_new_vips,
-    startup::preflight::Identity,
-};
+use crate::lifecycle::{preflight::Identity, reconfigure, reload::CHECK_TIMEOUT};
 use baton_config::{ClusterKey, Config, Haproxy};
 use baton_rollout::{
     admin_key::AdminKey,
@@ -22,6 +18,7 @@ use baton_rollout::{
     document, install,
     protocol::Validation,
 };
+use baton_serving::reachability::test_new_vips;
 
 impl Rollouts {
     pub(super) async fn validate_bundle(self: &Arc<Self>, bundle: Bundle) -> Result<Validation> {

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt as _, path::PathB
 use super::{Rollouts, journal};
 use baton_api::health::join_names;
 use baton_cluster::health::{Subject, catalog};
-use baton_host::sanitize;
+use baton_host::{sanitize, workers};
 use baton_node::Input;
 use baton_rollout::{bundle::Bundle, install};
 
@@ -51,13 +51,12 @@ impl Scanner {
 impl Rollouts {
     /// Runs until the agent exits.
     pub async fn watch_drift(self: Arc<Self>) {
-        let (config, mut scanner, mut reported) = (self.store.config(), Scanner::default(), Vec::new());
+        let (config, mut scanner, mut reported) = (self.store.config(), Scanner::default(), None);
         while self.is_node() && config.this.refusal_of_changes().is_none() {
-            let Ok((paths, used)) = self.blocking(move |this| Ok((scanner.differing(this), scanner))).await else {
-                return;
-            };
+            let this = Arc::clone(&self);
+            let (paths, used) = workers::blocking(move || (scanner.differing(&this), scanner)).await;
             scanner = used;
-            if paths != reported {
+            if reported.as_ref() != Some(&paths) {
                 let warning = (!paths.is_empty()).then(|| {
                     format!(
                         "{} has another version of {} than the last revision; run `baton config apply --file PATH` on \
@@ -69,9 +68,10 @@ impl Rollouts {
                 let condition = warning
                     .map(|text| catalog::MANAGED_FILE_CHANGED.about(Subject::Cluster, text).on(&*config.this.name));
                 self.node.send(Input::Conditions("managed files".to_owned(), Vec::from_iter(condition)));
-                reported = paths;
+                reported = Some(paths);
             }
-            tokio::time::sleep(INTERVAL).await;
+            workers::ticks(INTERVAL).await;
         }
+        std::future::pending().await
     }
 }

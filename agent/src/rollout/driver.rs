@@ -12,7 +12,7 @@ use super::{
     is_ready, now,
     set_aside::Loss,
 };
-use crate::{admin::AdminService, executor::Evidence, node::Snapshot};
+use crate::admin::AdminService;
 use baton_api::Backend as _;
 use baton_cluster::{
     entry::RevisionEntry,
@@ -21,6 +21,7 @@ use baton_cluster::{
     time::Instant,
 };
 use baton_host::{clock, sanitize, secrets};
+use baton_serving::{executor::Evidence, node::Snapshot};
 use baton_telemetry::notice::{Notice, NoticeKind};
 
 /// The cause of a revert is stored in the Raft log.

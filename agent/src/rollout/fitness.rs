@@ -13,14 +13,14 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::{
-    admin::{AdminService, in_time},
-    executor::{Evidence, Job},
-    node::Snapshot,
-};
+use crate::admin::AdminService;
 use baton_api::{Backend as _, health::Health};
 use baton_cluster::{health::gate, ids::GroupId, rollout::Fitness};
 use baton_host::clock;
+use baton_serving::{
+    executor::{Evidence, Job},
+    node::{Snapshot, in_time},
+};
 
 /// A reconciler does not respond while it starts, stops or monitors resources.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -139,7 +139,7 @@ impl Baseline {
             );
         }
         if whole_cluster {
-            let health = Health::evaluate(&in_time(service.status()).await?);
+            let health = Health::evaluate(&in_time(service.reports.status()).await??);
             // Nothing starts a group in maintenance, and a new group is not a fault of the old configuration.
             let is_expected = |group: &GroupId| {
                 snapshot.config().shared.groups.contains_key(group)

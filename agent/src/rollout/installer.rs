@@ -18,10 +18,8 @@ use super::{
     now,
 };
 use crate::{
-    admin::{AdminService, in_time},
-    executor::Job,
+    admin::AdminService,
     lifecycle::reload::{self, Method},
-    node::Snapshot,
 };
 use baton_api::{Backend as _, resource_request::ResourceRequest};
 use baton_cluster::{
@@ -38,6 +36,10 @@ use baton_rollout::{
     document, effects,
     protocol::{MemberReply, MemberRequest},
     store,
+};
+use baton_serving::{
+    executor::Job,
+    node::{Snapshot, in_time},
 };
 
 /// The longest time for which a revert keeps a group from starting.

@@ -4,7 +4,6 @@
 mod candidate;
 mod drift;
 mod driver;
-pub mod exchange;
 mod fitness;
 mod installer;
 mod journal;
@@ -24,16 +23,14 @@ use tokio::{sync::mpsc, task::spawn_blocking};
 
 pub use self::journal::Journal;
 use crate::{
-    admin::in_time,
     drill::Drills,
     lifecycle::{
-        active_config::ConfigStore,
         executable::Executable,
         reconfigure::Reconfigurer,
         reload::{self, DEFAULT_TIMEOUT, Method, ReloadRequest},
     },
     migration::Migration,
-    node::{NodeHandle, Snapshot},
+    reports::Reports,
 };
 use baton_cluster::{
     entry::{Entry, RevisionEntry},
@@ -49,10 +46,15 @@ use baton_rollout::{
     protocol::{self, Record},
     store::Store,
 };
+use baton_serving::{
+    configuration::active::ConfigStore,
+    node::{NodeHandle, Snapshot, in_time},
+};
 
 pub struct Rollouts {
     pub store: ConfigStore,
     pub node: NodeHandle,
+    pub reports: Arc<dyn Reports>,
     pub executable: Executable,
     /// The configuration file, as an absolute path.
     pub file: PathBuf,

@@ -7,21 +7,33 @@ use futures::{FutureExt as _, future::BoxFuture};
 use tokio::time::timeout;
 
 use super::{Rollouts, is_node, is_ready};
-use crate::{
-    groups::replica_log::LocalServer, groups::runtime_changes, health::target_probes,
-    lifecycle::blocked_threads::write_in_time, migration::Migration, observe::alerts,
-};
+use crate::{lifecycle::blocked_threads::write_in_time, migration::Migration};
 use baton_cluster::{ids::VoterId, protocol::Protocol};
 use baton_rollout::{
     bundle::{Bundle, FileEntry, FileVersion},
     document, install,
     protocol::{MemberReply, MemberRequest, MemberState},
 };
+use baton_serving::{
+    groups::{replica_log::LocalServer, runtime_changes},
+    health::target_probes,
+    member_calls::Requests,
+};
 
 /// How long an agent that has just started may take to rejoin.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The context of a sealed request. That of a reply is its request, so that none can be replayed.
 const REQUEST: &str = "request";
+
+impl Requests for Rollouts {
+    fn send(self: Arc<Self>, to: VoterId, request: MemberRequest) -> BoxFuture<'static, Result<MemberReply>> {
+        async move { self.call(to, request).await }.boxed()
+    }
+
+    fn answer(self: Arc<Self>, from: VoterId, request: MemberRequest) -> BoxFuture<'static, Result<MemberReply>> {
+        async move { self.receive(from, request).await }.boxed()
+    }
+}
 
 impl Rollouts {
     /// Executes a request on any member. The future is boxed because requests cause further ones.
@@ -52,7 +64,7 @@ impl Rollouts {
     }
 
     /// Handles a request that has arrived over the backplane.
-    pub(super) async fn receive(self: &Arc<Self>, from: VoterId, request: MemberRequest) -> Result<MemberReply> {
+    async fn receive(self: &Arc<Self>, from: VoterId, request: MemberRequest) -> Result<MemberReply> {
         let protocol = self.node.latest().and_then(|snapshot| Some(snapshot.core.report_of(from)?.protocol));
         ensure!(
             protocol.is_none_or(|protocol| protocol >= Protocol::OPERATIONS),
@@ -122,9 +134,9 @@ impl Rollouts {
             MemberRequest::Cutover(order) => self.migration()?.begin(&order).await.map(MemberReply::Cutover),
             MemberRequest::Drill(request) => self.drills.execute(request).await,
             MemberRequest::DeliveredAlerts(receiver) => {
-                self.blocking(move |_| Ok(MemberReply::Delivered(alerts::delivered(&config, receiver)))).await
+                self.blocking(move |this| Ok(MemberReply::Delivered(this.reports.delivered_alerts(receiver)))).await
             }
-            MemberRequest::TestAlerts => Ok(MemberReply::AlertTests(alerts::test(&config).await)),
+            MemberRequest::TestAlerts => Ok(MemberReply::AlertTests(self.reports.test_alerts().await)),
             MemberRequest::AdminKeyFingerprint => {
                 self.blocking(Self::admin_key_fingerprint).await.map(MemberReply::AdminKeyFingerprint)
             }

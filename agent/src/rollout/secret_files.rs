@@ -4,17 +4,17 @@ use std::{fs, os::unix::fs::MetadataExt as _, path::Path, sync::Arc, time::Durat
 
 use anyhow::Result;
 use futures::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::{Rollouts, is_node};
-use crate::health::local::LocalHealth;
 use baton_cluster::{health::catalog, ids::VoterId};
-use baton_host::files::parent_dir;
+use baton_host::{files::parent_dir, workers};
 use baton_rollout::{
     admin_key::AdminKey,
     install,
     protocol::{MemberReply, MemberRequest},
 };
+use baton_serving::health::local::LocalHealth;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -27,8 +27,8 @@ impl Rollouts {
     /// Runs until the agent exits.
     pub async fn watch_secret_files(self: Arc<Self>, health: Arc<LocalHealth>) {
         let mut examined = None;
+        self.node.snapshot().await;
         loop {
-            self.node.wait_for(|_| true).await;
             health.set(&catalog::ADMIN_KEY_UNUSABLE, self.admin_key_problem().await);
             // A large configuration is too expensive to parse every time.
             let changed = self.blocking(|this| Ok(change_times(&this.file))).await.ok();
@@ -38,7 +38,7 @@ impl Rollouts {
                 health.set(&catalog::PASSWORD_EXPOSED, problem);
                 examined = changed;
             }
-            sleep(INTERVAL).await;
+            workers::ticks(INTERVAL).await;
         }
     }
 
@@ -102,7 +102,7 @@ fn password_problem(file: &Path) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::components::testing::{add_key, cluster, config};
+    use crate::testing::{add_key, cluster, config};
 
     #[test]
     fn a_node_reports_its_key_unless_most_nodes_share_it() {

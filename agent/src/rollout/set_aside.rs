@@ -3,21 +3,16 @@
 //! The agent that moves the log exits before it knows the other node's. It leaves a marker, and the
 //! next agent continues once it has rejoined.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{fs, path::PathBuf, sync::Arc};
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
-use tracing::warn;
 
 use super::{
     Rollouts,
     journal::{self, Progress},
 };
-use crate::{admin::AdminService, node::Snapshot};
+use crate::admin::AdminService;
 use baton_api::Backend as _;
 use baton_cluster::{
     health::{Condition, Subject, catalog},
@@ -26,10 +21,9 @@ use baton_cluster::{
 };
 use baton_host::files::AtomicFile;
 use baton_rollout::install;
+use baton_serving::node::{SET_ASIDE_MARKER, Snapshot};
 use baton_telemetry::notice::{Notice, NoticeKind};
 
-/// This file in `data_dir` contains the path of the old log, and on a second line its changes, if they are known.
-const MARKER: &str = "set-aside";
 /// This file in `data_dir` contains a [`Loss`], until an operator has decided about it.
 const UNDECIDED: &str = "discarded.json";
 
@@ -40,13 +34,6 @@ pub(super) struct Loss {
     copies: Option<PathBuf>,
     /// The number of the revision that will count as the decision.
     decided_by: u64,
-}
-
-pub fn leave_marker(data_dir: &Path, old_log: &Path, changes: Option<Changes>) {
-    let text = format!("{}\n{}", old_log.display(), serde_json::json!(changes));
-    if let Err(error) = AtomicFile::durable(&data_dir.join(MARKER)).write(text) {
-        warn!(%error, "cannot note that the Raft log was set aside; `baton events` will not show it");
-    }
 }
 
 impl Loss {
@@ -81,7 +68,7 @@ impl Rollouts {
     fn keep_discarded(&self, revisions: &Revisions, is_pair: bool) -> Result<Option<String>> {
         let (running, progress) = (self.running(), self.journal.get());
         let data_dir = &running.this.data_dir;
-        let marker = fs::read_to_string(data_dir.join(MARKER)).unwrap_or_default();
+        let marker = fs::read_to_string(data_dir.join(SET_ASIDE_MARKER)).unwrap_or_default();
         let (old_log, changes) = marker.split_once('\n').unwrap_or((&marker, ""));
         let changes: Option<Changes> = serde_json::from_str(changes).unwrap_or(None);
         let last = progress.installation.number;
@@ -95,7 +82,7 @@ impl Rollouts {
             AtomicFile::durable(&data_dir.join(UNDECIDED)).write(serde_json::to_vec(&loss)?)?;
         }
         if !old_log.is_empty() {
-            fs::remove_file(data_dir.join(MARKER))?;
+            fs::remove_file(data_dir.join(SET_ASIDE_MARKER))?;
         }
         if discarded.is_some() {
             self.journal.set(Progress::default())?;

@@ -4,7 +4,6 @@ use anyhow::anyhow;
 use baton_ebpf::layout::SLOTS;
 use tracing::{info, warn};
 
-use crate::{lifecycle::vip_history, network::slots::GateSlots, stacks};
 use baton_cluster::ids::{GroupId, Incarnation};
 use baton_config::{Config, Hook};
 use baton_kernel::interfaces::Interfaces;
@@ -13,6 +12,7 @@ use baton_kernel::{
     capabilities::{Capabilities, Capability},
 };
 use baton_restart_helper::HelperConnection;
+use baton_serving::{configuration::vip_history, network::slots::GateSlots, stacks};
 
 /// Adopts the programs and maps that a restart helper has kept, or attaches new ones. Falls back to
 /// nftables, or to no gate if that is allowed. Also returns the helper and the gate slots.

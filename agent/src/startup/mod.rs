@@ -3,8 +3,9 @@
 mod instance_lock;
 mod kernel;
 mod panics;
-pub mod preflight;
 mod privileges;
+mod tasks;
+mod threads;
 
 use std::{
     path::Path,
@@ -13,37 +14,29 @@ use std::{
 };
 
 use anyhow::Context as _;
-use tokio::sync::{mpsc, oneshot};
+use tokio::{
+    sync::{mpsc, oneshot},
+    task::LocalSet,
+};
 use tracing::{error, info, warn};
 
 use crate::{
     admin::AdminService,
     drill::Drills,
-    fencing::{device_tests, power_on::PowerOn},
-    health::{findings, local, weighted_checks},
     lifecycle::{
-        active_config::{ActiveConfig, ConfigStore},
         executable::Executable,
         reconfigure::{Reconfigurer, Targets},
         reload::Reloader,
         serve::{self, Next},
-        vip_history::VipHistory,
-    },
-    migration::{self, Migration},
-    network::{
-        forwarded_flows::Sampler,
-        netconsole, ports,
-        renumbering::{self, OwnLinks},
-        route_guard,
-    },
-    node::{self, NodeHandle},
-    observe::{
-        event_exchange::{self, EventExchange},
         start_events,
     },
-    peer_message::PeerMessage,
-    rollout::{Journal, Rollouts, exchange},
-    stacks::StackBuilder,
+    migration::{self, Migration},
+    observe::{
+        event_exchange::{self, EventExchange},
+        reporter::{Reporter, Reporting},
+    },
+    reports::Reports,
+    rollout::{Journal, Rollouts},
 };
 use baton_backplane::heartbeat::HeartbeatState;
 use baton_cluster::ids::Incarnation;
@@ -51,6 +44,7 @@ use baton_config::Config;
 use baton_host::{
     clock, early_reload, rcu,
     realtime::{self, PriorityBoost},
+    workers,
 };
 use baton_kernel::{
     Kernel,
@@ -64,6 +58,24 @@ use baton_resources::{
         watchdog::Watchdog,
     },
     ocf::tools,
+};
+use baton_serving::{
+    configuration::{
+        active::{ActiveConfig, ConfigStore},
+        vip_history::VipHistory,
+    },
+    fencing::device_tests,
+    health::local,
+    member_calls,
+    network::{
+        forwarded_flows::Sampler,
+        renumbering::{self, OwnLinks},
+        route_guard,
+    },
+    node::{self, NodeHandle},
+    notify::Notifications,
+    peer_message::PeerMessage,
+    stacks::StackBuilder,
 };
 use baton_telemetry::{history::History, log, recorder::Recorder};
 
@@ -158,10 +170,18 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         watchdog: watchdog.clone(),
     };
     let (event_inbox, event_messages) = mpsc::channel(event_exchange::INBOX_MAX);
-    let (rollout_inbox, rollout_messages) = mpsc::channel(exchange::INBOX_MAX);
+    let (rollout_inbox, rollout_messages) = mpsc::channel(member_calls::INBOX_MAX);
     let (formation, reloaded) = (Formation::default(), restart_helper.is_some());
     let (reloads, reload_requests) = mpsc::unbounded_channel();
+    let send_event = {
+        let node = node.clone();
+        move |to, message| node.send_message(to, &PeerMessage::Events(message))
+    };
+    let events = Arc::new(EventExchange::new(history.clone(), send_event));
+    let (reports, readers) = Reporting::new(store.clone(), Arc::clone(&events));
+    let reports: Arc<dyn Reports> = Arc::new(reports);
     let agent = migration::Agent {
+        reports: Arc::clone(&reports),
         store: store.clone(),
         node: node.clone(),
         health: Arc::clone(&health),
@@ -191,7 +211,10 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         stacks,
         recorder: recorder.clone(),
         formation: formation.clone(),
-        migration: migration.clone(),
+        may_return_groups: Arc::new({
+            let migration = migration.clone();
+            move || migration.as_ref().is_some_and(|it| it.may_return_groups())
+        }),
         event_inbox,
         rollout_inbox,
         node: node.clone(),
@@ -201,15 +224,11 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     let core_thread = node::spawn(parts, inbox, exit_sender).context("cannot start the core thread")?;
     drop(boost);
 
-    let send_event = {
-        let node = node.clone();
-        move |to, message| node.send_message(to, &PeerMessage::Events(message))
-    };
-    let events = Arc::new(EventExchange::new(history.clone(), send_event));
     let device_tests = Arc::new(device_tests::DeviceTests::new(&config));
     let routers = Sampler::new(store.clone(), node.clone());
     let reconfigurer = Arc::new(Reconfigurer::new(targets, vip_history));
     let rollouts = Arc::new(Rollouts {
+        reports: Arc::clone(&reports),
         store: store.clone(),
         node: node.clone(),
         executable: executable.clone(),
@@ -218,7 +237,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         reloads: reloads.clone(),
         migration: migration.clone(),
         drills: Arc::new(Drills {
-            node: node.clone(),
+            reports: Arc::clone(&reports),
             store: store.clone(),
             recorder: recorder.clone(),
             reconfigurer: Arc::clone(&reconfigurer),
@@ -231,18 +250,17 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         key_lock: Mutex::default(),
     });
     let service = Arc::new(AdminService {
+        reports: Arc::clone(&reports),
         store: store.clone(),
         node: node.clone(),
-        history,
+        history: history.clone(),
         recorder: recorder.clone(),
-        events: Arc::clone(&events),
         formation,
         reloads,
-        device_tests: Arc::clone(&device_tests),
         kept_off: power.kept_off.clone(),
-        routers: Arc::clone(&routers),
-        health: Arc::clone(&health),
-        rollouts: Arc::clone(&rollouts),
+        routers,
+        health,
+        rollouts,
     });
     let reloader = Reloader {
         kernel,
@@ -255,28 +273,29 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         reconfigurer: Arc::clone(&reconfigurer),
         recorder: recorder.clone(),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime
-        .spawn(PowerOn::new(Arc::clone(&config), power.clone(), heartbeats, Arc::clone(&health), node.clone()).run());
-    runtime.spawn(device_tests::run(Arc::clone(&config), power, device_tests, node.clone()));
-    runtime.spawn(route_guard::run(store.clone(), node.clone(), Arc::clone(&health)));
-    runtime.spawn(local::monitor(health, store.clone()));
-    runtime.spawn(findings::publish(Arc::clone(&service)));
-    runtime.spawn(ports::watch(node.clone()));
-    runtime.spawn(netconsole::listen(Arc::clone(&config), node.clone()));
-    runtime.spawn(weighted_checks::run(store, node));
-    if let Some(migration) = migration {
-        runtime.spawn(migration.run());
-    }
-    runtime.spawn(routers.run());
-    runtime.spawn(exchange::serve(Arc::clone(&rollouts), rollout_messages));
-    runtime.spawn(Arc::clone(&rollouts).watch_drift());
-    runtime.spawn(Arc::clone(&rollouts).watch_secret_files(Arc::clone(&service.health)));
-    runtime.spawn(rollouts.drive(Arc::clone(&service)));
-    runtime.spawn(async move { events.serve(event_messages).await });
-    runtime.spawn(async move { reconfigurer.release_withheld_vips().await });
+    let notifications = Arc::new(Notifications::default());
+    let mut wiring = tasks::Wiring::new(Arc::clone(&service));
+    wiring.serving(&notifications);
+    wiring.fencing(power, heartbeats, Arc::clone(&device_tests));
+    let reporter = Reporter {
+        node,
+        history,
+        recorder: recorder.clone(),
+        device_tests,
+        migration,
+        readers,
+        observers: Default::default(),
+    };
+    wiring.reporting(reporter, events, event_messages);
+    let runtime = workers::runtime()?;
     runtime.spawn_blocking(move || start_events::record(&config, reloaded, &recorder));
-    let next = runtime.block_on(serve::serve(service, &reloader, reload_requests, exit));
+    let serve = async {
+        wiring.operations(rollout_messages)?;
+        let _threads = wiring.tasks.start().context("cannot start a thread")?;
+        let lifecycle = serve::serve(service, &reloader, &notifications, reload_requests, exit);
+        workers::LIFECYCLE.finish(Box::pin(lifecycle)).await.context("the main loop has failed")?
+    };
+    let next = runtime.block_on(async { LocalSet::new().run_until(serve).await });
     runtime.shutdown_background();
     route_guard::keep_for(
         &reloader.store.config(),

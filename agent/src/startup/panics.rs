@@ -1,18 +1,11 @@
-//! Aborts the process on a panic, so that the agent never runs with a part missing.
-//!
-//! Without the core thread nothing closes the gates, without the heartbeat thread nothing renews
-//! the lease, and a lost task no longer handles its input. After the abort, the lease expires.
+//! Aborts the process on a panic, unless serving can continue without the worker. The lease then expires.
 
-use std::{backtrace::Backtrace, env, panic, process, thread};
+use std::{backtrace::Backtrace, env, panic, process};
 
+use baton_host::workers;
 use baton_telemetry::log;
 
-/// The threads whose panics do not abort the process. The main thread either shuts down in order or
-/// loses only one client's task. The others return an error to the waiting caller, or only record
-/// events.
-const NON_FATAL_THREADS: [&str; 4] = ["main", "tokio-rt-worker", "baton-recorder", "baton-journal"];
-
-/// Installs a panic hook that prints a backtrace and aborts the process.
+/// Installs a panic hook that prints a backtrace, and may abort the process.
 pub fn abort_on_panic() {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
@@ -26,7 +19,7 @@ pub fn abort_on_panic() {
         if env::var_os("RUST_BACKTRACE").is_none() {
             eprintln!("{}", Backtrace::force_capture());
         }
-        if !thread::current().name().is_some_and(|name| NON_FATAL_THREADS.contains(&name)) {
+        if workers::is_panic_fatal() {
             process::abort();
         }
     }));
@@ -42,16 +35,21 @@ mod tests {
     const THREAD: &str = "BATON_TEST_PANIC_THREAD";
 
     #[test]
-    fn a_panic_aborts_the_process_except_on_threads_that_serve_clients() {
+    fn a_panic_aborts_the_process_unless_something_handles_it() {
         if let Ok(name) = std::env::var(THREAD) {
             abort_on_panic();
-            let thread = thread::Builder::new().name(name).spawn(|| panic!("on purpose")).unwrap();
-            assert!(thread.join().is_err());
+            let fail = || panic!("on purpose");
+            if name == "thread" {
+                assert!(thread::spawn(fail).join().is_err());
+            } else {
+                let runtime = baton_host::workers::runtime().unwrap();
+                assert!(runtime.block_on(runtime.spawn_blocking(fail)).is_err());
+            }
             return;
         }
         let module = module_path!().split_once("::").unwrap().1;
-        let test = format!("{module}::a_panic_aborts_the_process_except_on_threads_that_serve_clients");
-        for (name, aborts) in [("core", true), ("heartbeat", true), ("executor", true), ("main", false)] {
+        let test = format!("{module}::a_panic_aborts_the_process_unless_something_handles_it");
+        for (name, aborts) in [("thread", true), ("pool", false)] {
             let child = Command::new(std::env::current_exe().unwrap())
                 .args(["--exact", &test, "--nocapture"])
                 .env_remove("RUST_BACKTRACE")

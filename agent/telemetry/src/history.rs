@@ -11,7 +11,6 @@ use std::{
         atomic::{AtomicU64, Ordering},
         mpsc::{Receiver, SyncSender, sync_channel},
     },
-    thread,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -23,7 +22,6 @@ use super::{
     notice::{Notice, NoticeKind},
     outage::DowntimeCounter,
     record::{FailoverRecord, PhaseName},
-    recorder::STACK_BYTES,
 };
 use crate::absence;
 use baton_cluster::{
@@ -32,7 +30,7 @@ use baton_cluster::{
     service::Change,
     time::{Instant, nanos},
 };
-use baton_host::clock;
+use baton_host::{clock, workers};
 
 /// The number of changes of owner that are kept in memory. Notices have a separate limit of the
 /// same size, so that a repeatedly failing resource evicts no failovers.
@@ -114,10 +112,7 @@ impl History {
                 inner.unwritten.fetch_add(1, Ordering::Relaxed);
             }
         };
-        thread::Builder::new()
-            .name("baton-journal".into())
-            .stack_size(STACK_BYTES)
-            .spawn(move || write_records(&path, &waiting, count))?;
+        workers::JOURNAL.spawn(move || write_records(&path, &waiting, &count))?;
         Ok(history)
     }
 
@@ -280,7 +275,7 @@ fn read_records(path: &Path, state: &mut HistoryState) -> io::Result<()> {
 }
 
 fn write_records(path: &Path, waiting: &Receiver<Arc<Event>>, failed: impl Fn()) {
-    while let Ok(event) = waiting.recv() {
+    while let Ok(event) = workers::receive(waiting, None) {
         if let Err(e) = append(path, &event) {
             failed();
             tracing::warn!(error = %e, path = %path.display(), "cannot write to the event file");

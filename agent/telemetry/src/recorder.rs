@@ -11,7 +11,6 @@ use std::{
         atomic::{AtomicU64, Ordering},
         mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel},
     },
-    thread,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -33,13 +32,10 @@ use baton_cluster::{
     service::{Change, Downtime, Standing},
     time::Instant,
 };
-use baton_host::clock;
+use baton_host::{clock, workers};
 
 /// The capacity of the input queue. Further inputs are dropped and counted.
 const INPUT_QUEUE_MAX: usize = 8_192;
-/// The stack size of the recorder's threads. Memory may be locked, so the default of 2 MiB would be
-/// resident.
-pub(super) const STACK_BYTES: usize = 256 << 10;
 /// How often unfinished records are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of commands that are remembered to attribute moves to operators, and for how long.
@@ -89,7 +85,7 @@ impl Recorder {
     ) -> io::Result<Self> {
         let (inputs, waiting) = sync_channel(INPUT_QUEUE_MAX);
         let dropped = history.dropped_inputs();
-        let worker = RecorderThread {
+        let mut worker = RecorderThread {
             assembler: RecordAssembler::new(me),
             outages: OutageTracker::default(),
             undecided: Vec::new(),
@@ -99,10 +95,7 @@ impl Recorder {
             history,
             is_trial,
         };
-        thread::Builder::new()
-            .name("baton-recorder".into())
-            .stack_size(STACK_BYTES)
-            .spawn(move || worker.run(&waiting))?;
+        workers::RECORDER.spawn(move || worker.run(&waiting))?;
         Ok(Self { inputs, dropped })
     }
 
@@ -155,14 +148,10 @@ struct RecorderThread {
 }
 
 impl RecorderThread {
-    fn run(mut self, waiting: &Receiver<(Nanos, Input)>) {
+    fn run(&mut self, waiting: &Receiver<(Nanos, Input)>) {
         loop {
-            let next = if self.assembler.has_pending() || self.outages.has_pending() || !self.undecided.is_empty() {
-                waiting.recv_timeout(POLL_INTERVAL)
-            } else {
-                waiting.recv().map_err(|_ended| RecvTimeoutError::Disconnected)
-            };
-            match next {
+            let has_pending = self.assembler.has_pending() || self.outages.has_pending() || !self.undecided.is_empty();
+            match workers::receive(waiting, has_pending.then_some(POLL_INTERVAL)) {
                 Ok((at, input)) => {
                     self.handle_input(at, &input);
                     // Queued inputs usually belong together, so handle all of them before checking

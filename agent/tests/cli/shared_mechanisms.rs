@@ -130,7 +130,8 @@ fn typical_copies_are_recognized() {
 }
 
 /// The code that handles resources of every kind, and must reach them through the registry.
-const INDEPENDENT_OF_KINDS: [&str; 4] = ["api/src/control", "src/executor", "src/node/", "src/stacks.rs"];
+const INDEPENDENT_OF_KINDS: [&str; 4] =
+    ["api/src/control", "serving/src/executor", "serving/src/node/", "serving/src/stacks.rs"];
 
 /// Returns the words of all paths and imports that begin with `baton_resources::`.
 fn names_from_resources(code: &str) -> Vec<&str> {
@@ -157,9 +158,32 @@ fn general_code_imports_no_particular_resource_kind() {
 #[test]
 fn the_core_thread_reads_no_unbounded_channel() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    for path in ["src/node", "src/network"].into_iter().flat_map(|dir| source_files(&root.join(dir))) {
+    for path in ["serving/src/node", "serving/src/network"].into_iter().flat_map(|dir| source_files(&root.join(dir))) {
         let code = fs::read_to_string(&path).unwrap();
         let is_unbounded = contains_any(&code, &["unbounded_channel", "UnboundedReceiver", "mpsc::channel()"]);
         assert!(!is_unbounded, "{} must use `NodeHandle` or a bounded channel", path.display());
+    }
+}
+
+#[test]
+fn imports_point_down() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    for path in source_files(&root) {
+        let above: &[&str] = match path.strip_prefix(&root).unwrap().iter().next().unwrap().to_str().unwrap() {
+            "lib.rs" | "startup" => &[],
+            "observe" => &["startup::"],
+            _ => &["startup::", "observe::"],
+        };
+        assert!(!contains_any(&fs::read_to_string(&path).unwrap(), above), "{} uses one of {above:?}", path.display());
+    }
+}
+
+#[test]
+fn every_thread_of_the_agent_is_a_declared_worker() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    for path in ["src", "serving/src"].into_iter().flat_map(|dir| source_files(&root.join(dir))) {
+        let text = fs::read_to_string(&path).unwrap();
+        let starts_one = contains_any(text.split("mod tests {").next().unwrap(), &["thread::Builder", "thread::spawn"]);
+        assert!(!starts_one || path.ends_with("startup/threads.rs"), "{} must use baton_host::workers", path.display());
     }
 }

@@ -99,6 +99,7 @@ const PREFIXES: &[(Shard, &[&str])] = &[
             "cluster::systemd::",
             "cluster::top::",
             "cluster::wireguard::",
+            "moves::balancers::workers::each_",
             "moves::false_alarms::downloads_",
             "moves::haproxy::",
             "moves::keepalive::",

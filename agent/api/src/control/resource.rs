@@ -32,7 +32,7 @@ pub(super) async fn reload<B: Backend>(
     resource: &str,
 ) -> Result<String, RequestError> {
     let shared = &backend.config().shared;
-    let status = backend.status().await;
+    let status = backend.status().await?;
     let configured = shared.groups.get(group).ok_or_else(|| format!("unknown group {group}"))?;
     let is_alive =
         |node: &VoterId| status.voters.iter().any(|voter| voter.id == *node && voter.liveness == Liveness::Alive);

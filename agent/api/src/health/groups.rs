@@ -31,37 +31,56 @@ pub(super) fn problems(status: &StatusReport, group: &GroupStatus) -> Vec<Condit
     found
 }
 
-/// The problems of a group's resources on one node.
-pub(super) fn resource_problems(group: &GroupStatus, NodeRun { node, run }: &NodeRun) -> Vec<Condition> {
-    let name = &group.name;
-    let cleanup = format!("Fix the cause, then run `baton group cleanup {name}`");
-    let mut found = Vec::new();
-    if let Some(why) = &run.blocked {
-        let cause = format!("{name} is blocked on {node}: {why}");
-        found.push(group_problem(group, &catalog::BLOCKED, cause).on(node).next(&cleanup));
-    }
-    // A node refuses the group after a failure, although the resource is stopped by then.
-    let refuses = group.has_obstacle(node, Ineligibility::Refuses);
-    for resource in &run.resources {
-        let was_stopped_after_failure = refuses && resource.state == RunState::Stopped && resource.last_error.is_some();
-        if resource.state == RunState::Failed || was_stopped_after_failure {
-            let cause = format!("{name}/{} failed on {node}{}", resource.name, detail(resource.last_error.as_ref()));
-            let mut problem = group_problem(group, &catalog::RESOURCE_FAILED, cause).on(node).item(&resource.name);
-            if resource.optional {
-                problem.severity = Severity::Warning;
-            }
-            found.push(problem.next(&cleanup));
+pub(super) fn resource_problems(group: &GroupStatus, run: &NodeRun) -> Vec<Condition> {
+    let is_owner = group.owner.as_ref() == Some(&run.node);
+    GroupOnNode { name: &group.name, run, is_owner, refuses: group.has_obstacle(&run.node, Ineligibility::Refuses) }
+        .problems()
+}
+
+pub struct GroupOnNode<'a> {
+    pub name: &'a str,
+    pub run: &'a NodeRun,
+    pub is_owner: bool,
+    /// A node refuses the group after a failure, although the resource is stopped by then.
+    pub refuses: bool,
+}
+
+impl GroupOnNode<'_> {
+    pub fn problems(self) -> Vec<Condition> {
+        let Self { name, run: NodeRun { node, run }, is_owner, refuses } = self;
+        let cleanup = format!("Fix the cause, then run `baton group cleanup {name}`");
+        let mut found = Vec::new();
+        if let Some(why) = &run.blocked {
+            let cause = format!("{name} is blocked on {node}: {why}");
+            found.push(catalog::BLOCKED.about(Subject::Group(name.to_owned()), cause).on(node).next(&cleanup));
         }
+        for resource in &run.resources {
+            let was_stopped_after_failure =
+                refuses && resource.state == RunState::Stopped && resource.last_error.is_some();
+            if resource.state == RunState::Failed || was_stopped_after_failure {
+                let cause =
+                    format!("{name}/{} failed on {node}{}", resource.name, detail(resource.last_error.as_ref()));
+                let mut problem = catalog::RESOURCE_FAILED
+                    .about(Subject::Group(name.to_owned()), cause)
+                    .on(node)
+                    .item(&resource.name);
+                if resource.optional {
+                    problem.severity = Severity::Warning;
+                }
+                found.push(problem.next(&cleanup));
+            }
+        }
+        if is_owner && let Some(announcement) = &run.announcement {
+            let consequence =
+                if announcement.was_confirmed { "may be unable to fail over" } else { "is not reached yet" };
+            let cause = format!("{name} {consequence}: on {node}, {announcement}");
+            let next = format!("Baton keeps trying; see the agent's log on {node}");
+            found.push(
+                catalog::ANNOUNCEMENT_UNVERIFIED.about(Subject::Group(name.to_owned()), cause).on(node).next(next),
+            );
+        }
+        found
     }
-    if group.owner.as_ref() == Some(node)
-        && let Some(announcement) = &run.announcement
-    {
-        let consequence = if announcement.was_confirmed { "may be unable to fail over" } else { "is not reached yet" };
-        let cause = format!("{name} {consequence}: on {node}, {announcement}");
-        let next = format!("Baton keeps trying; see the agent's log on {node}");
-        found.push(group_problem(group, &catalog::ANNOUNCEMENT_UNVERIFIED, cause).on(node).next(next));
-    }
-    found
 }
 
 fn pending_fence(group: &GroupStatus) -> Option<Condition> {

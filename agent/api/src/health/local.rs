@@ -1,8 +1,9 @@
-//! The problems that only the reporting member can see. Its agent publishes them as conditions, so
-//! that all members give the same verdict.
+//! The problems that only the reporting member can see. Its agent applies the same rules without a
+//! status, and publishes the results, so that all members give the same verdict.
 
-use super::{GroupState, groups, members::member_problem, traffic};
-use crate::status::{FenceDeviceStatus, GroupStatus, Liveness, StatusReport, VoterStatus};
+use super::{GroupState, groups, members::member_problem};
+pub use super::{groups::GroupOnNode, traffic::dropped_traffic};
+use crate::status::{FenceDeviceStatus, LinkStatus, Liveness, ProbeStatus, StatusReport, VipStatus, VoterStatus};
 use baton_cluster::{
     health::{Condition, Declaration, Subject, catalog},
     ids::Role,
@@ -12,37 +13,49 @@ pub fn findings(status: &StatusReport) -> Vec<Condition> {
     let node = &status.node;
     let mut found = status.findings.clone();
     found.extend(lease(status));
-    for interface in status.interfaces.iter().filter(|interface| !interface.up) {
-        let device = &interface.device;
-        let problem = member_problem(node, &catalog::INTERFACE_DOWN, format!("interface {device} is down on {node}"));
-        found.push(problem.item(device).next(format!("Check the cable, the switch port and `ip link show {device}`")));
-    }
+    found.extend(status.interfaces.iter().filter(|it| !it.up).map(|it| interface_down(node, &it.device)));
     for peer in status.voters.iter().filter(|member| !member.me && member.liveness == Liveness::Alive) {
-        found.extend(backplane(node, peer));
+        found.extend(backplane(node, &peer.name, &peer.links));
     }
     for group in &status.groups {
         for run in group.runs.iter().filter(|run| run.node == *node) {
             found.extend(groups::resource_problems(group, run));
         }
         if group.serving_here {
-            found.extend(vips(status, group));
+            let served = ServedGroup {
+                name: &group.name,
+                state: status.state_of(group),
+                vips: &group.vips,
+                without_link: group.vips.iter().find(|vip| status.link_is_down(group, vip)),
+                probe: group.probe.as_ref(),
+            };
+            found.extend(vips(node, &served));
         }
     }
     if let Some(pair) = &status.pair {
         found.extend(pair.tie_breaker_problems(node).map(|problem| problem.on(node)));
     }
     found.extend(status.fence_devices.iter().filter_map(|device| FenceDeviceStatus::problem(device, node)));
-    found.extend(traffic::problems(status));
+    found.extend(dropped_traffic(node, &status.refused, status.voters.iter().any(VoterStatus::is_unreachable)));
     found
+}
+
+pub fn interface_down(node: &str, device: &str) -> Condition {
+    let problem = member_problem(node, &catalog::INTERFACE_DOWN, format!("interface {device} is down on {node}"));
+    problem.item(device).next(format!("Check the cable, the switch port and `ip link show {device}`"))
+}
+
+pub fn lease_not_enforced(node: &str) -> Condition {
+    let cause = format!("the lease is not enforced in the kernel, so {node} keeps serving if its agent hangs");
+    let next = format!("Run `baton doctor` on {node}. Without `unenforced_lease`, nftables can replace eBPF");
+    member_problem(node, &catalog::LEASE_NOT_ENFORCED, cause).next(next)
 }
 
 fn lease(status: &StatusReport) -> Vec<Condition> {
     let node = &status.node;
     let mut found = Vec::new();
     if status.role == Role::Node && !status.lease.enforced {
-        let cause = format!("the lease is not enforced in the kernel, so {node} keeps serving if its agent hangs");
-        let next = format!("Run `baton doctor` on {node}. Without `unenforced_lease`, nftables can replace eBPF");
-        found.push(member_problem(node, &catalog::LEASE_NOT_ENFORCED, cause).next(next));
+        found.push(lease_not_enforced(node));
     }
     if status.lease.disturbed > 0 {
         let times = match status.lease.disturbed {
@@ -60,21 +73,20 @@ fn lease(status: &StatusReport) -> Vec<Condition> {
 
 /// The problems of the links from `node` to a peer that is online. Their item is the number of the
 /// link, which is the same on all members.
-fn backplane(node: &str, peer: &VoterStatus) -> Vec<Condition> {
-    let name = &peer.name;
+pub fn backplane(node: &str, name: &str, links: &[LinkStatus]) -> Vec<Condition> {
     let mut found = Vec::new();
-    if let Some(first) = peer.links.iter().position(|link| !link.up) {
-        let down: Vec<&str> = peer.links.iter().filter(|link| !link.up).map(|link| &*link.device).collect();
+    if let Some(first) = links.iter().position(|link| !link.up) {
+        let down: Vec<&str> = links.iter().filter(|link| !link.up).map(|link| &*link.device).collect();
         let cause = format!(
             "backplane links to {name} down: {} of {} ({}), as seen from {node}",
             down.len(),
-            peer.links.len(),
+            links.len(),
             down.join(", ")
         );
         let problem = member_problem(name, &catalog::BACKPLANE_DOWN, cause).on(node).item(first.to_string());
         found.push(problem.next("Check the cables, switches and firewalls"));
     }
-    for (number, link) in peer.links.iter().enumerate() {
+    for (number, link) in links.iter().enumerate() {
         if link.up
             && let Some(fault) = &link.fault
         {
@@ -86,13 +98,20 @@ fn backplane(node: &str, peer: &VoterStatus) -> Vec<Condition> {
     found
 }
 
-/// The problems of the VIPs of a group that this node serves.
-fn vips(status: &StatusReport, group: &GroupStatus) -> Vec<Condition> {
-    let name = &group.name;
-    let node = &status.node;
-    let problem = |what: &Declaration, cause: String| what.about(Subject::Group(name.clone()), cause).on(node);
+/// A group whose gate is open on this node.
+pub struct ServedGroup<'a> {
+    pub name: &'a str,
+    pub state: GroupState,
+    pub vips: &'a [VipStatus],
+    pub without_link: Option<&'a VipStatus>,
+    pub probe: Option<&'a ProbeStatus>,
+}
+
+pub fn vips(node: &str, group: &ServedGroup<'_>) -> Vec<Condition> {
+    let name = group.name;
+    let problem = |what: &Declaration, cause: String| what.about(Subject::Group(name.to_owned()), cause).on(node);
     let mut found = Vec::new();
-    if let Some(vip) = group.vips.iter().find(|vip| status.link_is_down(group, vip)) {
+    if let Some(vip) = group.without_link {
         let cause = format!("clients cannot reach {name} because {} is down on {node}", vip.device);
         found.push(problem(&catalog::VIP_LINK_DOWN, cause).next(format!("Run `baton explain {name}`")));
     }
@@ -103,8 +122,8 @@ fn vips(status: &StatusReport, group: &GroupStatus) -> Vec<Condition> {
         found.push(problem(&catalog::VIP_UNANSWERED, cause).next("Check the switch ports and VLANs of both machines"));
     }
     // A group adds its VIPs after its other resources have started.
-    let has_started = matches!(status.state_of(group), GroupState::Serving | GroupState::Unreachable);
-    for vip in &group.vips {
+    let has_started = matches!(group.state, GroupState::Serving | GroupState::Unreachable);
+    for vip in group.vips {
         let address = &vip.address;
         if has_started && vip.is_missing() {
             let cause = format!("VIP {address} is missing from {} on {node}", vip.device);

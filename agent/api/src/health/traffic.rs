@@ -1,22 +1,22 @@
 //! Problems that follow from traffic that was dropped on the backplane.
 
-use crate::status::{StatusReport, VoterStatus};
+use std::collections::BTreeMap;
+
 use baton_cluster::health::{Condition, Severity, catalog};
 
 /// Smaller counts within two minutes appear only in the metrics.
 const COUNT_MIN: u64 = 10;
 
-pub(super) fn problems(status: &StatusReport) -> Vec<Condition> {
-    // A switch forgets the port of a machine that is off, and floods the heartbeats for it to all
-    // other members.
-    let flooded = status.voters.iter().any(VoterStatus::is_unreachable);
-    let frequent = status.refused.iter().filter(|(_, count)| **count >= COUNT_MIN);
+/// `flooded` means that a member is unreachable. A switch forgets the port of a machine that is off, and floods the
+/// heartbeats for it to all other members.
+pub fn dropped_traffic(node: &str, refused: &BTreeMap<String, u64>, flooded: bool) -> Vec<Condition> {
+    let frequent = refused.iter().filter(|(_, count)| **count >= COUNT_MIN);
     let unexpected = frequent.filter(|(reason, _)| !(flooded && *reason == "stray"));
     let problem = |(reason, count): (&String, &u64)| {
         let (severity, what, next) = describe(reason)?;
         let verb = if reason == "miswired" { "accepted" } else { "dropped" };
         let cause = format!("{verb} {count} {what} in the last 2 minutes");
-        Some(Condition { severity, ..catalog::DROPPED_TRAFFIC.on_machine(&status.node, cause).item(reason).next(next) })
+        Some(Condition { severity, ..catalog::DROPPED_TRAFFIC.on_machine(node, cause).item(reason).next(next) })
     };
     unexpected.filter_map(problem).collect()
 }

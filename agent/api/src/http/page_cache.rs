@@ -98,7 +98,7 @@ impl<B: Backend> PageCache<B> {
         if let Some((_, rendered)) = newest.as_ref().filter(|(at, _)| at.elapsed() < REFRESH_INTERVAL) {
             return Some(rendered.clone());
         }
-        let (mut report, metrics) = timeout(RESPONSE_TIMEOUT, self.backend.overview()).await.ok()?;
+        let (mut report, metrics) = timeout(RESPONSE_TIMEOUT, self.backend.overview()).await.ok()?.ok()?;
         self.add_remote_runs(&mut report).await;
         let data = PageData { report, metrics, events: self.backend.history().since(0) };
         let parts = page::parts(&data);

@@ -39,7 +39,7 @@ impl FenceDeviceStatus {
     }
 
     /// The problem, if the device is unusable.
-    pub(crate) fn problem(&self, tested_by: &str) -> Option<Condition> {
+    pub fn problem(&self, tested_by: &str) -> Option<Condition> {
         let (name, why) = (&self.name, self.error.as_ref()?);
         let cause = format!("fence device {name} cannot power off {}: {why}", self.nodes.join(" and "));
         let problem =

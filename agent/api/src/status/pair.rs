@@ -135,7 +135,7 @@ impl PairStatus {
     }
 
     /// The problems of the network as the tie-breaker.
-    pub(crate) fn tie_breaker_problems(&self, me: &str) -> impl Iterator<Item = Condition> {
+    pub fn tie_breaker_problems(&self, me: &str) -> impl Iterator<Item = Condition> {
         let other = &self.other;
         let no_target = self.lacks_target.then(|| {
             let cause = if self.peer_is_off {

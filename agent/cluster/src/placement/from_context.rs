@@ -118,6 +118,13 @@ pub(crate) fn plan_input(
     PlanInput { nodes, groups }
 }
 
+pub(crate) fn plan_for_leaving(ctx: &Context<'_>) -> super::Plan {
+    let mut state = ctx.state.clone();
+    state.voters.entry(ctx.me()).and_modify(|voter| voter.standby = true);
+    let pin = |_: &GroupId, group: &GroupState| group.draining().map(PinReason::Draining);
+    super::plan(&plan_input(&Context { state: &state, ..*ctx }, None, pin, |_| Failback::Off))
+}
+
 /// Returns the node that should take over if it can: the prepared target of a move, or else a node
 /// whose connections would otherwise be at risk.
 fn natural_successor(ctx: &Context<'_>, id: &GroupId, state: &GroupState, lost: Option<VoterId>) -> Option<VoterId> {

@@ -21,7 +21,9 @@ mod tests;
 pub mod text;
 mod working_plan;
 
-pub(super) use self::from_context::{needs_plan, plan_input, seeks_node, unplaceable_groups, violated_constraints};
+pub(super) use self::from_context::{
+    needs_plan, plan_for_leaving, plan_input, seeks_node, unplaceable_groups, violated_constraints,
+};
 pub use self::{
     input::{Amount, Constraints, NodeCapacity, PlanInput},
     plan::{BetterNode, Obstacle, Placement, PlacementReason, Plan, Step, Wait, obstacles_to_move, plan},

@@ -8,10 +8,10 @@ use std::{
     time::Duration,
 };
 
-use baton_host::{clock, realtime};
+use baton_host::{clock, descriptors, realtime, workers};
 use baton_types::ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, VoterId};
 use bytes::Bytes;
-use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
+use rustix::event::{EventfdFlags, eventfd};
 use rustix::thread::{Pid, gettid};
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
@@ -33,8 +33,6 @@ const OVERFLOW_WARNING_INTERVAL: Nanos = 60_000 * MILLISECOND;
 /// How long the thread keeps its real-time priority after a takeover. Otherwise the clients that
 /// reconnect first would delay the resets of the others. A longer sweep must not starve the service.
 const BOOST_TIME: Nanos = 100 * MILLISECOND;
-/// The thread's stack size. Memory may be locked.
-const STACK_BYTES: usize = 512 << 10;
 
 /// The handle of the thread, which exits when the last clone is dropped. No method waits for the
 /// thread, so a real-time thread may call them.
@@ -71,15 +69,17 @@ impl Recovery {
         let (publisher, status) = watch::channel(Status::default());
         let capture = Capture::default();
         let spare = capture.spare();
-        let worker = Worker { capture, inbox, updates: update_inbox, status: publisher, wake: Arc::clone(&wake) };
+        let mut worker = Worker { capture, inbox, updates: update_inbox, status: publisher, wake: Arc::clone(&wake) };
         let thread = Arc::new(OnceLock::new());
-        let (builder, id) =
-            (std::thread::Builder::new().name("recovery".into()).stack_size(STACK_BYTES), Arc::clone(&thread));
-        builder.spawn(move || {
-            if settings.realtime {
+        let id = settings.realtime.then(|| Arc::clone(&thread));
+        let limit = settings.connections_max;
+        let mut engine = Engine::new(settings, agent);
+        let mut source = KernelSource::default();
+        workers::RECOVERY.spawn(move || {
+            if let Some(id) = &id {
                 id.get_or_init(gettid);
             }
-            worker.run(settings, agent);
+            worker.run(&mut engine, &mut source, limit);
         })?;
         Ok(Self(Arc::new(Handle { messages, updates, status, wake, spare, thread })))
     }
@@ -156,9 +156,8 @@ struct Worker {
 }
 
 impl Worker {
-    fn run(mut self, settings: Settings, agent: impl Agent) {
-        let (limit, mut source) = (settings.connections_max, KernelSource::default());
-        let (mut engine, mut sockets) = (Engine::new(settings, agent), SweepSockets::default());
+    fn run(&mut self, engine: &mut Engine<impl Agent>, source: &mut KernelSource, limit: usize) {
+        let mut sockets = SweepSockets::default();
         let (mut status_at, mut warning_at, mut boosted_until) = (0, 0, None);
         loop {
             rustix::io::read(&self.wake, &mut [0; 8]).ok();
@@ -177,14 +176,14 @@ impl Worker {
                     }
                     Update::GateClosing(slot) => self.capture.begin(now, slot),
                     Update::Offline(groups) => engine.set_offline(groups),
-                    Update::Stop => return,
+                    Update::Stop => return workers::dismiss(),
                 }
             }
             while let Ok((from, message)) = self.inbox.try_recv() {
                 engine.receive_message(now, from, &message);
             }
             sockets.receive(|segment, hop| engine.receive_segment(now, segment, hop));
-            let step_at = engine.step(now, &mut source, &mut sockets);
+            let step_at = engine.step(now, source, &mut sockets);
             let capture_end = self.capture.step(now, |slot| engine.is_gate_closed(slot));
             if boosted_until.take_if(|until| now >= *until || !engine.is_in_first_round()).is_some() {
                 realtime::set_priority(gettid(), 0);
@@ -216,12 +215,8 @@ impl Worker {
             awaited.extend(sockets.descriptors());
             awaited.extend(self.capture.descriptor());
             awaited.push(self.wake.as_fd());
-            let mut descriptors: Vec<_> =
-                awaited.into_iter().map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
             let timeout = deadlines.into_iter().flatten().min().map(|at| at.saturating_sub(clock::now()));
-            let timeout = timeout.and_then(|nanos| Timespec::try_from(Duration::from_nanos(nanos)).ok());
-            // An interrupted wait only causes an early step.
-            poll(&mut descriptors, timeout.as_ref()).ok();
+            descriptors::wait_until_readable(awaited.into_iter(), timeout.map(Duration::from_nanos));
         }
     }
 }

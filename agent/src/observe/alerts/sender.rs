@@ -17,11 +17,11 @@ use super::{
     Fired, Firing, Message, POLL_INTERVAL, Receiver,
     ledger::{self, Ledger, News},
 };
-use crate::node::NodeHandle;
 use baton_cluster::{backoff::Backoff, ids::VoterId};
 use baton_config::{Alert, AlertKind, Config};
 use baton_host::{clock, files::AtomicFile};
 use baton_rollout::protocol::{MemberReply, MemberRequest};
+use baton_serving::node::NodeHandle;
 
 /// How often active alerts are posted again. Alertmanager resolves an alert that is not repeated.
 const REPEAT: Duration = Duration::from_secs(60);

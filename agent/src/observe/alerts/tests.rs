@@ -17,7 +17,7 @@ use tokio_rustls::rustls::{
 };
 
 use super::{webhook::Webhook, *};
-use crate::components::testing;
+use crate::testing;
 use baton_config::AlertReceiver;
 use baton_host::url::HttpUrl;
 use baton_resources::command_runner::CommandRunner;

@@ -3,7 +3,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::*;
-use crate::components::testing::{A, B, Fixture, SECOND, cluster, web};
+use crate::testing::{A, B, Fixture, SECOND, cluster, web};
 use baton_api::{alerts, status::StatusReport};
 use baton_cluster::{
     health::{Declaration, gate},

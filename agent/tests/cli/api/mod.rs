@@ -363,7 +363,8 @@ fn status_group_has_read_only_access() {
     ));
     let mut control = control;
     control.allow_read_access("daemon").unwrap();
-    runtime.spawn(control.serve(servers.backend.clone()));
+    let backend = servers.backend.clone();
+    runtime.spawn(async move { control.serve(backend).await });
     drop(inside);
     const REQUESTS: &str = "{\"request\":\"status\"}\n{\"request\":\"standby\",\"node\":\"lb1\",\"on\":true}\n";
     // On Debian, the group "daemon" has GID 1.

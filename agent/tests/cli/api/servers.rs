@@ -53,6 +53,12 @@ pub struct FakeBackend {
     attributes: Mutex<BTreeMap<String, String>>,
 }
 
+impl FakeBackend {
+    async fn metrics(&self) -> MetricsSnapshot {
+        MetricsSnapshot { cluster: "lb".into(), node: "lb1".into(), quorum: true, ..MetricsSnapshot::default() }
+    }
+}
+
 impl Backend for FakeBackend {
     async fn revisions(&self) -> Result<baton_rollout::protocol::Record, RequestError> {
         Err("no revisions".to_owned().into())
@@ -78,10 +84,15 @@ impl Backend for FakeBackend {
         &self.history
     }
 
-    fn status(&self) -> impl Future<Output = StatusReport> + Send {
+    fn serves_here(&self, group: &GroupId) -> bool {
+        let status = self.status.lock().unwrap();
+        status.group(&group.0).is_some_and(|group| status.serves_here(group))
+    }
+
+    async fn status(&self) -> Result<StatusReport, RequestError> {
         let mut status = self.status.lock().unwrap().clone();
         status.risks = risks::risks(&self.config.shared, &status);
-        async move { status }
+        Ok(status)
     }
 
     fn group_runs(&self, group: GroupId) -> impl Future<Output = Vec<NodeRun>> + Send {
@@ -90,12 +101,8 @@ impl Backend for FakeBackend {
         async move { found.unwrap_or_default() }
     }
 
-    async fn overview(&self) -> (StatusReport, MetricsSnapshot) {
-        (self.status().await, self.metrics().await)
-    }
-
-    async fn metrics(&self) -> MetricsSnapshot {
-        MetricsSnapshot { cluster: "lb".into(), node: "lb1".into(), quorum: true, ..MetricsSnapshot::default() }
+    async fn overview(&self) -> Result<(StatusReport, MetricsSnapshot), RequestError> {
+        Ok((self.status().await?, self.metrics().await))
     }
 
     async fn restart(&self, within: u64, exit: bool) -> Result<String, RequestError> {
@@ -581,7 +588,8 @@ impl Servers {
         });
         let http = runtime.block_on(async {
             let control = ControlSocket::bind(&dir.path().join("run/control.sock")).unwrap();
-            tokio::spawn(control.serve(backend.clone()));
+            let served = backend.clone();
+            tokio::spawn(async move { control.serve(served).await });
             let http = HttpServer::bind((Ipv4Addr::LOCALHOST, 0).into()).await.unwrap();
             let address = http.local_addr().unwrap();
             tokio::spawn(http.serve(backend.clone()));

@@ -9,6 +9,7 @@ mod restarts;
 mod shared;
 mod slow;
 mod verifier;
+mod workers;
 
 use std::{net::TcpStream, ops::Deref, path::Path};
 

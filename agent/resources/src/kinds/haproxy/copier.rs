@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     fs, io, mem,
     sync::{Arc, Mutex, atomic::Ordering::SeqCst},
-    thread::{self, JoinHandle},
+    thread::JoinHandle,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -33,6 +33,7 @@ use baton_haproxy::{
 use baton_host::{
     clock,
     process::{Identity, Process},
+    workers,
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -61,7 +62,10 @@ struct Stored<L> {
 pub fn spawn(setup: &Arc<Setup>, shared: &Arc<SharedState>) -> io::Result<JoinHandle<()>> {
     let setup = Arc::clone(setup);
     let shared = Arc::clone(shared);
-    thread::Builder::new().name("haproxy-copier".into()).spawn(move || Copier::new(setup, shared).run())
+    // Creating it reads a file, which the caller must not wait for.
+    let mut copier = None;
+    workers::HAPROXY_COPIER
+        .spawn(move || copier.get_or_insert_with(|| Copier::new(Arc::clone(&setup), Arc::clone(&shared))).run())
 }
 
 struct Copier {
@@ -110,9 +114,9 @@ impl Copier {
         }
     }
 
-    fn run(mut self) {
+    fn run(&mut self) {
         let mut requests: Vec<Request> = Vec::new();
-        while !self.shared.shutdown.load(SeqCst) {
+        while !self.shared.is_dismissed() {
             requests.append(&mut lock(&self.shared.changes.requests));
             requests.retain(|request| Instant::now() < request.deadline);
             let depth = requests.iter().map(|request| request.depth).max().unwrap_or(Depth::Due);

@@ -2,8 +2,8 @@
 
 use std::{
     io,
-    sync::{Arc, atomic::Ordering::SeqCst},
-    thread::{self, JoinHandle},
+    sync::Arc,
+    thread::JoinHandle,
     time::{Duration, Instant},
 };
 
@@ -14,6 +14,7 @@ use super::{
     phase::SharedState,
     users::{User, lock},
 };
+use baton_host::workers;
 use baton_types::ids::VoterId;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -45,12 +46,12 @@ enum Outcome {
 
 pub fn spawn(shared: &Arc<SharedState>) -> io::Result<JoinHandle<()>> {
     let shared = Arc::clone(shared);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-    thread::Builder::new().name("haproxy-courier".into()).spawn(move || runtime.block_on(run(&shared)))
+    let runtime = workers::runtime()?;
+    workers::HAPROXY_COURIER.spawn(move || workers::block_on(&runtime, run(&shared)))
 }
 
 async fn run(shared: &SharedState) {
-    while !shared.shutdown.load(SeqCst) {
+    while !shared.is_dismissed() {
         let attempts = shared.users.peers().into_iter().map(|(node, user)| send(shared, node, user));
         let news = shared.changes.courier.notified();
         match join_all(attempts).await.into_iter().max() {

@@ -35,9 +35,7 @@ struct Handover {
 
 impl Stateful for Haproxy {
     fn export(&mut self) -> Work<'_, Export> {
-        let has_stopped = self.instance.as_ref().is_some_and(|instance| instance.has_stopped_copying());
         let problem = match self.liveness() {
-            _ if has_stopped => "is no longer watched; see the agent log",
             Liveness::Responsive => return Work::pending(self.with_running(Operation::Export, export)),
             // Without a worker, there is no state to lose.
             Liveness::BetweenWorkers => return Work::ok(Export::default()),

@@ -23,9 +23,6 @@ pub struct Instance {
     pub shared: Arc<SharedState>,
     setup: Arc<Setup>,
     supervisor: Option<JoinHandle<()>>,
-    observer: Option<JoinHandle<()>>,
-    /// The copier and the courier. HAProxy can serve without them.
-    copying: Vec<JoinHandle<()>>,
 }
 
 impl Instance {
@@ -41,12 +38,11 @@ impl Instance {
         }
         let shared = Arc::new(SharedState::new()?);
         shared.users.add(user);
-        let mut instance =
-            Self { shared, setup: Arc::clone(&user.setup), supervisor: None, observer: None, copying: Vec::new() };
+        let mut instance = Self { shared, setup: Arc::clone(&user.setup), supervisor: None };
         instance.supervisor = Some(supervisor::spawn(&instance.setup, &instance.shared, exits)?);
-        instance.observer = Some(observer::spawn(&instance.setup, &instance.shared)?);
-        instance.copying.push(copier::spawn(&instance.setup, &instance.shared)?);
-        instance.copying.push(courier::spawn(&instance.shared)?);
+        observer::spawn(&instance.setup, &instance.shared)?;
+        copier::spawn(&instance.setup, &instance.shared)?;
+        courier::spawn(&instance.shared)?;
         let instance = Arc::new(instance);
         instances.push(Arc::downgrade(&instance));
         Ok(instance)
@@ -54,15 +50,6 @@ impl Instance {
 
     pub fn all() -> Vec<Arc<SharedState>> {
         lock(&INSTANCES).iter().filter_map(Weak::upgrade).map(|instance| Arc::clone(&instance.shared)).collect()
-    }
-
-    pub fn has_stopped_copying(&self) -> bool {
-        self.copying.iter().any(JoinHandle::is_finished)
-    }
-
-    /// Whether a thread has panicked, so that the shared state is no longer updated.
-    pub fn is_abandoned(&self) -> bool {
-        self.supervisor.iter().chain(&self.observer).any(JoinHandle::is_finished)
     }
 
     /// Stops HAProxy softly, unless it belongs to a systemd unit. This blocks.

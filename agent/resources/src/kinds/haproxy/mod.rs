@@ -289,7 +289,7 @@ impl Resource for Haproxy {
 
 impl NodeService for Haproxy {
     fn health(&self) -> ServiceHealth {
-        let Some(instance) = self.instance.as_ref().filter(|instance| !instance.is_abandoned()) else {
+        let Some(instance) = &self.instance else {
             return ServiceHealth::Down("HAProxy is not supervised; see the agent log".to_owned());
         };
         match instance.shared.phase() {

@@ -25,6 +25,7 @@ use crate::HealthEvent;
 use baton_host::{
     clock,
     process::{Activity, Process},
+    workers,
 };
 use baton_netlink::sock_diag::TcpSockets;
 use baton_types::ids::Nanos;
@@ -61,7 +62,7 @@ pub fn spawn(setup: &Arc<Setup>, shared: &Arc<SharedState>) -> io::Result<JoinHa
         stuck_worker: None,
         peers: [None, None],
     };
-    thread::Builder::new().name("haproxy-stats".into()).spawn(move || observer.run())
+    workers::HAPROXY_STATS.spawn(move || observer.run())
 }
 
 struct Observer {
@@ -78,7 +79,7 @@ struct Observer {
 
 impl Observer {
     fn run(&mut self) {
-        while !self.shared.shutdown.load(SeqCst) {
+        while !self.shared.is_dismissed() {
             let began = clock::now();
             let survey = match self.shared.phase().running() {
                 Ok(running) => Survey { began, master: running.master.pid(), liveness: self.survey(&running) },
@@ -89,9 +90,7 @@ impl Observer {
                 self.shared.users.report(&HealthEvent::Changed);
             }
             // A query without a response has already taken its time.
-            if survey.liveness == Liveness::Responsive {
-                self.shared.observer.pause(INTERVAL);
-            }
+            self.shared.observer.pause(if survey.liveness == Liveness::Responsive { INTERVAL } else { Duration::ZERO });
         }
     }
 

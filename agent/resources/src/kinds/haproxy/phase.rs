@@ -3,7 +3,10 @@
 use std::{
     io,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
-    sync::{Arc, Mutex, PoisonError, atomic::AtomicBool},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
     time::{Duration, Instant},
 };
 
@@ -12,7 +15,7 @@ use tokio::sync::watch;
 
 use super::{changes::Changes, launch::Running, observer::Survey, users::Users};
 use crate::HealthEvent;
-use baton_host::process::wait;
+use baton_host::{process::wait, workers};
 
 #[derive(Debug)]
 pub struct SharedState {
@@ -71,6 +74,15 @@ impl SharedState {
             reloading: Mutex::new(()),
             restart: Mutex::new(None),
         })
+    }
+
+    /// Returns whether the calling thread must exit, which then does not count as its failure.
+    pub fn is_dismissed(&self) -> bool {
+        let must_exit = self.shutdown.load(SeqCst);
+        if must_exit {
+            workers::dismiss();
+        }
+        must_exit
     }
 
     /// Asks the supervisor to restart the running instance.
@@ -165,7 +177,7 @@ impl Wakeup {
 
     /// Sleeps for `limit`, or until a wakeup arrives. Returns whether one has.
     pub fn pause(&self, limit: Duration) -> bool {
-        if wait(&[self.as_fd()], Some(limit)).is_err() {
+        if workers::wait(Some(limit), |limit| wait(&[self.as_fd()], limit)).is_err() {
             std::thread::sleep(limit);
         }
         self.take()

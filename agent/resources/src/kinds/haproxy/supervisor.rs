@@ -26,7 +26,7 @@ use baton_config::{HaproxyFailurePolicy, ManagedBy};
 use baton_host::{
     clock,
     process::{ExitReason, wait},
-    realtime,
+    realtime, workers,
 };
 use baton_kernel::{ExitMonitor, ExitWatch};
 use baton_types::ids::Nanos;
@@ -63,7 +63,7 @@ pub fn spawn(
         outage: Outage::None,
         previous: None,
     };
-    std::thread::Builder::new().name("haproxy".into()).spawn(move || {
+    workers::HAPROXY.spawn_once(move || {
         if supervisor.setup.realtime {
             realtime::prioritize(realtime::WORKER_PRIORITY);
         }
@@ -258,7 +258,7 @@ impl Supervisor {
             exit_watches.track(&self.setup, self.exits.as_deref(), &running);
             let mut fds = vec![self.shared.supervisor.as_fd(), running.master.as_fd(), running.worker.as_fd()];
             fds.extend(exit_watches.watches.iter().map(ExitWatch::as_fd));
-            let ready = match wait(&fds, None) {
+            let ready = match workers::wait(None, |limit| wait(&fds, limit)) {
                 Ok(ready) => ready,
                 Err(error) => {
                     error!(resource = self.setup.name, %error, "cannot watch the HAProxy processes");
@@ -368,6 +368,6 @@ impl Supervisor {
     }
 
     fn is_shutting_down(&self) -> bool {
-        self.shared.shutdown.load(SeqCst)
+        self.shared.is_dismissed()
     }
 }

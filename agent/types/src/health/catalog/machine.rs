@@ -170,6 +170,21 @@ declare! {
         manual: "If the agent hangs, the node keeps announcing its routes. Fix the error in the message.",
         ..Declaration::WARNING
     };
+    WORKER_FAILED = Declaration {
+        code: "worker_failed",
+        examples: &["the agent's worker … has failed 2 times"],
+        manual: "This is a bug in Baton, which does not affect clients. The worker was started again, and the warning \
+                 ends after 10 minutes. Report it with the agent log.",
+        ..Declaration::WARNING
+    };
+    WORKER_HUNG = Declaration {
+        code: "worker_hung",
+        caused_by: &[CausedBy::OnSameNode(&[&DISK_HUNG])],
+        examples: &["the agent's worker … is hung"],
+        manual: "Check the machine's disks and mounts. If they work, restart the agent. If serving needs the worker, \
+                 the agent aborts as soon as another node can take over.",
+        ..Declaration::WARNING
+    };
     METRICS_LISTENER = Declaration {
         code: "metrics_listener",
         examples: &["cannot serve metrics on …"],

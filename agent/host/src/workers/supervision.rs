@@ -1,0 +1,128 @@
+//! Finds the workers that hang. It waits for no lock, and wakes no idle worker.
+
+use std::{
+    ptr,
+    sync::{
+        Weak,
+        atomic::{
+            AtomicBool,
+            Ordering::{Relaxed, SeqCst},
+        },
+    },
+    time::Duration,
+};
+
+use tracing::{error, info};
+
+use super::{
+    ALL, Worker, faults,
+    run::{NEW, NO_STEP, Run},
+};
+
+pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Counting the checks, and not the time, excuses a pause of the whole machine.
+const STALLS_MAX: u32 = 10;
+
+static IS_ACTIVE: AtomicBool = AtomicBool::new(false);
+
+pub(super) fn is_active() -> bool {
+    IS_ACTIVE.load(SeqCst)
+}
+
+/// Workers may return once this is dropped, because the agent is then exiting.
+#[derive(Debug)]
+pub struct Supervision {
+    runs: Vec<(Weak<Run>, Stalls)>,
+}
+
+/// How many checks in a row have found a run at the same piece of work.
+#[derive(Clone, Copy, Debug, Default)]
+struct Stalls {
+    progress: u32,
+    count: u32,
+}
+
+impl Stalls {
+    fn observe(&mut self, run: &Run) {
+        let progress = run.progress.load(Relaxed);
+        let is_working = run.is_busy.load(Relaxed) || run.step.load(Relaxed) != NO_STEP;
+        self.count = if is_working && progress == self.progress { self.count.saturating_add(1) } else { 0 };
+        self.progress = progress;
+    }
+
+    fn is_hang(self, run: &Run) -> bool {
+        let allowance = match run.step.load(Relaxed) {
+            _ if faults::is_injected(run.worker) => 0,
+            NO_STEP => run.worker.allowance,
+            seconds => seconds,
+        };
+        self.count >= STALLS_MAX.saturating_add(allowance)
+    }
+}
+
+impl Supervision {
+    pub fn begin() -> Self {
+        IS_ACTIVE.store(true, SeqCst);
+        Self { runs: Vec::new() }
+    }
+
+    /// Updates [`Worker::is_hung`]. Call this once per [`CHECK_INTERVAL`].
+    pub fn check(&mut self) {
+        if let Ok(mut new) = NEW.try_lock() {
+            self.runs.extend(new.drain(..).map(|run| (run, Stalls::default())));
+        }
+        self.runs.retain(|(run, _)| run.strong_count() > 0);
+        faults::read_order();
+        let mut hung: Vec<&Worker> = Vec::new();
+        for (run, stalls) in &mut self.runs {
+            let Some(run) = run.upgrade() else { continue };
+            stalls.observe(&run);
+            // A runtime that is never idle proves its progress in this way.
+            if (stalls.count > 0 && run.is_busy.load(Relaxed)) || faults::is_injected(run.worker) {
+                run.waker.wake();
+            }
+            if stalls.is_hang(&run) {
+                hung.push(run.worker);
+            }
+        }
+        for &worker in ALL {
+            let is_hung = hung.iter().any(|other| ptr::eq(*other, worker));
+            match (worker.is_hung.swap(is_hung, Relaxed), is_hung) {
+                (false, true) => error!(worker = worker.name, "worker is hung"),
+                (true, false) => info!(worker = worker.name, "worker has resumed"),
+                _ => {}
+            }
+        }
+    }
+}
+
+impl Drop for Supervision {
+    fn drop(&mut self) {
+        IS_ACTIVE.store(false, SeqCst);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workers::{DRAINS, NOTIFY};
+
+    fn checks_until_hung(worker: &'static Worker, before_each: impl Fn(&Run)) -> Option<u32> {
+        let run = Run::register(worker, Default::default());
+        let mut stalls = Stalls::default();
+        (1..1_000).find(|_| {
+            before_each(&run);
+            stalls.observe(&run);
+            stalls.is_hang(&run)
+        })
+    }
+
+    #[test]
+    fn only_work_without_progress_is_a_hang() {
+        assert_eq!(checks_until_hung(&NOTIFY, Run::rest), None);
+        assert_eq!(checks_until_hung(&NOTIFY, Run::begin_work), None);
+        assert_eq!(checks_until_hung(&NOTIFY, |run| run.is_busy.store(true, Relaxed)), Some(10));
+        assert_eq!(checks_until_hung(&DRAINS, |run| run.is_busy.store(true, Relaxed)), Some(70));
+        assert_eq!(checks_until_hung(&NOTIFY, |run| run.step.store(5, Relaxed)), Some(15));
+    }
+}

@@ -1,0 +1,206 @@
+//! Workers that are tasks. Such a worker counts as busy while it is polled, and during a [`step`].
+
+use std::{
+    future::{pending, poll_fn},
+    panic::{AssertUnwindSafe, catch_unwind},
+    pin::{Pin, pin},
+    sync::{Arc, LazyLock, atomic::Ordering::Relaxed},
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures_util::future::{BoxFuture, LocalBoxFuture};
+use tokio::{
+    sync::watch,
+    task::JoinHandle,
+    time::{Instant, sleep, sleep_until},
+};
+
+use super::{
+    RESTART_DELAY, Worker, faults,
+    run::{NO_STEP, Run},
+    supervision,
+};
+
+impl Worker {
+    /// Calls `work` again after each failure, and never returns. With nothing to do, `work` must wait forever.
+    pub async fn run(&'static self, mut work: impl AsyncFnMut()) {
+        let mut delay = RESTART_DELAY.first;
+        loop {
+            self.run_once(Box::pin(work())).await;
+            sleep(delay).await;
+            delay = RESTART_DELAY.after(delay);
+        }
+    }
+
+    /// Returns when an optional worker has failed.
+    pub async fn run_once(&'static self, work: LocalBoxFuture<'_, ()>) {
+        if self.finish(work).await.is_some() {
+            if !supervision::is_active() {
+                // The agent is exiting, and has closed the worker's channels.
+                return pending().await;
+            }
+            self.fail_as_current();
+        }
+    }
+
+    /// Runs a worker that may return. The result is `None` if it has failed.
+    pub async fn finish<T>(&'static self, mut work: LocalBoxFuture<'_, T>) -> Option<T> {
+        let run = Run::register(self, watch::Sender::default());
+        let work = poll_fn(|context| {
+            run.waker.register(context.waker());
+            faults::strike(self);
+            work.as_mut().poll(context)
+        });
+        let result = run.until_ended(pin!(work)).await;
+        run.has_ended.send_replace(true);
+        if result.is_none() {
+            self.fail_as_current();
+        }
+        result
+    }
+
+    /// The panic hook must know the worker.
+    fn fail_as_current(&'static self) {
+        let outer = Run::make_current(Some(Run::register(self, watch::Sender::default())));
+        self.fail();
+        Run::make_current(outer);
+    }
+}
+
+impl Run {
+    /// The result is `None` after a panic.
+    fn poll<F: Future + ?Sized>(
+        self: &Arc<Self>,
+        work: Pin<&mut F>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<F::Output>> {
+        let outer = Self::make_current(Some(Arc::clone(self)));
+        self.begin_work();
+        let polled = catch_unwind(AssertUnwindSafe(|| work.poll(context)));
+        self.rest();
+        Self::make_current(outer);
+        polled.map_or(Poll::Ready(None), |poll| poll.map(Some))
+    }
+
+    async fn until_ended<F: Future + ?Sized>(self: &Arc<Self>, mut work: Pin<&mut F>) -> Option<F::Output> {
+        let mut has_ended = self.has_ended.subscribe();
+        tokio::select! {
+            biased;
+            _ = has_ended.wait_for(|has_ended| *has_ended) => None,
+            result = poll_fn(|context| self.poll(work.as_mut(), context)) => result,
+        }
+    }
+}
+
+/// Makes a future a part of the current task worker. It ends with that worker, and its panic ends the worker.
+pub fn part(work: impl Future<Output = ()> + Send + 'static) -> BoxFuture<'static, ()> {
+    boxed_part(Box::pin(work))
+}
+
+fn boxed_part(mut work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+    let Some(parent) = Run::current() else { return work };
+    let run = Run::register(parent.worker, parent.has_ended.clone());
+    Box::pin(async move {
+        if run.until_ended(work.as_mut()).await.is_none() {
+            run.has_ended.send_replace(true);
+        }
+    })
+}
+
+/// Starts a [`part`] as a task.
+pub fn spawn(work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    tokio::spawn(part(work))
+}
+
+/// Runs the requests that a task worker has accepted. A panic in one is reported, but ends no other.
+#[derive(Clone, Debug)]
+pub struct Requests(Option<Arc<Run>>);
+
+impl Requests {
+    pub fn of_this_worker() -> Self {
+        Self(Run::current())
+    }
+
+    pub async fn run<T>(self, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = Box::pin(work);
+        let Some(run) = self.0 else { return Some(work.await) };
+        let result = poll_fn(|context| run.poll(work.as_mut(), context)).await;
+        if result.is_none() {
+            run.worker.failures.fetch_add(1, Relaxed);
+        }
+        result
+    }
+}
+
+/// Makes a future one of the current worker's [`Requests`].
+pub fn request<T>(work: impl Future<Output = T>) -> impl Future<Output = Option<T>> {
+    Requests::of_this_worker().run(Box::pin(work))
+}
+
+/// Until the result is dropped, the task is hung if it awaits anything for much longer than `limit`.
+#[must_use]
+pub fn step(limit: Duration) -> impl Send {
+    struct Step(Arc<Run>);
+    impl Drop for Step {
+        fn drop(&mut self) {
+            self.0.step.store(NO_STEP, Relaxed);
+        }
+    }
+    let run = Run::current()?;
+    run.step.store(u32::try_from(limit.as_secs()).unwrap_or(NO_STEP), Relaxed);
+    Some(Step(run))
+}
+
+/// Runs a [`step`] in the blocking pool. Its panic is that of the calling worker.
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    const LIMIT: Duration = Duration::from_secs(60);
+    let _step = step(LIMIT);
+    match tokio::task::spawn_blocking(work).await.map_err(|error| error.try_into_panic()) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down.
+        Err(Err(_)) => pending().await,
+    }
+}
+
+/// Sleeps until the next whole second, so that the periodic workers of a thread share one wake-up.
+pub async fn tick() {
+    ticks(Duration::from_secs(1)).await;
+}
+
+/// Sleeps until the last [`tick`] within an interval of whole seconds.
+pub async fn ticks(interval: Duration) {
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    sleep_until(*ORIGIN + Duration::from_secs(ORIGIN.elapsed().as_secs()) + interval).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::mpsc;
+
+    use super::*;
+    use crate::workers::Need;
+
+    #[tokio::test]
+    async fn a_panic_in_a_part_restarts_the_worker_and_one_in_a_request_does_not() {
+        static WORKER: Worker = Worker::new("test", Need::Optional, "");
+        let (starts, mut started) = mpsc::unbounded_channel();
+        let work = WORKER.run(async || {
+            let other_part = spawn(pending());
+            assert_eq!(tokio::spawn(request(async { panic!("on purpose") })).await.unwrap(), None::<()>);
+            starts.send((WORKER.failures(), other_part)).unwrap();
+            spawn(async { panic!("on purpose") });
+            pending().await
+        });
+        let observe = async {
+            let (failures, other_part) = started.recv().await.unwrap();
+            other_part.await.unwrap();
+            assert_eq!([failures, started.recv().await.unwrap().0], [1, 3]);
+        };
+        tokio::select! {
+            () = work => panic!("the worker has returned"),
+            () = observe => {}
+        }
+    }
+}

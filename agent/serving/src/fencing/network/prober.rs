@@ -1,0 +1,302 @@
+//! Sends the tie-breaker's requests and beacons, and reports each answer as it arrives.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    net::IpAddr,
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::{FutureExt as _, StreamExt as _, future::LocalBoxFuture, stream::FuturesUnordered};
+use tokio::{
+    sync::mpsc,
+    task::{JoinHandle, spawn_blocking},
+    time::{self, timeout},
+};
+use tracing::warn;
+
+use super::{
+    Plan,
+    sockets::{Sockets, any_readable},
+    survey::{Survey, SurveyedNetwork},
+};
+use baton_backplane::signature::Signer;
+use baton_cluster::{
+    ids::GroupId,
+    pair::{Beacon, NetworkEvent, Responder},
+    reachability::prober::Subject,
+    time::Instant,
+};
+use baton_host::{clock, repeats::LogThrottle, workers};
+use baton_netlink::{beacon::BeaconFrame, claim::Claim, link::Mac, side::Kind};
+use baton_resources::check::ping::ping;
+
+const PING_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The age at which the survey is repeated, and the same while no target answers.
+const SURVEY_LIFETIME: Duration = Duration::from_secs(5);
+const SURVEY_RETRY: Duration = Duration::from_millis(500);
+/// For how long a beacon shows that its network carries them. This covers two tests.
+const PATH_LIFETIME: Duration = Duration::from_secs(25);
+const UNVERIFIED_LIFETIME: Duration = Duration::from_secs(2);
+const UNVERIFIED_MAX: usize = 64;
+/// A flag beside the sender's ID in a beacon.
+const WITHOUT_GATE: u8 = 0x80;
+/// The number of VIPs per request, unless it is for every group.
+const SAMPLED_VIPS: usize = 2;
+/// The most frames that are read from a socket at once.
+const FRAMES_MAX: usize = 1_024;
+
+pub(super) enum Job {
+    AskTargets { at: Instant, by_arp: bool },
+    AskVips { groups: BTreeSet<GroupId>, every_group: bool },
+    Beacon(Beacon),
+    Replan(Box<Plan>),
+}
+
+pub(super) struct NetworkProber {
+    plan: Arc<Plan>,
+    signer: Signer,
+    report: Box<dyn Fn(NetworkEvent)>,
+    survey: Survey,
+    surveyed_at: time::Instant,
+    /// The survey that is in progress, if any. It must not delay an answer.
+    surveys: FuturesUnordered<JoinHandle<Survey>>,
+    /// By interface index.
+    sockets: BTreeMap<u32, Sockets>,
+    pings: FuturesUnordered<LocalBoxFuture<'static, Option<(IpAddr, NetworkEvent)>>>,
+    /// The time of the last request to the targets, until it is answered.
+    open_request: Option<Instant>,
+    /// The target that answered last.
+    favorite: Option<IpAddr>,
+    asked_vips: BTreeSet<IpAddr>,
+    /// The latest beacons with a wrong signature. They come from other clusters, or from a partner with another key.
+    unverified: VecDeque<(BeaconFrame, time::Instant)>,
+    /// These count the requests, so that each asks other addresses.
+    target_turn: usize,
+    vip_turn: usize,
+    throttle: LogThrottle,
+}
+
+impl NetworkProber {
+    pub fn new(plan: Plan, report: Box<dyn Fn(NetworkEvent)>) -> Self {
+        Self {
+            signer: Signer::new(Kind::Beacon, plan.keys.clone()),
+            plan: Arc::new(plan),
+            report,
+            survey: Survey::default(),
+            surveyed_at: time::Instant::now(),
+            surveys: FuturesUnordered::new(),
+            sockets: BTreeMap::new(),
+            pings: FuturesUnordered::new(),
+            open_request: None,
+            favorite: None,
+            asked_vips: BTreeSet::new(),
+            unverified: VecDeque::new(),
+            target_turn: 0,
+            vip_turn: 0,
+            throttle: LogThrottle::new(),
+        }
+    }
+
+    pub async fn run(mut self, mut jobs: mpsc::Receiver<Job>) {
+        self.adopt(Survey::take(&self.plan));
+        loop {
+            // Frames are read before anything else is reported or sent. A beacon thus precedes any later answer,
+            // and no answer is credited to a request that was sent after it arrived.
+            tokio::select! {
+                job = jobs.recv() => {
+                    let Some(job) = job else { return workers::dismiss() };
+                    self.receive();
+                    self.perform(job);
+                }
+                Some(reply) = self.pings.next() => {
+                    self.receive();
+                    reply.into_iter().for_each(|(from, event)| self.on_answer(from, event));
+                }
+                Some(survey) = self.surveys.next() => survey.into_iter().for_each(|survey| self.adopt(survey)),
+                () = any_readable(&self.sockets) => self.receive(),
+            }
+        }
+    }
+
+    fn adopt(&mut self, survey: Survey) {
+        let mut previous = std::mem::take(&mut self.sockets);
+        self.survey = survey;
+        for network in self.survey.networks.iter_mut().filter(|network| network.segment.link().mac.is_some()) {
+            let index = network.segment.link().index;
+            match previous.remove(&index).map_or_else(|| Sockets::open(index), Ok) {
+                Ok(sockets) => drop(self.sockets.insert(index, sockets)),
+                Err(error) => {
+                    // Without the sockets, this node would not notice a partner that serves here.
+                    network.targets.clear();
+                    if self.throttle.is_due(clock::now(), network.name.clone()) {
+                        warn!(interface = network.name, %error, "cannot probe the client network");
+                    }
+                }
+            }
+        }
+        if !previous.is_empty() {
+            // Closing a packet socket blocks for tens of milliseconds.
+            spawn_blocking(move || drop(previous));
+        }
+    }
+
+    fn begin_survey(&mut self) {
+        let plan = Arc::clone(&self.plan);
+        self.surveyed_at = time::Instant::now();
+        self.surveys = FuturesUnordered::from_iter([spawn_blocking(move || Survey::take(&plan))]);
+    }
+
+    fn perform(&mut self, job: Job) {
+        match job {
+            Job::AskTargets { at, by_arp } => self.ask_targets(at, by_arp),
+            Job::AskVips { groups, every_group } => self.ask_vips(&groups, every_group),
+            Job::Beacon(beacon) => self.send_beacon(beacon),
+            Job::Replan(plan) => {
+                self.signer = Signer::new(Kind::Beacon, plan.keys.clone());
+                self.plan = Arc::from(plan);
+                self.begin_survey();
+            }
+        }
+    }
+
+    /// Asks the target that answered last. If it is silent, pings all targets, and asks one more by ARP.
+    fn ask_targets(&mut self, at: Instant, by_arp: bool) {
+        let is_searching = self.open_request.replace(at).is_some() || self.favorite.is_none();
+        let networks = self.survey.networks.iter();
+        let targets: Vec<_> = networks.flat_map(|it| it.targets.iter().map(move |target| (it, *target))).collect();
+        self.target_turn += usize::from(by_arp);
+        for (position, (network, target)) in targets.iter().enumerate() {
+            let is_favorite = self.favorite == Some(*target);
+            if by_arp && (is_favorite || (is_searching && position == self.target_turn % targets.len())) {
+                self.request(network, *target, Subject::Target);
+            }
+            if is_favorite || is_searching {
+                self.ping(network, *target, NetworkEvent::TargetAnswered { sent: at, by_ping: true });
+            }
+        }
+        let lifetime = if is_searching { SURVEY_RETRY } else { SURVEY_LIFETIME };
+        if self.surveys.is_empty() && self.surveyed_at.elapsed() >= lifetime {
+            self.begin_survey();
+        }
+    }
+
+    fn ask_vips(&mut self, groups: &BTreeSet<GroupId>, every_group: bool) {
+        let mut vips = Vec::new();
+        for network in &self.survey.networks {
+            let Some(configured) = self.plan.networks.get(&network.name) else { continue };
+            for list in configured.vip_lists(groups) {
+                let vip = list[self.vip_turn % list.len()];
+                vips.push((network, vip, configured.routed.contains(&vip)));
+            }
+        }
+        let count = if every_group { vips.len() } else { vips.len().min(SAMPLED_VIPS) };
+        let first = self.vip_turn * SAMPLED_VIPS % vips.len().max(1);
+        for &(network, address, is_routed) in vips.iter().cycle().skip(first).take(count) {
+            if is_routed {
+                self.ping(network, address, NetworkEvent::VipAnswered(self.responder(address, None)));
+            } else {
+                self.asked_vips.insert(address);
+                self.request(network, address, Subject::Vip);
+            }
+        }
+        self.vip_turn += 1;
+    }
+
+    fn request(&self, network: &SurveyedNetwork, address: IpAddr, subject: Subject) {
+        if let Some(sockets) = self.sockets.get(&network.segment.link().index) {
+            sockets.sender.send(network.segment.decisive_request(address, subject).as_slice());
+        }
+    }
+
+    fn ping(&self, network: &SurveyedNetwork, address: IpAddr, on_reply: NetworkEvent) {
+        let interface = network.segment.link().name.clone();
+        let exchange = async move {
+            timeout(PING_TIMEOUT, ping(address, Some(&interface))).await.ok()?.ok()?;
+            Some((address, on_reply))
+        };
+        self.pings.push(exchange.boxed_local());
+    }
+
+    fn send_beacon(&self, beacon: Beacon) {
+        let sender = self.plan.me.0 | if self.plan.may_lack_gate { WITHOUT_GATE } else { 0 };
+        let Ok(payload) = self.signer.sign(&[sender, beacon.encode()]).try_into() else { return };
+        for network in self.survey.networks.iter().filter(|network| network.carries_beacons) {
+            if let Some(sockets) = self.sockets.get(&network.segment.link().index)
+                && let Some(frame) = network.segment.beacon(payload)
+            {
+                // A reply takes the same path as the reply to any other ARP request.
+                let to = sockets.partner.filter(|_| beacon.is_reply).map(|(mac, _)| mac);
+                sockets.sender.send(&[frame.addressed_to(to)]);
+            }
+        }
+    }
+
+    fn receive(&mut self) {
+        let (mut beacons, mut claims) = (Vec::new(), Vec::new());
+        for (index, sockets) in &self.sockets {
+            for (listener, _) in &sockets.listeners {
+                listener.receive_frames(FRAMES_MAX, |frame| match BeaconFrame::parse(frame) {
+                    Some(beacon) => beacons.push((*index, beacon)),
+                    None => claims.extend(Claim::parse(frame).map(|claim| (*index, claim))),
+                });
+            }
+        }
+        beacons.into_iter().for_each(|(index, frame)| self.on_beacon(index, &frame));
+        claims.into_iter().for_each(|(index, claim)| self.on_claim(index, claim));
+    }
+
+    fn on_beacon(&mut self, index: u32, frame: &BeaconFrame) {
+        let Some(&[sender, body]) = self.signer.verify(&frame.payload) else {
+            self.unverified.retain(|(known, _)| known.mac != frame.mac);
+            self.unverified.push_front((*frame, time::Instant::now()));
+            return self.unverified.truncate(UNVERIFIED_MAX);
+        };
+        let Some(sockets) = self.sockets.get_mut(&index).filter(|_| sender & !WITHOUT_GATE != self.plan.me.0) else {
+            return;
+        };
+        sockets.partner = Some((frame.mac, time::Instant::now()));
+        let address = IpAddr::from(frame.address);
+        if self.plan.probe_targets.contains(&address) && Arc::make_mut(&mut self.plan).members.insert(address) {
+            warn!(%address, "ignoring a probe target, because it is the other node");
+            self.begin_survey();
+        }
+        let is_covered = |network: &SurveyedNetwork| {
+            let last = self.sockets.get(&network.segment.link().index).and_then(|sockets| sockets.partner);
+            network.targets.is_empty() || last.is_some_and(|(_, heard)| heard.elapsed() < PATH_LIFETIME)
+        };
+        let covers_all_networks = sender & WITHOUT_GATE == 0 && self.survey.networks.iter().all(is_covered);
+        (self.report)(NetworkEvent::Beacon { beacon: Beacon::decode(body), covers_all_networks });
+    }
+
+    fn on_claim(&mut self, index: u32, Claim { address, mac, solicited }: Claim) {
+        let Some(network) = self.survey.networks.iter().find(|it| it.segment.link().index == index) else { return };
+        if !solicited || self.survey.own_macs.contains(&mac) {
+            return;
+        }
+        if self.asked_vips.remove(&address) {
+            network.segment.on_answer(address);
+            self.on_answer(address, NetworkEvent::VipAnswered(self.responder(address, Some(mac))));
+        } else if network.targets.contains(&address) {
+            network.segment.on_answer(address);
+            if let Some(sent) = self.open_request {
+                self.on_answer(address, NetworkEvent::TargetAnswered { sent, by_ping: false });
+            }
+        }
+    }
+
+    fn responder(&self, address: IpAddr, mac: Option<Mac>) -> Responder {
+        let mut recent = self.unverified.iter().filter(|(_, heard)| heard.elapsed() < UNVERIFIED_LIFETIME);
+        let has_other_key = recent.any(|(it, _)| Some(it.mac) == mac || self.plan.members.contains(&it.address.into()));
+        Responder { address, mac: mac.map(|mac| mac.0), has_other_key }
+    }
+
+    fn on_answer(&mut self, from: IpAddr, event: NetworkEvent) {
+        if let NetworkEvent::TargetAnswered { sent, .. } = event
+            && self.open_request.take_if(|asked| *asked == sent).is_some()
+        {
+            self.favorite = Some(from);
+        }
+        (self.report)(event);
+    }
+}
