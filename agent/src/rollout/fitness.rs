@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use crate::admin::AdminService;
-use baton_api::{Backend as _, health::Health};
+use baton_api::health::Health;
 use baton_cluster::{health::gate, ids::GroupId, rollout::Fitness};
 use baton_host::clock;
 use baton_serving::{
