@@ -1,6 +1,6 @@
 //! Decides which node serves while the two hear each other, but cannot agree through the log.
 
-use std::{cmp::Reverse, time::Duration};
+use std::{cmp::Reverse, mem, time::Duration};
 
 use super::{Beacon, LogAccess, Situation, Stance, beacons};
 use crate::time::Instant;
@@ -25,6 +25,8 @@ enum Outcome {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Precedence {
     last_beacon: Option<(Stance, Instant)>,
+    /// Whether a beacon since the last step has claimed to be alone. Another one may have replaced it.
+    has_heard_rival: bool,
     /// Since when both nodes have claimed to be alone.
     contested_since: Option<Instant>,
     outcome: Outcome,
@@ -34,6 +36,7 @@ impl Precedence {
     pub fn on_beacon(&mut self, at: &Situation, beacon: Beacon) {
         if let Some(stance) = beacon.stance {
             self.last_beacon = Some((stance, at.now));
+            self.has_heard_rival |= stance == Stance::Alone;
         }
     }
 
@@ -42,7 +45,7 @@ impl Precedence {
         // A heartbeat that follows a beacon closely may have been sent before it.
         self.last_beacon.take_if(|(_, heard)| at.instant_of(at.last_seen) > *heard + at.hold() / 2);
         let partner = self.partner_claim(at);
-        let was_contested = self.contested_since.is_some();
+        let was_contested = mem::take(&mut self.has_heard_rival) || self.contested_since.is_some();
         match partner {
             Some((Stance::Alone, heard)) if own == Stance::Alone => drop(self.contested_since.get_or_insert(heard)),
             _ => self.contested_since = None,

@@ -88,6 +88,17 @@ fn every_declaration_survives_its_encoding() {
 }
 
 #[test]
+fn a_rival_that_gives_way_between_two_steps_is_noticed() {
+    let mut node = usual();
+    assert!(!(66..6_000).any(|ms| step(&mut node, &alone(LOST_MS + ms)).has_outlasted_rival));
+    for stance in [Stance::Alone, Stance::Interrupted] {
+        let beacon = Beacon { stance: Some(stance), is_reply: true };
+        node.on_event(NetworkEvent::Beacon { beacon, covers_all_networks: true });
+    }
+    assert_eq!([6_000, 6_001].map(|ms| step(&mut node, &alone(LOST_MS + ms)).has_outlasted_rival), [true, false]);
+}
+
+#[test]
 fn a_fast_clock_does_not_shorten_the_wait() {
     let fast = |ms: u64| {
         let gain = (ms - LOST_MS) * 226_000;
