@@ -11,38 +11,31 @@
 //! - when the local lease begins or expires;
 //! - when Raft's leader, term or log index changes.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     admin::queue::CommandQueue,
     command::{ClusterEvent, Command},
-    entry::{DrainSummary, Entry, VotersEntry, Writer},
+    entry::{Entry, VotersEntry},
     failover::{detector::Detector, liveness::LivenessTracker, promises::Promises, rounds::Rounds},
     health::table::Table,
-    ids::{Epoch, GroupId, Index, Nanos, VoterId},
-    leader_duties::{LeaderDuties, membership},
+    ids::{Index, Nanos, VoterId},
+    leader_duties::LeaderDuties,
     leadership::{election::Election, handover::Handover},
-    message::{Message, Report, Routing},
+    message::{Message, Report},
     mutations::Mutation,
     pair::{self, LocalStatus, LoneStart, NetworkEvent, TwoNode},
-    placement::{self, Explanation},
-    replication::claims,
     reporting::{self, Reporter},
     state::{Effect, State},
     step::{
         context::Context,
         output::{Proposals, StepOutput},
     },
-    storage_requests::{StorageRequest, StorageRequests},
-    storage_right::StorageRight,
-    transition::{PendingFence, Transitions},
+    storage_requests::StorageRequests,
+    transition::Transitions,
     view::{RaftView, View},
 };
 
-use super::reachability::Reachability;
 use shutdown::Shutdown;
 
 pub use self::conditions::FailingCheck;
@@ -57,7 +50,9 @@ pub use super::{
 mod admin_requests;
 mod conditions;
 mod events;
+mod local_groups;
 mod pair_events;
+mod queries;
 mod shutdown;
 #[cfg(test)]
 mod tests;
@@ -314,32 +309,10 @@ impl Core {
         Arc::make_mut(&mut self.settings).groups = groups;
     }
 
-    /// Returns the latest report of a voter.
-    pub fn report_of(&self, voter: VoterId) -> Option<&Report> {
-        self.reports.get(&voter)
-    }
-
     /// Whether this machine's barrier is applied. Before that, it makes no promises and runs no
     /// groups (rule 5).
     pub fn is_started(&self) -> bool {
         self.context(self.now).started()
-    }
-
-    /// Returns the voters in the log that this machine's configuration omits or gives another role.
-    pub fn unconfigured_voters(&self) -> Vec<VoterId> {
-        let ctx = self.context(self.now);
-        self.state.voters.keys().copied().filter(|voter| !ctx.is_configured(*voter)).collect()
-    }
-
-    /// Returns the voters whose hold had expired at the last step, as [`VoterId::bit`]s.
-    pub fn unreachable_mask(&self) -> u16 {
-        self.context(self.now).unreachable_mask()
-    }
-
-    /// Returns the voters whose heartbeats arrive although their messages do not, as
-    /// [`VoterId::bit`]s.
-    pub fn disconnected_mask(&self) -> u16 {
-        self.context(self.now).disconnected_mask()
     }
 
     /// Handles a message from another voter's core. The channel has authenticated the sender.
@@ -371,18 +344,6 @@ impl Core {
             // If the queue is full, the sender repeats the request.
             Message::AdminRequest(request) => self.requests.push(now, None, request).unwrap_or(()),
         }
-    }
-
-    /// Whether the group's open flows would survive a move to `to`. Both nodes must have reported
-    /// that they can steer to each other.
-    pub fn would_steer(&self, group: &GroupId, to: VoterId) -> bool {
-        reporting::would_steer(&self.context(self.now), group, to)
-    }
-
-    /// Returns what a move would do to forwarded connections, if the group's owner routes stateful
-    /// flows for it.
-    pub fn routing(&self, group: &GroupId) -> Option<Routing> {
-        reporting::routing(&self.context(self.now), group)
     }
 
     /// Adds the next owner to a release that this machine is about to append as the leader (rule
@@ -417,214 +378,6 @@ impl Core {
     /// Returns the `now` of the last step. Events are evaluated against the view of that step.
     pub fn stepped_at(&self) -> Nanos {
         self.now
-    }
-
-    /// Explains the placement of a group from this machine's view. Returns `None` for an unknown
-    /// group.
-    pub fn explain(&self, group: &GroupId) -> Option<Explanation> {
-        placement::explain(&self.context(self.now), group)
-    }
-
-    /// Returns where the groups would go if this node were in standby mode.
-    pub fn plan_for_leaving(&self) -> placement::Plan {
-        placement::plan_for_leaving(&self.context(self.now))
-    }
-
-    /// Returns the nodes whose check finds the primary that a group follows.
-    pub fn primary_claimants(&self, group: &GroupId) -> Vec<VoterId> {
-        claims::claimants(&self.context(self.now), group)
-    }
-
-    /// Whether every member can read the entries about replica sets.
-    pub fn supports_replica_sets(&self) -> bool {
-        claims::is_supported(&self.context(self.now))
-    }
-
-    /// Records that all resources of the group have started.
-    pub fn on_started(&mut self, now: Nanos, group: &GroupId, epoch: Epoch) {
-        self.wake = Some(now);
-        self.transitions.started(group, epoch);
-    }
-
-    /// Records that the group's resources are ready to receive for a planned move.
-    pub fn on_received(&mut self, now: Nanos, group: &GroupId, movement: Index) {
-        self.wake = Some(now);
-        self.transitions.received(group, movement);
-    }
-
-    /// Records that the group's resources cannot receive. This node then refuses the planned move.
-    pub fn on_receive_failed(&mut self, now: Nanos, group: &GroupId, movement: Index, reason: String) {
-        self.wake = Some(now);
-        self.transitions.receive_failed(now, group, movement, reason);
-    }
-
-    /// Records that the draining flows have ended, or that the drain has timed out.
-    pub fn on_drained(&mut self, now: Nanos, group: &GroupId, epoch: Epoch, summary: DrainSummary) {
-        self.wake = Some(now);
-        self.transitions.drained(group, epoch, summary);
-    }
-
-    /// Records whether clients can reach this node.
-    pub fn on_reachability(&mut self, now: Nanos, reachability: Reachability) {
-        self.wake = Some(now);
-        self.transitions.reachability = reachability;
-    }
-
-    /// Returns the voters that report a group that they could not stop in time, as
-    /// [`VoterId::bit`]s.
-    pub fn cannot_stop_mask(&self) -> u16 {
-        reporting::cannot_stop_mask(&self.context(self.now))
-    }
-
-    /// The nodes that other voters report as powered off by an operator, as [`VoterId::bit`]s. The
-    /// last report of a dead voter counts only for that voter itself, because it is never updated.
-    pub fn kept_off_elsewhere(&self) -> u16 {
-        reporting::kept_off_elsewhere(&self.context(self.now))
-    }
-
-    /// Records that all resources of the group have stopped. The executor retries until it can
-    /// report this.
-    pub fn on_stopped(&mut self, now: Nanos, group: &GroupId, epoch: Epoch) {
-        self.wake = Some(now);
-        self.transitions.stopped(group, epoch);
-    }
-
-    /// Records that the group failed to start, or failed later in a way that a local restart does
-    /// not fix.
-    pub fn on_start_failed(&mut self, now: Nanos, group: &GroupId, epoch: Epoch) {
-        self.wake = Some(now);
-        self.transitions.failed(now, group, epoch, self.refused_for(group), true);
-    }
-
-    /// Releases the group because another machine on the client network claims its VIPs.
-    pub fn on_yielded(&mut self, now: Nanos, group: &GroupId, epoch: Epoch) {
-        self.wake = Some(now);
-        self.transitions.failed(now, group, epoch, self.refused_for(group), false);
-    }
-
-    /// Whether any voter has reported a promise about this voter, which means that a round about it
-    /// is in progress.
-    pub fn is_under_round(&self, voter: VoterId) -> bool {
-        self.context(self.now).promised_about(voter)
-    }
-
-    /// Whether the group's resources are running here in the current epoch.
-    pub fn is_running(&self, group: &GroupId) -> bool {
-        self.transitions.running().any(|id| id == group)
-    }
-
-    /// Clears this node's failures of the group at an operator's request. Returns whether the node
-    /// was refusing the group because of them.
-    pub fn cleanup(&mut self, now: Nanos, group: &GroupId) -> bool {
-        self.wake = Some(now);
-        self.transitions.cleanup(now, group)
-    }
-
-    /// Returns this node's right to the storage of some groups, as far as it depends on the log.
-    pub fn storage_right<'g>(&self, groups: impl IntoIterator<Item = &'g GroupId>) -> StorageRight {
-        self.transitions.storage_right(&self.context(self.now), groups)
-    }
-
-    /// Handles the result of a [`Command::Fence`]. `Ok` names the
-    /// fences that have verified that `writer` can no longer write.
-    pub fn on_fenced(&mut self, now: Nanos, group: &GroupId, writer: Writer, outcome: Result<String, String>) {
-        self.wake = Some(now);
-        self.transitions.fenced(now, group, writer, outcome);
-    }
-
-    /// Submits a request of a local storage resource, or of a helper of its storage driver. Returns
-    /// the number that the [`Command::StorageResponse`]
-    /// will carry.
-    pub fn on_storage_request(&mut self, now: Nanos, group: GroupId, request: StorageRequest) -> u64 {
-        self.wake = Some(now);
-        self.storage_requests.submit(now, group, request)
-    }
-
-    /// Records that the replica on node `replica` has caught up. `since` is the index of the entry
-    /// that marked it as outdated. The replica must have been checked after that entry was applied
-    /// here.
-    pub fn on_caught_up(&mut self, now: Nanos, group: &GroupId, replica: VoterId, since: Index) {
-        self.wake = Some(now);
-        self.transitions.caught_up(group, replica, since);
-    }
-
-    /// Returns the fence that this node is waiting for before it starts a group that it owns.
-    pub fn pending_fence(&self, group: &GroupId) -> Option<PendingFence> {
-        self.transitions.pending_fence(group)
-    }
-
-    /// Returns the machines that should vote in Raft, and whether the tie-breaker of a pair should
-    /// vote too.
-    pub fn raft_members(&self) -> (BTreeSet<VoterId>, bool) {
-        membership::raft_members(&self.context(self.now))
-    }
-
-    /// Returns the limit that the driver must apply to a self-renewed lease, before it executes the
-    /// commands of the step (rule 15).
-    pub fn lease_limit(&self) -> Option<crate::pair::LeaseLimit> {
-        self.two_node.lease_limit()
-    }
-
-    /// Returns the status of the pair, or `None` in clusters of three or more members.
-    pub fn pair_status(&self) -> Option<PairStatus> {
-        self.two_node.status(&self.context(self.now))
-    }
-
-    /// Makes this node ineligible for new groups because the agent is about to stop. The node keeps
-    /// its current groups for now.
-    pub fn stop_accepting_groups(&mut self, now: Nanos) {
-        self.wake = Some(now);
-        self.shutdown.stop_accepting_groups();
-    }
-
-    /// Begins a clean shutdown, which releases all groups and the leadership. This cannot be
-    /// undone.
-    pub fn begin_shutdown(&mut self, now: Nanos) {
-        self.wake = Some(now);
-        self.shutdown.begin(now);
-    }
-
-    /// Begins a planned restart, which releases only the leadership (rule 10). This cannot be
-    /// undone.
-    pub fn begin_restart(&mut self, now: Nanos) {
-        self.wake = Some(now);
-        self.shutdown.begin_restart(now);
-    }
-
-    /// Whether the agent may exit after [`Core::begin_restart`]. It waits for up to a second to
-    /// hand over the leadership.
-    pub fn may_restart(&self) -> bool {
-        self.shutdown.may_restart(&self.context(self.now))
-    }
-
-    /// Whether the log has voters and this machine is not among them, because it was removed or is
-    /// not admitted yet (rule 9). A log may begin before the machine's admission, so the result is
-    /// final only once the whole log is applied.
-    pub fn has_no_vote(&self) -> bool {
-        self.context(self.now).is_non_member()
-    }
-
-    /// Records that the gates in [`Settings::adopted`] could not be kept open until the barrier,
-    /// and are now closed.
-    pub fn forget_adopted(&mut self, now: Nanos) {
-        self.wake = Some(now);
-        self.transitions.forget_adopted();
-    }
-
-    /// Whether the agent may exit after [`Core::begin_shutdown`].
-    ///
-    /// This node must own and run nothing, and the log must not list it as unfenced for a group
-    /// that it can stop. A leader also waits for up to a second to hand over the leadership. The
-    /// driver must limit the wait, because no release is ever applied without a leader.
-    pub fn is_drained(&self) -> bool {
-        self.shutdown.is_drained(&self.context(self.now), &self.transitions)
-    }
-
-    /// Whether nothing runs here and no storage entry is outstanding. After
-    /// [`Core::begin_shutdown`], the shutdown is then waiting only for entries that may no longer
-    /// reach a majority.
-    pub fn is_locally_idle(&self) -> bool {
-        shutdown::is_locally_idle(&self.context(self.now), &self.transitions)
     }
 
     pub(super) fn context(&self, now: Nanos) -> Context<'_> {
@@ -666,10 +419,6 @@ impl Core {
         if on_record == Some(self.settings.incarnation) && self.detector.barrier_at.is_none() {
             self.detector.barrier_at = Some(now);
         }
-    }
-
-    fn refused_for(&self, group: &GroupId) -> Nanos {
-        self.settings.group(group).map_or(FAILURE_EXPIRES, |g| g.refused_for)
     }
 
     fn enqueue(&mut self, command: Command) {

@@ -1,5 +1,6 @@
 //! What an agent releases before it stops or restarts, and when it may exit.
 
+use super::Core;
 use crate::{
     ids::{MILLISECOND, Nanos},
     step::context::Context,
@@ -79,9 +80,54 @@ fn is_handing_over(ctx: &Context<'_>, since: Nanos) -> bool {
 }
 
 /// See [`super::Core::is_locally_idle`].
-pub(super) fn is_locally_idle(ctx: &Context<'_>, transitions: &Transitions) -> bool {
+fn is_locally_idle(ctx: &Context<'_>, transitions: &Transitions) -> bool {
     let me = Some(ctx.me());
     let owned = |id| ctx.state.groups.get(id).is_some_and(|g| g.owner == me);
     let unfenced = |id| ctx.state.unfenced(id).map(|w| w.node) == me;
     transitions.idle() && !ctx.state.storage.keys().any(|id| owned(id) || unfenced(id))
+}
+
+impl Core {
+    /// Makes this node ineligible for new groups because the agent is about to stop. The node keeps
+    /// its current groups for now.
+    pub fn stop_accepting_groups(&mut self, now: Nanos) {
+        self.wake = Some(now);
+        self.shutdown.stop_accepting_groups();
+    }
+
+    /// Begins a clean shutdown, which releases all groups and the leadership. This cannot be
+    /// undone.
+    pub fn begin_shutdown(&mut self, now: Nanos) {
+        self.wake = Some(now);
+        self.shutdown.begin(now);
+    }
+
+    /// Begins a planned restart, which releases only the leadership (rule 10). This cannot be
+    /// undone.
+    pub fn begin_restart(&mut self, now: Nanos) {
+        self.wake = Some(now);
+        self.shutdown.begin_restart(now);
+    }
+
+    /// Whether the agent may exit after [`Core::begin_restart`]. It waits for up to a second to
+    /// hand over the leadership.
+    pub fn may_restart(&self) -> bool {
+        self.shutdown.may_restart(&self.context(self.now))
+    }
+
+    /// Whether the agent may exit after [`Core::begin_shutdown`].
+    ///
+    /// This node must own and run nothing, and the log must not list it as unfenced for a group
+    /// that it can stop. A leader also waits for up to a second to hand over the leadership. The
+    /// driver must limit the wait, because no release is ever applied without a leader.
+    pub fn is_drained(&self) -> bool {
+        self.shutdown.is_drained(&self.context(self.now), &self.transitions)
+    }
+
+    /// Whether nothing runs here and no storage entry is outstanding. After
+    /// [`Core::begin_shutdown`], the shutdown is then waiting only for entries that may no longer
+    /// reach a majority.
+    pub fn is_locally_idle(&self) -> bool {
+        is_locally_idle(&self.context(self.now), &self.transitions)
+    }
 }
