@@ -25,7 +25,11 @@ use tokio::{net::TcpListener, time::timeout};
 use self::{limit::LimitedListener, page_cache::PageCache};
 use crate::{Backend, RequestError};
 use baton_cluster::ids::GroupId;
-use baton_host::{secrets, workers::Requests};
+use baton_config::Announce;
+use baton_host::{
+    secrets,
+    workers::{self, Requests},
+};
 use baton_telemetry::metrics::{self, Format};
 
 /// The maximum number of concurrent connections. Open status pages have a lower limit, which leaves
@@ -78,7 +82,7 @@ impl HttpServer {
 }
 
 async fn supervise(State(requests): State<Requests>, request: Request, next: Next) -> Response {
-    requests.run(next.run(request)).await.unwrap_or_else(|| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+    requests.run(Box::pin(next.run(request))).await.unwrap_or_else(|| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
 
 fn unavailable(error: RequestError) -> Response {
@@ -135,13 +139,17 @@ async fn status<B: Backend>(State(backend): State<Arc<B>>) -> Response {
 
 /// Responds with 200 only on the node that holds the lease and runs the group.
 async fn owner<B: Backend>(State(backend): State<Arc<B>>, Path(name): Path<String>) -> Response {
-    let group = GroupId::new(&name);
-    let (code, text) = if !backend.config().shared.groups.contains_key(&group) {
-        (StatusCode::NOT_FOUND, "no such group\n")
-    } else if backend.serves_here(&group) {
-        (StatusCode::OK, "owner\n")
-    } else {
-        (StatusCode::SERVICE_UNAVAILABLE, "not the owner\n")
+    let config = backend.config();
+    let (code, text) = match config.shared.groups.get(&GroupId::new(&name)) {
+        Some(group) if backend.serves_here(&group.id) => {
+            // Nothing else may lead clients to this node.
+            if group.announce == Announce::None || group.vips.is_empty() {
+                workers::HTTP.set_serves_clients();
+            }
+            (StatusCode::OK, "owner\n")
+        }
+        Some(_) => (StatusCode::SERVICE_UNAVAILABLE, "not the owner\n"),
+        None => (StatusCode::NOT_FOUND, "no such group\n"),
     };
     (code, [(header::CACHE_CONTROL, "no-store")], text).into_response()
 }

@@ -29,6 +29,7 @@ use baton_serving::{
     stacks::{self, StackBuilder},
 };
 
+use baton_host::workers;
 use baton_telemetry::{history::History, recorder::Recorder};
 
 /// The delay before another attempt to enable withheld VIPs.
@@ -199,7 +200,7 @@ impl Reconfigurer {
                 _ => None,
             };
             let released = match release {
-                Some(release) => self.release(&mut vips, &active, release).await,
+                Some(release) => workers::step(workers::IO_LIMIT, self.release(&mut vips, &active, release)).await,
                 None => Ok(()),
             };
             let all_agree = vips.all_agree;

@@ -9,6 +9,7 @@ use tracing::{info, warn};
 use super::Migration;
 use crate::rollout::is_node;
 use baton_cluster::health::catalog;
+use baton_host::workers;
 use baton_migration::progress::{Next, Peer, Progress, Step};
 use baton_telemetry::notice::{Notice, NoticeKind};
 
@@ -43,7 +44,7 @@ impl Migration {
                     let failure = format!("{} stopped responding", self.config().shared.name_of(member));
                     self.advance(&progress, progress.undo(failure)).await;
                 }
-                Next::Perform(step) => self.take_step(&progress, step).await,
+                Next::Perform(step) => workers::step(workers::OPERATION_LIMIT, self.take_step(&progress, step)).await,
             }
             waiting_since = Instant::now();
         }

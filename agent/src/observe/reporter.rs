@@ -142,7 +142,6 @@ impl Reporter {
                 () = workers::tick() => {}
             }
             let Some(detail) = readers.iter().map(|reader| reader.detail).max() else { continue };
-            let _step = workers::step(Duration::ZERO);
             // While the core does not respond, the readers wait, and time out by themselves.
             let mut report = self.build(detail).await;
             while report.is_none() && readers.iter().any(|reader| !reader.reply.is_closed()) {

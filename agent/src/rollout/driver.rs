@@ -20,7 +20,7 @@ use baton_cluster::{
     rollout::{Action, Engine, RevertCause},
     time::Instant,
 };
-use baton_host::{clock, sanitize, secrets};
+use baton_host::{clock, sanitize, secrets, workers};
 use baton_serving::{executor::Evidence, node::Snapshot};
 use baton_telemetry::notice::{Notice, NoticeKind};
 
@@ -76,7 +76,7 @@ impl Rollouts {
                 let action = driver.engine.next(began, &snapshot.core, is_ready(&snapshot), &progress.installation);
                 driver.service.health.publish("rollout", driver.conditions(&snapshot));
                 if let Some(action) = action {
-                    let result = driver.perform(&snapshot, &action).await;
+                    let result = workers::step(workers::OPERATION_LIMIT, driver.perform(&snapshot, &action)).await;
                     driver.on_result(began, action, result);
                     // The next decision needs a snapshot that shows the result.
                     self.node.snapshot().await;

@@ -39,7 +39,7 @@ use baton_cluster::{
     time::Instant,
 };
 use baton_config::Config;
-use baton_host::clock;
+use baton_host::{clock, workers};
 use baton_rollout::{
     admin_key::{AdminKey, Permit},
     document,
@@ -169,7 +169,7 @@ impl Rollouts {
         work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let this = Arc::clone(self);
-        spawn_blocking(move || work(&this)).await?
+        workers::step(workers::OPERATION_LIMIT, spawn_blocking(move || work(&this))).await?
     }
 
     fn bundles(&self) -> Store {

@@ -29,7 +29,7 @@ impl Rollouts {
         let mut examined = None;
         self.node.snapshot().await;
         loop {
-            health.set(&catalog::ADMIN_KEY_UNUSABLE, self.admin_key_problem().await);
+            health.set(&catalog::ADMIN_KEY_UNUSABLE, workers::step(workers::IO_LIMIT, self.admin_key_problem()).await);
             // A large configuration is too expensive to parse every time.
             let changed = self.blocking(|this| Ok(change_times(&this.file))).await.ok();
             if changed != examined

@@ -58,10 +58,7 @@ pub(super) fn strike(worker: &Worker) {
     match worker.injected.swap(NONE, Relaxed) {
         PANIC => panic!("a test has made worker {} panic", worker.name),
         // This leaves the worker's function without calling the panic hook.
-        RETURN => panic::resume_unwind(Box::new(Returned)),
+        RETURN => panic::resume_unwind(Box::new(())),
         _ => {}
     }
 }
-
-/// The payload of an injected return.
-pub(super) struct Returned;

@@ -19,7 +19,7 @@ pub use self::{
     list::*,
     run::is_panic_fatal,
     supervision::{CHECK_INTERVAL, Supervision},
-    task::{Requests, blocking, part, request, spawn, step, tick, ticks},
+    task::{IO_LIMIT, OPERATION_LIMIT, Requests, blocking, part, request, spawn, step, tick, ticks},
     thread::{assist, block_on, dismiss, receive, runtime, wait},
 };
 use baton_types::backoff::Backoff;
@@ -48,6 +48,7 @@ pub struct Worker {
     stack_bytes: usize,
     failures: AtomicU32,
     is_hung: AtomicBool,
+    serves_clients: AtomicBool,
     injected: AtomicU8,
 }
 
@@ -62,6 +63,7 @@ impl Worker {
             stack_bytes: 2 << 20,
             failures: AtomicU32::new(0),
             is_hung: AtomicBool::new(false),
+            serves_clients: AtomicBool::new(false),
             injected: AtomicU8::new(0),
         }
     }
@@ -93,13 +95,65 @@ impl Worker {
         ALL.iter().copied().find(|other| other.thread == self.thread && other.is_hung())
     }
 
-    /// Acts on an end that nobody has asked for.
-    fn fail(&self) {
-        if self.need == Need::Essential {
-            // The agent's panic hook prints this, and aborts.
-            panic!("worker {} has ended, and the agent cannot serve without it", self.name);
+    /// Makes the hang of an optional worker cost what that of an essential one does.
+    pub fn set_serves_clients(&self) {
+        self.serves_clients.store(true, Relaxed);
+    }
+
+    /// Whether serving needs this worker, and it is hung or has ended for good.
+    pub fn is_missed(&self) -> bool {
+        match self.need {
+            Need::Essential => self.is_hung() || self.failures() > 0,
+            Need::Optional => self.is_hung() && self.serves_clients.load(Relaxed),
+        }
+    }
+
+    /// Acts on an end that nobody has asked for. Returns whether the worker must start again.
+    fn fail(&self) -> bool {
+        // An agent that exits closes its workers' channels.
+        if supervision::has_ended() {
+            return false;
         }
         self.failures.fetch_add(1, Relaxed);
-        error!(worker = self.name, "worker has ended unexpectedly; starting it again");
+        match self.need {
+            // So does one that abandons its start. If the start succeeds, the first check finds the failure.
+            _ if !supervision::has_begun() => {}
+            Need::Optional => error!(worker = self.name, "worker has ended unexpectedly; starting it again"),
+            // The agent's panic hook prints this, and aborts.
+            Need::Essential => panic!("worker {} has ended, and the agent cannot serve without it", self.name),
+        }
+        self.need == Need::Optional
+    }
+}
+
+/// The delay grows only while a worker keeps failing.
+fn restart_delay(previous: Duration, has_run_for: Duration) -> Duration {
+    if has_run_for > 6 * RESTART_DELAY.longest { RESTART_DELAY.first } else { RESTART_DELAY.after(previous) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_end_during_the_start_is_not_lost() {
+        static ESSENTIAL: Worker = Worker::new("test", Need::Essential, "");
+        ESSENTIAL.spawn_once(|| {}).unwrap().join().unwrap();
+        assert!(ESSENTIAL.is_missed());
+
+        static OPTIONAL: Worker = Worker::new("test", Need::Optional, "");
+        let work = || {
+            if OPTIONAL.failures() == 2 {
+                dismiss();
+            }
+        };
+        OPTIONAL.spawn(work).unwrap().join().unwrap();
+        assert_eq!((OPTIONAL.failures(), OPTIONAL.is_missed()), (2, false));
+    }
+
+    #[test]
+    fn a_worker_that_rarely_fails_starts_again_at_once() {
+        let delay_ms = |seconds| restart_delay(Duration::from_secs(4), Duration::from_secs(seconds)).as_millis();
+        assert_eq!([0, 30, 3_600].map(delay_ms), [8_000, 8_000, 100]);
     }
 }

@@ -1,4 +1,4 @@
-//! The signs of life of one thread or task, and which of them is executing.
+//! The signs of life of one thread, task or step, and which of them is executing.
 
 use std::{
     cell::RefCell,
@@ -28,7 +28,7 @@ pub(super) struct Run {
     /// Changes whenever it takes up work.
     pub progress: AtomicU32,
     pub is_busy: AtomicBool,
-    /// The seconds that the current [`super::step`] may take.
+    /// The seconds that it may take, if it is a [`super::step`].
     pub step: AtomicU32,
     pub is_dismissed: AtomicBool,
     pub waker: AtomicWaker,

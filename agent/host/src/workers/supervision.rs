@@ -23,10 +23,15 @@ pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Counting the checks, and not the time, excuses a pause of the whole machine.
 const STALLS_MAX: u32 = 10;
 
-static IS_ACTIVE: AtomicBool = AtomicBool::new(false);
+static HAS_BEGUN: AtomicBool = AtomicBool::new(false);
+static HAS_ENDED: AtomicBool = AtomicBool::new(false);
 
-pub(super) fn is_active() -> bool {
-    IS_ACTIVE.load(SeqCst)
+pub(super) fn has_begun() -> bool {
+    HAS_BEGUN.load(SeqCst)
+}
+
+pub(super) fn has_ended() -> bool {
+    HAS_ENDED.load(SeqCst)
 }
 
 /// Workers may return once this is dropped, because the agent is then exiting.
@@ -62,7 +67,7 @@ impl Stalls {
 
 impl Supervision {
     pub fn begin() -> Self {
-        IS_ACTIVE.store(true, SeqCst);
+        HAS_BEGUN.store(true, SeqCst);
         Self { runs: Vec::new() }
     }
 
@@ -98,14 +103,16 @@ impl Supervision {
 
 impl Drop for Supervision {
     fn drop(&mut self) {
-        IS_ACTIVE.store(false, SeqCst);
+        HAS_ENDED.store(true, SeqCst);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
-    use crate::workers::{DRAINS, NOTIFY};
+    use crate::workers::{ALERTS, DRAINS, NOTIFY, step};
 
     fn checks_until_hung(worker: &'static Worker, before_each: impl Fn(&Run)) -> Option<u32> {
         let run = Run::register(worker, Default::default());
@@ -124,5 +131,21 @@ mod tests {
         assert_eq!(checks_until_hung(&NOTIFY, |run| run.is_busy.store(true, Relaxed)), Some(10));
         assert_eq!(checks_until_hung(&DRAINS, |run| run.is_busy.store(true, Relaxed)), Some(70));
         assert_eq!(checks_until_hung(&NOTIFY, |run| run.step.store(5, Relaxed)), Some(15));
+    }
+
+    #[test]
+    fn a_step_that_never_ends_is_a_hang_although_its_task_is_polled() {
+        // Dropping it would end the supervision of other tests' workers.
+        let mut supervision = std::mem::ManuallyDrop::new(Supervision { runs: Vec::new() });
+        let mut task = Box::pin(ALERTS.run(async || step(Duration::from_secs(5), std::future::pending()).await));
+        let checks = (1..100).find(|_| {
+            assert_eq!(task.as_mut().now_or_never(), None);
+            supervision.check();
+            ALERTS.is_hung()
+        });
+        assert!(checks >= Some(15), "{checks:?}");
+        drop(task);
+        supervision.check();
+        assert!(!ALERTS.is_hung());
     }
 }

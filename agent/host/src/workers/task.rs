@@ -17,69 +17,77 @@ use tokio::{
 };
 
 use super::{
-    RESTART_DELAY, Worker, faults,
+    Worker, faults, restart_delay,
     run::{NO_STEP, Run},
-    supervision,
 };
+
+/// The limit of a [`step`] that waits for a disk or the kernel.
+pub const IO_LIMIT: Duration = Duration::from_secs(60);
+/// The limit of a [`step`] that waits for services or other members.
+pub const OPERATION_LIMIT: Duration = Duration::from_secs(3_600);
 
 impl Worker {
     /// Calls `work` again after each failure, and never returns. With nothing to do, `work` must wait forever.
     pub async fn run(&'static self, mut work: impl AsyncFnMut()) {
-        let mut delay = RESTART_DELAY.first;
+        let mut delay = Duration::ZERO;
         loop {
+            let began = Instant::now();
             self.run_once(Box::pin(work())).await;
+            delay = restart_delay(delay, began.elapsed());
             sleep(delay).await;
-            delay = RESTART_DELAY.after(delay);
         }
     }
 
-    /// Returns when an optional worker has failed.
+    /// Returns when the worker must start again.
     pub async fn run_once(&'static self, work: LocalBoxFuture<'_, ()>) {
-        if self.finish(work).await.is_some() {
-            if !supervision::is_active() {
-                // The agent is exiting, and has closed the worker's channels.
-                return pending().await;
-            }
-            self.fail_as_current();
+        let run = Run::register(self, watch::Sender::default());
+        run.lead(work).await;
+        if !run.enter(|| self.fail()) {
+            pending().await
         }
     }
 
     /// Runs a worker that may return. The result is `None` if it has failed.
-    pub async fn finish<T>(&'static self, mut work: LocalBoxFuture<'_, T>) -> Option<T> {
+    pub async fn finish<T>(&'static self, work: LocalBoxFuture<'_, T>) -> Option<T> {
         let run = Run::register(self, watch::Sender::default());
-        let work = poll_fn(|context| {
-            run.waker.register(context.waker());
-            faults::strike(self);
-            work.as_mut().poll(context)
-        });
-        let result = run.until_ended(pin!(work)).await;
-        run.has_ended.send_replace(true);
+        let result = run.lead(work).await;
         if result.is_none() {
-            self.fail_as_current();
+            run.enter(|| self.fail());
         }
         result
-    }
-
-    /// The panic hook must know the worker.
-    fn fail_as_current(&'static self) {
-        let outer = Run::make_current(Some(Run::register(self, watch::Sender::default())));
-        self.fail();
-        Run::make_current(outer);
     }
 }
 
 impl Run {
+    /// Runs a task's main future, and then ends its parts.
+    async fn lead<T>(self: &Arc<Self>, mut work: LocalBoxFuture<'_, T>) -> Option<T> {
+        let work = poll_fn(|context| {
+            self.waker.register(context.waker());
+            faults::strike(self.worker);
+            work.as_mut().poll(context)
+        });
+        let result = self.until_ended(pin!(work)).await;
+        self.has_ended.send_replace(true);
+        result
+    }
+
+    /// Tells the supervision and the panic hook whose code is executing.
+    fn enter<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> T {
+        let outer = Self::make_current(Some(Arc::clone(self)));
+        self.begin_work();
+        let result = work();
+        self.rest();
+        Self::make_current(outer);
+        result
+    }
+
     /// The result is `None` after a panic.
     fn poll<F: Future + ?Sized>(
         self: &Arc<Self>,
         work: Pin<&mut F>,
         context: &mut Context<'_>,
     ) -> Poll<Option<F::Output>> {
-        let outer = Self::make_current(Some(Arc::clone(self)));
-        self.begin_work();
-        let polled = catch_unwind(AssertUnwindSafe(|| work.poll(context)));
-        self.rest();
-        Self::make_current(outer);
+        let polled = self.enter(|| catch_unwind(AssertUnwindSafe(|| work.poll(context))));
         polled.map_or(Poll::Ready(None), |poll| poll.map(Some))
     }
 
@@ -122,8 +130,7 @@ impl Requests {
         Self(Run::current())
     }
 
-    pub async fn run<T>(self, work: impl Future<Output = T>) -> Option<T> {
-        let mut work = Box::pin(work);
+    pub async fn run<T>(self, mut work: BoxFuture<'_, T>) -> Option<T> {
         let Some(run) = self.0 else { return Some(work.await) };
         let result = poll_fn(|context| run.poll(work.as_mut(), context)).await;
         if result.is_none() {
@@ -134,29 +141,23 @@ impl Requests {
 }
 
 /// Makes a future one of the current worker's [`Requests`].
-pub fn request<T>(work: impl Future<Output = T>) -> impl Future<Output = Option<T>> {
+pub fn request<T>(work: impl Future<Output = T> + Send + 'static) -> impl Future<Output = Option<T>> {
     Requests::of_this_worker().run(Box::pin(work))
 }
 
-/// Until the result is dropped, the task is hung if it awaits anything for much longer than `limit`.
-#[must_use]
-pub fn step(limit: Duration) -> impl Send {
-    struct Step(Arc<Run>);
-    impl Drop for Step {
-        fn drop(&mut self) {
-            self.0.step.store(NO_STEP, Relaxed);
-        }
+/// Awaits work that has no timeout of its own. The task is hung if that takes much longer than `limit`.
+pub async fn step<T>(limit: Duration, work: impl Future<Output = T>) -> T {
+    // With a run of its own, a step stands still even if something else keeps waking its task.
+    let run = Run::current().map(|task| Run::register(task.worker, task.has_ended.clone()));
+    if let Some(run) = &run {
+        run.step.store(u32::try_from(limit.as_secs()).unwrap_or(NO_STEP), Relaxed);
     }
-    let run = Run::current()?;
-    run.step.store(u32::try_from(limit.as_secs()).unwrap_or(NO_STEP), Relaxed);
-    Some(Step(run))
+    work.await
 }
 
 /// Runs a [`step`] in the blocking pool. Its panic is that of the calling worker.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    const LIMIT: Duration = Duration::from_secs(60);
-    let _step = step(LIMIT);
-    match tokio::task::spawn_blocking(work).await.map_err(|error| error.try_into_panic()) {
+    match step(IO_LIMIT, tokio::task::spawn_blocking(work)).await.map_err(|error| error.try_into_panic()) {
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         // The runtime is shutting down.

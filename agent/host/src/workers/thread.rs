@@ -16,7 +16,7 @@ use std::{
 
 use tokio::{runtime::Runtime, sync::watch};
 
-use super::{Need, RESTART_DELAY, Worker, faults, run::Run, supervision};
+use super::{Need, Worker, faults, restart_delay, run::Run};
 
 impl Worker {
     /// Starts the thread of an essential worker.
@@ -39,18 +39,18 @@ impl Worker {
         thread::Builder::new().name(self.thread.into()).stack_size(self.stack_bytes).spawn(move || {
             let run = Run::register(self, watch::Sender::default());
             Run::make_current(Some(Arc::clone(&run)));
-            let mut delay = RESTART_DELAY.first;
+            let mut delay = Duration::ZERO;
             loop {
+                let began = Instant::now();
                 run.begin_work();
-                let has_returned =
-                    catch_unwind(AssertUnwindSafe(&mut work)).err().is_none_or(|it| it.is::<faults::Returned>());
+                // The panic hook has logged a panic.
+                drop(catch_unwind(AssertUnwindSafe(&mut work)));
                 run.rest();
-                if has_returned && (run.is_dismissed.load(Relaxed) || !supervision::is_active()) {
+                if run.is_dismissed.load(Relaxed) || !self.fail() {
                     return;
                 }
-                self.fail();
+                delay = restart_delay(delay, began.elapsed());
                 thread::sleep(delay);
-                delay = RESTART_DELAY.after(delay);
             }
         })
     }

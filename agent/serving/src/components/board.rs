@@ -58,7 +58,8 @@ impl Board {
     /// Returns the news since the last call, followed by the latest facts. There is one such reader.
     pub fn take(&self) -> VecDeque<Bulletin> {
         let mut unread = self.unread();
-        unread.extend(self.latest().map(|facts| Bulletin { facts, events: Vec::new() }));
+        let latest = self.latest().filter(|facts| unread.back().is_none_or(|it| !Arc::ptr_eq(&it.facts, facts)));
+        unread.extend(latest.map(|facts| Bulletin { facts, events: Vec::new() }));
         mem::take(&mut unread)
     }
 

@@ -104,7 +104,7 @@ impl Tester {
     /// Tests a device, publishes the result, and waits until the next test is due.
     async fn test(&self, name: &str, node: &NodeHandle) {
         let devices = &self.power.devices;
-        let outcome = devices.test(name).await;
+        let outcome = workers::step(workers::OPERATION_LIMIT, devices.test(name)).await;
         // A false "off" can be detected only while the node is known to be running.
         let reported_off = outcome.iter().flatten().filter(|(_, power)| *power == Power::Off);
         let off: Vec<_> = reported_off.filter_map(|(node, _)| Some(self.config.shared.voter_named(node)?.id)).collect();

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::{task::spawn_blocking, time::Instant};
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::{health::local::LocalHealth, node::NodeHandle};
@@ -50,15 +50,16 @@ impl PowerOn {
         while !self.config.shared.fence_devices.is_empty() {
             self.update_kept_off().await;
             let due = self.power.pending_power_on.clone();
-            let due = spawn_blocking(move || due.list()).await.unwrap_or_default();
+            let due = workers::blocking(move || due.list()).await;
             self.retries.retain(|node, _| due.contains(node));
             for node in due {
                 self.power_on(node).await;
             }
             self.health.set_all(&catalog::POWER_ON_FAILED, self.retries.values().map(|(.., error)| error.clone()));
             tokio::select! {
-            () = workers::tick() => {}
-            () = self.power.pending_power_on.added() => {} }
+                () = workers::tick() => {}
+                () = self.power.pending_power_on.added() => {}
+            }
         }
         std::future::pending().await
     }
@@ -77,7 +78,7 @@ impl PowerOn {
         };
         let returned: Vec<_> = self.off_since.iter().filter_map(runs_again).collect();
         let all: Vec<_> = voters().collect();
-        let update = spawn_blocking(move || {
+        let update = workers::blocking(move || {
             let marked = kept_off.refresh();
             adopted
                 .iter()
@@ -88,7 +89,7 @@ impl PowerOn {
             let off = all.iter().filter(|node| kept_off.mask() & node.bit() != 0).filter(complete);
             std::io::Result::Ok(off.copied().collect::<Vec<_>>())
         });
-        let updated = update.await.map_err(std::io::Error::other).flatten();
+        let updated = update.await;
         let error = updated.as_ref().err().map(|error| format!("cannot record which nodes must stay off: {error}"));
         self.health.set(&catalog::KEPT_OFF_NOT_RECORDED, error);
         if let Ok(off) = updated {
@@ -108,9 +109,9 @@ impl PowerOn {
         }
         let name = self.config.shared.name_of(node);
         let kept_off = self.power.kept_off.clone();
-        let kept_off = spawn_blocking(move || kept_off.refresh()).await.unwrap_or(u16::MAX);
+        let kept_off = workers::blocking(move || kept_off.refresh()).await;
         if (kept_off | self.power.kept_off_elsewhere.load(Relaxed)) & node.bit() == 0 {
-            match self.power.devices.restore_power(node).await {
+            match workers::step(workers::OPERATION_LIMIT, self.power.devices.restore_power(node)).await {
                 Ok(false) => {}
                 Ok(true) => {
                     warn!(node = %name, "fabric fence stays in place; reboot the node, then run `baton fence on {name}`");
@@ -126,7 +127,7 @@ impl PowerOn {
             info!(node = %name, "not powering the node on, because an operator keeps it off");
         }
         let due = self.power.pending_power_on.clone();
-        if let Ok(Err(error)) = spawn_blocking(move || due.remove(node)).await {
+        if let Err(error) = workers::blocking(move || due.remove(node)).await {
             warn!(node = %name, %error, "cannot record that the node was powered on");
         }
     }

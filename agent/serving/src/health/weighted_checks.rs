@@ -67,7 +67,7 @@ pub async fn run(store: ConfigStore, node: NodeHandle) {
 /// Reports each change of a score file. Returns immediately for another kind of check.
 async fn watch_score_file(group: &GroupId, track: &Track, node: &NodeHandle) {
     let mut reported = None;
-    while let Some(result) = score_file::adjustment(track).await {
+    while let Some(result) = workers::step(workers::IO_LIMIT, score_file::adjustment(track)).await {
         // The last value stays in effect while the file cannot be read.
         if let Ok(adjustment) = result
             && reported.replace(adjustment) != Some(adjustment)
@@ -100,9 +100,8 @@ async fn run_check(group: GroupId, track: Track, prober: Prober, store: ConfigSt
     };
     loop {
         let was_passing = series.state() == CheckState::Passing;
-        let step = workers::step(Duration::from_nanos(track.check.timeout_ns));
-        let has_failed = series.probe(&prober, clients).await.is_err();
-        drop(step);
+        let limit = Duration::from_nanos(track.check.timeout_ns);
+        let has_failed = workers::step(limit, series.probe(&prober, clients)).await.is_err();
         let (outcome, is_overload) = match series.state() {
             CheckState::Pending | CheckState::Passing => (Ok(()), false),
             CheckState::Overloaded(reason) => (Err(reason), true),

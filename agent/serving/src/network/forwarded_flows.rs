@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 use crate::{configuration::active::ConfigStore, node::NodeHandle};
 use baton_cluster::{ids::GroupId, message::Routing};
 use baton_config::{Config, Group};
-use baton_host::process::Process;
+use baton_host::{process::Process, workers};
 use baton_kernel::interfaces::LOOPBACK;
 use baton_netlink::{
     NetlinkError, RequestSocket, address,
@@ -70,7 +70,7 @@ impl Sampler {
         while let Some(interfaces @ 1..) = self.store.config().me().map(|me| me.interfaces.len()) {
             let (began, entries) = (Instant::now(), tracked_flows());
             let may_proxy = may_proxy();
-            self.refresh_with(may_proxy).await;
+            workers::step(workers::IO_LIMIT, self.refresh_with(may_proxy)).await;
             let for_sockets = if may_proxy { began.elapsed() * PAUSE_FACTOR } else { Duration::ZERO };
             let due = Instant::now() + INTERVAL + for_sockets.max(INTERVAL_PER_ENTRY * entries);
             let may_become_router = interfaces > 1 && forwards() && self.state.lock().await.seen.is_empty();

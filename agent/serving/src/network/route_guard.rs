@@ -46,9 +46,8 @@ pub async fn run(store: ConfigStore, node: NodeHandle, health: Arc<LocalHealth>)
             }
             Ok(())
         };
-        let step = is_used.then(|| workers::step(Duration::ZERO));
-        let error = spawn_blocking(renew).await.unwrap_or_else(|panic| Err(panic.into())).err();
-        drop(step);
+        let limit = if is_used { Duration::ZERO } else { Duration::MAX };
+        let error = workers::step(limit, spawn_blocking(renew)).await.unwrap_or_else(|panic| Err(panic.into())).err();
         let problem = error.map(|error| {
             format!("cannot run the route guard: {error}; if the agent hangs, this node keeps announcing its VIPs")
         });

@@ -255,13 +255,14 @@ async fn run(
             Turn::Wait(wait) => wait,
             Turn::Exit(exit) => return Ok(exit),
         };
-        if let Some(hung) = supervisor.check(Instant::from_nanos(clock::now()), node.core()) {
+        if let Some(worker) = supervisor.check(Instant::from_nanos(clock::now()), node.core()) {
             io.datapath.close();
             io.components.isolate_groups();
+            let state = if worker.is_hung() { "is hung" } else { "has ended" };
             // An orderly exit could wait for that worker.
             baton_telemetry::log::print_error(&format!(
-                "worker {} is hung, and the agent cannot serve without it",
-                hung.name
+                "worker {} {state}, and the agent cannot serve without it",
+                worker.name
             ));
             std::process::abort();
         }

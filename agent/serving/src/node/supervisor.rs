@@ -10,7 +10,7 @@ use baton_cluster::{
     time::Instant,
     timing::majority,
 };
-use baton_host::workers::{self, CHECK_INTERVAL, Need, Supervision, Worker};
+use baton_host::workers::{self, CHECK_INTERVAL, Supervision, Worker};
 use baton_node::Input;
 
 const FAILURE_SHOWN_FOR: Duration = Duration::from_secs(600);
@@ -35,7 +35,7 @@ impl Supervisor {
         }
     }
 
-    /// Publishes the workers' problems if that is due. Returns a hung worker because of which the agent must abort.
+    /// Publishes the workers' problems if that is due. Returns a worker because of which the agent must abort.
     pub fn check(&mut self, now: Instant, core: &Core) -> Option<&'static Worker> {
         if now < self.due {
             return None;
@@ -53,8 +53,10 @@ impl Supervisor {
             self.published.clone_from(&conditions);
             self.node.send(Input::Conditions("workers".to_owned(), conditions));
         }
-        let hung = workers::ALL.iter().find(|worker| worker.need == Need::Essential && worker.is_hung())?;
-        can_be_spared(core).then_some(hung)
+        let missed = workers::ALL.iter().find(|worker| worker.is_missed())?;
+        let quorum = core.quorum();
+        let has_ended = !missed.is_hung();
+        (has_ended || can_be_spared(quorum.online, quorum.voters, &outlooks(core))).then_some(missed)
     }
 
     fn problem(&self, now: Instant, core: &Core, worker: &Worker) -> Option<Condition> {
@@ -72,16 +74,53 @@ impl Supervisor {
     }
 }
 
-/// Whether the others would keep a quorum and serve every group. A hung worker may resume, and the kernel serves
-/// clients meanwhile, so an abort could otherwise only do harm.
-fn can_be_spared(core: &Core) -> bool {
+/// What an abort would mean for a group that this node owns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outlook {
+    FailsOver,
+    /// Its configuration allows no other node.
+    Pinned,
+    /// No other node can take it at present.
+    Stranded,
+}
+
+fn outlooks(core: &Core) -> Vec<Outlook> {
     let me = core.settings().me;
-    let quorum = core.quorum();
-    let has_successor = |group: &GroupId| {
+    let outlook = |group: &GroupId| {
         let mut nodes = core.explain(group).into_iter().flat_map(|explanation| explanation.candidates);
-        core.state().maintenance(group).is_none() && nodes.any(|it| it.node != me && it.ineligible.is_empty())
+        if core.state().maintenance(group).is_some() {
+            Outlook::Stranded
+        } else if core.settings().group(group).is_some_and(|group| group.nodes == [me]) {
+            Outlook::Pinned
+        } else if nodes.any(|it| it.node != me && it.ineligible.is_empty()) {
+            Outlook::FailsOver
+        } else {
+            Outlook::Stranded
+        }
     };
-    let mut owned = core.state().groups.iter().filter(|(_, group)| group.owner == Some(me));
-    let keeps_quorum = quorum.online == quorum.voters || quorum.online > majority(quorum.voters);
-    keeps_quorum && owned.all(|(id, _)| has_successor(id))
+    core.state().groups.iter().filter(|(_, group)| group.owner == Some(me)).map(|(id, _)| outlook(id)).collect()
+}
+
+/// Whether the others would keep a quorum and serve the groups. A hung worker may resume, and the kernel serves
+/// clients meanwhile, so an abort could otherwise only do harm.
+fn can_be_spared(online: usize, voters: usize, groups: &[Outlook]) -> bool {
+    let keeps_quorum = online == voters || online > majority(voters);
+    let helps = groups.is_empty() || groups.contains(&Outlook::FailsOver);
+    keeps_quorum && helps && !groups.contains(&Outlook::Stranded)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Outlook::*, can_be_spared};
+
+    #[test]
+    fn a_hang_ends_the_agent_only_if_the_others_can_serve() {
+        assert!(can_be_spared(2, 2, &[]));
+        assert!(can_be_spared(2, 2, &[FailsOver, Pinned]));
+        assert!(can_be_spared(4, 5, &[FailsOver]));
+        assert!(!can_be_spared(2, 2, &[Pinned]));
+        assert!(!can_be_spared(2, 2, &[FailsOver, Stranded]));
+        assert!(!can_be_spared(2, 3, &[FailsOver]));
+        assert!(!can_be_spared(1, 2, &[]));
+    }
 }

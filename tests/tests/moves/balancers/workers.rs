@@ -189,3 +189,26 @@ fn the_owner_route_ends_with_the_lease_although_the_core_hangs() -> Result<()> {
     pair.await_service("lb2")?;
     pair.expect("lb1", &format!("{HTTP}/owner/web"), 0, "not the owner")
 }
+
+#[test]
+fn a_hung_http_server_causes_a_failover_once_a_load_balancer_depends_on_it() -> Result<()> {
+    let group = |name, setting, host| {
+        format!(
+            "[[group]]\nname = '{name}'\n{setting}\n[[group.vip]]\naddress = '192.0.2.{host}/24'\ndevice = 'front0'\n"
+        )
+    };
+    let groups = group("cloud", "with = ['web']\nannounce = 'none'", 201) + &group("pinned", "nodes = ['lb1']", 202);
+    let pair = start("owner-needed", &groups)?;
+    let owner = |group| format!("{HTTP}/owner/{group} -o /dev/null -w '%{{http_code}}'");
+    let epoch = pair.epoch()?;
+    pair.await_output("lb1", &owner("web"), "200")?;
+    inject(&pair, "lb1", &[&workers::HTTP], "hang")?;
+    await_report(&pair, &workers::HTTP, "is hung")?;
+    inject(&pair, "lb1", &[&workers::HTTP], "resume")?;
+    pair.await_health()?;
+    pair.expect_epoch(epoch)?;
+
+    pair.await_output("lb1", &owner("cloud"), "200")?;
+    inject(&pair, "lb1", &[&workers::HTTP], "hang")?;
+    pair.await_output("lb2", &owner("cloud"), "200").map(drop)
+}
