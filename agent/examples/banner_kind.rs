@@ -75,7 +75,8 @@ impl Banner {
     fn work<T: Send + 'static>(&self, operation: Operation, call: fn(Settings) -> io::Result<T>) -> Work<'_, T> {
         let settings = self.settings.clone();
         Work::pending(async move {
-            let result = tokio::task::spawn_blocking(move || call(settings)).await.map_err(io::Error::other).flatten();
+            let result =
+                baton_host::tasks::spawn_blocking(move || call(settings)).await.map_err(io::Error::other).flatten();
             result.map_err(|error| self.info.failed(operation, "banner", error.to_string(), "check `dir`"))
         })
     }

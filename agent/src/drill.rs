@@ -16,7 +16,7 @@ use crate::{
 use baton_api::drill;
 use baton_cluster::ids::Incarnation;
 use baton_config::duration;
-use baton_host::pause;
+use baton_host::{pause, tasks};
 use baton_probe::Meter;
 use baton_rollout::{
     drill::{DrillRequest, Fault},
@@ -68,7 +68,7 @@ impl Drills {
                 let node = self.store.config().this.name.to_string();
                 let text = format!("a drill simulates a {what} of {node} for {}", duration::brief(length_ns));
                 self.recorder.notice(Notice::for_node(NoticeKind::Drill, node, text));
-                tokio::spawn(Arc::clone(self).simulate(Duration::from_nanos(length_ns).min(LENGTH_MAX), successor));
+                tasks::spawn(Arc::clone(self).simulate(Duration::from_nanos(length_ns).min(LENGTH_MAX), successor));
             }
         }
         Ok(MemberReply::Done)

@@ -23,7 +23,7 @@ use super::{
     protocol::{ErrorKind, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Request, Response},
 };
 use baton_cluster::{core::COMMAND_TIMEOUT, ids::MILLISECOND};
-use baton_host::{process::account, workers};
+use baton_host::{process::account, tasks, workers};
 
 mod dispatch;
 mod events;
@@ -149,14 +149,14 @@ impl ControlSocket {
             match slots.clone().try_acquire_owned() {
                 Ok(permit) => {
                     let backend = backend.clone();
-                    tokio::spawn(workers::request(async move {
+                    tasks::spawn(workers::request(async move {
                         // An error only means that the client disconnected or timed out.
                         drop(serve_client(stream, &*backend, access).await);
                         drop(permit);
                     }));
                 }
                 Err(_full) => {
-                    tokio::spawn(async move {
+                    tasks::spawn(async move {
                         let (_, mut writer) = stream.into_split();
                         drop(
                             send_error(

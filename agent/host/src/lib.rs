@@ -16,6 +16,7 @@ pub mod sanitize;
 pub mod secrets;
 pub mod signal_guard;
 pub mod supervisor;
+pub mod tasks;
 pub mod transient;
 pub mod trusted;
 pub mod url;

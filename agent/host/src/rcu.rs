@@ -15,6 +15,8 @@ use std::{
 
 use tracing::debug;
 
+use crate::tasks;
+
 const SYSFS_PATH: &str = "/sys/kernel/rcu_expedited";
 /// Any nonzero value enables the setting. This value lets an agent recognize what an earlier agent
 /// left behind.
@@ -35,7 +37,7 @@ struct Expedited;
 pub fn expedite() {
     adjust_count(1);
     let expedited = Expedited;
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         tokio::time::sleep(DURATION).await;
         drop(expedited);
     });

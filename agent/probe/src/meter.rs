@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use crate::{NeighborProbe, TIMEOUT, responds, silence::Silence};
-use baton_host::clock;
+use baton_host::{clock, tasks};
 use baton_rollout::drill::{Measurement, Target};
 use baton_types::time::nanos;
 
@@ -105,7 +105,7 @@ impl Meter {
 async fn send_probes(target: Target, seen: &Shared) {
     if let Some(port) = target.port {
         for number in 0..CONNECTIONS {
-            tokio::spawn(hold_connection(SocketAddr::new(target.address, port), number, seen.clone()));
+            tasks::spawn(hold_connection(SocketAddr::new(target.address, port), number, seen.clone()));
         }
     }
     let mut ticks = interval(INTERVAL);
@@ -113,7 +113,7 @@ async fn send_probes(target: Target, seen: &Shared) {
     loop {
         ticks.tick().await;
         let seen = seen.clone();
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let sent = clock::now();
             seen.lock().silence.on_request(sent);
             if responds(target).await {

@@ -53,6 +53,7 @@ use baton_cluster::{
     state::{State, TieBreakerState},
     view::RaftView,
 };
+use baton_host::tasks;
 
 pub use self::{
     error::{ElectError, ProposeError, QuorumError},
@@ -217,8 +218,8 @@ impl Quorum {
         let (changed, changes) = watch::channel(raft_view(&raft));
         let pulse = Arc::<pulse::Pulse>::default();
         let tasks = [
-            tokio::spawn(watch_raft(raft.clone(), me, Arc::clone(&pulse), changed)).abort_handle(),
-            tokio::spawn(Arc::clone(&pulse).run(raft.clone())).abort_handle(),
+            tasks::spawn(watch_raft(raft.clone(), me, Arc::clone(&pulse), changed)).abort_handle(),
+            tasks::spawn(Arc::clone(&pulse).run(raft.clone())).abort_handle(),
         ];
         Ok((
             Self {

@@ -20,6 +20,7 @@ use super::{
     types::{Applied, LogEntry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig},
 };
 use baton_cluster::{entry::Entry, ids::Index, state::State};
+use baton_host::tasks::spawn_blocking;
 
 /// The delay between attempts to write a snapshot to a full disk.
 const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
@@ -307,7 +308,7 @@ impl SnapshotStore {
         data: &[u8],
     ) -> Result<bool, StorageError> {
         let (snapshots, meta, data) = (self.snapshots.clone(), meta.clone(), data.to_vec());
-        let stored = tokio::task::spawn_blocking(move || snapshots.store(meta, version, data)).await;
+        let stored = spawn_blocking(move || snapshots.store(meta, version, data)).await;
         let stored = stored.map_err(|error| StorageIOError::write_snapshot(None, &error))?;
         let failure = match &stored {
             Err(SnapshotError::Io { source, .. }) => Some(source),

@@ -10,6 +10,8 @@ use std::{
 
 use tokio::time::{Instant, sleep, timeout_at};
 
+use baton_host::tasks::spawn_blocking;
+
 /// How often to check whether an earlier call has returned.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -65,7 +67,7 @@ impl BlockingCalls {
         }
         let since = Instant::now();
         let guard = CallGuard(self.clone());
-        let done = tokio::task::spawn_blocking(move || {
+        let done = spawn_blocking(move || {
             let _leave = guard;
             call()
         });

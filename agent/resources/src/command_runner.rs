@@ -21,6 +21,7 @@ use super::{
 use baton_host::{
     process::{Account, ExitReason, Identity, Launch, Process, launch, wait},
     secrets,
+    tasks::spawn_blocking,
 };
 
 /// How long a killed command may take to exit. It can be in an uninterruptible sleep.
@@ -115,7 +116,7 @@ impl CommandRunner {
         let dropped = Arc::clone(&guard.dropped);
         let user = self.user.clone();
         let begin = move || shared.spawn(&argv, environment, user.as_deref(), &dropped);
-        let (process, from) = tokio::task::spawn_blocking(begin).await.map_err(io::Error::other)??;
+        let (process, from) = spawn_blocking(begin).await.map_err(io::Error::other)??;
         guard.process = Some(Arc::clone(&process));
         while tokio::time::timeout(ROTATE_INTERVAL, process.exited()).await.is_err() {
             self.shared.output.rotate_if_full();
@@ -129,7 +130,7 @@ impl CommandRunner {
             shared.forget(&process);
             shared.output.tail(from).map(|said| secrets::redact_values(&known, &said))
         };
-        let output = tokio::task::spawn_blocking(finish).await.map_err(io::Error::other)?;
+        let output = spawn_blocking(finish).await.map_err(io::Error::other)?;
         Ok(CommandResult { ended, output })
     }
 
@@ -142,7 +143,7 @@ impl CommandRunner {
         let shared = Arc::clone(&self.shared);
         let dropped = Arc::clone(&guard.dropped);
         let clear = move || shared.kill_leftover(&mut *shared.lock_unless_canceled(&dropped)?);
-        tokio::task::spawn_blocking(clear).await.map_err(io::Error::other)?
+        spawn_blocking(clear).await.map_err(io::Error::other)?
     }
 }
 

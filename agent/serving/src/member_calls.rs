@@ -20,7 +20,7 @@ use crate::{
     peer_message::PeerMessage,
 };
 use baton_cluster::ids::VoterId;
-use baton_host::workers;
+use baton_host::{tasks, workers};
 use baton_rollout::protocol::{MemberReply, MemberRequest};
 
 /// The most messages in the inbox, and the most requests that are executed at a time.
@@ -143,7 +143,7 @@ pub async fn serve(
                 let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else { continue };
                 let requests = Arc::clone(&requests);
                 let node = node.clone();
-                tokio::spawn(workers::request(async move {
+                tasks::spawn(workers::request(async move {
                     let answer = requests.answer(from, request).await.map_err(|error| format!("{error:#}"));
                     node.send_message(from, &PeerMessage::Rollout(RolloutMessage::Reply(number, answer)));
                     drop(slot);

@@ -13,7 +13,6 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::{
     sync::mpsc,
-    task::spawn_blocking,
     time::{Instant, sleep, timeout},
 };
 
@@ -38,7 +37,7 @@ use baton_cluster::{
     storage_requests::{StorageRequest, StorageRequestRefused},
 };
 use baton_config::{Announce, Config};
-use baton_host::causes::causes;
+use baton_host::{causes::causes, tasks::spawn_blocking};
 use baton_node::Input;
 use baton_quorum::Formation;
 use baton_resources::{fencing::device::KeptOff, ocf::peers::Peers};

@@ -5,10 +5,9 @@
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
+
+use baton_host::tasks::spawn_blocking;
 
 /// Ordinary disk I/O completes within this time.
 const BLOCKED_AFTER: Duration = Duration::from_secs(1);

@@ -8,7 +8,6 @@ use anyhow::{Context as _, ensure};
 use baton_ebpf::layout::SLOTS;
 use tokio::{
     sync::{Mutex, oneshot},
-    task::spawn_blocking,
     time::sleep,
 };
 use tracing::{error, info};
@@ -29,7 +28,7 @@ use baton_serving::{
     stacks::{self, StackBuilder},
 };
 
-use baton_host::workers;
+use baton_host::{tasks::spawn_blocking, workers};
 use baton_telemetry::{history::History, recorder::Recorder};
 
 /// The delay before another attempt to enable withheld VIPs.

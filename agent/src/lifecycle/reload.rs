@@ -13,7 +13,6 @@ use anyhow::anyhow;
 use baton_config::Config;
 use tokio::{
     sync::{mpsc, oneshot},
-    task::spawn_blocking,
     time::{sleep, timeout},
 };
 use tracing::{info, warn};
@@ -29,7 +28,7 @@ use baton_cluster::{
     ids::{MILLISECOND, Nanos, Role},
     pair::FenceAttempt,
 };
-use baton_host::{files, secrets};
+use baton_host::{files, secrets, tasks::spawn_blocking};
 use baton_kernel::{Kernel, Tables};
 use baton_restart_helper::{HelperIdentity, HelperProcess, HelperSettings};
 use baton_serving::{

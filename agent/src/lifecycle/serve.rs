@@ -15,7 +15,7 @@ use super::{
 };
 use crate::admin::AdminService;
 use baton_cluster::ids::Nanos;
-use baton_host::early_reload;
+use baton_host::{early_reload, tasks};
 use baton_node::{Exit, RELEASE_TIMEOUT};
 use baton_serving::{
     node::settings,
@@ -52,7 +52,7 @@ pub async fn serve(
     let node = service.node.clone();
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let mut hangup = signal(SignalKind::hangup())?;
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         // A core that fails immediately ends the process first. One that waits for the other
         // members is ready.
         drop(timeout(READY_TIMEOUT, node.snapshot()).await);

@@ -17,14 +17,11 @@ use rustix::{
     mount::{UnmountFlags, mount_bind, unmount},
     process::Signal,
 };
-use tokio::{
-    task::spawn_blocking,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use super::{network, units};
 use baton_config::{Config, Group, Probe};
-use baton_host::files::parent_dir;
+use baton_host::{files::parent_dir, tasks::spawn_blocking};
 use baton_import::keepalived::{
     installed::{Installation, Running},
     resolved::Served,

@@ -3,11 +3,13 @@
 use std::{path::Path, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
-use tokio::task::spawn_blocking;
 
 use super::{network, units};
 use baton_config::{Config, Group};
-use baton_host::process::{self, Process};
+use baton_host::{
+    process::{self, Process},
+    tasks::spawn_blocking,
+};
 use baton_migration::Survey;
 
 /// The units in the order in which they stop.

@@ -3,10 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Result;
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
 
 use super::{Migration, keepalived, network, pacemaker};
 use baton_config::OldDaemon;
+use baton_host::tasks::spawn_blocking;
 use baton_migration::{Survey, readiness::Blocker};
 use baton_resources::requirements;
 

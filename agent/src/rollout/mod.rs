@@ -19,7 +19,7 @@ use std::{
 };
 
 use anyhow::{Result, anyhow, bail, ensure};
-use tokio::{sync::mpsc, task::spawn_blocking};
+use tokio::sync::mpsc;
 
 pub use self::journal::Journal;
 use crate::{
@@ -39,7 +39,7 @@ use baton_cluster::{
     time::Instant,
 };
 use baton_config::Config;
-use baton_host::{clock, workers};
+use baton_host::{clock, tasks::spawn_blocking, workers};
 use baton_rollout::{
     admin_key::{AdminKey, Permit},
     document,

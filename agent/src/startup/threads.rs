@@ -3,12 +3,12 @@
 use std::{collections::BTreeMap, io, sync::mpsc, thread, time::Duration};
 
 use futures::future::LocalBoxFuture;
-use tokio::{
-    sync::oneshot,
-    task::{LocalSet, spawn_local},
-};
+use tokio::{sync::oneshot, task::LocalSet};
 
-use baton_host::workers::{self, Worker};
+use baton_host::{
+    tasks::spawn_local,
+    workers::{self, Worker},
+};
 
 /// How long an exit waits for the threads to end their commands.
 const STOP_TIMEOUT: Duration = Duration::from_millis(200);

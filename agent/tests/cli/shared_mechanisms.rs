@@ -14,7 +14,13 @@ struct Mechanism {
     examples: &'static [&'static str],
 }
 
-const MECHANISMS: [Mechanism; 6] = [
+const MECHANISMS: [Mechanism; 7] = [
+    Mechanism {
+        home: "host/src/tasks.rs",
+        helper: "baton_host::tasks",
+        is_copy: |line| contains_any(line, &["tokio::spawn(", "task::spawn"]),
+        examples: &["tokio::spawn(work)", "use tokio::task::spawn_blocking;"],
+    },
     Mechanism {
         home: "cluster/src/exchange.rs",
         helper: "baton_cluster::exchange::Exchange",

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use tokio::{net::unix::UCred, task::spawn_blocking, time::timeout};
+use tokio::{net::unix::UCred, time::timeout};
 
 use crate::{Backend, protocol::Request};
 use baton_cluster::{entry::RevisionEntry, ids::GroupId};
-use baton_host::process::account::Account;
+use baton_host::{process::account::Account, tasks::spawn_blocking};
 use baton_telemetry::{
     notice::{Notice, NoticeKind},
     recorder::MoveRequest,

@@ -26,16 +26,16 @@ use super::{
     socket,
 };
 use baton_cluster::ids::Incarnation;
-use baton_host::{address_book, repeats::Repeats};
+use baton_host::{address_book, repeats::Repeats, tasks};
 
 /// Spawns the listeners and dialers. Only the voter with the smaller ID dials, so there is one
 /// connection per link.
 pub(super) fn start(inner: &Arc<ChannelState>) {
     let mut tasks = Vec::new();
     for (index, local) in inner.links.iter().enumerate() {
-        tasks.push(tokio::spawn(listen(Arc::clone(inner), index, *local)).abort_handle());
+        tasks.push(tasks::spawn(listen(Arc::clone(inner), index, *local)).abort_handle());
         for peer in inner.peers.values().filter(|peer| inner.me < peer.id) {
-            tasks.push(tokio::spawn(dial(Arc::clone(inner), Arc::clone(peer), index, *local)).abort_handle());
+            tasks.push(tasks::spawn(dial(Arc::clone(inner), Arc::clone(peer), index, *local)).abort_handle());
         }
     }
     inner.tasks.lock().unwrap_or_else(PoisonError::into_inner).extend(tasks);
@@ -316,7 +316,7 @@ fn spawn_request(
     };
     let answer = handler(peer.id, method, body);
     let peer = Arc::clone(peer);
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         let answer = answer.await;
         peer.reply(incarnation, id, &answer);
         drop(permit);

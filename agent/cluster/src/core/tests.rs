@@ -5,7 +5,7 @@ use super::*;
 use crate::{
     command::GateRole,
     entry::Cause,
-    ids::{Index, MILLISECOND, Role},
+    ids::{Epoch, GroupId, Index, MILLISECOND, Role},
     message::AdminRequest,
     mutations::Mutations,
     settings::{GroupSettings, RequestRefused, Settings},

@@ -20,6 +20,7 @@ use super::{
     Worker, faults, restart_delay,
     run::{NO_STEP, Run},
 };
+use crate::tasks::{self, spawn_blocking};
 
 /// The limit of a [`step`] that waits for a disk or the kernel.
 pub const IO_LIMIT: Duration = Duration::from_secs(60);
@@ -118,7 +119,7 @@ fn boxed_part(mut work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
 
 /// Starts a [`part`] as a task.
 pub fn spawn(work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-    tokio::spawn(part(work))
+    tasks::spawn(part(work))
 }
 
 /// Runs the requests that a task worker has accepted. A panic in one is reported, but ends no other.
@@ -157,7 +158,7 @@ pub async fn step<T>(limit: Duration, work: impl Future<Output = T>) -> T {
 
 /// Runs a [`step`] in the blocking pool. Its panic is that of the calling worker.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match step(IO_LIMIT, tokio::task::spawn_blocking(work)).await.map_err(|error| error.try_into_panic()) {
+    match step(IO_LIMIT, spawn_blocking(work)).await.map_err(|error| error.try_into_panic()) {
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         // The runtime is shutting down.

@@ -5,8 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use baton_host::{clock, files::parent_dir};
-use tokio::task::spawn_blocking;
+use baton_host::{clock, files::parent_dir, tasks::spawn_blocking};
 
 use super::{Outcome, data_dir::Layout, tools::Tool};
 

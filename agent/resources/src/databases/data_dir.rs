@@ -16,12 +16,13 @@ use std::{
 use baton_host::{
     files::{parent_dir, sync_dir},
     process::{self, Account},
+    tasks::spawn_blocking,
 };
 use rustix::{
     fs::{AtFlags, CWD, Mode, OFlags, StatxAttributes, StatxFlags},
     io::Errno,
 };
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
 
 use super::{
     Outcome, Server,

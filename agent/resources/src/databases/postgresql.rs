@@ -17,7 +17,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use baton_host::files::parent_dir;
+use baton_host::{files::parent_dir, tasks::spawn_blocking};
 use baton_replication::{Durability, Instance, Mode, copy::Checkpoint};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
@@ -139,7 +139,7 @@ impl PostgreSql {
             timelines::read(&dir, &system, segment_bytes, applied)
                 .map_err(|error| format!("cannot read {}: {error}", dir.display()))
         };
-        tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())?
+        spawn_blocking(read).await.map_err(|error| error.to_string())?
     }
 }
 

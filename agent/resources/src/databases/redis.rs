@@ -12,13 +12,10 @@ use std::{
 };
 
 use async_trait::async_trait;
-use baton_host::files::parent_dir;
+use baton_host::{files::parent_dir, tasks::spawn_blocking};
 use baton_replication::{Instance, Mode};
 use rustix::process::Signal;
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
 use self::{
     client::quote,

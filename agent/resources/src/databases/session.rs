@@ -4,7 +4,10 @@
 use std::{fmt, fs, io, path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use baton_host::process::{self, Identity};
+use baton_host::{
+    process::{self, Identity},
+    tasks,
+};
 use tokio::{sync::Mutex, time::timeout};
 
 use crate::common::save_state;
@@ -120,7 +123,7 @@ impl Session {
             }
             // The task outlives a caller that gives up, because the connection may be irreplaceable.
             let statement = statement.to_owned();
-            let exchange = tokio::spawn(async move {
+            let exchange = tasks::spawn(async move {
                 let result =
                     timeout(STATEMENT_TIMEOUT, connection.execute(&statement)).await.map_err(io::Error::from)?;
                 if matches!(result, Ok(_) | Err(QueryError::Statement(_))) {

@@ -13,6 +13,7 @@ use std::{
 use baton_host::{
     process::{Account, ExitReason, Identity, Launch, Process, launch},
     secrets,
+    tasks::spawn_blocking,
 };
 use rustix::{
     fs::{MemfdFlags, memfd_create},
@@ -21,7 +22,6 @@ use rustix::{
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::UnixStream,
-    task::spawn_blocking,
 };
 
 use super::{

@@ -19,6 +19,7 @@ use super::{
     tools::{Stream, unique_number},
 };
 use crate::replica_set::Replicas;
+use baton_host::tasks;
 
 const CHUNK_BYTES: usize = 192 << 10;
 /// A backup that no replica reads is ended after this time, or after [`PATIENCE`] if it blocks clients.
@@ -123,7 +124,7 @@ impl Server {
             _ if offset == 0 => {
                 let (reads, requests) = mpsc::channel(1);
                 backups.insert(to, Backup { number, reads: reads.clone() });
-                tokio::spawn(send(self.clone(), self.start_backup().await?, requests));
+                tasks::spawn(send(self.clone(), self.start_backup().await?, requests));
                 reads
             }
             _ => return Err(INTERRUPTED.to_owned()),

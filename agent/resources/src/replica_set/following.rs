@@ -16,6 +16,7 @@ use crate::{
     HealthEvent,
     databases::{Absence, Outcome, Pause, Server, audit::Finding},
 };
+use baton_host::tasks;
 
 /// The pause after a rebuild that has failed. It grows, because each attempt loads the primary.
 const RETRY_DELAY: Backoff<Duration> = Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(120) };
@@ -255,7 +256,7 @@ impl Follower {
         info!(resource = replicas.info.name(), primary = name, "rebuilding the replica");
         let host = self.host_of(replicas, source).await;
         let work = replicas.clone().rebuild(server.clone(), source, host, method);
-        let task = Task(tokio::spawn(async move {
+        let task = Task(tasks::spawn(async move {
             let _absence = absence;
             work.await
         }));

@@ -14,6 +14,7 @@ use crate::databases::{
     copies::{self, Space, show_size},
     session::QueryError,
 };
+use baton_host::tasks::{self, spawn_blocking};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The contents are audited at this interval, unless that would take more than a fiftieth of the time.
@@ -25,7 +26,7 @@ impl Replicas {
     pub fn inspect(&self, server: &Server) -> Task<()> {
         let this = self.clone();
         let server = server.clone();
-        Task(tokio::spawn(async move {
+        Task(tasks::spawn(async move {
             tokio::join!(this.watch_settings(&server), this.watch_contents(&server), this.watch_copies(&server));
         }))
     }
@@ -50,7 +51,7 @@ impl Replicas {
             Ok(own) => self.audit_settings(server, &own).await,
             Err(error) => self.explain_silence(server, &error).await,
         };
-        if tokio::task::spawn_blocking(move || process.uses_deleted_code()).await.unwrap_or(false) {
+        if spawn_blocking(move || process.uses_deleted_code()).await.unwrap_or(false) {
             let next = format!("Run `baton resource restart {}`", self.info.name());
             audit.add(
                 &catalog::RESTART_PENDING,

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use baton_host::{clock, repeats::Repeats};
+use baton_host::{clock, repeats::Repeats, tasks};
 use baton_replication::{Instance, Mode, Peer, Presence, ReplicaSet, watch::ReplicaWatch};
 use baton_types::{
     health::catalog,
@@ -82,7 +82,7 @@ impl Tracking {
 impl Waiting {
     fn spreading(server: &Server) -> Self {
         let server = server.clone();
-        Self::Spreading(Task(tokio::spawn(async move { server.checkpoint().await })))
+        Self::Spreading(Task(tasks::spawn(async move { server.checkpoint().await })))
     }
 }
 
@@ -96,7 +96,7 @@ impl Replicas {
             server.mark_synchronized(&running)?;
             process = Some(running);
         }
-        Ok(Task(tokio::spawn(async move {
+        Ok(Task(tasks::spawn(async move {
             let report_exit = async {
                 if let Some(process) = process
                     && process.exited().await.is_ok()

@@ -23,7 +23,7 @@ use baton_cluster::{
     ids::{GroupId, Nanos},
     service::Service,
 };
-use baton_host::{clock, workers};
+use baton_host::{clock, tasks, workers};
 use baton_kernel::Enforcement;
 use baton_node::Input;
 use baton_telemetry::{recorder::Recorder, run::GroupRun};
@@ -223,12 +223,12 @@ impl Host {
                     let node = self.node.clone();
                     let reply =
                         probe_vips(Arc::clone(&snapshot.active), self.components.sources.kernel.tables(), request);
-                    tokio::spawn(async move { node.emit(Event::Probed(owner, reply.await)) });
+                    tasks::spawn(async move { node.emit(Event::Probed(owner, reply.await)) });
                 }
                 Action::Examine(examination) => {
                     let node = self.node.clone();
                     let observation = examine(examination, Arc::clone(&snapshot.active.config));
-                    tokio::spawn(async move { node.emit(Event::Examined(observation.await)) });
+                    tasks::spawn(async move { node.emit(Event::Examined(observation.await)) });
                 }
                 Action::Reachability(found) => self.node.send(Input::Reachability(found)),
                 Action::ResetConnections(group) => self.drains.lost(group),

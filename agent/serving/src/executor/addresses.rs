@@ -7,7 +7,7 @@ use tracing::{error, info, warn};
 
 use super::{AddressSource, Slot, failures::log_attempt, local_group::LocalGroup};
 use baton_cluster::ids::{GroupId, MILLISECOND, Nanos};
-use baton_host::{clock, repeats::Repeats};
+use baton_host::{clock, repeats::Repeats, tasks::spawn_blocking};
 use baton_netlink::{
     announce::{Schedule, Turn},
     sock_diag::TcpSockets,
@@ -171,7 +171,7 @@ pub(super) async fn reset_connections(group: &LocalGroup) {
     }
     let _permit = group.shared.resets.acquire().await;
     let vips = group.stack.vips.clone();
-    match tokio::task::spawn_blocking(move || TcpSockets::open()?.reset(&vips)).await {
+    match spawn_blocking(move || TcpSockets::open()?.reset(&vips)).await {
         Ok(Ok(0)) | Err(_) => {}
         Ok(Ok(connections)) => info!(group = %group.id, connections, "reset the open connections"),
         Ok(Err(error)) => warn!(group = %group.id, %error, "cannot reset the open connections"),

@@ -11,6 +11,7 @@ use super::{
     slot::Condition,
     starting,
 };
+use baton_host::tasks::spawn_blocking;
 use baton_resources::{Operation, ReloadStep, ReplicaOperation, ResourceError, StandbyMode, Work, common};
 
 /// Applies the admin flags to the resources, and saves the unmanaged ones for the next agent. That
@@ -56,7 +57,7 @@ impl AdminFlags {
         let Some(file) = group.stack.unmanaged.clone() else { return };
         self.saved_unmanaged.clone_from(&mode.unmanaged);
         let names = mode.unmanaged.clone();
-        let saved = tokio::task::spawn_blocking(move || common::save_state(&file, &names)).await;
+        let saved = spawn_blocking(move || common::save_state(&file, &names)).await;
         if let Err(error) = saved.unwrap_or_else(|error| Err(error.into())) {
             warn!(
                 group = %group.id,

@@ -15,7 +15,7 @@ use super::{
 use crate::peer_message::{FLOWS_MAX, HandedOver, PeerMessage};
 use baton_backplane::channel::MESSAGE_BYTES_MAX;
 use baton_cluster::ids::{Epoch, Index, MILLISECOND, Nanos, VoterId};
-use baton_host::clock;
+use baton_host::{clock, tasks::spawn_blocking};
 use baton_kernel::Flow;
 use baton_resources::{EXPORT_BYTES_MAX, Operation};
 
@@ -180,7 +180,7 @@ pub(super) fn send_flows(group: &LocalGroup, slot: u32, epoch: Epoch, to: VoterI
     let source = Arc::clone(&group.shared.flows);
     let reports = Arc::clone(&group.shared.reports);
     let group = group.id.clone();
-    tokio::task::spawn_blocking(move || {
+    spawn_blocking(move || {
         let flows = source(slot).unwrap_or_else(|error| {
             warn!(%group, %error, "cannot read connectionless flows; they will move to the new owner");
             Vec::new()

@@ -19,7 +19,7 @@ use baton_cluster::{
     storage_requests::StorageRequest,
 };
 use baton_config::{Group, Probe, Resource};
-use baton_host::{clock, repeats::LogThrottle};
+use baton_host::{clock, repeats::LogThrottle, tasks};
 use baton_node::{GroupEvent, Input};
 use baton_resources::{
     HealthEvent, ResourceEvent,
@@ -288,7 +288,7 @@ impl ReportTranslator {
                 warn!(%group, node = %replica.name(), "replica is out of date; marking it as outdated");
             }
             let node = self.node.clone();
-            tokio::spawn(async move { node.request_storage(group, StorageRequest::Outdate { replica }).await });
+            tasks::spawn(async move { node.request_storage(group, StorageRequest::Outdate { replica }).await });
         }
     }
 }

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::{executor::Job, groups::failed_readiness_check, node::NodeHandle};
 use baton_cluster::ids::GroupId;
 use baton_config::{Check, Config, Group, Probe, Resource};
+use baton_host::tasks;
 use baton_resources::{
     ResourceInfo,
     check::{Prober, node_check},
@@ -48,13 +49,13 @@ pub async fn run(config: &Config, groups: &[GroupId]) -> Vec<FailedProbe> {
         for resource in &group.resources {
             if let Some(check) = required_check(group, resource) {
                 let prober = Prober::for_resource(ResourceInfo::of(config, group, resource), check.clone());
-                probes.push(tokio::spawn(probe(prober, group.id.clone(), resource.name.clone(), None)));
+                probes.push(tasks::spawn(probe(prober, group.id.clone(), resource.name.clone(), None)));
             }
         }
         for track in &group.tracks {
             if track.runs_on(config.this.id) && track.score_factor.is_none() && is_probed(&track.check) {
                 let prober = Prober::for_track(ResourceInfo::of_track(config, group, &track.name), track.check.clone());
-                probes.push(tokio::spawn(probe(prober, group.id.clone(), track.name.clone(), Some(track.weight))));
+                probes.push(tasks::spawn(probe(prober, group.id.clone(), track.name.clone(), Some(track.weight))));
             }
         }
     }
@@ -73,7 +74,7 @@ async fn probe(prober: Prober, group: GroupId, check: String, weight: Option<i64
     let error = prober.describe_failure(1, &reason);
     // One lost packet is no reason to refuse a move.
     sleep(RETRY_DELAY).await;
-    let retry = tokio::spawn(async move { prober.probe().await });
+    let retry = tasks::spawn(async move { prober.probe().await });
     if let Ok(Ok(Ok(()))) = timeout(RETRY_TIMEOUT, retry).await {
         return None;
     }

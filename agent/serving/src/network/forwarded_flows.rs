@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 use crate::{configuration::active::ConfigStore, node::NodeHandle};
 use baton_cluster::{ids::GroupId, message::Routing};
 use baton_config::{Config, Group};
-use baton_host::{process::Process, workers};
+use baton_host::{process::Process, tasks::spawn_blocking, workers};
 use baton_kernel::interfaces::LOOPBACK;
 use baton_netlink::{
     NetlinkError, RequestSocket, address,
@@ -97,9 +97,7 @@ impl Sampler {
             return;
         }
         let (config, mut sampled) = (self.store.config(), state.clone());
-        let Ok((routers, sampled)) =
-            tokio::task::spawn_blocking(move || (sample(&config, &mut sampled), sampled)).await
-        else {
+        let Ok((routers, sampled)) = spawn_blocking(move || (sample(&config, &mut sampled), sampled)).await else {
             return;
         };
         if routers != state.reported {

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
 
 use crate::{configuration::active::ConfigStore, health::local::LocalHealth, node::NodeHandle};
 use baton_cluster::{
@@ -10,7 +10,7 @@ use baton_cluster::{
     ids::{MILLISECOND, Nanos},
 };
 use baton_config::{Announce, Config, RoutingDaemon};
-use baton_host::{clock, workers};
+use baton_host::{clock, tasks::spawn_blocking, workers};
 use baton_resources::bgp::guard::{GuardedRoutes, RouteGuard};
 
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);

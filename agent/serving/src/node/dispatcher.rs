@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::{sync::mpsc, task::spawn_local, time::timeout};
+use tokio::{sync::mpsc, time::timeout};
 use tracing::warn;
 
 use super::{Inbox, Parts, Snapshot, handle::Envelope, log::RaftLog, transport::ChannelTransport};
@@ -27,7 +27,7 @@ use baton_cluster::{
     pair::PairSettings,
     view::View,
 };
-use baton_host::clock;
+use baton_host::{clock, tasks::spawn_local};
 use baton_kernel::Tables;
 use baton_node::{Input, io::Components};
 use baton_quorum::Quorum;

@@ -3,7 +3,6 @@
 use std::sync::{Arc, PoisonError, atomic::Ordering::Relaxed};
 
 use anyhow::Context as _;
-use tokio::task::spawn_local;
 use tracing::error;
 
 use super::Parts;
@@ -13,7 +12,7 @@ use baton_backplane::{
 };
 use baton_cluster::ids::Role;
 use baton_config::Config;
-use baton_host::{address_book, clock, realtime};
+use baton_host::{address_book, clock, realtime, tasks::spawn_local};
 use baton_kernel::Tables;
 use baton_restart_helper::{HandoverState, HelperProcess};
 

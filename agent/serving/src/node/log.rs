@@ -3,10 +3,7 @@
 
 use std::{cell::Cell, rc::Rc, sync::Arc, time::Duration};
 
-use tokio::{
-    task::spawn_local,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::{NodeHandle, Parts, handle::Envelope, queue::Lane, rejected_start};
@@ -17,7 +14,7 @@ use baton_cluster::{
     ids::{Incarnation, VoterId},
     pair::{ThirdVote, TieBreakerView},
 };
-use baton_host::{clock, realtime, repeats::LogThrottle};
+use baton_host::{clock, realtime, repeats::LogThrottle, tasks::spawn_local};
 use baton_node::{
     Input, PairEvent,
     io::{Log, LogView},

@@ -31,7 +31,7 @@ use futures::{FutureExt as _, future::select};
 use tokio::{
     io::unix::AsyncFd,
     sync::{mpsc, oneshot},
-    task::{LocalSet, spawn_local, yield_now},
+    task::{LocalSet, yield_now},
     time::sleep,
 };
 use tracing::{info, warn};
@@ -70,7 +70,7 @@ use baton_cluster::{
     pair::REJOIN,
     time::Instant,
 };
-use baton_host::{clock, descriptors, realtime, workers};
+use baton_host::{clock, descriptors, realtime, tasks::spawn_local, workers};
 use baton_kernel::{Kernel, interfaces::Interfaces};
 use baton_node::{
     Exit, Input, Node, Turn, Wait,

@@ -15,7 +15,7 @@ use baton_cluster::{
     time::Instant,
 };
 use baton_config::Config;
-use baton_host::clock;
+use baton_host::{clock, tasks::spawn_blocking};
 use baton_netlink::{
     NetlinkError, RequestSocket,
     address::{self, AssignedAddress, share_network},
@@ -30,7 +30,7 @@ use baton_netlink::{
 };
 use baton_resources::check::ping::ping;
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
 
 /// The number of frames that are read from a socket at once.
 const FRAMES_MAX: usize = 4_096;

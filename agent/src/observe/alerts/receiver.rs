@@ -1,11 +1,11 @@
 //! Delivers one message to one receiver.
 
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
 use ureq::Proxy;
 
 use super::{Message, SEND_TIMEOUT, mail, webhook::Webhook};
 use baton_config::{Alert, AlertReceiver, Config, Mail, WebhookFormat};
-use baton_host::process::ExitReason;
+use baton_host::{process::ExitReason, tasks::spawn_blocking};
 use baton_resources::command_runner::CommandRunner;
 
 pub(super) enum Receiver {

@@ -8,7 +8,6 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join_all;
 use tokio::{
     sync::watch,
-    task::spawn_blocking,
     time::{Instant, sleep, timeout},
 };
 use tracing::{info, warn};
@@ -19,7 +18,7 @@ use super::{
 };
 use baton_cluster::{backoff::Backoff, ids::VoterId};
 use baton_config::{Alert, AlertKind, Config};
-use baton_host::{clock, files::AtomicFile};
+use baton_host::{clock, files::AtomicFile, tasks::spawn_blocking};
 use baton_rollout::protocol::{MemberReply, MemberRequest};
 use baton_serving::node::NodeHandle;
 

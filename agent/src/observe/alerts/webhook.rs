@@ -22,7 +22,7 @@ use ureq::{
 use super::{Message, SEND_TIMEOUT, tls::TlsConnector};
 use baton_cluster::time::nanos;
 use baton_config::Tls;
-use baton_host::{clock, url::HttpUrl};
+use baton_host::{clock, tasks::spawn_blocking, url::HttpUrl};
 
 /// A message whose timestamps were off by more than this is sent again with corrected ones.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
@@ -77,7 +77,7 @@ impl Webhook {
         if let Some(credentials) = self.url.credentials() {
             request = request.header(header::AUTHORIZATION, format!("Basic {}", STANDARD.encode(credentials)));
         }
-        let response = tokio::task::spawn_blocking(move || request.send(body).map(|r| r.into_parts().0))
+        let response = spawn_blocking(move || request.send(body).map(|r| r.into_parts().0))
             .await
             .map_err(|error| error.to_string())?
             .map_err(describe)?;

@@ -572,13 +572,14 @@ pub struct Servers {
     pub dir: TempDir,
     http: SocketAddr,
     pub backend: Arc<FakeBackend>,
-    _runtime: tokio::runtime::Runtime,
+    pub runtime: tokio::runtime::Handle,
+    _stop: tokio::sync::oneshot::Sender<()>,
 }
 
 impl Servers {
     pub fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        let runtime = baton_host::workers::runtime().unwrap();
         let backend = Arc::new(FakeBackend {
             config: Arc::new(config()),
             status: Mutex::new(report()),
@@ -595,7 +596,10 @@ impl Servers {
             tokio::spawn(http.serve(backend.clone()));
             address
         });
-        Self { dir, http, backend, _runtime: runtime }
+        let (stop, stopped) = tokio::sync::oneshot::channel();
+        let servers = Self { dir, http, backend, runtime: runtime.handle().clone(), _stop: stop };
+        std::thread::spawn(move || runtime.block_on(stopped));
+        servers
     }
 
     pub fn socket(&self) -> PathBuf {

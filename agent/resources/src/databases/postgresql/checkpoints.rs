@@ -11,10 +11,10 @@ use std::{
 };
 
 use baton_replication::copy::Checkpoint;
-use tokio::task::spawn_blocking;
 
 use super::PostgreSql;
 use crate::databases::Outcome;
+use baton_host::tasks::spawn_blocking;
 
 const LAST: &str = "SELECT checkpoint_lsn - '0/0' AS position, redo_lsn - '0/0' AS redo,
     extract(epoch FROM checkpoint_time)::bigint AS time FROM pg_control_checkpoint()";

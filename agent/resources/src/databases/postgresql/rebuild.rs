@@ -6,14 +6,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use tokio::task::spawn_blocking;
-
 use super::{PostgreSql, cluster_state, has_crashed_as_primary};
 use crate::databases::{
     Database as _, Outcome, Server, copies,
     tools::{self, Tool},
     transfer::Source,
 };
+use baton_host::tasks::spawn_blocking;
 
 /// Copies a node's own settings and certificates, which both tools replace with the primary's.
 const COPY_SETTINGS: &str = r#"for file in "$1"/*.conf "$1"/*.crt "$1"/*.key; do

@@ -15,6 +15,7 @@ use baton_config::{FenceDevice, Secret};
 use baton_host::{
     process::{CommandOutput, ExitReason, PATH, run_with_input},
     secrets,
+    tasks::spawn_blocking,
 };
 
 use crate::output::last_lines;
@@ -108,7 +109,7 @@ async fn call(device: &FenceDevice, outlet: Outlet<'_>, action: &str) -> Result<
         let done = done.map_err(spawn_error)?;
         Ok(CommandOutput { output: secrets::redact_values(&known, &done.output), ..done })
     };
-    tokio::task::spawn_blocking(blocking).await.map_err(|error| spawn_error(io::Error::other(error)))?
+    spawn_blocking(blocking).await.map_err(|error| spawn_error(io::Error::other(error)))?
 }
 
 /// Builds the standard input of the fence agent.

@@ -10,6 +10,7 @@ use tokio::{
 
 use super::agent::{self, AgentError, Outlet, Power};
 use baton_config::FenceDevice;
+use baton_host::tasks::spawn_blocking;
 use baton_types::ids::VoterId;
 
 /// The interval between status queries while waiting for an outlet to change state.
@@ -76,7 +77,7 @@ impl Device {
     async fn adjusted(&self) -> Adjusted {
         let read = || async {
             let spec = self.spec.clone();
-            let meta = tokio::task::spawn_blocking(move || metadata::read(&spec)).await.ok().flatten().ok_or(())?;
+            let meta = spawn_blocking(move || metadata::read(&spec)).await.ok().flatten().ok_or(())?;
             Ok(Adjusted::new(&self.spec, &Profile::new(&self.spec, Some(&meta))))
         };
         let known = self.adjusted.get_or_try_init(read).await.cloned();

@@ -4,6 +4,7 @@
 use std::{fs, io, path::PathBuf};
 
 use baton_config::Config;
+use baton_host::tasks::spawn_blocking;
 use baton_types::ids::VoterId;
 
 /// The prefix of a marker's file name. The node's ID follows it.
@@ -28,7 +29,7 @@ impl PendingPowerOn {
     /// The marker cannot be written.
     pub async fn add(&self, node: VoterId) -> io::Result<()> {
         let file = self.file(node);
-        tokio::task::spawn_blocking(move || fs::write(file, "")).await.map_err(io::Error::other)??;
+        spawn_blocking(move || fs::write(file, "")).await.map_err(io::Error::other)??;
         self.added.notify_one();
         Ok(())
     }

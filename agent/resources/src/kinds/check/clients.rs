@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::IpAddr, thread, time::Duration};
 
 use baton_config::{Check, ClusterConfig, Group, Probe};
-use baton_host::process::Process;
+use baton_host::{process::Process, tasks::spawn_blocking};
 use baton_netlink::sock_diag::TcpSockets;
 
 /// A service that has sent data this recently is working.
@@ -33,7 +33,7 @@ impl Clients {
     /// Without evidence, the answer is no, and the check has its usual effect.
     pub(super) async fn are_served(&self) -> bool {
         let vips = self.0.clone();
-        !vips.is_empty() && tokio::task::spawn_blocking(move || are_served(&vips)).await.unwrap_or(false)
+        !vips.is_empty() && spawn_blocking(move || are_served(&vips)).await.unwrap_or(false)
     }
 }
 

@@ -6,6 +6,7 @@
 use std::{fs, io, path::Path, time::Duration};
 
 use crate::{ResourceInfo, blocking_calls::BlockingCalls, filesystem::access_test};
+use baton_host::tasks::spawn_blocking;
 use baton_netlink::{RequestSocket, link};
 
 /// Checks that a network interface can carry traffic.
@@ -64,7 +65,7 @@ pub(super) async fn writable(
 }
 
 async fn run_blocking(probe: impl FnOnce() -> Result<(), String> + Send + 'static) -> Result<(), String> {
-    tokio::task::spawn_blocking(probe).await.unwrap_or_else(|error| Err(error.to_string()))
+    spawn_blocking(probe).await.unwrap_or_else(|error| Err(error.to_string()))
 }
 
 #[cfg(test)]

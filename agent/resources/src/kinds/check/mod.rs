@@ -24,7 +24,7 @@ use std::{
     time::Duration,
 };
 
-use baton_host::clock;
+use baton_host::{clock, tasks};
 use baton_types::{health::Fitness, ids::Nanos};
 use tokio::{
     sync::Notify,
@@ -170,7 +170,7 @@ impl Check {
     /// Starts the background task if it is needed and is not running.
     fn resume_probing(&mut self) {
         if self.shared.is_needed() && self.task.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.task = Some(tokio::spawn(Arc::clone(&self.shared).probe_while_needed()));
+            self.task = Some(tasks::spawn(Arc::clone(&self.shared).probe_while_needed()));
         }
     }
 

@@ -2,9 +2,10 @@
 
 use std::{fs::File, io::Read as _, os::unix::fs::OpenOptionsExt as _, path::Path, time::Duration};
 
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
 
 use baton_config::{Probe, Track};
+use baton_host::tasks::spawn_blocking;
 
 /// Only the start of the file is read.
 const BYTES_MAX: u64 = 128;

@@ -23,14 +23,14 @@ use tokio_rustls::{
 
 use super::config::Tls;
 use super::failure::Failure;
+use baton_host::tasks::spawn_blocking;
 
 /// Performs the handshake. `host` is the value of the `Host` header, with or without a port.
 pub(super) async fn connect(stream: TcpStream, host: &str, tls: &Tls) -> Result<TlsStream<TcpStream>, Failure> {
     let name = host.strip_prefix('[').map_or_else(|| host.split(':').next(), |rest| rest.split(']').next());
     let name = ServerName::try_from(name.unwrap_or(host).to_owned()).map_err(|error| error.to_string())?;
     let tls = tls.clone();
-    let config =
-        tokio::task::spawn_blocking(move || client_config(&tls)).await.map_err(|error| error.to_string())??;
+    let config = spawn_blocking(move || client_config(&tls)).await.map_err(|error| error.to_string())??;
     TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| {
         match error.get_ref().and_then(|inner| inner.downcast_ref()) {
             Some(rustls::Error::InvalidCertificate(_)) => {

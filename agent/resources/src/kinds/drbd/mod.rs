@@ -38,6 +38,7 @@ use crate::{
     blocking_calls::{self, BlockingCalls},
     command_runner::CommandRunner,
 };
+use baton_host::tasks;
 use baton_netlink::drbd::{Drbd as Kernel, DrbdError, error, state};
 use baton_types::ids::VoterId;
 
@@ -100,7 +101,7 @@ impl Drbd {
             queried = supervisor::refresh(shared).await;
         }
         if self.supervisor.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.supervisor = Some(tokio::spawn(supervisor::run(Arc::clone(shared), self.notifier.clone())));
+            self.supervisor = Some(tasks::spawn(supervisor::run(Arc::clone(shared), self.notifier.clone())));
         }
         match queried {
             Ok(Some(_)) => Ok(()),

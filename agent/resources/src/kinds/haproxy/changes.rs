@@ -26,6 +26,7 @@ use baton_haproxy::{
     sources::Origin,
     tracker::Depth,
 };
+use baton_host::tasks::spawn_blocking;
 use baton_types::ids::VoterId;
 
 /// How long a move waits for one exchange or one round of the copier.
@@ -173,6 +174,6 @@ pub async fn send_last_changes() {
             await_delivery(&shared);
         }
     };
-    let tasks = Instance::all().into_iter().map(|shared| tokio::task::spawn_blocking(move || send(shared)));
+    let tasks = Instance::all().into_iter().map(|shared| spawn_blocking(move || send(shared)));
     futures::future::join_all(tasks).await;
 }

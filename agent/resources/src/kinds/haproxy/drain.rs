@@ -11,10 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::{
-    task::spawn_blocking,
-    time::{sleep, timeout_at},
-};
+use tokio::time::{sleep, timeout_at};
 use tracing::{info, warn};
 
 use super::{
@@ -30,6 +27,7 @@ use super::{
 use crate::{Context, Drainable, Operation, Work};
 use baton_config::{DrainMode, duration};
 use baton_haproxy::connections::Protocol;
+use baton_host::tasks::{self, spawn_blocking};
 
 /// How long before the end of a drain its last two steps begin, and the largest share of it that they take.
 const GOAWAY_LEAD: (Duration, u32) = (Duration::from_secs(30), 2);
@@ -60,7 +58,7 @@ impl Drainable for Haproxy {
         let Some(drain) = self.plan_drain() else { return Work::ok(()) };
         let failure = self.failure(Operation::Drain);
         Work::pending(async move {
-            self.drain = Some(tokio::spawn(async move { drain.run().await.map_err(failure) }));
+            self.drain = Some(tasks::spawn(async move { drain.run().await.map_err(failure) }));
             Ok(())
         })
     }

@@ -35,10 +35,7 @@ mod users;
 use std::{sync::Arc, time::Duration};
 
 use baton_types::{health::Fitness, ids::Nanos};
-use tokio::{
-    task::{JoinHandle, spawn_blocking},
-    time::timeout,
-};
+use tokio::{task::JoinHandle, time::timeout};
 use tracing::warn;
 
 use self::{
@@ -54,7 +51,7 @@ use crate::{
 };
 use baton_config::{DrainMode, HaproxyFailurePolicy, ManagedBy};
 use baton_haproxy::{cfg, response, runtime};
-use baton_host::clock;
+use baton_host::{clock, tasks::spawn_blocking};
 use baton_kernel::ExitMonitor;
 
 pub use self::{

@@ -26,6 +26,7 @@ use baton_haproxy::{
     sources::Origin,
     tracker::Depth,
 };
+use baton_host::tasks;
 
 /// Returns why a reload is impossible or would close one of these connections.
 pub fn harm_to_clients(running: &Running, clients: &[Connection]) -> Option<String> {
@@ -100,7 +101,7 @@ impl Haproxy {
             return;
         }
         let reload = self.with_running(Operation::Reload, after_update);
-        self.update = Some(tokio::spawn(async {
+        self.update = Some(tasks::spawn(async {
             if let Err(error) = reload.await {
                 warn!(%error, "HAProxy still runs outdated code; run `baton resource reload`");
             }

@@ -44,7 +44,10 @@ use crate::{
     output::OutputFile,
     process::{INNER_TIMEOUT_PERCENT, blocking, percent_of},
 };
-use baton_host::process::{ExitReason, Process};
+use baton_host::{
+    process::{ExitReason, Process},
+    tasks,
+};
 use baton_types::ids::{Epoch, VoterId};
 
 /// The interval between checks of a guest that is changing state.
@@ -160,7 +163,7 @@ impl Libvirt {
     /// because the process may have changed.
     fn watch(&mut self, restart: bool) {
         if restart || self.watch.as_ref().is_none_or(JoinHandle::is_finished) {
-            let watch = tokio::spawn(watch::watch(Arc::clone(&self.domain), self.notifier.clone()));
+            let watch = tasks::spawn(watch::watch(Arc::clone(&self.domain), self.notifier.clone()));
             if let Some(before) = self.watch.replace(watch) {
                 before.abort();
             }

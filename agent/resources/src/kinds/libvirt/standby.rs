@@ -6,15 +6,13 @@ use std::{
     time::Duration,
 };
 
-use tokio::{
-    task::{JoinHandle, spawn_blocking},
-    time::Instant,
-};
+use tokio::time::Instant;
 use tracing::warn;
 
 use super::config;
 use super::virsh::{self, State};
 use crate::Readiness;
+use baton_host::tasks::{Blocking, spawn_blocking};
 
 /// The interval between checks while the node is ready.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -30,7 +28,7 @@ pub struct StandbyCheck {
     spec: config::Libvirt,
     /// The requirement that was missing at the last check.
     missing: Arc<Mutex<Option<String>>>,
-    last_check: Option<(Instant, JoinHandle<()>)>,
+    last_check: Option<(Instant, Blocking<()>)>,
 }
 
 impl StandbyCheck {

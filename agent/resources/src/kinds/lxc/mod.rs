@@ -31,7 +31,7 @@ use crate::{
     command_runner::CommandRunner,
     process::{INNER_TIMEOUT_PERCENT, KILL_AFTER_PERCENT, blocking, describe_processes, percent_of},
 };
-use baton_host::process::ExitReason;
+use baton_host::{process::ExitReason, tasks};
 
 /// The interval between checks of a container that is changing state.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -81,7 +81,7 @@ impl Lxc {
     /// Starts reporting an exit of the container as a failure.
     fn watch(&mut self) {
         if self.watch.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.watch = Some(tokio::spawn(watch(Arc::clone(&self.container), self.notifier.clone())));
+            self.watch = Some(tasks::spawn(watch(Arc::clone(&self.container), self.notifier.clone())));
         }
     }
 

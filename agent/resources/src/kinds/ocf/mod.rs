@@ -35,7 +35,7 @@ use crate::{
     command_runner::{CommandResult, CommandRunner},
     replica_set::{Follower, Published, Replicas, Task},
 };
-use baton_host::secrets;
+use baton_host::{secrets, tasks::spawn_blocking};
 use baton_replication::{Durability, ReplicaSet};
 use baton_types::ids::{Epoch, VoterId};
 
@@ -135,7 +135,7 @@ impl Ocf {
             return Ok(Arc::clone(meta));
         }
         let spec = self.spec.clone();
-        let queried = tokio::task::spawn_blocking(move || MetaData::query(&spec)).await.map_err(io::Error::other)?;
+        let queried = spawn_blocking(move || MetaData::query(&spec)).await.map_err(io::Error::other)?;
         let meta = Arc::new(queried?);
         self.meta = Some(Arc::clone(&meta));
         parameters::normalize_booleans(&mut self.spec, &meta);

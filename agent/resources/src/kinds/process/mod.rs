@@ -35,7 +35,10 @@ use crate::{
     Capabilities, Context, Health, HealthEvent, Notifier, Operation, ReloadStep, Reloadable, Resource, ResourceError,
     ResourceInfo, Timeouts, Work, command_runner::CommandRunner,
 };
-use baton_host::secrets;
+use baton_host::{
+    secrets,
+    tasks::{self, spawn_blocking},
+};
 
 /// The share of an operation's timeout after which the resource gives up itself, so that it can
 /// report what it was waiting for.
@@ -75,7 +78,7 @@ pub(crate) fn percent_of(limit: Duration, percent: u32) -> Duration {
 
 /// Runs a closure on a blocking thread.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
+    spawn_blocking(work).await.map_err(io::Error::other)
 }
 
 impl Process {
@@ -112,7 +115,7 @@ impl Process {
         let unit = Arc::clone(&self.unit);
         let notifier = self.notifier.clone();
         let watched = Arc::clone(running);
-        let task = tokio::spawn(async move {
+        let task = tasks::spawn(async move {
             if let Err(error) = watched.main.exited().await {
                 // The periodic monitor still detects an exit.
                 error!(resource = unit.common.name(), %error, "cannot watch the process");

@@ -17,7 +17,7 @@ use crate::{
     output::summarize,
 };
 use baton_config::Group;
-use baton_host::process::run;
+use baton_host::{process::run, tasks::spawn_blocking};
 
 /// How long a client stays blocklisted: one year. A client that resumed later than that could
 /// complete its pending writes.
@@ -73,7 +73,7 @@ impl Fence for RbdFence {
                     cause: "the agent is shutting down".to_owned(),
                     remedy: "fencing is repeated when the agent starts again".to_owned(),
                 };
-                tokio::task::spawn_blocking(move || blocklist(&image, &client)).await.unwrap_or(Err(shutdown_error))
+                spawn_blocking(move || blocklist(&image, &client)).await.unwrap_or(Err(shutdown_error))
             }))
             .await
             .map(drop)

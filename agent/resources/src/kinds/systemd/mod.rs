@@ -36,7 +36,7 @@ use crate::{
     command_runner::CommandRunner,
     process::{cgroup::members, describe_processes},
 };
-use baton_host::process::ExitReason;
+use baton_host::{process::ExitReason, tasks};
 
 /// The share of an operation's timeout after which the resource gives up itself, so that it can
 /// report what it was waiting for.
@@ -139,7 +139,7 @@ impl Systemd {
                 watch.abort();
             }
             self.watch =
-                Some(tokio::spawn(watch::run(Arc::clone(&self.shared), self.placement, self.notifier.clone())));
+                Some(tasks::spawn(watch::run(Arc::clone(&self.shared), self.placement, self.notifier.clone())));
         }
     }
 

@@ -10,7 +10,6 @@ use std::{
 use futures::{FutureExt as _, StreamExt as _, future::LocalBoxFuture, stream::FuturesUnordered};
 use tokio::{
     sync::mpsc,
-    task::{JoinHandle, spawn_blocking},
     time::{self, timeout},
 };
 use tracing::warn;
@@ -27,7 +26,12 @@ use baton_cluster::{
     reachability::prober::Subject,
     time::Instant,
 };
-use baton_host::{clock, repeats::LogThrottle, workers};
+use baton_host::{
+    clock,
+    repeats::LogThrottle,
+    tasks::{Blocking, spawn_blocking},
+    workers,
+};
 use baton_netlink::{beacon::BeaconFrame, claim::Claim, link::Mac, side::Kind};
 use baton_resources::check::ping::ping;
 
@@ -60,7 +64,7 @@ pub(super) struct NetworkProber {
     survey: Survey,
     surveyed_at: time::Instant,
     /// The survey that is in progress, if any. It must not delay an answer.
-    surveys: FuturesUnordered<JoinHandle<Survey>>,
+    surveys: FuturesUnordered<Blocking<Survey>>,
     /// By interface index.
     sockets: BTreeMap<u32, Sockets>,
     pings: FuturesUnordered<LocalBoxFuture<'static, Option<(IpAddr, NetworkEvent)>>>,

@@ -17,15 +17,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::{
-    task::spawn_blocking,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use super::{Announcer, Selection};
 use crate::{Operation, ResourceError, ResourceInfo, Work, command_runner::CommandRunner};
 use baton_config::{Config, Group, Provider};
-use baton_host::process::ExitReason;
+use baton_host::{process::ExitReason, tasks::spawn_blocking};
 use baton_netlink::{NetlinkError, link::Link};
 use baton_types::ids::Epoch;
 
