@@ -1,9 +1,9 @@
-//! `build-times`: measures how long it takes to test and build after a one-line change.
+//! `build-times`: measures how long it takes from an edit of a failover rule to the start of an end-to-end test.
 
 use std::{
     fs,
     path::{Path, PathBuf},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use anyhow::{Context, Result};
@@ -13,8 +13,7 @@ use crate::{
     setup,
 };
 
-/// The file that is edited. Most other crates depend on its crate.
-const EDITED_FILE: &str = "agent/netlink/src/rtnl/route.rs";
+const EDITED_FILE: &str = "agent/cluster/src/failover/delay.rs";
 
 /// Appends a line to a file, and restores the file when dropped.
 struct TemporaryEdit {
@@ -41,22 +40,11 @@ impl Drop for TemporaryEdit {
 
 pub fn execute() -> Result<()> {
     setup::ensure()?;
-    let tests = "test --package baton-netlink --lib";
-    let build = "build --package baton";
-    run(&mut cargo(tests))?;
+    let build = "build --workspace --bin baton --test failover";
     run(&mut cargo(build))?;
-    let edit = TemporaryEdit::new(&root().join(EDITED_FILE))?;
-    let until_tested = timed(tests)?;
-    let until_built = timed(build)?;
-    drop(edit);
-    println!("one line changed in {EDITED_FILE}");
-    println!("  run the crate's unit tests: {:5.1} s", until_tested.as_secs_f64());
-    println!("  build the binary:           {:5.1} s", until_built.as_secs_f64());
+    let _edit = TemporaryEdit::new(&root().join(EDITED_FILE))?;
+    let began = Instant::now();
+    run(&mut cargo(build))?;
+    println!("an end-to-end test can start {:.0} s after an edit of {EDITED_FILE}", began.elapsed().as_secs_f64());
     Ok(())
-}
-
-fn timed(arguments: &str) -> Result<Duration> {
-    let begin = Instant::now();
-    run(&mut cargo(arguments))?;
-    Ok(begin.elapsed())
 }
