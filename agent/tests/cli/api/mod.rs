@@ -354,7 +354,7 @@ fn status_group_has_read_only_access() {
     let servers = Servers::start();
     std::fs::set_permissions(servers.dir.path(), std::fs::Permissions::from_mode(0o711)).unwrap();
     let socket = servers.dir.path().join("shown/control.sock");
-    let runtime = &servers.runtime;
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let inside = runtime.enter();
     let control = ControlSocket::bind(&socket).unwrap();
     assert!(matches!(

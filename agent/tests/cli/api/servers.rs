@@ -572,14 +572,13 @@ pub struct Servers {
     pub dir: TempDir,
     http: SocketAddr,
     pub backend: Arc<FakeBackend>,
-    pub runtime: tokio::runtime::Handle,
-    _stop: tokio::sync::oneshot::Sender<()>,
+    _runtime: tokio::runtime::Runtime,
 }
 
 impl Servers {
     pub fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let runtime = baton_host::workers::runtime().unwrap();
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let backend = Arc::new(FakeBackend {
             config: Arc::new(config()),
             status: Mutex::new(report()),
@@ -596,10 +595,7 @@ impl Servers {
             tokio::spawn(http.serve(backend.clone()));
             address
         });
-        let (stop, stopped) = tokio::sync::oneshot::channel();
-        let servers = Self { dir, http, backend, runtime: runtime.handle().clone(), _stop: stop };
-        std::thread::spawn(move || runtime.block_on(stopped));
-        servers
+        Self { dir, http, backend, _runtime: runtime }
     }
 
     pub fn socket(&self) -> PathBuf {
