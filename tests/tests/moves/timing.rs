@@ -33,7 +33,7 @@ fn calm() -> Baton {
 
 /// The first node owns the lab's group, which waits for it, and the group `quick`, which does not.
 fn patient() -> Baton {
-    const PREFER: &str = "prefer = { lb1 = 10 }\nfailback = true\nfailback_delay = \"1s\"";
+    const PREFER: &str = "prefer = { lb1 = 10 }\nstickiness = 0\nfailback = true\nfailback_delay = \"1s\"";
     calm().with_group_settings(&format!("{PREFER}\nfailover_delay = \"60s\"")).with_groups(&format!(
         "[[group]]\nname = \"quick\"\n{PREFER}\n[[group.vip]]\naddress = \"192.0.2.101/24\"\ndevice = \"front0\""
     ))
@@ -192,8 +192,9 @@ fn a_network_pair_of_physical_machines_grants_no_grace_period_after_a_crash() ->
     let _lock = Exclusive::take()?;
     let builder = Scene::builder(Spec { arbiter: false, ..Spec::standard("timing-pair-crash") })?.with_gateway()?;
     hardware::imitate(&builder.lab, Wiring::TwoCards)?;
-    let mut scene =
-        builder.start(Box::new(calm().network_pair().with_group_settings("prefer = { lb1 = 10 }\nfailback = true")))?;
+    let mut scene = builder.start(Box::new(
+        calm().network_pair().with_group_settings("prefer = { lb1 = 10 }\nstickiness = 0\nfailback = true"),
+    ))?;
     wait::until(TIMEOUT, "the preferred node to serve", || Ok(scene.wait_until_steady(TIMEOUT)? == 0))?;
     cut_off(&scene, 0)?;
     wait_for_owner(&scene, GROUP, "lb2")?;
