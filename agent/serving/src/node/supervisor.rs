@@ -7,6 +7,7 @@ use baton_cluster::{
     core::Core,
     health::{Condition, catalog},
     ids::GroupId,
+    placement::Ineligibility,
     time::Instant,
     timing::majority,
 };
@@ -78,8 +79,8 @@ impl Supervisor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outlook {
     FailsOver,
-    /// Its configuration allows no other node.
-    Pinned,
+    /// Its configuration ties it to this node, or to another group here.
+    Tied,
     /// No other node can take it at present.
     Stranded,
 }
@@ -87,12 +88,14 @@ enum Outlook {
 fn outlooks(core: &Core) -> Vec<Outlook> {
     let me = core.settings().me;
     let outlook = |group: &GroupId| {
-        let mut nodes = core.explain(group).into_iter().flat_map(|explanation| explanation.candidates);
+        let nodes = core.explain(group).into_iter().flat_map(|explanation| explanation.candidates);
+        let obstacles: Vec<_> = nodes.filter(|it| it.node != me).map(|it| it.ineligible).collect();
+        let follows = obstacles.iter().any(|it| *it == [Ineligibility::Without]);
         if core.state().maintenance(group).is_some() {
             Outlook::Stranded
-        } else if core.settings().group(group).is_some_and(|group| group.nodes == [me]) {
-            Outlook::Pinned
-        } else if nodes.any(|it| it.node != me && it.ineligible.is_empty()) {
+        } else if follows || core.settings().group(group).is_some_and(|group| group.nodes == [me]) {
+            Outlook::Tied
+        } else if obstacles.iter().any(Vec::is_empty) {
             Outlook::FailsOver
         } else {
             Outlook::Stranded
@@ -116,9 +119,9 @@ mod tests {
     #[test]
     fn a_hang_ends_the_agent_only_if_the_others_can_serve() {
         assert!(can_be_spared(2, 2, &[]));
-        assert!(can_be_spared(2, 2, &[FailsOver, Pinned]));
+        assert!(can_be_spared(2, 2, &[FailsOver, Tied]));
         assert!(can_be_spared(4, 5, &[FailsOver]));
-        assert!(!can_be_spared(2, 2, &[Pinned]));
+        assert!(!can_be_spared(2, 2, &[Tied]));
         assert!(!can_be_spared(2, 2, &[FailsOver, Stranded]));
         assert!(!can_be_spared(2, 3, &[FailsOver]));
         assert!(!can_be_spared(1, 2, &[]));

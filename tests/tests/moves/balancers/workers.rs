@@ -192,13 +192,9 @@ fn the_owner_route_ends_with_the_lease_although_the_core_hangs() -> Result<()> {
 
 #[test]
 fn a_hung_http_server_causes_a_failover_once_a_load_balancer_depends_on_it() -> Result<()> {
-    let group = |name, setting, host| {
-        format!(
-            "[[group]]\nname = '{name}'\n{setting}\n[[group.vip]]\naddress = '192.0.2.{host}/24'\ndevice = 'front0'\n"
-        )
-    };
-    let groups = group("cloud", "with = ['web']\nannounce = 'none'", 201) + &group("pinned", "nodes = ['lb1']", 202);
-    let pair = start("owner-needed", &groups)?;
+    let group = "[[group]]\nname = 'cloud'\nwith = ['web']\nannounce = 'none'\n\
+                 [[group.vip]]\naddress = '192.0.2.201/24'\ndevice = 'front0'";
+    let pair = start("owner-needed", group)?;
     let owner = |group| format!("{HTTP}/owner/{group} -o /dev/null -w '%{{http_code}}'");
     let epoch = pair.epoch()?;
     pair.await_output("lb1", &owner("web"), "200")?;
