@@ -85,6 +85,8 @@ fn write(
 ) -> Result<()> {
     let mut psql = client.command("psql");
     psql.args(["--no-psqlrc", "--quiet", "--tuples-only", "--no-align", "--dbname", connection]);
+    // A failed statement prints no row, and the writer would wait for it forever.
+    psql.arg("--set=ON_ERROR_STOP=1");
     let mut psql = Session(psql.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?);
     let mut requests = psql.0.stdin.take().context("psql has no standard input")?;
     let mut responses = BufReader::new(psql.0.stdout.take().context("psql has no standard output")?);
