@@ -25,7 +25,6 @@ use tokio::{net::TcpListener, time::timeout};
 use self::{limit::LimitedListener, page_cache::PageCache};
 use crate::{Backend, RequestError};
 use baton_cluster::ids::GroupId;
-use baton_config::Announce;
 use baton_host::{
     secrets,
     workers::{self, Requests},
@@ -142,9 +141,8 @@ async fn owner<B: Backend>(State(backend): State<Arc<B>>, Path(name): Path<Strin
     let config = backend.config();
     let (code, text) = match config.shared.groups.get(&GroupId::new(&name)) {
         Some(group) if backend.serves_here(&group.id) => {
-            // Nothing else may lead clients to this node.
-            if group.announce == Announce::None || group.vips.is_empty() {
-                workers::HTTP.set_serves_clients();
+            if !group.is_announced() {
+                workers::HTTP.set_leads_clients();
             }
             (StatusCode::OK, "owner\n")
         }

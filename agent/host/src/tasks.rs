@@ -10,13 +10,17 @@ use std::{
     task::{Context, Poll},
 };
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::BoxFuture};
 use tokio::task::{JoinError, JoinHandle};
 
 type AnyResult = Box<dyn Any + Send>;
 
 pub fn spawn<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-    tokio::spawn(work.boxed())
+    spawn_boxed(work.boxed())
+}
+
+pub fn spawn_boxed<T: Send + 'static>(work: BoxFuture<'static, T>) -> JoinHandle<T> {
+    tokio::spawn(work)
 }
 
 pub fn spawn_local<T: 'static>(work: impl Future<Output = T> + 'static) -> JoinHandle<T> {

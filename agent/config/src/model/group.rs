@@ -114,6 +114,11 @@ impl Group {
         !self.haproxies.is_empty() || self.resources.iter().any(|resource| resource.everywhere)
     }
 
+    /// Returns whether Baton leads clients to the owner. Otherwise a load balancer may have to ask for it.
+    pub fn is_announced(&self) -> bool {
+        self.announce != Announce::None && !self.vips.is_empty()
+    }
+
     /// Returns how long a node is avoided after the group has failed there.
     pub fn failure_penalty_ns(&self) -> Nanos {
         if self.resources.is_empty() { baton_types::placement::FAILURE_EXPIRES } else { self.failure_timeout_ns }

@@ -48,7 +48,7 @@ pub struct Worker {
     stack_bytes: usize,
     failures: AtomicU32,
     is_hung: AtomicBool,
-    serves_clients: AtomicBool,
+    leads_clients: AtomicBool,
     injected: AtomicU8,
 }
 
@@ -63,7 +63,7 @@ impl Worker {
             stack_bytes: 2 << 20,
             failures: AtomicU32::new(0),
             is_hung: AtomicBool::new(false),
-            serves_clients: AtomicBool::new(false),
+            leads_clients: AtomicBool::new(false),
             injected: AtomicU8::new(0),
         }
     }
@@ -95,16 +95,16 @@ impl Worker {
         ALL.iter().copied().find(|other| other.thread == self.thread && other.is_hung())
     }
 
-    /// Makes the hang of an optional worker cost what that of an essential one does.
-    pub fn set_serves_clients(&self) {
-        self.serves_clients.store(true, Relaxed);
+    /// Records that this worker has led a load balancer to a group that Baton does not announce.
+    pub fn set_leads_clients(&self) {
+        self.leads_clients.store(true, Relaxed);
     }
 
     /// Whether serving needs this worker, and it is hung or has ended for good.
-    pub fn is_missed(&self) -> bool {
+    pub fn is_missed(&self, owns_unannounced_group: impl FnOnce() -> bool) -> bool {
         match self.need {
             Need::Essential => self.is_hung() || self.failures() > 0,
-            Need::Optional => self.is_hung() && self.serves_clients.load(Relaxed),
+            Need::Optional => self.is_hung() && self.leads_clients.load(Relaxed) && owns_unannounced_group(),
         }
     }
 
@@ -139,7 +139,7 @@ mod tests {
     fn an_end_during_the_start_is_not_lost() {
         static ESSENTIAL: Worker = Worker::new("test", Need::Essential, "");
         ESSENTIAL.spawn_once(|| {}).unwrap().join().unwrap();
-        assert!(ESSENTIAL.is_missed());
+        assert!(ESSENTIAL.is_missed(|| false));
 
         static OPTIONAL: Worker = Worker::new("test", Need::Optional, "");
         let work = || {
@@ -148,7 +148,17 @@ mod tests {
             }
         };
         OPTIONAL.spawn(work).unwrap().join().unwrap();
-        assert_eq!((OPTIONAL.failures(), OPTIONAL.is_missed()), (2, false));
+        assert_eq!((OPTIONAL.failures(), OPTIONAL.is_missed(|| true)), (2, false));
+    }
+
+    #[test]
+    fn a_hung_optional_worker_is_missed_only_while_clients_depend_on_it() {
+        static WORKER: Worker = Worker::new("test", Need::Optional, "");
+        WORKER.is_hung.store(true, Relaxed);
+        assert!(!WORKER.is_missed(|| true));
+        WORKER.set_leads_clients();
+        assert!(WORKER.is_missed(|| true));
+        assert!(!WORKER.is_missed(|| false));
     }
 
     #[test]

@@ -20,8 +20,6 @@ thread_local! {
     static CURRENT: RefCell<Option<Arc<Run>>> = const { RefCell::new(None) };
 }
 
-pub(super) const NO_STEP: u32 = u32::MAX;
-
 #[derive(Debug)]
 pub(super) struct Run {
     pub worker: &'static Worker,
@@ -29,7 +27,7 @@ pub(super) struct Run {
     pub progress: AtomicU32,
     pub is_busy: AtomicBool,
     /// The seconds that it may take, if it is a [`super::step`].
-    pub step: AtomicU32,
+    pub step: Option<u32>,
     pub is_dismissed: AtomicBool,
     pub waker: AtomicWaker,
     /// A task and its parts share this, and end together.
@@ -38,11 +36,15 @@ pub(super) struct Run {
 
 impl Run {
     pub fn register(worker: &'static Worker, has_ended: watch::Sender<bool>) -> Arc<Self> {
+        Self::register_step(worker, has_ended, None)
+    }
+
+    pub fn register_step(worker: &'static Worker, has_ended: watch::Sender<bool>, step: Option<u32>) -> Arc<Self> {
         let run = Arc::new(Self {
             worker,
             progress: AtomicU32::new(0),
             is_busy: AtomicBool::new(false),
-            step: AtomicU32::new(NO_STEP),
+            step,
             is_dismissed: AtomicBool::new(false),
             waker: AtomicWaker::new(),
             has_ended,

@@ -16,7 +16,7 @@ use tracing::{error, info};
 
 use super::{
     ALL, Worker, faults,
-    run::{NEW, NO_STEP, Run},
+    run::{NEW, Run},
 };
 
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,17 +50,13 @@ struct Stalls {
 impl Stalls {
     fn observe(&mut self, run: &Run) {
         let progress = run.progress.load(Relaxed);
-        let is_working = run.is_busy.load(Relaxed) || run.step.load(Relaxed) != NO_STEP;
+        let is_working = run.is_busy.load(Relaxed) || run.step.is_some();
         self.count = if is_working && progress == self.progress { self.count.saturating_add(1) } else { 0 };
         self.progress = progress;
     }
 
     fn is_hang(self, run: &Run) -> bool {
-        let allowance = match run.step.load(Relaxed) {
-            _ if faults::is_injected(run.worker) => 0,
-            NO_STEP => run.worker.allowance,
-            seconds => seconds,
-        };
+        let allowance = if faults::is_injected(run.worker) { 0 } else { run.step.unwrap_or(run.worker.allowance) };
         self.count >= STALLS_MAX.saturating_add(allowance)
     }
 }
@@ -130,7 +126,6 @@ mod tests {
         assert_eq!(checks_until_hung(&NOTIFY, Run::begin_work), None);
         assert_eq!(checks_until_hung(&NOTIFY, |run| run.is_busy.store(true, Relaxed)), Some(10));
         assert_eq!(checks_until_hung(&DRAINS, |run| run.is_busy.store(true, Relaxed)), Some(70));
-        assert_eq!(checks_until_hung(&NOTIFY, |run| run.step.store(5, Relaxed)), Some(15));
     }
 
     #[test]

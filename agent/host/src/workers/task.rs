@@ -16,11 +16,8 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::{
-    Worker, faults, restart_delay,
-    run::{NO_STEP, Run},
-};
-use crate::tasks::{self, spawn_blocking};
+use super::{Worker, faults, restart_delay, run::Run};
+use crate::tasks::{spawn_blocking, spawn_boxed};
 
 /// The limit of a [`step`] that waits for a disk or the kernel.
 pub const IO_LIMIT: Duration = Duration::from_secs(60);
@@ -119,7 +116,7 @@ fn boxed_part(mut work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
 
 /// Starts a [`part`] as a task.
 pub fn spawn(work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-    tasks::spawn(part(work))
+    spawn_boxed(part(work))
 }
 
 /// Runs the requests that a task worker has accepted. A panic in one is reported, but ends no other.
@@ -149,10 +146,8 @@ pub fn request<T>(work: impl Future<Output = T> + Send + 'static) -> impl Future
 /// Awaits work that has no timeout of its own. The task is hung if that takes much longer than `limit`.
 pub async fn step<T>(limit: Duration, work: impl Future<Output = T>) -> T {
     // With a run of its own, a step stands still even if something else keeps waking its task.
-    let run = Run::current().map(|task| Run::register(task.worker, task.has_ended.clone()));
-    if let Some(run) = &run {
-        run.step.store(u32::try_from(limit.as_secs()).unwrap_or(NO_STEP), Relaxed);
-    }
+    let seconds = u32::try_from(limit.as_secs()).unwrap_or(u32::MAX);
+    let _run = Run::current().map(|task| Run::register_step(task.worker, task.has_ended.clone(), Some(seconds)));
     work.await
 }
 

@@ -47,12 +47,10 @@ pub async fn run(store: ConfigStore, node: NodeHandle) {
                 let task = if unchanged && let Some(running) = previous.remove(&id) {
                     running
                 } else {
-                    let prober =
-                        Prober::for_track(ResourceInfo::of_track(&config, group, &track.name), track.check.clone());
-                    (
-                        track.clone(),
-                        workers::spawn(run_check(group.id.clone(), track.clone(), prober, store.clone(), node.clone())),
-                    )
+                    let info = ResourceInfo::of_track(&config, group, &track.name);
+                    let prober = Prober::for_track(info, track.check.clone());
+                    let check = run_check(group.id.clone(), track.clone(), prober, store.clone(), node.clone());
+                    (track.clone(), workers::spawn(check))
                 };
                 running.insert(id, task);
             }
@@ -100,7 +98,8 @@ async fn run_check(group: GroupId, track: Track, prober: Prober, store: ConfigSt
     };
     loop {
         let was_passing = series.state() == CheckState::Passing;
-        let limit = Duration::from_nanos(track.check.timeout_ns);
+        // A probe that times out may be repeated, and then the clients' sockets are listed.
+        let limit = 2 * Duration::from_nanos(track.check.timeout_ns) + workers::IO_LIMIT;
         let has_failed = workers::step(limit, series.probe(&prober, clients)).await.is_err();
         let (outcome, is_overload) = match series.state() {
             CheckState::Pending | CheckState::Passing => (Ok(()), false),

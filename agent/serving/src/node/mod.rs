@@ -204,7 +204,7 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
     let mut node = Node::new(settings, adopting, clock::now());
     let mut io = Io::<Linux> { clock: BootClock, datapath, log, transport, components: dispatcher };
 
-    let exit = run(&mut node, &mut io, heartbeat_event, Supervisor::new(handle.clone())).await;
+    let exit = run(&mut node, &mut io, heartbeat_event, Supervisor::new(handle.clone(), store.clone())).await;
     if let Ok(Exit::Restarting) = exit {
         // The restart helper takes over the heartbeats before this agent's threads exit.
         let successor = io.components.detach();

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::NodeHandle;
+use crate::configuration::active::ConfigStore;
 use baton_cluster::{
     core::Core,
     health::{Condition, catalog},
@@ -19,6 +20,7 @@ const FAILURE_SHOWN_FOR: Duration = Duration::from_secs(600);
 pub struct Supervisor {
     supervision: Supervision,
     node: NodeHandle,
+    store: ConfigStore,
     due: Instant,
     /// The number of each worker's failures, and the time of the last one.
     failures: BTreeMap<&'static str, (u32, Instant)>,
@@ -26,10 +28,11 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    pub fn new(node: NodeHandle) -> Self {
+    pub fn new(node: NodeHandle, store: ConfigStore) -> Self {
         Self {
             supervision: Supervision::begin(),
             node,
+            store,
             due: Instant::default(),
             failures: BTreeMap::new(),
             published: Vec::new(),
@@ -54,10 +57,16 @@ impl Supervisor {
             self.published.clone_from(&conditions);
             self.node.send(Input::Conditions("workers".to_owned(), conditions));
         }
-        let missed = workers::ALL.iter().find(|worker| worker.is_missed())?;
+        let missed = workers::ALL.iter().find(|worker| worker.is_missed(|| self.owns_unannounced_group(core)))?;
         let quorum = core.quorum();
         let has_ended = !missed.is_hung();
         (has_ended || can_be_spared(quorum.online, quorum.voters, &outlooks(core))).then_some(missed)
+    }
+
+    fn owns_unannounced_group(&self, core: &Core) -> bool {
+        let config = self.store.config();
+        let mut owned = core.state().groups.iter().filter(|(_, group)| group.owner == Some(core.settings().me));
+        owned.any(|(id, _)| config.shared.groups.get(id).is_some_and(|group| !group.is_announced()))
     }
 
     fn problem(&self, now: Instant, core: &Core, worker: &Worker) -> Option<Condition> {

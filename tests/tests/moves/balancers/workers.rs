@@ -208,3 +208,15 @@ fn a_hung_http_server_causes_a_failover_once_a_load_balancer_depends_on_it() -> 
     inject(&pair, "lb1", &[&workers::HTTP], "hang")?;
     pair.await_output("lb2", &owner("cloud"), "200").map(drop)
 }
+
+#[test]
+fn each_probe_of_a_weighted_check_may_take_its_whole_timeout() -> Result<()> {
+    let check = "[[group.track]]\nname = 'slow'\nweight = 1\ntimeout = '14s'\nfall = 1\n\
+                 command = ['/bin/sh', '-c', 'test ! -e /run/slow || sleep 60']\n";
+    let pair = start("slow-track", check)?;
+    pair.run("lb2", "touch /run/slow")?;
+    pair.await_output("lb2", "baton status", "no response within 14s")?;
+    let journals = pair.journals();
+    ensure!(!journals.contains("worker is hung"), "{journals}");
+    Ok(())
+}
