@@ -39,8 +39,8 @@ impl Fixture {
         &self.scene.lab.nodes[node].name
     }
 
-    /// Waits until the notify commands have logged exactly these lines.
-    fn expect_notifications(&self, lines: &[(usize, &str, &str, &str)]) -> Result<()> {
+    /// Waits until the notify commands have logged these lines, and returns all that they have logged.
+    fn take_notifications(&self, lines: &[(usize, &str, &str, &str)]) -> Result<Vec<String>> {
         let line = |(node, keepalived_state, state, task): &(usize, &str, &str, &str)| {
             format!("{}: INSTANCE {GROUP} {keepalived_state} 100, {state}, {task}", self.node(*node))
         };
@@ -49,8 +49,12 @@ impl Fixture {
             let text = fs::read_to_string(&self.log).unwrap_or_default();
             Ok(expected.iter().all(|line| text.contains(line)))
         })?;
-        let log = take_log(&self.log)?;
-        ensure!(log.len() == expected.len(), "duplicate or unexpected notifications: {log:?}");
+        take_log(&self.log)
+    }
+
+    fn expect_notifications(&self, lines: &[(usize, &str, &str, &str)]) -> Result<()> {
+        let log = self.take_notifications(lines)?;
+        ensure!(log.len() == lines.len(), "duplicate or unexpected notifications: {log:?}");
         Ok(())
     }
 }
@@ -64,7 +68,15 @@ fn each_node_notifies_of_each_state_once() -> Result<()> {
     let other = 1 - owner;
     let log = scene.lab.dir().path().join("log");
     let mut fixture = Fixture { scene, log };
-    fixture.expect_notifications(&[(owner, "MASTER", "owner", "start"), (other, "BACKUP", "standby", "stop")])?;
+    let start = [(owner, "MASTER", "owner", "start"), (other, "BACKUP", "standby", "stop")];
+    let mut log = fixture.take_notifications(&start)?;
+    // The owner is a standby until the first assignment reaches it, and may have notified that.
+    if let Some(first) = log.iter().position(|line| line.starts_with(fixture.node(owner)))
+        && log[first].contains("BACKUP")
+    {
+        log.remove(first);
+    }
+    ensure!(log.len() == start.len(), "duplicate or unexpected notifications: {log:?}");
     let machine = &fixture.scene.lab.nodes[owner];
     Baton::move_group(&fixture.scene.lab, machine, GROUP, fixture.node(other), &[])?;
     fixture.expect_notifications(&[(other, "MASTER", "owner", "start"), (owner, "BACKUP", "standby", "stop")])?;
