@@ -97,12 +97,26 @@ fn keep_log(run: &TestRun) -> Result<()> {
 /// The part of a test's output that explains its failure. It is for people, and decides nothing.
 fn reason(run: &TestRun) -> String {
     let start = ["SAFETY VIOLATION", "Error: ", "panicked at "].iter().find_map(|mark| run.output.find(mark));
-    run.output[start.unwrap_or(0)..].chars().take(REASON_LENGTH_MAX).map(|c| if c == '\n' { ' ' } else { c }).collect()
+    let failure = &run.output[start.unwrap_or(0)..];
+    let excerpt = |text: &str| text.chars().take(REASON_LENGTH_MAX).collect::<String>().replace('\n', " ");
+    // The outermost context of an error is often a long log.
+    match failure.split_once("\n\nCaused by:\n") {
+        Some((context, causes)) => format!("{}; caused by: {}", excerpt(context), excerpt(causes.trim())),
+        None => excerpt(failure),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_context_does_not_hide_the_cause() {
+        let id = TestId { binary: String::new(), test: String::new() };
+        let output = format!("Error: {}\n\nCaused by:\n    no such thread\n", "a log line\n".repeat(100));
+        let reason = reason(&TestRun { id, verdict: Verdict::Failed, seconds: 0.0, output });
+        assert!(reason.starts_with("Error: a log") && reason.ends_with("caused by: no such thread"), "{reason}");
+    }
 
     #[test]
     fn a_run_fails_unless_every_test_has_passed() {
