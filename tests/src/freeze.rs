@@ -25,7 +25,8 @@ impl FrozenThreads {
         let mut spared = 0;
         for entry in fs::read_dir(format!("/proc/{pid}/task"))? {
             let path = entry?.path();
-            let name = fs::read_to_string(path.join("comm"))?;
+            // A thread of a pool may exit at any time.
+            let Ok(name) = fs::read_to_string(path.join("comm")) else { continue };
             if name.contains(pattern) {
                 spared += 1;
             } else if let Some(Ok(tid)) = path.file_name().and_then(|n| n.to_str()).map(str::parse::<i32>) {
@@ -38,7 +39,7 @@ impl FrozenThreads {
         // The kernel ties a tracee to the tracing thread, so a dedicated thread can detach by
         // exiting.
         let tracer = std::thread::Builder::new().name("tracer".to_owned()).spawn(move || {
-            let frozen = threads.iter().try_for_each(|tid| freeze(*tid));
+            let frozen = threads.iter().try_for_each(|tid| freeze_unless_exited(pid, *tid));
             let failed = frozen.is_err();
             drop(ready.send(frozen));
             if !failed {
@@ -58,6 +59,12 @@ impl Drop for FrozenThreads {
             drop(tracer.join());
         }
     }
+}
+
+fn freeze_unless_exited(pid: u32, tid: i32) -> io::Result<()> {
+    // The kernel also refuses to trace a thread that is still exiting.
+    let has_exited = || fs::read_link(format!("/proc/{pid}/task/{tid}/exe")).is_err();
+    freeze(tid).or_else(|error| if has_exited() { Ok(()) } else { Err(error) })
 }
 
 /// Seizes a thread, stops it, and waits until it has stopped.
@@ -82,6 +89,13 @@ mod tests {
     use super::*;
     use crate::{lab_dir::LabDir, netns::NetNs, process::Proc, wait};
     use std::{process::Command, time::Duration};
+
+    #[test]
+    fn a_thread_that_has_exited_needs_no_freezing() {
+        let tid = std::thread::spawn(rustix::thread::gettid).join().unwrap().as_raw_nonzero().get();
+        assert!(freeze(tid).is_err());
+        freeze_unless_exited(std::process::id(), tid).unwrap();
+    }
 
     #[test]
     fn frozen_thread_resumes_when_its_tracer_exits() {

@@ -12,12 +12,14 @@ use baton_lab::{
 use super::{TIMEOUT, default_agents, scene, wait_until_serving};
 
 /// The nodes share one filesystem, so the check fails on a node that has an interface named `sick`.
+/// The start of another lab's agents can keep it from running for longer than the default timeout.
 const CHECK: &str = r#"
 [[group.resource]]
 name = "alive"
 kind = "check"
 command = ["/bin/sh", "-c", "! grep -q sick /proc/net/dev"]
 interval = "100ms"
+timeout = "10s"
 fall = 2
 rise = 2
 "#;
