@@ -129,6 +129,9 @@ impl GroupWatch {
     }
 
     pub(super) fn observe(&mut self, seen: &Observation<'_>, local: &LocalGroup, elapsed: &Elapsed) {
+        if seen.runs_alone() {
+            self.received.clear();
+        }
         let tenure = self.newest_tenure(seen);
         self.account_for_elapsed_time(seen, elapsed, tenure);
         if tenure != self.tenure || !elapsed.was_started {

@@ -11,6 +11,8 @@ use crate::{ids::Epoch, time::Instant};
 
 /// The bounds of a long outage may differ by one part in this many.
 const PRECISION_PARTS: u32 = 20;
+/// A long lease delays the detection of an outage, but does not excuse more time out of sight than this.
+const UNSEEN_MAX: Duration = Duration::from_millis(380);
 
 #[derive(Clone, Debug)]
 pub(super) enum Ledger {
@@ -38,6 +40,8 @@ pub(super) struct Interruption {
     known: Duration,
     /// The time that was counted as [`Certainty::Presumed`].
     presumed: Duration,
+    /// The time in which this member could not tell whether the group was served.
+    unseen: Duration,
     /// No time before this instant is counted again.
     counted_until: Instant,
     /// Whether the group was known to be down at the last observation.
@@ -109,6 +113,11 @@ impl Ledger {
         }
     }
 
+    /// Whether the present service began at `at` or later.
+    pub(super) fn has_resumed_since(&self, at: Instant) -> bool {
+        matches!(self, Self::Served(uptime) if uptime.since >= at)
+    }
+
     /// Records that the present service has lasted until `at`. This never ends an interruption.
     pub(super) fn extend_service(&mut self, at: Instant) {
         if let Self::Served(uptime) = self {
@@ -132,6 +141,13 @@ impl Ledger {
     pub(super) fn lose_sight(&mut self) {
         if let Some(it) = self.interrupt() {
             it.is_down = false;
+        }
+    }
+
+    /// Records for how long this member could not tell whether the group was served.
+    pub(super) fn count_unseen(&mut self, length: Duration) {
+        if let Self::Interrupted(it) = self {
+            it.unseen += length;
         }
     }
 
@@ -217,7 +233,8 @@ impl Interruption {
             return Downtime::Unknown { at_least, at_most: None };
         };
         let at_most = end.since(previous.until);
-        let is_observed = at_most.saturating_sub(at_least) <= precision.max(at_most / PRECISION_PARTS);
+        let (gap, share) = (at_most.saturating_sub(at_least), at_most / PRECISION_PARTS);
+        let is_observed = gap <= precision.max(share) && gap.min(self.unseen) <= UNSEEN_MAX.max(share);
         match (is_observed, self.is_detected_late) {
             (true, false) => Downtime::Measured(at_most),
             (true, true) => Downtime::SinceDetection(at_most),

@@ -61,6 +61,11 @@ impl Observation<'_> {
         self.lease_end > self.now
     }
 
+    /// Whether this node of a pair owns all groups. The other node's epochs may be those of another log.
+    pub(super) fn runs_alone(&self) -> bool {
+        self.core.state().alone.is_some_and(|alone| alone.node == self.me())
+    }
+
     pub(super) fn lease(&self) -> Duration {
         Duration::from_nanos(self.core.state().lease_ns)
     }

@@ -54,6 +54,7 @@ impl GroupWatch {
                 self.ledger.count_down(elapsed.since, seen.now, Certainty::Presumed);
             }
             (Evidence::Down(certainty), _) => self.ledger.count_down(elapsed.since, seen.now, certainty),
+            (Evidence::Nothing, _) => self.ledger.count_unseen(seen.now.since(elapsed.since)),
             _ => {}
         }
         let is_owned_elsewhere = self.tenure.owner.is_some_and(|owner| owner != seen.me());
@@ -82,7 +83,8 @@ impl GroupWatch {
         // The lease was valid at the last observation. If it seems to have ended before, a change of the
         // membership has only just recomputed it.
         let lease_end = if seen.lease_end < elapsed.since { seen.now } else { seen.lease_end };
-        if let Some(lapse) = &elapsed.lease_lapse {
+        // A stall may become known only after the recovery that followed it.
+        if let Some(lapse) = elapsed.lease_lapse.as_ref().filter(|lapse| !self.ledger.has_resumed_since(lapse.end)) {
             let began = lapse.start.min(lease_end);
             // If the agent also hung, the lease may have expired for another reason before.
             if began.since(elapsed.since) <= seen.precision() {

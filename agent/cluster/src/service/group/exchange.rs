@@ -151,6 +151,9 @@ impl GroupWatch {
         from: VoterId,
         report: &ServiceReport,
     ) {
+        if seen.runs_alone() {
+            return;
+        }
         let known = self.received.get(&from);
         if report.version().is_some() && known.is_some_and(|known| known.report.version() > report.version()) {
             return;
@@ -180,8 +183,10 @@ impl GroupWatch {
             self.on_reported_outage(seen, since, from, report);
         } else if report.service == ServiceState::Up && is_new {
             let mut own = None;
-            if is_usable {
+            // A report that the log has overtaken was held up, so the recovery is older than it says.
+            if is_usable && report.epoch >= self.tenure.epoch {
                 own = self.measure_reported_recovery(seen, since, report);
+                self.ledger.extend_service(at);
             } else if !is_superseded {
                 // The outage is over, but this member does not know since when.
                 self.ledger = Ledger::default();

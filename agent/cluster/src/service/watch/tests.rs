@@ -143,16 +143,7 @@ fn a_killed_owner_serves_only_for_the_lease_that_it_has_applied() {
 fn a_standby_that_was_paused_before_it_took_over_has_only_an_upper_bound() {
     let mut standby = Member::new(B);
     standby.hear(&Member::new(A).reports());
-    let reason = Cause::Shutdown;
-    standby.bench.apply(&Entry::ReleaseTo {
-        group: web(),
-        epoch: 1,
-        node: A,
-        incarnation: 1,
-        reason,
-        to: B,
-        grace: false,
-    });
+    hand_over_to_b(&mut standby);
     standby.observe_after(2_000);
     assert_eq!(standby.downtimes(), [Downtime::Unknown { at_least: ms(0), at_most: Some(ms(2_000)) }]);
 }
@@ -195,4 +186,82 @@ fn an_outage_that_the_owner_has_forgotten_is_recorded_by_the_others() {
     let mut reloaded = Member::new(A);
     arbiter.hear(&reloaded.watch.take_reports(Instant::from_nanos(reloaded.bench.now), 2));
     assert_eq!(arbiter.downtimes(), [Downtime::Measured(ms(500))]);
+}
+
+fn hand_over_to_b(member: &mut Member) {
+    let reason = Cause::Shutdown;
+    let entry = Entry::ReleaseTo { group: web(), epoch: 1, node: A, incarnation: 1, reason, to: B, grace: false };
+    member.bench.apply(&entry);
+}
+
+/// Returns an owner's reports of a closed gate, and of its recovery 100 ms later.
+fn outage_and_recovery() -> [Vec<ServiceReport>; 2] {
+    let mut owner = Member::new(A);
+    let open = std::mem::replace(&mut owner.local.gate, GateRole::Closed);
+    owner.observe_after(0);
+    let outage = owner.reports();
+    owner.local.gate = open;
+    owner.observe_after(100);
+    [outage, owner.reports()]
+}
+
+#[test]
+fn a_former_owners_late_report_of_service_does_not_shorten_an_outage() {
+    let [outage, recovery] = outage_and_recovery();
+    let mut standby = Member::new(B);
+    standby.local.resources = Resources::Starting;
+    standby.hear(&outage);
+    for _ in 0..5 {
+        standby.observe_after(100);
+    }
+    hand_over_to_b(&mut standby);
+    standby.observe_after(0);
+    standby.hear(&recovery);
+    standby.downtimes();
+    standby.local.resources = Resources::Running;
+    standby.observe_after(5);
+    assert_eq!(standby.downtimes(), [Downtime::Unknown { at_least: ms(5), at_most: None }]);
+}
+
+#[test]
+fn a_stall_that_becomes_known_after_the_recovery_is_no_second_outage() {
+    let mut owner = Member::restarted(A);
+    owner.local.resources = Resources::Starting;
+    owner.observe_after(0);
+    owner.local.resources = Resources::Running;
+    owner.observe_after(1_000);
+    assert_eq!(owner.downtimes().len(), 1);
+    owner.bench.view.stalls.total = 998 * MILLISECOND;
+    owner.bench.view.stalls.last_end = owner.bench.now - 2 * MILLISECOND;
+    assert_eq!(owner.observe_after(0), Service::Serving);
+    assert_eq!(owner.downtimes(), []);
+}
+
+#[test]
+fn a_report_proves_service_until_it_arrives() {
+    let (mut owner, mut standby) = (Member::new(A), Member::restarted(B));
+    owner.reports();
+    owner.observe_after(200);
+    standby.bench.pass_ms(200);
+    let seen = observation(&standby.bench);
+    owner.reports().iter().for_each(|report| standby.watch.on_report(&seen, seen.now, A, report));
+    hand_over_to_b(&mut standby);
+    standby.observe_after(10);
+    assert_eq!(standby.downtimes(), [Downtime::Measured(ms(10))]);
+}
+
+#[test]
+fn time_out_of_sight_is_not_measured_however_long_the_lease_is() {
+    let mut standby = Member::new(B);
+    for what in [VotersEntry::Lease(700 * MILLISECOND), VotersEntry::Settled] {
+        standby.bench.apply(&Entry::Voters { last: standby.bench.core.state().change.index, what, reason: None });
+    }
+    standby.hear(&Member::new(A).reports());
+    standby.bench.view.peers.get_mut(&A).unwrap().incarnation += 1;
+    for _ in 0..13 {
+        standby.observe_after(100);
+    }
+    hand_over_to_b(&mut standby);
+    standby.observe_after(0);
+    assert!(matches!(standby.downtimes()[..], [Downtime::Unknown { at_most: Some(_), .. }]));
 }
