@@ -12,14 +12,15 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use baton_lab::chaos::{
+    pair,
     report::{self, FaultRecord},
     run::{Plan, run},
     step::Outcome,
 };
 use clap::Parser;
 
-/// Injects faults into a cluster of two nodes and an arbiter, and checks that the group recovers
-/// from each and never has two owners.
+/// Injects faults into a cluster of two nodes and an arbiter, or into a pair, and checks that the
+/// group recovers from each and never has two owners.
 #[derive(Parser)]
 struct Arguments {
     /// Start no new fault after this many minutes.
@@ -34,6 +35,9 @@ struct Arguments {
     /// Maximum number of steps.
     #[arg(long, default_value_t = usize::MAX)]
     steps: usize,
+    /// Run two machines with the network as their tie-breaker, under single and double faults.
+    #[arg(long, conflicts_with_all = ["routed", "json", "record"])]
+    pair: bool,
     /// Announce the VIPs over BGP, with BIRD in a leaf-spine fabric.
     #[arg(long)]
     routed: bool,
@@ -46,8 +50,13 @@ struct Arguments {
 }
 
 fn main() -> Result<ExitCode> {
-    let Arguments { minutes, seed, from, steps, routed, json, record } = Arguments::parse();
+    let Arguments { minutes, seed, from, steps, pair, routed, json, record } = Arguments::parse();
     let plan = Plan { seed, from, steps, time: Duration::from_secs(60 * minutes), routed };
+    if pair {
+        let passed = pair::run_chaos(plan)?;
+        writeln!(std::io::stdout(), "{passed} episodes of seed {seed} have passed, and none had two owners")?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let earlier = record.as_deref().map_or_else(|| Ok(Vec::new()), read_records)?;
     let mut file = record.map(|path| File::options().create(true).append(true).open(path)).transpose()?;
     eprintln!("seed {seed}, {minutes} min\n{}", report::legend());

@@ -2,7 +2,10 @@
 
 mod schedule;
 
-use std::{fs, thread, time::Duration};
+use std::{
+    fs, thread,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use baton_cluster::{ids::Nanos, time::nanos};
@@ -10,9 +13,11 @@ use baton_host::clock;
 
 pub use self::schedule::KINDS;
 use self::schedule::{Episode, Kind, Role, schedule};
+use super::run::Plan;
 use crate::{
     baton::{Baton, Profile},
     keepalived::Keepalived,
+    lock::Exclusive,
     safety::Claimants,
     scene::Scene,
     topology::{Spec, VIP4},
@@ -32,15 +37,24 @@ struct Outcome {
     stalls: Duration,
 }
 
-/// Checks that a network pair never has two owners, and is whole again after each episode.
-pub fn run_chaos(seed: u64, episodes: usize) -> Result<()> {
-    let mut scene = baton_pair()?;
-    for (episode, number) in schedule(seed).take(episodes).zip(1..) {
-        let outcome =
-            run(&mut scene, &episode).with_context(|| format!("seed {seed}, episode {number}: {episode:?}"))?;
+/// Checks that a network pair never has two owners, and is whole again after each episode. Returns the
+/// number of episodes.
+pub fn run_chaos(plan: Plan) -> Result<usize> {
+    let _lock = Exclusive::take()?;
+    let (seed, mut scene) = (plan.seed, baton_pair()?);
+    let (began, mut passed) = (Instant::now(), 0);
+    let episodes = schedule(seed).zip(1..).skip(plan.from.saturating_sub(1)).take(plan.steps);
+    for (episode, number) in episodes.take_while(|_| began.elapsed() < plan.time) {
+        let outcome = run(&mut scene, &episode).with_context(|| {
+            format!(
+                "episode {number} has failed: {episode:?}\n\
+                 to reproduce: cargo xtask chaos --pair --seed {seed} --from {number} --steps 1"
+            )
+        })?;
         eprintln!("{number}: {episode:?}: {:.2?}", outcome.outage);
+        passed += 1;
     }
-    Ok(())
+    Ok(passed)
 }
 
 /// Also checks that its clients are never without service for much longer than keepalived's.
