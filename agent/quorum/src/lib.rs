@@ -343,6 +343,11 @@ impl Quorum {
         self.tie_breaker.rejects_partner_log(pair)
     }
 
+    /// See [`baton_cluster::pair::TieBreakerView::is_contradicted`].
+    pub fn is_contradicted(&self) -> bool {
+        self.tie_breaker.is_contradicted()
+    }
+
     /// Takes the tie-breaker vote after the other node has been fenced.
     ///
     /// `incarnation` is the other node's newest incarnation in the local log when fencing began.

@@ -15,7 +15,7 @@ use tokio::{
     time::{Duration, timeout},
 };
 
-use super::{log::Log, state_machine::SharedAppliedState};
+use super::{log::Log, state_machine::SharedAppliedState, types::LogId};
 use baton_cluster::{
     entry::Entry,
     ids::{Incarnation, VoterId},
@@ -27,6 +27,9 @@ pub(super) const TIE_BREAKER: VoterId = VoterId(0);
 
 /// The core gives up its request for the vote after a second, and must not get the vote later.
 const TAKE_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// The core proposes `alone` as soon as this node leads. Raft repeats its request after this time.
+const ALONE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason why the tie-breaker vote could not be taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,6 +59,8 @@ pub(super) struct TieBreaker {
     request_lock: RwLock<()>,
     /// Whether the other node may have a log that does not begin like this one.
     may_have_foreign_log: AtomicBool,
+    is_contradicted: AtomicBool,
+    may_split: bool,
 }
 
 impl TieBreaker {
@@ -67,6 +72,8 @@ impl TieBreaker {
             pending_claim: Mutex::default(),
             request_lock: RwLock::new(()),
             may_have_foreign_log: AtomicBool::new(may_split),
+            is_contradicted: AtomicBool::new(false),
+            may_split,
         })
     }
 
@@ -100,6 +107,20 @@ impl TieBreaker {
         if self.rejects(peer) {
             self.may_have_foreign_log.store(false, Relaxed);
         }
+    }
+
+    /// Fails if a leader's log has other entries than this node has committed. That happens if this node
+    /// has run alone and appended `pair`, and its partner has taken over without those entries.
+    pub fn check_leaders_log(&self, mut ids: impl Iterator<Item = LogId>) -> Result<(), String> {
+        if self.is_contradicted() || ids.any(|id| self.log.has_committed_other_than(id)) {
+            self.is_contradicted.store(true, Relaxed);
+            return Err("this node has committed other entries, and must set its log aside".to_owned());
+        }
+        Ok(())
+    }
+
+    pub fn is_contradicted(&self) -> bool {
+        self.is_contradicted.load(Relaxed)
     }
 
     /// Returns whether this node holds the tie-breaker vote.
@@ -136,6 +157,17 @@ impl TieBreaker {
         }
         // A `pair` entry may have been appended during the wait.
         self.is_held()
+    }
+
+    /// Like [`Self::responds`], for an append. Without a fence, nothing is committed before `alone` is on
+    /// disk: after a crash, that entry is how this node knows that its log may differ from its partner's.
+    pub async fn accepts_entries(&self, upto: Option<u64>) -> bool {
+        if !self.may_split {
+            return self.responds(upto).await;
+        }
+        timeout(ALONE_TIMEOUT, self.log.wait_until(|| self.is_alone() || !self.is_held())).await.ok();
+        let alone_at = self.log.last_tie_breaker_entry();
+        self.is_alone() && self.responds(upto.max(alone_at)).await
     }
 
     /// Admits a peer's request, or returns `None` while requests from the other node are blocked.

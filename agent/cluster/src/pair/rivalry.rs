@@ -127,12 +127,19 @@ impl Rivalry {
             if now < since + SETTLING_HOLDS * hold {
                 return Verdict::WaitUntil(since + SETTLING_HOLDS * hold);
             }
-            self.state = State::Lost { restart_at: now + FAREWELL_HOLDS * hold };
+            self.concede(now, hold);
         }
         match self.state {
             State::Lost { restart_at } if now < restart_at => Verdict::WaitUntil(restart_at),
             State::Lost { .. } => Verdict::Yield,
             State::NoRival | State::BothAlone { .. } => Verdict::Stay,
+        }
+    }
+
+    /// Gives this node's log up.
+    pub fn concede(&mut self, now: Instant, hold: Duration) {
+        if !self.has_lost() {
+            self.state = State::Lost { restart_at: now + FAREWELL_HOLDS * hold };
         }
     }
 

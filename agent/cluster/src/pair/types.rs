@@ -67,6 +67,8 @@ pub struct TieBreakerView {
     pub may_fence: bool,
     /// Whether this node has re-created the cluster, and the other one may still have the old log.
     pub rejects_log: bool,
+    /// Whether the other node leads with a log that differs from entries that this node has committed.
+    pub is_contradicted: bool,
 }
 
 /// A command that concerns the other node of a pair.

@@ -75,7 +75,9 @@ impl TwoNode {
     }
 
     fn step_rivalry(&mut self, ctx: &Context<'_>, other: VoterId, out: &mut StepOutput<'_>) {
-        if let Some(encounter) = encounter(ctx, other) {
+        if ctx.view.tie_breaker.is_contradicted {
+            self.rivalry.concede(now(ctx), Duration::from_nanos(ctx.hold_ns()));
+        } else if let Some(encounter) = encounter(ctx, other) {
             self.rivalry.on_rival(now(ctx), encounter);
         } else if let Some(overlap) = self.rivalry.on_no_rival(now(ctx)) {
             self.record_rivalry(ctx, other, overlap, out);

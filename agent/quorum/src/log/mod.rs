@@ -45,6 +45,7 @@ use self::{
 };
 use super::{
     disk::DiskHealth,
+    tie_breaker::is_tie_breaker_entry,
     types::{LogEntry, LogId, Vote},
 };
 use baton_cluster::ids::VoterId;
@@ -208,6 +209,24 @@ impl Log {
         memory.entries.last_key_value().map(|(_, (entry, _))| entry.log_id).or(memory.purged)
     }
 
+    /// Returns whether this voter has committed another entry at the index of `id`.
+    pub fn has_committed_other_than(&self, id: LogId) -> bool {
+        let memory = self.memory();
+        let own = memory.entries.get(&id.index).map(|(entry, _)| entry.log_id);
+        let Some(committed) = memory.committed.max(memory.purged).filter(|it| id.index <= it.index) else {
+            return false;
+        };
+        // Of a purged entry, only the newest leader that it can have had is known.
+        own.map_or(id.leader_id > committed.leader_id, |own| own != id)
+    }
+
+    /// Returns the index of the newest uncommitted entry that changes which node is alone.
+    pub fn last_tie_breaker_entry(&self) -> Option<u64> {
+        let memory = self.memory();
+        let mut uncommitted = memory.entries.range(memory.committed.map_or(0, |id| id.index + 1)..);
+        uncommitted.rfind(|(_, (entry, _))| is_tie_breaker_entry(&entry.payload)).map(|(index, _)| *index)
+    }
+
     /// Calls `visit` for every entry after `index`, or for all entries.
     pub fn for_each_entry_after(&self, index: Option<u64>, mut visit: impl FnMut(&LogEntry)) {
         for (entry, _) in self.memory().entries.range(index.map_or(0, |index| index + 1)..).map(|(_, entry)| entry) {
@@ -230,6 +249,12 @@ impl Log {
     pub async fn wait_durable(&self, index: u64) -> io::Result<()> {
         let ticket = self.memory().entries.get(&index).map_or(0, |(_, ticket)| *ticket);
         self.wait_for_ticket(ticket).await
+    }
+
+    /// Waits until a condition holds. It is evaluated after each sync.
+    pub async fn wait_until(&self, mut holds: impl FnMut() -> bool) {
+        let mut progress = self.shared.progress.clone();
+        while !holds() && progress.changed().await.is_ok() {}
     }
 
     async fn wait_for_ticket(&self, ticket: u64) -> io::Result<()> {

@@ -114,7 +114,7 @@ impl RaftNetwork<TypeConfig> for Peer {
     ) -> Result<AppendEntriesResponse<u64>, CallError<openraft::error::Infallible>> {
         if self.peer == TIE_BREAKER {
             let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
-            let responds = self.tie_breaker.responds(last.map(|id| id.index)).await;
+            let responds = self.tie_breaker.accepts_entries(last.map(|id| id.index)).await;
             return if responds {
                 Ok(AppendEntriesResponse::Success)
             } else {

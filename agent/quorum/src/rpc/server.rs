@@ -22,7 +22,7 @@ use crate::{
     startup::catch_up::CatchUp,
     state_machine::{SharedAppliedState, SnapshotStore},
     tie_breaker::{TieBreaker, may_append},
-    types::{LogId, Raft, Snapshot, node_id},
+    types::{LogId, Raft, Snapshot, Vote, node_id},
 };
 use baton_backplane::channel::Handler;
 use baton_cluster::{
@@ -126,6 +126,8 @@ impl RpcService {
             method::APPEND => {
                 let request: Append = wire::decode(&body).map_err(text)?;
                 catch_up.check_leader(request.vote.leader_id.term)?;
+                let sent = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
+                self.check_leaders_log(raft, request.vote, sent)?;
                 let applied = raft.metrics().borrow().last_applied;
                 if let Some(commit) = commit_only_request(&request, applied) {
                     // If this request is rejected, so is the full request, whose response reports
@@ -143,6 +145,7 @@ impl RpcService {
             method::SNAPSHOT => {
                 let (head, data) = wire::decode_snapshot(&body).ok_or("the snapshot is malformed")?;
                 catch_up.check_leader(head.vote.leader_id.term)?;
+                self.check_leaders_log(raft, head.vote, head.meta.last_log_id.into_iter())?;
                 self.snapshots.receive(&head.meta, data).await?;
                 let snapshot = Snapshot { meta: head.meta, snapshot: Box::new(Cursor::new(data.to_vec())) };
                 let reply = raft.install_full_snapshot(head.vote, snapshot).await.map_err(|error| error.to_string())?;
@@ -175,6 +178,12 @@ impl RpcService {
             }
             _ => Err(format!("unknown method {method}")),
         }
+    }
+
+    /// Raft itself rejects a leader whose vote is outdated.
+    fn check_leaders_log(&self, raft: &Raft, vote: Vote, ids: impl Iterator<Item = LogId>) -> Result<(), String> {
+        let is_current = self.may_split && vote >= raft.metrics().borrow().vote;
+        if is_current { self.tie_breaker.check_leaders_log(ids) } else { Ok(()) }
     }
 
     /// Returns what a new machine must catch up with, if it may take this ID.

@@ -43,7 +43,10 @@ async fn commits(cluster: &Cluster, at: u8, entry: Entry) -> bool {
 }
 
 async fn pair() -> Cluster {
-    let mut cluster = Cluster::new(2);
+    form_pair(Cluster::new(2)).await
+}
+
+async fn form_pair(mut cluster: Cluster) -> Cluster {
     cluster.two_nodes = true;
     let (first, second) = futures::future::join(cluster.launcher(1).start(), cluster.launcher(2).start()).await;
     cluster.insert(1, first.expect("started"));
@@ -255,4 +258,40 @@ async fn overruled_node_discards_its_own_entries() {
     let last = cluster.voter(2).quorum.state().1;
     cluster.wait_applied(1, last).await;
     assert!(!has_group(&cluster, 1, "overruled"));
+}
+
+/// Returns a network pair whose first node holds the tie-breaker vote, and the nodes' incarnations.
+async fn network_pair_without_second_node() -> (Cluster, [u64; 2]) {
+    let mut cluster = Cluster::new(2);
+    cluster.may_split = true;
+    let mut cluster = form_pair(cluster).await;
+    let incarnations = [1, 2].map(|id| cluster.voter(id).channel.own_incarnation());
+    cluster.wait_applied(2, cluster.voter(1).quorum.state().1).await;
+    cluster.stop(2).await;
+    cluster.voter(1).quorum.take_tie_breaker(TWO, incarnations[1], false).await.expect("taken");
+    (cluster, incarnations)
+}
+
+#[tokio::test]
+async fn without_a_fence_nothing_is_committed_before_alone() {
+    let (cluster, [_, two]) = network_pair_without_second_node().await;
+    assert!(!commits(&cluster, 1, group("early")).await);
+    commit(&cluster, 1, alone(ONE, TWO, two)).await;
+}
+
+#[tokio::test]
+async fn a_partner_that_has_taken_over_does_not_overwrite_committed_entries() {
+    let (mut cluster, [one, two]) = network_pair_without_second_node().await;
+    commit(&cluster, 1, alone(ONE, TWO, two)).await;
+    commit(&cluster, 1, group("only here")).await;
+    assert!(!commits(&cluster, 1, Entry::TieBreaker(TieBreakerEntry::Pair)).await);
+    cluster.stop(1).await;
+
+    cluster.restart(2).await;
+    cluster.voter(2).quorum.take_tie_breaker(ONE, one, false).await.expect("taken");
+    cluster.elect(2).await;
+    commit(&cluster, 2, alone(TWO, ONE, one)).await;
+    cluster.restart(1).await;
+    wait("the first node notices the other log", || cluster.voter(1).quorum.is_contradicted()).await;
+    assert!(has_group(&cluster, 1, "only here") && cluster.voter(1).quorum.failure().is_none());
 }

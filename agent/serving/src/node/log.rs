@@ -124,6 +124,7 @@ impl Log for RaftLog {
             tie_breaker.mine = self.quorum.holds_tie_breaker();
             tie_breaker.alone = state.alone();
             tie_breaker.rejects_log = self.quorum.rejects_partner_log(&state);
+            tie_breaker.is_contradicted = self.quorum.is_contradicted();
             tie_breaker.other_incarnation = state.incarnation(pair.other);
         }
         LogView { raft: self.quorum.view(), disk_hangs: self.quorum.is_disk_hung(), tie_breaker }

@@ -66,6 +66,8 @@ pub struct Cluster {
     port: u16,
     /// Whether the cluster has two nodes and no arbiter.
     pub two_nodes: bool,
+    /// Whether the network is its tie-breaker.
+    pub may_split: bool,
 }
 
 pub struct Launcher {
@@ -76,6 +78,7 @@ pub struct Launcher {
     port: u16,
     pub snapshot_entries: Option<u64>,
     pub two_nodes: bool,
+    may_split: bool,
 }
 
 impl Launcher {
@@ -94,13 +97,13 @@ impl Launcher {
         });
         let (channel, incoming) = channel.expect("channel");
         let config = QuorumConfig {
-            may_split: false,
+            may_split: self.may_split,
             data_dir: self.data_dir.join("quorum"),
             cluster: "test".to_owned(),
             me,
             voters,
             two_nodes: self.two_nodes,
-            check_overruled: self.two_nodes,
+            check_overruled: self.two_nodes && !self.may_split,
             lease_ns: 4 * MILLISECOND,
             snapshot_entries: self.snapshot_entries,
             // The tests count entries, so a proposal must not time out when the disk stalls.
@@ -127,6 +130,7 @@ impl Cluster {
             net: ((pid % 200) as u8 + 20, number as u8),
             port: 20_000 + (pid / 200 % 5_000) as u16,
             two_nodes: false,
+            may_split: false,
         }
     }
 
@@ -166,6 +170,7 @@ impl Cluster {
             port: self.port,
             // A small value makes the tests exercise snapshots.
             snapshot_entries: Some(32),
+            may_split: self.may_split,
             two_nodes: self.two_nodes,
         }
     }
