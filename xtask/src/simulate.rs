@@ -19,9 +19,12 @@ pub struct Arguments {
     /// First seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Number of members: 3, 5, or 2 for a pair without an arbiter.
-    #[arg(long, default_value_t = 3)]
-    voters: u8,
+    /// Only clusters with this number of members: 3, 5, or 2 for a pair without an arbiter.
+    #[arg(long)]
+    voters: Option<String>,
+    /// Only pairs with this tie-breaker: network or fence.
+    #[arg(long)]
+    tie_breaker: Option<String>,
     /// Disable one safety rule, given by the name of its mutation. The simulation is then expected
     /// to fail.
     #[arg(long)]
@@ -32,27 +35,31 @@ pub struct Arguments {
     /// Replace machines under their member ID, while the old ones keep acknowledging.
     #[arg(long)]
     replacements: bool,
-    /// Let the lease adapt, and give a group a failover delay.
+    /// Only clusters whose lease adapts.
     #[arg(long)]
     adaptive: bool,
+    /// Choose the timing and the storage at random, as the search for a mutation does.
+    #[arg(long)]
+    sampled: bool,
 }
 
 pub fn execute(arguments: &Arguments) -> Result<()> {
     setup::ensure()?;
     run(cargo("build").args(["--release", "--package", "baton-simulation"]))?;
     let mut command = Command::new(release_dir().join("baton-simulate"));
+    command.args(["--seeds", &arguments.seeds.to_string(), "--from", &arguments.from.to_string()]);
     for (name, value) in
-        [("--seeds", arguments.seeds), ("--from", arguments.from), ("--voters", arguments.voters.into())]
+        [("--voters", &arguments.voters), ("--tie-breaker", &arguments.tie_breaker), ("--without", &arguments.without)]
     {
-        command.arg(name).arg(value.to_string());
-    }
-    if let Some(without) = &arguments.without {
-        command.args(["--without", without]);
+        if let Some(value) = value {
+            command.args([name, value]);
+        }
     }
     exec(
         command
             .args(arguments.lasting.then_some("--lasting"))
             .args(arguments.replacements.then_some("--replacements"))
-            .args(arguments.adaptive.then_some("--adaptive")),
+            .args(arguments.adaptive.then_some("--adaptive"))
+            .args(arguments.sampled.then_some("--sampled")),
     )
 }

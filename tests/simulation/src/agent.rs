@@ -277,6 +277,12 @@ fn exit_agent(world: &mut World, position: usize, exit: Exit) {
             world.crash_agent(position);
             world.queue.push(world.now + world.timing.hold_ns(), Event::Start(position));
         }
+        Exit::Failed(reason) if reason == baton_cluster::pair::REJOIN => {
+            world.trace_line(Some(position), || "! agent restarts to take its partner's log".to_owned());
+            world.crash_agent(position);
+            world.machines[position].is_defeated = true;
+            world.queue.push(world.now + world.timing.hold_ns(), Event::Start(position));
+        }
         Exit::Failed(reason) => {
             world.checker.record_stall(world.now, format!("the agent of voter {} fails: {reason}", position + 1));
         }

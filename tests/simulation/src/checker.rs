@@ -15,7 +15,7 @@ use baton_cluster::{
 };
 
 use super::{clock::Instant, machine::Machine};
-use crate::commands::CommandLedger;
+use crate::{commands::CommandLedger, raft::Branch};
 
 /// The number of states kept for comparison. For a machine that is further behind, only entries are
 /// compared.
@@ -68,6 +68,10 @@ pub struct Statistics {
     pub failed_starts: u64,
     /// Groups that the client reached again on another node after their owner's link fell silent.
     pub silent_owners_left: u64,
+    /// Logs that a node of a network pair gave up for its partner's.
+    pub logs_set_aside: u64,
+    /// Runs in which a named risk led to two owners.
+    pub named_risks: u64,
     /// Reloads that changed the groups of a running agent.
     pub reloads: u64,
     /// The time from the end of the faults until every group was stably served and every machine
@@ -79,8 +83,13 @@ pub struct Statistics {
 
 #[derive(Default)]
 pub struct Checker {
-    entries: BTreeMap<Index, Option<Entry>>,
-    states: VecDeque<(Index, State)>,
+    /// The entries and the states, by index and [`Branch::term`].
+    entries: BTreeMap<(Index, u64), Option<Entry>>,
+    states: VecDeque<((Index, u64), State)>,
+    /// The term of each entry that a machine has applied.
+    applied: BTreeMap<VoterId, BTreeMap<Index, u64>>,
+    /// Whether two machines have committed different entries, each with the tie-breaker vote.
+    has_split: bool,
     leaders: BTreeMap<u64, VoterId>,
     pub commands: CommandLedger,
     /// The first violation.
@@ -106,15 +115,16 @@ impl Checker {
 
     /// The index of the newest entry that any machine has applied.
     pub fn newest_index(&self) -> Index {
-        self.states.back().map_or(0, |(index, _)| *index)
+        self.states.back().map_or(0, |((index, _), _)| *index)
     }
 
     /// Checks that at most one machine accepts new flows for each group.
-    pub fn check_single_owner(&mut self, machines: &[Machine], groups: &[GroupId], now: Instant) {
+    pub fn check_single_owner(&mut self, machines: &[Machine], groups: &[GroupId], now: Instant, is_excused: bool) {
         for (slot, group) in groups.iter().enumerate() {
             let mut first: Option<VoterId> = None;
             for machine in machines.iter().filter(|machine| accepts(machines, machine, slot, now)) {
                 match first {
+                    Some(_) if is_excused => self.statistics.named_risks = 1,
                     Some(other) => {
                         let (a, b) = (epoch_of(machines, other, slot), epoch_of(machines, machine.id, slot));
                         let description = format!(
@@ -138,23 +148,33 @@ impl Checker {
         }
     }
 
+    /// Forgets a machine's log, which it has set aside for that of its partner. That log ends at `last`.
+    pub fn forget_log(&mut self, who: VoterId, partner: VoterId, last: Index) {
+        self.statistics.logs_set_aside += 1;
+        self.applied.remove(&who);
+        let kept = self.applied.get(&partner);
+        self.entries.retain(|(index, _), _| *index <= last);
+        self.states.retain(|((index, term), _)| kept.and_then(|terms| terms.get(index)) == Some(term));
+    }
+
     /// Compares an applied entry, and the resulting state, with those of the other machines.
-    pub fn check_applied(&mut self, now: Instant, who: VoterId, index: Index, entry: Option<&Entry>, state: &State) {
-        match self.entries.get(&index) {
-            Some(known) if known.as_ref() != entry => {
-                self.record_violation(
-                    now,
-                    format!("logs differ: {who} applied {entry:?} at {index}, others {known:?}"),
-                );
-            }
-            Some(_) => {}
-            None => {
-                self.entries.insert(index, entry.cloned());
-            }
+    pub fn check_applied(&mut self, now: Instant, who: VoterId, branch: Branch, entry: Option<&Entry>, state: &State) {
+        let (index, place) = (branch.index, (branch.index, branch.term));
+        let own = self.applied.entry(who).or_default();
+        let has_changed = own.insert(index, branch.term).is_some_and(|term| term != branch.term);
+        if has_changed || own.get(&(index - 1)).is_some_and(|term| *term != branch.previous_term) {
+            self.record_violation(now, format!("logs differ: {who} has replaced a committed entry before {index}"));
         }
-        if index > self.newest_index() {
-            self.first_applied(now, index, entry, state);
-        } else if let Some((_, known)) = self.states.iter().rev().find(|(at, _)| *at == index)
+        let is_new = !self.entries.contains_key(&place);
+        self.has_split |= is_new && index <= self.newest_index();
+        let known = self.entries.entry(place).or_insert_with(|| entry.cloned());
+        if known.as_ref() != entry {
+            let description = format!("logs differ: {who} applied {entry:?} at {index}, others {known:?}");
+            self.record_violation(now, description);
+        }
+        if is_new {
+            self.first_applied(now, branch, entry, state);
+        } else if let Some((_, known)) = self.states.iter().rev().find(|(at, _)| *at == place)
             && ((&known.groups, &known.voters) != (&state.groups, &state.voters)
                 || (&known.admin_flags, &known.waiting, &known.storage, &known.directives)
                     != (&state.admin_flags, &state.waiting, &state.storage, &state.directives)
@@ -165,7 +185,9 @@ impl Checker {
         }
     }
 
-    fn first_applied(&mut self, now: Instant, index: Index, entry: Option<&Entry>, state: &State) {
+    fn first_applied(&mut self, now: Instant, branch: Branch, entry: Option<&Entry>, state: &State) {
+        let index = branch.index;
+        let previous = self.states.iter().rposition(|(at, _)| *at == (index - 1, branch.previous_term));
         self.statistics.entries += 1;
         match entry {
             Some(Entry::Voters { reason: Some(_), .. }) => self.statistics.adaptations += 1,
@@ -174,12 +196,14 @@ impl Checker {
             }
             _ => {}
         }
-        if let Some(((_, before), entry)) = self.states.back().zip(entry)
+        // A command that was sent to both nodes may be in both logs.
+        if let Some(((_, before), entry)) = previous.map(|at| &self.states[at]).zip(entry)
             && let Err(description) = self.commands.check_entry(before, index, entry)
+            && !self.has_split
         {
             self.record_violation(now, description);
         }
-        if let Some(((_, before), entry)) = self.states.back().zip(entry)
+        if let Some(((_, before), entry)) = previous.map(|at| &self.states[at]).zip(entry)
             && !is_independent_of_grace(before, index, entry)
         {
             self.record_violation(
@@ -187,7 +211,7 @@ impl Checker {
                 format!("grace: an earlier version would apply {entry:?} differently at {index}"),
             );
         }
-        if let Some((_, before)) = self.states.back() {
+        if let Some((_, before)) = previous.map(|at| &self.states[at]) {
             self.statistics.membership_changes += u64::from(before.change.index != state.change.index);
             let were_three = !before.voters.is_empty() && before.pair().is_none();
             self.statistics.shrunk_to_pair += u64::from(were_three && state.pair().is_some());
@@ -248,7 +272,7 @@ impl Checker {
         if self.states.len() == STATES_MAX {
             self.states.pop_front();
         }
-        self.states.push_back((index, state.clone()));
+        self.states.push_back(((index, branch.term), state.clone()));
     }
 }
 

@@ -77,9 +77,9 @@ impl ClientNetwork {
         }
     }
 
-    pub fn of(seed: u64, options: &Options) -> Self {
+    pub fn of(seed: u64, options: &Options, needs_gateway: bool) -> Self {
         let mut network = Self::scripted(seed);
-        network.has_gateway = network.random.per_mille(700);
+        network.has_gateway = network.random.per_mille(700) || needs_gateway;
         network.carries_heartbeats = network.random.per_mille(800);
         network.trials = Trials::of(options);
         network
@@ -161,6 +161,9 @@ impl World {
     pub fn disturb_client_network(&mut self) {
         if self.faults_ended {
             return;
+        }
+        if self.network_pair.is_some() {
+            return self.disturb_network_pair();
         }
         self.client_network.choose_distractions();
         for machine in &mut self.machines {

@@ -14,11 +14,13 @@ use super::{
     agent::{self, Stimulus},
     clock::Instant,
     network::Conditions,
+    network_pair::SiteFault,
     random::Random,
     reconfiguration,
     world::{Event, World},
 };
 
+mod machines;
 mod paths;
 
 /// One direction of a link: the sender, the receiver and the link number.
@@ -51,6 +53,7 @@ pub enum FaultEnd {
     TargetedFault(usize, TargetedFault),
     /// Restores the preemption rate of the BPF programs and heartbeat threads.
     Race(u64),
+    Site(SiteFault),
 }
 
 /// An action of a core that may provoke a targeted fault.
@@ -202,13 +205,7 @@ impl World {
             b'z' => self.reduce_to_minimal_quorum(target),
             b'y' => self.hang_twice(target),
             b'P' => self.pause(target, duration),
-            b'S' => {
-                self.trace_line(Some(target), || "! machine stalls".to_owned());
-                if let Some(machine) = self.machines.get_mut(target).filter(|machine| machine.powered) {
-                    machine.stalled = true;
-                }
-                self.schedule_end(duration, FaultEnd::Stall(target));
-            }
+            b'S' => self.stall(target, duration),
             b'W' => {
                 let duration = self.plan.random.spread(hold, 2 * self.timing.hang_timeout_ns + 6 * hold);
                 self.hang(target, duration);
@@ -326,6 +323,7 @@ impl World {
             }
             FaultEnd::TargetedFault(at, fault) => self.inject_targeted(at, fault),
             FaultEnd::Race(usual) => self.racy = if self.faults_ended { 0 } else { usual },
+            FaultEnd::Site(fault) => self.set_site_fault(fault, false),
         }
     }
 
@@ -357,42 +355,6 @@ impl World {
         }
         reconfiguration::restore_all(self);
         self.queue.push(self.now, Event::CheckRecovery);
-    }
-
-    pub(super) fn hang(&mut self, at: usize, duration: u64) {
-        self.trace_line(Some(at), || "! core thread hangs".to_owned());
-        if let Some(machine) = self.machines.get_mut(at) {
-            machine.hung = true;
-        }
-        self.schedule_end(duration, FaultEnd::Hang(at));
-    }
-
-    pub(super) fn crash_and_restart_agent(&mut self, at: usize, downtime: u64) {
-        self.trace_line(Some(at), || "! agent crashes".to_owned());
-        self.crash_agent(at);
-        self.queue.push(self.now + downtime, Event::Start(at));
-    }
-
-    pub(super) fn crash_and_reboot(&mut self, at: usize, downtime: u64) {
-        self.trace_line(Some(at), || "! machine crashes".to_owned());
-        self.crash_machine(at);
-        self.queue.push(self.now + downtime, Event::Boot(at));
-    }
-
-    pub(super) fn pause(&mut self, at: usize, duration: u64) {
-        self.trace_line(Some(at), || "! user space is paused".to_owned());
-        if let Some(machine) = self.machines.get_mut(at) {
-            machine.paused = true;
-        }
-        self.schedule_end(duration, FaultEnd::Pause(at));
-    }
-
-    pub(super) fn hang_disk(&mut self, at: usize, duration: u64) {
-        self.trace_line(Some(at), || "! disk hangs".to_owned());
-        let until = self.now + duration;
-        if let Some(machine) = self.machines.get_mut(at) {
-            machine.disk.hangs_until = until;
-        }
     }
 
     fn request_move(&mut self) {

@@ -229,9 +229,9 @@ impl Kernel {
 
     /// Renews the lease of a node that is its own electorate, as in a pair. Returns whether an
     /// expired lease was regained.
-    pub fn renew_alone(&mut self, now: Nanos) -> bool {
+    pub fn renew_alone(&mut self, limit: Option<LeaseLimit>, now: Nanos) -> bool {
         let before = self.control.lease_end;
-        let limit = self.control.limit.map_or(Nanos::MAX, |limit| {
+        let limit = limit.map_or(Nanos::MAX, |limit| {
             self.view().get(&limit.partner).map_or(0, |peer| limit.until(peer.lease_basis, peer.is_alone))
         });
         if self.electorate.voters == self.me.bit() {
@@ -303,6 +303,10 @@ impl Kernel {
     pub fn next_expiry(&self, hold_ns: Nanos) -> Nanos {
         let holds = self.peers.values().map(|row| row.acknowledged.min(row.seen) + hold_ns);
         holds.fold(self.control.lease_end, Nanos::min)
+    }
+
+    pub const fn lease_ns(&self) -> Nanos {
+        self.electorate.lease_ns
     }
 
     pub fn set_floor(&mut self, peer: VoterId, floor: Index) {

@@ -126,7 +126,8 @@ impl World {
     }
 
     fn check_oracles(&mut self, lasting: &mut LastingFaults) {
-        let bound = OUTAGE_MAX_NS + self.pair.as_ref().map_or(0, |pair| pair.longest_wait());
+        let fence = self.pair.as_ref().filter(|_| self.network_pair.is_none()).map_or(0, |pair| pair.longest_wait());
+        let bound = OUTAGE_MAX_NS + fence;
         for (slot, (served_at, honest_at)) in lasting.last_ok.iter_mut().enumerate() {
             let id = &self.group_ids[slot];
             let serves = |at: &usize| {

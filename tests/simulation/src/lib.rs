@@ -11,7 +11,8 @@
 //!
 //! The checker asserts at every step, in true time, that:
 //!
-//! - at most one node has an open gate and a valid lease for a group;
+//! - at most one node has an open gate and a valid lease for a group, unless a named risk of the
+//!   network tie-breaker explains it;
 //! - logs and states agree, epochs increase by one, and each term has one leader;
 //! - a group's resources stop before they start in a later epoch;
 //! - a stopped group gets no owner, and a group in maintenance only completes a move in progress;
@@ -36,16 +37,17 @@ mod client_network;
 pub mod clock;
 mod commands;
 mod disk;
-
 mod faults;
 mod growth;
 pub mod kernel;
 mod lasting;
+mod layout;
 mod log;
 mod machine;
 mod membership;
 mod mutation;
 mod network;
+mod network_pair;
 mod pair;
 mod queue;
 pub mod raft;
@@ -65,6 +67,7 @@ mod world;
 
 pub use checker::{Statistics, Violation};
 pub use lasting::OUTAGE_MAX_NS;
+pub use layout::{Layout, Topology};
 pub use mutation::Mutation;
 pub use recovery::{RECOVERY_MAX_NS, REFUSAL_MAX_NS, SETTLED_MAX_NS};
 pub use runner::{Summary, first_failing, main_loop};
@@ -72,33 +75,37 @@ pub use trace::LEGEND;
 
 use world::World;
 
-#[derive(Clone, Copy, Debug)]
+/// What a search simulates. By default, the seeds take every valid [`Layout`] in turn.
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
-    /// The number of voters, up to 8 and usually 3 or 5. With 2, the nodes have no arbiter and
-    /// fence each other.
-    pub voters: u8,
-    /// How long the faults last, in nanoseconds of true time. The default is 70 holds.
-    pub faults_ns: Option<u64>,
+    /// Only this number of voters.
+    pub voters: Option<u8>,
+    /// Only pairs whose tie-breaker is the network, or only pairs that fence each other.
+    pub uses_network: Option<bool>,
+    /// Only adaptive leases.
+    pub adaptive: bool,
+    /// Whether the timing and the storage are chosen at random, as in the search for a mutation.
+    pub is_sampled: bool,
     /// A safety rule to disable.
     pub mutation: Option<Mutation>,
-    /// Whether to run lasting faults at the default timing instead of short ones.
+    /// Whether to run lasting faults at the default lease instead of short ones.
     pub lasting: bool,
     /// Whether machines are replaced under their ID, instead of other changes of the membership.
     pub replacements: bool,
-    /// Whether the lease adapts, a group has a failover delay, and every silence is taken for a crash on one node.
-    pub adaptive: bool,
 }
 
 impl Options {
-    /// Returns the default options, without a mutation.
-    pub const fn new(voters: u8) -> Self {
-        Self { voters, faults_ns: None, mutation: None, lasting: false, replacements: false, adaptive: false }
+    /// Returns the options for a cluster of this size. Two nodes fence each other.
+    pub fn sampled(voters: u8) -> Self {
+        Self { voters: Some(voters), is_sampled: true, ..Self::default() }
     }
 
-    /// Disables a safety rule.
+    /// Disables a safety rule, and selects the clusters in which it matters.
     pub fn without(self, mutation: Mutation) -> Self {
         Self {
             mutation: Some(mutation),
+            is_sampled: true,
+            uses_network: if mutation.concerns_network_pair() { Some(true) } else { self.uses_network },
             replacements: self.replacements || mutation.concerns_replacements(),
             adaptive: self.adaptive || mutation.concerns_delays(),
             ..self
@@ -110,7 +117,7 @@ impl Options {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     pub seed: u64,
-    pub voters: u8,
+    pub layout: Layout,
     pub violation: Option<Violation>,
     pub statistics: Statistics,
     /// The last lines before the violation, if there is one.
@@ -125,6 +132,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
 
 pub fn run_once(seed: u64, options: &Options, trace: bool) -> Report {
     let mut world = World::new(seed, options, trace);
+    let layout = world.layout();
     while !world.done
         && world.checker.violation.is_none()
         && let Some((at, event)) = world.queue.pop()
@@ -136,7 +144,7 @@ pub fn run_once(seed: u64, options: &Options, trace: bool) -> Report {
     }
     Report {
         seed,
-        voters: options.voters,
+        layout,
         violation: world.checker.violation,
         statistics: world.checker.statistics,
         trace: world.trace.into_lines(),

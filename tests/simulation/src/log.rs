@@ -165,6 +165,8 @@ pub struct Durable {
     pub log: Log,
     /// The commit index, which may lag.
     pub committed: Index,
+    /// Whether the log was set aside. The machine then knows no members until it has entries.
+    pub is_joining: bool,
 }
 
 impl Durable {

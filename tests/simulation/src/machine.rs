@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use baton_cluster::{
     command::GateRole,
     ids::{Epoch, Index, Nanos, Role, VoterId},
+    pair::Records,
 };
 
 use super::{
@@ -56,6 +57,10 @@ pub struct Machine {
     pub off: bool,
     /// Whether this node of a pair may fence the other.
     pub permitted: bool,
+    /// What the network tie-breaker has stored.
+    pub records: Records,
+    /// Whether the last agent exited so that the next one sets the log aside.
+    pub is_defeated: bool,
     /// The slot of the group that is missing from this machine's configuration.
     pub omitted_group: Option<usize>,
     /// The fingerprints in the key file, which the next agent loads.

@@ -4,8 +4,8 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Context as _, Result};
-use baton_simulation::{Mutation, Options};
+use anyhow::{Context as _, Result, ensure};
+use baton_simulation::{Layout, Mutation, Options};
 use clap::Parser;
 
 /// Runs the cluster through random faults, and prints the trace of a failing seed.
@@ -17,9 +17,12 @@ struct Arguments {
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// The number of voters; 2 is a pair without an arbiter.
-    #[arg(long, default_value = "3", value_parser = ["2", "3", "5"])]
-    voters: String,
+    /// Only clusters with this number of members; 2 is a pair without an arbiter.
+    #[arg(long, value_parser = ["2", "3", "5"])]
+    voters: Option<String>,
+    /// Only pairs with this tie-breaker.
+    #[arg(long, value_parser = ["network", "fence"])]
+    tie_breaker: Option<String>,
     /// Disable the rule with this mutation name. The simulation should then find a violation.
     #[arg(long)]
     without: Option<String>,
@@ -29,24 +32,30 @@ struct Arguments {
     /// Replace machines under their member ID, while the old ones keep acknowledging.
     #[arg(long)]
     replacements: bool,
-    /// Let the lease adapt, and give a group a failover delay.
+    /// Only clusters whose lease adapts.
     #[arg(long)]
     adaptive: bool,
+    /// Choose the timing and the storage at random, as the search for a mutation does.
+    #[arg(long)]
+    sampled: bool,
 }
 
 fn main() -> Result<ExitCode> {
-    let Arguments { seeds, from, voters, without, lasting, replacements, adaptive } = Arguments::parse();
-    let mutation = match &without {
-        Some(name) => Some(Mutation::named(name).with_context(|| format!("no mutation is named {name}"))?),
-        None => None,
-    };
-    let options = Options {
-        mutation,
+    let Arguments { seeds, from, voters, tie_breaker, without, lasting, replacements, adaptive, sampled } =
+        Arguments::parse();
+    let mut options = Options {
+        voters: voters.map(|voters| voters.parse()).transpose()?,
+        uses_network: tie_breaker.map(|name| name == "network"),
+        adaptive,
+        is_sampled: sampled,
+        mutation: None,
         lasting,
-        replacements: replacements || mutation.is_some_and(Mutation::concerns_replacements),
-        adaptive: adaptive || mutation.is_some_and(Mutation::concerns_delays),
-        ..Options::new(voters.parse()?)
+        replacements,
     };
+    ensure!(!Layout::cycle(&options).is_empty(), "no valid cluster has all of these options; omit one of them");
+    if let Some(name) = &without {
+        options = options.without(Mutation::named(name).with_context(|| format!("no mutation is named {name}"))?);
+    }
     let passed = baton_simulation::main_loop(seeds, from, &options)?;
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -42,13 +42,17 @@ pub enum Mutation {
     TakeVoid,
     /// Machine: the permission to fence survives a power cut (rule 12).
     PermissionStays,
+    /// Log: a node of a network pair lets its partner replace committed entries (rule 15).
+    OverwriteCommitted,
+    /// Log: a node of a network pair commits entries before `alone` is on its disk (rule 15).
+    CommitBeforeAlone,
     /// Event loop: an input is judged by the heartbeats of the last step, however old they are.
     StaleView,
 }
 
 impl Mutation {
     /// The mutations outside the core, by name.
-    pub const KERNEL: [(&'static str, Self); 17] = [
+    pub const KERNEL: [(&'static str, Self); 19] = [
         ("skip_second_floor_check", Self::SkipSecondFloorCheck),
         ("plain_exchange", Self::PlainExchange),
         ("heartbeat_claims_applied", Self::HeartbeatClaimsApplied),
@@ -65,6 +69,8 @@ impl Mutation {
         ("fence_unverified", Self::FenceUnverified),
         ("take_void", Self::TakeVoid),
         ("permission_stays", Self::PermissionStays),
+        ("overwrite_committed", Self::OverwriteCommitted),
+        ("commit_before_alone", Self::CommitBeforeAlone),
         ("stale_view", Self::StaleView),
     ];
 
@@ -100,6 +106,11 @@ impl Mutation {
     /// Returns whether the rule concerns groups that wait for their owner (rule 17).
     pub fn concerns_delays(self) -> bool {
         self == Self::Core("keep_floor")
+    }
+
+    /// Returns whether the rule concerns the network tie-breaker (rule 15).
+    pub fn concerns_network_pair(self) -> bool {
+        matches!(self, Self::OverwriteCommitted | Self::CommitBeforeAlone | Self::Core("ignore_extension"))
     }
 
     /// Returns whether the rule concerns adding a third member to a pair (rule 12).

@@ -6,17 +6,14 @@
 use baton_cluster::{
     command::GateRole,
     ids::{Nanos, VoterId},
-    pair::{
-        ClientProbe, ClientSide, NetworkCommand, NetworkEvent, PairCommand, PairSettings, PartnerRecord, Records,
-        Responder,
-    },
+    pair::{ClientProbe, ClientSide, NetworkEvent, PairCommand, PairSettings, Records},
 };
 use baton_node::PairEvent;
 
 use super::{
-    client_network::Distraction,
     machine::Machine,
     mutation::Mutation,
+    network_pair::Asker,
     random::Random,
     world::{Event, World},
 };
@@ -31,29 +28,13 @@ pub struct Pair {
     reboots: bool,
     /// Whether the client network has a gateway to probe.
     gateway: bool,
-    /// Whether that gateway is the tie-breaker (rule 15).
-    uses_network: bool,
-    /// What each node has stored about the other.
-    records: [PartnerRecord; 2],
 }
 
 impl Pair {
     pub fn of(seed: u64, hold_ns: Nanos) -> Self {
         let mut random = Random::new(seed, 12);
         let (fence_ns, reboots) = (random.range(4, 12) * hold_ns, random.per_mille(500));
-        Self {
-            fence_ns,
-            timeout_ns: random.range(2, 5) * hold_ns,
-            reboots,
-            gateway: random.per_mille(500),
-            uses_network: false,
-            records: Default::default(),
-            random,
-        }
-    }
-
-    pub fn with_network_tie_breaker(self, uses_network: bool) -> Self {
-        Self { uses_network, gateway: self.gateway || uses_network, ..self }
+        Self { fence_ns, timeout_ns: random.range(2, 5) * hold_ns, reboots, gateway: random.per_mille(500), random }
     }
 
     /// The longest that a healthy node waits for its turn and for the fence.
@@ -62,7 +43,7 @@ impl Pair {
     }
 
     /// Returns the core's settings on one node.
-    pub fn settings(&self, me: VoterId) -> PairSettings {
+    pub fn settings(&self, me: VoterId, network: Option<Records>) -> PairSettings {
         // The turns must be further apart than the device's time, even if one of them is the early
         // one.
         let fence_ns = self.fence_ns + self.timeout_ns;
@@ -71,9 +52,7 @@ impl Pair {
             early_ns: self.timeout_ns * 5 / 8,
             first_turn_ns: self.timeout_ns,
             fence_ns,
-            network: self
-                .uses_network
-                .then(|| Records { partner: self.records[World::position(me)], ..Records::default() }),
+            network,
         }
     }
 }
@@ -94,6 +73,13 @@ pub enum PairResult {
 }
 
 impl World {
+    /// Returns the settings for the agent on a node of a pair.
+    pub fn pair_settings(&self, position: usize) -> Option<PairSettings> {
+        let machine = &self.machines[position];
+        let records = self.network_pair.as_ref().map(|_| machine.records);
+        self.pair.as_ref().map(|pair| pair.settings(machine.id, records))
+    }
+
     pub fn execute_pair_command(&mut self, position: usize, command: PairCommand) {
         let Some(machine) = self.machines.get_mut(position) else { return };
         let (id, generation) = (machine.id, machine.generation);
@@ -109,7 +95,7 @@ impl World {
                 self.queue.push(self.now + duration, Event::Pair(position, generation, PairResult::PowerState(number)));
             }
             PairCommand::Fence(number) => self.request_power_off(position, generation, number),
-            PairCommand::Network(command) => self.execute_network_command(position, command),
+            PairCommand::Network(command) => self.execute_network_command(position, Asker::Agent, command),
             // The event loop passes this command to the log.
             PairCommand::TakeTieBreaker(..) => {}
             PairCommand::PowerOn => {
@@ -121,34 +107,6 @@ impl World {
                 self.queue.push(boots, Event::Boot(at));
             }
         }
-    }
-
-    fn execute_network_command(&mut self, position: usize, command: NetworkCommand) {
-        let is_attached = |at: usize| self.machines[at].powered && self.machines[at].is_on_client_network();
-        let has_gateway = !self.client_network.distractions.contains(&Distraction::GatewayDown);
-        let (receiver, event) = match command {
-            NetworkCommand::AskTargets { at, .. } if has_gateway && is_attached(position) => {
-                (position, NetworkEvent::TargetAnswered { sent: at, by_ping: true })
-            }
-            NetworkCommand::AskVips { .. } if self.probe_client_network(position).vip_answered == Some(true) => (
-                position,
-                NetworkEvent::VipAnswered(Responder {
-                    address: [192, 0, 2, 10].into(),
-                    mac: None,
-                    has_other_key: false,
-                }),
-            ),
-            NetworkCommand::Beacon(beacon) if is_attached(0) && is_attached(1) => {
-                (1 - position, NetworkEvent::Beacon { beacon, covers_all_networks: true })
-            }
-            NetworkCommand::Store(records) => {
-                self.pair.iter_mut().for_each(|pair| pair.records[position] = records.partner);
-                (position, NetworkEvent::Stored(records.partner))
-            }
-            _ => return,
-        };
-        let arrival = self.now + self.random.spread(self.timing.interval_ns / 100, self.timing.interval_ns / 2);
-        self.queue.push(arrival, Event::Pair(receiver, self.machines[receiver].generation, PairResult::Network(event)));
     }
 
     /// Returns the event that reports a completed command to the event loop.

@@ -23,7 +23,7 @@ use baton_cluster::{
     entry::Entry,
     ids::{Index, Nanos, VoterId},
     pair::ThirdVote,
-    state::{State, TieBreakerState},
+    state::State,
 };
 
 use super::{
@@ -35,10 +35,12 @@ mod election;
 pub mod members;
 mod message;
 mod pre_vote;
+mod split;
 mod tie_breaker;
 
 pub use message::{Output, RaftMessage};
 use pre_vote::PreVote;
+pub use split::Branch;
 use tie_breaker::TieBreaker;
 
 const ROWS: usize = VoterId::MAX as usize + 1;
@@ -66,6 +68,8 @@ pub struct Raft {
     tie_breaker: Option<TieBreaker>,
     /// Whether the cluster is, or was, a pair.
     of_pair: bool,
+    /// See [`super::log::Durable::is_joining`].
+    was_set_aside: bool,
     leader: Option<VoterId>,
     leader_seen: Nanos,
     /// The numbers of the last submitted write and of the last completed one.
@@ -93,6 +97,7 @@ impl Raft {
             pre_vote: PreVote::default(),
             tie_breaker: None,
             of_pair: false,
+            was_set_aside: disk.is_joining,
             leader: None,
             leader_seen: 0,
             writes: 0,
@@ -109,10 +114,10 @@ impl Raft {
     }
 
     /// Makes this a node of a pair with a tie-breaker, or the third member that may join them.
-    pub fn of_pair(mut self, mutation: Option<Mutation>) -> Self {
+    pub fn of_pair(mut self, mutation: Option<Mutation>, may_split: bool) -> Self {
         self.of_pair = true;
         if self.me != members::THIRD {
-            self.tie_breaker = Some(TieBreaker { record: TieBreakerState::default(), taking: None, mutation });
+            self.tie_breaker = Some(TieBreaker::new(mutation, may_split));
         }
         self.reload_tie_breaker();
         self
@@ -215,7 +220,7 @@ impl Raft {
 
     pub fn message(&mut self, now: Nanos, from: VoterId, message: RaftMessage) {
         self.yield_to(from);
-        if self.is_ignored(from) {
+        if self.is_ignored(from) || self.refuses_log(&message) {
             return;
         }
         match message {
@@ -393,6 +398,9 @@ impl Raft {
         let RaftRole::Leader { matched, .. } = &self.role else {
             return;
         };
+        if self.awaits_alone(matched[usize::from(self.me.0)]) {
+            return;
+        }
         let reached = |voter: &VoterId| matched[usize::from(voter.0)];
         let have = |index| self.voters.iter().filter(|voter| reached(voter) >= index).fold(0, |mask, v| mask | v.bit());
         let decided = |index: &Index| self.is_majority(have(*index));

@@ -23,6 +23,10 @@ pub const SETTLED_MAX_NS: u64 = 9_000_000_000;
 /// The extra time allowed if a start has failed, because a node then refuses the group for 30
 /// seconds.
 pub const REFUSAL_MAX_NS: u64 = 36_000_000_000;
+/// The extra time for a network pair, whose node may wait for a long extension and then copy the log.
+const REJOIN_MAX_NS: u64 = 4_000_000_000;
+/// A lease that has grown slows down the barriers, a conclusion and each phase of a membership change.
+const RECOVERY_LEASES: u64 = 5;
 /// The cluster is stable once nothing has changed for this long.
 const STEADY_NS: u64 = 400_000_000;
 const CHECK_INTERVAL_NS: u64 = 5_000_000;
@@ -33,7 +37,10 @@ impl World {
         let since_faults_ended = self.now - self.plan.until;
         // A node of a pair may still be fenced, and must return first.
         let fenced = if self.pair.is_some() { 300 * self.timing.hold_ns() } else { 0 };
-        let refused = fenced + if self.checker.statistics.failed_starts > 0 { REFUSAL_MAX_NS } else { 0 };
+        let returned = if self.network_pair.is_some() { REJOIN_MAX_NS } else { fenced };
+        let lease_ns = self.checker.newest().map_or(0, |state| state.longest_lease_ns());
+        let adapted = RECOVERY_LEASES * lease_ns.saturating_sub(self.timing.lease_ns);
+        let refused = returned + adapted + if self.checker.statistics.failed_starts > 0 { REFUSAL_MAX_NS } else { 0 };
         let unserved = self.recovery_problem();
         // A later failback is intentional, so groups that were once stable count as recovered.
         let steady = self.served_since.is_some_and(|since| self.now >= since + STEADY_NS);

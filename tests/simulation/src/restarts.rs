@@ -4,14 +4,16 @@
 //! next agent adopts the gates unless the helper has timed out. Restarts occur in one seed of
 //! three, and use a separate random stream.
 
-use baton_node::Input;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use baton_cluster::{
     command::GateRole,
     ids::{Epoch, GroupId, Incarnation, Index, VoterId},
+    pair::{Caretaker, LeaseLimit, NetworkEvent},
+    time,
 };
 use baton_ebpf::wire::sequence_number;
+use baton_node::Input;
 
 use super::{
     agent::Stimulus,
@@ -19,12 +21,13 @@ use super::{
     kernel::Heartbeat,
     machine::Running,
     mutation::Mutation,
+    network_pair::Asker,
     random::Random,
     world::{Event, World},
 };
 
 /// The process that sends heartbeats while the agent restarts.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct RestartHelper {
     /// The incarnation of the agent that started the helper.
     incarnation: Incarnation,
@@ -37,6 +40,8 @@ pub struct RestartHelper {
     until: Instant,
     /// Distinguishes this helper from the machine's earlier ones.
     generation: u64,
+    /// The tie-breaker of a network pair, and its limit of the lease.
+    caretaker: Option<(Caretaker, LeaseLimit)>,
 }
 
 impl World {
@@ -79,7 +84,10 @@ impl World {
         let (generation, incarnation, number) = (machine.generation, control.incarnation, agent.process.heartbeat);
         let (token, term, log_index) = (control.token, control.term, control.log_index);
         machine.adoptable = agent.process.running.clone();
-        machine.restart_helper = Some(RestartHelper { incarnation, number, token, term, log_index, until, generation });
+        let lease = Duration::from_nanos(kernel.lease_ns());
+        let caretaker = control.limit.map(|limit| (Caretaker::new(machine.id, lease, limit, machine.records), limit));
+        machine.restart_helper =
+            Some(RestartHelper { incarnation, number, token, term, log_index, until, generation, caretaker });
         self.trace_line(Some(position), || "! agent exits; the restart helper takes over".to_owned());
         self.crash_agent(position);
         self.queue.push(
@@ -104,11 +112,17 @@ impl World {
         if restart_helper.generation != generation {
             return;
         }
-        kernel.renew_alone(now);
+        let mut commands = Vec::new();
+        if let Some((caretaker, limit)) = &mut restart_helper.caretaker {
+            let hardware = time::Instant::from_nanos(now.saturating_add_signed(-machine.clock.lead(self.now)));
+            (*limit, commands) = caretaker.step(hardware, now, &kernel.view()[&limit.partner]);
+        }
+        let limit = restart_helper.caretaker.as_ref().map(|(_, limit)| *limit);
+        kernel.renew_alone(limit, now);
         restart_helper.number += 1;
         restart_helper.token += 1;
         let heartbeat = Heartbeat {
-            limit: None,
+            limit,
             from: machine.id,
             incarnation: restart_helper.incarnation,
             sequence: sequence_number(restart_helper.incarnation, restart_helper.number),
@@ -133,6 +147,10 @@ impl World {
                 self.send_heartbeat(link, peer, heartbeat);
             }
         }
+        for command in commands {
+            self.execute_network_command(position, Asker::RestartHelper, command);
+        }
+        self.check_serving();
         if over {
             self.trace_line(Some(position), || "~ the restart helper exits".to_owned());
             if !replaced {
@@ -141,6 +159,13 @@ impl World {
             }
         } else {
             self.queue.push(self.now + self.timing.interval_ns, Event::RestartHelperTimer(position, generation));
+        }
+    }
+
+    pub fn tell_caretaker(&mut self, position: usize, event: NetworkEvent) {
+        if let Some(RestartHelper { caretaker: Some((caretaker, _)), .. }) = &mut self.machines[position].restart_helper
+        {
+            caretaker.on_event(event);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Runs many seeds in parallel, for `cargo xtask simulate` and the tests.
 
 use std::{
+    collections::BTreeSet,
     io::{self, Write},
     sync::{
         Mutex,
@@ -10,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{LEGEND, Mutation, Options, Report, Statistics, Violation, run, run_once};
+use super::{LEGEND, Layout, Mutation, Options, Report, Statistics, Violation, run, run_once};
 
 /// The number of trace lines that are printed for a failing seed.
 const LINES_PRINTED: usize = 400;
@@ -26,6 +27,8 @@ pub struct Summary {
     pub statistics: Statistics,
     /// The failing seed with the smallest number, if one was found.
     pub failure: Option<Report>,
+    /// The layouts in which a run has met faults.
+    pub reached: BTreeSet<Layout>,
     pub took: Duration,
 }
 
@@ -79,7 +82,19 @@ pub fn first_failing(
 }
 
 impl Summary {
+    /// Returns a layout that this search was long enough to reach, and did not.
+    pub fn missed_layout(&self, options: &Options) -> Option<Layout> {
+        let cycle = Layout::cycle(options);
+        if options.is_sampled || self.seeds < 2 * cycle.len() as u64 {
+            return None;
+        }
+        cycle.into_iter().find(|layout| !self.reached.contains(layout))
+    }
+
     fn add(&mut self, report: &Report) {
+        if report.statistics.faults > 0 {
+            self.reached.insert(report.layout);
+        }
         let (sum, one) = (&mut self.statistics, &report.statistics);
         self.seeds += 1;
         sum.events += one.events;
@@ -104,6 +119,8 @@ impl Summary {
         sum.replacements += one.replacements;
         sum.adaptations += one.adaptations;
         sum.partial_conclusions += one.partial_conclusions;
+        sum.logs_set_aside += one.logs_set_aside;
+        sum.named_risks += one.named_risks;
         sum.recovery_ns = sum.recovery_ns.max(one.recovery_ns);
         sum.settled_ns = sum.settled_ns.max(one.settled_ns);
     }
@@ -112,7 +129,6 @@ impl Summary {
 /// Runs the seeds and prints a summary. For a failing seed, also prints the trace and the command
 /// that reproduces it. Progress goes to standard error. Returns whether all seeds passed.
 pub fn main_loop(seeds: u64, from: u64, options: &Options) -> io::Result<bool> {
-    let voters = options.voters;
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let summary = first_failing(from, seeds, options, threads, |done| eprintln!("{done} of {seeds} seeds"));
     let mut out = io::stdout().lock();
@@ -120,9 +136,10 @@ pub fn main_loop(seeds: u64, from: u64, options: &Options) -> io::Result<bool> {
     let per_second = summary.seeds * 1_000 / u64::try_from(summary.took.as_millis()).unwrap_or(u64::MAX).max(1);
     writeln!(
         out,
-        "{} seeds of {voters} voters in {:.1} s ({per_second} per second): {} events, {} faults, {} entries, {} conclusions, \
+        "{} seeds of {} layouts in {:.1} s ({per_second} per second): {} events, {} faults, {} entries, {} conclusions, \
          {} owner changes, {} planned moves, {} terms; longest recovery {} ms",
         summary.seeds,
+        summary.reached.len(),
         summary.took.as_secs_f64(),
         sum.events,
         sum.faults,
@@ -133,11 +150,15 @@ pub fn main_loop(seeds: u64, from: u64, options: &Options) -> io::Result<bool> {
         sum.terms,
         sum.recovery_ns / 1_000_000,
     )?;
-    let Some(report) = summary.failure else {
-        return Ok(true);
-    };
-    write_report(&mut out, &report, options)?;
-    Ok(false)
+    if let Some(report) = &summary.failure {
+        write_report(&mut out, report, options)?;
+        return Ok(false);
+    }
+    if let Some(layout) = summary.missed_layout(options) {
+        writeln!(out, "no seed has reached {layout:?}")?;
+        return Ok(false);
+    }
+    Ok(true)
 }
 
 fn write_report(out: &mut impl Write, report: &Report, options: &Options) -> io::Result<()> {
@@ -150,8 +171,8 @@ fn write_report(out: &mut impl Write, report: &Report, options: &Options) -> io:
     if let Some(violation) = &report.violation {
         writeln!(
             out,
-            "\nseed {seed} of {} voters fails at {}.{:06} ms: {}",
-            report.voters,
+            "\nseed {seed} of {:?} fails at {}.{:06} ms: {}",
+            report.layout,
             violation.at / 1_000_000,
             violation.at % 1_000_000,
             violation.description
@@ -162,14 +183,15 @@ fn write_report(out: &mut impl Write, report: &Report, options: &Options) -> io:
 
 /// Returns the command that runs one seed with these options.
 fn command(seed: u64, options: &Options) -> String {
-    let without = options.mutation.and_then(Mutation::name).map_or(String::new(), |name| format!(" --without {name}"));
-    let lasting = if options.lasting { " --lasting" } else { "" };
-    let replacements = if options.replacements { " --replacements" } else { "" };
-    let adaptive = if options.adaptive { " --adaptive" } else { "" };
-    format!(
-        "cargo xtask simulate --seeds 1 --from {seed} --voters {}{without}{lasting}{replacements}{adaptive}",
-        options.voters
-    )
+    let mut command = format!("cargo xtask simulate --seeds 1 --from {seed}");
+    command.extend(options.voters.map(|voters| format!(" --voters {voters}")));
+    command.extend(options.uses_network.map(|it| if it { " --tie-breaker network" } else { " --tie-breaker fence" }));
+    command.extend(options.mutation.and_then(Mutation::name).map(|name| format!(" --without {name}")));
+    command.extend(options.lasting.then_some(" --lasting"));
+    command.extend(options.replacements.then_some(" --replacements"));
+    command.extend(options.adaptive.then_some(" --adaptive"));
+    command.extend(options.is_sampled.then_some(" --sampled"));
+    command
 }
 
 #[cfg(test)]
@@ -179,10 +201,10 @@ mod tests {
     #[test]
     fn the_command_to_reproduce_a_failure_names_the_disabled_rule() {
         for name in ["skip_settled", "stale_view"] {
-            let options = Options { mutation: Mutation::named(name), ..Options::new(3) };
+            let options = Options { mutation: Mutation::named(name), ..Options::sampled(3) };
             assert_eq!(
                 command(7, &options),
-                format!("cargo xtask simulate --seeds 1 --from 7 --voters 3 --without {name}")
+                format!("cargo xtask simulate --seeds 1 --from 7 --voters 3 --without {name} --sampled")
             );
         }
     }

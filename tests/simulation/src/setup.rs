@@ -7,7 +7,6 @@ use baton_cluster::{
     ids::{GroupId, Role, VoterId},
     placement::Constraints,
     state::VOTERS_MIN,
-    timing::Timing,
 };
 
 use super::{
@@ -18,8 +17,10 @@ use super::{
     disk::Disk,
     faults::{FaultPlan, FaultProfile},
     growth::ThirdMember,
+    layout::{Layout, Profile, Topology},
     machine::Machine,
     network::{Conditions, LINKS_MAX, Network},
+    network_pair::{self, NetworkPair},
     pair::Pair,
     queue::Queue,
     raft::members::THIRD,
@@ -41,36 +42,28 @@ impl World {
     /// Creates the world of a seed, with every machine about to boot.
     pub fn new(seed: u64, options: &Options, trace: bool) -> Self {
         let mut random = Random::new(seed, 1);
-        let timing = match random.below(10) {
-            _ if options.adaptive => Timing::ADAPTIVE,
-            _ if options.lasting => Timing::DEFAULT,
-            0..=3 => Timing::DEFAULT,
-            4..=8 => Timing::QUICK,
-            _ => Timing::FAST,
-        };
-        let pair = (options.voters == 2).then(|| Pair::of(seed, timing.hold_ns()));
+        let layout = Layout::of(seed, random.below(10), options);
+        let (timing, voter_count) = (layout.profile.timing(), layout.topology.voters());
+        let pair = (voter_count == 2).then(|| Pair::of(seed, timing.hold_ns()));
+        let network_pair = (layout.topology == Topology::NetworkPair).then(|| NetworkPair::of(seed));
         let membership_changes = Self::membership_changes(seed, options.mutation)
             .filter(|_| pair.is_none() && !options.lasting && !options.replacements);
         let growth = if pair.is_some() && !options.lasting { ThirdMember::of(seed, options.mutation) } else { None };
         // A cluster of three cannot lose a voter, so a fourth machine is added and removed.
         let spare =
-            u8::from(growth.is_some() || membership_changes.is_some() && usize::from(options.voters) <= VOTERS_MIN);
-        let voters = roles(options.voters + spare, &mut random);
+            u8::from(growth.is_some() || membership_changes.is_some() && usize::from(voter_count) <= VOTERS_MIN);
+        let voters = roles(voter_count + spare, &mut random);
         let mut groups = groups(&voters, &mut random);
         if options.lasting {
             // Every node is eligible for every group, so the oracle needs no placement logic of its
             // own.
             groups = groups.iter().map(|group| GroupSettings::anywhere(&group.id.0)).collect();
         }
-        if options.adaptive {
+        if layout.has_failover_delay {
             // Some faults are shorter than this, and some are longer.
             groups[0].failover_delay = 400 * MILLION;
         }
-        let storage = if pair.is_some() || options.lasting || options.replacements {
-            None
-        } else {
-            Storage::of(seed, voters.len(), &mut groups)
-        };
+        let storage = layout.storage.map(|kind| Storage::of(seed, kind, voters.len(), &mut groups));
         let links = 1 + random.index(LINKS_MAX.min(3));
         let mut network = Network::new(links, Random::new(seed, 2));
         network.channel_both_ways = random.per_mille(500);
@@ -85,10 +78,15 @@ impl World {
             _ => FaultProfile::Hangs,
         };
         let hold = timing.hold_ns();
-        let begin = plan_random.range(hold, QUIET_HOLDS * hold);
+        let mut begin = plan_random.range(hold, QUIET_HOLDS * hold);
         // A pair needs more time, for fencing and for rejoining.
         let fault_holds = if pair.is_some() { 3 * FAULT_HOLDS } else { FAULT_HOLDS };
-        let until = begin + options.faults_ns.unwrap_or(fault_holds * hold);
+        let mut until = begin + fault_holds * hold;
+        if network_pair.is_some() {
+            // A new cluster waits for all of its members, which the model of Raft does not.
+            begin += network_pair::FORMATION_NS;
+            until = begin + network_pair::FAULTS_NS;
+        }
         let preempted = [0, 3, 30][random.index(3)];
         let racy = [0, 0, 5, 40][random.index(4)];
         let plan = FaultPlan {
@@ -98,7 +96,7 @@ impl World {
             trigger_rate: [0, 150, 500][plan_random.index(3)],
             conditions: network_conditions,
             preempted,
-            pause_max: [16, 32, 64][plan_random.index(3)],
+            pause_max: [16, 32, 64][plan_random.index(3)] * network_pair.as_ref().map_or(1, |it| it.calm(hold)),
             random: plan_random,
         };
         let raft_lease_ns = random.range(2 * timing.interval_ns, hold);
@@ -109,7 +107,7 @@ impl World {
             queue: Queue::new(),
             machines,
             network,
-            client_network: ClientNetwork::of(seed, options),
+            client_network: ClientNetwork::of(seed, options, network_pair.is_some()),
             timing,
             group_ids: groups.iter().map(|group| group.id.clone()).collect(),
             groups,
@@ -134,6 +132,7 @@ impl World {
             membership_changes,
             storage,
             pair,
+            network_pair,
             third_member: growth,
             replacements: options.replacements.then(|| Replacements::new(seed)),
         };
@@ -175,6 +174,23 @@ impl World {
             world.queue.push(begin, Event::Upgrade);
         }
         world
+    }
+
+    /// Returns the layout that this world really has.
+    pub fn layout(&self) -> Layout {
+        let topology = match (&self.pair, &self.network_pair) {
+            (Some(_), Some(_)) => Topology::NetworkPair,
+            (Some(_), None) => Topology::FencedPair,
+            // A cluster of three may have a spare machine.
+            (None, _) => Topology::Members((self.voters.len() as u8 - 1) | 1),
+        };
+        let profile = Profile::ALL.into_iter().find(|profile| profile.timing() == self.timing);
+        Layout {
+            topology,
+            profile: profile.unwrap_or(Profile::Default),
+            has_failover_delay: self.groups.iter().any(|group| group.failover_delay > 0),
+            storage: self.storage.as_ref().map(Storage::kind),
+        }
     }
 }
 
@@ -252,6 +268,8 @@ pub fn machine(id: VoterId, role: Role, preempted: u64, random: &mut Random) -> 
         adoptable: BTreeMap::new(),
         off: false,
         permitted: false,
+        records: Default::default(),
+        is_defeated: false,
         omitted_group: None,
         keys: vec![0],
         generation: 0,

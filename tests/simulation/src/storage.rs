@@ -1,6 +1,6 @@
 //! Shared storage, and writers that outlive their lease (docs/internals/safety.md, rule 11).
 //!
-//! In one seed of four, group g0 has storage of some [`Kind`]. The writer is separate from the
+//! In some layouts, group g0 has storage of some [`Kind`]. The writer is separate from the
 //! agent: it continues when the agent is dead, paused or unaware that it has lost the group. It
 //! ends only when its machine crashes or the executor stops it. Fences take time and may fail.
 
@@ -31,8 +31,8 @@ use super::{
 const SLOT: usize = 0;
 
 /// The kind of storage, which determines how a node is fenced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
     /// A shared disk. The fence powers the node off.
     Plain,
     /// A shared disk that identifies its clients. The fence blocklists the clients whose claims are
@@ -92,16 +92,16 @@ pub enum PendingQuery {
 }
 
 impl Storage {
-    /// Returns the storage of a seed, if it has one. Only an exclusive group can have storage.
-    pub fn of(seed: u64, machines: usize, groups: &mut [GroupSettings]) -> Option<Self> {
-        let group = groups.get_mut(SLOT).filter(|g| seed % 4 == 1 && g.exclusive_stop_timeout.is_some())?;
+    /// Gives the first group storage. That group is exclusive.
+    pub fn of(seed: u64, kind: Kind, machines: usize, groups: &mut [GroupSettings]) -> Self {
         let mut random = Random::new(seed, 6);
-        let kind = match [Kind::Plain, Kind::Named, Kind::Replicated, Kind::Replicated][random.index(4)] {
-            // A pair has no quorum lease to control its watchdogs.
-            Kind::Plain | Kind::Named if seed % 8 == 1 && machines > 2 => Kind::Watched,
-            kind => kind,
-        };
-        Some(Self::new(kind, random, machines, group))
+        // `Layout` uses the first number of this stream.
+        random.draw();
+        Self::new(kind, random, machines, &mut groups[SLOT])
+    }
+
+    pub const fn kind(&self) -> Kind {
+        self.kind
     }
 
     /// Gives a group a shared disk that is protected only by the machines' watchdogs.

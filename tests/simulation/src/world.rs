@@ -1,32 +1,30 @@
 //! The discrete-event simulation: the machines, the network, and the dispatch of events to them.
 
-use baton_node::Input;
-use std::collections::BTreeMap;
-
 use baton_cluster::{
-    command::{Electorate, GateRole},
-    core::{GroupSettings, Settings},
+    core::GroupSettings,
     ids::{Epoch, GroupId, Index, Nanos, Role, VoterId},
     message::Message,
+    pair::NetworkEvent,
     timing::Timing,
 };
 
 use super::{
     agent::{
-        self, Agent, Process, Stimulus,
+        self, Stimulus,
         reachability::{ProbeMessage, Task},
     },
     checker::Checker,
     client_network::ClientNetwork,
-    clock::{Clock, Instant},
+    clock::Instant,
     faults::{FaultEnd, FaultPlan},
     growth::ThirdMember,
-    kernel::{Acknowledgement, Heartbeat, InFlight, Kernel},
+    kernel::{Acknowledgement, Heartbeat, InFlight},
     machine::{Machine, Running},
     mutation::Mutation,
     network::Network,
+    network_pair::NetworkPair,
     pair::{Pair, PairResult},
-    raft::{Raft, RaftMessage, members::THIRD},
+    raft::RaftMessage,
     random::Random,
     reconfiguration,
     replacements::Replacements,
@@ -35,6 +33,7 @@ use super::{
 };
 
 mod heartbeats;
+mod lifecycle;
 
 /// The most events in one run. More indicate a bug in the simulation.
 const EVENTS_MAX: u64 = 20_000_000;
@@ -97,6 +96,8 @@ pub enum Event {
     PowerCut(usize),
     /// A two-node command completes.
     Pair(usize, u64, PairResult),
+    /// A packet arrives for the tie-breaker in the restart helper.
+    Caretaker(usize, NetworkEvent),
     /// The next reload that adds or removes a group.
     Reload,
     /// The next tick of the lasting faults.
@@ -175,6 +176,7 @@ pub struct World {
     pub membership_changes: Option<Random>,
     pub storage: Option<Storage>,
     pub pair: Option<Pair>,
+    pub network_pair: Option<NetworkPair>,
     pub third_member: Option<ThirdMember>,
     pub replacements: Option<Replacements>,
 }
@@ -213,126 +215,8 @@ impl World {
 
     /// Checks that no two machines serve the same group.
     pub fn check_serving(&mut self) {
-        self.checker.check_single_owner(&self.machines, &self.group_ids, self.now);
-    }
-
-    /// Boots a machine with a new clock and new maps.
-    pub fn boot(&mut self, position: usize) {
-        let voters: Vec<VoterId> = self.voters.iter().map(|(voter, _)| *voter).collect();
-        let at_boot = self.random.range(1_000_000_000, 100_000_000_000);
-        let (groups, mutation, now) = (self.groups.len(), self.mutation, self.now);
-        let Some(machine) = self.machines.get_mut(position) else {
-            return;
-        };
-        if machine.powered || machine.off {
-            return;
-        }
-        machine.powered = true;
-        machine.boot += 1;
-        machine.clock = Clock::new(machine.rate_ppm, now, at_boot);
-        machine.kernel = Some(Kernel::new(machine.id, &voters, groups, mutation));
-        self.trace_line(Some(position), || "~ boots".to_owned());
-        self.start_agent(position);
-    }
-
-    /// Starts an agent in a new incarnation. It closes any open gates unless it adopts them.
-    pub fn start_agent(&mut self, position: usize) {
-        let (timing, mutation, configured) = (self.timing, self.mutation, self.configured_voters());
-        let voters: Vec<VoterId> = configured.iter().map(|(voter, _)| *voter).collect();
-        let jitter = self.random.below(timing.interval_ns);
-        let Some(machine) = self.machines.get_mut(position) else {
-            return;
-        };
-        if machine.kernel.is_none() || machine.agent.is_some() {
-            return;
-        }
-        let adopted = self.adopt(position);
-        let Some(machine) = self.machines.get_mut(position) else {
-            return;
-        };
-        let now = machine.local(self.now);
-        let Some(kernel) = machine.kernel.as_mut() else {
-            return;
-        };
-        machine.disk.incarnation += 1;
-        machine.generation += 1;
-        kernel.control.applied = 0;
-        let adopting = adopted.is_some();
-        if !adopting {
-            kernel.control.incarnation = machine.disk.incarnation;
-            kernel.set_electorate(Electorate::default());
-            for gate in &mut kernel.gates {
-                gate.1 = GateRole::Closed;
-            }
-        }
-        let (adopted, running) = adopted.unwrap_or_default();
-        let settings = Settings {
-            keys: machine.keys.clone(),
-            me: machine.id,
-            role: machine.role,
-            voters: configured.clone(),
-            groups: reconfiguration::groups_of(machine, &self.groups),
-            capacities: BTreeMap::new(),
-            timing,
-            incarnation: machine.disk.incarnation,
-            adopted,
-            pair: self.pair.as_ref().filter(|_| machine.id != THIRD).map(|pair| pair.settings(machine.id)),
-            pairs_with: if self.pair.is_some() { crate::pair::other(machine.id).bit() } else { 0 },
-            mutations: mutation.map(Mutation::core_mutations).unwrap_or_default(),
-        };
-        let raft = Raft::new(machine.id, &voters, self.raft_lease_ns, &machine.disk.durable);
-        let raft = if self.pair.is_some() { raft.of_pair(mutation) } else { raft };
-        let agent = Agent::new(settings, adopting, mutation, now, Process::new(raft, running, now + jitter));
-        machine.agent = Some(Box::new(agent));
-        let (generation, incarnation) = (machine.generation, machine.disk.incarnation);
-        machine.paused = false;
-        machine.hung = false;
-        machine.agent_gone = false;
-        let how = if adopting { ", adopts the gates" } else { "" };
-        self.trace_line(Some(position), || format!("~ agent starts, incarnation {incarnation}{how}"));
-
-        self.queue.push(self.now + jitter, Event::HeartbeatTimer(position, generation));
-        self.queue.push(self.now + self.random.below(timing.interval_ns), Event::RaftTick(position, generation));
-        agent::deliver(self, position, Event::Deliver(position, Box::new(Stimulus::Input(Input::Wake))));
-    }
-
-    /// Kills the agent. The BPF programs and maps remain.
-    pub fn crash_agent(&mut self, position: usize) {
-        let Some(machine) = self.machines.get_mut(position) else {
-            return;
-        };
-        if machine.agent.take().is_some() {
-            machine.generation += 1;
-            machine.disk.crash(&mut self.random);
-            machine.raft_role = ' ';
-        }
-        machine.agent_gone = true;
-    }
-
-    /// Crashes a machine. Only its disk survives.
-    pub fn crash_machine(&mut self, position: usize) {
-        self.crash_agent(position);
-        let Some(machine) = self.machines.get_mut(position) else {
-            return;
-        };
-        machine.powered = false;
-        machine.stalled = false;
-        machine.kernel = None;
-        machine.restart_helper = None;
-        machine.adoptable.clear();
-        machine.permitted &= self.mutation == Some(Mutation::PermissionStays);
-        machine.backlog.clear();
-        self.close_storage(position);
-    }
-
-    /// Delivers, in random order, the events that were deferred during a stall or a pause.
-    pub fn resume(&mut self, position: usize) {
-        let Some(machine) = self.machines.get_mut(position) else {
-            return;
-        };
-        for event in std::mem::take(&mut machine.backlog) {
-            self.queue.push(self.now + self.random.below(50_000), event);
-        }
+        let is_excused = self.is_at_named_risk();
+        self.checker.check_single_owner(&self.machines, &self.group_ids, self.now, is_excused);
     }
 
     /// Moves the time forward to an event, and handles it.
@@ -340,6 +224,7 @@ impl World {
         self.now = at;
         self.checker.statistics.events += 1;
         self.dispatch(event);
+        self.observe_named_risks();
         self.step_services();
         if self.checker.statistics.events > EVENTS_MAX {
             self.checker.record_stall(at, "the simulation does not terminate".to_owned());
@@ -383,6 +268,7 @@ impl World {
                 Some(machine) if machine.stalled || machine.paused => machine.defer(event),
                 _ => self.restart_helper_tick(to, generation),
             },
+            Event::Caretaker(to, event) => self.tell_caretaker(to, event),
             Event::PowerCut(at) => self.cut_power(at),
             Event::Lasting => self.lasting_tick(),
             Event::Reload => reconfiguration::reload_one(self),

@@ -7,32 +7,22 @@ mod regressions;
 use std::{env, thread};
 
 use baton_cluster::mutations::Mutations;
-use baton_simulation::{LEGEND, Mutation, Options, first_failing, run, run_once};
+use baton_simulation::{LEGEND, Layout, Mutation, Options, Statistics, first_failing, run, run_once};
 
 fn threads() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
-fn all_pass(voters: u8, seeds: u64) {
-    let summary = first_failing(first(), seeds, &Options::new(voters), threads(), |_| ());
+/// Runs seeds that must all pass, and that must reach every layout that the options allow.
+fn all_pass(options: &Options, seeds: u64) -> Statistics {
+    let seeds = seeds.max(2 * Layout::cycle(options).len() as u64);
+    let summary = first_failing(first(), seeds, options, threads(), |_| ());
     if let Some(report) = &summary.failure {
-        let tail = report.trace.iter().rev().take(60).rev();
-        let lines: Vec<&str> = tail.map(String::as_str).collect();
-        panic!("seed {} of {voters} voters: {:?}\n{LEGEND}\n{}", report.seed, report.violation, lines.join("\n"));
+        let tail = report.trace[report.trace.len().saturating_sub(60)..].join("\n");
+        panic!("seed {} of {:?}: {:?}\n{LEGEND}\n{tail}", report.seed, report.layout, report.violation);
     }
-    let sum = summary.statistics;
-    assert_eq!(summary.seeds, seeds);
-    // A run in which nothing happens would also pass.
-    assert!(sum.faults > 10 * seeds && sum.takeovers > seeds && sum.conclusions > seeds, "{sum:?}");
-    assert!(sum.directives > seeds / 2, "{sum:?}");
-    assert!(sum.admin_flags > seeds && sum.released_stopped > seeds / 10, "{sum:?}");
-    assert!(sum.membership_changes > seeds / 2, "{sum:?}");
-    assert!(sum.fenced > seeds / 10 && sum.outdated > seeds / 20, "{sum:?}");
-    assert!(sum.silent_owners_left > seeds / 10, "{sum:?}");
-    // "Unknown" is always true, so it must not be the only answer. These agents restart very often.
-    assert!(sum.unknown_downtimes > 0 && 2 * sum.measured_downtimes > sum.unknown_downtimes, "{sum:?}");
-    assert!(sum.reloads > seeds / 2, "{sum:?}");
-    assert!(sum.moves > seeds / 10 && sum.terms > seeds, "{sum:?}");
+    assert_eq!((summary.seeds, summary.missed_layout(options)), (seeds, None));
+    summary.statistics
 }
 
 /// Returns the number of seeds to run. `cargo xtask test` sets `BATON_SEEDS`.
@@ -51,64 +41,43 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 #[test]
-fn three_voters_never_have_two_owners_and_recover() {
-    all_pass(3, seeds(250));
-}
-
-#[test]
-fn five_voters_never_have_two_owners_and_recover() {
-    // These runs take three times as long.
-    all_pass(5, (seeds(0) / 10).max(100));
+fn all_layouts_keep_their_invariants_and_recover() {
+    let seeds = seeds(420);
+    let sum = all_pass(&Options::default(), seeds);
+    // A run in which nothing happens would also pass.
+    assert!(sum.faults > 10 * seeds && sum.takeovers > seeds && sum.conclusions > seeds, "{sum:?}");
+    assert!(sum.directives > seeds / 2 && sum.reloads > seeds / 2, "{sum:?}");
+    assert!(sum.admin_flags > seeds && sum.released_stopped > seeds / 10, "{sum:?}");
+    assert!(sum.membership_changes > seeds / 2 && sum.shrunk_to_pair > 0, "{sum:?}");
+    assert!(sum.fenced > seeds / 10 && sum.outdated > seeds / 20, "{sum:?}");
+    assert!(sum.silent_owners_left > seeds / 10, "{sum:?}");
+    assert!(sum.adaptations > seeds / 20 && sum.partial_conclusions > 0, "{sum:?}");
+    assert!(sum.logs_set_aside > seeds / 50 && sum.named_risks > 0, "{sum:?}");
+    // "Unknown" is always true, so it must not be the only answer. These agents restart very often.
+    assert!(sum.unknown_downtimes > 0 && 2 * sum.measured_downtimes > sum.unknown_downtimes, "{sum:?}");
+    assert!(sum.moves > seeds / 10 && sum.terms > seeds, "{sum:?}");
 }
 
 #[test]
 fn replaced_machines_that_keep_acknowledging_cause_no_second_owner() {
-    for (voters, seeds) in [(3, (seeds(0) / 10).max(150)), (5, (seeds(0) / 50).max(30))] {
-        let options = Options { replacements: true, ..Options::new(voters) };
-        let summary = first_failing(first(), seeds, &options, threads(), |_| ());
-        assert_eq!(summary.failure.map(|report| (report.seed, report.violation)), None, "{voters} voters");
-        assert!(summary.statistics.replacements > seeds, "{:?}", summary.statistics);
-    }
-}
-
-#[test]
-fn adaptive_leases_and_failover_delays_cause_no_second_owner() {
-    for (voters, seeds) in [(3, (seeds(0) / 10).max(150)), (5, (seeds(0) / 50).max(20))] {
-        let options = Options { adaptive: true, ..Options::new(voters) };
-        let summary = first_failing(first(), seeds, &options, threads(), |_| ());
-        assert_eq!(summary.failure.map(|report| (report.seed, report.violation)), None, "{voters} voters");
-        let sum = summary.statistics;
-        assert!(sum.adaptations > seeds / 4 && sum.partial_conclusions > 0, "{sum:?}");
-    }
+    let seeds = (seeds(0) / 10).max(150);
+    let sum = all_pass(&Options { replacements: true, ..Options::default() }, seeds);
+    assert!(sum.replacements > seeds, "{sum:?}");
 }
 
 #[test]
 fn downtime_is_true_after_a_recomputed_lease_and_after_a_missed_start() {
     for (voters, seed) in [(2, 5_400_335), (3, 5_400_062)] {
-        let summary = first_failing(seed, 1, &Options::new(voters), 1, |_| ());
-        assert_eq!(summary.failure.and_then(|report| report.violation), None);
+        assert_eq!(run_once(seed, &Options::sampled(voters), false).violation, None, "seed {seed}");
     }
-}
-
-#[test]
-fn two_machines_never_both_serve_and_recover() {
-    let summary = first_failing(first(), (seeds(0) / 10).max(100), &Options::new(2), threads(), |_| ());
-    assert_eq!(summary.failure.map(|report| (report.seed, report.violation)), None);
-    let (seeds, sum) = (summary.seeds, summary.statistics);
-    // One node fences the other in most seeds.
-    assert!(sum.conclusions > seeds / 2 && sum.takeovers > seeds / 4, "{sum:?}");
-    // A third member joins in one seed of four, and leaves again in some.
-    assert!(sum.membership_changes > seeds / 5 && sum.shrunk_to_pair > 0, "{sum:?}");
 }
 
 #[test]
 fn under_lasting_faults_clusters_serve_and_recover() {
-    for voters in [2, 3, 5] {
-        let (options, seeds) = (Options { lasting: true, ..Options::new(voters) }, (seeds(0) / 40).max(15));
-        let summary = first_failing(first(), seeds, &options, threads(), |_| ());
-        assert_eq!(summary.failure.map(|report| (report.seed, report.violation)), None, "{voters} voters");
-        assert!(summary.statistics.faults > seeds / 2 && summary.statistics.takeovers > 0, "{:?}", summary.statistics);
-    }
+    let (options, seeds) = (Options { lasting: true, ..Options::default() }, (seeds(0) / 15).max(90));
+    let summary = first_failing(first(), seeds, &options, threads(), |_| ());
+    assert_eq!(summary.failure.map(|report| (report.seed, report.violation)), None);
+    assert!(summary.statistics.faults > seeds / 2 && summary.statistics.takeovers > 0, "{:?}", summary.statistics);
 }
 
 /// In the first run, probes for VIPs use up the budget. In the second, a silent owner has one reachable and one
@@ -116,14 +85,14 @@ fn under_lasting_faults_clusters_serve_and_recover() {
 #[test]
 fn a_group_leaves_two_silent_nodes_for_the_third() {
     for seed in [882, 2075, 3386] {
-        assert_eq!(run_once(seed, &Options::new(3), false).violation, None, "seed {seed}");
+        assert_eq!(run_once(seed, &Options::sampled(3), false).violation, None, "seed {seed}");
     }
 }
 
 #[test]
 fn a_seed_reproduces_the_same_run() {
     for seed in [3, 8] {
-        let options = Options::new(3);
+        let options = Options::sampled(3);
         let (a, b) = (run_once(seed, &options, true), run_once(seed, &options, true));
         assert_eq!(a, b);
         assert!(a.trace.len() > 100);
@@ -136,7 +105,7 @@ fn a_seed_reproduces_the_same_run() {
 #[test]
 fn a_failing_report_carries_its_seed_and_trace() {
     let mutation = Mutation::named("skip_hold").expect("a known mutation");
-    let options = Options::new(3).without(mutation);
+    let options = Options::sampled(3).without(mutation);
     let summary = first_failing(1, 50, &options, threads(), |_| ());
     let report = summary.failure.expect("found within 50 seeds");
     assert_eq!(run(report.seed, &options), report, "replayed");
@@ -150,7 +119,7 @@ fn a_failing_report_carries_its_seed_and_trace() {
 /// for a rare violation begins shortly before the seed that last found it.
 fn assert_detected(name: &str, voters: u8, seeds: u64, from: u64) {
     let mutation = Mutation::named(name).expect("a known mutation");
-    let options = Options::new(voters).without(mutation);
+    let options = Options::sampled(voters).without(mutation);
     let summary = first_failing(from, seeds, &options, threads(), |_| ());
     let report = summary.failure.unwrap_or_else(|| panic!("{name} is not found within {seeds} seeds from {from}"));
     let violation = report.violation.expect("a violation");
@@ -225,6 +194,8 @@ mutations! {
     take_void: 2 voters, 1500 seeds from 1;
     permission_stays: 2 voters, 300 seeds from 1;
     keep_own_lease: 2 voters, 100 seeds from 1;
+    ignore_extension: 2 voters, 1000 seeds from 1;
+    overwrite_committed: 2 voters, 3000 seeds from 1;
     stay_cut_off: 3 voters, 50 seeds from 1;
     leave_uncompared: 3 voters, 500 seeds from 1;
     resume_as_owner: 3 voters, 300 seeds from 1;

@@ -192,6 +192,7 @@ impl Log for Simulated<'_, '_> {
         if let Some(record) = process.raft.record().filter(|_| tie_breaker.third != ThirdVote::Machine) {
             tie_breaker.mine = process.raft.has_tie_breaker();
             tie_breaker.alone = record.alone();
+            tie_breaker.is_contradicted = process.raft.is_contradicted();
             tie_breaker.other_incarnation = record.incarnation(pair::other(core.settings().me));
         }
         LogView { raft: RaftView { leader, term, log_index }, disk_hangs: false, tie_breaker }
@@ -199,7 +200,7 @@ impl Log for Simulated<'_, '_> {
 
     fn partner(&self) -> Option<VoterId> {
         let host = self.0.borrow();
-        host.process.raft.record().map(|_| pair::other(host.machine().id))
+        host.process.raft.record().filter(|_| !host.process.raft.is_joining()).map(|_| pair::other(host.machine().id))
     }
 
     fn propose(&mut self, entry: Entry) {
@@ -226,11 +227,11 @@ impl Log for Simulated<'_, '_> {
         self.0.borrow_mut().process.raft.resume();
     }
 
-    fn take_tie_breaker(&mut self, number: u64, other: VoterId, incarnation: Incarnation, _: bool) {
+    fn take_tie_breaker(&mut self, number: u64, other: VoterId, incarnation: Incarnation, forced: bool) {
         let host = &mut *self.0.borrow_mut();
         host.trace("> TakeTieBreaker", incarnation);
         host.world.trigger(host.position, Trigger::TakingTieBreaker);
-        if !host.process.raft.take_tie_breaker(other, incarnation) {
+        if !host.process.raft.take_tie_breaker(other, incarnation, forced) {
             let refused = PairEvent::TieBreakerRefused(number, "the other node has restarted".to_owned());
             host.process.inbox.push_back(Input::Pair(refused));
         }
@@ -314,7 +315,7 @@ impl Components for Simulated<'_, '_> {
 
     fn set_partner(&mut self, partner: Option<VoterId>) -> Result<Option<PairSettings>, String> {
         let host = self.0.borrow();
-        Ok(partner.and(host.world.pair.as_ref()).map(|pair| pair.settings(host.machine().id)))
+        Ok(partner.and(host.world.pair_settings(host.position)))
     }
 
     fn applied(&mut self, core: &Core, index: Index, entry: Option<&Entry>) {
@@ -325,7 +326,9 @@ impl Components for Simulated<'_, '_> {
         if let Some(Entry::Storage { what: StorageEntry::Disown(by), .. }) = entry {
             host.world.disowned(*by);
         }
-        host.world.checker.check_applied(host.world.now, core.settings().me, index, entry, core.state());
+        if let Some(branch) = host.process.raft.branch(index) {
+            host.world.checker.check_applied(host.world.now, core.settings().me, branch, entry, core.state());
+        }
         if host.process.raft.entries() > host.world.log_max && core.state().applied == index {
             host.process.raft.compact(&Rc::new(core.state().clone()));
         }

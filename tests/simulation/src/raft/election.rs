@@ -8,7 +8,7 @@ use crate::log::Write;
 impl Raft {
     /// Starts a pre-vote. This machine becomes a candidate once a majority would vote for it.
     pub fn elect(&mut self, now: Nanos) {
-        if self.leader == Some(self.me) {
+        if self.leader == Some(self.me) || self.is_joining() {
             return;
         }
         if self.is_majority(self.me.bit()) {
@@ -28,7 +28,7 @@ impl Raft {
         if fresh || matches!(self.role, RaftRole::Leader { .. }) {
             return;
         }
-        self.term += 1;
+        self.term = self.next_term();
         self.voted = Some(self.me);
         self.leader = None;
         self.role = RaftRole::Candidate { granted: self.me.bit() };

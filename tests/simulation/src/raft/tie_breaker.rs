@@ -17,6 +17,15 @@ pub(super) struct TieBreaker {
     /// The incarnation in which the other node was fenced, until the `Alone` entry is in the log.
     pub taking: Option<Incarnation>,
     pub mutation: Option<Mutation>,
+    /// Whether both nodes may hold the vote at once, because no fence precedes it.
+    pub may_split: bool,
+    pub is_contradicted: bool,
+}
+
+impl TieBreaker {
+    pub fn new(mutation: Option<Mutation>, may_split: bool) -> Self {
+        Self { record: TieBreakerState::default(), taking: None, mutation, may_split, is_contradicted: false }
+    }
 }
 
 impl Raft {
@@ -29,11 +38,12 @@ impl Raft {
         let entries: Vec<_> = after.filter_map(|index| Some((index, self.log.entry(index)?))).collect();
         let snapshot = self.log.snapshot().unwrap_or_default();
         let record = snapshot.tie_breaker_after(entries.iter().map(|(index, entry)| (*index, entry)));
-        let other = other(self.me);
+        let (me, other) = (self.me, other(self.me));
         if let Some(tie_breaker) = &mut self.tie_breaker {
             let ignores_restart = tie_breaker.mutation == Some(Mutation::TakeVoid);
             let is_valid = |start: &Incarnation| {
-                record.alone().is_none() && (ignores_restart || record.incarnation(other) == *start)
+                let is_open = if tie_breaker.may_split { record.alone() != Some(me) } else { record.alone().is_none() };
+                is_open && (ignores_restart || record.incarnation(other) == *start)
             };
             tie_breaker.taking = tie_breaker.taking.filter(is_valid);
             tie_breaker.record = record;
@@ -55,11 +65,11 @@ impl Raft {
     }
 
     /// Takes the tie-breaker after a fence. Fails if the other node has restarted since.
-    pub fn take_tie_breaker(&mut self, other: VoterId, incarnation: Incarnation) -> bool {
+    pub fn take_tie_breaker(&mut self, other: VoterId, incarnation: Incarnation, forced: bool) -> bool {
         let Some(tie_breaker) = &mut self.tie_breaker else { return false };
         let is_stale =
             tie_breaker.record.incarnation(other) != incarnation && tie_breaker.mutation != Some(Mutation::TakeVoid);
-        if is_stale || tie_breaker.record.alone().is_some() {
+        if is_stale || tie_breaker.record.alone().is_some_and(|alone| !forced || alone == self.me) {
             return false;
         }
         tie_breaker.taking = Some(incarnation);

@@ -13,6 +13,7 @@ use crate::{
     faults::{FaultPlan, FaultProfile},
     growth::ThirdMember,
     network::{Conditions, Network},
+    network_pair::NetworkPair,
     pair::Pair,
     queue::Queue,
     raft::members::THIRD,
@@ -93,8 +94,8 @@ impl Cluster {
             admin_flags: None,
             membership_changes: None,
             storage,
-            pair: matches!(self, Self::Pair | Self::GrowingPair | Self::NetworkPair)
-                .then(|| Pair::of(seed, hold).with_network_tie_breaker(self == Self::NetworkPair)),
+            pair: matches!(self, Self::Pair | Self::GrowingPair | Self::NetworkPair).then(|| Pair::of(seed, hold)),
+            network_pair: (self == Self::NetworkPair).then(|| NetworkPair::scripted(seed)),
             third_member: (self == Self::GrowingPair).then(|| ThirdMember::permanent(seed)),
             replacements: None,
         }

@@ -110,7 +110,7 @@ pub struct Declaration {
     pub(crate) stance: Stance,
     pub(super) terms: Terms,
     /// Whether the node misses its partner's acknowledgments, and may have an extension.
-    pub(super) may_extend: bool,
+    pub(in crate::pair) may_extend: bool,
     /// Whether the node is stopping, and will not take over before it has rejoined its partner.
     pub(in crate::pair) waives: bool,
 }

@@ -6,6 +6,7 @@ use crate::{
     adaptation::Limits,
     health::eligibility::{Ineligibility, obstacles},
     ids::{Index, MILLISECOND, Nanos, VoterId},
+    mutations::Mutation,
     pair::{
         LocalStatus, ThirdVote, TwoNode,
         duty::reaches_third_member,
@@ -159,7 +160,8 @@ fn assurance(ctx: &Context<'_>, other: VoterId, peer: &PeerView, lease: Duration
     if peer.last_seen < ctx.detector.start {
         return None;
     }
-    if let Some(declaration) = peer.declaration {
+    if let Some(mut declaration) = peer.declaration {
+        declaration.may_extend &= !ctx.mutated(Mutation::IgnoreExtension);
         return declaration.assurance(lease);
     }
     // An earlier version has no extension once it has been acknowledged for a while.
