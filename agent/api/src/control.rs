@@ -22,7 +22,6 @@ use super::{
     Backend, RequestError,
     protocol::{ErrorKind, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Request, Response},
 };
-use baton_cluster::{core::COMMAND_TIMEOUT, ids::MILLISECOND};
 use baton_host::{process::account, tasks, workers};
 
 mod dispatch;
@@ -37,10 +36,10 @@ const CLIENTS_MAX: usize = 32;
 const REQUESTS_MAX: usize = 1_000;
 /// How long a client may take to send a request or to read a response.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the agent may take to respond.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A command may wait for an obstacle to pass, and then for its entry to be committed.
-const COMMAND_RESPONSE_TIMEOUT: Duration = Duration::from_nanos(COMMAND_TIMEOUT + 4_000 * MILLISECOND);
+/// How long the agent may take to respond. Each step of a request has a shorter timeout, which names the cause.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// While it works on a request, the agent sends a space this often, so that the client keeps waiting.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// The response timeout for a restart, which first validates the new configuration and its services' files.
 const RESTART_RESPONSE_TIMEOUT: Duration =
     Duration::from_secs(40).saturating_add(baton_config::Haproxy::RELOAD_TIMEOUT);
@@ -237,10 +236,10 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, access: Acces
                     | Request::Replica { .. }
                     | Request::Reconfigure {}
                     | Request::Member { .. } => Duration::MAX,
-                    _ if request.is_read_only() => RESPONSE_TIMEOUT,
-                    _ => COMMAND_RESPONSE_TIMEOUT,
+                    _ => RESPONSE_TIMEOUT,
                 };
-                let response = match timeout(limit, dispatch::handle_and_record(backend, request, id, client)).await {
+                let work = timeout(limit, dispatch::handle_and_record(backend, request, id, client));
+                let response = match show_progress(&mut writer, work).await {
                     Ok(response) => response,
                     Err(_late) => {
                         error(ErrorKind::Timeout, "the agent did not respond in time; a command may still take effect")
@@ -252,6 +251,17 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, access: Acces
         }
     }
     Ok(())
+}
+
+/// Completes `work` even if the client has left, because a command must not stop halfway.
+async fn show_progress<T>(writer: &mut OwnedWriteHalf, work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    loop {
+        match timeout(PROGRESS_INTERVAL, &mut work).await {
+            Ok(done) => return done,
+            Err(_) => drop(writer.try_write(b" ")),
+        }
+    }
 }
 
 fn error(kind: ErrorKind, message: impl Into<String>) -> Response {

@@ -238,6 +238,7 @@ impl HeartbeatLoop {
         for (contact, sockets) in contacts.iter_mut().zip(self.config.sockets.chunk_by(|a, b| a.peer == b.peer)) {
             let row = self.tables.peer(sockets[0].peer);
             *contact = Contact {
+                id: Some(sockets[0].peer),
                 acknowledged: self.tables.lease_basis(sockets[0].peer),
                 last_seen: row.last_seen.load(),
                 incarnation: row.incarnation.load(),

@@ -249,7 +249,14 @@ impl Client {
     ) -> Result<StatusReport, CliError> {
         let start = Instant::now();
         loop {
-            let status = self.status()?;
+            let status = match self.status() {
+                // A busy agent still carries the request out.
+                Err(ClientError::Refused { kind: ErrorKind::Timeout, .. }) if start.elapsed() < timeout => {
+                    *self = self.reconnect()?;
+                    continue;
+                }
+                status => status?,
+            };
             if condition(&status) {
                 return Ok(status);
             }

@@ -61,7 +61,7 @@ impl Delay {
     pub fn describe(&self, node: &str) -> String {
         let ms = self.length / MILLISECOND;
         match self.kind {
-            DelayKind::RoundTrip => format!("heartbeats of {node} took up to {ms} ms to be acknowledged"),
+            DelayKind::RoundTrip => format!("heartbeats to and from {node} took up to {ms} ms to be acknowledged"),
             DelayKind::Bond => format!("a bond on {node} needs up to {ms} ms to replace a dead port"),
             DelayKind::Scheduling => format!("the agent on {node} has no real-time priority"),
             DelayKind::Interruptions => format!("heartbeats were interrupted repeatedly, on {node} for {ms} ms"),

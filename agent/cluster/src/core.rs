@@ -40,7 +40,6 @@ use shutdown::Shutdown;
 
 pub use self::conditions::FailingCheck;
 pub use super::{
-    admin::queue::COMMAND_TIMEOUT,
     failover::crash::CrashEvidence,
     mutations::Mutations,
     pair::PairStatus,
@@ -229,10 +228,9 @@ impl Core {
         if may_start {
             self.election.step(&ctx, leaving, self.handover.defers_election_until(&ctx), &mut out);
         }
+        out.withhold_proposals(|entry| !pair::may_propose(&ctx, entry));
         (self.wake, self.expiry) = (out.wake, out.expiry);
-        let mut commands = self.leader_duties.add_successors(&ctx, out.commands);
-        commands.retain(|c| !matches!(c, Command::Propose(entry) if !pair::may_propose(&ctx, entry)));
-        commands
+        self.leader_duties.add_successors(&ctx, out.commands)
     }
 
     /// Applies a committed entry. `entry` is `None` for Raft's blank and membership entries.
@@ -278,6 +276,7 @@ impl Core {
             }
         }
         self.state = state;
+        self.proposals.clear();
         self.record_barrier(now);
         self.wake = Some(now);
     }

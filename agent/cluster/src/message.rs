@@ -177,6 +177,12 @@ pub struct Report {
     /// See [`crate::view::View::separate_links`].
     #[serde(default, skip_serializing_if = "is_zero")]
     pub separate_links: u8,
+    /// See [`crate::view::LogProgress::write_ns`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub write_ns: Nanos,
+    /// Whether the sender knows no leader and is writing to its disk, usually a vote.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stores_vote: bool,
 }
 
 /// Why a health check keeps a group off a node. If there are several vetoes, the greatest is

@@ -104,6 +104,8 @@ pub(super) fn own_report(
         protocol: Protocol::CURRENT,
         cannot_stop: if is_node { transitions.cannot_stop() } else { Vec::new() },
         disk_hangs: ctx.view.disk_hangs,
+        write_ns: ctx.view.progress.write_ns,
+        stores_vote: ctx.view.progress.is_writing && ctx.view.raft.leader.is_none(),
         keys: ctx.settings.keys.clone(),
         pairs_with: ctx.settings.pairs_with,
         disconnected: ctx.disconnected_mask(),

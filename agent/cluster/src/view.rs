@@ -57,11 +57,22 @@ pub struct View {
     /// Whether the local Raft log is blocked on its disk. This machine then acknowledges
     /// heartbeats, but accepts no entries.
     pub disk_hangs: bool,
+    pub progress: LogProgress,
     /// The wall-clock time, for directives that expire. Nothing else may depend on it.
     pub wall_clock: WallTime,
     pub raft: RaftView,
     /// The tie-breaker of a two-node cluster.
     pub tie_breaker: TieBreakerView,
+}
+
+/// What the local Raft log is waiting for, and how long a write takes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogProgress {
+    /// The usual duration of a write, or 0 if that is negligible.
+    pub write_ns: Nanos,
+    pub is_writing: bool,
+    /// The voters that have not yet answered this machine's request for a vote, as [`VoterId::bit`]s.
+    pub awaited_votes: u16,
 }
 
 /// What the interfaces that are down on a node mean for a group.

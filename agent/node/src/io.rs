@@ -8,7 +8,7 @@ use baton_cluster::{
     ids::{Epoch, GroupId, Incarnation, Index, Nanos, VoterId},
     message::Message,
     pair::{PairSettings, TieBreakerView},
-    view::{RaftView, View},
+    view::{LogProgress, RaftView, View},
 };
 
 use crate::Input;
@@ -85,6 +85,7 @@ pub trait Datapath {
 pub struct LogView {
     pub raft: RaftView,
     pub disk_hangs: bool,
+    pub progress: LogProgress,
     pub tie_breaker: TieBreakerView,
 }
 
@@ -97,7 +98,7 @@ pub trait Log {
 
     fn propose(&mut self, entry: Entry);
 
-    fn elect(&mut self);
+    fn elect(&mut self, core: &Core);
 
     /// Stops the leader's Raft heartbeats, so that `successor` can be elected.
     fn step_aside(&mut self, successor: VoterId);

@@ -38,6 +38,8 @@ pub(crate) struct Progress {
     pub drained: bool,
     /// Another member leads, or none could take over in time.
     pub handed_over: bool,
+    /// What slow disks and links add to a release.
+    pub slowness: Nanos,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,7 +98,7 @@ impl Lifecycle {
             Phase::Stopping { deadline } => {
                 let progress = progress();
                 if progress.idle {
-                    *deadline = now.saturating_add(RELEASE_TIMEOUT).min(*deadline);
+                    *deadline = now.saturating_add(RELEASE_TIMEOUT + progress.slowness).min(*deadline);
                 }
                 let timed_out = now >= *deadline;
                 if timed_out {

@@ -307,8 +307,8 @@ impl Node {
 
     fn read_view(&mut self, io: &mut Io<impl Platform>) {
         let view = io.datapath.view(&self.core);
-        let LogView { raft, disk_hangs, tie_breaker } = io.log.view(&self.core);
-        self.view = View { raft, disk_hangs, tie_breaker, ..view };
+        let LogView { raft, disk_hangs, progress, tie_breaker } = io.log.view(&self.core);
+        self.view = View { raft, disk_hangs, progress, tie_breaker, ..view };
         io.components.complete_view(&mut self.view);
         self.phase = Phase::Stepping;
     }
@@ -357,7 +357,7 @@ impl Node {
                 self.incarnation.proposed(&entry);
                 io.log.propose(entry);
             }
-            Command::Elect => io.log.elect(),
+            Command::Elect => io.log.elect(&self.core),
             Command::StepAside { to } => io.log.step_aside(to),
             Command::ResumeLeadership => io.log.resume_leadership(),
             Command::Pair(PairCommand::TakeTieBreaker(number, incarnation, force)) => {
@@ -393,8 +393,12 @@ impl Node {
     /// Continues after the core has returned no more commands.
     fn settle(&mut self, io: &mut Io<impl Platform>) -> Result<Turn, String> {
         let core = &self.core;
-        let progress =
-            || Progress { idle: core.is_locally_idle(), drained: core.is_drained(), handed_over: core.may_restart() };
+        let progress = || Progress {
+            idle: core.is_locally_idle(),
+            drained: core.is_drained(),
+            handed_over: core.may_restart(),
+            slowness: core.with_commits(0, 2),
+        };
         if let Some(exit) = self.lifecycle.poll(io.clock.now(), progress) {
             return Ok(Turn::Exit(exit));
         }

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod disk;
+mod election;
 mod error;
 pub mod incarnation;
 mod instance;
@@ -16,6 +17,7 @@ mod startup;
 pub mod state_machine;
 mod tie_breaker;
 pub mod types;
+mod votes;
 
 use std::{
     collections::BTreeSet,
@@ -24,7 +26,6 @@ use std::{
     time::Duration,
 };
 
-use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::{sync::watch, task::AbortHandle, time::timeout};
 
 use self::{
@@ -34,7 +35,7 @@ use self::{
     rpc::{
         client::Network,
         server::{self, RpcService},
-        wire::{self, PreVoteRequest, ProposeResponse, method},
+        wire::{self, ProposeResponse, method},
     },
     startup::{
         catch_up::CatchUp,
@@ -44,6 +45,7 @@ use self::{
     state_machine::{AppliedEvents, SharedAppliedState, StateMachine},
     tie_breaker::{TIE_BREAKER, TieBreaker, may_append},
     types::{Applied, Raft, node_id, voter_id},
+    votes::AwaitedVotes,
 };
 use baton_backplane::channel::{Channel, RpcError};
 use baton_cluster::{
@@ -51,7 +53,7 @@ use baton_cluster::{
     ids::{Incarnation, Index, Nanos, VoterId},
     pair::ThirdVote,
     state::{State, TieBreakerState},
-    view::RaftView,
+    view::{LogProgress, RaftView},
 };
 use baton_host::tasks;
 
@@ -64,8 +66,7 @@ pub use self::{
 };
 
 /// How long a proposal may take before its outcome counts as unknown.
-pub const PROPOSE_DEADLINE: Duration = Duration::from_secs(1);
-const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(100);
+pub const PROPOSE_DEADLINE: Duration = Duration::from_secs(10);
 /// The timeout for a membership change, after which it is retried.
 const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of an encoded entry, which is well below the size of a log segment.
@@ -111,6 +112,7 @@ pub struct Quorum {
     view: SharedAppliedState,
     changes: watch::Receiver<RaftView>,
     pulse: Arc<pulse::Pulse>,
+    votes: Arc<AwaitedVotes>,
     tasks: [AbortHandle; 2],
 }
 
@@ -209,7 +211,8 @@ impl Quorum {
             }
         }
         service.catch_up.set(CatchUp::read(&config.data_dir).map_err(io_error)?).ok();
-        let network = Network { channel: Arc::clone(&channel), log: log.clone(), tie_breaker: tie_breaker.clone() };
+        let votes = Arc::<AwaitedVotes>::default();
+        let network = Network { channel: Arc::clone(&channel), log: log.clone(), tie_breaker: tie_breaker.clone(), votes: votes.clone() };
         let settings = Arc::new(settings::raft_config(&config.cluster, config.lease_ns, config.snapshot_entries));
         let raft = start_raft(me, settings, network, log.clone(), machine).await?;
         if service.raft.set(raft.clone()).is_err() {
@@ -235,6 +238,7 @@ impl Quorum {
                 view,
                 changes,
                 pulse,
+                votes,
                 tasks,
             },
             events,
@@ -254,16 +258,13 @@ impl Quorum {
         if body.len() > ENTRY_BYTES_MAX {
             return Err(ProposeError::TooLarge(body.len()));
         }
-        // Try locally first, because Raft knows best whether it is the leader. Then forward once,
-        // and once more if the leader has changed.
+        // Forward once, and once more if the leader has changed.
         let must_forward = !may_append(self.me, &entry);
         let mut answer = match self.view().leader {
             leader if must_forward => ProposeResponse::NotLeader(leader.map(node_id)),
-            // Skip the local attempt if it would block, so that a node with a hung disk can still
+            // A local attempt would wait for a write in progress, and a node whose disk hangs must still
             // release its groups.
-            Some(leader) if leader != self.me && self.is_disk_hung() => {
-                ProposeResponse::NotLeader(Some(node_id(leader)))
-            }
+            Some(leader) if leader != self.me => ProposeResponse::NotLeader(Some(node_id(leader))),
             _ => {
                 let local = timeout(self.propose_deadline, server::propose(&self.raft, entry)).await;
                 local.unwrap_or(ProposeResponse::Unknown)
@@ -290,41 +291,6 @@ impl Quorum {
             ProposeResponse::Unknown => Err(ProposeError::Unknown),
             ProposeResponse::NotLeader(_) => Err(ProposeError::NoLeader),
         }
-    }
-
-    /// Starts an election if a pre-vote succeeds, which requires a majority that responds and whose
-    /// logs are not ahead of this one.
-    ///
-    /// The result of the election appears in [`Self::view`]. Does nothing if this voter is already
-    /// the leader.
-    pub async fn elect(&self) -> Result<(), ElectError> {
-        if self.view().leader == Some(self.me) {
-            return Ok(());
-        }
-        let request = wire::encode(&PreVoteRequest { last: self.log.last() });
-        let request = request.map_err(|error| ElectError::Stopped(error.to_string()))?;
-        let members = Members::from_raft(&self.raft);
-        if !members.contains(self.me) {
-            return Err(ElectError::NotAVoter);
-        }
-        let pre_vote = |peer| {
-            let answer = self.channel.call(peer, method::PRE_VOTE, request.clone(), PRE_VOTE_TIMEOUT);
-            async move { (peer, answer.await) }
-        };
-        let mut answers: FuturesUnordered<_> =
-            self.channel.peers().filter(|p| members.contains(*p)).map(pre_vote).collect();
-        let mut granted = BTreeSet::from([self.me]);
-        granted.extend(self.holds_tie_breaker().then_some(TIE_BREAKER));
-        while !members.is_quorum(&granted) {
-            match answers.next().await {
-                Some((peer, Ok(answer))) if wire::decode::<bool>(&answer).unwrap_or(false) => {
-                    granted.insert(peer);
-                }
-                Some(_) => {}
-                None => return Err(ElectError::NoMajority { granted: granted.len() }),
-            }
-        }
-        self.raft.trigger().elect().await.map_err(|error| ElectError::Stopped(error.to_string()))
     }
 
     /// Returns which node of a pair runs alone and the nodes' incarnations, as of the end of the
@@ -413,6 +379,11 @@ impl Quorum {
     /// lead.
     pub fn is_disk_hung(&self) -> bool {
         self.log.disk().is_hung(baton_host::clock::now())
+    }
+
+    pub fn progress(&self) -> LogProgress {
+        let disk = self.log.disk();
+        LogProgress { write_ns: disk.write_ns(), is_writing: disk.is_writing(), awaited_votes: self.votes.mask() }
     }
 
     /// Returns a warning if the disk that holds the log is hung or full.

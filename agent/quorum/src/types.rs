@@ -66,7 +66,7 @@ pub fn voter_id(node: u64) -> Option<VoterId> {
 pub struct Runtime;
 
 /// This is longer than every timeout in [`super::rpc::client`].
-const TIMEOUT_MIN: Duration = Duration::from_secs(5);
+const TIMEOUT_MIN: Duration = Duration::from_secs(15);
 
 impl AsyncRuntime for Runtime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;

@@ -308,7 +308,7 @@ impl Backend for AdminService {
     }
 
     async fn set_attribute(&self, attribute: Attribute) -> Result<String, RequestError> {
-        let stored = in_time(attributes::set(&self.node, attribute)).await?;
+        let stored = self.node.commit_in_time(attributes::set(&self.node, attribute)).await?;
         stored
             .map(|()| "attribute stored".to_owned())
             .map_err(|message| RequestError::new(ErrorKind::NoQuorum, message))

@@ -8,7 +8,7 @@ use baton_serving::node::Snapshot;
 pub fn report(snapshot: &Snapshot) -> FailoverTiming {
     let core = &snapshot.core;
     let settings = core.settings();
-    let (reason, detail) = if settings.pair.is_some_and(|pair| !pair.uses_network()) {
+    let (reason, mut detail) = if settings.pair.is_some_and(|pair| !pair.uses_network()) {
         ("fencing", "the owner must then be fenced".to_owned())
     } else if let Some(delay) = core.state().lease_reason {
         (delay.kind.name(), format!("lengthened, because {}", delay.describe(&snapshot.name(delay.node))))
@@ -19,6 +19,9 @@ pub fn report(snapshot: &Snapshot) -> FailoverTiming {
     } else {
         ("configured", "fixed by the configuration".to_owned())
     };
+    if core.write_ns() > 0 {
+        detail = format!("{detail}; a write to the slowest disk takes {}", duration::show(core.write_ns()));
+    }
     let delayed = settings.groups.iter().filter(|group| group.failover_delay > core.failover_time());
     FailoverTiming {
         time_ns: core.failover_time(),

@@ -152,9 +152,12 @@ impl Rollouts {
 
     /// Appends an entry, and returns when this member has applied it.
     async fn propose(&self, entry: RevisionEntry) -> Result<()> {
-        let index = in_time(self.node.propose(Entry::Revision(entry))).await?.map_err(|error| anyhow!(error))?;
-        in_time(self.node.wait_for(|snapshot| snapshot.core.state().applied >= index)).await?;
-        Ok(())
+        let commit = async {
+            let index = self.node.propose(Entry::Revision(entry)).await.map_err(|error| anyhow!(error))?;
+            self.node.wait_for(|snapshot| snapshot.core.state().applied >= index).await;
+            Ok(())
+        };
+        self.node.commit_in_time(commit).await?
     }
 
     /// Restarts the agent in place, and returns only if that is refused.

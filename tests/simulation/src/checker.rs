@@ -72,6 +72,8 @@ pub struct Statistics {
     pub logs_set_aside: u64,
     /// Runs in which a named risk led to two owners.
     pub named_risks: u64,
+    /// Failovers within their bound, while disks or links were slow.
+    pub slow_failovers: u64,
     /// Reloads that changed the groups of a running agent.
     pub reloads: u64,
     /// The time from the end of the faults until every group was stably served and every machine

@@ -16,6 +16,10 @@ pub struct Disk {
     pub incarnation: Incarnation,
     /// The shortest and the longest latency of a write.
     pub latency: (u64, u64),
+    /// Whether a write that needs a sync waits for the one in progress, as on a slow disk.
+    pub is_serial: bool,
+    /// The latency that the agent has measured.
+    pub reported_write_ns: u64,
     /// No write completes before this.
     pub hangs_until: Instant,
     pending: VecDeque<(u64, Write)>,
@@ -28,6 +32,8 @@ impl Disk {
             durable: Durable::default(),
             incarnation: 0,
             latency: (50_000, 250_000),
+            is_serial: false,
+            reported_write_ns: 0,
             hangs_until: 0,
             pending: VecDeque::new(),
             busy_until: 0,
@@ -36,11 +42,20 @@ impl Disk {
 
     /// Queues a write, and returns when it will complete unless the disk hangs.
     pub fn submit(&mut self, now: Instant, number: u64, write: Write, random: &mut Random) -> Instant {
+        let needs_sync = write.needs_sync();
         self.pending.push_back((number, write));
         // Queued writes complete together, as in a group commit.
         let latency = random.range(self.latency.0, self.latency.1);
-        self.busy_until = self.busy_until.max(now + latency);
-        self.busy_until
+        if !self.is_serial {
+            self.busy_until = self.busy_until.max(now + latency);
+        } else if needs_sync && self.busy_until < now + latency {
+            self.busy_until = self.busy_until.max(now) + latency;
+        }
+        self.busy_until.max(now)
+    }
+
+    pub fn is_writing(&self) -> bool {
+        self.pending.iter().any(|(_, write)| write.needs_sync())
     }
 
     /// Completes the writes up to `number`. Returns the last durable index, or when to retry if the

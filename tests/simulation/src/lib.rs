@@ -60,6 +60,7 @@ mod runner;
 pub mod script;
 mod service;
 mod setup;
+mod slowness;
 mod storage;
 mod targeted_faults;
 mod trace;

@@ -36,6 +36,13 @@ pub enum Write {
     Replace((Index, u64), ThirdVote, Rc<State>),
 }
 
+impl Write {
+    /// Whether Raft waits for the disk. The other writes are made durable by a later one.
+    pub const fn needs_sync(&self) -> bool {
+        !matches!(self, Self::Committed(_) | Self::Compact(..))
+    }
+}
+
 /// A snapshot and the entries after it.
 #[derive(Clone, Debug, Default)]
 pub struct Log {

@@ -48,7 +48,7 @@ const ROWS: usize = VoterId::MAX as usize + 1;
 #[derive(Clone, Debug)]
 enum RaftRole {
     Follower,
-    Candidate { granted: u16 },
+    Candidate { granted: u16, awaited: u16 },
     Leader { next: [Index; ROWS], matched: [Index; ROWS], first_write: u64, quiet: bool },
 }
 
@@ -181,8 +181,9 @@ impl Raft {
         Ok(())
     }
 
-    /// Sends the leader's heartbeats.
+    /// Sends the leader's heartbeats, or a candidate's requests.
     pub fn tick(&mut self) {
+        self.repeat_vote_requests();
         if matches!(self.role, RaftRole::Leader { quiet: false, .. }) {
             self.replicate_all();
         }
@@ -236,6 +237,7 @@ impl Raft {
                 self.outputs.push(Output::Send(from, RaftMessage::PreVoteReply { number: request, granted }));
             }
             RaftMessage::PreVoteReply { number: request, granted } => {
+                self.pre_vote.on_reply(request, from);
                 let votes = self.pre_vote.granted(request, from, now).filter(|_| granted);
                 if votes.is_some_and(|votes| self.is_majority(votes)) {
                     self.pre_vote.end();

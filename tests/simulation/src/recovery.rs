@@ -67,7 +67,7 @@ impl World {
         {
             self.checker.statistics.recovery_ns = served;
             self.checker.statistics.settled_ns = since - self.plan.until;
-            self.done = !self.begin_lasting() && !self.begin_client_trial();
+            self.done = !self.begin_lasting() && !self.begin_slow_trial() && !self.begin_client_trial();
             return;
         }
         if since_faults_ended > SETTLED_MAX_NS + refused {

@@ -121,6 +121,7 @@ impl Summary {
         sum.partial_conclusions += one.partial_conclusions;
         sum.logs_set_aside += one.logs_set_aside;
         sum.named_risks += one.named_risks;
+        sum.slow_failovers += one.slow_failovers;
         sum.recovery_ns = sum.recovery_ns.max(one.recovery_ns);
         sum.settled_ns = sum.settled_ns.max(one.settled_ns);
     }

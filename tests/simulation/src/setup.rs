@@ -27,6 +27,7 @@ use super::{
     random::Random,
     reconfiguration,
     replacements::Replacements,
+    slowness::SlowTrial,
     storage::Storage,
     trace::Trace,
     world::{Event, World},
@@ -102,6 +103,7 @@ impl World {
         let raft_lease_ns = random.range(2 * timing.interval_ns, hold);
         let log_max = usize::try_from(random.spread(8, 400)).unwrap_or(8);
         let machines = voters.iter().map(|(id, role)| machine(*id, *role, preempted, &mut random)).collect();
+        let needs_fence = storage.is_some() || (pair.is_some() && network_pair.is_none());
         let mut world = Self {
             now: 0,
             queue: Queue::new(),
@@ -135,6 +137,8 @@ impl World {
             network_pair,
             third_member: growth,
             replacements: options.replacements.then(|| Replacements::new(seed)),
+            // A fence takes longer than any write.
+            slow_trial: SlowTrial::of(seed).filter(|_| !options.is_sampled && !needs_fence),
         };
         // In one seed of four, nothing can be steered.
         if !seed.is_multiple_of(4) {

@@ -28,6 +28,7 @@ use super::{
     random::Random,
     reconfiguration,
     replacements::Replacements,
+    slowness::SlowTrial,
     storage::{Storage, StorageStep},
     trace::Trace,
 };
@@ -118,6 +119,8 @@ pub enum Event {
     ClientFault,
     /// The next check of what the client sees during a trial.
     CheckClient,
+    /// The next step of the trial with slow disks and links.
+    SlowTrial,
     /// The next fault.
     Fault,
     EndFault(FaultEnd),
@@ -179,6 +182,7 @@ pub struct World {
     pub network_pair: Option<NetworkPair>,
     pub third_member: Option<ThirdMember>,
     pub replacements: Option<Replacements>,
+    pub slow_trial: Option<SlowTrial>,
 }
 
 impl World {
@@ -281,6 +285,7 @@ impl World {
             Event::Watchdogs => self.check_watchdogs(),
             Event::ClientFault => self.disturb_client_network(),
             Event::CheckClient => self.check_client(),
+            Event::SlowTrial => self.advance_slow_trial(),
             Event::Fault => self.fault(),
             Event::EndFault(ends) => self.end_fault(ends),
             Event::EndAllFaults => self.end_all_faults(),

@@ -27,8 +27,12 @@ pub const REPLIES_MAX: usize = 64;
 pub const REPLIES_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of concurrent handshakes on all links together.
 pub const HANDSHAKES_MAX: usize = 32;
-pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(500);
-pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
+/// These two cover the round trip of a slow link.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(1_500);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
+/// While an attempt to connect has no answer, another one begins this often. TCP would repeat a lost SYN
+/// only after a second.
+pub const CONNECT_INTERVAL: Duration = Duration::from_millis(250);
 /// The delay between connection attempts. It is short so that a repaired link is used soon, and
 /// constant so that retrying stays cheap.
 pub const RECONNECT_DELAY: Duration = Duration::from_millis(50);

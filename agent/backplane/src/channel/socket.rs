@@ -7,7 +7,7 @@ use baton_ebpf::wire;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-use super::limits::{CONNECT_TIMEOUT, HANDSHAKES_MAX, STUCK_TIMEOUT};
+use super::limits::{CONNECT_INTERVAL, CONNECT_TIMEOUT, HANDSHAKES_MAX, STUCK_TIMEOUT};
 
 fn socket(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), Some(Protocol::TCP))?;
@@ -35,13 +35,26 @@ pub(super) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 
 /// Connects from one link's address to the peer's address on that link.
 pub(super) async fn connect(from: SocketAddr, to: SocketAddr) -> io::Result<TcpStream> {
+    let mut attempts = tokio::task::JoinSet::new();
+    let mut next = tokio::time::interval(CONNECT_INTERVAL);
+    let first_result = async {
+        loop {
+            tokio::select! {
+                Some(result) = attempts.join_next() => return result?,
+                _ = next.tick() => drop(attempts.spawn(connect_once(from, to))),
+            }
+        }
+    };
+    tokio::time::timeout(CONNECT_TIMEOUT, first_result).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+}
+
+async fn connect_once(from: SocketAddr, to: SocketAddr) -> io::Result<TcpStream> {
     let socket = socket(from)?;
-    set_options(&SockRef::from(&socket))?;
+    socket.set_priority(wire::PRIORITY)?;
     socket.bind(&SocketAddr::new(from.ip(), 0).into())?;
-    let socket = TcpSocket::from_std_stream(socket.into());
-    tokio::time::timeout(CONNECT_TIMEOUT, socket.connect(to))
-        .await
-        .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+    let stream = TcpSocket::from_std_stream(socket.into()).connect(to).await?;
+    set_options(&SockRef::from(&stream))?;
+    Ok(stream)
 }
 
 /// Sets the options of an outgoing or accepted connection.

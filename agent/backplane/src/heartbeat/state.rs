@@ -1,7 +1,7 @@
 //! What the heartbeat thread shares with the rest of the agent.
 
 use std::sync::atomic::{
-    AtomicBool, AtomicI64, AtomicU32, AtomicU64,
+    AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64,
     Ordering::{Acquire, Relaxed, Release},
 };
 
@@ -51,6 +51,7 @@ pub struct HeartbeatState {
     pub has_priority: AtomicBool,
     /// The fields of a [`Measurement`].
     round_trip: AtomicU64,
+    slow_peer: AtomicU8,
     interruptions: AtomicU64,
     last_interruption: AtomicU64,
     /// The window over which the thread currently observes the clock, in nanoseconds.
@@ -95,6 +96,7 @@ impl HeartbeatState {
 
     pub(super) fn set_measurement(&self, measurement: Measurement) {
         self.round_trip.store(measurement.round_trip, Relaxed);
+        self.slow_peer.store(measurement.slow_peer.map_or(0, |peer| peer.0), Relaxed);
         self.last_interruption.store(measurement.last_interruption, Relaxed);
         // A reader that sees the new count also sees its length.
         self.interruptions.store(measurement.interruptions, Release);
@@ -105,6 +107,7 @@ impl HeartbeatState {
             interruptions: self.interruptions.load(Acquire),
             last_interruption: self.last_interruption.load(Relaxed),
             round_trip: self.round_trip.load(Relaxed),
+            slow_peer: Some(VoterId(self.slow_peer.load(Relaxed))).filter(|peer| peer.0 != 0),
         }
     }
 

@@ -12,6 +12,8 @@ use crate::{
 pub(super) const MEMORY: Nanos = 600_000 * MILLISECOND;
 /// Interruptions that are reported within this time are one event, such as a blip of a shared switch.
 const SAME_EVENT: Nanos = 600 * MILLISECOND;
+/// A slow round trip counts as present for this long, and a later one begins a new spell.
+pub(super) const SPELL_GAP: Nanos = 5_000 * MILLISECOND;
 /// The length of each list. If it is full, its oldest delay is forgotten.
 const REMEMBERED_MAX: usize = 64;
 
@@ -20,6 +22,8 @@ pub(crate) struct History {
     interruptions: VecDeque<Sample>,
     /// Each of these is longer than all later ones.
     round_trips: VecDeque<Sample>,
+    /// The longest round trip of each spell of slow ones, and when that spell was last reported.
+    spells: VecDeque<Sample>,
     counts: BTreeMap<VoterId, Count>,
     /// When the lease duration last changed.
     pub(crate) lease_changed_at: Nanos,
@@ -44,8 +48,8 @@ impl History {
         let Some(delays) = report.delays else { return };
         let measured = delays.measured;
         if measured.round_trip > 0 {
-            self.round_trips.retain(|earlier| earlier.delay.length > measured.round_trip);
-            push(&mut self.round_trips, now, Delay { kind: DelayKind::RoundTrip, node, length: measured.round_trip });
+            let node = measured.slow_peer.unwrap_or(node);
+            self.record_round_trip(now, Delay { kind: DelayKind::RoundTrip, node, length: measured.round_trip });
         }
         let count = Count { incarnation: report.incarnation, interruptions: measured.interruptions };
         // The interruption in the first report may be of any age.
@@ -64,16 +68,39 @@ impl History {
         }
     }
 
-    pub(super) fn longest_round_trip(&self, now: Nanos) -> Option<Delay> {
-        recent(&self.round_trips, now).next()
+    fn record_round_trip(&mut self, now: Nanos, delay: Delay) {
+        self.round_trips.retain(|earlier| earlier.delay.length > delay.length);
+        push(&mut self.round_trips, now, delay);
+        match self.spells.back_mut() {
+            Some(spell) if now < spell.at + SPELL_GAP => {
+                spell.at = now;
+                if delay.length > spell.delay.length {
+                    spell.delay = delay;
+                }
+            }
+            _ => push(&mut self.spells, now, delay),
+        }
+    }
+
+    pub(super) fn present_round_trip(&self, now: Nanos) -> Option<Delay> {
+        self.round_trips.iter().find(|sample| now < sample.at + SPELL_GAP).map(|sample| sample.delay)
+    }
+
+    /// Returns the longest round trip of each recent spell, longest first.
+    pub(super) fn spells(&self, now: Nanos) -> Vec<Delay> {
+        longest_first(recent(&self.spells, now))
     }
 
     /// Returns the recent interruptions of at most `limit`, longest first.
     pub(super) fn interruptions(&self, now: Nanos, limit: Nanos) -> Vec<Delay> {
-        let mut delays: Vec<Delay> = recent(&self.interruptions, now).filter(|delay| delay.length <= limit).collect();
-        delays.sort_by_key(|delay| std::cmp::Reverse(delay.length));
-        delays
+        longest_first(recent(&self.interruptions, now).filter(|delay| delay.length <= limit))
     }
+}
+
+fn longest_first(delays: impl Iterator<Item = Delay>) -> Vec<Delay> {
+    let mut delays: Vec<Delay> = delays.collect();
+    delays.sort_by_key(|delay| std::cmp::Reverse(delay.length));
+    delays
 }
 
 fn push(samples: &mut VecDeque<Sample>, at: Nanos, delay: Delay) {

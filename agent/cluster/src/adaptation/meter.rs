@@ -17,6 +17,7 @@ const ROUND_TRIP_EXPIRES: Nanos = 5_000 * MILLISECOND;
 /// What the meter reads about one peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Contact {
+    pub id: Option<VoterId>,
     /// The send time of the newest heartbeat that the peer has acknowledged, or 0.
     pub acknowledged: Nanos,
     /// When the peer's last heartbeat arrived.
@@ -31,6 +32,8 @@ pub struct Contact {
 pub struct Measurement {
     /// The round trip to the slowest peer, or 0 while all are fast.
     pub round_trip: Nanos,
+    /// That peer, unless the paths to all peers are slow.
+    pub slow_peer: Option<VoterId>,
     /// How often the acknowledgments of a majority have stopped for longer than the shortest lease.
     pub interruptions: u64,
     /// The length of the last interruption.
@@ -96,7 +99,7 @@ impl Meter {
     fn observe_round_trips(&mut self, now: Nanos, peers: &[Contact]) {
         let Timing { interval_ns, lease_ns, .. } = self.timing;
         let was_stalled = now > self.last_tick + interval_ns + interval_ns / 2;
-        let mut slowest = 0;
+        let (mut slowest, mut slow_peer) = (0, None);
         for (peer, last) in peers.iter().zip(&mut self.round_trips) {
             if peer.acknowledged <= last.acknowledged {
                 continue;
@@ -106,15 +109,17 @@ impl Meter {
             let is_catching_up = length + interval_ns / 2 < last.length;
             let is_late = length > lease_ns / 2 && !was_stalled && !is_catching_up;
             let late_in_a_row = if is_late { last.late_in_a_row.saturating_add(1) } else { 0 };
-            if late_in_a_row >= LATE_IN_A_ROW {
-                // One outlier on a slow path is an interruption.
-                slowest = slowest.max(length.min(last.length));
+            // One outlier on a slow path is an interruption.
+            if late_in_a_row >= LATE_IN_A_ROW && length.min(last.length) > slowest {
+                (slowest, slow_peer) = (length.min(last.length), peer.id);
             }
             *last = RoundTrip { acknowledged: peer.acknowledged, length, late_in_a_row };
         }
         let has_grown = slowest > self.result.round_trip + self.result.round_trip / 5;
         if has_grown || now > self.round_trip_measured_at + ROUND_TRIP_EXPIRES {
+            let has_fast_path = self.round_trips.iter().take(peers.len()).any(|last| last.length <= lease_ns / 2);
             self.result.round_trip = slowest;
+            self.result.slow_peer = slow_peer.filter(|_| has_fast_path);
             self.round_trip_measured_at = now;
         }
     }

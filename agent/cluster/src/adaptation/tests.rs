@@ -17,7 +17,8 @@ fn measure(knows_leader: bool, peer: impl Fn(u64) -> (u64, u64)) -> Measurement 
     let mut meter = Meter::new(Timing::ADAPTIVE, 1_000 * MS);
     for now in (1_000..4_000).step_by(10) {
         let (acknowledged, seen) = peer(now);
-        let contact = Contact { acknowledged: acknowledged * MS, last_seen: seen * MS, incarnation: 1, knows_leader };
+        let contact =
+            Contact { id: None, acknowledged: acknowledged * MS, last_seen: seen * MS, incarnation: 1, knows_leader };
         meter.observe(now * MS, &[contact, Contact::default()]);
     }
     meter.result()
@@ -37,7 +38,7 @@ fn the_meter_ignores_a_dead_peer_a_starting_one_and_gaps_within_the_lease() {
 #[test]
 fn the_time_to_rejoin_after_a_failover_is_not_part_of_an_interruption() {
     let found = measure(true, |now| (paused(now, 400), paused(now, 120)));
-    assert_eq!(found, Measurement { round_trip: 0, interruptions: 1, last_interruption: 130 * MS });
+    assert_eq!(found, Measurement { interruptions: 1, last_interruption: 130 * MS, ..Measurement::default() });
     assert_eq!(measure(true, |now| (paused(now, 120), now)).last_interruption, 130 * MS, "a loss in one direction");
 }
 
@@ -90,9 +91,33 @@ fn the_lease_grows_at_the_second_interruption_and_shrinks_slowly() {
 }
 
 #[test]
+fn one_spell_of_slow_round_trips_is_forgotten_when_it_ends_but_two_are_not() {
+    let mut cluster = Cluster::new(Timing::ADAPTIVE);
+    for lease_afterward in [50, 600] {
+        cluster.delays.measured = Measurement { round_trip: 300 * MS, slow_peer: Some(ARBITER), ..Default::default() };
+        assert_eq!(cluster.lease_after(20), 600);
+        assert_eq!(cluster.bench.core.state().lease_reason.map(|delay| delay.node), Some(ARBITER));
+        cluster.delays.measured = Measurement::default();
+        assert_eq!(cluster.lease_after(10), lease_afterward);
+    }
+}
+
+#[test]
+fn the_meter_blames_a_peer_only_if_another_is_fast() {
+    for (other_ms, blamed) in [(10, Some(ARBITER)), (200, None)] {
+        let mut meter = Meter::new(Timing::ADAPTIVE, 1_000 * MS);
+        for now in (1_000..2_000).step_by(10) {
+            let peer = |id, ms: u64| Contact { id: Some(id), acknowledged: (now - ms) * MS, ..Contact::default() };
+            meter.observe(now * MS, &[peer(B, other_ms), peer(ARBITER, 240)]);
+        }
+        assert_eq!((meter.result().round_trip, meter.result().slow_peer), (240 * MS, blamed));
+    }
+}
+
+#[test]
 fn a_blip_that_two_nodes_report_is_one_interruption() {
     let mut cluster = Cluster::new(Timing::ADAPTIVE);
-    cluster.bench.view.delays.measured = Measurement { round_trip: 0, interruptions: 1, last_interruption: 200 * MS };
+    cluster.bench.view.delays.measured = Measurement { interruptions: 1, last_interruption: 200 * MS, ..Measurement::default() };
     assert_eq!(cluster.interrupt(200), 50);
 }
 

@@ -16,8 +16,8 @@ use crate::{
 
 /// How long a command waits for a temporary obstacle to pass.
 const OBSTACLE_TIMEOUT: Nanos = 3_000 * MILLISECOND;
-/// Every command has a result after this time.
-pub const COMMAND_TIMEOUT: Nanos = 5_000 * MILLISECOND;
+/// Every command has a result after this time, if the disks and the links are fast.
+const COMMAND_TIMEOUT: Nanos = 5_000 * MILLISECOND;
 /// Some obstacles pass with time, and not with an event.
 const RETRY_INTERVAL: Nanos = 20 * MILLISECOND;
 /// Further commands are refused.
@@ -103,13 +103,13 @@ impl Pending {
             return Some(Ok(()));
         }
         let age = ctx.now.saturating_sub(self.since);
-        if age >= COMMAND_TIMEOUT {
+        if age >= ctx.with_commits(COMMAND_TIMEOUT, 3) {
             return Some(Err(RequestRefused::TimedOut));
         }
         let has_leader = ctx.view.raft.leader.ok_or(RequestRefused::NoLeader);
         if let Err(refused) = validate_request(ctx, &self.request).and(has_leader) {
             let is_hopeless = refused == RequestRefused::NoLeader && !ctx.quorum().has_majority();
-            let is_final = !refused.is_temporary() || is_hopeless || age >= OBSTACLE_TIMEOUT;
+            let is_final = !refused.is_temporary() || is_hopeless || age >= ctx.with_commits(OBSTACLE_TIMEOUT, 2);
             return (is_final && self.stage == Stage::Unsent).then_some(Err(refused));
         }
         if !may_propose {

@@ -9,8 +9,7 @@ use crate::{
 };
 
 impl Core {
-    /// Executes an operator's command on any member. A [`Command::Outcome`] follows within
-    /// [`COMMAND_TIMEOUT`](super::COMMAND_TIMEOUT).
+    /// Executes an operator's command on any member. A [`Command::Outcome`] follows within seconds.
     pub fn on_command(&mut self, now: Nanos, id: CommandId, request: AdminRequest) {
         self.wake = Some(now);
         if let Err(refused) = self.requests.push(now, Some(id.clone()), request) {

@@ -7,7 +7,7 @@ use crate::{
     transition::Transitions,
 };
 
-/// How long a stopping leader tries to hand over the leadership.
+/// How long a stopping leader tries to hand over the leadership, if the disks are fast.
 const HANDOVER_TIMEOUT: Nanos = 1_000 * MILLISECOND;
 
 /// The progress of a clean shutdown or a planned restart.
@@ -76,7 +76,7 @@ impl Shutdown {
 
 /// Whether this machine is still the leader, and should keep waiting for a successor.
 fn is_handing_over(ctx: &Context<'_>, since: Nanos) -> bool {
-    ctx.leads() && ctx.reachable_voters() > 1 && ctx.now < since + HANDOVER_TIMEOUT
+    ctx.leads() && ctx.reachable_voters() > 1 && ctx.now < since + ctx.with_commits(HANDOVER_TIMEOUT, 1)
 }
 
 /// See [`super::Core::is_locally_idle`].

@@ -3,7 +3,7 @@
 use super::Core;
 use crate::{
     failover::{crash, delay},
-    ids::{GroupId, Nanos, VoterId},
+    ids::{GroupId, MILLISECOND, Nanos, VoterId},
     timing::Timing,
 };
 
@@ -18,6 +18,11 @@ impl Core {
         self.context(self.now).hang_timeout_ns()
     }
 
+    /// Returns how long a candidate waits for the answers to its pre-vote. A hold covers a round trip.
+    pub fn pre_vote_timeout(&self) -> Nanos {
+        self.hold_ns().max(100 * MILLISECOND)
+    }
+
     /// Returns the lease duration in the log, or the configured one while the log has none.
     pub fn lease_ns(&self) -> Nanos {
         if self.state.lease_ns > 0 { self.state.lease_ns } else { self.settings.timing.lease_ns }
@@ -28,14 +33,26 @@ impl Core {
         self.context(self.now).adaptation().is_some()
     }
 
-    /// Returns the time from an owner's last heartbeat until its failover, or its fence, begins.
+    /// Returns the time from an owner's last heartbeat until its successor may serve, or its fence begins.
     pub fn failover_time(&self) -> Nanos {
         let timing = Timing { lease_ns: self.lease_ns().max(self.settings.timing.lease_ns), ..self.settings.timing };
-        match self.context(self.now).pair() {
+        let ctx = self.context(self.now);
+        match ctx.pair() {
             Some(pair) if !pair.uses_network() => pair.early_ns.max(timing.hold_ns()),
-            Some(_) => crate::pair::takeover_ns(&timing),
-            None => timing.hold_ns(),
+            // The node writes its vote, the first entry of its term, and `alone`.
+            Some(_) => crate::pair::takeover_ns(&timing) + 3 * ctx.write_ns(),
+            None => timing.hold_ns() + ctx.write_ns(),
         }
+    }
+
+    /// Returns how long a write takes on the slowest reachable member, or 0 if all disks are fast.
+    pub fn write_ns(&self) -> Nanos {
+        self.context(self.now).write_ns()
+    }
+
+    /// Extends a timeout by what slow disks and links add to a number of commits.
+    pub fn with_commits(&self, timeout: Nanos, commits: u64) -> Nanos {
+        self.context(self.now).with_commits(timeout, commits)
     }
 
     /// Returns the groups that wait for `node` instead of failing over.

@@ -76,7 +76,7 @@ fn wait_began(ctx: &Context<'_>, node: VoterId) -> Option<Nanos> {
     let is_rejoining = ctx.is_reachable(node) && !ctx.is_hung(node) && history.resumed_at > since;
     // After an outage of the whole network, the owner need not be the first to return.
     let since = since.max(ctx.detector.outage_ended_at);
-    Some(if is_rejoining { since + REJOIN_TIMEOUT } else { since })
+    Some(if is_rejoining { since + ctx.with_commits(REJOIN_TIMEOUT, 2) } else { since })
 }
 
 fn supports_partial_conclusions(ctx: &Context<'_>) -> bool {

@@ -106,7 +106,7 @@ impl GraceTimer {
         }
         let timeout = match presence(ctx, id, group, node) {
             Presence::Serving => return None,
-            Presence::Rejoining => ctx.settings.connection_grace(id) + REJOIN_TIMEOUT,
+            Presence::Rejoining => ctx.settings.connection_grace(id) + ctx.with_commits(REJOIN_TIMEOUT, 2),
             Presence::Away => ctx.settings.connection_grace(id),
             Presence::Gone => 0,
         };

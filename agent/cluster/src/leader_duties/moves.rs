@@ -12,6 +12,7 @@ use crate::{
 };
 
 const MOVE_TIMEOUT: Nanos = 2_000 * MILLISECOND;
+const QUEUE_WAIT_MAX: Nanos = 30_000 * MILLISECOND;
 /// How long a target may refuse the group without giving a reason. It does so while it stops the
 /// group, if its drain ends just as a move back begins.
 const TARGET_STOP_TIMEOUT: Nanos = 1_000 * MILLISECOND;
@@ -23,6 +24,8 @@ const DRAIN_TIMEOUT: Nanos = 2_000 * MILLISECOND;
 pub(super) struct MoveSupervisor {
     /// When the current step of each planned move was first seen.
     moves: BTreeMap<GroupId, MoveProgress>,
+    /// When a step of any planned move was last committed.
+    advanced_at: Nanos,
     /// The groups whose last planned move was aborted.
     paused: BTreeMap<GroupId, MoveBackoff>,
     /// The groups whose draining node is unreachable, and since when.
@@ -52,8 +55,11 @@ impl MoveBackoff {
 }
 
 impl MoveSupervisor {
-    /// Starts a pause if an applied entry aborts a move.
+    /// Notes the progress of the moves, and starts a pause if an entry aborts one.
     pub(super) fn applied(&mut self, now: Nanos, entry: &Entry) {
+        if matches!(entry, Entry::Ready { .. } | Entry::Diverted { .. }) {
+            self.advanced_at = now;
+        }
         if let Entry::Abandon { group, epoch, .. } = entry {
             let before = self.paused.get(group).filter(|pause| pause.epoch == *epoch);
             let length = MOVE_PAUSE.after(before.map_or(0, |pause| pause.length));
@@ -96,7 +102,9 @@ impl MoveSupervisor {
         // The owner must stop exclusive resources first, which extends the timeout.
         let assignment = ctx.settings.group(id).map_or(0, |group| group.assignment_timeout);
         let timeout = if m.ready { MOVE_TIMEOUT } else { PREPARE_TIMEOUT + assignment };
-        let deadline = progress.since + timeout + ctx.settings.exclusive_stop_timeout(id).unwrap_or(0);
+        // A move that waits behind those of other groups is not stuck.
+        let since = progress.since.max(self.advanced_at.min(progress.since + QUEUE_WAIT_MAX));
+        let deadline = since + ctx.with_commits(timeout, 2) + ctx.settings.exclusive_stop_timeout(id).unwrap_or(0);
         out.wake_at(deadline);
         let target = ctx.report(m.to);
         out.wake_at(progress.since + TARGET_STOP_TIMEOUT);

@@ -27,6 +27,9 @@ const BACKOFF_MAX: Nanos = 1_000 * MILLISECOND;
 /// they predate its election.
 const DENIAL_INTERVALS: u64 = 3;
 
+/// A vote that is still being written after this time no longer delays a campaign.
+const VOTE_WAIT_MAX: Nanos = 5_000 * MILLISECOND;
+
 /// The state of this machine as a candidate.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Election {
@@ -38,6 +41,8 @@ pub(crate) struct Election {
     /// The number of campaigns since `vacant_since`.
     attempts: u32,
     last_campaign: Campaign,
+    /// When a vote was last seen to be on its way.
+    voting_at: Option<Nanos>,
     /// The newest term that any reachable voter knows.
     newest_term: u64,
     newest_term_since: Nanos,
@@ -93,7 +98,12 @@ impl Election {
         } else {
             self.next_attempt(ctx)
         };
-        if out.wait_until(turn.max(not_before)) {
+        if is_voting(ctx) && ctx.now < vacant_since.max(self.last_campaign.began) + VOTE_WAIT_MAX {
+            self.voting_at = Some(ctx.now);
+        }
+        // After the last vote, the winner needs a moment to become known.
+        let settled_at = self.voting_at.map_or(0, |at| at + DENIAL_INTERVALS * rank_delay(ctx));
+        if out.wait_until(turn.max(not_before).max(settled_at)) {
             self.campaign(ctx, out);
         }
     }
@@ -191,6 +201,18 @@ impl Election {
         }
         has_leader_failed(ctx, leader, out)
     }
+}
+
+/// Whether an election is making progress. Another campaign would void its votes, and need new writes.
+pub(super) fn is_voting(ctx: &Context<'_>) -> bool {
+    let own = ctx.view.progress;
+    let is_working_on_vote = |voter: VoterId| {
+        let Some(report) = ctx.reports.get(&voter) else { return false };
+        let is_busy = report.stores_vote || own.awaited_votes & voter.bit() != 0;
+        is_busy && !report.disk_hangs && ctx.has_contact(voter) && !ctx.disconnected(voter)
+    };
+    // The tie-breaker elects this node without its partner.
+    own.is_writing || (!ctx.view.tie_breaker.mine && ctx.others().any(is_working_on_vote))
 }
 
 /// Returns the time between the turns of two ranks.

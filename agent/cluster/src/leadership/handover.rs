@@ -3,7 +3,7 @@
 //! openraft 0.9 has no leadership transfer. The old leader stops its Raft heartbeats (`StepAside`)
 //! and asks its successor to start an election.
 
-use super::election::{LeaderClass, leader_class};
+use super::election::{LeaderClass, is_voting, leader_class};
 use crate::{
     command::{ClusterEvent, Command},
     ids::{MILLISECOND, Nanos, VoterId},
@@ -136,7 +136,7 @@ impl Handover {
 
     fn step_aside(&mut self, ctx: &Context<'_>, successor: VoterId, out: &mut StepOutput<'_>) {
         let term = ctx.view.raft.term;
-        let resume_at = ctx.now + RESUME_AFTER;
+        let resume_at = ctx.now + ctx.with_commits(RESUME_AFTER, 1);
         self.phase = Phase::SteppedAside { term, resume_at };
         self.yields_until = ctx.now + ctx.hold_ns() + 2 * campaign_interval(ctx);
         out.wake_at(resume_at);
@@ -162,7 +162,7 @@ impl Handover {
             succession.tries += 1;
             // Each campaign delays the voters that could win, and the old leader may have appended
             // more entries since its request.
-            if could_win(ctx) {
+            if could_win(ctx) && !is_voting(ctx) {
                 self.campaign_paused_until = succession.next;
                 out.record(ClusterEvent::ElectionStarted);
                 out.push(Command::Elect);

@@ -16,7 +16,7 @@ use crate::{
     reachability::{Evidence, Finding},
     settings::Settings,
     state::{Changes, State},
-    timing::majority,
+    timing::{Timing, majority},
     view::{PeerView, View},
 };
 
@@ -147,6 +147,20 @@ impl<'a> Context<'a> {
     /// count, so this time grows with the hold.
     pub(crate) fn hang_timeout_ns(&self) -> Nanos {
         self.settings.timing.hang_timeout_ns + self.hold_ns() - self.settings.timing.hold_ns()
+    }
+
+    /// Returns how long a write takes on the slowest reachable member.
+    pub(crate) fn write_ns(&self) -> Nanos {
+        let reports = self.others().filter(|v| self.is_reachable(*v)).filter_map(|v| self.reports.get(&v));
+        reports.map(|report| report.write_ns).fold(self.view.progress.write_ns, Nanos::max)
+    }
+
+    /// Extends a timeout by what slow disks and links add to a number of commits. A lease has grown by
+    /// at least the round trip that it covers.
+    pub(crate) fn with_commits(&self, timeout: Nanos, commits: u64) -> Nanos {
+        let round_trip = self.state.lease_ns.saturating_sub(Timing::DEFAULT.lease_ns);
+        // An entry may have to wait for a write that is already in progress.
+        timeout + commits * (2 * self.write_ns() + round_trip)
     }
 
     /// Returns the duration of this machine's own lease.

@@ -5,16 +5,14 @@ use std::collections::BTreeMap;
 
 use crate::{
     command::{ClusterEvent, Command},
-    entry::{AdminFlag, Attribute, Directive, Entry, StorageEntry, Verdict, VotersEntry},
+    entry::{AdminFlag, Attribute, Directive, Entry, StorageEntry, TieBreakerEntry, Verdict, VotersEntry},
     ids::{GroupId, Index, MILLISECOND, Nanos, VoterId},
     timing::Timing,
 };
 
-/// The minimum time before a proposal with an unknown outcome is repeated.
-const RETRY_MIN: Nanos = 50 * MILLISECOND;
-/// Each proposal in flight beyond the first few extends that time.
-const QUEUE_FREE: usize = 8;
-const RETRY_PER_QUEUED: Nanos = 4 * MILLISECOND;
+/// The driver reports a proposal that has failed or timed out, so this is only a backstop. Repeating one
+/// that is still on its way would cost another write, and delay it further.
+const IN_FLIGHT_MAX: Nanos = 12_000 * MILLISECOND;
 /// The minimum delay after a failed proposal.
 const FAILURE_DELAY_MIN: Nanos = 5 * MILLISECOND;
 
@@ -35,7 +33,8 @@ enum Subject {
     ResourceCommand,
     Group(GroupId, Step),
     Voters(Index, VotersEntry),
-    TieBreaker,
+    Alone,
+    Pair,
     /// A node's storage request, with its number.
     StorageRequest(VoterId, u64),
 }
@@ -66,7 +65,8 @@ impl Subject {
                 Self::Conclude { node: *node, lost: matches!(verdict, Verdict::Lost { .. }) }
             }
             Entry::Voters { last, what, .. } => Self::Voters(*last, *what),
-            Entry::TieBreaker(_) => Self::TieBreaker,
+            Entry::TieBreaker(TieBreakerEntry::Pair) => Self::Pair,
+            Entry::TieBreaker(_) => Self::Alone,
             Entry::Revision(_) => Self::Revision,
             Entry::ResourceCommand { .. } => Self::ResourceCommand,
             Entry::Standby { node, .. } => Self::Standby(*node),
@@ -101,7 +101,6 @@ impl Subject {
 #[derive(Clone, Debug)]
 pub(crate) struct Proposals {
     in_flight: BTreeMap<Subject, Nanos>,
-    retry_ns: Nanos,
     failure_delay_ns: Nanos,
 }
 
@@ -109,7 +108,6 @@ impl Proposals {
     pub(crate) fn new(timing: &Timing) -> Self {
         Self {
             in_flight: BTreeMap::new(),
-            retry_ns: RETRY_MIN.max(10 * timing.interval_ns),
             failure_delay_ns: FAILURE_DELAY_MIN.max(2 * timing.interval_ns),
         }
     }
@@ -133,7 +131,7 @@ impl Proposals {
         self.in_flight.insert(Subject::of(entry), now + self.failure_delay_ns);
     }
 
-    /// Allows every proposal to be repeated, after a change of leader.
+    /// Allows every proposal to be repeated, after a change of leader or a snapshot.
     pub(crate) fn clear(&mut self) {
         self.in_flight.clear();
     }
@@ -191,6 +189,17 @@ impl<'a> StepOutput<'a> {
         }
     }
 
+    /// Takes back the proposals of this step that must not be sent now.
+    pub(crate) fn withhold_proposals(&mut self, must_wait: impl Fn(&Entry) -> bool) {
+        let is_withheld = |command: &mut Command| matches!(command, Command::Propose(entry) if must_wait(entry));
+        for command in self.commands.extract_if(.., is_withheld).collect::<Vec<_>>() {
+            if let Command::Propose(entry) = command {
+                self.proposals.failed(self.now, &entry);
+                self.wake_at(self.now + self.proposals.failure_delay_ns);
+            }
+        }
+    }
+
     /// Proposes an entry, unless one about the same subject is in flight. Returns whether it was
     /// sent now.
     pub(crate) fn propose(&mut self, entry: Entry) -> bool {
@@ -205,9 +214,7 @@ impl<'a> StepOutput<'a> {
             self.wake_at(self.now + self.proposals.failure_delay_ns);
             return false;
         }
-        // Repeating what merely waits behind other proposals would make the queue longer still.
-        let queued = self.proposals.in_flight.len().saturating_sub(QUEUE_FREE) as u64;
-        let retry_at = self.now + self.proposals.retry_ns + queued * RETRY_PER_QUEUED;
+        let retry_at = self.now + IN_FLIGHT_MAX;
         self.proposals.in_flight.insert(subject, retry_at);
         self.wake_at(retry_at);
         self.push(Command::Propose(entry));

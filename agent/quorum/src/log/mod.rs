@@ -18,6 +18,7 @@
 //! safe because of a fifth rule: the write is awaited before the voter becomes the leader. A
 //! candidate that lost its own vote in a crash has therefore never led in that term.
 
+mod probe;
 mod purge;
 mod record;
 mod recover;

@@ -16,6 +16,7 @@ use openraft::storage::LogFlushed;
 use tokio::sync::{oneshot, watch};
 
 use super::{
+    probe::Probe,
     record::{Record, encode},
     segment,
 };
@@ -165,7 +166,7 @@ impl Writer {
         }
         self.write_buffer(&mut buffer)?;
         if batch.iter().any(|job| job.sync) {
-            self.file.sync_data()?;
+            self.disk.measure(|| self.file.sync_data())?;
             *durable = self.offset;
             if let Some(last) = batch.last() {
                 self.progress.send_modify(|progress| progress.durable = last.ticket);
@@ -225,15 +226,17 @@ fn run_file_tasks(dir: &Path, bytes: u64, disk: &DiskHealth, todo: &mpsc::Receiv
     // The segment that could not be created because the disk is full. Removing other segments may
     // free space for it.
     let mut pending_segment = None;
+    let mut probe = Probe::open(dir);
     loop {
-        let task = match pending_segment {
-            None => todo.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            Some(_) => todo.recv_timeout(DISK_FULL_RETRY),
-        };
+        let task = todo.recv_timeout(if pending_segment.is_some() { DISK_FULL_RETRY } else { probe.pause(disk) });
         let task = match (task, pending_segment) {
             (Ok(task), _) => task,
             (Err(RecvTimeoutError::Timeout), Some(number)) => FileTask::Prepare(number),
-            (Err(_), _) => return,
+            (Err(RecvTimeoutError::Timeout), None) => {
+                probe.run(disk);
+                continue;
+            }
+            (Err(RecvTimeoutError::Disconnected), _) => return,
         };
         let result = match task {
             FileTask::Prepare(number) => {

@@ -18,16 +18,15 @@ use crate::{
     log::Log,
     tie_breaker::{TIE_BREAKER, TieBreaker, is_tie_breaker_entry},
     types::{Snapshot, TypeConfig, Vote, voter_id},
+    votes::AwaitedVotes,
 };
 use baton_backplane::channel::{Channel, MESSAGE_BYTES_MAX, RpcError};
 use baton_cluster::ids::VoterId;
 
-/// The timeout for an append or a vote, which allows for a slow disk on the peer. A failed link
-/// adds no delay, because the request is also sent on the other links, or resent on the next
-/// connection.
-const RPC_DEADLINE: Duration = Duration::from_millis(500);
-/// The timeout for a snapshot transfer, including the peer's fsync.
-const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(3);
+/// The timeout for a request, which is only a backstop. A request that is repeated while a slow peer still
+/// works on it costs another write. A failed link adds no delay, because the request is also sent on the other
+/// links or on the next connection, and a restart of the peer ends it.
+const RPC_DEADLINE: Duration = Duration::from_secs(10);
 /// The maximum size of an append request. Larger requests are split.
 const APPEND_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 4;
 /// The delay before an unreachable peer is retried.
@@ -38,6 +37,7 @@ pub(crate) struct Network {
     pub channel: Arc<Channel>,
     pub log: Log,
     pub tie_breaker: Arc<TieBreaker>,
+    pub votes: Arc<AwaitedVotes>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -47,7 +47,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         // The channel rejects an ID that belongs to no voter.
         let peer = voter_id(target).unwrap_or(VoterId(0));
         let tie_breaker = Arc::clone(&self.tie_breaker);
-        Peer { peer, channel: Arc::clone(&self.channel), log: self.log.clone(), tie_breaker }
+        Peer { peer, channel: Arc::clone(&self.channel), log: self.log.clone(), tie_breaker, votes: Arc::clone(&self.votes) }
     }
 }
 
@@ -58,6 +58,7 @@ pub(crate) struct Peer {
     log: Log,
     /// If this is the peer, the node may respond for it locally.
     tie_breaker: Arc<TieBreaker>,
+    votes: Arc<AwaitedVotes>,
 }
 
 /// This node does not hold the tie-breaker vote.
@@ -78,14 +79,13 @@ impl Peer {
         &self,
         method: u8,
         body: Result<Bytes, serde_json::Error>,
-        deadline: Duration,
     ) -> Result<T, CallFailure> {
         if self.tie_breaker.rejects(self.peer) {
             let error = std::io::Error::other("the other node may have the log of a former cluster");
             return Err(CallFailure::Unreachable(Unreachable::new(&error)));
         }
         let body = body.map_err(|error| CallFailure::Unreachable(Unreachable::new(&error)))?;
-        match self.channel.call(self.peer, method, body, deadline).await {
+        match self.channel.call(self.peer, method, body, RPC_DEADLINE).await {
             Ok(reply) => wire::decode(&reply).map_err(|error| CallFailure::Unreachable(Unreachable::new(&error))),
             Err(error @ (RpcError::Timeout(_) | RpcError::Restarted(_))) => {
                 Err(CallFailure::TimedOut(NetworkError::new(&error)))
@@ -140,7 +140,7 @@ impl RaftNetwork<TypeConfig> for Peer {
             let fewer = rpc.entries.len() as u64 / 2;
             return Err(RPCError::PayloadTooLarge(PayloadTooLarge::new_entries_hint(fewer)));
         }
-        Ok(self.call(method::APPEND, body, RPC_DEADLINE).await?)
+        Ok(self.call(method::APPEND, body).await?)
     }
 
     async fn vote(
@@ -153,7 +153,8 @@ impl RaftNetwork<TypeConfig> for Peer {
             let granted = || VoteResponse::new(rpc.vote, rpc.last_log_id, true);
             return if responds { Ok(granted()) } else { Err(Unreachable::new(&TieBreakerUnavailable).into()) };
         }
-        Ok(self.call(method::VOTE, wire::encode(&rpc), RPC_DEADLINE).await?)
+        let _awaited = self.votes.begin(self.peer);
+        Ok(self.call(method::VOTE, wire::encode(&rpc)).await?)
     }
 
     async fn install_snapshot(
@@ -186,7 +187,7 @@ impl RaftNetwork<TypeConfig> for Peer {
         let body = wire::encode_snapshot(&head, snapshot.snapshot.get_ref());
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            reply = self.call(method::SNAPSHOT, body, SNAPSHOT_DEADLINE) => match reply {
+            reply = self.call(method::SNAPSHOT, body) => match reply {
                 Ok(reply) => Ok(reply),
                 Err(CallFailure::Unreachable(error)) => Err(StreamingError::Unreachable(error)),
                 Err(CallFailure::TimedOut(error)) => Err(StreamingError::Network(error)),

@@ -199,7 +199,7 @@ async fn isolated_voter_does_not_increase_its_term() {
     cluster.stop(1).await;
     cluster.stop(2).await;
     let before = cluster.voter(3).quorum.view().term;
-    assert!(cluster.voter(3).quorum.elect().await.is_err());
+    assert!(cluster.voter(3).quorum.elect(Duration::from_millis(100)).await.is_err());
     assert_eq!(cluster.voter(3).quorum.view().term, before);
 }
 
@@ -210,7 +210,7 @@ async fn stopped_raft_grants_no_pre_vote() {
     cluster.stop(1).await;
     let answers = cluster.stop_raft(2).await;
     wait("voter 2 can be asked", || cluster.voter(3).channel.connected(VoterId(2)) == [true, true]).await;
-    assert_eq!(cluster.voter(3).quorum.elect().await, Err(ElectError::NoMajority { granted: 1 }));
+    assert_eq!(cluster.voter(3).quorum.elect(Duration::from_millis(100)).await, Err(ElectError::NoMajority { granted: 1 }));
     drop(answers);
 }
 
@@ -274,7 +274,7 @@ async fn stale_data_dir_cannot_vote() {
     assert_eq!(cluster.voter(2).channel.incarnation(VoterId(3)), newest);
     // On a busy machine, a leftover task of voter 1 may report an older incarnation first.
     wait("the stale copy is notified", || cluster.voter(3).channel.superseded_by().is_some()).await;
-    assert_eq!(cluster.voter(2).quorum.elect().await, Err(ElectError::NoMajority { granted: 1 }));
+    assert_eq!(cluster.voter(2).quorum.elect(Duration::from_millis(100)).await, Err(ElectError::NoMajority { granted: 1 }));
 }
 
 #[tokio::test]
@@ -291,7 +291,7 @@ async fn new_member_learns_then_votes_and_is_rejected_after_a_wipe() {
     let last = cluster.voter(1).quorum.propose(barrier(1, 3)).await.expect("applied").index;
     cluster.set_voters(1, &[1, 2, 3]).await;
     cluster.wait_applied(4, last).await;
-    assert_eq!(cluster.voter(4).quorum.elect().await, Err(ElectError::NotAVoter));
+    assert_eq!(cluster.voter(4).quorum.elect(Duration::from_millis(100)).await, Err(ElectError::NotAVoter));
 
     cluster.set_voters(1, &[1, 2, 3, 4]).await;
     cluster.set_voters(1, &[1, 2, 4]).await;

@@ -72,7 +72,7 @@ async fn measure_latency_and_idle_cpu() {
     voters.sort_by_key(|voter| voter.me);
     let [one, two, _] = voters.as_slice() else { panic!("three voters") };
     while !one.quorum.is_leader() {
-        drop(one.quorum.elect().await);
+        drop(one.quorum.elect(Duration::from_millis(100)).await);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     wait("the links", || one.channel.connected(VoterId(2)) == [true, true]).await;
@@ -107,7 +107,7 @@ async fn measure_latency_and_idle_cpu() {
         tokio::time::sleep(Duration::from_millis(30)).await;
         let start = Instant::now();
         let mut changes = new.quorum.changes();
-        new.quorum.elect().await.expect("a majority would vote");
+        new.quorum.elect(Duration::from_millis(100)).await.expect("a majority would vote");
         while !new.quorum.is_leader() && start.elapsed() < Duration::from_secs(1) {
             drop(tokio::time::timeout(Duration::from_millis(100), changes.changed()).await);
         }

@@ -98,7 +98,7 @@ async fn node_commits_alone_only_after_fencing_its_peer() {
     let last = cluster.voter(1).quorum.state().1;
     cluster.wait_applied(2, last).await;
     assert!(!cluster.voter(2).quorum.holds_tie_breaker());
-    assert_eq!(cluster.voter(2).quorum.elect().await, Err(ElectError::NoMajority { granted: 1 }));
+    assert_eq!(cluster.voter(2).quorum.elect(Duration::from_millis(100)).await, Err(ElectError::NoMajority { granted: 1 }));
     // Once `pair` is in its log, the node commits nothing without the other, which may already have
     // applied that entry.
     cluster.stop(2).await;
@@ -185,7 +185,7 @@ async fn lagging_node_gives_up_the_tie_breaker_once_a_third_member_votes() {
     cluster.restart(1).await;
     let quorum = &cluster.voter(1).quorum;
     quorum.take_tie_breaker(TWO, quorum.pair_state().incarnation(TWO), false).await.expect("taken");
-    assert!(quorum.elect().await.is_err());
+    assert!(quorum.elect(Duration::from_millis(100)).await.is_err());
     cluster.restart(2).await;
     cluster.elect(2).await;
     cluster.wait_applied(1, last).await;

@@ -61,7 +61,7 @@ impl FencePermission {
         self.granted = false;
         if granted {
             let text = format!("{} {} {}\n", self.boot.id, self.boot.suspended_ns, self.incarnation);
-            AtomicFile::durable(&self.path).write(text)?;
+            AtomicFile::volatile(&self.path).write(text)?;
         } else if let Err(error) = fs::remove_file(&self.path)
             && error.kind() != io::ErrorKind::NotFound
         {

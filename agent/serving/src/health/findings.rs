@@ -12,7 +12,7 @@ use crate::{
 use baton_api::{health::local, status::Liveness};
 use baton_cluster::{
     health::{Condition, Severity, Subject, catalog},
-    ids::Role,
+    ids::{MILLISECOND, Role},
     placement::Ineligibility,
 };
 use baton_config::{Announce, Config, Group};
@@ -20,6 +20,8 @@ use baton_host::{clock, workers};
 
 /// The source of the published findings.
 pub const SOURCE: &str = "findings";
+/// A write that usually takes this long multiplies the time of a failover.
+const SLOW_WRITE_MS: u64 = 200;
 /// The interval while there are findings, so that a repair soon shows on all members.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -103,6 +105,11 @@ pub fn of_machine(facts: &Facts) -> Vec<Condition> {
     }
     if let Some(text) = facts.sources.quorum.disk_warning(clock::now()) {
         found.push(catalog::RAFT_LOG_DISK.on_machine(node, text));
+    }
+    let write_ms = facts.sources.quorum.progress().write_ns / MILLISECOND;
+    if write_ms >= SLOW_WRITE_MS {
+        let cause = format!("a write to the Raft log on {node} takes {write_ms} ms, which delays every failover");
+        found.push(catalog::SLOW_DISK.on_machine(node, cause).next("Put `data_dir` on a faster disk, or reduce its load"));
     }
     for member in snapshot.core.unconfigured_voters() {
         let cause = format!(

@@ -127,7 +127,7 @@ impl Log for RaftLog {
             tie_breaker.is_contradicted = self.quorum.is_contradicted();
             tie_breaker.other_incarnation = state.incarnation(pair.other);
         }
-        LogView { raft: self.quorum.view(), disk_hangs: self.quorum.is_disk_hung(), tie_breaker }
+        LogView { raft: self.quorum.view(), disk_hangs: self.quorum.is_disk_hung(), progress: self.quorum.progress(), tie_breaker }
     }
 
     fn partner(&self) -> Option<VoterId> {
@@ -145,9 +145,10 @@ impl Log for RaftLog {
         });
     }
 
-    fn elect(&mut self) {
+    fn elect(&mut self, core: &Core) {
         let quorum = self.quorum();
-        spawn_local(async move { quorum.elect().await.inspect_err(|error| debug!(%error, "not elected")) });
+        let timeout = Duration::from_nanos(core.pre_vote_timeout());
+        spawn_local(async move { quorum.elect(timeout).await.inspect_err(|error| debug!(%error, "not elected")) });
     }
 
     fn step_aside(&mut self, successor: VoterId) {

@@ -11,7 +11,7 @@ use baton_cluster::{
     message::Message,
     pair::{PairSettings, ThirdVote, TieBreakerView},
     time::WallTime,
-    view::{RaftView, View},
+    view::{LogProgress, RaftView, View},
 };
 use baton_node::{
     Input, PairEvent,
@@ -185,7 +185,11 @@ impl Datapath for Simulated<'_, '_> {
 
 impl Log for Simulated<'_, '_> {
     fn view(&mut self, core: &Core) -> LogView {
-        let process = &mut self.0.borrow_mut().process;
+        let host = &mut *self.0.borrow_mut();
+        let (disk, now) = (&host.machine().disk, host.machine().local(host.world.now));
+        let awaited_votes = host.process.raft.awaited_votes(now);
+        let progress = LogProgress { write_ns: disk.reported_write_ns, is_writing: disk.is_writing(), awaited_votes };
+        let process = &mut host.process;
         process.raft_seen = process.raft.status();
         let (leader, term, log_index) = process.raft_seen;
         let mut tie_breaker = TieBreakerView { third: process.raft.third(), ..TieBreakerView::default() };
@@ -195,7 +199,7 @@ impl Log for Simulated<'_, '_> {
             tie_breaker.is_contradicted = process.raft.is_contradicted();
             tie_breaker.other_incarnation = record.incarnation(pair::other(core.settings().me));
         }
-        LogView { raft: RaftView { leader, term, log_index }, disk_hangs: false, tie_breaker }
+        LogView { raft: RaftView { leader, term, log_index }, disk_hangs: false, progress, tie_breaker }
     }
 
     fn partner(&self) -> Option<VoterId> {
@@ -209,13 +213,13 @@ impl Log for Simulated<'_, '_> {
         raft_io::propose(host.world, host.position, host.process, entry);
     }
 
-    fn elect(&mut self) {
+    fn elect(&mut self, core: &Core) {
         let (now, mut host) = (self.now(), self.0.borrow_mut());
         host.trace(">", Command::Elect);
         // The model's membership is fixed, but a real replacement has no vote before its barrier.
         let me = host.world.machines[host.position].id;
         if !host.world.checker.newest().is_some_and(|state| state.is_vacant(me)) {
-            host.process.raft.elect(now);
+            host.process.raft.elect(now, core.pre_vote_timeout());
         }
     }
 

@@ -10,6 +10,7 @@ use super::{Process, Response, reachability::Task};
 use crate::{
     faults::Trigger,
     raft::{Output, RaftMessage},
+    slowness::SlowTrial,
     world::{Event, Payload, World},
 };
 
@@ -61,7 +62,9 @@ pub fn propose(world: &mut World, position: usize, process: &mut Process, entry:
         _ => None,
     };
     let machine = &world.machines[position];
-    let (me, deadline) = (machine.id, machine.local(world.now) + 5 * world.timing.hold_ns());
+    // The agent's channel resends a lost proposal. Here it fails, once it cannot be on its way any more.
+    let timeout = 5 * world.timing.hold_ns() + 6 * world.slow_trial.as_ref().map_or(0, SlowTrial::commit_ns);
+    let (me, deadline) = (machine.id, machine.local(world.now) + timeout);
     match (process.raft.propose(entry.clone()), process.raft.status().0) {
         (Ok(()), _) => process.proposals.push((entry, deadline)),
         (Err(forwarded), Some(leader)) if leader != me => {

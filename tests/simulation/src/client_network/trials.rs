@@ -140,7 +140,7 @@ impl World {
     }
 
     /// A node refuses a group for some time after its resources have failed to start.
-    fn accepts(&self, position: usize, slot: usize) -> bool {
+    pub(crate) fn accepts(&self, position: usize, slot: usize) -> bool {
         let machine = &self.machines[position];
         let Some(agent) = &machine.agent else { return false };
         let report = agent.node.core().report_of(machine.id);

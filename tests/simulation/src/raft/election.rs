@@ -7,7 +7,7 @@ use crate::log::Write;
 
 impl Raft {
     /// Starts a pre-vote. This machine becomes a candidate once a majority would vote for it.
-    pub fn elect(&mut self, now: Nanos) {
+    pub fn elect(&mut self, now: Nanos, timeout: Nanos) {
         if self.leader == Some(self.me) || self.is_joining() {
             return;
         }
@@ -16,7 +16,7 @@ impl Raft {
             self.become_candidate(now);
             return;
         }
-        let request = self.pre_vote.begin(self.me, now);
+        let request = self.pre_vote.begin(self.me, now + timeout);
         let (index, term) = self.log.last();
         for peer in self.peers() {
             self.outputs.push(Output::Send(peer, RaftMessage::PreVote { number: request, last: (term, index) }));
@@ -31,7 +31,7 @@ impl Raft {
         self.term = self.next_term();
         self.voted = Some(self.me);
         self.leader = None;
-        self.role = RaftRole::Candidate { granted: self.me.bit() };
+        self.role = RaftRole::Candidate { granted: self.me.bit(), awaited: !self.me.bit() };
         let write = self.write(Write::Vote(self.term, self.voted));
         let (index, term) = self.log.last();
         if self.has_tie_breaker() {
@@ -39,6 +39,25 @@ impl Raft {
         }
         for peer in self.peers() {
             self.waiting.push((write, peer, RaftMessage::Vote { term: self.term, last: (term, index) }));
+        }
+    }
+
+    /// Returns the voters that have not answered this machine's pre-vote or vote.
+    pub fn awaited_votes(&self, now: Nanos) -> u16 {
+        match self.role {
+            RaftRole::Candidate { awaited, .. } => awaited | self.pre_vote.awaited(now),
+            _ => self.pre_vote.awaited(now),
+        }
+    }
+
+    /// Repeats the unanswered requests for votes, as the channel does on a new connection.
+    pub(super) fn repeat_vote_requests(&mut self) {
+        let RaftRole::Candidate { awaited, .. } = self.role else { return };
+        let (index, term) = self.log.last();
+        for peer in self.peers().into_iter().filter(|peer| awaited & peer.bit() != 0) {
+            if self.waiting.iter().all(|(_, to, _)| *to != peer) {
+                self.outputs.push(Output::Send(peer, RaftMessage::Vote { term: self.term, last: (term, index) }));
+            }
         }
     }
 
@@ -58,9 +77,11 @@ impl Raft {
             self.outputs.push(Output::Send(from, RaftMessage::Voted { term: self.term, granted: false }));
             return;
         }
-        self.depose(term);
-        self.voted = Some(from);
-        self.leader = None;
+        if term == self.term && self.voted == Some(from) {
+            return self.reply_when_durable(from, RaftMessage::Voted { term, granted: true });
+        }
+        // The new term and the vote are one write.
+        (self.term, self.voted, self.leader, self.role) = (term, Some(from), None, RaftRole::Follower);
         let write = self.write(Write::Vote(self.term, self.voted));
         self.waiting.push((write, from, RaftMessage::Voted { term: self.term, granted: true }));
     }
@@ -70,9 +91,10 @@ impl Raft {
             self.depose(term);
             return;
         }
-        let RaftRole::Candidate { granted: votes } = &mut self.role else {
+        let RaftRole::Candidate { granted: votes, awaited } = &mut self.role else {
             return;
         };
+        *awaited &= !from.bit();
         if term != self.term || !granted {
             return;
         }

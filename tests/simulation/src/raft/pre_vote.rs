@@ -1,22 +1,21 @@
 //! The pre-vote before an election, which `Quorum::elect` holds in the agent.
 
-use baton_cluster::ids::{MILLISECOND, Nanos, VoterId};
-
-/// How long replies are accepted, as in the agent.
-const DEADLINE: Nanos = 100 * MILLISECOND;
+use baton_cluster::ids::{Nanos, VoterId};
 
 /// The current request, and the voters that have granted it.
 #[derive(Default)]
 pub(super) struct PreVote {
     number: u64,
     granted: u16,
+    /// The voters that have not replied.
+    awaited: u16,
     until: Nanos,
 }
 
 impl PreVote {
     /// Begins a new pre-vote, and returns its number. Replies to earlier ones are ignored.
-    pub(super) const fn begin(&mut self, me: VoterId, now: Nanos) -> u64 {
-        *self = Self { number: self.number + 1, granted: me.bit(), until: now + DEADLINE };
+    pub(super) const fn begin(&mut self, me: VoterId, until: Nanos) -> u64 {
+        *self = Self { number: self.number + 1, granted: me.bit(), awaited: !me.bit(), until };
         self.number
     }
 
@@ -28,6 +27,16 @@ impl PreVote {
         }
         self.granted |= from.bit();
         Some(self.granted)
+    }
+
+    pub(super) const fn on_reply(&mut self, request: u64, from: VoterId) {
+        if request == self.number {
+            self.awaited &= !from.bit();
+        }
+    }
+
+    pub(super) const fn awaited(&self, now: Nanos) -> u16 {
+        if now < self.until { self.awaited } else { 0 }
     }
 
     /// Ignores all further replies.

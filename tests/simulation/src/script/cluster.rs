@@ -98,6 +98,7 @@ impl Cluster {
             network_pair: (self == Self::NetworkPair).then(|| NetworkPair::scripted(seed)),
             third_member: (self == Self::GrowingPair).then(|| ThirdMember::permanent(seed)),
             replacements: None,
+            slow_trial: None,
         }
     }
 }

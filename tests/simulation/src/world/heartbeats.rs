@@ -153,7 +153,8 @@ impl World {
 
 /// Returns whether the measurement has changed.
 fn measure(meter: &mut Meter, kernel: &Kernel, now: Nanos) -> bool {
-    let contacts = kernel.view().into_values().map(|peer| Contact {
+    let contacts = kernel.view().into_iter().map(|(id, peer)| Contact {
+        id: Some(id),
         acknowledged: peer.lease_basis,
         last_seen: peer.last_seen,
         incarnation: peer.incarnation,

@@ -259,7 +259,7 @@ impl Cluster {
         let start = Instant::now();
         loop {
             // The pre-vote may fail while connections are still being established.
-            drop(self.voter(id).quorum.elect().await);
+            drop(self.voter(id).quorum.elect(Duration::from_millis(100)).await);
             let attempt_start = Instant::now();
             while attempt_start.elapsed() < Duration::from_millis(200) {
                 if self.running.values().all(|voter| voter.quorum.view().leader == Some(VoterId(id))) {

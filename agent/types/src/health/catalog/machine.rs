@@ -143,6 +143,12 @@ declare! {
         manual: "See [disk problems](symptoms.md#the-disk-is-full-hung-or-failed).",
         ..Declaration::WARNING
     };
+    SLOW_DISK = Declaration {
+        code: "slow_disk",
+        examples: &["a write to the Raft log on lb1 takes 500 ms"],
+        manual: "Every failover and command waits for such writes. Put `data_dir` on a faster disk, or reduce its load.",
+        ..Declaration::WARNING
+    };
     SYSCTLS = Declaration {
         code: "sysctls",
         manual: "Baton cannot set a kernel parameter that the VIPs need. Set it as the message describes.",
