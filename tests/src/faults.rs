@@ -7,7 +7,9 @@
 use std::{
     collections::BTreeSet,
     fmt::Write,
-    sync::{Mutex, MutexGuard, PoisonError},
+    net::Ipv4Addr,
+    sync::{Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
 };
 
 use anyhow::{Context, Result};
@@ -16,6 +18,11 @@ use crate::{
     netns::NetNs,
     topology::{CLIENT_NETWORK, Lab, Machine, bridge_port},
 };
+
+/// How long a VRRP router with default timers takes to replace its twin.
+pub const ROUTER_FAILOVER: Duration = Duration::from_millis(3_600);
+/// The mark of the frames that a distributed gateway handles without the network.
+const LOCAL: u32 = 0x6a7e;
 
 /// A rule that drops frames from one machine, to one machine, or between two. At least one of
 /// `from` and `to` is set.
@@ -35,6 +42,7 @@ struct Loss {
 pub struct NetworkFaults {
     ns: NetNs,
     faults: Mutex<Faults>,
+    distributed_gateway: OnceLock<Ipv4Addr>,
 }
 
 #[derive(Debug, Default)]
@@ -47,7 +55,7 @@ struct Faults {
 
 impl NetworkFaults {
     pub(crate) fn new(ns: NetNs) -> Self {
-        Self { ns, faults: Mutex::default() }
+        Self { ns, faults: Mutex::default(), distributed_gateway: OnceLock::new() }
     }
 
     /// Returns the namespace that has the bridges.
@@ -101,6 +109,18 @@ impl NetworkFaults {
         let outbound = loss(&CLIENT_NETWORK, Some(&lab.observer.name), None);
         let replies = ["arp operation reply ", "icmp type echo-reply "];
         self.add_losses(replies.into_iter().map(|selector| Loss { selector: selector.to_owned(), ..outbound.clone() }))
+    }
+
+    /// Lets a gateway answer machines that are cut off, as their own hypervisor or leaf switch would.
+    pub fn distribute_gateway(&self, address: Ipv4Addr) {
+        self.distributed_gateway.get_or_init(|| address);
+    }
+
+    /// Stops flooding the ARP requests for addresses that no machine has, until the lab ends.
+    pub fn stop_flooding(&self) -> Result<()> {
+        let rules = "table bridge flooding { chain forward { type filter hook forward priority 0;\n\
+                     ether daddr ff:ff:ff:ff:ff:ff arp daddr ip != { 192.0.2.0/24, 10.0.0.0/8 } drop\n}\n}\n";
+        self.ns.run_with_input("nft", &["-f", "-"], rules)
     }
 
     /// Replaces all dropping of frames with what `inject` adds, in one step.
@@ -175,7 +195,7 @@ impl NetworkFaults {
     }
 
     fn apply(&self, losses: &BTreeSet<Loss>) -> Result<()> {
-        self.ns.run_with_input("nft", &["-f", "-"], &rules(losses))
+        self.ns.run_with_input("nft", &["-f", "-"], &rules(losses, self.distributed_gateway.get()))
     }
 }
 
@@ -186,11 +206,16 @@ fn loss(network: &impl AsRef<str>, from: Option<&str>, to: Option<&str>) -> Loss
 
 /// Returns the complete rule set. It declares the table before deleting it, so that it also works
 /// the first time.
-fn rules(losses: &BTreeSet<Loss>) -> String {
+fn rules(losses: &BTreeSet<Loss>, distributed_gateway: Option<&Ipv4Addr>) -> String {
     let mut text = String::from(
         "table bridge lab\ndelete table bridge lab\ntable bridge lab {\n chain forward {\n  \
          type filter hook forward priority 0; policy accept;\n",
     );
+    if let Some(ip) = distributed_gateway {
+        let requests = [format!("arp operation request arp daddr ip {ip}"), format!("ip daddr {ip} ip protocol icmp")];
+        let replies = [format!("arp operation reply arp saddr ip {ip}"), format!("ip saddr {ip} ip protocol icmp")];
+        text.extend(requests.iter().chain(&replies).map(|frames| format!("  {frames} meta mark set {LOCAL}\n")));
+    }
     for Loss { network, from, to, percent, selector } in losses {
         text.push_str("  ");
         for (keyword, machine) in [("iifname", from), ("oifname", to)] {
@@ -200,6 +225,9 @@ fn rules(losses: &BTreeSet<Loss>) -> String {
             }
         }
         text.push_str(selector);
+        if distributed_gateway.is_some() && selector.is_empty() {
+            write!(text, "meta mark != {LOCAL} ").unwrap_or_default();
+        }
         if *percent < 100 {
             write!(text, "numgen random mod 100 < {percent} ").unwrap_or_default();
         }

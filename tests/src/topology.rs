@@ -230,8 +230,12 @@ impl Lab {
 
     /// Makes the observer the nodes' default gateway, which a pair probes before it fences early.
     pub fn add_gateway(&self) -> Result<()> {
-        let (gateway, _) = self.observer.client_addresses.context("the observer is not on the client network")?;
+        let gateway = self.gateway()?;
         self.nodes.iter().try_for_each(|node| node.ns.ip(&format!("route add default via {gateway}")))
+    }
+
+    pub fn gateway(&self) -> Result<Ipv4Addr> {
+        Ok(self.observer.client_addresses.context("the observer is not on the client network")?.0)
     }
 
     /// Returns the prefix length of a VIP: that of the subnet for a standard VIP on the client

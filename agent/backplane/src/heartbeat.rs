@@ -31,7 +31,7 @@ pub use self::state::HeartbeatState;
 use baton_cluster::{
     adaptation::{Contact, Meter},
     ids::{Incarnation, MILLISECOND, Nanos, VoterId},
-    pair::LeaseLimit,
+    pair::{LeaseLimit, acknowledgment_due},
     timing::Timing,
 };
 use baton_ebpf::wire;
@@ -164,6 +164,8 @@ struct HeartbeatLoop {
     arrivals: Vec<Arrival>,
     fingerprints: [u64; VoterId::MAX as usize + 1],
     held_lease: bool,
+    /// When the partner's acknowledgments count as missing, if that is less than an interval away.
+    acknowledgment_due: Option<Nanos>,
     meter: Option<Meter>,
 }
 
@@ -180,6 +182,7 @@ impl HeartbeatLoop {
             meter,
             fingerprints: [0; VoterId::MAX as usize + 1],
             held_lease: false,
+            acknowledgment_due: None,
         }
     }
 
@@ -346,6 +349,12 @@ impl HeartbeatLoop {
                 changed = true;
             }
         }
+        let due = self.shared.lease_limit().map(|limit| {
+            let (partner, lease) = (limit.partner, self.tables.control().lease_ns.load());
+            acknowledgment_due(lease, self.tables.lease_basis(partner), self.tables.peer(partner).last_seen.load())
+        });
+        let due = due.filter(|due| *due < now + interval);
+        changed |= std::mem::replace(&mut self.acknowledgment_due, due) != due;
         let lease_end = self.tables.lease_end();
         let steady = !expiry::is_imminent(now, interval, [last_answer.saturating_add(hold), lease_end].into_iter());
         changed |= self.shared.steady.swap(steady, Release) && !steady;

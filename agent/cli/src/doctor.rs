@@ -206,7 +206,7 @@ fn format_recommendation(config: &Config, measured: &[Measurement], proposal: &P
         None => format!("interval = \"{}\" and lease = \"{}\"", duration::show(*interval), duration::show(*lease)),
     };
     let timing = config.shared.timing;
-    let adapts_enough = adaptation_limits(&config.shared).is_some_and(|limits| *stall <= limits.longest_delay());
+    let adapts_enough = adaptation_limits(&config.shared).is_some_and(|limits| *stall <= limits.ceiling);
     let assessment = match timing.lease_ns - timing.interval_ns.min(timing.lease_ns) {
         _ if adapts_enough => "The lease adapts by itself, so set this only if you need a fixed failover time",
         tolerated_stall if tolerated_stall < *stall => "The configured lease is too short",

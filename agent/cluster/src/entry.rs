@@ -133,6 +133,8 @@ pub enum Entry {
         #[serde(default)]
         summary: Option<DrainSummary>,
     },
+    /// Begins a grace period for the node of a pair that has given way after both ran alone (rule 15).
+    Grace { group: GroupId, epoch: Epoch, node: VoterId },
     /// Aborts a move that has not been diverted.
     Abandon {
         group: GroupId,

@@ -73,8 +73,8 @@ mutations! {
     ShortenAtOnce = "shorten_at_once",
     /// Rule 15: a node of a network pair uses a longer lease that its partner may not have applied.
     LengthenUnagreed = "lengthen_unagreed",
-    /// Rule 15: a takeover waits only for the allowance, although the partner may have an extension.
-    IgnoreExtension = "ignore_extension",
+    /// Rule 15: a takeover does not wait for the longer probe time that the partner has declared.
+    IgnoreProbeTime = "ignore_probe_time",
     /// Rule 17: a conclusion that leaves some groups with their owner does not raise its floor.
     KeepFloor = "keep_floor",
     /// Rule 9: an owner counts the acknowledgments of a machine that was replaced.

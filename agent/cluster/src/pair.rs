@@ -41,6 +41,7 @@ mod network;
 mod observations;
 mod permission;
 mod rejoin;
+mod reunion;
 mod rivalry;
 #[cfg(test)]
 mod tests;
@@ -64,8 +65,8 @@ pub use self::{
     fence::FenceAttempt,
     lone_start::LoneStart,
     network::{
-        Beacon, BootRecord, Caretaker, Declaration, LeaseLimit, NetworkCommand, NetworkEvent, NetworkStatus,
-        PartnerRecord, Records, Responder, Stance, takeover_ns, takeover_time,
+        Beacon, BootRecord, Caretaker, Declaration, LeaseLimit, Merit, NetworkCommand, NetworkEvent, NetworkStatus,
+        PartnerRecord, Records, Responder, Stance, acknowledgment_due, takeover_ns, takeover_time,
     },
     observations::{ClientProbe, ClientSide},
     types::{ConfirmationRefused, PairCommand, PairSettings, PairStatus, ThirdVote, TieBreakerView},
@@ -107,6 +108,7 @@ pub(super) struct TwoNode {
     /// Whether a node that boots alone must not start its groups yet, because its partner may be serving them.
     pub(super) delays_barrier: bool,
     rivalry: Rivalry,
+    reunion: reunion::Reunion,
 }
 
 impl TwoNode {

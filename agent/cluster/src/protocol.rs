@@ -45,8 +45,10 @@ impl Protocol {
     pub const SHORTFALLS: Self = Self(13);
     /// Adds the requests that copy and list HAProxy's runtime changes.
     pub const RUNTIME_CHANGES: Self = Self(14);
+    /// Adds [`crate::entry::Entry::Grace`]. The merit in a heartbeat or a beacon implies this version.
+    pub const REUNION: Self = Self(15);
     /// The version of this build.
-    pub const CURRENT: Self = Self::RUNTIME_CHANGES;
+    pub const CURRENT: Self = Self::REUNION;
 }
 
 /// The fields that represent the version in a report.

@@ -23,7 +23,6 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{Epoch, GroupId};
 
 mod assessor;
-pub mod budget;
 mod delivery;
 pub(crate) mod departure;
 mod group;
@@ -43,6 +42,7 @@ pub use self::{
     links::{LinkAnswers, LinkTest, Scope},
     probes::{ProbeReply, ProbeRequest, ProbeResult, can_probe},
 };
+pub use baton_types::arp_budget as budget;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -33,6 +33,8 @@ pub struct View {
     /// The backplane links that have physical ports of their own, with one bit for each. A machine that
     /// can be paused has none (rule 17).
     pub separate_links: u8,
+    /// When the network last delivered a packet for a VIP of this node. Only a node that runs alone reads it.
+    pub last_delivery: Nanos,
     /// Whether all client-facing interfaces of this node are up.
     pub interfaces_up: bool,
     /// If some interfaces are down, the groups that need none of them.

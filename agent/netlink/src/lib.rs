@@ -20,7 +20,7 @@ mod transport;
 
 pub use connections::{conntrack, sock_diag, translations};
 pub use error::NetlinkError;
-pub use neighbor::{announce, beacon, claim, frame, listener, membership, packet};
+pub use neighbor::{announce, beacon, budgets, claim, frame, listener, membership, packet};
 pub use rtnl::{
     address, bypass, exported, fdb, guest_ports, inherited, link, link_cache, neighbor_table, route, rule, tc, vrf,
     watch,

@@ -4,15 +4,16 @@ use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use baton_netlink::{
     RequestSocket, address,
+    budgets::Port,
     frame::Frame,
     link,
     listener::{Family, Listener},
     packet::PacketSocket,
     route,
 };
+use baton_types::arp_budget::Purpose;
 
-/// How long one request waits for answers. Some switches disable a port that sends more than 15 ARP packets
-/// per second, and the agent sends some too.
+/// How long one request waits for answers.
 const ROUND: Duration = Duration::from_millis(200);
 const FRAMES_MAX: usize = 1_024;
 
@@ -20,6 +21,7 @@ const FRAMES_MAX: usize = 1_024;
 pub struct NeighborProbe {
     address: IpAddr,
     interface: u32,
+    port: Port,
     request: Frame,
     sender: PacketSocket,
     listener: Listener,
@@ -31,7 +33,7 @@ impl NeighborProbe {
     pub fn open(address: IpAddr) -> Option<Self> {
         let mut netlink = RequestSocket::open().ok()?;
         let interface = route::next_hop(&mut netlink, address, None).filter(|hop| hop.gateway.is_none())?.index;
-        let mac = link::by_index(&mut netlink, interface).ok()?.mac?;
+        let link = link::by_index(&mut netlink, interface).ok()?;
         let own = address::list_in_order(&mut netlink, interface).ok()?;
         let source =
             own.iter().find(|own| own.is_machine_address() && address::share_network(own.ip, address, own.prefix))?;
@@ -39,7 +41,8 @@ impl NeighborProbe {
         Some(Self {
             address,
             interface,
-            request: Frame::probe(address, mac, source.ip)?,
+            port: Port::of(&link),
+            request: Frame::probe(address, link.mac?, source.ip)?,
             sender: PacketSocket::open(interface).ok()?,
             listener: Listener::open(interface, family).ok()?,
             netlink,
@@ -48,6 +51,12 @@ impl NeighborProbe {
 
     /// Sends one request, and returns the number of machines that have the address, including this one.
     pub async fn count_holders(&mut self) -> usize {
+        while self.address.is_ipv4()
+            && let Err(wait) =
+                self.port.with_budget(|now, budget| budget.spend(now, Purpose::Optional).map_err(|due| due.since(now)))
+        {
+            tokio::time::sleep(wait).await;
+        }
         self.listener.receive(FRAMES_MAX, drop);
         let assigned = address::find(&mut self.netlink, self.interface, &[self.address].into());
         let is_local = assigned.is_ok_and(|found| !found.is_empty());

@@ -39,7 +39,12 @@ pub struct DiskHealth {
 
 impl DiskHealth {
     pub fn new(dir: &Path) -> Self {
-        Self { dir: dir.to_owned(), write_started: AtomicU64::new(0), samples: Default::default(), full: Mutex::default() }
+        Self {
+            dir: dir.to_owned(),
+            write_started: AtomicU64::new(0),
+            samples: Default::default(),
+            full: Mutex::default(),
+        }
     }
 
     /// Runs a write to the Raft log, and records its start time while it is in progress.
@@ -153,7 +158,9 @@ mod tests {
             disk.record(took_ms * MILLISECOND);
             assert_eq!((disk.write_ns(), disk.is_suspect()), (usual_ms * MILLISECOND, usual_ms == 0));
         }
-        disk.track_write(|| assert!(!disk.is_hung(clock::now() + 2 * SECOND) && disk.is_hung(clock::now() + 4 * SECOND)));
+        disk.track_write(|| {
+            assert!(!disk.is_hung(clock::now() + 2 * SECOND) && disk.is_hung(clock::now() + 4 * SECOND))
+        });
         disk.record(MILLISECOND);
         assert_eq!(disk.write_ns(), 0);
     }

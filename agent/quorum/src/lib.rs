@@ -40,7 +40,6 @@ use self::{
     startup::{
         catch_up::CatchUp,
         first_start::{self, StartMode},
-        resync,
     },
     state_machine::{AppliedEvents, SharedAppliedState, StateMachine},
     tie_breaker::{TIE_BREAKER, TieBreaker, may_append},
@@ -61,7 +60,10 @@ pub use self::{
     error::{ElectError, ProposeError, QuorumError},
     members::MembershipChange,
     rpc::server::ProposalHook,
-    startup::{formation::Formation, resync::prepare_resync},
+    startup::{
+        formation::Formation,
+        resync::{ensure_not_overruled, prepare_resync},
+    },
     tie_breaker::TieBreakerError,
 };
 
@@ -85,7 +87,7 @@ pub struct QuorumConfig {
     /// Whether both nodes can become alone, because the network is the tie-breaker (rule 15).
     pub may_split: bool,
     /// Whether this node must give up its log if the other node runs alone. With fence devices, that
-    /// applies after a reboot, and otherwise after the node has lost a comparison of the logs.
+    /// applies after a reboot.
     pub check_overruled: bool,
     /// The cluster's lease duration. Raft's leader lease is never longer.
     pub lease_ns: Nanos,
@@ -182,8 +184,8 @@ impl Quorum {
             channel.record_incarnation(peer, service.incarnation(peer));
         }
         channel.serve(service.handler());
-        if partner.is_some() && config.check_overruled && !first && (config.may_split || tie_breaker.is_alone()) {
-            resync::ensure_not_overruled(&channel, me, &voters, config.may_split).await?;
+        if partner.is_some() && config.check_overruled && !first && tie_breaker.is_alone() {
+            ensure_not_overruled(&channel, me, &voters, false).await?;
         }
         if first {
             let origin = first_start::query_peers(&channel, me, &voters, config.two_nodes, &formation).await;
@@ -206,13 +208,19 @@ impl Quorum {
                     return Err(QuorumError::CreatedAlone { peer });
                 }
                 StartMode::Joining => {
+                    tie_breaker.set_copying(true);
                     tracing::info!("found an existing cluster; waiting for an operator to add this member")
                 }
             }
         }
         service.catch_up.set(CatchUp::read(&config.data_dir).map_err(io_error)?).ok();
         let votes = Arc::<AwaitedVotes>::default();
-        let network = Network { channel: Arc::clone(&channel), log: log.clone(), tie_breaker: tie_breaker.clone(), votes: votes.clone() };
+        let network = Network {
+            channel: Arc::clone(&channel),
+            log: log.clone(),
+            tie_breaker: tie_breaker.clone(),
+            votes: votes.clone(),
+        };
         let settings = Arc::new(settings::raft_config(&config.cluster, config.lease_ns, config.snapshot_entries));
         let raft = start_raft(me, settings, network, log.clone(), machine).await?;
         if service.raft.set(raft.clone()).is_err() {

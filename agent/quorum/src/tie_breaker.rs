@@ -60,6 +60,9 @@ pub(super) struct TieBreaker {
     /// Whether the other node may have a log that does not begin like this one.
     may_have_foreign_log: AtomicBool,
     is_contradicted: AtomicBool,
+    /// Whether this node has begun with an empty log, and has not received all committed entries. The part that it
+    /// has may end at a time when it was alone.
+    is_copying: AtomicBool,
     may_split: bool,
 }
 
@@ -73,6 +76,7 @@ impl TieBreaker {
             request_lock: RwLock::new(()),
             may_have_foreign_log: AtomicBool::new(may_split),
             is_contradicted: AtomicBool::new(false),
+            is_copying: AtomicBool::new(false),
             may_split,
         })
     }
@@ -85,14 +89,22 @@ impl TieBreaker {
 
     /// Returns whether this node is alone as of the end of its log.
     pub fn is_alone(&self) -> bool {
-        self.pair_state().alone() == Some(self.me)
+        self.is_alone_in(&self.pair_state())
+    }
+
+    fn is_alone_in(&self, pair: &TieBreakerState) -> bool {
+        pair.alone() == Some(self.me) && !self.is_copying.load(Relaxed)
+    }
+
+    pub fn set_copying(&self, is_copying: bool) {
+        self.is_copying.store(is_copying, Relaxed);
     }
 
     /// Whether no Raft message may pass between the nodes. A node that has never started in this log may
     /// have that of a former cluster, whose entries Raft would take for the same ones.
     pub fn rejects_partner_log(&self, pair: &TieBreakerState) -> bool {
         let has_never_started = pair.partner(self.me).is_some_and(|other| pair.incarnation(other) == 0);
-        self.may_have_foreign_log.load(Relaxed) && has_never_started && pair.alone() == Some(self.me)
+        self.may_have_foreign_log.load(Relaxed) && has_never_started && self.is_alone_in(pair)
     }
 
     /// Whether Raft's messages to and from `peer` are blocked. See [`Self::rejects_partner_log`].
@@ -100,6 +112,16 @@ impl TieBreaker {
         self.may_have_foreign_log.load(Relaxed) && {
             let pair = self.pair_state();
             pair.partner(self.me) == Some(peer) && self.rejects_partner_log(&pair)
+        }
+    }
+
+    /// Whether `peer` is a third machine that must not get this node's entries yet. Until `pair` is committed, the
+    /// partner's log may replace them.
+    pub fn withholds_from(&self, peer: VoterId) -> bool {
+        self.may_split && {
+            let pair = self.pair_state();
+            let was_alone = self.view.lock().unwrap_or_else(PoisonError::into_inner).state.alone.is_some();
+            pair.partner(self.me).is_some_and(|partner| partner != peer) && (was_alone || self.is_held_in(&pair))
         }
     }
 
@@ -130,7 +152,7 @@ impl TieBreaker {
 
     fn is_held_in(&self, pair: &TieBreakerState) -> bool {
         let mut pending_claim = self.pending_claim();
-        if pair.alone() == Some(self.me) {
+        if self.is_alone_in(pair) {
             *pending_claim = None;
             return true;
         }
@@ -204,6 +226,10 @@ impl TieBreaker {
         let pair = self.pair_state();
         if pair.partner(self.me) != Some(other) {
             return Err(TieBreakerError::NotAPair);
+        }
+        // The partner has failed during the copy, so this node continues with what it has.
+        if self.is_copying.swap(false, Relaxed) && self.is_alone_in(&pair) {
+            return Ok(());
         }
         if pair.alone().is_some_and(|alone| !forced || alone == self.me) {
             return Err(TieBreakerError::AlreadyAlone);

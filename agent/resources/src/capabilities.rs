@@ -324,11 +324,11 @@ pub struct Milestones {
 /// A resource whose addresses are announced to the network by [announcers](crate::vip::Announcer).
 /// Its start makes the first announcement, and its stop and drain withdraw it.
 pub trait Announced: Send {
-    /// Repeats the announcement, and resumes a suspended one.
+    /// Announces all VIPs at once, and resumes a suspended announcement.
     fn announce(&mut self);
 
-    /// Repeats the announcement of the VIPs whose turn it is.
-    fn refresh(&mut self, turn: baton_netlink::announce::Turn);
+    /// Repeats the announcement of the VIPs that are due, and of those that the ARP budget has held back.
+    fn repeat(&mut self, is_due: &dyn Fn(std::net::IpAddr) -> bool);
 
     /// Asks the cloud providers to deliver the VIPs to this node, which is about to own them in `epoch`.
     fn attract(&mut self, epoch: Epoch) -> Work<'static, ()>;

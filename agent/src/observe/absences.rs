@@ -38,6 +38,7 @@ struct Away {
     timeout: Option<Nanos>,
     /// When the fault ended. The node has returned once it also has a lease again.
     ended_at: Option<Nanos>,
+    has_crashed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -71,11 +72,6 @@ impl Absences {
             }
             Cause::Initial | Cause::Request | Cause::Standby | Cause::Shutdown | Cause::Resource => return,
         };
-        if !self.away.contains_key(&node)
-            && let Some(evidence) = core.crash_evidence(node)
-        {
-            info!(node = %node.name(), evidence = evidence.describe(), "the previous owner appears to have crashed");
-        }
         let away = self.away.entry(node).or_insert_with(|| Away {
             since: since.max(context.snapshot.datapath.started),
             cause,
@@ -83,6 +79,7 @@ impl Absences {
             epochs: BTreeMap::new(),
             timeout: Some(DEFAULT_CONNECTION_GRACE),
             ended_at: None,
+            has_crashed: false,
         });
         away.epochs.insert(group.to_string(), lost_epoch);
         away.timeout = away.timeout.map(|timeout| timeout.max(core.settings().connection_grace(group)));
@@ -122,6 +119,10 @@ impl Component for Absences {
     fn update(&mut self, context: &mut Context<'_>) {
         let (snapshot, now) = (context.snapshot, context.snapshot.now());
         for (node, mut away) in std::mem::take(&mut self.away) {
+            if let Some(evidence) = snapshot.core.crash_evidence(node).filter(|_| !away.has_crashed) {
+                info!(node = %node.name(), evidence = evidence.describe(), "the previous owner appears to have crashed");
+                away.has_crashed = true;
+            }
             let peer = snapshot.peer(node);
             let has_links = snapshot.core.report_of(node).is_some_and(|report| report.interfaces_up);
             let has_ended = snapshot.receives_heartbeats(node)

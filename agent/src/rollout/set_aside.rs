@@ -1,9 +1,12 @@
 //! Keeps and reports what a node of a pair loses when it sets its Raft log aside.
 //!
-//! The agent that moves the log exits before it knows the other node's. It leaves a marker, and the
-//! next agent continues once it has rejoined.
+//! The log is moved before the other node's is known. A marker remains until the node has rejoined.
 
-use std::{fs, path::PathBuf, sync::Arc};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
@@ -81,13 +84,18 @@ impl Rollouts {
             let loss = Loss { description: description.clone(), copies, decided_by: revisions.next_number() };
             AtomicFile::durable(&data_dir.join(UNDECIDED)).write(serde_json::to_vec(&loss)?)?;
         }
+        let is_worthless = discarded.is_none() && changes == Some(Changes::None);
         if !old_log.is_empty() {
+            if is_worthless && let Some(name) = Path::new(old_log).file_name() {
+                fs::remove_dir_all(data_dir.join(name)).ok();
+            }
             fs::remove_file(data_dir.join(SET_ASIDE_MARKER))?;
         }
         if discarded.is_some() {
             self.journal.set(Progress::default())?;
         }
-        Ok((!old_log.is_empty()).then(|| format!("{description}; the old log is in {old_log}")))
+        let text = if is_worthless { description } else { format!("{description}; the old log is in {old_log}") };
+        Ok((!old_log.is_empty()).then_some(text))
     }
 
     fn copy_files(&self, progress: &Progress) -> Result<PathBuf> {

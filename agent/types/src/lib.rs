@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 pub mod announcement;
+pub mod arp_budget;
 pub mod attribute;
 pub mod backoff;
 pub mod gate;

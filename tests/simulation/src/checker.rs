@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use baton_cluster::{
     command::GateRole,
-    entry::{Entry, Verdict},
+    entry::{Entry, TieBreakerEntry, Verdict},
     ids::{GroupId, Index, VoterId},
     state::State,
 };
@@ -90,8 +90,8 @@ pub struct Checker {
     states: VecDeque<((Index, u64), State)>,
     /// The term of each entry that a machine has applied.
     applied: BTreeMap<VoterId, BTreeMap<Index, u64>>,
-    /// Whether two machines have committed different entries, each with the tie-breaker vote.
-    has_split: bool,
+    /// Whether both nodes of a network pair have held the tie-breaker vote, or have served, at the same time.
+    pub has_split: bool,
     leaders: BTreeMap<u64, VoterId>,
     pub commands: CommandLedger,
     /// The first violation.
@@ -126,7 +126,7 @@ impl Checker {
             let mut first: Option<VoterId> = None;
             for machine in machines.iter().filter(|machine| accepts(machines, machine, slot, now)) {
                 match first {
-                    Some(_) if is_excused => self.statistics.named_risks = 1,
+                    Some(_) if is_excused => (self.statistics.named_risks, self.has_split) = (1, true),
                     Some(other) => {
                         let (a, b) = (epoch_of(machines, other, slot), epoch_of(machines, machine.id, slot));
                         let description = format!(
@@ -150,9 +150,15 @@ impl Checker {
         }
     }
 
+    /// A follower applies entries before they are on its disk, and may take over without them after a crash.
+    pub fn forget_applied_after(&mut self, who: VoterId, durable: Index) {
+        self.applied.entry(who).or_default().retain(|index, _| *index <= durable);
+    }
+
     /// Forgets a machine's log, which it has set aside for that of its partner. That log ends at `last`.
     pub fn forget_log(&mut self, who: VoterId, partner: VoterId, last: Index) {
         self.statistics.logs_set_aside += 1;
+        self.has_split = true;
         self.applied.remove(&who);
         let kept = self.applied.get(&partner);
         self.entries.retain(|(index, _), _| *index <= last);
@@ -168,7 +174,8 @@ impl Checker {
             self.record_violation(now, format!("logs differ: {who} has replaced a committed entry before {index}"));
         }
         let is_new = !self.entries.contains_key(&place);
-        self.has_split |= is_new && index <= self.newest_index();
+        let overrules = matches!(entry, Some(Entry::TieBreaker(TieBreakerEntry::Alone { forced: true, .. })));
+        self.has_split |= is_new && (index <= self.newest_index() || (overrules && branch.term > 0));
         let known = self.entries.entry(place).or_insert_with(|| entry.cloned());
         if known.as_ref() != entry {
             let description = format!("logs differ: {who} applied {entry:?} at {index}, others {known:?}");

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use baton_cluster::{
     command::{Electorate, GateRole},
     ids::{Epoch, Incarnation, Index, Nanos, VoterId},
-    pair::LeaseLimit,
+    pair::{Declaration, LeaseLimit, acknowledgment_due},
     view::PeerView,
 };
 use baton_ebpf::{
@@ -60,6 +60,8 @@ pub struct PeerSummary {
     /// index and unreachable voters in its newest heartbeat.
     peers: [(bool, Incarnation, bool, u8, u64, Index, u16); VOTERS_MAX],
     holds_lease: bool,
+    /// The partner's declaration, and when its acknowledgments count as missing if that is near.
+    partner: Option<(Option<Declaration>, Option<Nanos>)>,
 }
 
 /// A heartbeat between the two steps of the program.
@@ -280,8 +282,13 @@ impl Kernel {
 
     /// A peer is unreachable if it has sent no heartbeat for a hold, not counting this machine's
     /// last stall.
-    pub fn summary(&self, now: Nanos, hold_ns: Nanos) -> PeerSummary {
+    pub fn summary(&self, now: Nanos, hold_ns: Nanos, interval_ns: Nanos) -> PeerSummary {
         let mut summary = PeerSummary { holds_lease: now < self.control.lease_end, ..PeerSummary::default() };
+        summary.partner = self.control.limit.and_then(|limit| self.peers.get(&limit.partner)).map(|row| {
+            let due = acknowledgment_due(self.electorate.lease_ns, row.stamp, row.seen);
+            let declaration = row.newest.and_then(|heartbeat| heartbeat.limit).map(|limit| limit.declaration);
+            (declaration, (due < now + interval_ns).then_some(due))
+        });
         for (peer, row) in &self.peers {
             if let Some(heartbeat) = row.newest {
                 let reachable = now.saturating_sub(row.seen.max(self.control.stalls.last_end)) <= hold_ns;

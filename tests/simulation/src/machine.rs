@@ -92,6 +92,12 @@ impl Machine {
         held.and_then(|kernel| kernel.gates.get(group)).map_or(GateRole::Closed, |gate| gate.1)
     }
 
+    /// Returns the local time if the machine serves a group now, and 0 otherwise.
+    pub fn served_at(&self, now: Instant) -> Nanos {
+        let slots = self.kernel.as_ref().map_or(0, |kernel| kernel.gates.len());
+        if (0..slots).any(|slot| matches!(self.role(slot, now), GateRole::Owner { .. })) { self.local(now) } else { 0 }
+    }
+
     /// Queues an event until the machine resumes.
     pub fn defer(&mut self, event: Event) {
         if self.backlog.len() < BACKLOG_MAX || !event.is_packet() {

@@ -110,7 +110,7 @@ impl Mutation {
 
     /// Returns whether the rule concerns the network tie-breaker (rule 15).
     pub fn concerns_network_pair(self) -> bool {
-        matches!(self, Self::OverwriteCommitted | Self::CommitBeforeAlone | Self::Core("ignore_extension"))
+        matches!(self, Self::OverwriteCommitted | Self::CommitBeforeAlone | Self::Core("ignore_probe_time"))
     }
 
     /// Returns whether the rule concerns adding a third member to a pair (rule 12).

@@ -28,8 +28,10 @@ pub struct NetworkPair {
     random: Random,
     /// The longest time that the target needs to answer.
     target_delay: Nanos,
-    /// Whether the network strips the beacons from ARP requests.
+    /// Whether the network drops the beacons, because it floods no ARP request and filters the others.
     drops_beacons: bool,
+    /// Whether each node has a gateway of its own, which answers while the node's link is silent.
+    is_distributed: bool,
     /// Whether the nodes cannot exchange ARP, although both may reach the target.
     isolates_ports: bool,
     /// The longest time between two of the short faults that every layout has.
@@ -51,6 +53,7 @@ impl NetworkPair {
             random: Random::new(seed, 15),
             target_delay: MILLISECOND,
             drops_beacons: false,
+            is_distributed: false,
             isolates_ports: false,
             calm_ns: 0,
             risks: Risks::default(),
@@ -61,8 +64,14 @@ impl NetworkPair {
         let mut pair = Self::scripted(seed);
         pair.target_delay = [1, 1, 1, 4, 60][pair.random.index(5)] * MILLISECOND;
         pair.drops_beacons = pair.random.per_mille(100);
+        pair.is_distributed = pair.random.per_mille(150);
         pair.calm_ns = [65, 400, 2_000][pair.random.index(3)] * MILLISECOND;
         pair
+    }
+
+    /// Returns what the target's answers add to a takeover, or `None` if the status promises no time.
+    pub fn time_for_probes(&self) -> Option<Nanos> {
+        (!self.drops_beacons).then_some(3 * self.target_delay)
     }
 
     /// Returns the factor by which the short faults are rarer, so that the long waits can also end.
@@ -73,7 +82,10 @@ impl NetworkPair {
 
 impl World {
     fn reaches_target(&self, position: usize) -> bool {
-        self.is_attached(position) && !self.client_network.has(Distraction::GatewayDown)
+        let machine = &self.machines[position];
+        let is_distributed = self.network_pair.as_ref().is_some_and(|pair| pair.is_distributed);
+        let has_own_gateway = is_distributed && machine.powered && machine.client_link_up;
+        (has_own_gateway || self.is_attached(position)) && !self.client_network.has(Distraction::GatewayDown)
     }
 
     fn passes_arp(&self) -> bool {
@@ -84,6 +96,9 @@ impl World {
     pub fn execute_network_command(&mut self, position: usize, asker: Asker, command: NetworkCommand) {
         let (reaches_target, passes_arp) = (self.reaches_target(position), self.passes_arp());
         let is_vip_answered = passes_arp && self.probe_client_network(position).vip_answered == Some(true);
+        if matches!(command, NetworkCommand::Beacon(beacon) if beacon.stance.is_some()) {
+            self.tell(position, asker, self.now, NetworkEvent::BeaconSent);
+        }
         let Some(pair) = &mut self.network_pair else { return };
         let soon = self.now + pair.random.spread(MILLISECOND / 20, MILLISECOND / 2);
         match command {
@@ -91,9 +106,12 @@ impl World {
                 let arrival = self.now + pair.random.range(pair.target_delay / 2, pair.target_delay);
                 self.tell(position, asker, arrival, NetworkEvent::TargetAnswered { sent: at, by_ping: true });
             }
-            NetworkCommand::AskVips { .. } if is_vip_answered => {
-                let responder = Responder { address: [192, 0, 2, 10].into(), mac: None, has_other_key: false };
-                self.tell(position, asker, soon, NetworkEvent::VipAnswered(responder));
+            NetworkCommand::AskVips { .. } => {
+                self.tell(position, asker, self.now, NetworkEvent::VipsAsked);
+                if is_vip_answered {
+                    let responder = Responder { address: [192, 0, 2, 10].into(), mac: None, has_other_key: false };
+                    self.tell(position, asker, soon, NetworkEvent::VipAnswered(responder));
+                }
             }
             NetworkCommand::Beacon(beacon) if passes_arp && !pair.drops_beacons => {
                 for listener in [Asker::Agent, Asker::RestartHelper] {
@@ -104,7 +122,7 @@ impl World {
                 self.machines[position].records = records;
                 self.tell(position, asker, soon, NetworkEvent::Stored(records.partner));
             }
-            NetworkCommand::AskTargets { .. } | NetworkCommand::AskVips { .. } | NetworkCommand::Beacon(_) => {}
+            NetworkCommand::AskTargets { .. } | NetworkCommand::Beacon(_) => {}
         }
     }
 
@@ -123,6 +141,10 @@ impl World {
 
     /// Sets the log of a defeated node aside, if its partner confirms that it is still alone.
     pub fn settle_defeat(&mut self, position: usize) {
+        let machine = &self.machines[position];
+        if self.network_pair.is_some() {
+            self.checker.forget_applied_after(machine.id, machine.disk.durable.log.last().0);
+        }
         if !std::mem::take(&mut self.machines[position].is_defeated) {
             return;
         }

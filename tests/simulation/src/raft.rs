@@ -68,8 +68,12 @@ pub struct Raft {
     tie_breaker: Option<TieBreaker>,
     /// Whether the cluster is, or was, a pair.
     of_pair: bool,
+    /// Whether its tie-breaker is the network.
+    may_split: bool,
     /// See [`super::log::Durable::is_joining`].
     was_set_aside: bool,
+    /// Whether it has begun with an empty log, and has not received all committed entries.
+    is_copying: bool,
     leader: Option<VoterId>,
     leader_seen: Nanos,
     /// The numbers of the last submitted write and of the last completed one.
@@ -97,7 +101,9 @@ impl Raft {
             pre_vote: PreVote::default(),
             tie_breaker: None,
             of_pair: false,
+            may_split: false,
             was_set_aside: disk.is_joining,
+            is_copying: disk.is_joining && disk.log.last().0 == 0,
             leader: None,
             leader_seen: 0,
             writes: 0,
@@ -116,6 +122,7 @@ impl Raft {
     /// Makes this a node of a pair with a tie-breaker, or the third member that may join them.
     pub fn of_pair(mut self, mutation: Option<Mutation>, may_split: bool) -> Self {
         self.of_pair = true;
+        self.may_split = may_split;
         if self.me != members::THIRD {
             self.tie_breaker = Some(TieBreaker::new(mutation, may_split));
         }
@@ -197,10 +204,7 @@ impl Raft {
             if self.waiting[index].0 <= write {
                 let (_, to, message) = self.waiting.remove(index);
                 match message {
-                    // The tie-breaker's vote.
-                    RaftMessage::Voted { term, granted } if to == self.me => {
-                        self.on_voted(VoterId(0), term, granted && self.has_tie_breaker());
-                    }
+                    RaftMessage::Voted { term, granted } if to == self.me => self.on_voted(to, term, granted),
                     message => self.outputs.push(Output::Send(to, message)),
                 }
             } else {
@@ -317,6 +321,7 @@ impl Raft {
             self.write(Write::Append(at, new));
         }
         self.reply_when_durable(from, RaftMessage::Appended { term: self.term, matched: true, index: matched.last });
+        self.is_copying &= matched.last < commit;
         self.commit_to(commit.min(matched.last));
     }
 
@@ -362,6 +367,10 @@ impl Raft {
             next[row] = next[row].max(matched[row] + 1);
             self.advance();
         } else {
+            if self.of_pair && index == 0 {
+                // The node has set its log aside.
+                matched[row] = 0;
+            }
             next[row] = (index + 1).clamp(matched[row] + 1, last + 1);
             self.replicate(from);
         }
@@ -378,6 +387,9 @@ impl Raft {
             return;
         };
         let from = next[usize::from(to.0)];
+        if self.withholds_from(to) {
+            return;
+        }
         if self.has_tie_breaker_entry(matched[usize::from(self.me.0)]) {
             // A tie-breaker entry is not replicated before it is durable on this machine.
             return;

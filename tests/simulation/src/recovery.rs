@@ -23,7 +23,7 @@ pub const SETTLED_MAX_NS: u64 = 9_000_000_000;
 /// The extra time allowed if a start has failed, because a node then refuses the group for 30
 /// seconds.
 pub const REFUSAL_MAX_NS: u64 = 36_000_000_000;
-/// The extra time for a network pair, whose node may wait for a long extension and then copy the log.
+/// The extra time for a network pair, whose node may wait for a target and then copy the log.
 const REJOIN_MAX_NS: u64 = 4_000_000_000;
 /// A lease that has grown slows down the barriers, a conclusion and each phase of a membership change.
 const RECOVERY_LEASES: u64 = 5;

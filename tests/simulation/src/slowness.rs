@@ -5,6 +5,7 @@ use baton_cluster::ids::{MILLISECOND, Nanos, Role};
 
 use crate::{
     clock::{DRIFT_PPM_MAX, Instant},
+    network_pair::NetworkPair,
     random::Random,
     world::{Event, World},
 };
@@ -68,12 +69,19 @@ impl World {
                 let conditions = &mut self.network.conditions;
                 conditions.delay_min = conditions.delay_min.max(trial.link_ns * step.min(RAMP_STEPS) / RAMP_STEPS);
                 conditions.delay_max = conditions.delay_max.max(conditions.delay_min + 1);
-                return self.queue.push(self.now + if trial.link_ns > 0 { 6 * CHECK_INTERVAL } else { 0 }, Event::SlowTrial);
+                return self
+                    .queue
+                    .push(self.now + if trial.link_ns > 0 { 6 * CHECK_INTERVAL } else { 0 }, Event::SlowTrial);
             }
             Stage::NotBegun | Stage::SlowingDown { .. } => self.slow_down_disks_and_crash(),
             Stage::Crashed { owner, at, bound } => {
                 if self.client_server(0).is_some_and(|server| server != owner) {
                     self.checker.statistics.slow_failovers += 1;
+                    self.done = true;
+                } else if self.now <= at + 2 * self.timing.hold_ns()
+                    && self.machines.iter().any(|it| it.raft_role == 'q')
+                {
+                    // The leader has stepped aside before it could know of the crash, which costs an election.
                     self.done = true;
                 } else if self.now > at + bound {
                     let description = format!("the failover takes more than {} ms", bound / MILLISECOND);
@@ -98,7 +106,10 @@ impl World {
             }
         }
         let promised = self.machines[owner].agent.as_ref().map_or(0, |agent| agent.node.core().failover_time());
-        let waits = promised.max(self.groups[0].failover_delay) + FIXED_COST;
+        let Some(probes) = self.network_pair.as_ref().map_or(Some(0), NetworkPair::time_for_probes) else {
+            return self.done = true;
+        };
+        let waits = probes + promised.max(self.groups[0].failover_delay) + FIXED_COST;
         let bound = waits * 1_000_000 / (1_000_000 - DRIFT_PPM_MAX) + 3 * trial.write_ns + HOPS * trial.link_ns;
         trial.stage = Stage::Crashed { owner, at: self.now, bound };
         let description = format!("! writes take {} ms, and the machine crashes", trial.write_ns / MILLISECOND);

@@ -195,7 +195,8 @@ mutations! {
     take_void: 2 voters, 1500 seeds from 1;
     permission_stays: 2 voters, 300 seeds from 1;
     keep_own_lease: 2 voters, 100 seeds from 1;
-    ignore_extension: 2 voters, 1000 seeds from 1;
+    commit_before_alone: 2 voters, 3000 seeds from 1;
+    ignore_probe_time: 2 voters, 1000 seeds from 1;
     overwrite_committed: 2 voters, 3000 seeds from 1;
     stay_cut_off: 3 voters, 50 seeds from 1;
     leave_uncompared: 3 voters, 500 seeds from 1;

@@ -19,11 +19,13 @@ use super::{
 };
 use crate::{
     baton::{Baton, GROUP, Profile},
+    faults::ROUTER_FAILOVER,
     keepalived::Keepalived,
     pause::PausedMachine,
     scene::{Builder, Scene},
     stall::repeat_if_stalled,
     system::{System, stall_limit_ns},
+    topology::CLIENT_NETWORK,
     vm::cluster,
 };
 
@@ -256,8 +258,19 @@ impl Exercise {
     pub fn cut_power(&mut self, owner: usize) -> Result<()> {
         let node = self.scene.lab.nodes[owner].clone();
         let lab = &self.scene.lab;
+        if lab.has(Trait::DistributedGateway) {
+            // An agent that outlived its cables would go on serving.
+            self.scene.system.pause(owner)?;
+        }
+        if lab.has(Trait::RouterPair) {
+            lab.network_faults().cut_off(&lab.clients[1].name, &[CLIENT_NETWORK])?;
+        }
         lab.network_faults().cut_off(&node.name, &lab.networks())?;
         self.scene.system.kill(owner)?;
+        if lab.has(Trait::RouterPair) {
+            thread::sleep(ROUTER_FAILOVER);
+            lab.network_faults().replace(|faults| faults.cut_off(&node.name, &lab.networks()))?;
+        }
         lab.networks().iter().try_for_each(|network| lab.network_faults().link_down(&node.name, network))?;
         self.eventually(|this| this.connect(1 - owner, |host| host != Some(owner)))?;
         // The reboot discards the gate's records.

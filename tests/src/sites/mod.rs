@@ -47,6 +47,12 @@ pub enum Trait {
     ArpInspection,
     /// The switch answers ARP from its cache.
     ArpSuppression,
+    /// The switch floods no ARP request for an address that it does not know.
+    NoFlooding,
+    /// The gateway also answers a machine that is cut off, as with OVN or an anycast gateway.
+    DistributedGateway,
+    /// The active router fails together with the owner, and its twin takes over as with VRRP.
+    RouterPair,
     /// The gateway answers ARP after 60 ms.
     SlowGateway,
     /// The gateway answers each machine once per second.
@@ -89,8 +95,8 @@ const DIMENSIONS: [&[Trait]; 13] = [
     &[HostFirewall],
     &[SourceFilter],
     &[ArpInspection],
-    &[ArpSuppression],
-    &[SlowGateway, RateLimitedGateway],
+    &[ArpSuppression, NoFlooding],
+    &[SlowGateway, RateLimitedGateway, DistributedGateway, RouterPair],
     &[ConflictDetection],
     &[Dhcp],
     &[UnprivilegedLxc, DockerCapabilities, BackportedTcx, NoTcx, NoAtomicExchange, NoPidfd, NoRealtime],

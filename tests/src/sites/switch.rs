@@ -15,6 +15,12 @@ pub fn set_up(lab: &Lab) -> Result<()> {
     let mut rules = String::from("iifname @exceeded_the_arp_rate drop\n");
     // The observer's requests are not part of the site.
     writeln!(rules, "ether type arp ether daddr 02:00:00:00:00:{:02x} accept", lab.observer.client_mac[5])?;
+    if lab.has(Trait::NoFlooding) {
+        lab.network_faults().stop_flooding()?;
+    }
+    if lab.has(Trait::DistributedGateway) {
+        lab.network_faults().distribute_gateway(super::gateway::IPV4);
+    }
     if lab.has(Trait::ConflictDetection) {
         writeln!(rules, "arp saddr ip 0.0.0.0 arp daddr ip != {VIP4} add @contested_an_address {{ iifname }}")?;
     }

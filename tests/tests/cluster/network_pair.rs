@@ -1,6 +1,7 @@
 //! Two nodes whose tie-breaker is the network (docs/internals/safety.md, rule 15).
 
 mod lone_node;
+mod networks;
 mod partial_contact;
 
 use std::{fs, thread};
@@ -161,7 +162,7 @@ fn a_split_brain_ends_when_contact_returns() -> Result<()> {
         wait_for_events(scene, 1 - winner, &["Raft log set aside"])?;
         let files = fs::read_dir(Baton::data_dir(&scene.lab, &nodes[1 - winner]))?;
         let names: Vec<_> = files.flatten().map(|file| file.file_name()).collect();
-        ensure!(names.iter().any(|name| name.to_string_lossy().contains("overruled")), "{names:?}");
+        ensure!(names.iter().all(|name| !name.to_string_lossy().contains("overruled")), "{names:?}");
         Ok(())
     })
 }

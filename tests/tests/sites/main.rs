@@ -47,6 +47,9 @@ sites! { in_namespaces:
     private_cloud = [OneInterface, SourceFilter, HostFirewall];
     campus = [ArpInspection, SlowGateway, ConflictDetection];
     fabric = [ArpSuppression];
+    fabric_without_flooding = [NoFlooding];
+    overlay = [OneInterface, DistributedGateway];
+    two_routers = [OneInterface, RouterPair, ArpInspection];
     ipv6_only = [Ipv6Only];
     filtered_ipv6 = [Ipv6Only, SourceFilter, HostFirewall];
     // Support: platforms, imitated: Unprivileged LXC

@@ -47,7 +47,8 @@ fn quorum(status: &StatusReport) -> Vec<Condition> {
             "the network is the tie-breaker, so both nodes serve if they reach a probe target but not each \
                      other (split brain)"
                 .to_owned();
-        if let Some(takeover) = pair.takeover_ns.filter(|_| pair.alone.is_none() && pair.unreachable_ns.is_none()) {
+        let is_ready = pair.alone.is_none() && pair.unreachable_ns.is_none() && !pair.beacons_lost;
+        if let Some(takeover) = pair.takeover_ns.filter(|_| is_ready) {
             cause += &format!("; {} takes over after {}", status.node, baton_config::duration::brief(takeover));
         }
         found.push(catalog::NETWORK_TIE_BREAKER.about(Subject::Cluster, cause).next("An arbiter removes this risk"));

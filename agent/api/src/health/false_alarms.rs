@@ -33,7 +33,7 @@ pub(super) fn problem(lease: &LeaseStatus, is_pair: bool, is_network_pair: bool)
     let mut next = "Check for snapshots, backups and live migrations".to_owned();
     if let Some(failover) = &lease.failover
         && let Some(limits) = Limits::for_cluster(is_pair, is_network_pair)
-        && longest <= limits.longest_delay()
+        && longest <= limits.ceiling
     {
         next += if failover.adaptive {
             "; the lease adapts to such pauses while they are frequent"

@@ -57,6 +57,9 @@ pub struct PairStatus {
     /// Whether the client networks carry the other node's beacons.
     #[serde(default)]
     pub beacons_arrive: bool,
+    /// Whether tests have shown that they do not, although a VIP is announced by ARP.
+    #[serde(default)]
+    pub beacons_lost: bool,
     /// Whether this node stopped while no probe target answered, and so does not take over.
     #[serde(default)]
     pub has_waived: bool,
@@ -164,7 +167,16 @@ impl PairStatus {
                 .about(Subject::Cluster, cause)
                 .next(format!("See `baton events`, and repeat the changes that were made while {other} ran alone"))
         });
-        no_target.into_iter().chain(split).chain(diverged)
+        let is_in_contact = self.unreachable_ns.is_none() && self.alone.is_none();
+        let no_beacons = (self.beacons_lost && is_in_contact && !self.lacks_target).then(|| {
+            let cause = format!(
+                "the client network does not carry the beacons of {other}, so {me} does not take over while anything \
+                 answers for a VIP, such as a switch that caches ARP"
+            );
+            let next = "Allow ARP packets between the nodes, or add an arbiter";
+            catalog::BEACONS_LOST.about(Subject::Cluster, cause).on(me).next(next)
+        });
+        no_target.into_iter().chain(no_beacons).chain(split).chain(diverged)
     }
 
     /// The second half of the cause if the network is the tie-breaker.

@@ -79,6 +79,9 @@ impl View<'_> {
 
     fn failover(&self) -> String {
         let Some(timing) = &self.status.lease.failover else { return String::new() };
+        if self.status.pair.as_ref().is_some_and(|pair| pair.beacons_lost) {
+            return self.wrap("Failover: only when nothing answers for the VIPs, because the beacons do not arrive");
+        }
         let mut text = format!("Failover: after {} ({})", duration::brief(timing.time_ns), timing.detail);
         let mut by_delay: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
         for (group, delay) in &timing.delays_ns {

@@ -1,7 +1,10 @@
 //! Chooses the lease duration. It grows as soon as a delay lasts or repeats. It shrinks slowly, unless
 //! the delay was a single spell of slow round trips.
 
-use super::{Delay, DelayKind, history::{MEMORY, SPELL_GAP}};
+use super::{
+    Delay, DelayKind,
+    history::{MEMORY, SPELL_GAP},
+};
 use crate::{
     ids::{MILLISECOND, Nanos},
     step::context::Context,
@@ -16,14 +19,12 @@ const GRANULARITY: Nanos = 10 * MILLISECOND;
 pub struct Limits {
     /// The longest lease with which a failover takes less than a second.
     pub ceiling: Nanos,
-    /// For how many lease durations a node serves without an acknowledgment.
-    leases_tolerated: u64,
 }
 
 impl Limits {
-    pub const QUORUM: Self = Self { ceiling: 700 * MILLISECOND, leases_tolerated: 1 };
-    /// The allowance of rule 15 is about twice the lease.
-    pub const NETWORK_PAIR: Self = Self { ceiling: 330 * MILLISECOND, leases_tolerated: 2 };
+    pub const QUORUM: Self = Self { ceiling: 700 * MILLISECOND };
+    /// The allowance of rule 15 is a little longer than the lease.
+    pub const NETWORK_PAIR: Self = Self { ceiling: 600 * MILLISECOND };
 
     /// Returns the limits of a kind of cluster, or `None` if its lease never adapts.
     pub const fn for_cluster(is_pair: bool, uses_network: bool) -> Option<Self> {
@@ -37,16 +38,11 @@ impl Limits {
         }
     }
 
-    /// Returns the longest delay that the ceiling covers.
-    pub const fn longest_delay(self) -> Nanos {
-        self.ceiling * self.leases_tolerated
-    }
-
     fn lease_for(self, delay: Delay) -> Nanos {
-        let length = delay.length.min(self.longest_delay());
+        let length = delay.length.min(self.ceiling);
         // A queue that has begun to fill usually keeps growing.
         let margin = if delay.kind == DelayKind::RoundTrip { length } else { length / 2 };
-        ((length + margin) / self.leases_tolerated).next_multiple_of(GRANULARITY).min(self.ceiling)
+        (length + margin).next_multiple_of(GRANULARITY).min(self.ceiling)
     }
 }
 
@@ -63,7 +59,7 @@ pub(crate) fn proposal(ctx: &Context<'_>, limits: Limits) -> Option<Choice> {
     let current = ctx.state.lease_ns;
     let shortest = ctx.settings.timing.lease_ns;
     // A longer pause is left to the grace period, because no permitted lease would outlast it.
-    let interruptions = history.interruptions(ctx.now, limits.longest_delay());
+    let interruptions = history.interruptions(ctx.now, limits.ceiling);
     let spells = history.spells(ctx.now);
 
     // The longest delay of each kind may be an exception, so it takes two to keep the lease long.
@@ -100,7 +96,8 @@ pub(crate) fn proposal(ctx: &Context<'_>, limits: Limits) -> Option<Choice> {
 fn covering(ctx: &Context<'_>, limits: Limits, past: [Option<&Delay>; 2]) -> Choice {
     let known = ctx.state.voters.keys().filter_map(|member| ctx.reports.get(member)?.delays?.known);
     let mut choice = Choice { lease_ns: ctx.settings.timing.lease_ns, reason: None };
-    for delay in known.chain(ctx.detector.delays.present_round_trip(ctx.now)).chain(past.into_iter().flatten().copied()) {
+    for delay in known.chain(ctx.detector.delays.present_round_trip(ctx.now)).chain(past.into_iter().flatten().copied())
+    {
         let lease_ns = limits.lease_for(delay);
         if lease_ns > choice.lease_ns {
             choice = Choice { lease_ns, reason: Some(delay) };

@@ -117,7 +117,8 @@ fn the_meter_blames_a_peer_only_if_another_is_fast() {
 #[test]
 fn a_blip_that_two_nodes_report_is_one_interruption() {
     let mut cluster = Cluster::new(Timing::ADAPTIVE);
-    cluster.bench.view.delays.measured = Measurement { interruptions: 1, last_interruption: 200 * MS, ..Measurement::default() };
+    cluster.bench.view.delays.measured =
+        Measurement { interruptions: 1, last_interruption: 200 * MS, ..Measurement::default() };
     assert_eq!(cluster.interrupt(200), 50);
 }
 

@@ -14,6 +14,9 @@ const SIMULTANEOUS_INTERVALS: u64 = 3;
 const PANIC_TIME: Nanos = 1_000 * MILLISECOND;
 /// A node that was silent for less than this would have kept its connections in a default grace period.
 pub(crate) const BRIEF_SILENCE: Nanos = 3_000 * MILLISECOND;
+/// Separate links can still share a cause, such as a card that resets its firmware. Their silence counts only
+/// after this time.
+pub(super) const TELLING_SILENCE: Nanos = 750 * MILLISECOND;
 /// After a brief silence, the silence of the same node proves nothing for this long.
 const DISTRUST: Nanos = 24 * 3_600_000 * MILLISECOND;
 
@@ -58,7 +61,8 @@ pub(crate) fn evidence(ctx: &Context<'_>, node: VoterId) -> Option<CrashEvidence
     if report.stopped & node.bit() != 0 {
         return Some(CrashEvidence::Shutdown);
     }
-    if fell_silent_at_once(ctx, peer, report.separate_links) && is_silence_trusted(ctx, node, peer) {
+    let has_lasted = ctx.now >= peer.last_seen + TELLING_SILENCE;
+    if has_lasted && fell_silent_at_once(ctx, peer, report.separate_links) && is_silence_trusted(ctx, node, peer) {
         return Some(CrashEvidence::AllLinksSilent);
     }
     None

@@ -84,6 +84,8 @@ pub(crate) struct GraceTimer {
 struct Absence {
     epoch: Epoch,
     since: Nanos,
+    /// Whether the node has returned with a log of its own. Its agent then restarts in order to rejoin.
+    must_restart: bool,
 }
 
 impl GraceTimer {
@@ -104,19 +106,24 @@ impl GraceTimer {
             // The fault may be here, and clients could not reconnect anyway.
             return None;
         }
+        let earlier = earlier.filter(|absence| absence.epoch == group.epoch);
+        let is_rival = ctx.is_reachable(node) && ctx.peer(node).is_some_and(|peer| peer.is_alone);
+        let must_restart = is_rival || earlier.is_some_and(|absence| absence.must_restart);
+        let rejoin_timeout = ctx.settings.connection_grace(id) + ctx.with_commits(REJOIN_TIMEOUT, 2);
         let timeout = match presence(ctx, id, group, node) {
             Presence::Serving => return None,
-            Presence::Rejoining => ctx.settings.connection_grace(id) + ctx.with_commits(REJOIN_TIMEOUT, 2),
+            Presence::Rejoining => rejoin_timeout,
+            Presence::Away if must_restart => rejoin_timeout,
             Presence::Away => ctx.settings.connection_grace(id),
             Presence::Gone => 0,
         };
         let since = match earlier {
-            Some(absence) if absence.epoch == group.epoch => absence.since,
-            _ if ctx.is_reachable(node) => ctx.now,
+            Some(absence) => absence.since,
+            None if ctx.is_reachable(node) => ctx.now,
             // The detection is part of the absence, but a long lease must not use the grace period up.
-            _ => ctx.now.saturating_sub(ctx.hold_ns().min(timeout / 10)),
+            None => ctx.now.saturating_sub(ctx.hold_ns().min(timeout / 10)),
         };
-        self.absence = Some(Absence { epoch: group.epoch, since });
+        self.absence = Some(Absence { epoch: group.epoch, since, must_restart });
         if !out.wait_until(since + timeout) {
             return None;
         }

@@ -1,5 +1,6 @@
 //! Records when peers become unreachable or return, and when the local lease expires.
 
+use super::crash::TELLING_SILENCE;
 use crate::{
     command::{ClusterEvent, Command},
     ids::Role,
@@ -40,10 +41,15 @@ impl LivenessTracker {
         for peer in ctx.others().filter(|peer| lost & peer.bit() != 0) {
             out.record(ClusterEvent::Unreachable(peer));
         }
+        for peer in ctx.others().filter(|peer| unreachable & peer.bit() != 0).filter_map(|peer| ctx.peer(peer)) {
+            out.wake_at(peer.last_seen + TELLING_SILENCE);
+        }
         let mut node_has_returned = false;
         for peer in ctx.others().filter(|peer| returned & peer.bit() != 0) {
             out.record(ClusterEvent::Reachable(peer));
-            node_has_returned |= ctx.settings.voters.contains(&(peer, Role::Node));
+            // Of two nodes that have both run alone, only the one that prevails may attract the clients.
+            let is_rival = ctx.peer(peer).is_some_and(|peer| peer.is_alone);
+            node_has_returned |= ctx.settings.voters.contains(&(peer, Role::Node)) && !is_rival;
         }
         node_has_returned
     }

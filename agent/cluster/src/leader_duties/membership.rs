@@ -32,6 +32,7 @@ pub(crate) fn advance_change(ctx: &Context<'_>, out: &mut StepOutput<'_>) {
     let change = ctx.state.change;
     if change.open.is_some() {
         let (due, what) = match change.changing_voter() {
+            Some((_, MembershipPhase::Admitted)) if may_have_rival(ctx) => return,
             Some((voter, MembershipPhase::Admitted)) => (acknowledges(ctx, voter), VotersEntry::Both),
             Some((_, MembershipPhase::Retiring)) => {
                 (owners(ctx).all(|node| has_applied_to_gate(ctx, node, change.index)), VotersEntry::Both)
@@ -108,7 +109,13 @@ pub(crate) fn raft_members(ctx: &Context<'_>) -> (BTreeSet<VoterId>, bool) {
     let counted = || owners(ctx).all(|node| has_applied_to_gate(ctx, node, state.change.index));
     let begun = ctx.view.tie_breaker.third != ThirdVote::TieBreaker || ctx.mutated(Mutation::SkipSettled);
     let comes = state.change.changing_voter().is_some_and(|(_, phase)| phase == MembershipPhase::Joining);
-    if comes && (begun || counted()) { (members, false) } else { (pair.into(), true) }
+    if comes && (begun || (counted() && !may_have_rival(ctx))) { (members, false) } else { (pair.into(), true) }
+}
+
+/// Whether the other node of a network pair may be running alone too. Its log could never be reconciled with that
+/// of three members (rule 15).
+fn may_have_rival(ctx: &Context<'_>) -> bool {
+    ctx.is_network_pair() && (ctx.state.alone.is_some() || ctx.view.tie_breaker.mine)
 }
 
 /// Whether an admitted voter acknowledges the heartbeats of all nodes that may be serving, so that
@@ -223,6 +230,11 @@ pub(crate) fn validate_change(ctx: &Context<'_>, voter: VoterId, on: bool) -> Re
                 .to_owned(),
         )),
         (true, true) => Err(RequestRefused::AlreadyAVoter(voter)),
+        (true, false) if may_have_rival(ctx) => Err(RequestRefused::Admission(
+            voter,
+            "one node of the pair is running alone; start or replace the other node, and wait until it has rejoined"
+                .to_owned(),
+        )),
         (false, false) => Err(RequestRefused::NotAVoter(voter)),
         // The admitted voter may never become ready, and only one change can be open at a time.
         (_, _) if joins.is_some_and(|other| other != voter) => Err(RequestRefused::Removal(format!(

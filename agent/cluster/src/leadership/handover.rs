@@ -197,7 +197,8 @@ fn reachable_voter_count(ctx: &Context<'_>, voter: VoterId) -> usize {
 fn handover_delay(ctx: &Context<'_>, successor: VoterId) -> Nanos {
     let is_owner = leader_class(ctx, ctx.me()) == LeaderClass::Owner;
     let reaches_fewer = reachable_voter_count(ctx, ctx.me()) < reachable_voter_count(ctx, successor);
-    if is_owner || reaches_fewer { URGENT_HANDOVER_DELAY } else { HANDOVER_DELAY }
+    // On a slow link, the successor's report of a failure is still on its way.
+    ctx.with_commits(if is_owner || reaches_fewer { URGENT_HANDOVER_DELAY } else { HANDOVER_DELAY }, 1)
 }
 
 /// Whether another voter is working and has all of this machine's log.

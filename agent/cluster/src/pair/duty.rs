@@ -88,9 +88,11 @@ impl Facts {
         attempt: FenceAttempt,
     ) -> Self {
         let tie_breaker = &ctx.view.tie_breaker;
+        // After an uncommitted `pair`, the tie-breaker of a network pair commits nothing without a new `alone`.
+        let takes_over_again = pair.uses_network() && tie_breaker.mine && tie_breaker.alone != Some(ctx.me());
         Self {
             mode: match ctx.state.alone {
-                Some(alone) if alone.node == ctx.me() => Mode::Alone,
+                Some(alone) if alone.node == ctx.me() && !takes_over_again => Mode::Alone,
                 _ if tie_breaker.mine => Mode::TakingOver,
                 Some(_) => Mode::Following,
                 None => Mode::Paired,

@@ -19,8 +19,9 @@ use self::{beacons::Beacons, lease::OwnLease, precedence::Precedence, targets::T
 pub use self::{
     caretaker::Caretaker,
     declaration::{Declaration, Stance, takeover_ns, takeover_time},
-    lease::LeaseLimit,
+    lease::{LeaseLimit, acknowledgment_due},
     messages::{Beacon, BootRecord, NetworkCommand, NetworkEvent, PartnerRecord, Records, Responder},
+    precedence::Merit,
 };
 pub(super) use self::{
     declaration::{Assurance, Terms},
@@ -42,11 +43,10 @@ mod targets;
 mod tests;
 mod watch;
 
-/// For how long a target's answer extends the lease of a node on probation, and of any other.
-const SHORT_EXTENSION: Duration = Duration::from_millis(300);
-const LONG_EXTENSION: Duration = Duration::from_secs(3);
-/// This is longer than the failover of a VRRP router with default timers, which takes 3.6 s.
-const PROBATION: Duration = Duration::from_millis(4_250);
+/// For how long a target's answer extends the lease.
+const EXTENSION: Duration = Duration::from_secs(3);
+/// A node objects to a takeover within this time, or has lost its extension.
+const OBJECTION_TIME: Duration = Duration::from_millis(300);
 /// A target that answers this often counts as continuously reachable. Gateways limit their replies.
 const ANSWER_GAP_MAX: Duration = Duration::from_millis(1_500);
 
@@ -57,6 +57,8 @@ pub(super) struct Decision {
     pub may_take_over: bool,
     /// Whether both nodes were serving, and the partner has just stopped.
     pub has_outlasted_rival: bool,
+    /// Whether this node serves, and has just met a partner that has also run alone.
+    pub has_met_rival: bool,
     pub wake_at: Option<Instant>,
 }
 
@@ -77,14 +79,7 @@ pub(super) struct NetworkTieBreaker {
 
 impl NetworkTieBreaker {
     pub fn restore(records: Records) -> Self {
-        Self {
-            lease: OwnLease::restore(&records.boot),
-            watch: PartnerWatch::restore(&records.boot),
-            records,
-            stored: records,
-            is_waiver_on_disk: records.partner.has_waived,
-            ..Self::default()
-        }
+        Self { records, stored: records, is_waiver_on_disk: records.partner.has_waived, ..Self::default() }
     }
 
     pub fn on_event(&mut self, event: NetworkEvent) {
@@ -98,6 +93,8 @@ impl NetworkTieBreaker {
     }
 
     pub fn step(&mut self, at: &Situation) -> Decision {
+        // A partner that is off, or that waits for a whole extension, needs no objection.
+        self.lease.observe(at, !self.is_partner_off() && !self.records.partner.is_earlier_version);
         let answer = self.take_events(at);
         self.observe_partner(at);
         let claim = self.own_stance(at);
@@ -119,23 +116,20 @@ impl NetworkTieBreaker {
         if let Some(sent) = proof
             && at.is_alone
         {
-            self.lease.resume(at, sent, self.is_partner_off());
-        }
-        if at.is_alone
-            && let Some(until) = self.lease.exclusive_until(at)
-        {
-            self.watch.on_exclusive_lease(until);
+            self.lease.resume(at, sent);
         }
 
         let stance = self.precedence.declared(self.own_stance(at));
+        let merit = self.precedence.merit();
         // A node that gives way because of a beacon still reveals that it was serving.
-        commands.extend(self.beacons.reply(at, if claim == Stance::Alone { claim } else { stance }));
-        commands.extend(self.beacons.step(at, stance));
+        commands.extend(self.beacons.reply(at, if claim == Stance::Alone { claim } else { stance }, merit));
+        commands.extend(self.beacons.step(at, stance, merit));
         commands.extend(self.targets.step(at, self.urgency(at)));
-        commands.extend(self.store_records(at));
+        commands.extend(self.store_records());
         self.lease.offer(at, Terms::wanted(at, self.targets.response_time(), self.records.partner.is_old));
-        let limit = self.lease.limit(at, stance, at.is_leaving && self.is_waiver_on_disk);
-        Decision { commands, limit, may_take_over: proof.is_some(), has_outlasted_rival, wake_at: self.wake_at(at) }
+        let limit = self.lease.limit(at, stance, merit, at.is_leaving && self.is_waiver_on_disk);
+        let (may_take_over, has_met_rival) = (proof.is_some(), self.precedence.has_met_rival(at, stance));
+        Decision { commands, limit, may_take_over, has_outlasted_rival, has_met_rival, wake_at: self.wake_at(at) }
     }
 
     /// Returns when the newest request was sent that a target has answered since the last step.
@@ -144,15 +138,18 @@ impl NetworkTieBreaker {
         for event in std::mem::take(&mut self.events) {
             match event {
                 NetworkEvent::TargetAnswered { sent, by_ping } => {
-                    if self.targets.has_been_silent(at.now) {
+                    // The partner may have missed this node's beacons, and this node the partner's.
+                    if self.targets.on_answer(at.now, sent, by_ping) {
                         self.beacons.announce_again(at, !self.lease.is_held(at));
+                        self.watch.on_reconnection(at);
                     }
-                    self.targets.on_answer(at.now, sent, by_ping);
                     answer = answer.max(Some(sent));
                 }
+                NetworkEvent::BeaconSent => self.lease.on_objection(at),
+                NetworkEvent::VipsAsked => self.watch.on_vips_asked(at.now),
                 NetworkEvent::VipAnswered(_) if self.is_partner_off() => {}
                 NetworkEvent::VipAnswered(responder) => {
-                    if self.watch.on_vip_answer(at.now, responder, self.may_be_partner(responder)) {
+                    if self.watch.on_vip_answer(at, responder, self.may_be_partner(responder)) {
                         self.beacons.announce_again(at, true);
                     }
                 }
@@ -161,23 +158,19 @@ impl NetworkTieBreaker {
                     self.records.partner.beacons_arrive |= covers_all_networks;
                     self.beacons.on_beacon(at.now, beacon, covers_all_networks);
                     self.precedence.on_beacon(at, beacon);
-                    // After a pause of this node, the beacon may be old.
-                    if beacon.stance == Some(Stance::Withdrawn) && !self.targets.has_been_silent(at.now) {
-                        self.watch.on_withdrawal(at.now);
-                    }
                 }
                 NetworkEvent::Stored(record) => self.is_waiver_on_disk = record.has_waived,
             }
         }
         if self.is_partner_off() && at.needs_targets() {
             self.targets.assume_answer(at.now);
+            self.lease.on_objection(at);
             return Some(at.now);
         }
         answer
     }
 
     fn observe_partner(&mut self, at: &Situation) {
-        self.lease.observe(at);
         self.watch.observe(at);
         let Records { partner: record, boot } = &mut self.records;
         record.beacons_arrive &= !self.beacons.are_ignored();
@@ -185,10 +178,11 @@ impl NetworkTieBreaker {
             return;
         }
         if at.partner_is_old {
-            *record = PartnerRecord { is_old: true, ..PartnerRecord::default() };
+            *record = PartnerRecord { is_old: true, is_earlier_version: true, ..PartnerRecord::default() };
         }
         let Some(partner) = at.declaration else { return };
         record.is_old = false;
+        record.is_earlier_version = !partner.is_current;
         // The partner's word counts until it acknowledges this node again.
         boot.is_partner_off = partner.waives || (boot.is_partner_off && at.misses_acknowledgments());
         if at.is_leaving {
@@ -208,19 +202,18 @@ impl NetworkTieBreaker {
             self.records.boot.is_partner_off = false;
         }
         if self.precedence.is_opposed() {
-            self.watch.on_opposition(self.precedence.partner_stance(at));
+            self.watch.on_opposition();
         }
         has_outlasted_rival
     }
 
     fn on_answer(&mut self, at: &Situation, sent: Instant, is_clear: bool) {
         if !self.precedence.must_stop_serving() {
-            self.lease.on_answer(at, sent, self.is_partner_off());
+            self.lease.on_answer(at, sent);
         }
         // An answer that has waited in a queue during a pause says nothing about the present.
         if is_clear && self.targets.fresh_answer(at.now).is_some() {
-            let has_just_served = self.lease.has_served_in_series();
-            self.watch.on_answer(at, &self.records, has_just_served);
+            self.watch.on_answer(at, &self.records);
         }
     }
 
@@ -245,26 +238,21 @@ impl NetworkTieBreaker {
         let depends_on_target = at.misses_acknowledgments() && self.lease.is_held(at);
         let is_overdue = self.watch.has_waited(at.now) && self.targets.fresh_answer(at.now).is_none();
         let begins_wait = !at.is_alone && self.watch.awaits_prompt_answer(at);
+        let could_begin_wait = !at.is_alone && !self.precedence.is_opposed() && !self.has_waived();
         if !at.needs_targets() {
             Urgency::Monitor
         } else if self.precedence.must_stop_serving() {
             Urgency::Relaxed
-        } else if begins_wait || is_overdue || (depends_on_target && !self.lease.has_served_in_series()) {
+        } else if begins_wait || is_overdue || (depends_on_target && !self.lease.is_extended(at)) {
             Urgency::Immediate
-        } else if (depends_on_target && !self.lease.is_established(at)) || self.targets.has_been_silent(at.now) {
+        } else if self.targets.has_been_silent(at.now) || (could_begin_wait && self.watch.awaits_answer()) {
             Urgency::Frequent
         } else {
             Urgency::Relaxed
         }
     }
 
-    fn store_records(&mut self, at: &Situation) -> Option<NetworkCommand> {
-        let is_partner_off = self.is_partner_off();
-        self.records.boot = if at.is_alone && !at.partner.is_present() {
-            BootRecord::new(self.lease.established_until(at), self.watch.partner_established_at(), is_partner_off)
-        } else {
-            BootRecord { is_partner_off, ..BootRecord::default() }
-        };
+    fn store_records(&mut self) -> Option<NetworkCommand> {
         if self.records == self.stored {
             return None;
         }
@@ -274,7 +262,8 @@ impl NetworkTieBreaker {
 
     fn wake_at(&self, at: &Situation) -> Option<Instant> {
         let deadlines = [
-            Some(at.instant_of(at.acknowledged) + at.hold()),
+            at.misses_acknowledgments().then(|| at.beacons_due()),
+            self.lease.due(at),
             Some(self.targets.due(at, self.urgency(at))),
             Some(self.beacons.due()),
             self.watch.due(),
@@ -301,7 +290,8 @@ impl NetworkTieBreaker {
         let allowance = if self.records.partner.is_old {
             Assurance::of_old_version(at.longest_lease).allowance
         } else {
-            at.declaration.map(|partner| partner.terms).unwrap_or_default().allowance(at.longest_lease)
+            let declared = at.declaration.map(|partner| partner.assurance(at.longest_lease, at.partner_is_alone));
+            declared.map_or_else(|| Terms::default().allowance(at.longest_lease), |it| it.allowance)
         };
         NetworkStatus {
             lacks_target: self.targets.is_missing(at.now),
@@ -312,6 +302,7 @@ impl NetworkTieBreaker {
                 .recent_vip_answer(at.now)
                 .filter(|it| partner_serves || self.may_be_partner(*it)),
             beacons_arrive: self.records.partner.beacons_arrive,
+            are_beacons_lost: self.beacons.are_ignored() && !self.records.partner.is_old,
             has_waived: self.has_waived(),
             is_partner_off: self.is_partner_off(),
             takeover_time: declaration::with_margin(allowance),
@@ -332,6 +323,8 @@ pub struct NetworkStatus {
     pub blocking_answer: Option<Responder>,
     /// See [`PartnerRecord::beacons_arrive`].
     pub beacons_arrive: bool,
+    /// Whether several tests have shown that they do not.
+    pub are_beacons_lost: bool,
     /// See [`PartnerRecord::has_waived`].
     pub has_waived: bool,
     /// See [`BootRecord::is_partner_off`].

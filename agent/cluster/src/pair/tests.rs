@@ -289,6 +289,7 @@ fn a_node_that_boots_alone_does_not_start_after_another_machine_has_answered() {
     observing(&mut bench, FENCE, UNSERVED, false);
     assert_eq!(bench.core.pair_status().map(|pair| pair.lone_start), Some(LoneStart::Contested));
     observing(&mut bench, FENCE, UNSERVED, true);
+    bench.core.on_proposal_failed(bench.now, &Entry::Barrier { voter: A, incarnation: 2 });
     assert!(starts(&mut bench), "the other node is off now");
 }
 

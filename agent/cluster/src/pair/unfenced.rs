@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use self::readings::{cannot_serve, encounter, is_bound_by_limit, is_gone};
 use super::{
-    ConfirmationRefused, FenceAttempt, LeaseLimit, LocalStatus, NetworkCommand, PairCommand, TwoNode, now,
+    ConfirmationRefused, FenceAttempt, LeaseLimit, LocalStatus, NetworkCommand, PairCommand, TwoNode,
+    acknowledgment_due, now,
     rivalry::{Overlap, Verdict},
 };
 use crate::{
@@ -15,6 +16,7 @@ use crate::{
     ids::VoterId,
     message::Message,
     step::{context::Context, output::StepOutput},
+    time::nanos,
 };
 
 /// The reason of the [`Command::Abort`] after which the agent starts again by itself.
@@ -40,6 +42,11 @@ impl TwoNode {
             out.wake_at(situation.boot_time_of(wake_at));
         }
         out.wake_at_expiry(ctx.heartbeat_timeout_at(other));
+        // The heartbeat thread steps the core when this time is less than an interval away.
+        let due = acknowledgment_due(nanos(situation.lease), situation.acknowledged, situation.last_seen);
+        if due < ctx.now + ctx.interval_ns() {
+            out.wake_at(due);
+        }
         if ctx.own_lease_ns() < ctx.state.lease_ns && ctx.is_reachable(other) {
             // No event announces the acknowledgment that lets this node use the longer lease.
             out.wake_at(ctx.now + ctx.interval_ns());
@@ -57,6 +64,10 @@ impl TwoNode {
         if decision.has_outlasted_rival {
             self.record_rivalry(ctx, other, Overlap::Proven, out);
         }
+        if decision.has_met_rival {
+            self.reunion.on_rival(ctx.now);
+        }
+        self.reunion.step(ctx, other, out);
 
         // The restart helper must keep the lease until this agent can renew it.
         let can_renew = ctx.now < decision.limit.until(situation.acknowledged, situation.partner_is_alone);
@@ -99,12 +110,7 @@ impl TwoNode {
                 Overlap::Unknown => ClusterEvent::LogsDiverged(other),
             });
         }
-        // Clients may have learned the other node's MAC address.
-        for (id, group) in &ctx.state.groups {
-            if group.owner == Some(ctx.me()) {
-                out.push(Command::Announce { group: id.clone() });
-            }
-        }
+        self.reunion.on_victory();
     }
 
     /// Lets this node serve without a target and despite answers for its VIPs, until its partner returns.

@@ -10,14 +10,12 @@ use std::{
     time::Duration,
 };
 
+pub use super::budget::{ROUNDS, Request, Subject};
 use super::{
     budget::{Admission, Budget, Priority},
     host::MacAddress,
 };
 use crate::time::Instant;
-
-/// The most requests for each address. A single one may be lost.
-pub const ROUNDS: u32 = 3;
 
 /// The length of a round, and when the answers are evaluated.
 #[derive(Clone, Copy, Debug)]
@@ -26,15 +24,6 @@ pub enum Pace {
     Eager(Duration),
     /// Only at the end of each round, so that a second machine with the same address is noticed.
     Thorough(Duration),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Subject {
-    /// A machine that stands for the clients' side of the network, such as a gateway.
-    Target,
-    /// Any other machine, including a member.
-    Neighbor,
-    Vip,
 }
 
 /// Addresses of which one has to answer.
@@ -70,15 +59,6 @@ impl Probe {
         let pace = Pace::Thorough(Duration::from_millis(100));
         Self { questions: Question::each(subject, addresses), pace, priority: Priority::Routine }
     }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Request {
-    pub address: IpAddr,
-    pub subject: Subject,
-    /// Whether the address has just ignored a request from this machine's own address, and has never
-    /// answered one.
-    pub may_ignore_own_address: bool,
 }
 
 /// The caller sends the requests, and then collects replies for this long.

@@ -58,6 +58,7 @@ pub(super) fn apply(
             ownership::diverted(state, index, group, *epoch, diversion, mutations)
         }
         Entry::Drained { group, epoch, node, summary } => ownership::drained(state, group, *epoch, *node, *summary),
+        Entry::Grace { group, epoch, node } => ownership::grant_grace(state, group, *epoch, *node),
         Entry::Abandon { group, epoch, movement, why } => ownership::abandon(state, group, *epoch, *movement, *why),
         Entry::Command { id, attempt, entry } => commands::apply(state, index, (id, *attempt), entry, mutations),
         Entry::ResourceCommand { id, progress } => {

@@ -161,6 +161,20 @@ pub(super) fn drained(
     Ok(vec![Effect::Drained(id.clone(), node, summary)])
 }
 
+pub(super) fn grant_grace(
+    state: &mut State,
+    id: &GroupId,
+    epoch: Epoch,
+    node: VoterId,
+) -> Result<Vec<Effect>, Refusal> {
+    let g = state.group_mut(id, epoch)?;
+    if g.owner.is_none_or(|owner| owner == node) || g.draining().is_some() || g.movement.is_some() {
+        return Err(Refusal::Draining(id.clone()));
+    }
+    g.grace = Some(node);
+    Ok(Vec::new())
+}
+
 /// Implements the mutation `skip_move_check`. Another node gets the group, regardless of the
 /// state of the move.
 fn diverted_unchecked(state: &mut State, index: Index, id: &GroupId) -> Result<Vec<Effect>, Refusal> {

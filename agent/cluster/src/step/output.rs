@@ -47,6 +47,7 @@ enum Step {
     Ready,
     Diverted,
     Drained,
+    Grace,
     Abandon,
     Storage,
     Fenced,
@@ -80,6 +81,7 @@ impl Subject {
             Entry::Ready { group: id, .. } => group(id, Step::Ready),
             Entry::Diverted { group: id, .. } => group(id, Step::Diverted),
             Entry::Drained { group: id, .. } => group(id, Step::Drained),
+            Entry::Grace { group: id, .. } => group(id, Step::Grace),
             Entry::Abandon { group: id, .. } => group(id, Step::Abandon),
             Entry::Storage { group: id, what } => match what {
                 StorageEntry::NeedsFence { .. } => group(id, Step::Storage),
@@ -106,10 +108,7 @@ pub(crate) struct Proposals {
 
 impl Proposals {
     pub(crate) fn new(timing: &Timing) -> Self {
-        Self {
-            in_flight: BTreeMap::new(),
-            failure_delay_ns: FAILURE_DELAY_MIN.max(2 * timing.interval_ns),
-        }
+        Self { in_flight: BTreeMap::new(), failure_delay_ns: FAILURE_DELAY_MIN.max(2 * timing.interval_ns) }
     }
 
     /// Records an applied entry. The next proposal about its subject may be sent immediately.

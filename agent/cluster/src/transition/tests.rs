@@ -112,7 +112,7 @@ fn a_released_epoch_stays_closed_while_the_release_is_in_flight() {
     bench.stopped(1);
     let later = bench.pass_ms(500);
     assert_eq!(group_commands(later.clone()), []);
-    assert!((2..=10).contains(&releases(&later)), "again, but paced: {}", releases(&later));
+    assert_eq!(releases(&later), 0, "the first one is still in flight");
     bench.apply(&proposals(&commands)[0]);
     bench.apply(&Entry::Assign { group: web(), epoch: 1, to: A, cause: Cause::InterfaceDown });
     assert!(group_commands(bench.settle()).contains(&gate(2, true)));

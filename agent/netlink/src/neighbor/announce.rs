@@ -1,18 +1,22 @@
 //! Sends gratuitous ARP and unsolicited NA. Frames and sockets are prepared in advance, sent in
 //! batches, and repeated on a schedule.
 
-use std::{net::IpAddr, ops::Range};
+use std::{collections::BTreeSet, net::IpAddr, ops::Range};
 
 use rustix::io::Errno;
 
 use crate::{
+    budgets::Port,
     error::NetlinkError,
     frame::Frame,
     link::{Link, Mac},
     packet::PacketSocket,
     sysctl,
 };
-use baton_types::ids::{MILLISECOND, Nanos};
+use baton_types::{
+    arp_budget::Purpose,
+    ids::{MILLISECOND, Nanos},
+};
 
 /// The times of the announcements after a takeover, relative to the first one. The repeats cover a
 /// lost frame, a full receive queue, and a switch port that was still learning.
@@ -33,6 +37,10 @@ impl Schedule {
     /// Returns when the next announcement is due, or `None` after the last one.
     pub fn due(&self) -> Option<Nanos> {
         DELAYS.get(self.next).map(|delay| self.start.saturating_add(*delay))
+    }
+
+    pub const fn has_begun(&self) -> bool {
+        self.next > 0
     }
 
     /// Returns whether an announcement is due at `now`. If so, it and all missed ones are marked as
@@ -105,6 +113,10 @@ pub struct FrameSender {
     socket: PacketSocket,
     addresses: Vec<IpAddr>,
     frames: Vec<Frame>,
+    port: Port,
+    /// The positions of the repetitions that wait for the ARP budget, and the one that was sent last.
+    overdue: BTreeSet<usize>,
+    last_repeated: usize,
 }
 
 impl FrameSender {
@@ -124,6 +136,9 @@ impl FrameSender {
             socket: PacketSocket::open(link.index)?,
             addresses: addresses.to_vec(),
             frames: addresses.iter().map(|ip| Frame::announcement(*ip, mac, router)).collect(),
+            port: Port::of(link),
+            overdue: BTreeSet::new(),
+            last_repeated: usize::MAX,
         })
     }
 
@@ -142,15 +157,42 @@ impl FrameSender {
         }
     }
 
-    /// Announces all addresses.
+    /// Makes the first announcement of all addresses.
     pub fn send(&self) -> SendReport {
         self.send_range(0..self.frames.len())
     }
 
-    /// Announces a range of the addresses, so that adding and announcing can be interleaved.
+    /// Makes the first announcement of a range of the addresses, so that adding and announcing can be interleaved.
     pub fn send_range(&self, range: Range<usize>) -> SendReport {
-        let end = range.end.min(self.frames.len());
-        let frames = self.frames.get(range.start..end).unwrap_or(&[]);
+        let range = range.start..range.end.min(self.frames.len());
+        let report = self.send_frames(self.frames.get(range.clone()).unwrap_or(&[]));
+        let by_arp = self.addresses.get(range).unwrap_or(&[]).iter().filter(|ip| ip.is_ipv4());
+        self.port.with_budget(|now, budget| by_arp.for_each(|_| _ = budget.spend(now, Purpose::FirstAnnouncement)));
+        report
+    }
+
+    /// Repeats the announcements that are due or overdue, as far as the ARP budget allows.
+    pub fn repeat(&mut self, is_due: &dyn Fn(IpAddr) -> bool) -> SendReport {
+        let mut frames = Vec::new();
+        for (position, ip) in self.addresses.iter().enumerate().filter(|(_, ip)| is_due(**ip)) {
+            if ip.is_ipv4() {
+                self.overdue.insert(position);
+            } else {
+                frames.push(self.frames[position]);
+            }
+        }
+        // The addresses take turns.
+        while let Some(&next) = self.overdue.range(self.last_repeated.wrapping_add(1)..).next().or(self.overdue.first())
+            && self.port.with_budget(|now, budget| budget.spend(now, Purpose::Optional)).is_ok()
+        {
+            self.overdue.remove(&next);
+            self.last_repeated = next;
+            frames.push(self.frames[next]);
+        }
+        self.send_frames(&frames)
+    }
+
+    fn send_frames(&self, frames: &[Frame]) -> SendReport {
         let (sent, errno) = self.socket.send(frames);
         let failures = errno.map(|errno| self.failure(errno, frames.len() - sent)).into_iter().collect();
         SendReport { sent, unsent: frames.len() - sent, failures }

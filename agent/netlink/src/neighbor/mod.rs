@@ -2,6 +2,7 @@
 
 pub mod announce;
 pub mod beacon;
+pub mod budgets;
 pub mod claim;
 pub mod frame;
 pub mod listener;

@@ -47,7 +47,13 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         // The channel rejects an ID that belongs to no voter.
         let peer = voter_id(target).unwrap_or(VoterId(0));
         let tie_breaker = Arc::clone(&self.tie_breaker);
-        Peer { peer, channel: Arc::clone(&self.channel), log: self.log.clone(), tie_breaker, votes: Arc::clone(&self.votes) }
+        Peer {
+            peer,
+            channel: Arc::clone(&self.channel),
+            log: self.log.clone(),
+            tie_breaker,
+            votes: Arc::clone(&self.votes),
+        }
     }
 }
 
@@ -83,6 +89,9 @@ impl Peer {
         if self.tie_breaker.rejects(self.peer) {
             let error = std::io::Error::other("the other node may have the log of a former cluster");
             return Err(CallFailure::Unreachable(Unreachable::new(&error)));
+        }
+        if self.tie_breaker.withholds_from(self.peer) {
+            return Err(CallFailure::Unreachable(Unreachable::new(&std::io::Error::other("this node runs alone"))));
         }
         let body = body.map_err(|error| CallFailure::Unreachable(Unreachable::new(&error)))?;
         match self.channel.call(self.peer, method, body, RPC_DEADLINE).await {

@@ -134,7 +134,12 @@ impl RpcService {
                     // that.
                     raft.append_entries(commit).await.map_err(|error| error.to_string())?;
                 }
+                let end = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+                let is_complete = end >= request.leader_commit && request.leader_commit.is_some();
                 let reply = raft.append_entries(request).await.map_err(|error| error.to_string())?;
+                if is_complete && reply.is_success() {
+                    self.tie_breaker.set_copying(false);
+                }
                 wire::encode(&reply).map_err(text)
             }
             method::VOTE => {

@@ -48,7 +48,7 @@ pub fn prepare_resync(dir: &Path, known: Incarnation) -> io::Result<Option<PathB
 }
 
 /// Fails if the other node also runs alone, which means that this node has been overruled.
-pub(crate) async fn ensure_not_overruled(
+pub async fn ensure_not_overruled(
     channel: &Arc<Channel>,
     me: VoterId,
     voters: &[VoterId],

@@ -210,7 +210,10 @@ async fn stopped_raft_grants_no_pre_vote() {
     cluster.stop(1).await;
     let answers = cluster.stop_raft(2).await;
     wait("voter 2 can be asked", || cluster.voter(3).channel.connected(VoterId(2)) == [true, true]).await;
-    assert_eq!(cluster.voter(3).quorum.elect(Duration::from_millis(100)).await, Err(ElectError::NoMajority { granted: 1 }));
+    assert_eq!(
+        cluster.voter(3).quorum.elect(Duration::from_millis(100)).await,
+        Err(ElectError::NoMajority { granted: 1 })
+    );
     drop(answers);
 }
 
@@ -274,7 +277,10 @@ async fn stale_data_dir_cannot_vote() {
     assert_eq!(cluster.voter(2).channel.incarnation(VoterId(3)), newest);
     // On a busy machine, a leftover task of voter 1 may report an older incarnation first.
     wait("the stale copy is notified", || cluster.voter(3).channel.superseded_by().is_some()).await;
-    assert_eq!(cluster.voter(2).quorum.elect(Duration::from_millis(100)).await, Err(ElectError::NoMajority { granted: 1 }));
+    assert_eq!(
+        cluster.voter(2).quorum.elect(Duration::from_millis(100)).await,
+        Err(ElectError::NoMajority { granted: 1 })
+    );
 }
 
 #[tokio::test]

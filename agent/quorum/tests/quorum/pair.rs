@@ -98,7 +98,10 @@ async fn node_commits_alone_only_after_fencing_its_peer() {
     let last = cluster.voter(1).quorum.state().1;
     cluster.wait_applied(2, last).await;
     assert!(!cluster.voter(2).quorum.holds_tie_breaker());
-    assert_eq!(cluster.voter(2).quorum.elect(Duration::from_millis(100)).await, Err(ElectError::NoMajority { granted: 1 }));
+    assert_eq!(
+        cluster.voter(2).quorum.elect(Duration::from_millis(100)).await,
+        Err(ElectError::NoMajority { granted: 1 })
+    );
     // Once `pair` is in its log, the node commits nothing without the other, which may already have
     // applied that entry.
     cluster.stop(2).await;

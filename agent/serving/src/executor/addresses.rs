@@ -60,6 +60,7 @@ impl AddressTracker {
         let now = clock::now();
         let interval = group.stack.announce_interval;
         let running = group.state.running.is_some();
+        let is_first = self.schedule.as_ref().is_some_and(|schedule| !schedule.has_begun());
         let due = self.schedule.as_mut().is_some_and(|schedule| schedule.take_due(now));
         if due {
             self.announced_at = now;
@@ -74,12 +75,15 @@ impl AddressTracker {
             // The gate would drop the frames, and another node may be announcing by now. The core
             // requests a new announcement when the lease returns.
             announced.for_each(|vips| self.suspended |= vips.suspend_announcements());
-        } else if self.suspended || due {
+        } else if self.suspended || (due && is_first) {
             self.suspended = false;
             announced.for_each(|vips| vips.announce());
-        } else if interval > 0 && self.schedule.is_none() && now >= self.announced_at + TURN_MIN {
+        } else if due {
+            announced.for_each(|vips| vips.repeat(&|_| true));
+        } else if now >= self.announced_at + TURN_MIN {
+            let is_periodic = interval > 0 && self.schedule.is_none();
             let turn = Turn { from: std::mem::replace(&mut self.announced_at, now), to: now, interval };
-            announced.for_each(|vips| vips.refresh(turn));
+            announced.for_each(|vips| vips.repeat(&|vip| is_periodic && turn.includes(vip)));
         }
     }
 

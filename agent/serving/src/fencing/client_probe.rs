@@ -23,7 +23,7 @@ use baton_config::Config;
 use baton_netlink::NetlinkError;
 
 /// Most probes find a serving partner by these few groups, and need not ask for the others.
-const FIRST_LISTS: usize = 3;
+const FIRST_LISTS: usize = 2;
 
 /// One probe, which can run on any thread of the agent's network namespace.
 pub struct ProbePlan<'a> {
@@ -80,13 +80,16 @@ impl ProbePlan<'_> {
         let others = first.split_off(first.len().min(FIRST_LISTS));
         first.push(Question::any(Subject::Target, targets.clone(), targets.len()));
 
-        let probe = |questions| Probe { questions, pace: Pace::Eager(self.round), priority: Priority::Decisive };
+        let probe = |questions, priority| Probe { questions, pace: Pace::Eager(self.round), priority };
         let answers = segment
-            .ask(probe(first), &network.routed, |it| [&vips, &targets].iter().all(|all| it.any_of(all) == Some(true)))
+            .ask(probe(first, Priority::Decisive), &network.routed, |it| {
+                [&vips, &targets].iter().all(|all| it.any_of(all) == Some(true))
+            })
             .await?;
         let mut vip_answered = answers.any_of(&vips);
         if vip_answered != Some(true) {
-            let further = segment.ask(probe(others), &network.routed, |it| it.has_any()).await?;
+            let further =
+                segment.ask(probe(others, Priority::Supplementary), &network.routed, |it| it.has_any()).await?;
             vip_answered = vip_answered.max(further.any_of(&vips));
         }
         Ok(Outcome { vip_answered, target_answered: answers.any_of(&targets) })

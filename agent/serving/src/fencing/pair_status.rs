@@ -6,6 +6,7 @@ use baton_cluster::{
     pair::{self, ConfirmationRefused, FenceAttempt, LoneStart},
     time::{Instant, nanos},
 };
+use baton_config::Announce;
 use baton_netlink::link::Mac;
 
 /// Returns the pair's part of the status, if this is a two-node cluster.
@@ -23,6 +24,13 @@ pub fn report(snapshot: &Snapshot) -> Option<PairStatus> {
             .blocking_answer
             .map(|answer| VipAnswer { address: answer.address, mac: answer.mac.map(|mac| Mac(mac).to_string()) }),
         beacons_arrive: network.beacons_arrive,
+        beacons_lost: network.are_beacons_lost
+            && snapshot
+                .config()
+                .shared
+                .groups
+                .values()
+                .any(|group| group.announce == Announce::Arp && !group.vips.is_empty()),
         has_waived: network.has_waived,
         peer_is_off: network.is_partner_off,
         takeover_ns: pair.network.map(|network| nanos(network.takeover_time)),

@@ -109,7 +109,9 @@ pub fn of_machine(facts: &Facts) -> Vec<Condition> {
     let write_ms = facts.sources.quorum.progress().write_ns / MILLISECOND;
     if write_ms >= SLOW_WRITE_MS {
         let cause = format!("a write to the Raft log on {node} takes {write_ms} ms, which delays every failover");
-        found.push(catalog::SLOW_DISK.on_machine(node, cause).next("Put `data_dir` on a faster disk, or reduce its load"));
+        found.push(
+            catalog::SLOW_DISK.on_machine(node, cause).next("Put `data_dir` on a faster disk, or reduce its load"),
+        );
     }
     for member in snapshot.core.unconfigured_voters() {
         let cause = format!(

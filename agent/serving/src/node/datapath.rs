@@ -133,6 +133,17 @@ impl KernelDatapath {
         delays
     }
 
+    /// Only a node that runs alone needs this.
+    fn last_delivery(&self, core: &Core, active: &ActiveConfig) -> Nanos {
+        let me = core.settings().me;
+        if core.state().alone.is_none_or(|alone| alone.node != me) {
+            return 0;
+        }
+        let owned = core.state().groups.iter().filter(|(_, group)| group.owner == Some(me));
+        let tenures = owned.filter_map(|(id, group)| Some((active.slots.of(id)?, group.epoch)));
+        tenures.map(|(slot, epoch)| self.tables.tenures().deliveries(slot, epoch).client_at).max().unwrap_or(0)
+    }
+
     /// Returns whether most members whose heartbeats arrive have another configuration.
     fn configuration_differs(&self, now: Nanos, hold: Nanos) -> bool {
         let (digest, rows) =
@@ -185,6 +196,7 @@ impl Datapath for KernelDatapath {
             delays: self.delays(me),
             withholds_disputed_vips: active.vips_confirmed,
             wall_clock: clock::unix_time(),
+            last_delivery: self.last_delivery(core, &active),
             ..View::default()
         }
     }

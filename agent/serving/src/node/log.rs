@@ -44,6 +44,9 @@ impl RaftLog {
         let realtime = config.this.realtime;
         let may_split = config.shared.pair_fencing.uses_network;
         let defeat = rejected_start::take_defeat(&config);
+        if may_split && defeat.is_some() {
+            rejected_start::give_way(&config, &channel, parts.incarnation, defeat).await?;
+        }
         let settings = QuorumConfig {
             data_dir: config.this.data_dir.clone(),
             cluster: config.shared.name.clone(),
@@ -51,7 +54,7 @@ impl RaftLog {
             voters: config.shared.voters.keys().copied().collect(),
             two_nodes: config.shared.two_nodes,
             may_split,
-            check_overruled: if may_split { defeat.is_some() } else { !may_fence },
+            check_overruled: !may_split && !may_fence,
             lease_ns: config.shared.timing.lease_ns,
             snapshot_entries: None,
             propose_deadline: PROPOSE_DEADLINE,
@@ -127,7 +130,12 @@ impl Log for RaftLog {
             tie_breaker.is_contradicted = self.quorum.is_contradicted();
             tie_breaker.other_incarnation = state.incarnation(pair.other);
         }
-        LogView { raft: self.quorum.view(), disk_hangs: self.quorum.is_disk_hung(), progress: self.quorum.progress(), tie_breaker }
+        LogView {
+            raft: self.quorum.view(),
+            disk_hangs: self.quorum.is_disk_hung(),
+            progress: self.quorum.progress(),
+            tie_breaker,
+        }
     }
 
     fn partner(&self) -> Option<VoterId> {

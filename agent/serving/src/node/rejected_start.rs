@@ -1,18 +1,19 @@
 //! Handles a start that the other members have rejected.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, sync::Arc};
 
 use anyhow::anyhow;
 use tracing::warn;
 
 use crate::fencing::network::records;
+use baton_backplane::channel::Channel;
 use baton_cluster::{
     ids::Incarnation,
     state::{Changes, REPLACEMENT_STEP, State},
 };
 use baton_config::Config;
 use baton_host::files::AtomicFile;
-use baton_quorum::{QuorumError, incarnation, prepare_resync};
+use baton_quorum::{QuorumError, ensure_not_overruled, incarnation, prepare_resync};
 
 /// The data directory is prepared for a start that will be accepted, so the agent restarts itself.
 #[derive(Debug, thiserror::Error)]
@@ -36,6 +37,20 @@ pub fn take_defeat(config: &Config) -> Option<Changes> {
     let path = config.this.run_dir.join(DEFEAT_FILE);
     let changes = serde_json::from_slice(&fs::read(&path).ok()?).ok();
     fs::remove_file(path).ok().and(changes)
+}
+
+/// Sets the log aside before it is opened, if the other node is still alone. This start can then copy that node's.
+pub async fn give_way(
+    config: &Config,
+    channel: &Arc<Channel>,
+    own: Incarnation,
+    defeat: Option<Changes>,
+) -> anyhow::Result<()> {
+    let voters: Vec<_> = config.shared.voters.keys().copied().collect();
+    let Err(error) = ensure_not_overruled(channel, config.this.id, &voters, true).await else { return Ok(()) };
+    let is_new_to_peer = matches!(error, QuorumError::Overruled { incarnation, .. } if incarnation < own);
+    let next = prepare_next(config, own, defeat, error);
+    if is_new_to_peer && next.is::<StartAgain>() { Ok(()) } else { Err(next) }
 }
 
 /// Prepares the data directory for the next start, and returns the error for the operator.

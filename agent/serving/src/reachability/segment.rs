@@ -2,24 +2,25 @@
 //! here. They pass the firewalls that drop pings.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    sync::{Mutex, PoisonError},
+    time::Duration,
 };
 
 use baton_cluster::{
     reachability::{
-        budget::{Admission, Budget, Priority},
+        budget::{Admission, Budget, Priority, Purpose},
         prober::{Answers, Packet, Probe, Prober, Request, Subject},
     },
     time::Instant,
 };
 use baton_config::Config;
-use baton_host::{clock, tasks::spawn_blocking};
+use baton_host::tasks::spawn_blocking;
 use baton_netlink::{
     NetlinkError, RequestSocket,
     address::{self, AssignedAddress, share_network},
     beacon::{BeaconFrame, Payload},
+    budgets::Port,
     frame::Frame,
     link::{self, Link},
     link_cache,
@@ -37,9 +38,6 @@ const FRAMES_MAX: usize = 4_096;
 /// Reserved addresses that only a default route matches. They are looked up, never contacted.
 const BEYOND_GATEWAY: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1)), IpAddr::V6(Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 1))];
-
-/// The budget of each port, by interface index. Probes run on several threads, and must share it.
-static BUDGETS: Mutex<BTreeMap<u32, Budget>> = Mutex::new(BTreeMap::new());
 
 /// The network behind one interface.
 pub struct Segment {
@@ -67,30 +65,33 @@ impl Segment {
         &self.link
     }
 
-    /// Returns the index of the interface whose switch port carries this network.
-    pub fn port(&self) -> u32 {
-        port_of(&self.link)
+    pub fn port(&self) -> Port {
+        Port::of(&self.link)
     }
 
     pub fn own_addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.own.iter().map(|own| own.ip)
     }
 
-    /// Returns a request on which a pair's lease or takeover depends, unless the budget omits it.
-    pub fn decisive_request(&self, address: IpAddr, subject: Subject) -> Option<Frame> {
-        let admit = |now, budget: &mut Budget| budget.admit(now, self.link.index, address, subject, Priority::Decisive);
+    /// Returns a request of a pair's tie-breaker, unless the budget has no room for it. The inner value is `None`
+    /// if the interface has no address from which to ask.
+    pub fn request(&self, address: IpAddr, subject: Subject, priority: Priority) -> Option<Option<Frame>> {
+        let admit = |now, budget: &mut Budget| budget.admit(now, self.link.index, address, subject, priority);
         let Admission::Send(request) = with_budget(&self.link, admit) else { return None };
-        Frame::probe(address, self.link.mac?, source(&self.own, request))
+        Some(self.link.mac.and_then(|mac| Frame::probe(address, mac, source(&self.own, request))))
     }
 
-    /// Records the answer to a [`Self::decisive_request`].
+    /// Records the answer to a [`Self::request`].
     pub fn on_answer(&self, address: IpAddr) {
         with_budget(&self.link, |_, budget| budget.on_answer(self.link.index, address));
     }
 
-    /// Returns a beacon from this interface, and counts it toward the budget.
+    /// Counts a beacon toward the budget, or returns how long it has to wait.
+    pub fn admit_beacon(&self) -> Result<(), Duration> {
+        with_budget(&self.link, |now, budget| budget.spend(now, Purpose::Beacon).map_err(|due| due.since(now)))
+    }
+
     pub fn beacon(&self, payload: Payload) -> Option<BeaconFrame> {
-        with_budget(&self.link, |now, budget| budget.on_other_arp(now));
         let own = self.own_addresses().find_map(|ip| if let IpAddr::V4(ip) = ip { Some(ip) } else { None });
         Some(BeaconFrame { mac: self.link.mac?, address: own.unwrap_or(Ipv4Addr::UNSPECIFIED), payload })
     }
@@ -173,13 +174,8 @@ impl Segment {
     }
 }
 
-fn port_of(link: &Link) -> u32 {
-    link.lower.unwrap_or(link.index)
-}
-
 fn with_budget<T>(link: &Link, action: impl FnOnce(Instant, &mut Budget) -> T) -> T {
-    let mut budgets = BUDGETS.lock().unwrap_or_else(PoisonError::into_inner);
-    action(Instant::from_nanos(clock::now()), budgets.entry(port_of(link)).or_default())
+    Port::of(link).with_budget(action)
 }
 
 /// Returns the address from which to ask, chosen as the kernel would.

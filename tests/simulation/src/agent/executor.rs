@@ -102,7 +102,7 @@ fn check_exclusive(world: &mut World, position: usize, slot: usize, epoch: Epoch
         Cause::Request | Cause::Standby | Cause::Shutdown | Cause::Resource | Cause::InterfaceDown => true,
         Cause::Initial | Cause::Unreachable | Cause::NoLease | Cause::Hung | Cause::Restart => false,
     };
-    if !voluntary || world.groups[slot].exclusive_stop_timeout.is_none() {
+    if !voluntary || world.groups[slot].exclusive_stop_timeout.is_none() || world.checker.has_split {
         return;
     }
     let previous = epoch.saturating_sub(1);

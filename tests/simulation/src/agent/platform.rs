@@ -101,6 +101,7 @@ impl Datapath for Simulated<'_, '_> {
             },
             // This claim is false, so safety is shown not to depend on the evidence of a crash.
             separate_links: if host.world.timing.is_adaptive && machine.id == VoterId(2) { u8::MAX } else { 0 },
+            last_delivery: if host.world.client_reaches(host.position) { machine.served_at(now) } else { 0 },
             interfaces_up: machine.client_link_up,
             steers: machine.steers,
             wall_clock: WallTime::from_unix_seconds(now / 1_000_000_000),

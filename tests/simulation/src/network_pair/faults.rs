@@ -22,7 +22,7 @@ impl World {
     /// Injects a fault, and schedules the next.
     pub fn disturb_network_pair(&mut self) {
         let Some(pair) = &mut self.network_pair else { return };
-        let (kind, node) = (pair.random.below(14), pair.random.index(2));
+        let (kind, node) = (pair.random.below(15), pair.random.index(2));
         let length = pair.random.spread(40 * MILLISECOND, 8_000 * MILLISECOND);
         let next = self.now + pair.random.spread(40 * MILLISECOND, 5_000 * MILLISECOND);
         self.queue.push(next, Event::ClientFault);
@@ -45,6 +45,12 @@ impl World {
             }
             10 => self.crash_and_reboot(node, length),
             11 => self.crash_and_restart_agent(node, length),
+            // The switch with the active router fails, and the other router takes seconds to replace it.
+            13 => {
+                self.cut(backplane, length);
+                self.begin_site_fault(SiteFault::Silent(node), length);
+                self.begin_site_fault(SiteFault::GatewayDown, length.min(3_600 * MILLISECOND));
+            }
             12 => self.stall(node, length),
             _ => self.hang(node, length),
         }

@@ -31,14 +31,13 @@ impl Raft {
         self.term = self.next_term();
         self.voted = Some(self.me);
         self.leader = None;
-        self.role = RaftRole::Candidate { granted: self.me.bit(), awaited: !self.me.bit() };
+        self.role = RaftRole::Candidate { granted: 0, awaited: !self.me.bit() };
         let write = self.write(Write::Vote(self.term, self.voted));
         let (index, term) = self.log.last();
-        if self.has_tie_breaker() {
-            self.waiting.push((write, self.me, RaftMessage::Voted { term: self.term, granted: true }));
-        }
+        // As in the agent, the requests leave while the candidate's own vote is being written.
+        self.waiting.push((write, self.me, RaftMessage::Voted { term: self.term, granted: true }));
         for peer in self.peers() {
-            self.waiting.push((write, peer, RaftMessage::Vote { term: self.term, last: (term, index) }));
+            self.outputs.push(Output::Send(peer, RaftMessage::Vote { term: self.term, last: (term, index) }));
         }
     }
 
@@ -100,7 +99,7 @@ impl Raft {
         }
         *votes |= from.bit();
         let votes = *votes;
-        if !self.is_majority(votes) {
+        if votes & self.me.bit() == 0 || !self.is_majority(votes) {
             return;
         }
         let next = [self.log.last().0 + 1; ROWS];

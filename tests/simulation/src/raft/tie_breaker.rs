@@ -57,7 +57,7 @@ impl Raft {
 
     pub fn has_tie_breaker(&self) -> bool {
         let mine = |tie_breaker: &TieBreaker| {
-            tie_breaker.record.alone() == Some(self.me)
+            (tie_breaker.record.alone() == Some(self.me) && !self.is_copying)
                 || tie_breaker.taking.is_some()
                 || tie_breaker.mutation == Some(Mutation::CommitsAlone)
         };
@@ -67,6 +67,9 @@ impl Raft {
     /// Takes the tie-breaker after a fence. Fails if the other node has restarted since.
     pub fn take_tie_breaker(&mut self, other: VoterId, incarnation: Incarnation, forced: bool) -> bool {
         let Some(tie_breaker) = &mut self.tie_breaker else { return false };
+        if std::mem::take(&mut self.is_copying) && tie_breaker.record.alone() == Some(self.me) {
+            return true;
+        }
         let is_stale =
             tie_breaker.record.incarnation(other) != incarnation && tie_breaker.mutation != Some(Mutation::TakeVoid);
         if is_stale || tie_breaker.record.alone().is_some_and(|alone| !forced || alone == self.me) {
@@ -110,6 +113,6 @@ impl Raft {
 
     /// Returns whether this node runs alone, and so refuses to vote for the other.
     pub(super) fn is_alone(&self) -> bool {
-        self.record().is_some_and(|record| record.alone() == Some(self.me)) && !self.yields()
+        self.record().is_some_and(|record| record.alone() == Some(self.me)) && !self.is_copying && !self.yields()
     }
 }

@@ -28,7 +28,8 @@ impl World {
     /// The documented accuracy of a downtime on the slowest clock, which is also the time that a verdict
     /// may need to follow a change.
     fn tolerance(&self) -> u64 {
-        on_slowest_clock(250 * MILLISECOND + 2 * self.timing.hold_ns())
+        let lease_ns = self.checker.newest().map_or(0, |state| state.longest_lease_ns());
+        on_slowest_clock(250 * MILLISECOND + 2 * self.timing.hold_ns().max(lease_ns))
     }
 
     /// Checks that no verdict of a member contradicts the client for longer than a report takes.
@@ -60,7 +61,17 @@ impl World {
     fn is_informed(&self, position: usize, agent: &Agent, slot: usize) -> bool {
         let id = &self.group_ids[slot];
         let core = agent.node.core();
+        let is_alone = |machine: &crate::machine::Machine| {
+            let agent = if machine.id == core.settings().me { Some(agent) } else { machine.agent.as_deref() };
+            agent.and_then(|agent| agent.process.raft.record()?.alone()) == Some(machine.id)
+        };
+        let owner = core.state().groups.get(id).and_then(|group| self.machines.get(Self::position(group.owner?)));
+        let is_owner_joining = owner.and_then(|it| it.agent.as_ref()).is_some_and(|it| !it.node.core().is_started());
+        let is_outsider = core.state().pair().is_some_and(|pair| !pair.contains(&core.settings().me));
         core.is_started()
+            && !is_owner_joining
+            && !is_outsider
+            && self.machines.iter().filter(|machine| is_alone(machine)).count() < 2
             && self.checker.newest().is_some_and(|newest| newest.groups.get(id) == core.state().groups.get(id))
             && self.services.in_transit.iter().all(|transmission| transmission.to != position)
     }
@@ -81,6 +92,8 @@ impl World {
 
     /// Checks a downtime that a member has just recorded.
     pub(super) fn check_outage(&mut self, agent: &Agent, slot: usize, outage: &Outage) {
+        // Neither node knows when the other has served with a log of its own.
+        let can_know = !self.checker.has_split && !self.has_been_at_named_risk();
         let core = agent.node.core();
         let group = core.state().groups.get(&self.group_ids[slot]);
         if group.is_some_and(|group| group.owner == Some(core.settings().me) && group.epoch == outage.epoch) {
@@ -89,14 +102,14 @@ impl World {
                 Downtime::Unknown { .. } => self.checker.statistics.unknown_downtimes += 1,
                 Downtime::Measured(_) | Downtime::SinceDetection(_) => self.checker.statistics.measured_downtimes += 1,
             }
-            if let Some(what) = self.contradiction(slot, outage.downtime, self.now) {
+            if let Some(what) = self.contradiction(slot, outage.downtime, self.now).filter(|_| can_know) {
                 self.record_untruth(agent, slot, &what);
             }
             return;
         }
         // Another member may learn of a recovery much later, when there have been several.
         let mut recoveries = self.services.reported[slot].0.iter().filter(|recovery| recovery.epoch == outage.epoch);
-        if recoveries.all(|recovery| self.contradiction(slot, outage.downtime, recovery.at).is_some()) {
+        if can_know && recoveries.all(|recovery| self.contradiction(slot, outage.downtime, recovery.at).is_some()) {
             self.record_untruth(agent, slot, &format!("had an outage that its client did not see: {outage:?}"));
         }
     }
@@ -141,7 +154,7 @@ impl World {
             }
             let last_report = self.services.reported[slot].0.last().map_or(0, |recovery| recovery.at);
             for ((period, experience), (_, next)) in client.periods().zip(client.periods().skip(1)) {
-                let is_long = period.end - period.start > self.tolerance();
+                let is_long = period.end - period.start > self.tolerance() && !self.checker.has_split;
                 if experience == Experience::Down && next == Experience::Served && is_long && period.start > last_report
                 {
                     let description = format!("untrue report: the outage of {id} in {period:?} was never reported");

@@ -107,7 +107,7 @@ impl World {
         let has_new_delay = self.timing.is_adaptive
             && measure(agent.process.meter.get_or_insert_with(|| Meter::new(self.timing, now)), kernel, now);
         let regained = kernel.renew_alone(kernel.control.limit, now);
-        let summary = kernel.summary(now, hold);
+        let summary = kernel.summary(now, hold, interval);
         let steady = kernel.next_expiry(hold) > now + interval + interval / 2;
         let expiry_is_near = std::mem::replace(&mut agent.process.steady, steady) && !steady;
         let wakes = std::mem::replace(&mut agent.process.summary, summary) != summary || stalled || expiry_is_near;

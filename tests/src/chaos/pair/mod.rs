@@ -12,7 +12,7 @@ use baton_cluster::{ids::Nanos, time::nanos};
 use baton_host::clock;
 
 pub use self::schedule::KINDS;
-use self::schedule::{Episode, Kind, Role, schedule};
+use self::schedule::{Episode, Kind, Network, Role, schedule};
 use super::run::Plan;
 use crate::{
     baton::{Baton, Profile},
@@ -20,13 +20,15 @@ use crate::{
     lock::Exclusive,
     safety::Claimants,
     scene::Scene,
-    topology::{Spec, VIP4},
+    topology::{CLIENT_NETWORK, Spec, VIP4},
 };
 
 const PROBE_INTERVAL: Nanos = 5_000_000;
 const STEADY_TIMEOUT: Duration = Duration::from_secs(60);
 /// By how much Baton's outage may exceed keepalived's.
 const TOLERANCE: Duration = Duration::from_secs(1);
+/// One of two nodes that serve gives way within this time of any contact.
+const YIELDING_TIME: Duration = Duration::from_secs(1);
 
 /// What the client has seen in one episode.
 #[derive(Clone, Copy, Debug)]
@@ -37,15 +39,16 @@ struct Outcome {
     stalls: Duration,
 }
 
-/// Checks that a network pair never has two owners, and is whole again after each episode. Returns the
+/// Checks that a network pair has two owners only in a named risk, and is whole again after each episode. Returns the
 /// number of episodes.
 pub fn run_chaos(plan: Plan) -> Result<usize> {
     let _lock = Exclusive::take()?;
-    let (seed, mut scene) = (plan.seed, baton_pair()?);
+    let (seed, network) = (plan.seed, Network::of(plan.seed));
+    let mut scene = baton_pair(network)?;
     let (began, mut passed) = (Instant::now(), 0);
     let episodes = schedule(seed).zip(1..).skip(plan.from.saturating_sub(1)).take(plan.steps);
     for (episode, number) in episodes.take_while(|_| began.elapsed() < plan.time) {
-        let outcome = run(&mut scene, &episode).with_context(|| {
+        let outcome = run(&mut scene, network, &episode).with_context(|| {
             format!(
                 "episode {number} has failed: {episode:?}\n\
                  to reproduce: cargo xtask chaos --pair --seed {seed} --from {number} --steps 1"
@@ -60,16 +63,19 @@ pub fn run_chaos(plan: Plan) -> Result<usize> {
 /// Also checks that its clients are never without service for much longer than keepalived's.
 pub fn run_differential(seed: u64, from: usize, episodes: usize) -> Result<()> {
     let planned: Vec<_> = schedule(seed).zip(1..).skip(from.saturating_sub(1)).take(episodes).collect();
+    let network = Network::of(seed);
     let run_all = |scene: &mut Scene| -> Result<Vec<Outcome>> {
         let mut outcomes = Vec::new();
         for (episode, number) in &planned {
-            outcomes.push(run(scene, episode).with_context(|| format!("seed {seed}, episode {number}: {episode:?}"))?);
+            outcomes.push(
+                run(scene, network, episode).with_context(|| format!("seed {seed}, episode {number}: {episode:?}"))?,
+            );
         }
         Ok(outcomes)
     };
     let (ours, theirs) = thread::scope(|scope| {
-        let control = scope.spawn(|| run_all(&mut keepalived_pair()?));
-        (baton_pair().and_then(|mut scene| run_all(&mut scene)), control.join())
+        let control = scope.spawn(|| run_all(&mut keepalived_pair(network)?));
+        (baton_pair(network).and_then(|mut scene| run_all(&mut scene)), control.join())
     });
     let theirs = theirs.map_err(|_| anyhow!("the run with keepalived panicked"))?.context("with keepalived")?;
     let mut worse = Vec::new();
@@ -90,23 +96,31 @@ pub fn run_differential(seed: u64, from: usize, episodes: usize) -> Result<()> {
     Ok(())
 }
 
-fn lab(name: &str) -> Result<crate::scene::Builder> {
-    Ok(Scene::builder(Spec { arbiter: false, ..Spec::standard(name) })?.with_gateway()?.probe_every(PROBE_INTERVAL))
+fn lab(name: &str, network: Network) -> Result<crate::scene::Builder> {
+    let builder = Scene::builder(Spec { arbiter: false, ..Spec::standard(name) })?.with_gateway()?;
+    match network {
+        Network::Switched => {}
+        Network::DistributedGateway => builder.lab.network_faults().distribute_gateway(builder.lab.gateway()?),
+        Network::NoFlooding => builder.lab.network_faults().stop_flooding()?,
+    }
+    Ok(builder.probe_every(PROBE_INTERVAL))
 }
 
-fn baton_pair() -> Result<Scene> {
-    lab("chaos-pair")?.start(Box::new(Baton::new(Profile::named("default")?).network_pair().with_drain_timeout(1)))
+fn baton_pair(network: Network) -> Result<Scene> {
+    lab("chaos-pair", network)?
+        .start(Box::new(Baton::new(Profile::named("default")?).network_pair().with_drain_timeout(1)))
 }
 
-fn keepalived_pair() -> Result<Scene> {
-    lab("chaos-vrrp")?.start(Box::new(Keepalived::default_setting().on_client_network()))
+fn keepalived_pair(network: Network) -> Result<Scene> {
+    lab("chaos-vrrp", network)?.start(Box::new(Keepalived::default_setting().on_client_network()))
 }
 
-fn run(scene: &mut Scene, episode: &Episode) -> Result<Outcome> {
+fn run(scene: &mut Scene, network: Network, episode: &Episode) -> Result<Outcome> {
     // A node that resumes an old epoch has a tenure that spans its absence, so the wire is the evidence.
     scene.claimants = Claimants::Any;
     let owner = scene.wait_until_steady(STEADY_TIMEOUT)?;
-    let mut instants: Vec<_> = episode.0.iter().flat_map(|fault| [fault.time.start, fault.time.end]).collect();
+    let changes = episode.0.iter().flat_map(|fault| [fault.time.start, fault.router_outage().end, fault.time.end]);
+    let mut instants: Vec<_> = changes.collect();
     instants.sort_unstable();
     instants.dedup();
     let began = clock::now();
@@ -120,7 +134,8 @@ fn run(scene: &mut Scene, episode: &Episode) -> Result<Outcome> {
     let ended = clock::now() - 4 * PROBE_INTERVAL;
     if scene.system.lease().is_some() {
         let overlap = scene.overlap(began, ended)?;
-        ensure!(overlap.wire_ns == 0, "two nodes have answered: {overlap:?}\n{}", scene.system.logs());
+        let allowed = if episode.has_named_risk(network) { nanos(YIELDING_TIME) } else { 0 };
+        ensure!(overlap.wire_ns <= allowed, "two nodes have answered: {overlap:?}\n{}", scene.system.logs());
     }
     let first_repair = episode.0.iter().map(|fault| fault.time.end).min().unwrap_or_default();
     Ok(Outcome {
@@ -141,15 +156,20 @@ fn advance(scene: &mut Scene, episode: &Episode, owner: usize, instant: Duration
     }
     let lab = &scene.lab;
     lab.network_faults().replace(|faults| {
+        for fault in episode.0.iter().filter(|fault| fault.router_outage().contains(&instant)) {
+            faults.silence_gateway(lab)?;
+            if fault.kind != Kind::Gateway {
+                faults.cut_off(&lab.client()?.name, &[CLIENT_NETWORK])?;
+            }
+        }
         let mut active = episode.0.iter().filter(|fault| fault.time.contains(&instant));
         active.try_for_each(|fault| match fault.kind {
-            Kind::PowerCut(role) | Kind::CutOff(role) | Kind::Pause(role) => {
+            Kind::PowerCut(role) | Kind::CutOff(role) | Kind::Pause(role) | Kind::Switch(role) => {
                 faults.cut_off(&lab.nodes[node(role)].name, &lab.networks())
             }
-            Kind::Gateway => faults.silence_gateway(lab),
             Kind::Backplane => faults.cut_off(&lab.nodes[0].name, &lab.backplanes()),
             Kind::Filter => faults.pass_only_arp(&lab.nodes[0].name, &lab.nodes[1].name, &lab.networks()),
-            Kind::Crash(_) => Ok(()),
+            Kind::Crash(_) | Kind::Gateway => Ok(()),
         })
     })?;
     for kind in ending() {

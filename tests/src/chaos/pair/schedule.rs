@@ -5,8 +5,8 @@ use std::{ops::Range, time::Duration};
 
 use rand::{Rng, SeedableRng, rngs::SmallRng, seq::SliceRandom};
 
-/// The longest wait for the other node's lease, with the start of an agent.
-const LONG_WAIT: Duration = Duration::from_secs(5);
+use crate::faults::ROUTER_FAILOVER;
+
 /// How long systemd takes to restart a daemon.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
@@ -25,13 +25,15 @@ pub enum Kind {
     /// The node runs no process and passes no packet, as a paused virtual machine.
     Pause(Role),
     Crash(Role),
+    /// The node is cut off, and its switch was the active router. The client is behind that router.
+    Switch(Role),
     Gateway,
     Backplane,
     /// Only ARP passes between the nodes.
     Filter,
 }
 
-pub const KINDS: [Kind; 11] = {
+pub const KINDS: [Kind; 13] = {
     use {Kind::*, Role::*};
     [
         PowerCut(Owner),
@@ -42,6 +44,8 @@ pub const KINDS: [Kind; 11] = {
         Pause(Standby),
         Crash(Owner),
         Crash(Standby),
+        Switch(Owner),
+        Switch(Standby),
         Gateway,
         Backplane,
         Filter,
@@ -51,13 +55,11 @@ pub const KINDS: [Kind; 11] = {
 impl Kind {
     pub const fn victim(self) -> Option<Role> {
         match self {
-            Self::PowerCut(role) | Self::CutOff(role) | Self::Pause(role) | Self::Crash(role) => Some(role),
+            Self::PowerCut(role) | Self::CutOff(role) | Self::Pause(role) | Self::Crash(role) | Self::Switch(role) => {
+                Some(role)
+            }
             Self::Gateway | Self::Backplane | Self::Filter => None,
         }
-    }
-
-    const fn restarts(self) -> bool {
-        matches!(self, Self::PowerCut(_) | Self::Crash(_))
     }
 }
 
@@ -66,6 +68,32 @@ pub struct Fault {
     pub kind: Kind,
     /// From the beginning of the episode.
     pub time: Range<Duration>,
+}
+
+impl Fault {
+    /// Returns the time in which no router answers.
+    pub fn router_outage(&self) -> Range<Duration> {
+        let end = match self.kind {
+            Kind::Gateway => self.time.end,
+            Kind::Switch(_) => self.time.end.min(self.time.start + ROUTER_FAILOVER),
+            _ => self.time.start,
+        };
+        self.time.start..end
+    }
+}
+
+/// The kind of client network, which the seed chooses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Network {
+    Switched,
+    DistributedGateway,
+    NoFlooding,
+}
+
+impl Network {
+    pub const fn of(seed: u64) -> Self {
+        [Self::DistributedGateway, Self::NoFlooding, Self::Switched][(seed % 3) as usize]
+    }
 }
 
 /// One fault, or two that overlap.
@@ -89,25 +117,19 @@ impl Episode {
 
     pub fn named_case(&self) -> Option<NamedCase> {
         let [first, second] = &self.0[..] else { return None };
-        let has = |kind| first.kind == kind || second.kind == kind;
-        let (returning, lasting) = if first.time.end <= second.time.end { (first, second) } else { (second, first) };
-        let probation = if lasting.kind.victim() == Some(Role::Standby) { 4_000 } else { 1_300 };
-        let waits_long = returning.kind.restarts() || returning.time.end > Duration::from_millis(probation);
-        let wait = if waits_long { LONG_WAIT } else { Duration::ZERO };
-        let (name, cost) = if has(Kind::Backplane) {
-            return None;
-        } else if has(Kind::Gateway) {
-            ("no probe target responds", self.overlap() + wait)
-        } else if has(Kind::Filter) {
-            ("behind a filter", LONG_WAIT)
-        } else if has(Kind::Crash(Role::Owner)) || has(Kind::Crash(Role::Standby)) {
-            ("agent has crashed", RESTART_DELAY + wait)
-        } else if waits_long {
-            ("returns after a long absence", LONG_WAIT)
+        if [first, second].iter().any(|fault| !fault.router_outage().is_empty()) {
+            Some(NamedCase { name: "no probe target responds", cost: self.overlap() })
+        } else if [first, second].iter().any(|fault| matches!(fault.kind, Kind::Crash(_))) {
+            Some(NamedCase { name: "agent has crashed", cost: RESTART_DELAY })
         } else {
-            return None;
-        };
-        Some(NamedCase { name, cost })
+            None
+        }
+    }
+
+    /// Whether a node that is cut off may serve, and so still does for a moment when it is connected again.
+    pub fn has_named_risk(&self, network: Network) -> bool {
+        let cuts_off = self.0.iter().any(|fault| matches!(fault.kind, Kind::CutOff(_) | Kind::Switch(_)));
+        cuts_off && (self.0.len() == 2 || network == Network::DistributedGateway)
     }
 }
 

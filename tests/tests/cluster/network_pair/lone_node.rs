@@ -14,7 +14,7 @@ use crate::{
     wait_for_events, wait_for_warning, wait_until_serving,
 };
 
-/// Shorter than the wait for a partner's long extension, and several times the other waits.
+/// Shorter than a whole extension, and several times the wait for an objection.
 const SHORT_WAIT_MAX: Duration = Duration::from_secs(3);
 
 fn power_off(scene: &mut Scene, node: usize) -> Result<()> {
@@ -28,10 +28,10 @@ fn confirm_off(scene: &Scene, survivor: usize, options: &[&str]) -> Result<Strin
 }
 
 #[test]
-fn a_short_lapse_needs_no_long_wait() -> Result<()> {
+fn no_lapse_needs_a_long_wait() -> Result<()> {
     with_pair(|scene, owner| {
         let standby = scene.lab.nodes[1 - owner].name.clone();
-        for absence_ms in [500, 3_600] {
+        for absence_ms in [500, 10_000] {
             scene.lab.network_faults().silence_gateway(&scene.lab)?;
             power_off(scene, 1 - owner)?;
             thread::sleep(Duration::from_millis(absence_ms));
@@ -133,6 +133,10 @@ fn a_stranger_blocks_a_takeover_only_where_beacons_do_not_pass() -> Result<()> {
 
         let standby = scene.lab.nodes[owner].clone();
         super::drop_beacons(scene, owner)?;
+        wait_for_warning(scene, &standby, "does not carry the beacons")?;
+        let status =
+            Baton::command(&scene.lab, &standby, &["status", "-v"]).unwrap_or_else(|error| format!("{error:#}"));
+        ensure!(!status.contains("Failover: after") && !status.contains("takes over after"), "{status}");
         power_off(scene, 1 - owner)?;
         wait_for_warning(scene, &standby, &format!("another machine answers for a VIP ({second} at 02:"))?;
         confirm_off(scene, owner, &[])?;

@@ -66,6 +66,7 @@ fn a_command_is_refused_only_when_it_can_no_longer_take_effect() {
 fn a_command_is_repeated_until_it_times_out_even_if_it_changes_nothing() {
     let mut bench = Bench::new(ARBITER);
     let entries = proposals(&submit(&mut bench, "1", standby(false)));
+    bench.core.on_proposal_failed(bench.now, &entries[0]);
     let later = bench.pass_ms(5_100);
     assert!(proposals(&later).contains(&entries[0]));
     assert_eq!(outcomes(&later), [Err("timeout")]);

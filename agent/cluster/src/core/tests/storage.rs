@@ -394,6 +394,7 @@ fn a_caught_up_replica_is_reported_until_the_entry_is_applied() {
     bench.core.on_caught_up(bench.now, &web(), B, since);
     let entry = storage_entry(StorageEntry::UpToDate { by, replica: B, since });
     assert_eq!(proposals(&bench.settle()), std::slice::from_ref(&entry));
+    bench.core.on_proposal_failed(bench.now, &entry);
     assert_eq!(
         proposals(&bench.pass_ms(60)),
         std::slice::from_ref(&entry),

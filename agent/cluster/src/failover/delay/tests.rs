@@ -102,9 +102,16 @@ fn evidence_of_a_crash_ends_the_delay_and_the_grace_period() {
     panicked.peer(A).panicked_at = panicked.now;
     let stopping = cluster(|report| report.stopped = A.bit());
     let powered_off = cluster(|report| report.kept_off = A.bit());
-    for (number, mut bench) in [physical(), panicked, stopping, powered_off].into_iter().enumerate() {
+    for (number, mut bench) in [panicked, stopping, powered_off].into_iter().enumerate() {
         assert!(!run(&mut bench, false, 30) && !has_grace(&bench), "case {number}");
     }
+}
+
+#[test]
+fn silence_on_separate_links_shortens_the_grace_period_but_not_to_zero() {
+    let mut bench = physical();
+    assert!(run(&mut bench, false, 550) && has_grace(&bench));
+    assert!(!run(&mut bench, false, 300) && !has_grace(&bench));
 }
 
 #[test]
@@ -130,17 +137,17 @@ fn misleading_evidence_ends_nothing() {
     run(&mut shared_switch, false, 18);
     shared_switch.view.lease_end = lease_end;
     for (number, mut bench) in [one_port, one_link_was_down, forged_panic, shared_switch].into_iter().enumerate() {
-        assert!(run(&mut bench, false, 100) && has_grace(&bench), "case {number}");
+        assert!(run(&mut bench, false, 800) && has_grace(&bench), "case {number}");
     }
 }
 
 #[test]
 fn silence_is_no_evidence_about_a_node_that_has_returned_from_one() {
     let mut bench = physical();
-    run(&mut bench, false, 500);
+    run(&mut bench, false, 800);
     assert!(bench.core.crash_evidence(A).is_some());
     run(&mut bench, true, 5_000);
-    run(&mut bench, false, 500);
+    run(&mut bench, false, 800);
     assert_eq!(bench.core.crash_evidence(A), None);
 }
 
@@ -150,6 +157,6 @@ fn silence_does_not_shorten_an_explicit_grace_period() {
     let mut groups = bench.core.settings().groups.clone();
     groups[1].is_grace_explicit = true;
     bench.core.reconfigure(bench.now, groups);
-    run(&mut bench, false, 100);
+    run(&mut bench, false, 800);
     assert!(has_grace(&bench));
 }

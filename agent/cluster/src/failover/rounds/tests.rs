@@ -70,8 +70,9 @@ fn a_majority_of_promises_concludes_at_once() {
         kept: Vec::new(),
     };
     assert_eq!(entries, [Entry::Conclude { node: A, last: 0, promised: vec![(B, 1), (ARBITER, 1)], verdict }]);
-    assert_eq!(proposals(&bench.pass_ms(20)), [], "one is in flight");
-    // The entry is proposed again while its outcome is unknown, and no longer once it is applied.
+    assert_eq!(proposals(&bench.pass_ms(3_000)), [], "one is in flight");
+    // The entry is proposed again after a failure, and no longer once it is applied.
+    bench.core.on_proposal_failed(bench.now, &entries[0]);
     assert_eq!(proposals(&bench.pass_ms(60)).len(), 1);
     bench.apply(&entries[0]);
     assert_eq!(proposals(&bench.pass_ms(200)), []);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Beacon, NetworkCommand, Situation, Stance, Terms};
+use super::{Beacon, Merit, NetworkCommand, Situation, Stance, Terms};
 use crate::{backoff::Backoff, time::Instant};
 
 /// The longest time between the beacons of a node that misses its partner.
@@ -53,17 +53,17 @@ impl Beacons {
         }
     }
 
-    pub fn reply(&mut self, at: &Situation, stance: Stance) -> Option<NetworkCommand> {
+    pub fn reply(&mut self, at: &Situation, stance: Stance, merit: Option<Merit>) -> Option<NetworkCommand> {
         let request = self.request.take().filter(|request| request.stance.is_none() || !at.is_in_contact())?;
         self.replied_at = at.now;
-        Some(NetworkCommand::Beacon(Beacon { stance: request.stance.and(Some(stance)), is_reply: true }))
+        Some(NetworkCommand::Beacon(Beacon { stance: request.stance.and(Some(stance)), is_reply: true, merit }))
     }
 
-    pub fn step(&mut self, at: &Situation, stance: Stance) -> Option<NetworkCommand> {
-        let beacon = if !at.needs_targets() {
+    pub fn step(&mut self, at: &Situation, stance: Stance, merit: Option<Merit>) -> Option<NetworkCommand> {
+        let beacon = if at.partner.is_present() && at.now < at.beacons_due() {
             self.test_path(at.now)
         } else if stance >= Stance::Serving || !at.is_in_contact() {
-            self.announce(at, stance)
+            self.announce(at, stance, merit)
         } else {
             self.announced = None;
             None
@@ -71,7 +71,7 @@ impl Beacons {
         beacon.map(NetworkCommand::Beacon)
     }
 
-    fn announce(&mut self, at: &Situation, stance: Stance) -> Option<Beacon> {
+    fn announce(&mut self, at: &Situation, stance: Stance, merit: Option<Merit>) -> Option<Beacon> {
         match self.announced.replace(stance) {
             None => self.announce_again(at, true),
             Some(previous) if previous != stance => self.due = at.now,
@@ -82,7 +82,7 @@ impl Beacons {
         }
         self.due = at.now + self.gap;
         self.gap = INTERVAL.min(6 * self.gap);
-        Some(Beacon { stance: Some(stance), is_reply: false })
+        Some(Beacon { stance: Some(stance), is_reply: false, merit })
     }
 
     fn test_path(&mut self, now: Instant) -> Option<Beacon> {
@@ -92,7 +92,7 @@ impl Beacons {
         }
         self.test_due = now + TEST_INTERVAL.nth(self.unanswered_tests);
         self.unanswered_tests = (self.unanswered_tests + 1).min(2 * UNANSWERED_TESTS_MAX);
-        Some(Beacon { stance: None, is_reply: false })
+        Some(Beacon { stance: None, is_reply: false, merit: None })
     }
 
     pub const fn are_ignored(&self) -> bool {

@@ -51,6 +51,7 @@ impl Caretaker {
             partner_is_old: peer.is_old_network_partner(),
             partner_lacks_target: false,
             is_alone: self.inherited.is_alone,
+            last_delivery: 0,
             owns_groups: stance >= Stance::Serving,
             // Without an agent, this node starts nothing.
             is_unfit: true,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ANSWER_GAP_MAX, LONG_EXTENSION, PROBATION, SHORT_EXTENSION, Situation};
+use super::{Merit, OBJECTION_TIME, Situation};
 use crate::{
     ids::{MILLISECOND, Nanos},
     time::nanos,
@@ -13,6 +13,8 @@ use crate::{
 
 const PROBE_TIME_MIN: Duration = Duration::from_millis(10);
 const PROBE_LEVEL_MAX: u8 = 7;
+/// Earlier versions have the length of a probation in these bits, and read this value as none.
+const CURRENT_VERSION: u16 = 3;
 /// The fixed probe time of versions that make no declarations.
 pub(super) const OLD_PROBE_TIME: Duration = Duration::from_millis(150);
 
@@ -40,46 +42,17 @@ impl Stance {
     }
 }
 
-/// For how long a node gets only short extensions after it has lost its partner. The strictest is first.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum Probation {
-    #[default]
-    Full,
-    /// An owner has connections to lose.
-    Brief,
-    /// The targets answer too slowly for short extensions.
-    Skipped,
-}
-
-impl Probation {
-    pub const fn length(self) -> Duration {
-        match self {
-            Self::Full => PROBATION,
-            Self::Brief => ANSWER_GAP_MAX,
-            Self::Skipped => Duration::ZERO,
-        }
-    }
-}
-
 /// What a node will do when its partner's acknowledgments stop.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(in crate::pair) struct Terms {
     /// Each level doubles the probe time.
     pub(super) probe_level: u8,
-    pub(super) probation: Probation,
 }
 
 impl Terms {
     /// Returns the terms that fit the targets' response time.
     pub(super) fn wanted(at: &Situation, response_time: Duration, partner_is_old: bool) -> Self {
-        let probation = if partner_is_old || response_time > SHORT_EXTENSION / 2 {
-            Probation::Skipped
-        } else if at.owns_groups {
-            Probation::Brief
-        } else {
-            Probation::Full
-        };
-        let mut terms = Self { probe_level: 0, probation };
+        let mut terms = Self::default();
         while terms.probe_level < PROBE_LEVEL_MAX && terms.probe_time(at.lease) < response_time * 3 / 2 {
             if partner_is_old && 2 * terms.probe_time(at.lease) > OLD_PROBE_TIME + at.lease {
                 break;
@@ -89,11 +62,6 @@ impl Terms {
         terms
     }
 
-    /// Returns terms that satisfy both.
-    pub(super) fn stricter(self, other: Self) -> Self {
-        Self { probe_level: self.probe_level.min(other.probe_level), probation: self.probation.min(other.probation) }
-    }
-
     /// Returns the time that a target has for its first answer.
     pub(super) fn probe_time(self, lease: Duration) -> Duration {
         PROBE_TIME_MIN.max(lease * 2 / 3) * (1 << self.probe_level)
@@ -101,18 +69,22 @@ impl Terms {
 
     /// Returns how long the lease lasts after the last acknowledged heartbeat was sent.
     pub(super) fn allowance(self, lease: Duration) -> Duration {
-        hold(lease) + self.probe_time(lease)
+        notice(lease) + self.probe_time(lease)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Declaration {
     pub(crate) stance: Stance,
-    pub(super) terms: Terms,
-    /// Whether the node misses its partner's acknowledgments, and may have an extension.
-    pub(in crate::pair) may_extend: bool,
+    /// A node that is alone and may extend has the default terms, and sends its [`Merit`] in their place.
+    pub(in crate::pair) terms: Terms,
+    /// Whether the node misses its partner's acknowledgments, and may have or get an extension.
+    pub(super) may_extend: bool,
     /// Whether the node is stopping, and will not take over before it has rejoined its partner.
     pub(in crate::pair) waives: bool,
+    /// Versions before 0.5 have a longer allowance, and keep an extension even if they cannot object.
+    #[serde(default)]
+    pub(super) is_current: bool,
 }
 
 impl Declaration {
@@ -120,41 +92,44 @@ impl Declaration {
     pub fn encode(self) -> u16 {
         self.stance as u16
             | u16::from(self.terms.probe_level) << 3
-            | (self.terms.probation as u16) << 6
+            | if self.is_current { CURRENT_VERSION << 6 } else { 0 }
             | u16::from(self.may_extend) << 8
             | u16::from(self.waives) << 9
     }
 
     pub fn decode(bits: u16) -> Option<Self> {
-        let probation = match bits >> 6 & 3 {
-            0 => Probation::Full,
-            1 => Probation::Brief,
-            _ => Probation::Skipped,
-        };
         Some(Self {
             stance: Stance::decode(bits as u8 & 7)?,
-            terms: Terms { probe_level: (bits >> 3) as u8 & PROBE_LEVEL_MAX, probation },
+            terms: Terms { probe_level: (bits >> 3) as u8 & PROBE_LEVEL_MAX },
+            is_current: bits >> 6 & 3 == CURRENT_VERSION,
             may_extend: bits >> 8 & 1 == 1,
             waives: bits >> 9 & 1 == 1,
         })
     }
 
-    pub(in crate::pair) fn assurance(self, lease: Duration) -> Option<Assurance> {
-        let assurance = Assurance { allowance: self.terms.allowance(lease), probation: self.terms.probation.length() };
-        if self.may_extend { None } else { Some(assurance) }
+    pub(super) fn merit(self, is_alone: bool) -> Option<Merit> {
+        if self.is_current && self.may_extend && is_alone { Merit::decode(self.terms.probe_level) } else { None }
+    }
+
+    pub(in crate::pair) fn assurance(self, lease: Duration, is_alone: bool) -> Assurance {
+        let terms = if self.merit(is_alone).is_some() { Terms::default() } else { self.terms };
+        let allowance = if self.is_current { terms.allowance(lease) } else { hold(lease) + terms.probe_time(lease) };
+        Assurance { allowance, may_extend: self.may_extend }
     }
 }
 
-/// What is known about a partner that had no extension when it sent its last heartbeat.
+/// What the last heartbeat of a partner says about its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::pair) struct Assurance {
     pub(super) allowance: Duration,
-    pub(super) probation: Duration,
+    pub(super) may_extend: bool,
 }
 
 impl Assurance {
+    pub const UNKNOWN: Self = Self { allowance: Duration::ZERO, may_extend: true };
+
     pub fn of_old_version(lease: Duration) -> Self {
-        Self { allowance: hold(lease) + OLD_PROBE_TIME + lease, probation: Duration::ZERO }
+        Self { allowance: hold(lease) + OLD_PROBE_TIME + lease, may_extend: false }
     }
 }
 
@@ -162,10 +137,14 @@ pub(super) fn hold(lease: Duration) -> Duration {
     Duration::from_nanos(Timing::of(0, nanos(lease)).hold_ns())
 }
 
-/// Returns the length of an extension. It tolerates at least the stalls that the lease does.
-pub(super) fn extension(is_established: bool, lease: Duration) -> Duration {
-    let length = if is_established { LONG_EXTENSION } else { SHORT_EXTENSION };
-    length.max(Terms::default().allowance(lease))
+/// Returns the time after which a node asks a target. By default, two acknowledgments are missing then.
+pub(super) fn notice(lease: Duration) -> Duration {
+    lease * 2 / 5
+}
+
+/// Returns how long a node has to object. That covers at least the stalls that the lease tolerates.
+pub(super) fn objection_time(lease: Duration) -> Duration {
+    OBJECTION_TIME.max(Terms::default().allowance(lease))
 }
 
 /// Adds the margin for a partner's clock that is 22.6% slow (rule 2).

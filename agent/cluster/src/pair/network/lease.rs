@@ -3,18 +3,17 @@
 //! | State | Event | Next state |
 //! | --- | --- | --- |
 //! | Any | The partner acknowledges | Acknowledged |
-//! | Acknowledged | The acknowledgments stop, and a target answers within the allowance | On probation |
-//! | On probation | The targets have answered throughout the probation | Established |
+//! | Acknowledged | The acknowledgments stop. Within the allowance, a target answers and a beacon is sent | Extended |
 //! | Any | The limit passes, or the partner has precedence | Lapsed |
-//! | Lapsed | The node has waited for the partner's lease to end | On probation |
+//! | Lapsed | The partner has not objected to a takeover | Extended |
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ANSWER_GAP_MAX, BootRecord, Declaration, LONG_EXTENSION, PROBATION, Partner, SHORT_EXTENSION, Situation, Stance,
-    Terms, declaration::extension,
+    Declaration, EXTENSION, Merit, Partner, Situation, Stance, Terms,
+    declaration::{notice, objection_time},
 };
 use crate::{
     ids::{Nanos, VoterId},
@@ -50,21 +49,28 @@ impl LeaseLimit {
     }
 }
 
-/// An unbroken series of answers, during which this node has had an extension.
-#[derive(Clone, Copy, Debug)]
-struct Series {
-    first_extension: Instant,
-    last_extension: Instant,
-    last_answer: Instant,
-    established_at: Instant,
+/// Returns from when the partner's acknowledgments count as missing. On a slow path, they are always late,
+/// so its heartbeats must have stopped too.
+pub fn acknowledgment_due(lease: Nanos, acknowledged: Nanos, last_seen: Nanos) -> Nanos {
+    let notice = nanos(notice(Duration::from_nanos(lease)));
+    // The second acknowledgment needs a moment to arrive.
+    (acknowledged.max(last_seen) + notice + notice / 20).min(acknowledged + 2 * notice)
+}
+
+/// An acknowledgment for a heartbeat that was sent after this time ends the present loss.
+fn loss_began(at: &Situation) -> Nanos {
+    at.acknowledged.max(at.boot_time.saturating_sub(nanos(2 * notice(at.lease))))
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct OwnLease {
-    /// See [`LeaseLimit::extended_since`]. A restored extension has none until the first step.
-    extended_since: Option<Nanos>,
+    /// See [`LeaseLimit::extended_since`].
+    extended_since: Nanos,
     extended_until: Instant,
-    series: Option<Series>,
+    /// Like `extended_since`, for the last beacon. An extension needs one, or a short stall could hide it.
+    objected_since: Option<Nanos>,
+    /// The extension ends at this instant, unless the node has taken another step and so could object.
+    responsive_until: Option<Instant>,
     /// The terms in the heartbeats, and a time from which every heartbeat has had them.
     offered: Terms,
     offered_since: Option<Nanos>,
@@ -73,70 +79,49 @@ pub(super) struct OwnLease {
 }
 
 impl OwnLease {
-    pub fn restore(record: &BootRecord) -> Self {
-        let extended_until = Instant::from_nanos(record.established_until);
-        let last = extended_until.saturating_sub(LONG_EXTENSION);
-        let series =
-            Series { first_extension: Instant::BOOT, last_extension: last, last_answer: last, established_at: last };
-        Self { extended_until, series: (record.established_until > 0).then_some(series), ..Self::default() }
-    }
-
     /// Continues the limit of an agent that is restarting.
     pub fn inherit(&mut self, at: &Situation, limit: &LeaseLimit) {
-        self.extended_since = Some(limit.extended_since);
+        self.extended_since = limit.extended_since;
+        self.objected_since = Some(limit.extended_since);
         self.extended_until = at.instant_of(limit.extended_until);
     }
 
-    pub fn observe(&mut self, at: &Situation) {
-        if at.acknowledged > *self.extended_since.get_or_insert(at.acknowledged) {
+    pub fn observe(&mut self, at: &Situation, must_object: bool) {
+        if at.acknowledged > self.extended_since || self.responsive_until.is_some_and(|until| at.now >= until) {
             self.give_up_extension();
         }
-        if !self.is_held(at) {
-            self.series.take_if(|series| at.now > series.last_answer + ANSWER_GAP_MAX);
-        } else if at.partner == Partner::Starting && at.misses_acknowledgments() {
+        self.responsive_until = must_object.then(|| at.now + objection_time(at.lease));
+        if self.is_held(at) && at.partner == Partner::Starting {
             // A partner that hears this node does not take over, even if it cannot acknowledge yet.
-            self.extend_until(at, at.instant_of(at.last_seen) + extension(false, at.lease));
+            self.extend_until(at, at.instant_of(at.last_seen) + objection_time(at.lease));
         }
+    }
+
+    pub fn on_objection(&mut self, at: &Situation) {
+        self.objected_since = Some(loss_began(at));
     }
 
     /// After a lapse, an answer extends nothing, because the partner may have taken over.
-    pub fn on_answer(&mut self, at: &Situation, sent: Instant, is_partner_off: bool) {
+    pub fn on_answer(&mut self, at: &Situation, sent: Instant) {
         if self.is_held(at) {
-            self.extend(at, sent, if is_partner_off { Duration::ZERO } else { self.agreed.probation.length() });
-        }
-        if let Some(series) = &mut self.series {
-            series.last_answer = at.now;
+            self.resume(at, sent);
         }
     }
 
-    /// Ends a lapse. The partner's lease must have ended.
-    pub fn resume(&mut self, at: &Situation, sent: Instant, is_partner_off: bool) {
-        self.extend(at, sent, if is_partner_off { Duration::ZERO } else { PROBATION });
-    }
-
-    fn extend(&mut self, at: &Situation, sent: Instant, probation: Duration) {
-        if !at.misses_acknowledgments() {
-            return;
-        }
-        let series = self.series.get_or_insert(Series {
-            first_extension: at.now,
-            last_extension: sent,
-            last_answer: at.now,
-            established_at: at.now + probation,
-        });
-        series.last_extension = series.last_extension.max(sent);
-        let is_established = at.now >= series.established_at;
-        self.extend_until(at, sent + extension(is_established, at.lease));
+    /// Ends a lapse. The partner must have had its time to object.
+    pub fn resume(&mut self, at: &Situation, sent: Instant) {
+        self.extend_until(at, sent + EXTENSION.max(objection_time(at.lease)));
     }
 
     fn extend_until(&mut self, at: &Situation, until: Instant) {
-        self.extended_since = Some(at.boot_time.saturating_sub(nanos(at.hold())));
-        self.extended_until = self.extended_until.max(until);
+        if at.misses_acknowledgments() {
+            self.extended_since = loss_began(at);
+            self.extended_until = self.extended_until.max(until);
+        }
     }
 
-    pub fn give_up_extension(&mut self) {
+    pub const fn give_up_extension(&mut self) {
         self.extended_until = Instant::BOOT;
-        self.series = None;
     }
 
     /// Stricter terms apply at once, and others when the partner has acknowledged them.
@@ -148,53 +133,60 @@ impl OwnLease {
         if wanted != self.offered {
             self.offered = wanted;
             self.offered_since = None;
-            self.agreed = self.agreed.stricter(wanted);
+            self.agreed = self.agreed.min(wanted);
         } else if at.acknowledged > *self.offered_since.get_or_insert(at.boot_time + nanos(at.lease)) {
             self.agreed = wanted;
         }
     }
 
-    pub fn limit(&self, at: &Situation, stance: Stance, waives: bool) -> LeaseLimit {
+    /// `merit` is set while this node is alone.
+    pub fn limit(&self, at: &Situation, stance: Stance, merit: Option<Merit>, waives: bool) -> LeaseLimit {
         let is_withdrawn = stance == Stance::Withdrawn;
-        let mut limit = LeaseLimit {
+        let may_resume = at.is_alone && !is_withdrawn;
+        let may_extend = at.misses_acknowledgments() && (may_resume || at.boot_time < self.end(at));
+        let terms = merit.filter(|_| may_extend).map_or(self.offered, |merit| Terms { probe_level: merit.encode() });
+        let declaration = Declaration { stance, terms, may_extend, waives, is_current: true };
+        let limit = self.limit_with(at, declaration);
+        if is_withdrawn { LeaseLimit { allowance: 0, ..limit } } else { limit }
+    }
+
+    fn limit_with(&self, at: &Situation, declaration: Declaration) -> LeaseLimit {
+        let terms = if at.is_alone && at.misses_acknowledgments() { Terms::default() } else { self.agreed };
+        let until = self.responsive_until.map_or(self.extended_until, |until| until.min(self.extended_until));
+        let must_object = at.owns_groups || at.is_alone;
+        let has_objected = self.objected_since.is_some_and(|since| at.acknowledged <= since);
+        let until = if must_object && !has_objected { Instant::BOOT } else { until };
+        LeaseLimit {
             partner: at.other,
-            allowance: if is_withdrawn { 0 } else { nanos(self.agreed.allowance(at.lease)) },
-            extended_since: self.extended_since.unwrap_or(0),
-            extended_until: at.boot_time_of(self.extended_until),
+            allowance: nanos(terms.allowance(at.lease)),
+            extended_since: self.extended_since,
+            extended_until: at.boot_time_of(until),
             is_alone: at.is_alone,
-            declaration: Declaration { stance, terms: self.offered, may_extend: false, waives },
-        };
-        limit.declaration.may_extend =
-            at.misses_acknowledgments() && at.boot_time < limit.until(at.acknowledged, at.partner_is_alone);
-        limit
-    }
-
-    pub fn is_held(&self, at: &Situation) -> bool {
-        let limit = self.limit(at, Stance::Idle, false);
-        at.has_inherited_lease || at.boot_time < limit.until(at.acknowledged, at.partner_is_alone)
-    }
-
-    pub fn is_established(&self, at: &Situation) -> bool {
-        self.established_until(at) > at.now + SHORT_EXTENSION
-    }
-
-    pub fn established_until(&self, at: &Situation) -> Instant {
-        if self.series.is_some_and(|series| at.now >= series.established_at) {
-            self.extended_until
-        } else {
-            Instant::BOOT
+            declaration,
         }
     }
 
-    pub const fn has_served_in_series(&self) -> bool {
-        self.series.is_some()
+    fn end(&self, at: &Situation) -> Nanos {
+        let unused = Declaration {
+            stance: Stance::Idle,
+            terms: self.offered,
+            may_extend: true,
+            waives: false,
+            is_current: true,
+        };
+        self.limit_with(at, unused).until(at.acknowledged, at.partner_is_alone)
     }
 
-    /// Returns the end of the extension, once this node has served for so long that the partner must
-    /// begin a new probation.
-    pub fn exclusive_until(&self, at: &Situation) -> Option<Instant> {
-        let series = self.series?;
-        let has_lasted = series.last_extension > series.first_extension + ANSWER_GAP_MAX;
-        (has_lasted && at.now < self.extended_until).then_some(self.extended_until)
+    pub fn is_held(&self, at: &Situation) -> bool {
+        at.has_inherited_lease || at.boot_time < self.end(at)
+    }
+
+    pub fn is_extended(&self, at: &Situation) -> bool {
+        at.now < self.extended_until
+    }
+
+    /// Returns when the next step must keep the extension in force.
+    pub fn due(&self, at: &Situation) -> Option<Instant> {
+        (self.is_extended(at) && self.responsive_until.is_some()).then(|| at.now + objection_time(at.lease) / 6)
     }
 }

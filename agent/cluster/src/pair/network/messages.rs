@@ -4,15 +4,8 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::Stance;
-use crate::{
-    ids::{MILLISECOND, Nanos},
-    reachability::host::MacAddress,
-    time::Instant,
-};
-
-/// The times in a [`BootRecord`] are rounded down to this, so that it is rarely written.
-const RECORD_RESOLUTION: Nanos = 1_000 * MILLISECOND;
+use super::{Merit, Stance};
+use crate::{reachability::host::MacAddress, time::Instant};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NetworkCommand {
@@ -36,7 +29,11 @@ pub enum NetworkEvent {
         sent: Instant,
         by_ping: bool,
     },
+    /// A [`NetworkCommand::AskVips`] has been executed. The ARP budget may have prevented that.
+    VipsAsked,
     VipAnswered(Responder),
+    /// A beacon with a stance has left on every network.
+    BeaconSent,
     /// `covers_all_networks` is set if beacons have arrived on every network that has a target, from a partner
     /// that has a gate. One without a gate goes on serving when its beacons stop.
     Beacon {
@@ -53,17 +50,27 @@ pub struct Beacon {
     /// `None` in a beacon that only tests the path.
     pub stance: Option<Stance>,
     pub is_reply: bool,
+    /// Set if the sender is alone.
+    #[serde(default)]
+    pub merit: Option<Merit>,
 }
 
 impl Beacon {
     const REPLY: u8 = 0x80;
+    const MERIT_SHIFT: u8 = 4;
 
-    pub fn encode(self) -> u8 {
-        self.stance.map_or(0, |stance| stance as u8) | if self.is_reply { Self::REPLY } else { 0 }
+    /// Returns the bits that go beside the sender's ID, and the second byte.
+    pub fn encode(self) -> [u8; 2] {
+        let body = self.stance.map_or(0, |stance| stance as u8) | if self.is_reply { Self::REPLY } else { 0 };
+        [self.merit.map_or(0, Merit::encode) << Self::MERIT_SHIFT, body]
     }
 
-    pub fn decode(byte: u8) -> Self {
-        Self { stance: Stance::decode(byte & !Self::REPLY), is_reply: byte & Self::REPLY != 0 }
+    pub fn decode([sender, body]: [u8; 2]) -> Self {
+        Self {
+            stance: Stance::decode(body & !Self::REPLY),
+            is_reply: body & Self::REPLY != 0,
+            merit: Merit::decode(sender >> Self::MERIT_SHIFT & 7),
+        }
     }
 }
 
@@ -90,34 +97,28 @@ pub struct PartnerRecord {
     /// Whether the network has carried the partner's beacons. An answer for a VIP without a beacon then
     /// comes from something else.
     pub beacons_arrive: bool,
-    /// Whether the partner runs a version that has no probation.
+    /// Whether the partner runs a version that makes no declarations.
     pub is_old: bool,
+    /// Whether it may keep an extension although it cannot object. Such versions write no such field.
+    #[serde(default = "unless_recorded")]
+    pub is_earlier_version: bool,
     /// Whether this node stopped while the pair had no target, and promised not to take over.
     pub has_waived: bool,
 }
 
-/// The part that a reboot or a suspend invalidates. Times are on the hardware clock.
+const fn unless_recorded() -> bool {
+    true
+}
+
+/// The part that a reboot or a suspend invalidates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BootRecord {
-    /// The end of this node's long extension.
-    pub(super) established_until: Nanos,
-    /// The partner has no long extension before this time.
-    pub(super) partner_established_at: Nanos,
     /// Whether an operator or the partner itself has stated that it will not take over.
     pub(super) is_partner_off: bool,
 }
 
 impl BootRecord {
     /// The record of an operator's confirmation that the partner is off.
-    pub const CONFIRMED: Self = Self { established_until: 0, partner_established_at: 0, is_partner_off: true };
-
-    pub(super) fn new(established_until: Instant, partner_established_at: Instant, is_partner_off: bool) -> Self {
-        let round = |instant: Instant| instant.as_nanos() / RECORD_RESOLUTION * RECORD_RESOLUTION;
-        Self {
-            established_until: round(established_until),
-            partner_established_at: round(partner_established_at),
-            is_partner_off,
-        }
-    }
+    pub const CONFIRMED: Self = Self { is_partner_off: true };
 }

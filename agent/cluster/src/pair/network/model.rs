@@ -6,10 +6,22 @@ use proptest::prelude::*;
 
 use self::world::{Fault, Fault::*, Omission, SECOND, Site, TICK, World};
 
-const FAULTS: [Fault; 11] =
-    [Isolation(0), Isolation(1), Swap, Freeze(0), Freeze(1), Power(0), Power(1), Gateway, Heartbeats, Raft, Arp];
+const FAULTS: [Fault; 12] = [
+    Isolation(0),
+    Isolation(1),
+    Swap,
+    Freeze(0),
+    Freeze(1),
+    Hang(0),
+    Power(0),
+    Power(1),
+    Gateway,
+    Heartbeats,
+    Raft,
+    Arp,
+];
 /// The times between faults, in ticks. They lie on both sides of each timeout.
-const DELAYS: [u32; 6] = [0, 9, 24, 60, 200, 480];
+const DELAYS: [u32; 6] = [0, 4, 9, 24, 60, 340];
 
 fn ordinary() -> World {
     World::new(Site::default(), None)
@@ -49,7 +61,7 @@ fn only_the_named_risks_lead_to_two_owners() {
 #[test]
 fn each_part_of_the_rule_is_needed() {
     use Omission::*;
-    for omission in [LeaseLimit, Floor, Beacons, WaitAfterLapse, LongWait, Probation] {
+    for omission in [LeaseLimit, Floor, Beacons, WaitAfterLapse, Responsiveness] {
         let world = World::new(Site::default(), Some(omission));
         assert!((1..=3).any(|depth| explore(&world, depth).is_some()), "{omission:?}");
     }
@@ -76,22 +88,23 @@ fn two_owners_need_a_gateway_and_the_loss_of_both_heartbeats_and_arp() {
 }
 
 #[test]
-fn the_other_named_risks_are_real_and_end_with_an_extension() {
-    let swap_at_the_loss = [(Isolation(1), 9), (Swap, 1_000)];
-    let turns = [
-        (Isolation(0), 100),
-        (Swap, 100),
-        (Swap, 400),
-        (Swap, 20),
-        (Swap, 100),
-        (Swap, 100),
-        (Swap, 100),
-        (Swap, 100),
-        (Swap, 1_000),
-    ];
-    for schedule in [&swap_at_the_loss[..], &turns] {
-        let world = after(ordinary(), schedule);
-        assert!((1..=3 * SECOND).contains(&world.two_owners) && !world.is_unexplained, "{schedule:?}");
+fn a_lone_node_that_is_cut_off_serves_beside_its_partner_until_its_extension_ends() {
+    let world = after(ordinary(), &[(Isolation(1), 100), (Swap, 1_000)]);
+    assert!((2 * SECOND..=3 * SECOND).contains(&world.two_owners) && !world.is_unexplained);
+}
+
+/// Each node is the owner in turn, so that the IDs decide nothing.
+#[test]
+fn after_a_split_the_node_with_the_clients_wins_or_else_the_former_owner() {
+    for (owner, has_clients) in [(0, true), (1, true), (0, false), (1, false)] {
+        let mut pair = World::new(Site { is_distributed: true, ..Site::default() }, None);
+        pair = after(pair, &[(Power(1 - owner), 100), (Power(1 - owner), 500)]);
+        pair.has_clients = has_clients;
+        for (isolated, length) in [(owner, 100), (1 - owner, 100), (owner, 800), (1 - owner, 800)] {
+            let healed = after(pair.clone(), &[(Isolation(isolated), length), (Isolation(isolated), 100)]);
+            let winner = if has_clients { 1 - isolated } else { owner };
+            assert!(healed.two_owners > 0 && healed.serves(winner) && !healed.serves(1 - winner), "{owner} {isolated}");
+        }
     }
 }
 
@@ -111,8 +124,9 @@ fn a_single_fault_costs_only_a_failover_and_only_on_the_owner() {
             let world = after(ordinary(), &[(fault, length), (fault, 600)]);
             let limit = match fault {
                 Power(0) if length < 20 => 60,
-                Isolation(0) | Freeze(0) | Power(0) => 15,
+                Isolation(0) | Freeze(0) | Power(0) => 10,
                 Disk(0) => 20,
+                Hang(0) => 10,
                 _ => 0,
             };
             assert!(world.outage <= limit * TICK, "{fault:?} for {length} ticks: {} of outage", world.outage / TICK);
@@ -122,22 +136,30 @@ fn a_single_fault_costs_only_a_failover_and_only_on_the_owner() {
 }
 
 #[test]
-fn the_wait_is_long_only_if_the_partner_can_have_completed_its_probation() {
-    for (schedule, outage) in [
-        (&[(Power(1), 0), (Gateway, 50), (Gateway, 600)][..], 70..95),
-        (&[(Power(1), 0), (Gateway, 360), (Gateway, 600)], 380..405),
-        (&[(Power(0), 0), (Gateway, 50), (Gateway, 600)], 70..100),
-        (&[(Heartbeats, 0), (Raft, 0), (Gateway, 900), (Gateway, 600)], 920..1_000),
-        (&[(Power(1), 300), (Gateway, 250), (Gateway, 600)], 0..1),
-        (&[(Power(1), 300), (Gateway, 360), (Gateway, 600)], 90..140),
-        (&[(Power(1), 300), (Isolation(0), 400), (Isolation(0), 600)], 430..460),
-        (&[(Power(1), 300), (Freeze(0), 400), (Freeze(0), 600)], 430..460),
-        (&[(Power(1), 300), (Power(1), 30), (Power(0), 600)], 1..16),
-        (&[(Power(1), 300), (Isolation(0), 800), (Isolation(0), 600)], 1_190..1_220),
-        (&[(Power(0), 0), (Power(1), 0), (Power(1), 600)], 390..410),
-    ] {
-        let ticks = after(ordinary(), schedule).outage / TICK;
-        assert!(outage.contains(&ticks), "{schedule:?}: {ticks} ticks");
+fn a_node_serves_within_a_second_of_reaching_the_gateway_again() {
+    for lost in [Power(0), Power(1), Heartbeats] {
+        for (lead, length) in [0, 3, 50, 900].into_iter().flat_map(|lead| [5, 50, 360, 1_000].map(|it| (lead, it))) {
+            let survivor = usize::from(lost == Power(0));
+            for fault in [Gateway, Isolation(survivor), Freeze(survivor), Power(survivor)] {
+                let world = after(ordinary(), &[(lost, lead), (fault, length), (fault, 100)]);
+                assert!(world.is_served() && !world.is_unexplained, "{lost:?} {lead} {fault:?} {length}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_lone_node_outlasts_a_short_outage_of_the_gateway() {
+    assert_eq!(after(ordinary(), &[(Power(1), 300), (Gateway, 240), (Gateway, 600)]).outage, 0);
+}
+
+#[test]
+fn a_flap_of_either_link_does_not_slow_down_the_next_failover() {
+    for (node, length, pause) in (0..2).flat_map(|node| (1..30).flat_map(move |it| [(node, it, 60), (node, it, 120)])) {
+        let world = after(ordinary(), &[(Isolation(node), length), (Isolation(node), pause)]);
+        let owner = usize::from(world.serves(1));
+        let outage = after(world.clone(), &[(Power(owner), 200)]).outage - world.outage;
+        assert!(outage <= 10 * TICK, "{node} {length} {pause}: {} ticks", outage / TICK);
     }
 }
 
@@ -146,7 +168,7 @@ fn a_hiccup_of_the_gateway_does_not_slow_down_a_later_failover() {
     let mut world = ordinary();
     for _ in 0..110 {
         world.run(10);
-        assert!(after(world.clone(), &[(Gateway, 40), (Gateway, 200), (Power(0), 200)]).outage <= 15 * TICK);
+        assert!(after(world.clone(), &[(Gateway, 40), (Gateway, 200), (Power(0), 200)]).outage <= 10 * TICK);
     }
 }
 
@@ -162,7 +184,7 @@ fn the_waits_fit_the_site() {
     let plain = Site::default();
     for (site, failover) in [
         (Site { gateway_delay: 6 * TICK, ..plain }, 30),
-        (Site { gateway_delay: 40 * TICK, ..plain }, 160),
+        (Site { gateway_delay: 40 * TICK, ..plain }, 200),
         (Site { gateway_pause: SECOND, ..plain }, 300),
         (Site { has_cache: true, ..plain }, 60),
         (Site { drops_beacons: true, ..plain }, 20),

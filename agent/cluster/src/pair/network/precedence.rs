@@ -2,13 +2,43 @@
 
 use std::{cmp::Reverse, mem, time::Duration};
 
+use serde::{Deserialize, Serialize};
+
 use super::{Beacon, LogAccess, Situation, Stance, beacons};
-use crate::time::Instant;
+use crate::{ids::Nanos, time::Instant};
 
 /// For how long the stance in a beacon counts.
 const BEACON_LIFETIME: Duration = beacons::INTERVAL.saturating_add(Duration::from_millis(150));
 /// A rival that has not given way after this time does not hear this node.
 const DEAF_AFTER: Duration = Duration::from_millis(400);
+
+/// Decides between two nodes that are both alone. The fields are compared in order, and the greater one wins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Merit {
+    /// Whether clients have reached the node since it became alone.
+    pub(super) has_clients: bool,
+    /// Whether it owned a group before.
+    pub(super) was_owner: bool,
+}
+
+impl Merit {
+    /// Returns three bits that are never all zero.
+    pub(super) fn encode(self) -> u8 {
+        4 | u8::from(self.has_clients) << 1 | u8::from(self.was_owner)
+    }
+
+    pub(super) fn decode(bits: u8) -> Option<Self> {
+        (bits & 4 != 0).then_some(Self { has_clients: bits & 2 != 0, was_owner: bits & 1 != 0 })
+    }
+}
+
+/// What the partner has last said about itself.
+#[derive(Clone, Copy, Debug)]
+struct Claim {
+    stance: Stance,
+    merit: Option<Merit>,
+    heard: Instant,
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Outcome {
@@ -24,7 +54,11 @@ enum Outcome {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Precedence {
-    last_beacon: Option<(Stance, Instant)>,
+    last_beacon: Option<Claim>,
+    /// Since when this node has been alone, and its merit.
+    alone: Option<(Nanos, Merit)>,
+    /// Whether the present rival has been reported.
+    knows_rival: bool,
     /// Whether a beacon since the last step has claimed to be alone. Another one may have replaced it.
     has_heard_rival: bool,
     /// Since when both nodes have claimed to be alone.
@@ -35,7 +69,7 @@ pub(super) struct Precedence {
 impl Precedence {
     pub fn on_beacon(&mut self, at: &Situation, beacon: Beacon) {
         if let Some(stance) = beacon.stance {
-            self.last_beacon = Some((stance, at.now));
+            self.last_beacon = Some(Claim { stance, merit: beacon.merit, heard: at.now });
             self.has_heard_rival |= stance == Stance::Alone;
         }
     }
@@ -43,22 +77,46 @@ impl Precedence {
     /// Returns whether a partner that was serving alone too has given way.
     pub fn observe(&mut self, at: &Situation, own: Stance) -> bool {
         // A heartbeat that follows a beacon closely may have been sent before it.
-        self.last_beacon.take_if(|(_, heard)| at.instant_of(at.last_seen) > *heard + at.hold() / 2);
+        self.last_beacon.take_if(|claim| at.instant_of(at.last_seen) > claim.heard + at.hold() / 2);
+        self.observe_merit(at);
         let partner = self.partner_claim(at);
         let was_contested = mem::take(&mut self.has_heard_rival) || self.contested_since.is_some();
         match partner {
-            Some((Stance::Alone, heard)) if own == Stance::Alone => drop(self.contested_since.get_or_insert(heard)),
+            Some(Claim { stance: Stance::Alone, heard, .. }) if own == Stance::Alone => {
+                self.contested_since.get_or_insert(heard);
+            }
             _ => self.contested_since = None,
         }
         self.outcome = match partner {
             _ if at.log == LogAccess::Overruled => Outcome::Withdraws,
-            Some((stance, heard)) => self.decide(at, own, stance, heard),
+            Some(claim) => self.decide(at, own, claim),
             None => Outcome::Unopposed,
         };
         was_contested && self.contested_since.is_none() && own == Stance::Alone
     }
 
-    fn decide(&self, at: &Situation, own: Stance, partner: Stance, heard: Instant) -> Outcome {
+    fn observe_merit(&mut self, at: &Situation) {
+        if !at.is_alone {
+            self.alone = None;
+            return;
+        }
+        let first = Merit { has_clients: false, was_owner: at.owns_groups };
+        let (since, merit) = self.alone.get_or_insert((at.boot_time, first));
+        merit.has_clients |= at.last_delivery > *since;
+    }
+
+    pub fn merit(&self) -> Option<Merit> {
+        self.alone.map(|(_, merit)| merit)
+    }
+
+    /// Returns true once for each partner that has also run alone, and over which this node prevails.
+    pub fn has_met_rival(&mut self, at: &Situation, own: Stance) -> bool {
+        let has_rival = own == Stance::Alone && self.partner_claim(at).is_some_and(|claim| claim.merit.is_some());
+        !mem::replace(&mut self.knows_rival, has_rival) && has_rival
+    }
+
+    fn decide(&self, at: &Situation, own: Stance, claim: Claim) -> Outcome {
+        let Claim { stance: partner, heard, .. } = claim;
         if partner == Stance::Withdrawn {
             let stays_withdrawn = self.outcome == Outcome::Withdraws && at.me > at.other;
             return if stays_withdrawn { Outcome::Withdraws } else { Outcome::Unopposed };
@@ -71,7 +129,9 @@ impl Precedence {
         if own == Stance::Serving && partner == Stance::Serving {
             return Outcome::Coexists;
         }
-        let is_outranked = (own, Reverse(at.me)) < (partner, Reverse(at.other));
+        // An earlier version sends no merit, and then neither counts.
+        let (mine, theirs) = self.merit().zip(claim.merit).unzip();
+        let is_outranked = (own, mine, Reverse(at.me)) < (partner, theirs, Reverse(at.other));
         let rival_is_deaf = self.contested_since.is_some_and(|since| heard >= since + DEAF_AFTER);
         if !is_outranked && !rival_is_deaf {
             Outcome::Unopposed
@@ -83,16 +143,17 @@ impl Precedence {
         }
     }
 
-    /// Returns the partner's stance, and when it was heard.
-    fn partner_claim(&self, at: &Situation) -> Option<(Stance, Instant)> {
-        match self.last_beacon {
-            Some((stance, heard)) if at.now < heard + BEACON_LIFETIME => Some((stance, heard)),
-            _ => at.declaration.map(|declaration| (declaration.stance, at.instant_of(at.last_seen))),
-        }
+    fn partner_claim(&self, at: &Situation) -> Option<Claim> {
+        let in_heartbeat = at.declaration.map(|declaration| Claim {
+            stance: declaration.stance,
+            merit: declaration.merit(at.partner_is_alone),
+            heard: at.instant_of(at.last_seen),
+        });
+        self.last_beacon.filter(|claim| at.now < claim.heard + BEACON_LIFETIME).or(in_heartbeat)
     }
 
     pub fn partner_stance(&self, at: &Situation) -> Option<Stance> {
-        self.partner_claim(at).map(|(stance, _)| stance)
+        self.partner_claim(at).map(|claim| claim.stance)
     }
 
     /// Whether this node must not take over.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Assurance, Declaration, declaration};
+use super::{Assurance, Declaration, acknowledgment_due, declaration};
 use crate::{
     ids::{Nanos, VoterId},
     time::{Instant, nanos},
@@ -36,6 +36,8 @@ pub(in crate::pair) struct Situation {
     /// Whether this node has the tie-breaker vote, or is taking it.
     pub is_alone: bool,
     pub owns_groups: bool,
+    /// When the network last delivered a packet for one of the VIPs that this node serves.
+    pub last_delivery: Nanos,
     /// Whether this node has a group that it no longer serves, or has none and could run none.
     pub is_unfit: bool,
     pub log: LogAccess,
@@ -53,11 +55,10 @@ pub(in crate::pair) enum Partner {
     Starting,
     /// The partner is silent, hung or withdrawn, but the kernel may still acknowledge it.
     Missing,
-    /// The same, and no further acknowledgment is sent. There is no assurance if the partner may already
-    /// have an extension.
+    /// The same, and no further acknowledgment is sent.
     Gone {
         is_silent: bool,
-        assurance: Option<Assurance>,
+        assurance: Assurance,
     },
 }
 
@@ -79,13 +80,22 @@ pub(in crate::pair) enum LogAccess {
 }
 
 impl Situation {
-    /// Returns how long it takes to notice that acknowledgments are missing.
+    /// Returns how long it takes to notice that the partner is silent.
     pub fn hold(&self) -> Duration {
         declaration::hold(self.lease)
     }
 
     pub fn misses_acknowledgments(&self) -> bool {
-        self.acknowledged == 0 || self.boot_time >= self.acknowledged + nanos(self.hold())
+        self.acknowledged == 0
+            || self.boot_time >= acknowledgment_due(nanos(self.lease), self.acknowledged, self.last_seen)
+    }
+
+    /// Returns when beacons begin. That is later than the first request, so that lost heartbeats cause few.
+    pub fn beacons_due(&self) -> Instant {
+        if self.acknowledged == 0 {
+            return Instant::BOOT;
+        }
+        self.instant_of(self.acknowledged) + declaration::notice(self.lease) * 8 / 5
     }
 
     /// Whether the partner receives this node's stance in its heartbeats.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::{ANSWER_GAP_MAX, NetworkCommand, SHORT_EXTENSION, Situation, Terms};
+use super::{ANSWER_GAP_MAX, NetworkCommand, OBJECTION_TIME, Situation, Terms};
 use crate::time::Instant;
 
 const FREQUENT_INTERVAL: Duration = Duration::from_millis(50);
-const RELAXED_INTERVAL: Duration = Duration::from_millis(250);
+const RELAXED_INTERVAL: Duration = Duration::from_millis(500);
 /// The time between measurements, and the same while no target answers.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
 const MISSING_INTERVAL: Duration = Duration::from_secs(1);
@@ -14,10 +14,6 @@ const MISSING_INTERVAL: Duration = Duration::from_secs(1);
 const MEASUREMENT_PAUSE: Duration = Duration::from_millis(300);
 /// The shortest probe time covers this response time.
 const NEGLIGIBLE: Duration = Duration::from_millis(5);
-/// Switches limit ARP, so a target that ignores pings is asked only as often as short extensions need.
-const ARP_INTERVAL: Duration = Duration::from_millis(190);
-
-const _: () = assert!(ARP_INTERVAL.as_nanos() + 2 * FREQUENT_INTERVAL.as_nanos() < SHORT_EXTENSION.as_nanos());
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Urgency {
@@ -71,9 +67,9 @@ impl Targets {
         {
             self.measurement = Measurement::First;
         }
-        let is_ping_enough = self.pinged >= self.asked_at && !self.has_been_silent(at.now);
-        let is_answer_recent = self.answered.is_some_and(|sent| at.now + self.response_time < sent + ARP_INTERVAL);
-        let by_arp = urgency == Urgency::Immediate || !(is_ping_enough || is_answer_recent);
+        // Switches limit ARP, so a target that has answered the last ping gets only a ping.
+        let answers_pings = self.pinged >= self.asked_at && self.answered.is_some();
+        let by_arp = !answers_pings || urgency == Urgency::Monitor;
         self.asked_at = at.now;
         self.unanswered_since.get_or_insert(at.now);
         Some(NetworkCommand::AskTargets { at: at.now, by_arp })
@@ -92,14 +88,15 @@ impl Targets {
         self.asked_at + interval
     }
 
-    pub fn on_answer(&mut self, now: Instant, sent: Instant, by_ping: bool) {
+    /// Returns whether this answer follows a request that had none.
+    pub fn on_answer(&mut self, now: Instant, sent: Instant, by_ping: bool) -> bool {
         self.assume_answer(sent);
         if by_ping {
             self.pinged = self.pinged.max(sent);
             self.sample_round_trip(now, sent);
         }
         self.next_measurement = self.next_measurement.max(now + MEASUREMENT_PAUSE);
-        let Some(since) = self.unanswered_since.take_if(|since| sent >= *since) else { return };
+        let Some(since) = self.unanswered_since.take_if(|since| sent >= *since) else { return false };
         let took = now.since(since);
         self.measurement = match self.measurement {
             // That was an outage of the target.
@@ -113,6 +110,7 @@ impl Targets {
                 Measurement::Suspended
             }
         };
+        sent > since
     }
 
     /// A node that boots alone makes no measurement, so it learns of a slow target from two slow pings in a row.
@@ -150,7 +148,7 @@ impl Targets {
 
     /// Returns when a request was sent whose answer shows that this node reaches a target now.
     pub fn fresh_answer(&self, now: Instant) -> Option<Instant> {
-        self.answered.filter(|sent| now <= *sent + SHORT_EXTENSION / 2 + self.response_time)
+        self.answered.filter(|sent| now <= *sent + OBJECTION_TIME / 2 + self.response_time)
     }
 
     pub fn has_been_silent(&self, now: Instant) -> bool {

@@ -11,7 +11,7 @@ const LEASE: Duration = Duration::from_millis(50);
 const LOST_MS: u64 = 20_000;
 
 fn declared(stance: Stance) -> Declaration {
-    Declaration { stance, terms: Terms::default(), may_extend: false, waives: false }
+    Declaration { stance, terms: Terms::default(), may_extend: false, waives: false, is_current: true }
 }
 
 fn paired(ms: u64) -> Situation {
@@ -32,6 +32,7 @@ fn paired(ms: u64) -> Situation {
         partner_lacks_target: false,
         is_alone: false,
         owns_groups: false,
+        last_delivery: 0,
         is_unfit: false,
         log: LogAccess::Shared,
         is_leaving: false,
@@ -40,7 +41,7 @@ fn paired(ms: u64) -> Situation {
 }
 
 fn gone(ms: u64) -> Situation {
-    let partner = Partner::Gone { is_silent: true, assurance: declared(Stance::Serving).assurance(LEASE) };
+    let partner = Partner::Gone { is_silent: true, assurance: declared(Stance::Serving).assurance(LEASE, false) };
     Situation { now: at_ms(ms), boot_time: ms * MILLISECOND, partner, declaration: None, ..paired(LOST_MS) }
 }
 
@@ -52,7 +53,8 @@ fn reply(command: &NetworkCommand) -> Option<NetworkEvent> {
     match *command {
         NetworkCommand::AskTargets { at, .. } => Some(NetworkEvent::TargetAnswered { sent: at, by_ping: true }),
         NetworkCommand::Store(records) => Some(NetworkEvent::Stored(records.partner)),
-        _ => None,
+        NetworkCommand::AskVips { .. } => Some(NetworkEvent::VipsAsked),
+        NetworkCommand::Beacon(beacon) => beacon.stance.and(Some(NetworkEvent::BeaconSent)),
     }
 }
 
@@ -82,7 +84,8 @@ fn every_declaration_survives_its_encoding() {
     for declaration in (0..1 << 10).filter_map(Declaration::decode) {
         assert!(declaration.encode() < 1 << 10);
         assert_eq!(Declaration::decode(declaration.encode()), Some(declaration));
-        let beacon = Beacon { stance: Some(declaration.stance), is_reply: declaration.waives };
+        let beacon =
+            Beacon { stance: Some(declaration.stance), is_reply: declaration.waives, merit: declaration.merit(true) };
         assert_eq!(Beacon::decode(beacon.encode()), beacon);
     }
 }
@@ -92,7 +95,7 @@ fn a_rival_that_gives_way_between_two_steps_is_noticed() {
     let mut node = usual();
     assert!(!(66..6_000).any(|ms| step(&mut node, &alone(LOST_MS + ms)).has_outlasted_rival));
     for stance in [Stance::Alone, Stance::Interrupted] {
-        let beacon = Beacon { stance: Some(stance), is_reply: true };
+        let beacon = Beacon { stance: Some(stance), is_reply: true, merit: None };
         node.on_event(NetworkEvent::Beacon { beacon, covers_all_networks: true });
     }
     assert_eq!([6_000, 6_001].map(|ms| step(&mut node, &alone(LOST_MS + ms)).has_outlasted_rival), [true, false]);
@@ -104,34 +107,36 @@ fn a_fast_clock_does_not_shorten_the_wait() {
         let gain = (ms - LOST_MS) * 226_000;
         Situation { boot_time: ms * MILLISECOND + gain, clock_gain: Duration::from_nanos(gain), ..gone(ms) }
     };
-    assert_eq!(takeover_ms(usual(), 66, gone), Some(129));
-    assert_eq!(takeover_ms(usual(), 54, fast), Some(129));
+    assert_eq!(takeover_ms(usual(), 66, gone), Some(75));
+    assert_eq!(takeover_ms(usual(), 54, fast), Some(71));
 }
 
 #[test]
-fn a_partner_of_an_earlier_version_gets_its_longer_lease_and_has_no_probation() {
-    let node = with(PartnerRecord { is_old: true, ..PartnerRecord::default() });
-    let partner = Partner::Gone { is_silent: true, assurance: Some(Assurance::of_old_version(LEASE)) };
+fn a_partner_of_an_earlier_version_gets_its_longer_lease_and_its_whole_extension() {
+    let node = with(serde_json::from_str(r#"{"is_old":true}"#).unwrap());
+    let partner = Partner::Gone { is_silent: true, assurance: Assurance::of_old_version(LEASE) };
     let old = |ms| Situation { partner, ..gone(ms) };
     assert!((346..400).contains(&takeover_ms(node.clone(), 66, old).unwrap()));
     assert!(takeover_ms(node, 500, old).unwrap() > 500 + 3_050 * 13 / 10);
+    let of_version_4 = Declaration::decode(Stance::Serving as u16 | 1 << 6).unwrap();
+    assert_eq!(of_version_4.assurance(LEASE, false).allowance.as_millis(), 98);
     let terms = Terms::wanted(&paired(0), Duration::from_secs(1), true);
     assert!(terms.allowance(LEASE) <= Assurance::of_old_version(LEASE).allowance);
 }
 
 #[test]
 fn a_longer_allowance_applies_only_after_the_partner_has_acknowledged_it() {
-    let (mut lease, slow) = (OwnLease::default(), Terms { probe_level: 2, ..Terms::default() });
+    let (mut lease, slow) = (OwnLease::default(), Terms { probe_level: 2 });
     let mut allowance_ms = |ms, terms| {
         lease.offer(&paired(ms), terms);
-        lease.limit(&paired(ms), Stance::Idle, false).allowance / MILLISECOND
+        lease.limit(&paired(ms), Stance::Idle, None, false).allowance / MILLISECOND
     };
-    assert_eq!([1_000, 1_001, 1_100].map(|ms| allowance_ms(ms, slow)), [98, 98, 198]);
-    assert_eq!(allowance_ms(1_101, Terms::default()), 98);
+    assert_eq!([1_000, 1_001, 1_100].map(|ms| allowance_ms(ms, slow)), [53, 53, 153]);
+    assert_eq!(allowance_ms(1_101, Terms::default()), 53);
 }
 
 #[test]
-fn a_lone_node_keeps_its_lease_through_the_restart_helper_and_the_next_agent() {
+fn a_lone_node_keeps_its_lease_through_the_restart_helper() {
     let mut node = usual();
     let limit = (66..6_000).map(|ms| step(&mut node, &alone(LOST_MS + ms)).limit).last().unwrap();
     let peer = PeerView { lease_basis: LOST_MS * MILLISECOND, last_seen: LOST_MS * MILLISECOND, ..PeerView::default() };
@@ -139,14 +144,43 @@ fn a_lone_node_keeps_its_lease_through_the_restart_helper_and_the_next_agent() {
     for ms in (26_000..40_000).step_by(10) {
         let (limit, commands) = caretaker.step(at_ms(ms), ms * MILLISECOND, &peer);
         commands.iter().filter_map(reply).for_each(|event| caretaker.on_event(event));
-        assert!(limit.until(peer.lease_basis, false) > (ms + 2_000) * MILLISECOND, "{ms}");
+        assert!(limit.until(peer.lease_basis, false) > (ms + 250) * MILLISECOND, "{ms}");
     }
-    let unknown = Partner::Gone { is_silent: true, assurance: None };
-    for (ms, holds_lease) in [(27_000, true), (29_100, false)] {
-        let restarted = Situation { acknowledged: 0, partner: unknown, ..alone(ms) };
-        let limit = NetworkTieBreaker::restore(node.records).step(&restarted).limit;
-        assert_eq!(limit.until(0, false) > restarted.boot_time, holds_lease);
+}
+
+#[test]
+fn an_extension_ends_when_the_node_could_not_object() {
+    for (pause_ms, holds_lease) in [(290, true), (310, false)] {
+        let mut node = usual();
+        let limit = (66..2_000).map(|ms| step(&mut node, &alone(LOST_MS + ms)).limit).last().unwrap();
+        let resumed = alone(LOST_MS + 2_000 + pause_ms);
+        for limit in [limit, node.step(&resumed).limit] {
+            assert_eq!(limit.until(resumed.acknowledged, false) > resumed.boot_time, holds_lease);
+        }
     }
+}
+
+#[test]
+fn an_owner_has_no_extension_before_its_first_beacon_has_left() {
+    let owner = |ms| Situation { now: at_ms(ms), boot_time: ms * MILLISECOND, owns_groups: true, ..paired(LOST_MS) };
+    let mut node = usual();
+    let is_extended = |ms| {
+        let limit = step(&mut node, &owner(LOST_MS + ms)).limit;
+        limit.until(LOST_MS * MILLISECOND, false) > (LOST_MS + 100) * MILLISECOND
+    };
+    assert_eq!([22, 23, 31, 32, 33].map(is_extended), [false, false, false, false, true]);
+}
+
+#[test]
+fn no_takeover_follows_while_the_vips_cannot_be_asked() {
+    let mut node = usual();
+    for ms in 66..3_000 {
+        let decision = node.step(&gone(LOST_MS + ms));
+        let events = decision.commands.iter().filter_map(reply);
+        events.filter(|event| *event != NetworkEvent::VipsAsked).for_each(|event| node.on_event(event));
+        assert!(!decision.may_take_over);
+    }
+    assert!(takeover_ms(node, 3_000, gone).unwrap() < 3_100);
 }
 
 #[test]
@@ -159,7 +193,7 @@ fn a_waiver_is_on_the_disk_before_it_is_declared_and_prevents_a_takeover() {
 
     let mut survivor = usual();
     survivor.step(&Situation { declaration: Some(waiver), is_alone: true, ..paired(LOST_MS) });
-    for ms in (LOST_MS + 66..LOST_MS + 9_000).step_by(50) {
+    for ms in (LOST_MS + 30..LOST_MS + 9_000).step_by(50) {
         assert!(survivor.step(&alone(ms)).limit.until(LOST_MS * MILLISECOND, false) > ms * MILLISECOND);
     }
     for rejoined in [&mut node, &mut survivor] {
@@ -187,7 +221,7 @@ fn a_node_with_a_hung_disk_withdraws_only_if_that_helps() {
 fn the_node_with_precedence_yields_to_a_rival_that_does_not_hear_it() {
     let mut node = usual();
     (66..1_000).for_each(|ms| drop(step(&mut node, &alone(LOST_MS + ms))));
-    let beacon = Beacon { stance: Some(Stance::Alone), is_reply: false };
+    let beacon = Beacon { stance: Some(Stance::Alone), is_reply: false, merit: None };
     let yields_at = (1_000..3_000).find(|ms| {
         if ms % 500 == 0 {
             node.on_event(NetworkEvent::Beacon { beacon, covers_all_networks: true });
@@ -200,7 +234,7 @@ fn the_node_with_precedence_yields_to_a_rival_that_does_not_hear_it() {
 #[test]
 fn a_node_that_boots_alone_accepts_a_distant_target() {
     let (mut node, mut in_flight) = (usual(), Vec::<(u64, NetworkEvent)>::new());
-    let partner = Partner::Gone { is_silent: true, assurance: None };
+    let partner = Partner::Gone { is_silent: true, assurance: Assurance::UNKNOWN };
     let takes_over = (LOST_MS..LOST_MS + 6_000).any(|ms| {
         in_flight.extract_if(.., |(due, _)| *due <= ms).for_each(|(_, answer)| node.on_event(answer));
         let decision = node.step(&Situation { partner, acknowledged: 0, ..gone(ms) });

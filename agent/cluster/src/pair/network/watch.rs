@@ -1,19 +1,17 @@
-//! Decides when the partner's lease has certainly ended.
+//! Decides when this node may take over.
 //!
-//! A wait begins with a target's answer. From then on, this node would hear of any extension that the
-//! partner gets, so it only has to outlast the one that the partner may already have:
+//! A wait begins with a target's answer. From then on, this node hears its partner unless that is cut off:
 //!
 //! | The partner | The wait covers |
 //! | --- | --- |
 //! | Had no extension a moment ago | Its allowance, from its last heartbeat |
-//! | Cannot have completed a probation | A short extension |
-//! | Any other | A long extension |
+//! | Any other | Its time to object |
 
 use std::time::Duration;
 
 use super::{
-    ANSWER_GAP_MAX, BootRecord, NetworkCommand, PROBATION, Partner, Records, Responder, Situation, Stance, Terms,
-    declaration::{OLD_PROBE_TIME, extension, with_margin},
+    ANSWER_GAP_MAX, Assurance, EXTENSION, NetworkCommand, Partner, Records, Responder, Situation, Terms,
+    declaration::{OLD_PROBE_TIME, notice, objection_time, with_margin},
 };
 use crate::{ids::Nanos, reachability::prober::ROUNDS, time::Instant};
 
@@ -21,15 +19,15 @@ use crate::{ids::Nanos, reachability::prober::ROUNDS, time::Instant};
 const VIP_INTERVAL: Duration = Duration::from_secs(1);
 /// The least time for the answers of one round, if nothing else would reveal a serving partner.
 const VIP_ROUND_MIN: Duration = Duration::from_millis(15);
-/// An answer for a VIP gives the partner this much more time for a beacon.
-const DOUBT: Duration = Duration::from_millis(400);
+/// The time after which a round is repeated that the driver could not send.
+const VIP_RETRY: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct PartnerWatch {
-    /// The earliest time at which the partner can have got a long extension.
-    partner_established_at: Instant,
     loss: Option<Loss>,
     wait: Option<Wait>,
+    /// No wait ends before this instant, because this node may just have missed an objection.
+    listens_until: Instant,
     vips_asked_at: Instant,
     vip_answer: Option<(Responder, Instant)>,
 }
@@ -40,8 +38,7 @@ struct Loss {
     last_seen: Nanos,
     /// The same on the hardware clock. The partner has got no later acknowledgment.
     at: Instant,
-    allowance: Duration,
-    may_have_extended: bool,
+    assurance: Assurance,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -49,120 +46,109 @@ struct Wait {
     end: Instant,
     last_answer: Instant,
     /// The requests for the VIPs with which the wait ends.
+    rounds: u32,
     rounds_left: u32,
     round_length: Duration,
-    every_group: bool,
+    /// When the round was requested that the driver has not confirmed.
+    requested_at: Option<Instant>,
     was_prolonged: bool,
 }
 
 impl Wait {
     fn next_round(&self) -> Option<Instant> {
-        (self.rounds_left > 0).then(|| self.end.saturating_sub(self.rounds_left * self.round_length))
+        let due = self.end.saturating_sub(self.rounds_left * self.round_length);
+        (self.rounds_left > 0).then(|| self.requested_at.map_or(due, |requested| requested + VIP_RETRY))
     }
 }
 
 impl PartnerWatch {
-    pub fn restore(record: &BootRecord) -> Self {
-        Self { partner_established_at: Instant::from_nanos(record.partner_established_at), ..Self::default() }
-    }
-
     pub fn observe(&mut self, at: &Situation) {
         self.wait.take_if(|wait| at.now > wait.last_answer + ANSWER_GAP_MAX);
         let Partner::Gone { is_silent, assurance } = at.partner else {
-            if at.partner.is_present() {
-                self.partner_established_at = Instant::BOOT;
-            }
             self.loss = None;
+            self.vip_answer = None;
             self.wait = None;
             return;
         };
-        if let Some(loss) = self.loss {
-            if !is_silent || loss.last_seen == at.last_seen {
-                return;
-            }
-            // The partner has come and gone between two steps.
-            self.partner_established_at = Instant::BOOT;
+        // The partner may have come and gone between two steps.
+        if self.loss.is_none_or(|loss| is_silent && loss.last_seen != at.last_seen) {
+            self.loss =
+                Some(Loss { last_seen: at.last_seen, at: at.instant_of(at.last_seen) + at.clock_gain, assurance });
+            self.wait = None;
         }
-        let lost_at = at.instant_of(at.last_seen) + at.clock_gain;
-        let mut loss =
-            Loss { last_seen: at.last_seen, at: lost_at, allowance: Duration::ZERO, may_have_extended: true };
-        if let Some(assurance) = assurance {
-            loss.allowance = assurance.allowance;
-            loss.may_have_extended = false;
-            self.partner_established_at = at.instant_of(at.last_seen) + assurance.probation;
-        }
-        self.loss = Some(loss);
-        self.wait = None;
+    }
+
+    pub const fn awaits_answer(&self) -> bool {
+        self.loss.is_some() && self.wait.is_none() && self.vip_answer.is_none()
     }
 
     /// Whether an answer would still show that this node has heard of any extension of its partner.
     pub fn awaits_prompt_answer(&self, at: &Situation) -> bool {
-        let Some(loss) = self.loss.filter(|loss| !loss.may_have_extended) else { return false };
-        self.wait.is_none() && at.now <= loss.at + loss.allowance.max(at.hold() + OLD_PROBE_TIME)
+        let Some(loss) = self.loss.filter(|loss| !loss.assurance.may_extend) else { return false };
+        self.wait.is_none() && at.now <= loss.at + loss.assurance.allowance.max(at.hold() + OLD_PROBE_TIME)
     }
 
-    /// Begins or continues the wait. A node that has just served knows that its partner is on probation.
-    pub fn on_answer(&mut self, at: &Situation, records: &Records, has_just_served: bool) {
-        let Some(loss) = self.loss else { return };
+    /// Begins or continues the wait.
+    pub fn on_answer(&mut self, at: &Situation, records: &Records) {
+        let Some(Loss { at: lost_at, assurance: Assurance { allowance, .. }, .. }) = self.loss else { return };
         if let Some(wait) = &mut self.wait {
             wait.last_answer = at.now;
             return;
         }
-        let mut end = loss.at + with_margin(loss.allowance);
+        let mut end = self.listens_until.max(lost_at + with_margin(allowance));
         if !self.awaits_prompt_answer(at) {
-            let is_on_probation = at.now < self.partner_established_at || (has_just_served && at.is_alone);
-            let is_short = records.boot.is_partner_off || (is_on_probation && !records.partner.is_old);
-            let overrun = if records.partner.is_old { at.longest_lease } else { Duration::ZERO };
-            end = end.max(at.now + with_margin(extension(!is_short, at.longest_lease) + overrun));
+            let is_bound_to_object = records.boot.is_partner_off || !records.partner.is_earlier_version;
+            let remainder =
+                if is_bound_to_object { objection_time(at.longest_lease) } else { EXTENSION + at.longest_lease };
+            end = end.max(at.now + with_margin(remainder));
         }
-        let round_length = loss.allowance.max(Terms::default().allowance(at.lease)) / 4;
-        let every_group = !records.partner.beacons_arrive;
-        let (rounds_left, round_length) =
-            if every_group { (ROUNDS, VIP_ROUND_MIN.max(round_length / 2)) } else { (1, round_length) };
+        let round_length = allowance.max(Terms::default().allowance(at.lease)) / 8;
+        let (rounds, round_length) =
+            if records.partner.beacons_arrive { (1, round_length) } else { (ROUNDS, VIP_ROUND_MIN.max(round_length)) };
         // Under its allowance, a partner whose agent is dead still answers for its VIPs.
-        let quiet_from = at.now.max(loss.at + loss.allowance);
-        let end = end.max(quiet_from + rounds_left * round_length);
-        self.wait =
-            Some(Wait { end, last_answer: at.now, rounds_left, round_length, every_group, was_prolonged: false });
+        let quiet_from = at.now.max(lost_at + allowance);
+        self.wait = Some(Wait {
+            end: end.max(quiet_from + rounds * round_length),
+            last_answer: at.now,
+            rounds,
+            rounds_left: rounds,
+            round_length,
+            requested_at: None,
+            was_prolonged: false,
+        });
+    }
+
+    /// Records that a target answers again. What this node has sent in the meantime may have been lost.
+    pub fn on_reconnection(&mut self, at: &Situation) {
+        self.listens_until = at.now + notice(at.lease);
+        if let Some(wait) = &mut self.wait {
+            wait.end = wait.end.max(self.listens_until);
+            wait.rounds_left = wait.rounds;
+        }
     }
 
     /// Records that the partner is running, and has precedence.
-    pub fn on_opposition(&mut self, stance: Option<Stance>) {
+    pub fn on_opposition(&mut self) {
         self.wait = None;
         if let Some(loss) = &mut self.loss {
-            loss.may_have_extended = true;
-        }
-        if stance == Some(Stance::Alone) {
-            self.partner_established_at = Instant::BOOT;
+            loss.assurance.may_extend = true;
         }
     }
 
     /// Returns whether the partner must now be asked for a beacon.
-    pub fn on_vip_answer(&mut self, now: Instant, responder: Responder, may_be_partner: bool) -> bool {
-        if now > self.vips_asked_at + VIP_INTERVAL {
+    pub fn on_vip_answer(&mut self, at: &Situation, responder: Responder, may_be_partner: bool) -> bool {
+        if at.now > self.vips_asked_at + VIP_INTERVAL {
             return false;
         }
-        self.vip_answer = Some((responder, now));
+        self.vip_answer = Some((responder, at.now));
         if may_be_partner {
-            self.on_opposition(Some(Stance::Alone));
+            self.on_opposition();
         }
         let Some(wait) = self.wait.as_mut().filter(|wait| !wait.was_prolonged) else { return false };
-        wait.end = wait.end.max(now + DOUBT);
-        wait.was_prolonged = true;
+        wait.end = wait.end.max(at.now + with_margin(objection_time(at.longest_lease)));
+        // An answer to an earlier request leaves the last round its own prolongation.
+        wait.was_prolonged = wait.rounds_left == 0;
         true
-    }
-
-    /// The partner cannot begin its probation before this node's extension has ended.
-    pub fn on_exclusive_lease(&mut self, until: Instant) {
-        self.partner_established_at = until + PROBATION;
-    }
-
-    /// A partner that has withdrawn has no extension, so a long wait can be replaced with a short one.
-    pub fn on_withdrawal(&mut self, now: Instant) {
-        if now >= self.partner_established_at {
-            self.wait.take_if(|wait| wait.end > now + ANSWER_GAP_MAX);
-        }
-        self.partner_established_at = now + PROBATION;
     }
 
     pub fn restart_wait(&mut self) {
@@ -171,18 +157,27 @@ impl PartnerWatch {
 
     pub fn ask_vips(&mut self, at: &Situation) -> Option<NetworkCommand> {
         let loss = self.loss?;
-        let mut every_group = false;
-        if let Some(wait) = &mut self.wait
-            && wait.next_round().is_some_and(|due| at.now >= due)
-        {
-            wait.end = at.now + wait.rounds_left * wait.round_length;
-            wait.rounds_left -= 1;
-            every_group = wait.every_group;
-        } else if at.now < self.vips_asked_at + VIP_INTERVAL || at.now < loss.at + with_margin(loss.allowance) {
-            return None;
-        }
+        let every_group = match &mut self.wait {
+            Some(wait) if wait.next_round().is_some_and(|due| at.now >= due) => {
+                wait.requested_at = Some(at.now);
+                wait.rounds > 1
+            }
+            _ if at.now < self.vips_asked_at + VIP_INTERVAL => return None,
+            Some(wait) if wait.end < at.now + VIP_INTERVAL => return None,
+            _ if at.now < loss.at + with_margin(loss.assurance.allowance) => return None,
+            _ => false,
+        };
         self.vips_asked_at = at.now;
         Some(NetworkCommand::AskVips { every_group })
+    }
+
+    pub fn on_vips_asked(&mut self, now: Instant) {
+        if let Some(wait) = &mut self.wait
+            && wait.requested_at.take().is_some()
+        {
+            wait.end = wait.end.max(now + wait.rounds_left * wait.round_length);
+            wait.rounds_left -= 1;
+        }
     }
 
     pub fn has_waited(&self, now: Instant) -> bool {
@@ -191,10 +186,6 @@ impl PartnerWatch {
 
     pub fn due(&self) -> Option<Instant> {
         self.wait.map(|wait| wait.next_round().unwrap_or(wait.end))
-    }
-
-    pub const fn partner_established_at(&self) -> Instant {
-        self.partner_established_at
     }
 
     pub fn recent_vip_answer(&self, now: Instant) -> Option<Responder> {

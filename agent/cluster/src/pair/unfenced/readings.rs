@@ -10,7 +10,7 @@ use crate::{
     pair::{
         LocalStatus, ThirdVote, TwoNode,
         duty::reaches_third_member,
-        network::{Assurance, LogAccess, Partner, Situation, Stance},
+        network::{Assurance, LogAccess, Partner, Situation, Stance, Terms},
         rivalry::{Claim, Encounter},
     },
     step::context::Context,
@@ -52,6 +52,7 @@ impl TwoNode {
             partner_lacks_target: ctx.report(other).is_some_and(|report| report.cannot_fence & ctx.me().bit() != 0),
             is_alone: self.continues_alone(ctx),
             owns_groups,
+            last_delivery: ctx.view.last_delivery,
             is_unfit,
             log: if self.rivalry.has_lost() { LogAccess::Overruled } else { log_access(ctx, other, &peer) },
             is_leaving: local.left,
@@ -155,18 +156,21 @@ fn partner(ctx: &Context<'_>, other: VoterId, peer: &PeerView, lease: Duration) 
     if has_started || peer.cannot_reach_me || peer.is_alone { Partner::Present } else { Partner::Starting }
 }
 
-fn assurance(ctx: &Context<'_>, other: VoterId, peer: &PeerView, lease: Duration) -> Option<Assurance> {
+fn assurance(ctx: &Context<'_>, other: VoterId, peer: &PeerView, lease: Duration) -> Assurance {
     // Before this agent started, nothing listened for beacons.
     if peer.last_seen < ctx.detector.start {
-        return None;
+        return Assurance::UNKNOWN;
     }
     if let Some(mut declaration) = peer.declaration {
-        declaration.may_extend &= !ctx.mutated(Mutation::IgnoreExtension);
-        return declaration.assurance(lease);
+        if ctx.mutated(Mutation::IgnoreProbeTime) {
+            declaration.terms = Terms::default();
+        }
+        return declaration.assurance(lease, peer.is_alone);
     }
     // An earlier version has no extension once it has been acknowledged for a while.
-    let acknowledged_since = ctx.detector.barrier_at?.max(ctx.detector.history(other).resumed_at);
+    let Some(barrier_at) = ctx.detector.barrier_at else { return Assurance::UNKNOWN };
+    let acknowledged_since = barrier_at.max(ctx.detector.history(other).resumed_at);
     let is_paired = ctx.view.tie_breaker.alone.is_none() && !peer.is_alone && !peer.cannot_reach_me;
     let is_acknowledged = peer.last_acknowledged >= acknowledged_since + ctx.hold_ns();
-    (is_paired && is_acknowledged).then(|| Assurance::of_old_version(lease))
+    if is_paired && is_acknowledged { Assurance::of_old_version(lease) } else { Assurance::UNKNOWN }
 }

@@ -59,7 +59,8 @@ fn a_vip_is_silent_only_after_three_requests_of_the_same_probe() {
     let mut port = Port::default();
     for probes in 1..=8 {
         let (answers, took) = port.run(pair_probe(vec![VIP]), &[(GATEWAY, 0)]);
-        assert_eq!((answers.any_of(&[VIP]), took), (Some(false), ms(45)));
+        assert_eq!(answers.any_of(&[VIP]), Some(false));
+        assert!(took == ms(45) || 4 * probes > LIMIT, "{took:?}");
         assert_eq!(port.requests_for(VIP).len(), 3 * probes);
     }
 }

@@ -474,14 +474,9 @@ impl Announced for Vip {
         }
     }
 
-    fn refresh(&mut self, turn: baton_netlink::announce::Turn) {
-        if !self.started() {
-            return;
-        }
-        for interface in &self.interfaces {
-            for spec in interface.specs.iter().filter(|spec| turn.includes(spec.ip)) {
-                self.announcers.announce(self.epoch, Selection::Address(&interface.name, spec.ip));
-            }
+    fn repeat(&mut self, is_due: &dyn Fn(IpAddr) -> bool) {
+        if self.started() {
+            self.announcers.repeat(self.epoch, is_due);
         }
     }
 

@@ -1,6 +1,7 @@
 //! The I/O of the network tie-breaker (docs/internals/safety.md, rule 15). The agent and the restart helper
 //! both use it, and [`baton_cluster::pair`] makes the decisions.
 
+mod beacon_path;
 mod caretaker;
 mod plan;
 mod prober;

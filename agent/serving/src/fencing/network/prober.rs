@@ -23,7 +23,7 @@ use baton_backplane::signature::Signer;
 use baton_cluster::{
     ids::GroupId,
     pair::{Beacon, NetworkEvent, Responder},
-    reachability::prober::Subject,
+    reachability::{budget::Priority, prober::Subject},
     time::Instant,
 };
 use baton_host::{
@@ -39,14 +39,15 @@ const PING_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The age at which the survey is repeated, and the same while no target answers.
 const SURVEY_LIFETIME: Duration = Duration::from_secs(5);
 const SURVEY_RETRY: Duration = Duration::from_millis(500);
-/// For how long a beacon shows that its network carries them. This covers two tests.
-const PATH_LIFETIME: Duration = Duration::from_secs(25);
 const UNVERIFIED_LIFETIME: Duration = Duration::from_secs(2);
 const UNVERIFIED_MAX: usize = 64;
-/// A flag beside the sender's ID in a beacon.
+/// The sender's ID in the first byte of a beacon, and a flag beside it.
+const SENDER: u8 = 0x0f;
 const WITHOUT_GATE: u8 = 0x80;
 /// The number of VIPs per request, unless it is for every group.
 const SAMPLED_VIPS: usize = 2;
+/// An interrupted request continues if the core repeats it within this time.
+const RESUMPTION_TIME: Duration = Duration::from_millis(200);
 /// The most frames that are read from a socket at once.
 const FRAMES_MAX: usize = 1_024;
 
@@ -73,6 +74,10 @@ pub(super) struct NetworkProber {
     /// The target that answered last.
     favorite: Option<IpAddr>,
     asked_vips: BTreeSet<IpAddr>,
+    /// How many VIPs had been asked when the ARP budget interrupted a request, and when that was.
+    interrupted: Option<(usize, time::Instant)>,
+    /// The latest beacon, if it waits for the ARP budget, and until when.
+    unsent: Option<(Beacon, time::Instant)>,
     /// The latest beacons with a wrong signature. They come from other clusters, or from a partner with another key.
     unverified: VecDeque<(BeaconFrame, time::Instant)>,
     /// These count the requests, so that each asks other addresses.
@@ -95,6 +100,8 @@ impl NetworkProber {
             open_request: None,
             favorite: None,
             asked_vips: BTreeSet::new(),
+            interrupted: None,
+            unsent: None,
             unverified: VecDeque::new(),
             target_turn: 0,
             vip_turn: 0,
@@ -105,6 +112,7 @@ impl NetworkProber {
     pub async fn run(mut self, mut jobs: mpsc::Receiver<Job>) {
         self.adopt(Survey::take(&self.plan));
         loop {
+            let (unsent, due) = self.unsent.unzip();
             // Frames are read before anything else is reported or sent. A beacon thus precedes any later answer,
             // and no answer is credited to a request that was sent after it arrived.
             tokio::select! {
@@ -118,6 +126,9 @@ impl NetworkProber {
                     reply.into_iter().for_each(|(from, event)| self.on_answer(from, event));
                 }
                 Some(survey) = self.surveys.next() => survey.into_iter().for_each(|survey| self.adopt(survey)),
+                () = async { time::sleep_until(due.unwrap_or(self.surveyed_at)).await }, if unsent.is_some() => {
+                    unsent.into_iter().for_each(|beacon| self.send_beacon(beacon));
+                }
                 () = any_readable(&self.sockets) => self.receive(),
             }
         }
@@ -129,7 +140,10 @@ impl NetworkProber {
         for network in self.survey.networks.iter_mut().filter(|network| network.segment.link().mac.is_some()) {
             let index = network.segment.link().index;
             match previous.remove(&index).map_or_else(|| Sockets::open(index), Ok) {
-                Ok(sockets) => drop(self.sockets.insert(index, sockets)),
+                Ok(mut sockets) => {
+                    network.partner.into_iter().for_each(|mac| sockets.path.on_hint(time::Instant::now(), mac));
+                    self.sockets.insert(index, sockets);
+                }
                 Err(error) => {
                     // Without the sockets, this node would not notice a partner that serves here.
                     network.targets.clear();
@@ -153,6 +167,8 @@ impl NetworkProber {
 
     fn perform(&mut self, job: Job) {
         match job {
+            // A node that cannot make itself heard must not get or renew a lease from a target.
+            Job::AskTargets { .. } if self.unsent.is_some() => {}
             Job::AskTargets { at, by_arp } => self.ask_targets(at, by_arp),
             Job::AskVips { groups, every_group } => self.ask_vips(&groups, every_group),
             Job::Beacon(beacon) => self.send_beacon(beacon),
@@ -173,7 +189,7 @@ impl NetworkProber {
         for (position, (network, target)) in targets.iter().enumerate() {
             let is_favorite = self.favorite == Some(*target);
             if by_arp && (is_favorite || (is_searching && position == self.target_turn % targets.len())) {
-                self.request(network, *target, Subject::Target);
+                self.request(network, *target, Subject::Target, Priority::Decisive);
             }
             if is_favorite || is_searching {
                 self.ping(network, *target, NetworkEvent::TargetAnswered { sent: at, by_ping: true });
@@ -196,21 +212,31 @@ impl NetworkProber {
         }
         let count = if every_group { vips.len() } else { vips.len().min(SAMPLED_VIPS) };
         let first = self.vip_turn * SAMPLED_VIPS % vips.len().max(1);
-        for &(network, address, is_routed) in vips.iter().cycle().skip(first).take(count) {
+        let interrupted = self.interrupted.take().filter(|(_, at)| every_group && at.elapsed() < RESUMPTION_TIME);
+        let done = interrupted.map_or(0, |(done, _)| done);
+        let selected = vips.iter().cycle().skip(first).take(count);
+        for (position, &(network, address, is_routed)) in selected.enumerate().skip(done) {
             if is_routed {
                 self.ping(network, address, NetworkEvent::VipAnswered(self.responder(address, None)));
-            } else {
-                self.asked_vips.insert(address);
-                self.request(network, address, Subject::Vip);
+                continue;
+            }
+            self.asked_vips.insert(address);
+            let priority = if position < SAMPLED_VIPS { Priority::Decisive } else { Priority::Supplementary };
+            if !self.request(network, address, Subject::Vip, priority) && (every_group || position == 0) {
+                self.interrupted = Some((position, time::Instant::now()));
+                return;
             }
         }
         self.vip_turn += 1;
+        (self.report)(NetworkEvent::VipsAsked);
     }
 
-    fn request(&self, network: &SurveyedNetwork, address: IpAddr, subject: Subject) {
-        if let Some(sockets) = self.sockets.get(&network.segment.link().index) {
-            sockets.sender.send(network.segment.decisive_request(address, subject).as_slice());
-        }
+    /// Returns false if the ARP budget has prevented the request.
+    fn request(&self, network: &SurveyedNetwork, address: IpAddr, subject: Subject, priority: Priority) -> bool {
+        let Some(sockets) = self.sockets.get(&network.segment.link().index) else { return true };
+        let Some(frame) = network.segment.request(address, subject, priority) else { return false };
+        sockets.sender.send(frame.as_slice());
+        true
     }
 
     fn ping(&self, network: &SurveyedNetwork, address: IpAddr, on_reply: NetworkEvent) {
@@ -222,16 +248,27 @@ impl NetworkProber {
         self.pings.push(exchange.boxed_local());
     }
 
-    fn send_beacon(&self, beacon: Beacon) {
-        let sender = self.plan.me.0 | if self.plan.may_lack_gate { WITHOUT_GATE } else { 0 };
-        let Ok(payload) = self.signer.sign(&[sender, beacon.encode()]).try_into() else { return };
+    fn send_beacon(&mut self, beacon: Beacon) {
+        let [flags, body] = beacon.encode();
+        let sender = self.plan.me.0 | flags | if self.plan.may_lack_gate { WITHOUT_GATE } else { 0 };
+        let Ok(payload) = self.signer.sign(&[sender, body]).try_into() else { return };
+        let (now, mut wait) = (time::Instant::now(), None);
         for network in self.survey.networks.iter().filter(|network| network.carries_beacons) {
-            if let Some(sockets) = self.sockets.get(&network.segment.link().index)
-                && let Some(frame) = network.segment.beacon(payload)
-            {
-                // A reply takes the same path as the reply to any other ARP request.
-                let to = sockets.partner.filter(|_| beacon.is_reply).map(|(mac, _)| mac);
-                sockets.sender.send(&[frame.addressed_to(to)]);
+            let Some(sockets) = self.sockets.get_mut(&network.segment.link().index) else { continue };
+            let Some(frame) = network.segment.beacon(payload) else { continue };
+            for (position, recipient) in sockets.path.recipients(now, beacon.is_reply).into_iter().enumerate() {
+                match network.segment.admit_beacon() {
+                    Ok(()) => drop(sockets.sender.send(&[frame.addressed_to(recipient)])),
+                    Err(time) if position == 0 => wait = wait.max(Some(time)),
+                    Err(_) => {}
+                }
+            }
+        }
+        // A test is not worth waiting for.
+        if beacon.stance.is_some() {
+            self.unsent = wait.map(|wait| (beacon, now + wait));
+            if wait.is_none() {
+                (self.report)(NetworkEvent::BeaconSent);
             }
         }
     }
@@ -256,27 +293,33 @@ impl NetworkProber {
             self.unverified.push_front((*frame, time::Instant::now()));
             return self.unverified.truncate(UNVERIFIED_MAX);
         };
-        let Some(sockets) = self.sockets.get_mut(&index).filter(|_| sender & !WITHOUT_GATE != self.plan.me.0) else {
+        let Some(sockets) = self.sockets.get_mut(&index).filter(|_| sender & SENDER != self.plan.me.0) else {
             return;
         };
-        sockets.partner = Some((frame.mac, time::Instant::now()));
+        let now = time::Instant::now();
+        sockets.path.on_beacon(now, frame.mac);
         let address = IpAddr::from(frame.address);
         if self.plan.probe_targets.contains(&address) && Arc::make_mut(&mut self.plan).members.insert(address) {
             warn!(%address, "ignoring a probe target, because it is the other node");
             self.begin_survey();
         }
         let is_covered = |network: &SurveyedNetwork| {
-            let last = self.sockets.get(&network.segment.link().index).and_then(|sockets| sockets.partner);
-            network.targets.is_empty() || last.is_some_and(|(_, heard)| heard.elapsed() < PATH_LIFETIME)
+            let sockets = self.sockets.get(&network.segment.link().index);
+            network.targets.is_empty() || sockets.is_some_and(|sockets| sockets.path.is_proven(now))
         };
         let covers_all_networks = sender & WITHOUT_GATE == 0 && self.survey.networks.iter().all(is_covered);
-        (self.report)(NetworkEvent::Beacon { beacon: Beacon::decode(body), covers_all_networks });
+        (self.report)(NetworkEvent::Beacon { beacon: Beacon::decode([sender, body]), covers_all_networks });
     }
 
     fn on_claim(&mut self, index: u32, Claim { address, mac, solicited }: Claim) {
         let Some(network) = self.survey.networks.iter().find(|it| it.segment.link().index == index) else { return };
         if !solicited || self.survey.own_macs.contains(&mac) {
             return;
+        }
+        if let Some(sockets) = self.sockets.get_mut(&index)
+            && (self.plan.vips.contains(&address) || self.plan.members.contains(&address))
+        {
+            sockets.path.on_hint(time::Instant::now(), mac);
         }
         if self.asked_vips.remove(&address) {
             network.segment.on_answer(address);

@@ -8,11 +8,11 @@ use std::{
     task::Poll,
 };
 
-use tokio::{io::unix::AsyncFd, time};
+use tokio::io::unix::AsyncFd;
 
+use super::beacon_path::BeaconPath;
 use baton_host::descriptors;
 use baton_netlink::{
-    link::Mac,
     listener::{Family, Listener},
     packet::PacketSocket,
 };
@@ -21,8 +21,7 @@ use baton_netlink::{
 pub(super) struct Sockets {
     pub sender: PacketSocket,
     pub listeners: Vec<(Listener, AsyncFd<OwnedFd>)>,
-    /// The source and the time of the last beacon.
-    pub partner: Option<(Mac, time::Instant)>,
+    pub path: BeaconPath,
 }
 
 impl Sockets {
@@ -33,7 +32,11 @@ impl Sockets {
             let readiness = descriptors::readable(listener.as_fd().try_clone_to_owned()?)?;
             listeners.push((listener, readiness));
         }
-        Ok(Self { sender: PacketSocket::open(index).map_err(io::Error::other)?, listeners, partner: None })
+        Ok(Self {
+            sender: PacketSocket::open(index).map_err(io::Error::other)?,
+            listeners,
+            path: BeaconPath::default(),
+        })
     }
 }
 

@@ -29,6 +29,8 @@ pub(super) struct SurveyedNetwork {
     pub targets: Vec<IpAddr>,
     /// Of the VLANs of a port that have no target, one is enough.
     pub carries_beacons: bool,
+    /// The other node, if the neighbor table has it.
+    pub partner: Option<Mac>,
 }
 
 impl Survey {
@@ -36,8 +38,9 @@ impl Survey {
         let mut networks = Vec::new();
         for name in plan.networks.keys() {
             match Segment::with_vips(&plan.vips, name) {
-                Ok(segment) => networks.push(SurveyedNetwork {
+                Ok(mut segment) => networks.push(SurveyedNetwork {
                     name: name.clone(),
+                    partner: segment.neighbors().iter().find(|it| plan.members.contains(&it.ip)).map(|it| it.mac),
                     segment,
                     targets: Vec::new(),
                     carries_beacons: true,

@@ -194,6 +194,16 @@ declare! {
         manual: "Check the default gateway, or set `probe_targets`.",
         ..Declaration::WARNING
     };
+    BEACONS_LOST = Declaration {
+        code: "beacons_lost",
+        kind: ProblemKind::TieBreaker,
+        can_be_accepted: true,
+        caused_by: &[CausedBy::Any(&[&INTERFACE_DOWN, &NO_PROBE_TARGET]), CausedBy::SameItem],
+        examples: &["the client network does not carry the beacons of lb1"],
+        manual: "A failover waits until nothing answers for the VIPs, which takes minutes if a switch caches ARP. \
+                 Allow ARP packets between the nodes, or add an arbiter.",
+        ..Declaration::WARNING
+    };
     LOGS_DIVERGED = Declaration {
         code: "logs_diverged",
         kind: ProblemKind::TieBreaker,

@@ -69,6 +69,7 @@ fn view(lab: &Lab, id: VoterId) -> View {
         clock_gain: 0,
         clock_lead: 0,
         disk_hangs: false,
+        last_delivery: 0,
         progress: Default::default(),
         peers: host.peers.clone(),
         lease_end: host.lease_end,

@@ -20,8 +20,8 @@ pub enum Omission {
     Floor,
     Beacons,
     WaitAfterLapse,
-    LongWait,
-    Probation,
+    /// The extension continues although the node can no longer object.
+    Responsiveness,
 }
 
 /// Each fault is also its own repair.
@@ -32,6 +32,8 @@ pub enum Fault {
     /// Both isolations at the same instant, so that an isolated node changes places with its partner.
     Swap,
     Freeze(usize),
+    /// The core hangs, while the node keeps its heartbeats and its lease.
+    Hang(usize),
     Power(usize),
     Gateway,
     /// These do not pass between the nodes.
@@ -50,6 +52,8 @@ pub struct Site {
     pub drops_beacons: bool,
     /// Whether something else always answers for the VIP.
     pub has_cache: bool,
+    /// Whether each node has a gateway of its own, which answers while the node is isolated.
+    pub is_distributed: bool,
 }
 
 #[derive(Clone, Default)]
@@ -69,6 +73,8 @@ struct Node {
     asked: Instant,
     answers: Vec<Nanos>,
     answered_at: Nanos,
+    stepped_at: Nanos,
+    last_delivery: Nanos,
 }
 
 #[derive(Clone, Default)]
@@ -79,14 +85,13 @@ pub struct World {
     faults: Vec<Fault>,
     omission: Option<Omission>,
     channel_from: Nanos,
-    /// When the logs could last agree, and when the nodes could last hear each other.
+    /// When the logs could last agree.
     shared_at: Nanos,
-    contact_at: Nanos,
-    /// The node that last reached the gateway without the other, and how often that has changed since.
-    last_connected: Option<usize>,
-    swaps: u32,
-    connected_at: [Nanos; 2],
-    takes_turns: bool,
+    /// When each node last reached the gateway while it got no acknowledgments.
+    could_extend_at: [Nanos; 2],
+    pub has_clients: bool,
+    /// The node to which they send their packets.
+    reached: usize,
     /// Until when the named risks explain two owners.
     excused_until: Nanos,
     pub two_owners: Nanos,
@@ -150,7 +155,12 @@ impl World {
 
     /// Whether a node runs, and reaches the gateway.
     pub fn could_serve(&self, at: usize) -> bool {
-        self.runs(at) && self.is_attached(at) && !self.has(Fault::Gateway) && !self.has(Fault::Disk(at))
+        let is_well = !self.has(Fault::Disk(at)) && !self.has(Fault::Hang(at));
+        self.runs(at) && self.is_attached(at) && !self.has(Fault::Gateway) && is_well
+    }
+
+    fn reaches_gateway(&self, at: usize) -> bool {
+        (self.is_attached(at) || self.site.is_distributed) && !self.has(Fault::Gateway)
     }
 
     pub fn run(&mut self, ticks: u32) {
@@ -158,10 +168,19 @@ impl World {
             self.now += TICK;
             self.observe_named_risks();
             for at in 0..2 {
-                if self.runs(at) {
+                if self.runs(at) && !self.has(Fault::Hang(at)) {
                     self.step(at);
+                }
+                if self.runs(at) {
+                    self.renew(at);
                     self.send_heartbeat(at);
                 }
+            }
+            let serving =
+                [self.reached, 1 - self.reached].into_iter().find(|at| self.serves(*at) && self.is_attached(*at));
+            if let Some(at) = serving.filter(|_| self.has_clients) {
+                self.reached = at;
+                self.nodes[at].last_delivery = self.now;
             }
             self.replicate();
             if self.serves(0) && self.serves(1) {
@@ -174,28 +193,25 @@ impl World {
 
     /// These are the risks that the manual names. They depend only on the network.
     fn observe_named_risks(&mut self) {
-        let is_connected = [0, 1].map(|at| self.is_attached(at) && self.runs(at) && !self.has(Fault::Gateway));
-        let mut is_at_risk = false;
-        if self.runs(0) && self.runs(1) && (self.passes(Fault::Heartbeats) || self.passes(Fault::Arp)) {
-            (self.contact_at, self.last_connected, self.swaps, self.takes_turns) = (self.now, None, 0, false);
-        } else if is_connected == [true; 2] {
-            is_at_risk = true;
-        } else if let Some(at) = is_connected.iter().position(|it| *it) {
-            if self.last_connected.replace(at) == Some(1 - at) {
-                self.swaps += 1;
-                self.takes_turns |= self.swaps >= 2 && self.now <= self.connected_at[at] + nanos(ANSWER_GAP_MAX);
-                is_at_risk = self.now <= self.contact_at + 22 * TICK || self.takes_turns;
+        let is_connected = [0, 1].map(|at| self.reaches_gateway(at));
+        let is_split = is_connected == [true; 2] && !self.passes(Fault::Heartbeats) && !self.passes(Fault::Arp);
+        let mut is_at_risk = is_split;
+        for (at, is_connected) in is_connected.into_iter().enumerate() {
+            if is_connected && self.runs(at) && self.now > self.nodes[at].acknowledged + 2 * TICK {
+                self.could_extend_at[at] = self.now;
             }
-            self.connected_at[at] = self.now;
+            let is_cut_off = !is_connected && !self.passes(Fault::Arp);
+            is_at_risk |= is_cut_off && self.now <= self.could_extend_at[at] + nanos(EXTENSION);
         }
         if is_at_risk {
-            self.excused_until = self.now + nanos(LONG_EXTENSION) + TICK;
+            self.excused_until = self.now + SECOND;
         }
     }
 
     /// The log takes a while to reach the node that returns.
     fn replicate(&mut self) {
-        if !(self.passes(Fault::Raft) && self.passes(Fault::Heartbeats) && self.runs(0) && self.runs(1)) {
+        let is_working = |at| self.runs(at) && !self.has(Fault::Hang(at));
+        if !(self.passes(Fault::Raft) && self.passes(Fault::Heartbeats) && is_working(0) && is_working(1)) {
             return;
         }
         self.shared_at = self.now;
@@ -225,7 +241,8 @@ impl World {
         let (node, now) = (&self.nodes[at], self.now);
         let declaration = node.heard.map(|limit| limit.declaration);
         let is_silent = now > node.seen + HOLD;
-        let is_gone = is_silent || declaration.is_some_and(|it| it.stance == Stance::Withdrawn);
+        let is_hung = now > self.nodes[1 - at].stepped_at + 40 * TICK;
+        let is_gone = is_silent || is_hung || declaration.is_some_and(|it| it.stance == Stance::Withdrawn);
         let partner_is_alone = node.heard.is_some_and(|limit| limit.is_alone);
         Situation {
             now: Instant::from_nanos(now),
@@ -237,20 +254,22 @@ impl World {
             other: VoterId(2 - at as u8),
             partner: match is_gone {
                 true if node.withholds => {
-                    Partner::Gone { is_silent, assurance: declaration.and_then(|it| it.assurance(LEASE)) }
+                    let assurance = declaration.map_or(Assurance::UNKNOWN, |it| it.assurance(LEASE, partner_is_alone));
+                    Partner::Gone { is_silent, assurance }
                 }
                 true => Partner::Missing,
                 false if self.nodes[1 - at].is_started || partner_is_alone => Partner::Present,
                 false => Partner::Starting,
             },
             last_seen: node.seen,
-            declaration: declaration.filter(|_| !is_silent),
+            declaration: declaration.filter(|_| !is_silent && !is_hung),
             acknowledged: node.acknowledged,
             partner_is_alone,
             partner_is_old: false,
             partner_lacks_target: false,
             is_alone: node.is_alone,
             owns_groups: node.owns,
+            last_delivery: node.last_delivery,
             is_unfit: self.has(Fault::Disk(at)),
             log: if self.has(Fault::Disk(at)) {
                 LogAccess::DiskHangs
@@ -265,42 +284,47 @@ impl World {
     }
 
     fn step(&mut self, at: usize) {
-        let (now, situation, is_attached) = (self.now, self.situation(at), self.is_attached(at));
+        let (now, situation, is_connected) = (self.now, self.situation(at), self.reaches_gateway(at));
         let node = &mut self.nodes[at];
-        if node.answers.extract_if(.., |due| *due <= now).count() > 0 && is_attached {
+        node.stepped_at = now;
+        if node.answers.extract_if(.., |due| *due <= now).count() > 0 && is_connected {
             node.machine.on_event(NetworkEvent::TargetAnswered { sent: node.asked, by_ping: false });
-        }
-        if self.omission == Some(Omission::LongWait) {
-            node.machine.watch.on_exclusive_lease(situation.now);
         }
         let decision = node.machine.step(&situation);
         let was_alone = node.is_alone;
-        if decision.may_take_over {
-            (node.owns, node.is_alone) = (true, true);
-        }
+        node.is_alone |= decision.may_take_over;
+        node.owns |= was_alone;
         node.is_started |= node.is_alone;
         node.withholds = node.is_alone || !node.is_started || !situation.partner.is_present();
         node.limit = Some(decision.limit);
-        let limit = decision.limit.until(node.acknowledged, situation.partner_is_alone);
-        let limit = match self.omission {
-            Some(Omission::LeaseLimit) => Nanos::MAX,
-            Some(Omission::Probation) if node.is_alone && !node.machine.lease.is_established(&situation) => {
-                limit + nanos(LONG_EXTENSION - SHORT_EXTENSION)
-            }
-            _ => limit,
-        };
-        node.lease_end = node.lease_end.max(limit.min(now + nanos(LEASE)));
-        let steps_again = node.is_alone != was_alone || situation.partner == Partner::Missing;
+        let has_asked_vips = decision.commands.iter().any(|it| matches!(it, NetworkCommand::AskVips { .. }));
+        let steps_again = node.is_alone != was_alone || situation.partner == Partner::Missing || has_asked_vips;
         decision.commands.into_iter().for_each(|command| self.execute(at, command));
         if steps_again {
             self.step(at);
         }
     }
 
+    /// Does what the heartbeat thread does.
+    fn renew(&mut self, at: usize) {
+        let node = &mut self.nodes[at];
+        let Some(limit) = node.limit else { return };
+        let until = limit.until(node.acknowledged, node.heard.is_some_and(|limit| limit.is_alone));
+        let until = match self.omission {
+            Some(Omission::LeaseLimit) => Nanos::MAX,
+            Some(Omission::Responsiveness) if until > node.stepped_at + 20 * TICK => node.stepped_at + 3 * SECOND,
+            _ => until,
+        };
+        node.lease_end = node.lease_end.max(until.min(self.now + nanos(LEASE)));
+    }
+
     fn execute(&mut self, at: usize, command: NetworkCommand) {
+        if matches!(command, NetworkCommand::Beacon(beacon) if beacon.stance.is_some()) {
+            self.nodes[at].machine.on_event(NetworkEvent::BeaconSent);
+        }
         match command {
             NetworkCommand::AskTargets { at: asked, by_arp } => {
-                let arrives = by_arp && self.is_attached(at) && !self.has(Fault::Gateway);
+                let arrives = by_arp && self.reaches_gateway(at);
                 let node = &mut self.nodes[at];
                 node.asked = asked;
                 if arrives && self.now >= node.answered_at + self.site.gateway_pause {
@@ -309,6 +333,7 @@ impl World {
                 }
             }
             NetworkCommand::AskVips { .. } => {
+                self.nodes[at].machine.on_event(NetworkEvent::VipsAsked);
                 if self.site.has_cache || (self.passes(Fault::Arp) && self.serves(1 - at)) {
                     let responder = Responder { address: [192, 0, 2, 10].into(), mac: None, has_other_key: false };
                     self.nodes[at].machine.on_event(NetworkEvent::VipAnswered(responder));

@@ -15,7 +15,7 @@ mod tests;
 use std::{fmt, net::IpAddr, time::Duration};
 
 use super::VipSpec;
-use crate::{Notifier, Work};
+use crate::{Notifier, ResourceError, Work};
 use baton_config::{Announce, Config, Group};
 use baton_netlink::{NetlinkError, link::Link};
 use baton_types::ids::Epoch;
@@ -80,6 +80,11 @@ pub trait Announcer: fmt::Debug + Send {
     /// Announces the VIPs, which already accept packets on this node. Success confirms the
     /// announcement. Epochs increase with every change of owner.
     fn announce(&mut self, epoch: Epoch, selection: Selection<'_>) -> Work<'static, ()>;
+
+    /// Repeats an announcement that cannot be verified, for the VIPs that are due. Returns `None` if nothing was sent.
+    fn repeat(&mut self, _is_due: &dyn Fn(IpAddr) -> bool) -> Option<Result<(), ResourceError>> {
+        None
+    }
 
     /// Directs the traffic to the target of a planned move while the old owner still serves. Only a
     /// slow announcer needs this, and only if the old owner cannot forward packets afterward.

@@ -29,6 +29,13 @@ impl NeighborAnnouncer {
     pub fn new(resource: &str) -> Self {
         Self { resource: resource.to_owned(), interfaces: BTreeMap::new() }
     }
+
+    fn result(&self, failures: Vec<NetlinkError>) -> Result<(), ResourceError> {
+        if failures.is_empty() {
+            return Ok(());
+        }
+        Err(ResourceError::Network { resource: self.resource.clone(), operation: Operation::Announce, failures })
+    }
 }
 
 impl Announcer for NeighborAnnouncer {
@@ -65,11 +72,13 @@ impl Announcer for NeighborAnnouncer {
             };
             failures.extend(frames.sender.send_range(range).failures);
         }
-        if failures.is_empty() {
-            return Work::ok(());
-        }
-        let resource = self.resource.clone();
-        Work::Done(Err(ResourceError::Network { resource, operation: Operation::Announce, failures }))
+        Work::Done(self.result(failures))
+    }
+
+    fn repeat(&mut self, is_due: &dyn Fn(IpAddr) -> bool) -> Option<Result<(), ResourceError>> {
+        let mut report = announce::SendReport::default();
+        self.interfaces.values_mut().for_each(|frames| report.merge(frames.sender.repeat(is_due)));
+        (report.sent + report.unsent > 0).then(|| self.result(report.failures))
     }
 
     /// ARP and NDP have no withdrawal. The next owner's announcement replaces this one.

@@ -157,6 +157,14 @@ impl Announcers {
         }
     }
 
+    pub fn repeat(&self, epoch: Epoch, is_due: &dyn Fn(IpAddr) -> bool) {
+        for mut state in self.entries.iter().map(|entry| entry.state.lock()) {
+            if let Some(result) = state.announcer.repeat(is_due) {
+                state.record(epoch, &result.map(|()| true));
+            }
+        }
+    }
+
     /// Cancels all supervision. Returns whether there was any.
     pub fn suspend(&mut self) -> bool {
         let supervised = self.entries.iter_mut().filter(|entry| entry.supervised.is_some());
