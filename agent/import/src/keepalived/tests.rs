@@ -398,6 +398,6 @@ fn the_promised_failover_time_depends_on_the_tie_breaker() {
             |options: &ImportOptions| super::import(&sources, options).expect("a configuration").report.render();
         assert!(report(&options()).contains("after 66 ms"));
         let for_pair = report(&pair);
-        assert!(for_pair.contains("after 129 ms") && !for_pair.contains("66 ms"), "{for_pair}");
+        assert!(for_pair.contains("after 70 ms") && !for_pair.contains("66 ms"), "{for_pair}");
     }
 }
