@@ -112,7 +112,10 @@ impl World {
         let nodes = self.healthy_nodes(lasting);
         let (at, slot) = (nodes[self.plan.random.index(nodes.len())], self.plan.random.index(self.group_ids.len()));
         let node = self.machines[at].id;
+        // The nodes of a network pair both keep their groups without a shared log, but a new agent needs one.
+        let lacks_log = self.network_pair.is_some() && !(self.network.connects(1, 2) && self.network.connects(2, 1));
         match self.plan.random.below(3) {
+            0 if lacks_log => {}
             0 => self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Input(Input::Restart)))),
             1 => {
                 self.submit_request(AdminRequest::Move { group: self.group_ids[slot].clone(), to: node, force: false })

@@ -121,6 +121,10 @@ impl NetworkTieBreaker {
 
         let stance = self.precedence.declared(self.own_stance(at));
         let merit = self.precedence.merit();
+        // The kernel of a dead agent acknowledges, so the beacons may have begun long before this loss.
+        if at.now >= at.beacons_due() && self.lease.is_extended(at) && self.lease.lacks_objection(at) {
+            self.beacons.announce_again(at, true);
+        }
         // A node that gives way because of a beacon still reveals that it was serving.
         commands.extend(self.beacons.reply(at, if claim == Stance::Alone { claim } else { stance }, merit));
         commands.extend(self.beacons.step(at, stance, merit));

@@ -68,7 +68,9 @@ fn a_growing_queue_costs_the_owner_neither_its_group_nor_its_lease() {
 /// The owner is cut off after it has applied a longer lease, and before its partner has.
 fn cut_off_during_a_change(script: &mut Script) -> Result<(), Failure> {
     let Roles { owner, leader } = start(script)?;
-    script.set_latency(5 * MILLISECOND);
+    // The nodes have started without acknowledgments, which is a named risk for a while.
+    script.run_for_holds(90)?;
+    script.set_latency(2 * MILLISECOND);
     // A group that has just moved is on the leader, which applies each entry first.
     script.request(leader, AdminRequest::Standby { node: owner, on: true });
     script.run_until("the leader serves", |s| s.member(leader).serves)?;

@@ -65,15 +65,17 @@ fn one_node_serves_when_both_boot_and_only_raft_is_blocked() -> Result<()> {
 
 #[test]
 fn a_split_brain_ends_when_only_arp_passes_again() -> Result<()> {
-    with_pair(|scene, owner| {
+    with_pair(|scene, _| {
         scene.claimants = Claimants::Any;
         let nodes = scene.lab.nodes.clone();
         scene.lab.network_faults().cut_between(&nodes[0].name, &nodes[1].name, &scene.lab.networks())?;
         (0..2).try_for_each(|node| wait_until_alone(scene, node))?;
-        // The standby's announcement has attracted the client.
-        let winner = 1 - owner;
-        wait_until_serving(scene, winner)?;
         pass_only_arp(scene)?;
+        let winner = wait::until_some(TIMEOUT, "a node to prevail", || {
+            let reports = [pair_status(scene, 0)?, pair_status(scene, 1)?];
+            Ok(reports.iter().position(|report| !report["split_ago_ns"].is_null()))
+        })?;
+        wait_until_serving(scene, winner)?;
         wait_for_warning(scene, &nodes[1 - winner], "it still answers for a VIP")?;
         let from = clock::now();
         assert_keeps_serving(scene, winner, QUIET_PERIOD)?;

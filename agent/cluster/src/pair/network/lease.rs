@@ -101,6 +101,11 @@ impl OwnLease {
         self.objected_since = Some(loss_began(at));
     }
 
+    /// Whether an extension would not count yet, because no beacon has followed the last acknowledgment.
+    pub fn lacks_objection(&self, at: &Situation) -> bool {
+        (at.owns_groups || at.is_alone) && self.objected_since.is_none_or(|since| at.acknowledged > since)
+    }
+
     /// After a lapse, an answer extends nothing, because the partner may have taken over.
     pub fn on_answer(&mut self, at: &Situation, sent: Instant) {
         if self.is_held(at) {
@@ -153,9 +158,7 @@ impl OwnLease {
     fn limit_with(&self, at: &Situation, declaration: Declaration) -> LeaseLimit {
         let terms = if at.is_alone && at.misses_acknowledgments() { Terms::default() } else { self.agreed };
         let until = self.responsive_until.map_or(self.extended_until, |until| until.min(self.extended_until));
-        let must_object = at.owns_groups || at.is_alone;
-        let has_objected = self.objected_since.is_some_and(|since| at.acknowledged <= since);
-        let until = if must_object && !has_objected { Instant::BOOT } else { until };
+        let until = if self.lacks_objection(at) { Instant::BOOT } else { until };
         LeaseLimit {
             partner: at.other,
             allowance: nanos(terms.allowance(at.lease)),

@@ -172,6 +172,15 @@ fn an_owner_has_no_extension_before_its_first_beacon_has_left() {
 }
 
 #[test]
+fn a_lone_node_keeps_its_lease_when_the_kernel_of_a_dead_agent_stops_acknowledging() {
+    let mut node = usual();
+    for ms in LOST_MS + 66..LOST_MS + 4_000 {
+        let at = Situation { acknowledged: ms.min(LOST_MS + 2_222) * MILLISECOND, ..alone(ms) };
+        assert!(step(&mut node, &at).limit.until(at.acknowledged, false) > at.boot_time, "{ms}");
+    }
+}
+
+#[test]
 fn no_takeover_follows_while_the_vips_cannot_be_asked() {
     let mut node = usual();
     for ms in 66..3_000 {

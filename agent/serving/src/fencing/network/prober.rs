@@ -74,6 +74,7 @@ pub(super) struct NetworkProber {
     /// The target that answered last.
     favorite: Option<IpAddr>,
     asked_vips: BTreeSet<IpAddr>,
+    last_vip_answer: Option<(IpAddr, Mac)>,
     /// How many VIPs had been asked when the ARP budget interrupted a request, and when that was.
     interrupted: Option<(usize, time::Instant)>,
     /// The latest beacon, if it waits for the ARP budget, and until when.
@@ -100,6 +101,7 @@ impl NetworkProber {
             open_request: None,
             favorite: None,
             asked_vips: BTreeSet::new(),
+            last_vip_answer: None,
             interrupted: None,
             unsent: None,
             unverified: VecDeque::new(),
@@ -291,7 +293,8 @@ impl NetworkProber {
         let Some(&[sender, body]) = self.signer.verify(&frame.payload) else {
             self.unverified.retain(|(known, _)| known.mac != frame.mac);
             self.unverified.push_front((*frame, time::Instant::now()));
-            return self.unverified.truncate(UNVERIFIED_MAX);
+            self.unverified.truncate(UNVERIFIED_MAX);
+            return self.reconsider_last_answer();
         };
         let Some(sockets) = self.sockets.get_mut(&index).filter(|_| sender & SENDER != self.plan.me.0) else {
             return;
@@ -311,6 +314,16 @@ impl NetworkProber {
         (self.report)(NetworkEvent::Beacon { beacon: Beacon::decode([sender, body]), covers_all_networks });
     }
 
+    /// A partner with another key may answer for a VIP before its first beacon arrives.
+    fn reconsider_last_answer(&mut self) {
+        let Some((address, mac)) = self.last_vip_answer else { return };
+        let responder = self.responder(address, Some(mac));
+        if responder.has_other_key {
+            self.last_vip_answer = None;
+            (self.report)(NetworkEvent::VipAnswered(responder));
+        }
+    }
+
     fn on_claim(&mut self, index: u32, Claim { address, mac, solicited }: Claim) {
         let Some(network) = self.survey.networks.iter().find(|it| it.segment.link().index == index) else { return };
         if !solicited || self.survey.own_macs.contains(&mac) {
@@ -322,6 +335,7 @@ impl NetworkProber {
             sockets.path.on_hint(time::Instant::now(), mac);
         }
         if self.asked_vips.remove(&address) {
+            self.last_vip_answer = Some((address, mac));
             network.segment.on_answer(address);
             self.on_answer(address, NetworkEvent::VipAnswered(self.responder(address, Some(mac))));
         } else if network.targets.contains(&address) {
