@@ -280,6 +280,9 @@ fn exit_agent(world: &mut World, position: usize, exit: Exit) {
         Exit::Failed(reason) if reason == baton_cluster::pair::REJOIN => {
             world.trace_line(Some(position), || "! agent restarts to take its partner's log".to_owned());
             world.crash_agent(position);
+            // As in the agent, nothing is left that the next start could adopt.
+            world.machines[position].restart_helper = None;
+            world.machines[position].adoptable.clear();
             world.machines[position].is_defeated = true;
             world.queue.push(world.now + world.timing.hold_ns(), Event::Start(position));
         }
