@@ -23,7 +23,7 @@ use baton_cluster::ids::{Incarnation, VoterId};
 
 /// How long a rebooted node that is alone according to its log tries to ask its peer whether it was
 /// overruled.
-const OVERRULE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const OVERRULE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -52,13 +52,11 @@ pub async fn ensure_not_overruled(
     channel: &Arc<Channel>,
     me: VoterId,
     voters: &[VoterId],
-    may_split: bool,
+    timeout: Duration,
 ) -> Result<(), QuorumError> {
     let query = wire::encode(&IdentityQuery { voters: voters.to_vec(), has_log: true })
         .map_err(|source| QuorumError::Encoding { source })?;
     let began = Instant::now();
-    // A pair that may split also finds out later.
-    let timeout = if may_split { 2 * QUERY_TIMEOUT } else { OVERRULE_CHECK_TIMEOUT };
     while began.elapsed() < timeout {
         for peer in voters.iter().copied().filter(|voter| *voter != me) {
             if let Ok(answer) = channel.call(peer, method::IDENTITY, query.clone(), QUERY_TIMEOUT).await {

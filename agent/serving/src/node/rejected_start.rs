@@ -1,6 +1,6 @@
 //! Handles a start that the other members have rejected.
 
-use std::{fs, path::Path, sync::Arc};
+use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use anyhow::anyhow;
 use tracing::warn;
@@ -22,6 +22,8 @@ pub struct StartAgain(pub String);
 
 /// This file in `run_dir` says that the other node's log continues, and which changes this node loses.
 const DEFEAT_FILE: &str = "overruled";
+/// A node that gets no answer in this time starts with its own log, and meets the other one later.
+const PARTNER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Makes the next start set the log aside, if the other node is still alone then.
 pub fn note_defeat(config: &Config, state: &State) {
@@ -47,7 +49,9 @@ pub async fn give_way(
     defeat: Option<Changes>,
 ) -> anyhow::Result<()> {
     let voters: Vec<_> = config.shared.voters.keys().copied().collect();
-    let Err(error) = ensure_not_overruled(channel, config.this.id, &voters, true).await else { return Ok(()) };
+    let Err(error) = ensure_not_overruled(channel, config.this.id, &voters, PARTNER_TIMEOUT).await else {
+        return Ok(());
+    };
     let is_new_to_peer = matches!(error, QuorumError::Overruled { incarnation, .. } if incarnation < own);
     let next = prepare_next(config, own, defeat, error);
     if is_new_to_peer && next.is::<StartAgain>() { Ok(()) } else { Err(next) }
