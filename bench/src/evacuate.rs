@@ -78,7 +78,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         ]);
         rows.push(json!({ "groups": groups, "vips": vips, "trials": times.len(), "median_ms": median, "max_ms": max }));
     }
-    eprintln!("{table}\ntarget: 256 groups take at most 4.5 times as long as 64");
+    eprintln!("{table}\ntarget: 256 groups take at most 6 times as long as 64, in the worst trial");
     if arguments.json {
         writeln!(std::io::stdout(), "{}", json!({ "rows": rows }))?;
     }

@@ -206,6 +206,10 @@ impl VipInterface {
         self.inspected = self.prepared.is_some();
     }
 
+    pub(super) const fn is_inspected(&self) -> bool {
+        self.inspected
+    }
+
     /// Removes VIPs that were added with another prefix length, which the prepared batch does not
     /// match. Returns their number.
     pub(super) fn sweep(&mut self, requests: &mut RequestSocket, errors: &mut ErrorList) -> usize {

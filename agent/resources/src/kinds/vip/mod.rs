@@ -14,6 +14,7 @@
 
 mod announcer;
 mod backlog;
+mod capabilities;
 mod check;
 mod errors;
 mod health;
@@ -45,13 +46,9 @@ use self::{
     routes::Routing,
     subnets::VipUsage,
 };
-use crate::{
-    Announced, Capabilities, Context, Drainable, Health, Milestones, NetworkAware, Operation, Resource, ResourceError,
-    Timeouts, Work,
-};
+use crate::{Context, Health, Milestones, Operation, Resource, ResourceError, Timeouts, Work};
 use baton_host::clock;
 use baton_netlink::{NetlinkError, RequestSocket, address::AddressSet, exported, watch::Event};
-use baton_types::announcement::AnnouncementProblem;
 use baton_types::ids::Epoch;
 
 /// The interval of the periodic check, which backs up the immediate netlink notifications.
@@ -223,7 +220,8 @@ impl Vip {
     }
 
     fn stop_now(&mut self) -> Result<(), ResourceError> {
-        self.expected = Expected::Absent;
+        // After a drain, an event has reported every VIP that was added since, so no list of all addresses is needed.
+        let was_absent = std::mem::replace(&mut self.expected, Expected::Absent) == Expected::Absent;
         self.announcers.withdraw();
         let mut errors = ErrorList::default();
         self.routing.remove(&mut self.requests, &mut errors);
@@ -231,7 +229,8 @@ impl Vip {
         self.apply_subnets(VipUsage::Stopped, &mut errors);
         for interface in &mut self.interfaces {
             interface.take_down(false, &mut self.requests, &mut errors);
-            if !interface.unfinished() {
+            let is_clean = was_absent && interface.is_inspected();
+            if !is_clean && !interface.unfinished() {
                 interface.sweep(&mut self.requests, &mut errors);
             }
         }
@@ -412,91 +411,5 @@ impl Resource for Vip {
 
     fn monitor_interval(&self) -> Option<Duration> {
         Some(MONITOR_INTERVAL)
-    }
-}
-
-impl Capabilities for Vip {
-    fn drainable(&mut self) -> Option<&mut dyn Drainable> {
-        Some(self)
-    }
-
-    fn network_aware(&mut self) -> Option<&mut dyn NetworkAware> {
-        Some(self)
-    }
-
-    fn announced(&mut self) -> Option<&mut dyn Announced> {
-        Some(self)
-    }
-}
-
-impl Drainable for Vip {
-    fn receive(&mut self, _context: &Context) -> Work<'_, ()> {
-        let done = self.receive_now();
-        self.work(done, Operation::Receive)
-    }
-
-    fn drain(&mut self, _context: &Context) -> Work<'_, ()> {
-        let done = self.drain_now();
-        self.work(done, Operation::Drain)
-    }
-}
-
-impl NetworkAware for Vip {
-    fn on_network(&mut self, event: &Event) -> Work<'_, ()> {
-        let mut errors = ErrorList::default();
-        // The kernel removes routes together with their interface or source address.
-        let mut lost_routes = match event {
-            Event::Link { now, before } => {
-                self.announcers.for_each(|announcer| announcer.link_changed());
-                let changed = self.routing.link_changed(now, before.as_ref(), &mut self.requests);
-                changed.map_err(|error| errors.push(error)).unwrap_or(false)
-            }
-            Event::Resynced => true,
-            Event::LinkRemoved(_) | Event::Address(_) | Event::AddressRemoved(_) | Event::RouteOrRuleRemoved => false,
-        };
-        lost_routes |= self.repair_addresses(event, &mut errors);
-        if lost_routes && self.started() {
-            self.apply_subnets(VipUsage::Owner, &mut errors);
-            self.routing.install_owner(&mut self.requests, &mut errors);
-        } else if matches!(event, Event::RouteOrRuleRemoved | Event::Address(_) | Event::AddressRemoved(_)) {
-            // A gateway becomes reachable again once the node has its own address back.
-            self.restore_routing(&mut errors);
-        }
-        let done = errors.into_result(&self.name, Operation::Monitor);
-        self.work(done, Operation::Monitor)
-    }
-}
-
-impl Announced for Vip {
-    fn announce(&mut self) {
-        if self.started() {
-            self.announcers.announce(self.epoch, Selection::All);
-        }
-    }
-
-    fn repeat(&mut self, is_due: &dyn Fn(IpAddr) -> bool) {
-        if self.started() {
-            self.announcers.repeat(self.epoch, is_due);
-        }
-    }
-
-    fn attract(&mut self, epoch: Epoch) -> Work<'static, ()> {
-        self.announcers.attract(epoch)
-    }
-
-    fn set_uncontested(&mut self, epoch: Epoch) {
-        self.announcers.for_each(|announcer| announcer.set_uncontested(epoch));
-    }
-
-    fn suspend_announcements(&mut self) -> bool {
-        self.announcers.suspend()
-    }
-
-    fn announcement_problem(&self) -> Option<AnnouncementProblem> {
-        self.announcers.problem()
-    }
-
-    fn milestones(&self) -> Milestones {
-        self.milestones
     }
 }
