@@ -60,6 +60,9 @@ impl<'a> Gates<'a> {
         }
         group.word.store(new);
         fence(Ordering::SeqCst);
+        if gate_role(before) == ROLE_RECEIVE && role == GateRole::Closed && gate_epoch(before) == epoch {
+            self.tenures.discard(slot, epoch);
+        }
         if new != before {
             self.invalidate_flow_cache();
         }

@@ -35,6 +35,12 @@ impl<'a> Tenures<'a> {
         row.epoch.store(epoch);
     }
 
+    /// Discards what a target has recorded in a move that was abandoned. The owner's tenure in the same epoch
+    /// continues afterward, and would seem to overlap it.
+    pub(super) fn discard(&self, slot: u32, epoch: Epoch) {
+        self.rows.get(tenure_row(slot, epoch) as usize).into_iter().for_each(clear_records);
+    }
+
     /// Makes the new owner steer unknown connectionless flows to the old owner until
     /// [`Self::flows_received`] is called or `timeout` expires.
     pub fn await_flows(&self, slot: u32, epoch: Epoch, timeout: Nanos) {

@@ -67,3 +67,12 @@ fn a_datagram_begins_the_tenure_of_a_target_that_was_not_draining() {
     assert_eq!(target.via_backplane(&udp(Family::V4, 1)), Pass);
     assert!(target.has_tenure());
 }
+
+#[test]
+fn an_abandoned_move_leaves_no_tenure_within_that_of_the_owner() {
+    let target = Node::new(RECEIVE);
+    assert_eq!(target.via_backplane(&to_vip(Family::V4, 1, SYN)), Pass);
+    assert!(target.has_tenure());
+    target.set_role(GateRole::Closed);
+    assert!(!target.has_tenure());
+}
