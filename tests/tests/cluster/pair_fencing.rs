@@ -8,7 +8,7 @@ use baton_lab::{
     baton::{Baton, Profile},
     disk::{Disk, FrozenFilesystem},
     lock::Exclusive,
-    power,
+    many_groups, power,
     scene::Scene,
     stall::repeat_if_stalled,
     topology::{Machine, Spec},
@@ -94,9 +94,13 @@ fn a_node_that_an_operator_powers_off_stays_off_until_it_runs_again() -> Result<
 
 #[test]
 fn a_node_that_was_declared_lost_stays_off_and_does_not_serve_if_it_boots() -> Result<()> {
+    const GROUPS: usize = 20;
     let _lock = Exclusive::take()?;
-    let mut pair = Pair::with_defaults("pair-forget", false)?;
+    let baton = many_groups::configure(Baton::new(Profile::named("default")?), GROUPS, GROUPS + 1);
+    let mut pair = Pair::start("pair-forget", false, baton)?;
     let ((lost, node), (survivor, other)) = (pair.owner.clone(), pair.standby.clone());
+    // The requests for these silent groups come first, and use up the ARP budget.
+    (1..GROUPS).try_for_each(|number| pair.run(&node, &["group", "stop", &format!("g{number}")]).map(drop))?;
     pair.cut_backplane()?;
     wait_until_alone(&pair.scene, lost)?;
     wait::until(TIMEOUT, "the power-on", || Ok(power::is_on(&pair.scene.lab, &other)))?;

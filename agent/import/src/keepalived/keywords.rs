@@ -27,7 +27,7 @@ const KNOWN: &[(&str, Outcome, &str)] = &[
     (
         "garp_ gna_ vrrp_garp_ vrrp_gna_ vrrp_min_garp",
         Changed,
-        "a new owner sends five gratuitous ARPs in five seconds without a rate limit, then one per `announce_interval`",
+        "a new owner sends five gratuitous ARPs in five seconds as the ARP budget allows, then one per `announce_interval`",
     ),
     (
         "notify_fifo notify_fifo_ vrrp_notify_ fifo_write_vrrp_states_on_reload",

@@ -32,6 +32,9 @@ pub struct ProbePlan<'a> {
     pub groups: BTreeSet<GroupId>,
     /// How long each round waits for replies.
     pub round: Duration,
+    /// Whether to wait until the ARP budget has allowed the requests for every group. Silence lets a node start
+    /// without a fence, but before a fence, a sample is enough.
+    pub asks_every_group: bool,
 }
 
 /// The result on one interface.
@@ -88,8 +91,8 @@ impl ProbePlan<'_> {
             .await?;
         let mut vip_answered = answers.any_of(&vips);
         if vip_answered != Some(true) {
-            let further =
-                segment.ask(probe(others, Priority::Supplementary), &network.routed, |it| it.has_any()).await?;
+            let priority = if self.asks_every_group { Priority::Decisive } else { Priority::Supplementary };
+            let further = segment.ask(probe(others, priority), &network.routed, |it| it.has_any()).await?;
             vip_answered = vip_answered.max(further.any_of(&vips));
         }
         Ok(Outcome { vip_answered, target_answered: answers.any_of(&targets) })

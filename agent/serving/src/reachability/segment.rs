@@ -73,15 +73,18 @@ impl Segment {
         self.own.iter().map(|own| own.ip)
     }
 
-    /// Returns a request of a pair's tie-breaker, unless the budget has no room for it. The inner value is `None`
-    /// if the interface has no address from which to ask.
-    pub fn request(&self, address: IpAddr, subject: Subject, priority: Priority) -> Option<Option<Frame>> {
+    /// Counts a request of a pair's tie-breaker toward the budget, unless that has no room for it.
+    pub fn admit(&self, address: IpAddr, subject: Subject, priority: Priority) -> Option<Request> {
         let admit = |now, budget: &mut Budget| budget.admit(now, self.link.index, address, subject, priority);
-        let Admission::Send(request) = with_budget(&self.link, admit) else { return None };
-        Some(self.link.mac.and_then(|mac| Frame::probe(address, mac, source(&self.own, request))))
+        if let Admission::Send(request) = with_budget(&self.link, admit) { Some(request) } else { None }
     }
 
-    /// Records the answer to a [`Self::request`].
+    /// Returns `None` if the interface has no address from which to ask.
+    pub fn frame(&self, request: Request) -> Option<Frame> {
+        Frame::probe(request.address, self.link.mac?, source(&self.own, request))
+    }
+
+    /// Records the answer to a request from [`Self::admit`].
     pub fn on_answer(&self, address: IpAddr) {
         with_budget(&self.link, |_, budget| budget.on_answer(self.link.index, address));
     }

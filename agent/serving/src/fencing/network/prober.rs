@@ -236,8 +236,8 @@ impl NetworkProber {
     /// Returns false if the ARP budget has prevented the request.
     fn request(&self, network: &SurveyedNetwork, address: IpAddr, subject: Subject, priority: Priority) -> bool {
         let Some(sockets) = self.sockets.get(&network.segment.link().index) else { return true };
-        let Some(frame) = network.segment.request(address, subject, priority) else { return false };
-        sockets.sender.send(frame.as_slice());
+        let Some(request) = network.segment.admit(address, subject, priority) else { return false };
+        sockets.sender.send(network.segment.frame(request).as_slice());
         true
     }
 
