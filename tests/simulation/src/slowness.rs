@@ -78,11 +78,6 @@ impl World {
                 if self.client_server(0).is_some_and(|server| server != owner) {
                     self.checker.statistics.slow_failovers += 1;
                     self.done = true;
-                } else if self.now <= at + 2 * self.timing.hold_ns()
-                    && self.machines.iter().any(|it| it.raft_role == 'q')
-                {
-                    // The leader has stepped aside before it could know of the crash, which costs an election.
-                    self.done = true;
                 } else if self.now > at + bound {
                     let description = format!("the failover takes more than {} ms", bound / MILLISECOND);
                     self.checker.record_stall(self.now, description);

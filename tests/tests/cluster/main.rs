@@ -46,6 +46,7 @@ mod risks;
 mod roles;
 mod sandbox;
 mod site;
+mod slow_disks;
 mod stacks;
 mod storage_fencing;
 mod subnets;

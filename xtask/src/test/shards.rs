@@ -95,6 +95,7 @@ const PREFIXES: &[(Shard, &[&str])] = &[
             "cluster::restart::",
             "cluster::risks::",
             "cluster::roles::",
+            "cluster::slow_disks::",
             "cluster::subnets::",
             "cluster::systemd::",
             "cluster::top::",

@@ -118,7 +118,7 @@ impl Handover {
             Phase::Considering { successor: earlier, since } if earlier == successor => since,
             _ => ctx.now,
         };
-        if leaving || out.wait_until(since + handover_delay(ctx, successor)) {
+        if leaving || (out.wait_until(since + handover_delay(ctx, successor)) && !expects_failover(ctx, out)) {
             self.step_aside(ctx, successor, out);
         } else {
             self.phase = Phase::Considering { successor, since };
@@ -162,7 +162,7 @@ impl Handover {
             succession.tries += 1;
             // Each campaign delays the voters that could win, and the old leader may have appended
             // more entries since its request.
-            if could_win(ctx) && !is_voting(ctx) {
+            if could_win(ctx) && !is_voting(ctx) && !expects_failover(ctx, out) {
                 self.campaign_paused_until = succession.next;
                 out.record(ClusterEvent::ElectionStarted);
                 out.push(Command::Elect);
@@ -171,6 +171,18 @@ impl Handover {
         self.succession = Some(succession);
         out.wake_at(succession.next);
     }
+}
+
+/// Whether an owner has just fallen silent. The present leader can replace it with one write, and a new one needs
+/// three.
+fn expects_failover(ctx: &Context<'_>, out: &mut StepOutput<'_>) -> bool {
+    let silence = |node: VoterId| ctx.peer(node).map_or(0, |peer| ctx.now.saturating_sub(peer.last_seen));
+    let recent = ctx.hold_ns() / 2..ctx.hold_ns() + ctx.with_commits(URGENT_HANDOVER_DELAY, 1);
+    let is_expected = ctx.others().any(|node| recent.contains(&silence(node)) && ctx.state.owns_any(node));
+    if is_expected {
+        out.wake_at(ctx.now + campaign_interval(ctx));
+    }
+    is_expected
 }
 
 /// Returns the interval between two campaigns of a successor.

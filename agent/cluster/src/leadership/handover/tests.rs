@@ -117,6 +117,16 @@ fn the_successor_campaigns_repeatedly_until_a_leader_is_elected() {
 }
 
 #[test]
+fn a_handover_waits_while_the_leader_may_be_replacing_an_owner() {
+    let mut bench = Bench::new(ARBITER);
+    bench.sending.remove(&A);
+    bench.pass_ms(40);
+    bench.core.on_message(bench.now, B, Message::TakeLeadership { term: 1 });
+    assert_eq!(times_of(&mut bench, 200, &Command::Elect), NEVER);
+    assert_ne!(times_of(&mut bench, 100, &Command::Elect), NEVER);
+}
+
+#[test]
 fn an_owner_on_another_machine_is_the_last_choice() {
     let mut bench = leading(A);
     bench.apply(&Entry::Release {
