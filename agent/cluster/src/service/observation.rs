@@ -117,13 +117,25 @@ impl Observation<'_> {
         if !self.is_reachable(owner) {
             return Some(if self.may_keep_lease(owner) { Owner::OutOfSight } else { Owner::WithoutLease });
         }
-        if !self.peer(owner).holds_lease {
+        if !self.peer(owner).holds_lease || self.awaits_barrier(owner) {
             return Some(Owner::WithoutLease);
         }
         if !self.is_responsive(owner) {
             return Some(Owner::OutOfSight);
         }
         None
+    }
+
+    /// Whether a member's new agent has closed its gates (rule 5). One that adopts them sends no heartbeats before
+    /// its barrier, which its gate index then shows.
+    fn awaits_barrier(&self, member: VoterId) -> bool {
+        let (peer, state) = (self.peer(member), self.core.state());
+        state.incarnation(member).is_some_and(|known| known < peer.incarnation) && peer.gate_index <= state.applied
+    }
+
+    /// Whether the other node of a network pair may have served with a log of its own, while this one had no lease.
+    pub(super) fn may_have_missed_partner(&self) -> bool {
+        self.runs_alone() && self.core.pair_status().is_some_and(|pair| pair.network.is_some())
     }
 
     /// Whether an owner that is unreachable from this member may still hold its lease.

@@ -22,6 +22,8 @@ pub struct Reported(Vec<Recovery>);
 struct Recovery {
     at: Instant,
     epoch: Epoch,
+    /// The owner's figure, which has been checked.
+    downtime: Option<Downtime>,
 }
 
 impl World {
@@ -65,11 +67,8 @@ impl World {
             let agent = if machine.id == core.settings().me { Some(agent) } else { machine.agent.as_deref() };
             agent.and_then(|agent| agent.process.raft.record()?.alone()) == Some(machine.id)
         };
-        let owner = core.state().groups.get(id).and_then(|group| self.machines.get(Self::position(group.owner?)));
-        let is_owner_joining = owner.and_then(|it| it.agent.as_ref()).is_some_and(|it| !it.node.core().is_started());
         let is_outsider = core.state().pair().is_some_and(|pair| !pair.contains(&core.settings().me));
         core.is_started()
-            && !is_owner_joining
             && !is_outsider
             && self.machines.iter().filter(|machine| is_alone(machine)).count() < 2
             && self.checker.newest().is_some_and(|newest| newest.groups.get(id) == core.state().groups.get(id))
@@ -86,18 +85,19 @@ impl World {
         let last_report = self.services.reported[slot].0.last().map_or(0, |recovery| recovery.at);
         let was_off = self.services.clients[slot].time(Experience::Off, &(last_report..self.now)) > 0;
         if is_owner && (has_adopted || was_off) {
-            self.services.reported[slot].0.push(Recovery { at: self.now, epoch });
+            self.services.reported[slot].0.push(Recovery { at: self.now, epoch, downtime: None });
         }
     }
 
     /// Checks a downtime that a member has just recorded.
     pub(super) fn check_outage(&mut self, agent: &Agent, slot: usize, outage: &Outage) {
-        // Neither node knows when the other has served with a log of its own.
-        let can_know = !self.checker.has_split && !self.has_been_at_named_risk();
+        // At a named risk, the other node may serve without a sign.
+        let can_know = !self.has_been_at_named_risk();
         let core = agent.node.core();
         let group = core.state().groups.get(&self.group_ids[slot]);
         if group.is_some_and(|group| group.owner == Some(core.settings().me) && group.epoch == outage.epoch) {
-            self.services.reported[slot].0.push(Recovery { at: self.now, epoch: outage.epoch });
+            let recovery = Recovery { at: self.now, epoch: outage.epoch, downtime: Some(outage.downtime) };
+            self.services.reported[slot].0.push(recovery);
             match outage.downtime {
                 Downtime::Unknown { .. } => self.checker.statistics.unknown_downtimes += 1,
                 Downtime::Measured(_) | Downtime::SinceDetection(_) => self.checker.statistics.measured_downtimes += 1,
@@ -109,7 +109,10 @@ impl World {
         }
         // Another member may learn of a recovery much later, when there have been several.
         let mut recoveries = self.services.reported[slot].0.iter().filter(|recovery| recovery.epoch == outage.epoch);
-        if can_know && recoveries.all(|recovery| self.contradiction(slot, outage.downtime, recovery.at).is_some()) {
+        let fits = |it: &Recovery| {
+            it.downtime == Some(outage.downtime) || self.contradiction(slot, outage.downtime, it.at).is_none()
+        };
+        if can_know && !recoveries.any(fits) {
             self.record_untruth(agent, slot, &format!("had an outage that its client did not see: {outage:?}"));
         }
     }

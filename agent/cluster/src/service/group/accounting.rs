@@ -59,7 +59,7 @@ impl GroupWatch {
         }
         let is_owned_elsewhere = self.tenure.owner.is_some_and(|owner| owner != seen.me());
         let may_have_missed_service = is_owned_elsewhere && (next != self.tenure || elapsed.is_behind);
-        if may_have_missed_service || next.epoch > self.tenure.epoch + 1 {
+        if may_have_missed_service || next.epoch > self.tenure.epoch + 1 || seen.may_have_missed_partner() {
             self.ledger.withdraw_presumption();
         }
         let has_missed_tenure = next.epoch > self.tenure.epoch + u64::from(next.owner.is_some());
@@ -91,6 +91,8 @@ impl GroupWatch {
                 self.ledger.fail(self.tenure.epoch, began);
             }
             self.ledger.count_down(began, lapse.end, Certainty::Presumed);
+            // If the agent hung after the stall, its gate may have been open again.
+            self.ledger.count_unseen(seen.now.since(lapse.end));
             self.ledger.explain(&format!("{} was paused", seen.me().name()));
         } else if !seen.holds_lease() {
             self.ledger.extend_service(seen.lease_end);
