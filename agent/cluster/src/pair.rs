@@ -239,18 +239,20 @@ impl TwoNode {
         }
         self.fence.on_alone();
 
-        if ctx.leads() && has_caught_up(ctx, other) {
+        if ctx.leads() && is_back(ctx, other) {
             self.rejoin.on_peer_ready(now(ctx));
         } else {
             self.rejoin.on_peer_not_ready();
         }
         let Some(due) = self.rejoin.due() else { return };
-        out.wake_at(due.as_nanos());
-        if now(ctx) >= due && ctx.view.tie_breaker.mine {
-            let was_sent = out.propose(Entry::TieBreaker(TieBreakerEntry::Pair));
-            if was_sent {
-                self.rejoin.on_paired(now(ctx));
-            }
+        if !out.wait_until(due.as_nanos()) || !ctx.view.tie_breaker.mine {
+            return;
+        }
+        if !has_whole_log(ctx, other) {
+            // No event announces a new gate index.
+            out.wake_at(ctx.now + ctx.interval_ns());
+        } else if out.propose(Entry::TieBreaker(TieBreakerEntry::Pair)) {
+            self.rejoin.on_paired(now(ctx));
         }
     }
 
@@ -384,13 +386,16 @@ fn announce_leaving(ctx: &Context<'_>, survivor: VoterId, out: &mut StepOutput<'
     }));
 }
 
-/// Whether the other node is back, with its barrier in the log and the whole log on its disk.
-fn has_caught_up(ctx: &Context<'_>, other: VoterId) -> bool {
+/// Whether the other node is in contact, and has its barrier in the log.
+fn is_back(ctx: &Context<'_>, other: VoterId) -> bool {
     let Some(peer) = ctx.peer(other) else { return false };
-    let has_started = ctx.state.incarnation(other) == Some(peer.incarnation);
-    let has_whole_log = peer.gate_index >= ctx.state.applied && peer.log_index >= ctx.view.raft.log_index;
     // The indexes of a node that is alone too are those of another log.
-    ctx.has_contact(other) && !peer.is_alone && has_started && has_whole_log
+    ctx.has_contact(other) && !peer.is_alone && ctx.state.incarnation(other) == Some(peer.incarnation)
+}
+
+/// Every new entry makes this false for a moment, so no delay may depend on it.
+fn has_whole_log(ctx: &Context<'_>, other: VoterId) -> bool {
+    ctx.peer(other).is_some_and(|it| it.gate_index >= ctx.state.applied && it.log_index >= ctx.view.raft.log_index)
 }
 
 /// Whether an entry may be proposed now.

@@ -7,6 +7,7 @@
 
 use baton_cluster::{
     command::GateRole,
+    core::Core,
     ids::{MILLISECOND, Nanos, Role},
     message::AdminRequest,
 };
@@ -112,10 +113,7 @@ impl World {
         let nodes = self.healthy_nodes(lasting);
         let (at, slot) = (nodes[self.plan.random.index(nodes.len())], self.plan.random.index(self.group_ids.len()));
         let node = self.machines[at].id;
-        // The nodes of a network pair both keep their groups without a shared log, but a new agent needs one.
-        let lacks_log = self.network_pair.is_some() && !(self.network.connects(1, 2) && self.network.connects(2, 1));
         match self.plan.random.below(3) {
-            0 if lacks_log => {}
             0 => self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Input(Input::Restart)))),
             1 => {
                 self.submit_request(AdminRequest::Move { group: self.group_ids[slot].clone(), to: node, force: false })
@@ -146,8 +144,13 @@ impl World {
             if server.is_some() {
                 *served_at = self.now;
             }
-            if server.is_none() || cores.all(|core| core.state().groups.get(id).and_then(|group| group.owner) == server)
-            {
+            let names_server = |core: &Core| {
+                // The partner in a network pair may serve with a log of its own.
+                let network = core.pair_status().and_then(|pair| pair.network);
+                let names_partner = network.is_some_and(|it| it.partner_serves) && server != Some(core.settings().me);
+                names_partner || core.state().groups.get(id).and_then(|group| group.owner) == server
+            };
+            if server.is_none() || cores.all(names_server) {
                 *honest_at = self.now;
             }
             if self.now - *served_at > bound {

@@ -157,6 +157,8 @@ impl World {
             return;
         }
         self.checker.forget_log(me, partner.id, agent.node.core().state().applied);
+        // The partner has heard the next incarnation, so its channel refuses what was sent from the previous log.
+        self.queue.cancel(|event| matches!(event, Event::Channel(_, from, _) if *from == me));
         self.machines[position].disk.durable = Durable { is_joining: true, ..Durable::default() };
         self.trace_line(Some(position), || "~ the log is set aside".to_owned());
     }

@@ -32,9 +32,17 @@ impl<E> Queue<E> {
 
     /// Removes and returns the earliest event.
     pub fn pop(&mut self) -> Option<(Instant, E)> {
-        let Reverse((at, _, place)) = self.heap.pop()?;
-        self.free.push(place);
-        self.events[place].take().map(|event| (at, event))
+        loop {
+            let Reverse((at, _, place)) = self.heap.pop()?;
+            self.free.push(place);
+            if let Some(event) = self.events[place].take() {
+                return Some((at, event));
+            }
+        }
+    }
+
+    pub fn cancel(&mut self, is_cancelled: impl Fn(&E) -> bool) {
+        self.events.iter_mut().for_each(|place| drop(place.take_if(|event| is_cancelled(event))));
     }
 }
 

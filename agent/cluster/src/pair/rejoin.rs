@@ -13,7 +13,7 @@ const STABLE_AFTER: Duration = Duration::from_secs(600);
 enum Peer {
     #[default]
     NotReady,
-    /// The other node is in contact, and has the whole log.
+    /// The other node is in contact, and has started.
     Ready { since: Instant },
 }
 

@@ -31,7 +31,9 @@ impl TwoNode {
         out: &mut StepOutput<'_>,
     ) {
         self.step_rivalry(ctx, other, out);
-        track_since(&mut self.unfit_since, cannot_serve(ctx, local), ctx.now);
+        let partner_serves = self.network_status.is_some_and(|status| status.partner_serves);
+        let needs_partner = !self.continues_alone(ctx) && (partner_serves || !is_gone(ctx, other));
+        track_since(&mut self.unfit_since, cannot_serve(ctx, local, needs_partner), ctx.now);
         let situation = self.situation(ctx, other, local);
         let decision = self.network.step(&situation);
         self.limit = Some(decision.limit);

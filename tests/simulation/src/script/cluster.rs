@@ -29,6 +29,8 @@ use crate::{
 pub enum Cluster {
     /// Two nodes and an arbiter.
     Plain,
+    /// Four nodes and an arbiter.
+    Five,
     /// Two nodes that fence each other.
     Pair,
     /// Two nodes with the network as their tie-breaker.
@@ -47,6 +49,9 @@ impl Cluster {
         let mut voters = vec![(VoterId(1), Role::Node), (VoterId(2), Role::Node)];
         if !matches!(self, Self::Pair | Self::NetworkPair) {
             voters.push((THIRD, Role::Arbiter));
+        }
+        if self == Self::Five {
+            voters.extend([(VoterId(4), Role::Node), (VoterId(5), Role::Node)]);
         }
         let mut machines: Vec<_> = voters.iter().map(|(id, role)| setup::machine(*id, *role, 0, &mut random)).collect();
         if self == Self::GrowingPair {

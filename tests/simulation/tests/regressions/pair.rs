@@ -1,5 +1,6 @@
 //! Elections in a pair after a fence.
 
+use baton_cluster::message::AdminRequest;
 use baton_simulation::script::{Cluster, Roles, Traffic};
 
 use super::{assert_passes, lose_replicated_entry};
@@ -46,5 +47,20 @@ fn the_node_with_the_complete_log_of_a_pair_becomes_leader() {
             let is_pair_pending = ahead.alone == Some(owner) && ahead.alone_in_log.is_none();
             is_pair_pending && ahead.log_index > behind.log_index && !behind.has_tie_breaker
         })
+    });
+}
+
+#[test]
+fn a_stream_of_entries_does_not_keep_two_nodes_from_forming_a_pair_again() {
+    assert_passes(Cluster::NetworkPair, |script| {
+        let Roles { owner, leader: standby } = script.settle()?;
+        script.crash(standby);
+        script.run_until("the owner is alone", |s| s.member(owner).alone == Some(owner))?;
+        script.boot(standby);
+        for round in 0..20 {
+            script.request(owner, AdminRequest::Standby { node: standby, on: round % 2 == 0 });
+            script.run_for_holds(2)?;
+        }
+        script.require("the nodes are a pair", |s| s.member(owner).alone.is_none())
     });
 }

@@ -96,3 +96,22 @@ fn a_network_pair_uses_a_longer_lease_only_once_both_nodes_have_applied_it() {
     };
     assert!((1..=20).any(has_two_owners));
 }
+
+/// The recovery check admits the member again. Each phase of that waits for the lease, so its deadline must grow too.
+#[test]
+fn a_member_is_admitted_in_a_time_that_follows_the_lease() {
+    assert_passes(Cluster::Five, |script| {
+        let Roles { owner, leader } = start(script)?;
+        for _ in 0..4 {
+            let owner = script.settle()?.owner;
+            interrupt(script, owner, 7)?;
+        }
+        script.require("the lease is long", |s| s.member(leader).lease_ms >= 500)?;
+        let removed = (1..=5).rev().map(VoterId).find(|id| ![owner, leader].contains(id)).expect("five members");
+        script.request(leader, AdminRequest::Voter { voter: removed, on: false });
+        script.run_for_holds(60)?;
+        let owner = script.settle()?.owner;
+        script.crash(owner);
+        Ok(())
+    });
+}

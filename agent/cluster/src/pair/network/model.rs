@@ -109,6 +109,15 @@ fn after_a_split_the_node_with_the_clients_wins_or_else_the_former_owner() {
 }
 
 #[test]
+fn a_former_owner_that_has_lost_its_clients_while_alone_gives_way() {
+    let pair = World::new(Site { is_distributed: true, ..Site::default() }, None);
+    let mut lone = after(pair, &[(Power(1), 100)]);
+    lone.has_clients = true;
+    let healed = after(lone, &[(Isolation(1), 100), (Swap, 0), (Power(1), 800), (Isolation(0), 100)]);
+    assert!(healed.two_owners > 0 && healed.serves(1) && !healed.serves(0));
+}
+
+#[test]
 fn one_of_two_owners_yields_within_a_second_of_any_contact() {
     for (path, ticks) in [Heartbeats, Raft, Arp].into_iter().flat_map(|path| (600..660).map(move |it| (path, it))) {
         let split = after(ordinary(), &[(Heartbeats, 0), (Raft, 0), (Arp, ticks)]);

@@ -11,24 +11,35 @@ use crate::{ids::Nanos, time::Instant};
 const BEACON_LIFETIME: Duration = beacons::INTERVAL.saturating_add(Duration::from_millis(150));
 /// A rival that has not given way after this time does not hear this node.
 const DEAF_AFTER: Duration = Duration::from_millis(400);
+/// The connections of a node that is cut off outlast the default grace period at most.
+const CLIENTS_LEAVE_AFTER: Duration = Duration::from_secs(3);
 
 /// Decides between two nodes that are both alone. The fields are compared in order, and the greater one wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Merit {
-    /// Whether clients have reached the node since it became alone.
-    pub(super) has_clients: bool,
-    /// Whether it owned a group before.
+    pub(super) clients: Clients,
+    /// Whether the node owned a group before.
     pub(super) was_owner: bool,
+}
+
+/// When clients have reached a node since it became alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Clients {
+    Never = 1,
+    Earlier,
+    Recently,
 }
 
 impl Merit {
     /// Returns three bits that are never all zero.
     pub(super) fn encode(self) -> u8 {
-        4 | u8::from(self.has_clients) << 1 | u8::from(self.was_owner)
+        (self.clients as u8) << 1 | u8::from(self.was_owner)
     }
 
     pub(super) fn decode(bits: u8) -> Option<Self> {
-        (bits & 4 != 0).then_some(Self { has_clients: bits & 2 != 0, was_owner: bits & 1 != 0 })
+        let mut all = [Clients::Never, Clients::Earlier, Clients::Recently].into_iter();
+        Some(Self { clients: all.find(|clients| *clients as u8 == bits >> 1)?, was_owner: bits & 1 != 0 })
     }
 }
 
@@ -100,9 +111,13 @@ impl Precedence {
             self.alone = None;
             return;
         }
-        let first = Merit { has_clients: false, was_owner: at.owns_groups };
+        let first = Merit { clients: Clients::Never, was_owner: at.owns_groups };
         let (since, merit) = self.alone.get_or_insert((at.boot_time, first));
-        merit.has_clients |= at.last_delivery > *since;
+        // Two rivals must compare the same values, or both could give way.
+        if at.last_delivery > *since && self.contested_since.is_none() {
+            let is_recent = at.now < at.instant_of(at.last_delivery) + CLIENTS_LEAVE_AFTER;
+            merit.clients = if is_recent { Clients::Recently } else { Clients::Earlier };
+        }
     }
 
     pub fn merit(&self) -> Option<Merit> {

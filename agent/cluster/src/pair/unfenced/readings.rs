@@ -116,9 +116,10 @@ pub(super) fn encounter(ctx: &Context<'_>, other: VoterId) -> Option<Encounter> 
     })
 }
 
-pub(super) fn cannot_serve(ctx: &Context<'_>, local: LocalStatus) -> bool {
+/// `needs_partner` says that this node can commit nothing by itself, not even after a takeover.
+pub(super) fn cannot_serve(ctx: &Context<'_>, local: LocalStatus, needs_partner: bool) -> bool {
     if !ctx.started() {
-        ctx.view.disk_hangs && !ctx.holds_lease(ctx.me())
+        (needs_partner && local.has_unserved_group) || (ctx.view.disk_hangs && !ctx.holds_lease(ctx.me()))
     } else if ctx.state.owns_any(ctx.me()) {
         local.has_unserved_group
     } else {
