@@ -393,6 +393,6 @@ fn a_node_does_not_form_a_pair_with_one_that_is_alone_too() {
         let peer = bench.peer(A);
         (peer.is_alone, peer.gate_index, peer.log_index) = (is_alone, 99, 99);
         bench.settle();
-        assert_eq!(has_caught_up(&bench.core.context(bench.now), A), !is_alone);
+        assert_eq!(is_back(&bench.core.context(bench.now), A), !is_alone);
     }
 }

@@ -37,6 +37,8 @@ pub enum Cluster {
     NetworkPair,
     /// A pair, and an arbiter that is off and not configured until the scenario installs it.
     GrowingPair,
+    /// The same, with the network as the tie-breaker.
+    GrowingNetworkPair,
     /// Two nodes and an arbiter. The group writes to a shared disk that only watchdogs protect.
     WatchdogStorage,
 }
@@ -46,6 +48,8 @@ impl Cluster {
     pub(crate) fn world(self, seed: u64, trace: bool) -> World {
         let (timing, mut random) = (Timing::DEFAULT, Random::new(seed, 1));
         let hold = timing.hold_ns();
+        let is_growing = matches!(self, Self::GrowingPair | Self::GrowingNetworkPair);
+        let uses_network = matches!(self, Self::NetworkPair | Self::GrowingNetworkPair);
         let mut voters = vec![(VoterId(1), Role::Node), (VoterId(2), Role::Node)];
         if !matches!(self, Self::Pair | Self::NetworkPair) {
             voters.push((THIRD, Role::Arbiter));
@@ -54,7 +58,7 @@ impl Cluster {
             voters.extend([(VoterId(4), Role::Node), (VoterId(5), Role::Node)]);
         }
         let mut machines: Vec<_> = voters.iter().map(|(id, role)| setup::machine(*id, *role, 0, &mut random)).collect();
-        if self == Self::GrowingPair {
+        if is_growing {
             machines[World::position(THIRD)].off = true;
         }
         let mut queue = Queue::new();
@@ -99,9 +103,9 @@ impl Cluster {
             admin_flags: None,
             membership_changes: None,
             storage,
-            pair: matches!(self, Self::Pair | Self::GrowingPair | Self::NetworkPair).then(|| Pair::of(seed, hold)),
-            network_pair: (self == Self::NetworkPair).then(|| NetworkPair::scripted(seed)),
-            third_member: (self == Self::GrowingPair).then(|| ThirdMember::permanent(seed)),
+            pair: (self == Self::Pair || is_growing || uses_network).then(|| Pair::of(seed, hold)),
+            network_pair: uses_network.then(|| NetworkPair::scripted(seed)),
+            third_member: is_growing.then(|| ThirdMember::permanent(seed)),
             replacements: None,
             slow_trial: None,
         }

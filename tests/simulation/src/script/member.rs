@@ -23,6 +23,7 @@ pub struct Member {
     pub knows_all_machines: bool,
     /// Whether it is the Raft leader and has not stepped aside.
     pub leads: bool,
+    pub term: u64,
     /// The last entry in its log, which may not be on its disk yet.
     pub log_index: Index,
     /// The last entry on its disk.
@@ -39,6 +40,8 @@ pub struct Member {
     /// Who holds a pair's third vote, according to the whole log.
     pub third_vote: ThirdVote,
     pub has_tie_breaker: bool,
+    /// Whether its lease needs a majority of the members, according to the applied entries.
+    pub needs_majority: bool,
 }
 
 impl Script {
@@ -61,6 +64,7 @@ impl Script {
             has_started: state.incarnation(id) == Some(core.settings().incarnation),
             knows_all_machines: core.settings().voters.len() == world.machines.len(),
             leads: raft.leading() == Some(false),
+            term: raft.status().1,
             log_index: raft.status().2,
             applied_index: state.applied,
             lease_ms: state.lease_ns / MILLISECOND,
@@ -68,6 +72,7 @@ impl Script {
             alone: state.alone.map(|alone| alone.node),
             alone_in_log: raft.record().and_then(|record| record.alone()),
             third_vote: raft.third(),
+            needs_majority: !state.keeps_own_lease(),
             has_tie_breaker: raft.has_tie_breaker(),
             ..without_agent
         }

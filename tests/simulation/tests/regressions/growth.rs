@@ -100,3 +100,19 @@ fn a_node_that_is_reloaded_after_the_admission_replicates_to_the_third_member() 
         })
     });
 }
+
+/// The third member would acknowledge both nodes, so no limit could end the lease of the one that gives way.
+#[test]
+fn no_node_of_a_network_pair_takes_over_once_a_third_member_counts_for_the_lease() {
+    assert_passes(Cluster::GrowingNetworkPair, |script| {
+        let Roles { owner, leader } = configure_third_member(script)?;
+        script.run_until("the nodes are a pair", |s| s.member(leader).alone.is_none())?;
+        script.run_for_holds(4)?;
+        script.request(leader, AdminRequest::Voter { voter: THIRD, on: true });
+        script.run_until("the third member counts", |s| s.member(leader).needs_majority)?;
+        script.isolate(THIRD);
+        script.crash(owner);
+        script.run_for_holds(30)?;
+        script.require("the other node is not alone", |s| !s.member(leader).has_tie_breaker)
+    });
+}

@@ -13,6 +13,7 @@ use crate::{
         network::{Assurance, LogAccess, Partner, Situation, Stance, Terms},
         rivalry::{Claim, Encounter},
     },
+    state::MembershipPhase,
     step::context::Context,
     time::Instant,
     view::PeerView,
@@ -80,7 +81,10 @@ pub(super) fn is_bound_by_limit(ctx: &Context<'_>, other: VoterId) -> bool {
     }
     // An entry that is not applied yet may let a third member count for the lease.
     let third_cannot_count = ctx.state.keeps_own_lease() && ctx.view.raft.log_index <= ctx.state.applied;
-    third_cannot_count || !reaches_third_member(ctx, other)
+    // A member that is being added would later acknowledge both nodes, even if it is unreachable now.
+    let phase = ctx.state.change.changing_voter().map(|(_, phase)| phase);
+    let is_growing = matches!(phase, Some(MembershipPhase::Admitted | MembershipPhase::Joining));
+    third_cannot_count || !(is_growing || reaches_third_member(ctx, other))
 }
 
 pub(super) fn encounter(ctx: &Context<'_>, other: VoterId) -> Option<Encounter> {
