@@ -16,9 +16,10 @@ impl Quorum {
     /// logs are not ahead of this one.
     ///
     /// The result of the election appears in [`Self::view`]. Does nothing if this voter is already
-    /// the leader.
+    /// the leader, or learns of a later term meanwhile.
     pub async fn elect(&self, timeout: Duration) -> Result<(), ElectError> {
-        if self.view().leader == Some(self.me) {
+        let began = self.view();
+        if began.leader == Some(self.me) {
             return Ok(());
         }
         let request = wire::encode(&PreVoteRequest { last: self.log.last() });
@@ -46,6 +47,10 @@ impl Quorum {
                 Some(_) => {}
                 None => return Err(ElectError::NoMajority { granted: granted.len() }),
             }
+        }
+        // Another candidate was quicker, and a campaign would void the votes that it has.
+        if self.view().term > began.term {
+            return Ok(());
         }
         self.raft.trigger().elect().await.map_err(|error| ElectError::Stopped(error.to_string()))
     }

@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 
 use crate::{
+    adaptation::DelayKind,
     backoff::Backoff,
     command::{ClusterEvent, Command},
     failover::{detector::track_since, rounds},
@@ -215,9 +216,11 @@ pub(super) fn is_voting(ctx: &Context<'_>) -> bool {
     own.is_writing || (!ctx.view.tie_breaker.mine && ctx.others().any(is_working_on_vote))
 }
 
-/// Returns the time between the turns of two ranks.
+/// Returns the time between the turns of two ranks. A candidate's requests must arrive before the next one has
+/// finished its pre-vote.
 fn rank_delay(ctx: &Context<'_>) -> Nanos {
-    STEP_MIN.max(ctx.interval_ns())
+    let round_trip = ctx.state.lease_reason.filter(|delay| delay.kind == DelayKind::RoundTrip);
+    STEP_MIN.max(ctx.interval_ns()).max(round_trip.map_or(0, |delay| delay.length.min(ctx.hold_ns() / 2)))
 }
 
 /// Returns the backoff after a campaign.

@@ -79,6 +79,7 @@ impl Raft {
         if term == self.term && self.voted == Some(from) {
             return self.reply_when_durable(from, RaftMessage::Voted { term, granted: true });
         }
+        self.pre_vote.end();
         // The new term and the vote are one write.
         (self.term, self.voted, self.leader, self.role) = (term, Some(from), None, RaftRole::Follower);
         let write = self.write(Write::Vote(self.term, self.voted));

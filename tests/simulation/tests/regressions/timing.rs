@@ -65,6 +65,25 @@ fn a_growing_queue_costs_the_owner_neither_its_group_nor_its_lease() {
     }
 }
 
+/// The other two members notice the leader's crash at almost the same time.
+#[test]
+fn one_election_follows_a_crash_on_a_slow_link() {
+    assert_passes(Cluster::Plain, |script| {
+        let Roles { leader, .. } = start(script)?;
+        for latency_ms in 1..=70 {
+            script.set_latency(latency_ms * MILLISECOND);
+            script.run_for_holds(2)?;
+        }
+        script.run_for_holds(40)?;
+        let others = [NODES[0], NODES[1], script::THIRD].into_iter().filter(|id| *id != leader);
+        let others: Vec<VoterId> = others.collect();
+        let term = script.member(leader).term;
+        script.crash(leader);
+        script.run_until("another member leads", |s| others.iter().any(|id| s.member(*id).leads))?;
+        script.require("there was one election", |s| others.iter().all(|id| s.member(*id).term == term + 1))
+    });
+}
+
 /// The owner is cut off after it has applied a longer lease, and before its partner has.
 fn cut_off_during_a_change(script: &mut Script) -> Result<(), Failure> {
     let Roles { owner, leader } = start(script)?;
