@@ -131,8 +131,11 @@ impl World {
         let (acts, answer) = match pair.random.below(if faults_ended { 1 } else { 10 }) {
             // The device fails without acting.
             7 => (None, (answers, unverified)),
-            // The request times out, but the device acts later.
-            8 => (Some(acts + pair.random.spread(longest, 20 * longest)), (self.now + longest, unverified)),
+            // The request times out, but the device acts later, before the faults end.
+            8 => {
+                let late = (acts + pair.random.spread(longest, 20 * longest)).min(self.plan.until.max(acts));
+                (Some(late), (self.now + longest, unverified))
+            }
             // The device acts, but its response is lost.
             9 => (Some(acts), (self.now + longest, unverified)),
             _ => (Some(acts), (answers, true)),

@@ -216,7 +216,7 @@ impl GroupWatch {
         let is_lossless = self.verdict == Service::Serving && self.is_draining(seen);
         self.evidence = Evidence::Nothing;
         let mut outage = self.ledger.resume(report.epoch, since, seen.precision())?;
-        if is_lossless && !outage.is_within_epoch() {
+        if is_lossless && outage.previous_epoch.is_some() && !outage.is_within_epoch() {
             outage.downtime = self.downtime_of_lossless_move(seen);
         }
         Some(outage)
@@ -257,7 +257,8 @@ fn has_outlived_sender(seen: &Observation<'_>, sender: VoterId, report: &Service
 fn complete(owners: Outage, own: Option<Outage>) -> Outage {
     let Some(own) = own else { return owners };
     let has_missed_service = owners.is_within_epoch() || owners.previous_epoch > own.previous_epoch;
-    if has_missed_service {
+    // An owner that knows the beginning has doubts only about its own service, which nobody knows better.
+    if has_missed_service || owners.downtime.at_most().is_some() {
         return owners;
     }
     Outage { downtime: owners.downtime.completed_by(own.downtime), ..owners }
