@@ -32,8 +32,8 @@ pub struct ProbePlan<'a> {
     pub groups: BTreeSet<GroupId>,
     /// How long each round waits for replies.
     pub round: Duration,
-    /// Whether to wait until the ARP budget has allowed the requests for every group. Silence lets a node start
-    /// without a fence, but before a fence, a sample is enough.
+    /// Whether to wait until the ARP budget has allowed the requests for every group. A sample is enough only if
+    /// the other node is known to own them all.
     pub asks_every_group: bool,
 }
 

@@ -22,7 +22,7 @@ use baton_cluster::{
     command::GateRole,
     core::Core,
     ids::{GroupId, Incarnation, MILLISECOND, Nanos, VoterId},
-    pair::{LoneStart, PairCommand, PairSettings, Records},
+    pair::{PairCommand, PairSettings, Records},
 };
 use baton_config::{ClusterConfig, Config};
 use baton_kernel::Tables;
@@ -121,7 +121,7 @@ impl PairFencer {
                 let round = (settings.early_ns / u64::from(4 * baton_cluster::reachability::prober::ROUNDS))
                     .clamp(PROBE_ROUND.0, PROBE_ROUND.1);
                 let (config, round) = (Arc::clone(&active.config), Duration::from_nanos(round));
-                let asks_every_group = core.pair_status().is_some_and(|it| it.lone_start != LoneStart::Clear);
+                let asks_every_group = !core.is_started();
                 worker.spawn(async move {
                     let plan = ProbePlan { config: &config, groups, round, asks_every_group };
                     report(PairEvent::ClientProbe(number, plan.run().await));
