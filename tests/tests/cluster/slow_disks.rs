@@ -17,11 +17,13 @@ fn slow_down(scene: &mut Scene, machine: &Machine) -> Result<Proc> {
         Some(node) => scene.system.process(node),
         None => scene.system.arbiter_process(),
     };
-    let mut threads = fs::read_dir(format!("/proc/{}/task", agent.context("no agent runs")?.pid()))?.flatten();
-    let log = threads.find(|it| fs::read_to_string(it.path().join("comm")).is_ok_and(|name| name == "baton-log\n"));
     let mut command = Command::new("strace");
-    command.args(["--trace=fdatasync", &format!("--inject=fdatasync:delay_exit={WRITE_MS}ms"), "-p"]);
-    command.arg(log.context("the agent has no log thread")?.file_name());
+    command.args(["--trace=fdatasync", &format!("--inject=fdatasync:delay_exit={WRITE_MS}ms")]);
+    for thread in fs::read_dir(format!("/proc/{}/task", agent.context("no agent runs")?.pid()))?.flatten() {
+        if fs::read_to_string(thread.path().join("comm")).is_ok_and(|name| name.starts_with("baton-log")) {
+            command.arg("-p").arg(thread.file_name());
+        }
+    }
     Proc::spawn(scene.lab.dir(), &machine.ns, &format!("strace-{}", machine.name), command)
 }
 
