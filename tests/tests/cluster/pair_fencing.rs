@@ -104,6 +104,8 @@ fn a_node_that_was_declared_lost_stays_off_and_does_not_serve_if_it_boots() -> R
     pair.cut_backplane()?;
     wait_until_alone(&pair.scene, lost)?;
     wait::until(TIMEOUT, "the power-on", || Ok(power::is_on(&pair.scene.lab, &other)))?;
+    // An agent with many groups needs a while to exit, and would be taken for a running one.
+    pair.scene.system.kill(survivor)?;
     pair.scene.system.start(&pair.scene.lab)?;
     let confirm = ["fence", "confirm", &node.name, "--forget"];
     wait_for_warning(&pair.scene, &other, "another machine answers for a VIP")?;
@@ -117,6 +119,7 @@ fn a_node_that_was_declared_lost_stays_off_and_does_not_serve_if_it_boots() -> R
     ensure!(!power::is_on(&pair.scene.lab, &node), "the node was powered on");
 
     // The operator ignores the manual. The teardown checks that there was one owner throughout.
+    pair.scene.system.kill(lost)?;
     pair.scene.system.start(&pair.scene.lab)?;
     wait_for_warning(&pair.scene, &node, "another machine answers for a VIP")?;
     thread::sleep(QUIET_PERIOD);
