@@ -14,6 +14,7 @@ use crate::{
     ids::{Incarnation, Index, MILLISECOND, Nanos, Role, VoterId},
     pair::ThirdVote,
     step::{context::Context, output::StepOutput},
+    view::PeerView,
 };
 
 #[cfg(test)]
@@ -250,6 +251,12 @@ fn follows_partner(ctx: &Context<'_>) -> bool {
     let tie_breaker = &ctx.view.tie_breaker;
     let Some(partner) = tie_breaker.alone else { return false };
     if tie_breaker.mine || partner == ctx.me() {
+        return false;
+    }
+    // Without a fence, this node may have begun a takeover while its partner appended `pair`. Its log is then the
+    // newer one, and the partner has no tie-breaker with which to win.
+    let has_given_up = |peer: &PeerView| peer.limits_lease && !peer.is_alone && peer.leader.is_none();
+    if ctx.is_reachable(partner) && ctx.peer(partner).is_some_and(has_given_up) {
         return false;
     }
     // In the joint phase, the partner needs another machine's vote. It may get none if it has lost

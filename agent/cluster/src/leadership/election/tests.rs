@@ -59,6 +59,18 @@ fn a_fenced_node_campaigns_only_in_the_joint_phase_and_with_the_longer_log() {
 }
 
 #[test]
+fn a_node_campaigns_if_its_log_says_that_its_partner_is_alone_and_the_partner_denies_it() {
+    for is_alone in [false, true] {
+        let mut bench = Bench::new(B);
+        bench.view.raft.leader = None;
+        (bench.view.tie_breaker.alone, bench.view.tie_breaker.third) = (Some(A), ThirdVote::TieBreaker);
+        bench.view.peers.values_mut().for_each(|peer| peer.leader = None);
+        (bench.peer(A).limits_lease, bench.peer(A).is_alone) = (true, is_alone);
+        assert_eq!(campaign_times(&mut bench, 100).is_empty(), is_alone);
+    }
+}
+
+#[test]
 fn a_longer_log_goes_first() {
     let mut bench = Bench::new(ARBITER);
     bench.peer(A).log_index = 6;
