@@ -8,8 +8,9 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use baton_netlink::{RequestSocket, link};
 
-use crate::{baton::Baton, scene::Scene, wait};
+use crate::{baton::Baton, scene::Scene, topology::Machine, wait};
 
 /// A route guard exits at its next check after the agent has stopped.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,7 +45,7 @@ impl Footprint {
                 memory: agent.usage()?.1,
                 files: fs::read_dir(process.join("fd"))?.count(),
                 threads: fs::read_dir(process.join("task"))?.count(),
-                pins: count_files(&Baton::bpffs(&scene.lab, machine))?,
+                pins: count_pins(&Baton::bpffs(&scene.lab, machine), tunnel_index(machine)?)?,
             };
             peak = peak.max_with(one);
         }
@@ -92,11 +93,22 @@ pub fn check_teardown(mut scene: Scene) -> Result<()> {
     Ok(())
 }
 
-fn count_files(dir: &Path) -> Result<usize> {
+/// Returns the interface of the forwarding tunnel, which an agent creates when it first needs it.
+fn tunnel_index(machine: &Machine) -> Result<Option<u32>> {
+    let links = machine.ns.run(|| link::list(&mut RequestSocket::open()?))??;
+    Ok(links.iter().find(|link| link.name.starts_with("baton")).map(|link| link.index))
+}
+
+/// Counts all pins except the links of the tunnel. Those of an earlier tunnel are a leak.
+fn count_pins(dir: &Path, tunnel: Option<u32>) -> Result<usize> {
     let mut count = 0;
     for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
         let entry = entry?;
-        count += if entry.file_type()?.is_dir() { count_files(&entry.path())? } else { 1 };
+        if entry.file_type()?.is_dir() {
+            count += count_pins(&entry.path(), tunnel)?;
+        } else if tunnel.is_none_or(|index| !entry.file_name().to_string_lossy().ends_with(&format!("_{index}"))) {
+            count += 1;
+        }
     }
     Ok(count)
 }
