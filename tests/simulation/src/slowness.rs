@@ -1,4 +1,4 @@
-//! Ends a run with slow disks and links, and with the crash of an owner. The failover must take no longer
+//! Ends a run with slow disks and links, and with the loss of an owner. The failover must take no longer
 //! than the time that the status has promised, plus three writes.
 
 use baton_cluster::ids::{MILLISECOND, Nanos, Role};
@@ -107,9 +107,16 @@ impl World {
         let waits = probes + promised.max(self.groups[0].failover_delay) + FIXED_COST;
         let bound = waits * 1_000_000 / (1_000_000 - DRIFT_PPM_MAX) + 3 * trial.write_ns + HOPS * trial.link_ns;
         trial.stage = Stage::Crashed { owner, at: self.now, bound };
-        let description = format!("! writes take {} ms, and the machine crashes", trial.write_ns / MILLISECOND);
+        // An owner that is only cut off keeps its lease for as long as a slow target may need.
+        let is_cut_off = self.network_pair.is_some() && trial.random.per_mille(500);
+        let description = format!("! writes take {} ms, and the owner fails", trial.write_ns / MILLISECOND);
         self.trace_line(Some(owner), || description);
-        self.crash_machine(owner);
+        if is_cut_off {
+            self.machines[owner].is_silent = true;
+            self.cut(self.around(owner, true, true), 2 * bound);
+        } else {
+            self.crash_machine(owner);
+        }
     }
 
     /// Whether another node could take the group. One whose start has failed refuses it for a while.

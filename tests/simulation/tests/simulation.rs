@@ -140,8 +140,8 @@ macro_rules! mutations {
 
         #[test]
         fn every_mutation_has_its_test() {
-            // `regressions::timing` has a scenario for the first.
-            let tested = ["lengthen_unagreed", $(stringify!($name)),*];
+            // `regressions` has scenarios for the first three.
+            let tested = ["lengthen_unagreed", "commit_before_alone", "overwrite_committed", $(stringify!($name)),*];
             for name in Mutations::NAMES.iter().chain(Mutation::KERNEL.iter().map(|(name, _)| name)) {
                 assert!(tested.contains(name), "{name} has no test");
             }
@@ -193,11 +193,9 @@ mutations! {
     commits_alone: 2 voters, 20 seeds from 1;
     fence_unverified: 2 voters, 600 seeds from 300;
     take_void: 2 voters, 1500 seeds from 1;
-    permission_stays: 2 voters, 300 seeds from 1;
+    permission_stays: 2 voters, 1500 seeds from 300;
     keep_own_lease: 2 voters, 100 seeds from 1;
-    commit_before_alone: 2 voters, 3000 seeds from 1;
-    ignore_probe_time: 2 voters, 1000 seeds from 1;
-    overwrite_committed: 2 voters, 3000 seeds from 1;
+    ignore_probe_time: 2 voters, 3000 seeds from 550;
     stay_cut_off: 3 voters, 50 seeds from 1;
     leave_uncompared: 3 voters, 500 seeds from 1;
     resume_as_owner: 3 voters, 300 seeds from 1;

@@ -8,6 +8,7 @@ mod network;
 mod pair;
 mod rollout;
 mod timing;
+mod two_logs;
 mod watchdog;
 
 use baton_cluster::{ids::VoterId, message::AdminRequest};
@@ -25,6 +26,14 @@ fn assert_passes(cluster: Cluster, scenario: Scenario) {
             panic!("seed {seed}: {}\n{LEGEND}\n{}", run.failure, tail.join("\n"));
         }
     }
+}
+
+/// Asserts that a scenario, which disables a rule, ends in a violation of this kind.
+#[track_caller]
+fn assert_violates(cluster: Cluster, kind: &str, scenario: Scenario) {
+    let failures = (1..=20).filter_map(|seed| script::run(seed, cluster, scenario).err());
+    let failures: Vec<String> = failures.map(|run| run.failure.to_string()).collect();
+    assert!(failures.iter().any(|failure| failure.starts_with(kind)), "no seed ends with `{kind}`: {failures:?}");
 }
 
 /// Makes the leader append an entry that does not affect the owner of the group.

@@ -6,7 +6,7 @@ use baton_cluster::{
 };
 use baton_simulation::script::{self, Cluster, Failure, Roles, Script};
 
-use super::assert_passes;
+use super::{assert_passes, assert_violates};
 
 const NODES: [VoterId; 2] = [VoterId(1), VoterId(2)];
 
@@ -105,15 +105,10 @@ fn cut_off_during_a_change(script: &mut Script) -> Result<(), Failure> {
 #[test]
 fn a_network_pair_uses_a_longer_lease_only_once_both_nodes_have_applied_it() {
     assert_passes(Cluster::NetworkPair, cut_off_during_a_change);
-    let has_two_owners = |seed| {
-        let outcome = script::run(seed, Cluster::NetworkPair, |script| {
-            script.disable_rule("lengthen_unagreed");
-            cut_off_during_a_change(script)
-        });
-        outcome
-            .is_err_and(|run| matches!(run.failure, Failure::Violation(it) if it.description.starts_with("two owners")))
-    };
-    assert!((1..=20).any(has_two_owners));
+    assert_violates(Cluster::NetworkPair, "two owners", |script| {
+        script.disable_rule("lengthen_unagreed");
+        cut_off_during_a_change(script)
+    });
 }
 
 /// The recovery check admits the member again. Each phase of that waits for the lease, so its deadline must grow too.
