@@ -173,7 +173,7 @@ mutations! {
     helper_claims_newest: 3 voters, 300 seeds from 1;
     orphan_keeps_gates: 3 voters, 300 seeds from 1;
     skip_settled: 3 voters, 2500 seeds from 1;
-    skip_change_conclusion: 3 voters, 6000 seeds from 5600;
+    skip_change_conclusion: 3 voters, 6000 seeds from 8350;
     shorten_at_once: 3 voters, 500 seeds from 1;
     keep_lease: 3 voters, 1500 seeds from 700;
     count_replaced: 3 voters, 500 seeds from 1;
