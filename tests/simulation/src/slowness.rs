@@ -77,6 +77,10 @@ impl World {
             Stage::Crashed { owner, at, bound } => {
                 if self.client_server(0).is_some_and(|server| server != owner) {
                     self.checker.statistics.slow_failovers += 1;
+                    // The final checks expect every running agent to be connected.
+                    if self.machines[owner].powered {
+                        self.crash_machine(owner);
+                    }
                     self.done = true;
                 } else if self.now > at + bound {
                     let description = format!("the failover takes more than {} ms", bound / MILLISECOND);

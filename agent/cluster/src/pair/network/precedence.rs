@@ -148,9 +148,10 @@ impl Precedence {
         let (mine, theirs) = self.merit().zip(claim.merit).unzip();
         let is_outranked = (own, mine, Reverse(at.me)) < (partner, theirs, Reverse(at.other));
         let rival_is_deaf = self.contested_since.is_some_and(|since| heard >= since + DEAF_AFTER);
+        let partner_must_take_over = partner < Stance::Serving || (partner == Stance::Serving && at.owns_groups);
         if !is_outranked && !rival_is_deaf {
             Outcome::Unopposed
-        } else if partner < Stance::Serving && at.log != LogAccess::Shared {
+        } else if partner_must_take_over && at.log != LogAccess::Shared {
             // The partner takes nothing from a node whose heartbeats it receives, unless that node withdraws.
             Outcome::Withdraws
         } else {
