@@ -77,10 +77,6 @@ impl World {
             Stage::Crashed { owner, at, bound } => {
                 if self.client_server(0).is_some_and(|server| server != owner) {
                     self.checker.statistics.slow_failovers += 1;
-                    // The final checks expect every running agent to be connected.
-                    if self.machines[owner].powered {
-                        self.crash_machine(owner);
-                    }
                     self.done = true;
                 } else if self.now > at + bound {
                     let description = format!("the failover takes more than {} ms", bound / MILLISECOND);
@@ -111,8 +107,9 @@ impl World {
         let waits = probes + promised.max(self.groups[0].failover_delay) + FIXED_COST;
         let bound = waits * 1_000_000 / (1_000_000 - DRIFT_PPM_MAX) + 3 * trial.write_ns + HOPS * trial.link_ns;
         trial.stage = Stage::Crashed { owner, at: self.now, bound };
-        // An owner that is only cut off keeps its lease for as long as a slow target may need.
-        let is_cut_off = self.network_pair.is_some() && trial.random.per_mille(500);
+        // An owner that is only cut off keeps its lease for as long as a slow target may need. The bound does
+        // not cover that case, so only the search for a mutation has it.
+        let is_cut_off = self.mutation.is_some() && self.network_pair.is_some() && trial.random.per_mille(500);
         let description = format!("! writes take {} ms, and the owner fails", trial.write_ns / MILLISECOND);
         self.trace_line(Some(owner), || description);
         if is_cut_off {

@@ -88,6 +88,9 @@ impl World {
                     self.checker.statistics.silent_owners_left += 1;
                 }
                 self.client_network.trials.last_served[slot] = Service { by: Some(server), at: self.now };
+            } else if self.checker.newest().is_some_and(|state| state.must_stop(&self.group_ids[slot])) {
+                // A command from the time of the faults may still be committed.
+                self.client_network.trials.last_served[slot] = Service { by: None, at: self.now };
             } else if last.by.is_some_and(|before| self.client_reaches(before)) && !self.is_moved_by_placement(slot) {
                 is_waiting = true;
                 self.limit_outage(slot, SWITCHOVER_MAX, "the client still reaches the node that served it");
