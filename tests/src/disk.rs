@@ -160,6 +160,11 @@ pub fn remount(dir: &Path) -> Result<()> {
             done => Ok(done.map(|()| true)?),
         }
     })?;
+    // Every mount namespace that was created meanwhile has a copy of the mount, which keeps the failed filesystem
+    // alive. Removing the directory ends those copies.
+    fs::remove_dir(dir).with_context(|| format!("cannot remove {}", dir.display()))?;
+    fs::create_dir(dir)?;
+    crate::wait::until(Duration::from_secs(20), "the filesystem to end", || Ok(!is_claimed(&device)))?;
     mount(&device, dir)
 }
 
@@ -265,6 +270,8 @@ fn run(command: &mut Command) -> Result<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::{io::Read as _, process::Stdio};
+
     use rustix::mount::{UnmountFlags, mount, unmount};
 
     use super::*;
@@ -295,6 +302,24 @@ mod tests {
             // A child that another test has just forked holds our open files until it calls exec.
             retry_while_busy(|| unmount(self.0, UnmountFlags::empty())).ok();
         }
+    }
+
+    #[test]
+    fn a_failed_disk_is_repaired_although_another_namespace_has_it_mounted() {
+        let disk = Disk::new("ext4", 32 << 20).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        disk.mount(dir.path()).unwrap();
+        let _mounted = Mounted(dir.path());
+        let mut other = Command::new("unshare");
+        other.args(["--mount", "--propagation", "private", "sh", "-c", "echo; exec cat"]);
+        let mut other = other.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        other.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+
+        fail(dir.path()).unwrap();
+        assert!(fs::write(dir.path().join("file"), "1").is_err());
+        let repaired = remount(dir.path()).and_then(|()| Ok(fs::write(dir.path().join("file"), "2")?));
+        other.wait().unwrap();
+        repaired.unwrap();
     }
 
     #[test]
