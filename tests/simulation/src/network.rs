@@ -46,6 +46,9 @@ pub struct Network {
     /// Whether the channel needs both directions. A TCP connection soon stalls if its
     /// acknowledgments are lost.
     pub channel_both_ways: bool,
+    /// Whether a message on a cut link may arrive later. That shows a sender to be alive, so a trial that
+    /// times a failover turns it off.
+    pub delivers_after_cuts: bool,
     random: Random,
 }
 
@@ -56,6 +59,7 @@ impl Network {
             cuts: [[[0; LINKS_MAX]; MACHINES_MAX]; MACHINES_MAX],
             conditions: Conditions::HEALTHY,
             channel_both_ways: false,
+            delivers_after_cuts: true,
             random,
         }
     }
@@ -124,7 +128,7 @@ impl Network {
                 [first, late.then(|| at + self.random.spread(MILLISECOND, 300 * MILLISECOND))]
             }
             // A connection that survives the cut delivers its queued data.
-            None if self.random.per_mille(150) => {
+            None if self.delivers_after_cuts && self.random.per_mille(150) => {
                 [Some(now + self.random.spread(20 * MILLISECOND, 600 * MILLISECOND)), None]
             }
             None => [None, None],

@@ -30,7 +30,7 @@ pub struct SlowTrial {
 enum Stage {
     NotBegun,
     SlowingDown { step: u64 },
-    Crashed { owner: usize, at: Instant, bound: Nanos },
+    OwnerLost { owner: usize, at: Instant, bound: Nanos },
 }
 
 impl SlowTrial {
@@ -73,10 +73,12 @@ impl World {
                     .queue
                     .push(self.now + if trial.link_ns > 0 { 6 * CHECK_INTERVAL } else { 0 }, Event::SlowTrial);
             }
-            Stage::NotBegun | Stage::SlowingDown { .. } => self.slow_down_disks_and_crash(),
-            Stage::Crashed { owner, at, bound } => {
+            Stage::NotBegun | Stage::SlowingDown { .. } => self.slow_down_disks_and_lose_owner(),
+            Stage::OwnerLost { owner, at, bound } => {
                 if self.client_server(0).is_some_and(|server| server != owner) {
                     self.checker.statistics.slow_failovers += 1;
+                    // The final check expects every running member to know who serves.
+                    self.crash_machine(owner);
                     self.done = true;
                 } else if self.now > at + bound {
                     let description = format!("the failover takes more than {} ms", bound / MILLISECOND);
@@ -88,7 +90,7 @@ impl World {
     }
 
     /// Slows down the leader's disk, one member's or all. In half of the runs, the agents have not noticed yet.
-    fn slow_down_disks_and_crash(&mut self) {
+    fn slow_down_disks_and_lose_owner(&mut self) {
         let owner = self.client_server(0).filter(|owner| self.has_successor(*owner));
         let (Some(owner), Some(trial)) = (owner, &mut self.slow_trial) else { return self.done = true };
         let (victims, one) = (trial.random.below(4), trial.random.index(self.machines.len()));
@@ -106,14 +108,13 @@ impl World {
         };
         let waits = probes + promised.max(self.groups[0].failover_delay) + FIXED_COST;
         let bound = waits * 1_000_000 / (1_000_000 - DRIFT_PPM_MAX) + 3 * trial.write_ns + HOPS * trial.link_ns;
-        trial.stage = Stage::Crashed { owner, at: self.now, bound };
-        // An owner that is only cut off keeps its lease for as long as a slow target may need. The bound does
-        // not cover that case, so only the search for a mutation has it.
-        let is_cut_off = self.mutation.is_some() && self.network_pair.is_some() && trial.random.per_mille(500);
+        trial.stage = Stage::OwnerLost { owner, at: self.now, bound };
+        let is_cut_off = trial.random.per_mille(500);
         let description = format!("! writes take {} ms, and the owner fails", trial.write_ns / MILLISECOND);
         self.trace_line(Some(owner), || description);
         if is_cut_off {
             self.machines[owner].is_silent = true;
+            self.network.delivers_after_cuts = false;
             self.cut(self.around(owner, true, true), 2 * bound);
         } else {
             self.crash_machine(owner);

@@ -157,7 +157,7 @@ impl World {
             }
             let last_report = self.services.reported[slot].0.last().map_or(0, |recovery| recovery.at);
             for ((period, experience), (_, next)) in client.periods().zip(client.periods().skip(1)) {
-                let is_long = period.end - period.start > self.tolerance() && !self.checker.has_split;
+                let is_long = period.end - period.start > self.tolerance();
                 if experience == Experience::Down && next == Experience::Served && is_long && period.start > last_report
                 {
                     let description = format!("untrue report: the outage of {id} in {period:?} was never reported");
