@@ -63,7 +63,7 @@ impl GroupWatch {
             self.ledger.withdraw_presumption();
         }
         let has_missed_tenure = next.epoch > self.tenure.epoch + u64::from(next.owner.is_some());
-        let has_missed_start = is_owned_elsewhere && next != self.tenure && self.evidence == Evidence::Nothing;
+        let has_missed_start = is_owned_elsewhere && next != self.tenure && self.evidence != Evidence::Off;
         let is_first_start = seen.core.state().awaits_first_primary(&self.id);
         if matches!(self.ledger, Ledger::Off) && (has_missed_tenure || has_missed_start) && !is_first_start {
             // The group may have been served in the meantime, and its next start then ends an outage.

@@ -194,6 +194,16 @@ fn hand_over_to_b(member: &mut Member) {
     member.bench.apply(&entry);
 }
 
+#[test]
+fn the_loss_of_a_first_owner_whose_report_never_arrived_is_an_outage() {
+    let mut standby = Member::new(B);
+    standby.bench.peer(A).holds_lease = false;
+    assert_eq!(standby.observe_after(0), Service::Down);
+    hand_over_to_b(&mut standby);
+    standby.observe_after(10);
+    assert!(matches!(standby.downtimes()[..], [Downtime::Unknown { at_most: None, .. }]));
+}
+
 /// Returns an owner's reports of a closed gate, and of its recovery 100 ms later.
 fn outage_and_recovery() -> [Vec<ServiceReport>; 2] {
     let mut owner = Member::new(A);
