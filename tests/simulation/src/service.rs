@@ -47,6 +47,7 @@ pub struct Observer {
     arrived: Vec<(time::Instant, Transmission)>,
     /// Since when the verdict about each slot has contradicted the client.
     wrong_since: BTreeMap<usize, Instant>,
+    checked_at: Instant,
 }
 
 impl Observer {

@@ -1,6 +1,7 @@
 //! Checks that the reported states and downtimes agree with what the clients saw.
 
 use baton_cluster::{
+    entry::Cause,
     ids::{Epoch, MILLISECOND},
     service::{Downtime, Outage, Service},
     time::nanos,
@@ -36,6 +37,10 @@ impl World {
 
     /// Checks that no verdict of a member contradicts the client for longer than a report takes.
     pub(super) fn check_verdicts(&mut self, position: usize, agent: &mut Agent) {
+        // An agent that was paused has reported nothing meanwhile.
+        if self.now - std::mem::replace(&mut agent.process.observer.checked_at, self.now) > self.tolerance() {
+            agent.process.observer.wrong_since.clear();
+        }
         for slot in 0..self.groups.len() {
             let verdict = agent.process.observer.watch.verdict(&self.group_ids[slot]);
             let experience = self.services.clients[slot].present();
@@ -84,7 +89,10 @@ impl World {
         let has_adopted = core.settings().adopted.get(id).is_some_and(|(adopted, _)| *adopted == epoch);
         let last_report = self.services.reported[slot].0.last().map_or(0, |recovery| recovery.at);
         let was_off = self.services.clients[slot].time(Experience::Off, &(last_report..self.now)) > 0;
-        if is_owner && (has_adopted || was_off) {
+        // A group may have been new or stopped in this node's log, while it ran under the other log of a split pair.
+        let cause = core.state().groups.get(id).map(|group| group.cause);
+        let was_off_here = self.checker.has_split && matches!(cause, Some(Cause::Initial | Cause::Request));
+        if is_owner && (has_adopted || was_off || was_off_here) {
             self.services.reported[slot].0.push(Recovery { at: self.now, epoch, downtime: None });
         }
     }
