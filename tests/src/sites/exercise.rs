@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context as _, Result, anyhow, ensure};
 use baton_host::clock;
 use rand::{SeedableRng as _, rngs::SmallRng};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
     Product, Site, Trait,
@@ -156,7 +156,11 @@ impl Exercise {
 
     fn ensure_clean_status(&mut self) -> Result<()> {
         if self.product != Product::Keepalived {
-            let problems = [self.problems(0)?, self.problems(1)?].concat();
+            let mut problems = [self.problems(0)?, self.problems(1)?].concat();
+            // This filter passes no ARP, which a pair must report. Each node names itself once.
+            if self.scene.lab.has(Trait::Ipv6Only) && self.scene.lab.has(Trait::SourceFilter) {
+                problems.retain(|it| it["code"] != "beacons_lost" || it["nodes"] != json!([it["reported_by"]]));
+            }
             ensure!(problems.is_empty(), "the status warns: {}", Value::from(problems));
         }
         Ok(())

@@ -174,7 +174,7 @@ impl PairStatus {
                  answers for a VIP, such as a switch that caches ARP"
             );
             let next = "Allow ARP packets between the nodes, or add an arbiter";
-            catalog::BEACONS_LOST.about(Subject::Cluster, cause).on(me).next(next)
+            catalog::BEACONS_LOST.about(Subject::Cluster, cause).next(next)
         });
         no_target.into_iter().chain(no_beacons).chain(split).chain(diverged)
     }
