@@ -85,7 +85,7 @@ impl<'a> Gates<'a> {
     }
 
     /// Returns since when this node has continuously had a role for the group.
-    pub(crate) fn active_since(&self, slot: u32) -> Nanos {
+    pub fn active_since(&self, slot: u32) -> Nanos {
         self.row(slot).map_or(0, |group| group.since.load())
     }
 

@@ -7,6 +7,7 @@
 //! Everything that it sends passes the gate.
 
 mod interfaces;
+mod predecessors;
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -19,7 +20,10 @@ use std::{
 
 use rustix::event::{EventfdFlags, eventfd};
 
-use self::interfaces::{ClientInterface, VipLocation, locate_vips, open_interfaces, refers_to_vip};
+use self::{
+    interfaces::{ClientInterface, VipLocation, locate_vips, open_interfaces, refers_to_vip},
+    predecessors::Predecessors,
+};
 use crate::{components::Event, configuration::active::ActiveConfig, node::NodeHandle};
 use baton_cluster::{
     command::GateRole,
@@ -77,6 +81,7 @@ impl NeighborListener {
                 node: node.clone(),
                 interfaces,
                 conflicts: HashMap::new(),
+                predecessors: Predecessors::default(),
                 own: (0, BTreeSet::new()),
             }
             .run(&stopped);
@@ -114,6 +119,7 @@ struct Worker {
     node: NodeHandle,
     interfaces: Vec<ClientInterface>,
     conflicts: HashMap<IpAddr, Conflict>,
+    predecessors: Predecessors,
     /// When this machine's MAC addresses were last read, and those addresses.
     own: (Nanos, BTreeSet<Mac>),
 }
@@ -162,7 +168,9 @@ impl Worker {
     /// serves the VIP.
     fn handle_claim(&mut self, now: Nanos, at: usize, claim: Claim) {
         let Some(slot) = self.locations.get(&claim.address).map(|location| location.slot) else { return };
-        let (epoch, GateRole::Owner { .. }) = self.tables.gates().state(slot) else { return };
+        let (epoch, GateRole::Owner { .. }) = self.tables.gates().state(slot) else {
+            return self.predecessors.record(claim.address, claim.mac);
+        };
         if self.tables.lease_end() <= now || self.is_own(now, claim.mac) {
             return;
         }
@@ -170,6 +178,11 @@ impl Worker {
         let conflict = self.conflicts.entry(claim.address).or_default();
         if conflict.epoch != epoch {
             *conflict = Conflict { epoch, ..Conflict::default() };
+        }
+        let owned_for = now.saturating_sub(self.tables.gates().active_since(slot));
+        if self.predecessors.is_late_claim(claim.address, claim.mac, owned_for) {
+            // The repetitions of this node's announcement correct any neighbor that has believed it.
+            return;
         }
         let again = conflict.last != 0 && now.saturating_sub(conflict.last) <= DEFEND_INTERVAL;
         // Maintenance may have kept the group here.
