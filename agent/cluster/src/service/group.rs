@@ -49,7 +49,7 @@ struct Tenure {
 /// How far the owner has come with taking up the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The tenure began before this agent did.
+    /// The tenure began before this agent did, or before a reload gave it the group.
     Inherited,
     /// This agent has been adopting the running group since this instant, after a reload.
     Adopting(Instant),
@@ -170,7 +170,7 @@ impl GroupWatch {
         };
         self.stage = if is_adopted {
             Stage::Adopting(seen.now)
-        } else if !elapsed.was_started {
+        } else if !elapsed.was_started || (!is_mine && self.watched_since > elapsed.since) {
             Stage::Inherited
         } else if self.verdict == Service::Serving && self.is_draining(seen) {
             Stage::TakingOver

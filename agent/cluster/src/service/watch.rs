@@ -43,7 +43,11 @@ struct LastObservation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Contact {
     Broken,
-    With(Incarnation),
+    /// A member whose configuration has just caught up may have ignored the reports about a new group.
+    With {
+        incarnation: Incarnation,
+        same_configuration: bool,
+    },
 }
 
 impl Watch {
@@ -191,7 +195,10 @@ fn contact(seen: &Observation<'_>, peer: VoterId) -> Contact {
     let Some(report) = seen.core.report_of(peer) else { return Contact::Broken };
     let is_heard = seen.is_reachable(peer) && seen.core.disconnected_mask() & peer.bit() == 0;
     let hears_me = (report.unreachable | report.disconnected) & seen.me().bit() == 0;
-    if is_heard && hears_me { Contact::With(report.incarnation) } else { Contact::Broken }
+    if !is_heard || !hears_me {
+        return Contact::Broken;
+    }
+    Contact::With { incarnation: report.incarnation, same_configuration: report.same_configuration }
 }
 
 #[cfg(test)]

@@ -204,6 +204,28 @@ fn the_loss_of_a_first_owner_whose_report_never_arrived_is_an_outage() {
     assert!(matches!(standby.downtimes()[..], [Downtime::Unknown { at_most: None, .. }]));
 }
 
+#[test]
+fn an_owner_repeats_its_reports_for_a_member_whose_configuration_has_caught_up() {
+    let mut owner = Member::new(A);
+    owner.bench.report(B, |report| report.same_configuration = false);
+    owner.observe_after(0);
+    owner.reports();
+    assert_eq!(owner.reports().len(), 0);
+    owner.bench.report(B, |report| report.same_configuration = true);
+    owner.observe_after(0);
+    assert_eq!(owner.reports().len(), 1);
+}
+
+#[test]
+fn a_group_that_a_reload_adds_late_is_not_taken_to_be_starting() {
+    let mut standby = Member::new(B);
+    standby.watch.configure(Instant::from_nanos(standby.bench.now), []);
+    standby.observe_after(10);
+    standby.bench.pass_ms(10);
+    standby.watch.configure(Instant::from_nanos(standby.bench.now), [&web()]);
+    assert_eq!(standby.observe_after(0), Service::Serving);
+}
+
 /// Returns an owner's reports of a closed gate, and of its recovery 100 ms later.
 fn outage_and_recovery() -> [Vec<ServiceReport>; 2] {
     let mut owner = Member::new(A);
