@@ -104,8 +104,12 @@ pub const SECTIONS: [Section; 13] = [
              --systems baton-default,baton-pair,keepalived-floor",
             "failover --trials 10 --rows cut-off --systems baton-quick,baton-pair-quick,baton-fast",
         ],
-        concurrent: &["failover --trials 10 --rows cut-off,sigkill,front-down,backplane \
-             --systems keepalived-default"],
+        concurrent: &[
+            "failover --trials 10 --rows cut-off --systems keepalived-default",
+            "failover --trials 10 --rows sigkill --systems keepalived-default",
+            "failover --trials 10 --rows front-down --systems keepalived-default",
+            "failover --trials 10 --rows backplane --systems keepalived-default",
+        ],
         plot: None,
         table: tables::failover,
     },
