@@ -147,6 +147,8 @@ fn full_disks_allow_failover_and_a_start_reports_the_error() -> Result<()> {
     let (standby, dir) = (before, Baton::data_dir(&scene.lab, &machines[before]));
     let incarnation = fs::read_to_string(dir.join("incarnation"))?;
     scene.system.kill(standby)?;
+    // The agent's end has freed the block with which it measures its disk.
+    disk::fill(&dir)?;
     scene.system.start(&scene.lab)?;
     wait::until(TIMEOUT, "the new agent to exit", || {
         Ok(!scene.system.process(standby).context("the agent was not started")?.is_running())
