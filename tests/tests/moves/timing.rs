@@ -188,7 +188,7 @@ fn the_crash_of_a_physical_machine_ends_the_delay_and_the_grace_period() -> Resu
 }
 
 #[test]
-fn a_network_pair_of_physical_machines_grants_no_grace_period_after_a_crash() -> Result<()> {
+fn a_network_pair_of_physical_machines_shortens_the_grace_period_after_a_crash() -> Result<()> {
     let _lock = Exclusive::take()?;
     let builder = Scene::builder(Spec { arbiter: false, ..Spec::standard("timing-pair-crash") })?.with_gateway()?;
     hardware::imitate(&builder.lab, Wiring::TwoCards)?;
@@ -198,8 +198,13 @@ fn a_network_pair_of_physical_machines_grants_no_grace_period_after_a_crash() ->
     wait::until(TIMEOUT, "the preferred node to serve", || Ok(scene.wait_until_steady(TIMEOUT)? == 0))?;
     cut_off(&scene, 0)?;
     wait_for_owner(&scene, GROUP, "lb2")?;
-    ensure!(group(&scene, GROUP)?["draining_on"].is_null(), "{}", scene.system.logs());
-    Ok(())
+    // The whole grace period would last 3 s from the takeover.
+    wait::until(
+        Duration::from_secs(2),
+        "the grace period to end",
+        || Ok(group(&scene, GROUP)?["draining_on"].is_null()),
+    )
+    .with_context(|| scene.system.logs())
 }
 
 #[test]
