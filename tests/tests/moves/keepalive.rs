@@ -37,6 +37,8 @@ pub(super) fn move_back_and_forth(scene: &mut Scene, target: SocketAddr, moves: 
     let load = Load::start(&scene.client()?, spec.clone())?;
     load.ready(&spec, TIMEOUT)?;
     for n in 1..=moves {
+        // The previous drain has started a new worker, which the load would starve.
+        proxy::raise_priority(&scene.lab)?;
         let (requested_at, to, before) = (clock::now(), 1 - owner, scene.counters()?);
         let output = move_to(scene, to).with_context(|| match load.report(from, clock::now()) {
             Ok(report) => format!("move {n}; so far the clients saw: {report}"),
