@@ -93,7 +93,9 @@ fn fell_silent_at_once(ctx: &Context<'_>, peer: &PeerView, separate_links: u8) -
 
 fn is_silence_trusted(ctx: &Context<'_>, node: VoterId, peer: &PeerView) -> bool {
     // If this member was cut off too, the fault was in the network, such as a switch that restarted.
-    let was_cut_off = ctx.detector.lacked_lease_at >= peer.last_seen;
+    // A node of a pair also lacks its lease for a moment in every takeover.
+    let takeover = if ctx.state.pair().is_some() { TELLING_SILENCE } else { 0 };
+    let was_cut_off = ctx.detector.lacked_lease_at >= peer.last_seen + takeover;
     let has_misled = ctx.detector.history(node).briefly_silent_at.is_some_and(|at| ctx.now < at + DISTRUST);
     !was_cut_off && !has_misled
 }
