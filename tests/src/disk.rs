@@ -282,10 +282,7 @@ mod tests {
     impl<'a> Mounted<'a> {
         /// Mounts with a long commit interval, so that the journal is not flushed during the test.
         fn new(disk: &Disk, dir: &'a Path) -> Self {
-            let mounted = || mount(&disk.device, dir, "ext4", MountFlags::empty(), Some(c"commit=300"));
-            // A mount namespace that another test has just created may briefly hold the previous
-            // mount.
-            retry_while_busy(mounted).unwrap();
+            mount(&disk.device, dir, "ext4", MountFlags::empty(), Some(c"commit=300")).unwrap();
             Self(dir)
         }
     }
@@ -327,15 +324,14 @@ mod tests {
         let disk = Disk::new("ext4", 32 << 20).unwrap();
         let dir = tempfile::tempdir().unwrap();
         assert!(!is_claimed(&disk.device));
-        let mounted = Mounted::new(&disk, dir.path());
+        let _mounted = Mounted::new(&disk, dir.path());
         assert!(is_claimed(&disk.device));
         fs::write(dir.path().join("synced"), "1").unwrap();
         File::open(dir.path().join("synced")).unwrap().sync_all().unwrap();
         fs::write(dir.path().join("late"), "2").unwrap();
         Disk::cut_power(dir.path()).unwrap();
         assert!(fs::write(dir.path().join("after"), "3").is_err());
-        drop(mounted);
-        let _mounted = Mounted::new(&disk, dir.path());
+        remount(dir.path()).unwrap();
         let visible = |name: &str| dir.path().join(name).exists();
         assert_eq!([visible("synced"), visible("late"), visible("after")], [true, false, false]);
     }
